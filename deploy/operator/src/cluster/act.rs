@@ -1,17 +1,18 @@
 //! Takes one step. A write fails if its object has changed since it was observed.
 
 use super::names::{self, MEMBER_ANNOTATION};
-use super::step::{Step, View};
+use super::step::{KEEPING_VOLUME, Step, View};
 use super::{observe::Inventory, record::Record};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::objects::Object;
+use holdfast_proto::FORCE_HEADER;
 use holdfast_proto::etcdserverpb::{self as pb, cluster_client::ClusterClient};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{ResourceExt, core::NamespaceResourceScope};
 use serde_json::json;
-use tonic::{Code, transport::Channel};
+use tonic::{Code, Request, metadata::MetadataValue, transport::Channel};
 
 /// The observation on which a step was decided.
 pub(super) struct Executor<'a> {
@@ -61,10 +62,7 @@ impl Executor<'_> {
                 // After the removal, only the annotation tells whether the claim can be reused.
                 self.annotate_claim(ordinal, step == Step::Remove(ordinal))
                     .await?;
-                let request = pb::MemberRemoveRequest {
-                    id: self.member(ordinal),
-                };
-                self.client()?.member_remove(request).await?;
+                self.client()?.member_remove(self.removal(ordinal)).await?;
             }
             Step::DiscardData(ordinal) => {
                 let is_new = self.delete(self.inventory.claim("data", ordinal)).await?;
@@ -74,6 +72,24 @@ impl Executor<'_> {
             Step::Restart(ordinal) => return self.delete(self.inventory.pod(ordinal)).await,
         }
         Ok(true)
+    }
+
+    /// The cluster keeps a member that may have the last good copy of a tenant. It cannot know that
+    /// a stopped member has lost its data.
+    fn removal(&self, ordinal: u32) -> Request<pb::MemberRemoveRequest> {
+        let mut request = Request::new(pb::MemberRemoveRequest {
+            id: self.member(ordinal),
+        });
+        if self
+            .view
+            .members()
+            .any(|slot| slot.ordinal == ordinal && slot.lacks_data())
+        {
+            request
+                .metadata_mut()
+                .insert(FORCE_HEADER, MetadataValue::from_static("true"));
+        }
+        request
     }
 
     fn client(&self) -> Result<ClusterClient<Channel>> {
@@ -162,6 +178,10 @@ impl Executor<'_> {
         if reason == "NoQuorum" {
             let advice = "there is no quorum, and the operator never forces one: if these members \
                           cannot return, see \"Lost quorum\" in docs/operations/kubernetes.md";
+            parts.push(advice.to_owned());
+        } else if reason == KEEPING_VOLUME {
+            let advice = "no member is known to have a good copy of all tenants, so the data claim \
+                          of the removed member stays: see docs/operations/damaged-tenant.md";
             parts.push(advice.to_owned());
         } else if parts.is_empty() {
             parts.push("waiting for the last change to take effect".to_owned());

@@ -119,6 +119,7 @@ impl Inventory {
                         .as_ref()
                         .is_some_and(|it| it.header.member_id == member.id);
                 slot.links.clone_from(&metrics.links);
+                slot.has_all_tenants = metrics.has_all_tenants;
                 slot.backup_problem = metrics.backup_problem;
             }
             slot.sickness.clone_from(&metrics.sickness);
@@ -251,6 +252,7 @@ struct MemberMetrics {
     links: BTreeSet<u64>,
     backup_problem: Option<&'static str>,
     sickness: Option<String>,
+    has_all_tenants: bool,
 }
 
 async fn scrape(ip: IpAddr) -> io::Result<MemberMetrics> {
@@ -261,11 +263,14 @@ async fn scrape(ip: IpAddr) -> io::Result<MemberMetrics> {
         .await?;
     let mut lines = BufReader::new(stream.take(METRICS_MAX_BYTES)).lines();
     let mut found = MemberMetrics::default();
+    let mut has_damage = None;
     while let Some(line) = lines.next_line().await? {
         found.links.extend(active_peer(&line));
         found.backup_problem = found.backup_problem.or(backup_problem(&line));
         found.sickness = found.sickness.or_else(|| sickness(&line));
+        has_damage = has_damage.max(damage(&line));
     }
+    found.has_all_tenants = has_damage == Some(false);
     Ok(found)
 }
 
@@ -278,6 +283,17 @@ fn backup_problem(line: &str) -> Option<&'static str> {
         "backup_unknown" => Some("Pending"),
         _ => None,
     }
+}
+
+/// For a series that counts damaged tenants, whether there are any.
+fn damage(line: &str) -> Option<bool> {
+    let labels = line.strip_prefix("holdfast_health_problems{kind=\"")?;
+    let kind = labels.split('"').next()?;
+    matches!(
+        kind,
+        "damaged" | "quarantined" | "no_good_copy" | "awaiting_rollback"
+    )
+    .then(|| !line.ends_with("} 0"))
 }
 
 fn sickness(line: &str) -> Option<String> {

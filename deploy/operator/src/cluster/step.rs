@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 const LINK_SETTLE_SECONDS: i64 = 7;
 /// A pod is not deleted more often than this in order to end its back-off.
 const RETRY_SECONDS: i64 = 10;
+/// The reason while the data claim of a removed member must stay.
+pub(super) const KEEPING_VOLUME: &str = "KeepingVolume";
 
 /// The state of a cluster.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +44,8 @@ pub(super) struct Slot {
     pub(super) sickness: Option<String>,
     /// On the leader: why the condition `BackedUp` is false.
     pub(super) backup_problem: Option<&'static str>,
+    /// Its metrics were read, and show no damaged tenant.
+    pub(super) has_all_tenants: bool,
     pub(super) has_claim: bool,
     /// The member of this cluster whose data the claim is known to have.
     pub(super) claim_owner: Option<u64>,
@@ -94,7 +98,7 @@ impl Slot {
         matches!(self.process, Process::Running { .. })
     }
 
-    fn lacks_data(&self) -> bool {
+    pub(super) fn lacks_data(&self) -> bool {
         matches!(self.process, Process::CannotJoin | Process::LostData { .. })
     }
 
@@ -258,7 +262,13 @@ fn grow(view: &View) -> Option<Step> {
         .slots
         .iter()
         .find(|slot| slot.ordinal < view.wanted && slot.member.is_none())?;
+    // A removed member's volume may have the last good copy of a tenant.
+    let is_expendable = vacant.lacks_data()
+        || view
+            .members()
+            .any(|slot| slot.is_healthy && slot.has_all_tenants);
     Some(match vacant.claim_owner {
+        Some(_) if !is_expendable => Step::Wait(KEEPING_VOLUME),
         Some(_) => Step::DiscardData(vacant.ordinal),
         None => Step::AddLearner(vacant.ordinal),
     })
@@ -307,6 +317,7 @@ mod tests {
                 pod_age_seconds: 60,
                 is_healthy: true,
                 links: (0..7).collect(),
+                has_all_tenants: true,
                 has_claim: true,
                 claim_owner: Some(ordinal.into()),
                 ..Slot::default()
@@ -426,6 +437,18 @@ mod tests {
             .check(|v| v.wanted = 3, Remove(4))
             .check(|v| v.slots[4].member = None, Wait("RemovingMember"))
             .check(|v| v.slots[4].is_endpoint = false, SetReplicas(4));
+    }
+
+    #[test]
+    fn a_removed_members_volume_stays_until_a_member_has_all_tenants() {
+        let waiting = healthy(3)
+            .check(|v| v.slots[1].member = None, DiscardData(1))
+            .check(|v| v.slots[0].has_all_tenants = false, DiscardData(1))
+            .check(|v| v.slots[2].has_all_tenants = false, Wait(KEEPING_VOLUME));
+        waiting
+            .clone()
+            .check(|v| v.stop(1, Process::CannotJoin), DiscardData(1));
+        waiting.check(|v| v.slots[1].claim_owner = None, AddLearner(1));
     }
 
     #[test]
