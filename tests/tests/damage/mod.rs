@@ -1,5 +1,6 @@
 //! Damage stays in one tenant on one member, and the cluster repairs it.
 
+mod everywhere;
 mod faults;
 mod repair;
 

@@ -1,0 +1,224 @@
+//! A tenant of which no member, or only one, has a good copy.
+
+use super::flip_last;
+use crate::data::ctl;
+use holdfast_tests::{
+    PATIENCE,
+    cluster::{Cluster, ClusterOptions, Tenant},
+    eventually, holdfast_only, outcome,
+    security::jwt::write_private,
+    wire::{everything, put},
+};
+use serde_json::Value;
+use tonic::Code;
+
+/// A cluster with a continuous backup, which has the key `k` and the user `app` of `inside`.
+struct Platform {
+    cluster: Cluster,
+    folder: tempfile::TempDir,
+    /// The flags that open the archive.
+    backups: String,
+}
+
+impl Platform {
+    async fn start(members: usize) -> Platform {
+        let folder = tempfile::tempdir().unwrap();
+        let key = write_private(folder.path(), "key", &"ab".repeat(32));
+        let key = format!("--backup-key-file={}", key.display());
+        let url = format!("--backup-url=file://{}/backups", folder.path().display());
+        let options = ClusterOptions::new()
+            .idle_neighbour()
+            .short_log(4)
+            .flag(&key)
+            .flag(&url);
+        let platform = Platform {
+            cluster: Cluster::start(members, options.flag("--backup-interval=200ms")),
+            folder,
+            backups: format!("{url} {key}"),
+        };
+        platform
+            .run(Tenant::Inside, "user add app --no-password")
+            .unwrap();
+        platform.write_and_back_up(Tenant::Inside, "inside").await;
+        platform
+    }
+
+    /// Runs `holdfastctl` on the first member, as the root of a tenant.
+    fn run(&self, tenant: Tenant, arguments: &str) -> Result<String, String> {
+        let mut command = ctl(self.folder.path(), arguments);
+        command.arg(format!("--endpoints={}", self.cluster.member(0).endpoint()));
+        outcome(command.args(self.cluster.certificates().client_flags(tenant, "root")))
+    }
+
+    #[track_caller]
+    fn admin(&self, arguments: &str) -> String {
+        self.run(Tenant::Default, arguments).unwrap()
+    }
+
+    #[track_caller]
+    fn assert_refused(&self, arguments: &str, reason: &str) {
+        let refusal = self.run(Tenant::Default, arguments).unwrap_err();
+        assert!(refusal.contains(reason), "{refusal}");
+    }
+
+    async fn wait_for_output(&self, arguments: &str, text: &str) {
+        let said = async || {
+            self.run(Tenant::Default, arguments)
+                .ok()
+                .filter(|said| said.contains(text))
+        };
+        eventually(3 * PATIENCE, &format!("`{arguments}` says {text:?}"), said).await;
+    }
+
+    fn record(&self) -> Value {
+        serde_json::from_str(&self.admin("tenant get inside -w json")).unwrap()
+    }
+
+    async fn write_and_back_up(&self, tenant: Tenant, name: &str) {
+        let raw = self.cluster.client(tenant, 0, "root");
+        let written = eventually(PATIENCE, "a put", async || {
+            raw.put(put("k", "good")).await.ok()
+        })
+        .await;
+        let revision = written.header.unwrap().revision;
+        let verify = format!("backup verify {} --tenant={name}", self.backups);
+        self.wait_for_output(&verify, &format!("revision {revision} with 1 keys"))
+            .await;
+    }
+
+    /// Stops all members, and starts these with a flipped bit in the headers of `inside`.
+    async fn restart_damaged(&mut self, members: &[usize]) {
+        self.cluster.same_hash().await;
+        for index in self.cluster.all() {
+            self.cluster.terminate(index);
+        }
+        for &index in members {
+            flip_last(&self.cluster, index, Tenant::Inside, "headers");
+        }
+        self.cluster.restart_all(members);
+    }
+
+    async fn assert_closed(&self) {
+        for index in self.cluster.running() {
+            for user in ["root", "app"] {
+                let raw = self.cluster.raw_as(index, user);
+                let refusals = [
+                    raw.range(everything()).await.unwrap_err(),
+                    raw.put(put("other", "")).await.unwrap_err(),
+                    raw.leases().await.unwrap_err(),
+                ];
+                assert!(
+                    refusals.iter().all(|it| it.code() == Code::Unavailable),
+                    "{refusals:?}"
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tenant_that_is_damaged_on_all_members_stops_alone_and_is_rolled_back() {
+    holdfast_only!();
+    let mut platform = Platform::start(3).await;
+    platform.admin("tenant update inside --limit keys=99");
+    platform.assert_refused("tenant reset inside", "may have a good copy");
+    let (before, backups) = (platform.record(), platform.backups.clone());
+    platform.restart_damaged(&[0, 1, 2]).await;
+    platform.assert_closed().await;
+    platform
+        .write_and_back_up(Tenant::Neighbour, "neighbour")
+        .await;
+    platform.cluster.add(false).await;
+
+    platform
+        .wait_for_output("tenant reset inside", "Tenant inside reset")
+        .await;
+    let after = platform.record();
+    for field in ["uid", "limits", "client_ca_pem", "accepts_platform_ca"] {
+        assert_eq!(before[field], after[field]);
+    }
+    platform.cluster.kill(0);
+    platform.cluster.restart(0);
+    platform
+        .wait_for_output("tenant reset inside", "Tenant inside reset")
+        .await;
+    assert_eq!(platform.record()["id"], after["id"]);
+    platform.assert_closed().await;
+
+    let rollback = format!("tenant rollback inside {backups} --with-users");
+    platform.assert_refused(&rollback, "Only the root of a tenant");
+    let said = platform.run(Tenant::Inside, &rollback).unwrap();
+    assert!(said.contains("later changes have no backup"), "{said}");
+    assert_eq!(
+        platform.run(Tenant::Inside, "user list").unwrap(),
+        "app\nroot\n"
+    );
+    let keys = platform
+        .cluster
+        .raw(1)
+        .range(everything())
+        .await
+        .unwrap()
+        .kvs;
+    assert!(keys[0].value == "good" && keys[0].mod_revision > 1_000_000_000_000);
+    platform.write_and_back_up(Tenant::Inside, "inside").await;
+    platform.admin(&format!(
+        "backup verify {backups} --tenant=inside --revision=2"
+    ));
+    platform.cluster.same_hash().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_member_saves_the_other_tenants_and_deletes_the_damaged_one() {
+    holdfast_only!();
+    let mut platform = Platform::start(1).await;
+    platform.restart_damaged(&[0]).await;
+    platform.assert_closed().await;
+    platform
+        .write_and_back_up(Tenant::Neighbour, "neighbour")
+        .await;
+    assert_eq!(platform.record()["usage"], Value::Null);
+
+    platform.assert_refused("snapshot save all.db", "tenant inside is in quarantine");
+    platform.admin("snapshot save all.db --exclude-damaged=inside,neighbour");
+    let said = platform.admin("snapshot verify all.db --backup-key-file=key");
+    assert!(
+        said.contains("MISSING") && said.contains("neighbour: revision 2 with 1 keys"),
+        "{said}"
+    );
+    platform.assert_refused(
+        "snapshot restore all.db --backup-key-file=key --tenant=inside --output=inside.db",
+        "its data is incomplete",
+    );
+
+    platform.assert_refused("tenant delete inside", "its keys are unknown");
+    platform.admin("tenant delete inside --force --grace=0s");
+    platform
+        .wait_for_output("snapshot save rest.db", "Snapshot saved")
+        .await;
+    let is_erased = async || {
+        let pending = platform
+            .cluster
+            .metric(0, "holdfast_store_pending_erasures")
+            .await;
+        (pending == 0.0).then_some(())
+    };
+    eventually(PATIENCE, "the tenant is erased", is_erased).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_member_with_the_only_good_copy_prevents_a_reset_and_its_own_removal() {
+    holdfast_only!();
+    let mut platform = Platform::start(3).await;
+    let good = format!("{:x}", platform.cluster.id(2).await);
+    platform.restart_damaged(&[0, 1]).await;
+    platform.assert_refused("tenant reset inside", &good);
+    let remove = format!("member remove {good}");
+    platform.assert_refused(&remove, "only good copy of tenant inside");
+    platform
+        .wait_for_output(&format!("{remove} --force"), "removed from")
+        .await;
+    platform
+        .wait_for_output("tenant reset inside", "Tenant inside reset")
+        .await;
+}
