@@ -97,6 +97,7 @@
 //! equals an old one, and no old frame continues the chain of a new one.
 
 mod cache;
+mod damage_cut;
 mod error;
 mod format;
 mod log_write;

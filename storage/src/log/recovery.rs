@@ -179,13 +179,13 @@ impl<D: Disk> RaftLog<D> {
     }
 }
 
-fn list<D: Disk>(disk: &D) -> Result<Vec<String>, LogError> {
+pub(super) fn list<D: Disk>(disk: &D) -> Result<Vec<String>, LogError> {
     let names = disk.list();
     names.map_err(|source| LogError::io(disk.path(""), "list", source))
 }
 
 /// The sorted numbers of the segments, and which of them belong to the log.
-fn sequences(names: &[String]) -> (Vec<u64>, std::ops::Range<usize>) {
+pub(super) fn sequences(names: &[String]) -> (Vec<u64>, std::ops::Range<usize>) {
     let found = names.iter().filter_map(|name| segment_sequence(name));
     let mut sequences: Vec<u64> = found.collect();
     sequences.sort_unstable();

@@ -57,7 +57,7 @@ pub enum Tail {
 /// (see [the parent module](super)).
 pub fn scan_segment<'a>(
     bytes: &'a [u8],
-    mut visit: impl FnMut(Placed<'a>),
+    visit: impl FnMut(Placed<'a>),
 ) -> Result<Scan, HeaderFault> {
     let header = SegmentHeader::decode(bytes)?;
     if header.capacity as usize != bytes.len() {
@@ -66,9 +66,24 @@ pub fn scan_segment<'a>(
             "the file's length differs from the one in its header",
         ));
     }
+    Ok(scan_from(
+        bytes,
+        header,
+        SEGMENT_HEADER_BYTES,
+        header.chain,
+        visit,
+    ))
+}
+
+/// Like [`scan_segment`], from the batch at `at` on, which continues `chain`.
+pub(super) fn scan_from<'a>(
+    bytes: &'a [u8],
+    header: SegmentHeader,
+    mut at: usize,
+    mut chain: u32,
+    mut visit: impl FnMut(Placed<'a>),
+) -> Scan {
     let mut records = Vec::new();
-    let mut at = SEGMENT_HEADER_BYTES;
-    let mut chain = header.chain;
     let mut proven = at;
     let fault = loop {
         match read_batch(bytes, at, header.seed, chain, &mut records) {
@@ -111,13 +126,13 @@ pub fn scan_segment<'a>(
             reason,
         },
     };
-    Ok(Scan {
+    Scan {
         header,
         end: at as u32,
         chain,
         proven: proven.max(later_proven) as u32,
         tail,
-    })
+    }
 }
 
 enum Fault {

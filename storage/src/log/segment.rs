@@ -14,7 +14,7 @@ pub(super) const SPARE_SUFFIX: &str = ".log";
 pub(super) const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// The length of every segment is a multiple of this.
-const PAGE_BYTES: u64 = 4096;
+pub(super) const PAGE_BYTES: u64 = 4096;
 
 /// The length of a segment when no spare one is ready.
 const SHORT_SEGMENT_BYTES: u64 = 1 << 20;

@@ -5,7 +5,7 @@
 use super::view::{Chance, View, at, batch, entries, hard_state, open, segment_names};
 use bytes::Bytes;
 use holdfast_storage::disk::{Disk, MemDisk};
-use holdfast_storage::log::{HeaderFault, LogBatch, LogError, scan_segment};
+use holdfast_storage::log::{HeaderFault, LogBatch, LogError, RaftLog, scan_segment};
 
 const NOTE: &str = "synced";
 
@@ -364,5 +364,53 @@ fn scanning_any_bytes_ends_without_panic() {
         if let Ok(scan) = scan_segment(&changed, |_| {}) {
             assert!(scan.end as usize <= changed.len());
         }
+    }
+}
+
+#[test]
+fn a_cut_of_damage_keeps_the_vote_and_all_entries_after_the_checkpoint_or_changes_nothing() {
+    let (disk, views) = sample();
+    let whole = views.last().expect("some");
+    for checkpoint in [at(7, 3), at(21, 7), at(42, 14)] {
+        let mut expected = View {
+            mark: checkpoint,
+            ..whole.clone()
+        };
+        expected
+            .entries
+            .retain(|entry| entry.index > checkpoint.index);
+        let (mut cuts, mut refusals) = (0, 0);
+        for name in segment_names(&disk) {
+            for (from, length) in (0..4096).step_by(23).zip([1, 1, 900].into_iter().cycle()) {
+                let (copy, mut bytes) = (disk.fork(), disk.contents(&name).expect("there"));
+                bytes[from..(from + length).min(4096)].fill(0);
+                copy.replace(&name, bytes);
+                if open(&copy.fork()).is_ok() {
+                    continue;
+                }
+                if RaftLog::cut_damage(&copy, checkpoint).expect("readable") {
+                    copy.crash(&mut |_| 0);
+                    let (log, _) = open(&copy).expect("sound");
+                    assert_eq!(View::of(&log), expected, "{name} at {from}");
+                    cuts += 1;
+                } else {
+                    assert_eq!(copy.list().expect("list"), disk.list().expect("list"));
+                    refusals += 1;
+                }
+            }
+        }
+        assert!(
+            cuts > 5 * checkpoint.index && refusals > 0,
+            "{cuts}, {refusals}"
+        );
+    }
+}
+
+#[test]
+fn damage_is_not_cut_at_a_checkpoint_that_the_log_contradicts() {
+    let (disk, _) = sample();
+    // Before the mark, of another term, and beyond the end.
+    for checkpoint in [at(4, 2), at(21, 8), at(43, 14)] {
+        assert!(!RaftLog::cut_damage(&disk, checkpoint).expect("readable"));
     }
 }
