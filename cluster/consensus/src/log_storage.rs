@@ -7,8 +7,8 @@ use crate::snapshots::Wanted;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::{Entry, HardState, LogError, RaftLog};
 use raft::eraftpb::{Entry as RaftEntry, HardState as RaftHardState, Snapshot};
-use raft::{GetEntriesContext, RaftState, Storage, StorageError};
-use std::cell::{RefCell, RefMut};
+use raft::{GetEntriesContext, Raft, RaftState, Storage, StorageError};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 
 /// What raft gets when it reads entries for a follower; see `core/flow_control.rs`.
@@ -32,6 +32,10 @@ pub(crate) struct LogStorage<D: Disk> {
     /// The members at the applied position.
     pub(crate) members: Members,
     pub(crate) append_reads: AppendReads,
+    /// The last entry that could not be read for a follower. For followers, the log begins after it.
+    pub(crate) unreadable_index: Cell<u64>,
+    /// The error of that read, until the core has handled it.
+    pub(crate) read_error: Cell<Option<LogError>>,
     wanted: RefCell<Wanted>,
 }
 
@@ -44,6 +48,8 @@ impl<D: Disk> LogStorage<D> {
             applied,
             members,
             append_reads: AppendReads::Deferred,
+            unreadable_index: Cell::new(0),
+            read_error: Cell::new(None),
             wanted: RefCell::default(),
         }
     }
@@ -105,6 +111,26 @@ impl<D: Disk> LogStorage<D> {
         })
     }
 
+    /// Handles a failed read for a follower from `low` on. Raft panics at most errors, but sends a
+    /// snapshot in place of compacted entries.
+    fn hide_unreadable(&self, low: u64, high: u64, max_bytes: u64, error: LogError) -> raft::Error {
+        if !matches!(error, LogError::Damaged { .. } | LogError::Io { .. }) {
+            return lower(error);
+        }
+        // A binary search for the first entry that makes the read fail.
+        let (mut first, mut last) = (low, high - 1);
+        while first < last {
+            let middle = first.midpoint(last);
+            match self.log.entries(low, middle + 1, max_bytes) {
+                Ok(_) => first = middle + 1,
+                Err(_) => last = middle,
+            }
+        }
+        self.unreadable_index.set(first);
+        self.read_error.set(Some(error));
+        StorageError::Compacted.into()
+    }
+
     /// Raft's requests for snapshots, and the one offered to it. Must not be held while raft works.
     pub(crate) fn wanted(&self) -> RefMut<'_, Wanted> {
         self.wanted.borrow_mut()
@@ -130,6 +156,9 @@ impl<D: Disk> Storage for LogStorage<D> {
     ) -> raft::Result<Vec<RaftEntry>> {
         // Only reads for followers may be asynchronous.
         match (context.can_async(), self.append_reads) {
+            (true, _) if low <= self.unreadable_index.get() => {
+                return Err(StorageError::Compacted.into());
+            }
             (true, AppendReads::Deferred) => {
                 return Err(StorageError::LogTemporarilyUnavailable.into());
             }
@@ -143,7 +172,10 @@ impl<D: Disk> Storage for LogStorage<D> {
             let synced = self
                 .log
                 .entries(low, synced_high, max_bytes)
-                .map_err(lower)?;
+                .map_err(|error| match context.can_async() {
+                    true => self.hide_unreadable(low, synced_high, max_bytes, error),
+                    false => lower(error),
+                })?;
             entries = synced
                 .into_iter()
                 .map(to_raft_entry)
@@ -197,6 +229,13 @@ impl<D: Disk> Storage for LogStorage<D> {
             }
         }
     }
+}
+
+/// The term of a committed entry. The log knows it from the last compacted entry on.
+pub(crate) fn committed_term<S: Storage>(raft: &Raft<S>, index: u64) -> Option<u64> {
+    let log = &raft.raft_log;
+    let known = index > 0 && index <= log.committed && index + 1 >= log.first_index();
+    known.then(|| log.term(index).ok()).flatten()
 }
 
 fn memory_bytes(entry: &RaftEntry) -> u64 {

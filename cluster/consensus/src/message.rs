@@ -13,6 +13,8 @@
 //! kind 4, ask for the committed entry: index u64 | term u64
 //! kind 5, committed: index u64 | term u64
 //! kind 6, condition: tenant bytes max u64 | write rate u64
+//! kind 7, state request: index min u64 | applied u64
+//! kind 8, state offer, only with a snapshot: index u64 | term u64 | sender's term u64
 //! ```
 //!
 //! The parser of raft's own encoding is not made for untrusted bytes. This one checks every length
@@ -20,6 +22,7 @@
 
 use crate::conf_state;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use holdfast_storage::LogPosition;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 
 const VERSION: u8 = 1;
@@ -29,6 +32,9 @@ const REFUSED: u8 = 3;
 const ASK_COMMITTED: u8 = 4;
 const COMMITTED: u8 = 5;
 const CONDITION: u8 = 6;
+/// 0.1.0 logs and drops this kind. The sender then asks another member.
+const STATE_REQUEST: u8 = 7;
+const STATE_OFFER: u8 = 8;
 
 /// Maximum entries, proposals or sequences in one message.
 const ITEMS_MAX: usize = 1 << 16;
@@ -93,6 +99,24 @@ pub(crate) enum PeerMessage {
         term: u64,
     },
     Condition(Condition),
+    StateRequest(StateRequest),
+    StateOffer(StateOffer),
+}
+
+/// Asks any member for a snapshot of its applied state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StateRequest {
+    /// The snapshot must include this entry.
+    pub(crate) index_min: u64,
+    /// The sender's applied index; 0 without a state. Unfinished work must be of later entries.
+    pub(crate) applied: u64,
+}
+
+/// Announces the snapshot that answers a [`StateRequest`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StateOffer {
+    pub(crate) position: LogPosition,
+    pub(crate) sender_term: u64,
 }
 
 const TYPES: [MessageType; 12] = [
@@ -158,6 +182,17 @@ pub(crate) fn encode(message: &PeerMessage) -> Bytes {
             out.put_slice(&[VERSION, CONDITION]);
             out.put_u64_le(condition.tenant_bytes_max);
             out.put_u64_le(condition.write_rate);
+        }
+        PeerMessage::StateRequest(request) => {
+            out.put_slice(&[VERSION, STATE_REQUEST]);
+            out.put_u64_le(request.index_min);
+            out.put_u64_le(request.applied);
+        }
+        PeerMessage::StateOffer(offer) => {
+            out.put_slice(&[VERSION, STATE_OFFER]);
+            out.put_u64_le(offer.position.index);
+            out.put_u64_le(offer.position.term);
+            out.put_u64_le(offer.sender_term);
         }
     }
     out.freeze()
@@ -280,6 +315,17 @@ pub(crate) fn decode(bytes: Bytes) -> Result<PeerMessage, MessageFault> {
         CONDITION => PeerMessage::Condition(Condition {
             tenant_bytes_max: reader.number()?,
             write_rate: reader.number()?,
+        }),
+        STATE_REQUEST => PeerMessage::StateRequest(StateRequest {
+            index_min: reader.number()?,
+            applied: reader.number()?,
+        }),
+        STATE_OFFER => PeerMessage::StateOffer(StateOffer {
+            position: LogPosition {
+                index: reader.number()?,
+                term: reader.number()?,
+            },
+            sender_term: reader.number()?,
         }),
         _ => return Err(MessageFault::Unknown("kind")),
     };

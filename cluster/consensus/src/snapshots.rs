@@ -3,6 +3,7 @@
 
 use crate::machine::Members;
 use holdfast_storage::LogPosition;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A view that was taken for a member, not yet sent.
@@ -104,5 +105,32 @@ impl Transfers {
     pub(crate) fn least(&self) -> u64 {
         let needs = self.to.values().map(|transfer| transfer.needs);
         needs.min().unwrap_or(u64::MAX)
+    }
+}
+
+/// The progress of a member that needs another member's state.
+pub(crate) struct StateRepair<I> {
+    /// The members that have sent a message since they were last asked. The transport admits only
+    /// members, which bounds this set.
+    pub(crate) reachable: BTreeSet<u64>,
+    pub(crate) last_asked: u64,
+    /// The tick from which the next request may be sent.
+    pub(crate) ask_at: Cell<u64>,
+    /// A state that waits until the log has synced its last entry.
+    pub(crate) received: Option<(LogPosition, I)>,
+}
+
+impl<I> StateRepair<I> {
+    pub(crate) fn new() -> StateRepair<I> {
+        StateRepair {
+            reachable: BTreeSet::new(),
+            last_asked: 0,
+            ask_at: Cell::new(0),
+            received: None,
+        }
+    }
+
+    pub(crate) fn note_reachable(&mut self, member: u64) {
+        self.reachable.insert(member);
     }
 }

@@ -16,6 +16,7 @@ pub struct Status {
     pub(crate) leads_alone: AtomicBool,
     pub(crate) disk_full: AtomicBool,
     pub(crate) removed: AtomicBool,
+    pub(crate) is_state_lost: AtomicBool,
     pub(crate) leader_changes: AtomicU64,
     pub(crate) refused_messages: AtomicU64,
     pub(crate) read_rounds: AtomicU64,
@@ -87,6 +88,10 @@ impl Status {
     /// Whether this member was removed from the group.
     pub fn removed(&self) -> bool {
         self.removed.load(Ordering::Acquire)
+    }
+    /// Whether this member has a log but no state, and waits for a snapshot. It must serve nothing.
+    pub fn is_state_lost(&self) -> bool {
+        self.is_state_lost.load(Ordering::Acquire)
     }
     /// The number of leader changes.
     pub fn leader_changes(&self) -> u64 {

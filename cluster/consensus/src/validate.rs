@@ -1,9 +1,8 @@
 //! Validates decoded raft messages. Raft trusts its peers: some messages that no correct member
 //! sends would end the process. These are dropped and counted instead.
 
-use crate::core::committed_term;
-use crate::log_storage::LogStorage;
-use crate::message::MessageFault;
+use crate::log_storage::{LogStorage, committed_term};
+use crate::message::{MessageFault, StateOffer};
 use holdfast_storage::disk::Disk;
 use raft::eraftpb::{ConfState, Message, MessageType};
 use raft::{Raft, RawNode, StateRole};
@@ -153,6 +152,23 @@ pub(crate) fn check<D: Disk>(
     Ok(Verdict::Sound)
 }
 
+pub(crate) fn check_offer<D: Disk>(
+    raft: &Raft<LogStorage<D>>,
+    offer: StateOffer,
+) -> Result<(), MessageFault> {
+    let position = offer.position;
+    if position.index > NUMBER_MAX
+        || !(1..=offer.sender_term).contains(&position.term)
+        || offer.sender_term > raft.term.saturating_add(TERM_JUMP_MAX).min(NUMBER_MAX)
+        || committed_term(raft, position.index).is_some_and(|term| term != position.term)
+    {
+        return Err(MessageFault::Invalid(
+            "invalid index or term of the snapshot",
+        ));
+    }
+    Ok(())
+}
+
 fn check_context(message: &Message) -> Result<(), MessageFault> {
     let fits = match message.msg_type {
         MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => {
@@ -213,7 +229,7 @@ fn check_entries(message: &Message) -> Result<(), MessageFault> {
     Ok(())
 }
 
-fn check_conf_state(state: &ConfState) -> Result<(), MessageFault> {
+pub(crate) fn check_conf_state(state: &ConfState) -> Result<(), MessageFault> {
     let plain = state.voters_outgoing.is_empty() && state.learners_next.is_empty();
     let all: Vec<u64> = state
         .voters

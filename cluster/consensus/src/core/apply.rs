@@ -59,6 +59,11 @@ impl Applying {
         self.applied
     }
 
+    /// The last entry that raft handed over to be applied.
+    pub(super) fn committed(&self) -> u64 {
+        self.committed
+    }
+
     /// Whether committed entries wait to be applied.
     pub(super) fn is_late(&self) -> bool {
         self.applied < self.committed
@@ -81,6 +86,12 @@ impl Applying {
             cost_left: self.cost_left,
             ..Applying::new(index)
         };
+    }
+
+    /// Continues after a snapshot of a postponed entry. Later ones no longer count as waiting bytes.
+    pub(super) fn skip_to(&mut self, index: u64) {
+        self.is_applied(index);
+        (self.waiting_bytes, self.blocked_by) = (0, None);
     }
 
     fn postpone(&mut self, entry: &RaftEntry) {
@@ -116,6 +127,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let Applying { blocked_by, .. } = &self.applying;
         self.applying.is_late()
             && !self.status.disk_full()
+            && !self.status.is_state_lost()
             && self.writes.synced.commit >= self.writes.needed_commit
             && blocked_by
                 .as_ref()
@@ -193,7 +205,10 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
 
     /// Whether an entry is the next one, and can be applied now.
     fn may_apply(&mut self, entry: &RaftEntry) -> bool {
-        if entry.index != self.applying.applied + 1 || self.applying.cost_left == 0 {
+        if entry.index != self.applying.applied + 1
+            || self.applying.cost_left == 0
+            || self.status.is_state_lost()
+        {
             return false;
         }
         if !is_plain(entry) && self.writes.synced.commit < entry.index {
@@ -226,6 +241,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         if !is_plain(&entry) {
             self.follow_members().map_err(fault)?;
         }
+        // The state is not stalled any more.
+        self.repair = None;
         self.complete(position, origin, io.done)?;
         self.status.applied.store(position.index, Ordering::Release);
         Ok(())

@@ -50,6 +50,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             // For example, the disk has room again.
             self.publish();
         }
+        self.check_unreadable_entry()?;
+        self.install_state(io)?;
+        self.answer_state_request()?;
         self.prepare_snapshot()?;
         self.flush(io);
         Ok(())
@@ -90,7 +93,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             .now
             .saturating_sub((self.options.election_ticks as u64 / 2).max(1));
         // A leader that has committed nothing in its term does not answer, so it is not asked.
-        let leader = if self.node.raft.commit_to_current_term() && !self.is_suspended() {
+        let can_read = !self.is_suspended() && !self.status.is_state_lost();
+        let leader = if self.node.raft.commit_to_current_term() && can_read {
             leader
         } else {
             0

@@ -4,6 +4,7 @@
 //! new entries by itself. Entries that must be read from the log are sent from here.
 
 use super::{Core, IN_FLIGHT_MESSAGES_MAX};
+use crate::failure::CoreError;
 use crate::log_storage::AppendReads;
 use crate::machine::StateMachine;
 use holdfast_storage::disk::Disk;
@@ -41,6 +42,22 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.node.mut_store().append_reads = AppendReads::Deferred;
     }
 
+    /// A snapshot takes the place of an unreadable entry only if that entry is applied.
+    pub(super) fn check_unreadable_entry(&mut self) -> Result<(), CoreError> {
+        let store = self.node.store();
+        let (Some(error), index) = (store.read_error.take(), store.unreadable_index.get()) else {
+            return Ok(());
+        };
+        if index > self.applying.applied() {
+            return Err(error.into());
+        }
+        tracing::error!(
+            index,
+            "an applied entry of the raft log is unreadable: members that need it get a snapshot. Check the disk"
+        );
+        Ok(())
+    }
+
     /// Whether to send a follower one more message from the log.
     fn admit_append(&mut self, to: u64) -> bool {
         let raft = &mut self.node.raft;
@@ -52,7 +69,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let is_full = progress.state == ProgressState::Replicate
             && (sent > progress.matched + WINDOW_ENTRIES
                 || store.exceed(progress.matched, sent, WINDOW_BYTES));
-        let is_in_log = (store.log.first_index()..=store.end_index()).contains(&next);
+        let is_in_log = (store.log.first_index()..=store.end_index()).contains(&next)
+            && next > store.unreadable_index.get();
         // A full window also stops the new entries, which raft sends by itself.
         let messages = match is_full {
             true => progress.ins.count().max(1),

@@ -12,20 +12,21 @@ mod propose;
 mod replaced_history;
 mod snapshot;
 mod start;
+mod state_repair;
 
 pub use log_cut::LogAllowance;
 pub use log_job::LogJob;
-pub(crate) use replaced_history::committed_term;
 pub use start::founding_voters;
 
 use crate::conf_state;
 use crate::failure::{CoreError, Failure};
 use crate::log_storage::LogStorage;
 use crate::machine::{Completed, Done, Members, Observer, Outgoing, Progress, StateMachine};
+use crate::message::StateRequest;
 use crate::proposals::Proposals;
 use crate::raft_logger::raft_logger;
 use crate::reads::Reads;
-use crate::snapshots::{Prepared, Transfers};
+use crate::snapshots::{Prepared, StateRepair, Transfers};
 use crate::status::Status;
 use crate::submission::Ticket;
 use crate::waiters::Waiters;
@@ -112,6 +113,12 @@ pub struct Core<M: StateMachine, D: Disk> {
     conditions: Conditions,
     /// A snapshot whose message raft has not accepted yet.
     incoming: Option<(LogPosition, M::Incoming)>,
+    /// Set while this member needs another member's state.
+    repair: Option<StateRepair<M::Incoming>>,
+    /// The last request for this member's state, with its sender, until the next round.
+    state_requested: Option<(u64, StateRequest)>,
+    /// The tick from which such a request may be answered again.
+    next_state_offer_at: u64,
     outbox: Vec<Outgoing<M::View>>,
     last_appends: BTreeMap<u64, flow_control::LastAppend>,
     options: CoreOptions,
@@ -145,6 +152,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     ///
     /// `installed` means that the machine's state is a snapshot that the log may not have recorded,
     /// because the process ended in between.
+    ///
+    /// An empty state beside a used log was lost. The member then asks the others for a snapshot.
     ///
     /// # Errors
     /// [`CoreError`] when log and state do not fit together.
@@ -181,7 +190,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             log.install_snapshot(position, encoded(&members), state)?;
         }
         let mark = log.mark();
-        if applied.index < mark.index && mark.index > 1 {
+        let is_state_lost = !is_new && members.len() == 0 && applied.index == 0;
+        if applied.index < mark.index && mark.index > 1 && !is_state_lost {
             return Err(CoreError::Gap {
                 applied: applied.index,
                 mark: mark.index,
@@ -191,24 +201,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let applied_index = applied.index.max(mark.index);
         let writes = LogWrites::new(log.hard_state());
         let store = LogStorage::new(log, applied_index, members.clone());
-        let config = Config {
-            id: options.member,
-            election_tick: options.election_ticks,
-            heartbeat_tick: options.heartbeat_ticks,
-            applied: applied_index,
-            max_size_per_msg: MESSAGE_BYTES_MAX,
-            max_inflight_msgs: IN_FLIGHT_MESSAGES_MAX,
-            check_quorum: true,
-            pre_vote: options.pre_vote,
-            read_only_option: if is_planted(Defect::ReadByLease) {
-                ReadOnlyOption::LeaseBased
-            } else {
-                ReadOnlyOption::Safe
-            },
-            max_uncommitted_size: UNCOMMITTED_BYTES_MAX,
-            max_committed_size_per_ready: COMMITTED_BYTES_MAX,
-            ..Config::default()
-        };
+        let config = raft_config(&options, applied_index);
         let node = RawNode::new(&config, store, &raft_logger())?;
         let mut core = Core {
             proposals: Proposals::new(options.incarnation),
@@ -224,6 +217,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             transfers: Transfers::default(),
             conditions: Conditions::default(),
             incoming: None,
+            repair: is_state_lost.then(StateRepair::new),
+            state_requested: None,
+            next_state_offer_at: 0,
             outbox: Vec::new(),
             last_appends: BTreeMap::new(),
             options,
@@ -243,9 +239,10 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             let left = (3 * core.options.heartbeat_ticks).min(core.options.election_ticks);
             core.node.raft.election_elapsed = core.options.election_ticks - left;
         }
-        core.status
-            .applied
-            .store(core.node.raft.raft_log.applied, Ordering::Release);
+        match is_state_lost {
+            true => core.status.is_state_lost.store(true, Ordering::Release),
+            false => core.status.applied.store(applied_index, Ordering::Release),
+        }
         core.publish();
         Ok(core)
     }
@@ -302,6 +299,10 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let may_campaign = self.may_campaign();
         self.track_catch_up();
         self.tell_condition();
+        self.ask_for_state();
+        if self.tick_without_campaign() {
+            return self.expire_requests(done);
+        }
         let raft = &mut self.node.raft;
         let (least, span) = (self.options.election_ticks, self.options.election_ticks);
         let random = mix(&[
@@ -471,6 +472,27 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let is_latest = !self.applying.is_late() || self.members.len() == 1;
         let alone = leads && self.is_sole_voter() && is_latest;
         status.leads_alone.store(alone, Ordering::Release);
+    }
+}
+
+fn raft_config(options: &CoreOptions, applied: u64) -> Config {
+    Config {
+        id: options.member,
+        election_tick: options.election_ticks,
+        heartbeat_tick: options.heartbeat_ticks,
+        applied,
+        max_size_per_msg: MESSAGE_BYTES_MAX,
+        max_inflight_msgs: IN_FLIGHT_MESSAGES_MAX,
+        check_quorum: true,
+        pre_vote: options.pre_vote,
+        read_only_option: if is_planted(Defect::ReadByLease) {
+            ReadOnlyOption::LeaseBased
+        } else {
+            ReadOnlyOption::Safe
+        },
+        max_uncommitted_size: UNCOMMITTED_BYTES_MAX,
+        max_committed_size_per_ready: COMMITTED_BYTES_MAX,
+        ..Config::default()
     }
 }
 

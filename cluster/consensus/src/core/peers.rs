@@ -42,6 +42,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         is_late: bool,
         done: &mut Completed<M>,
     ) -> Result<(), MessageFault> {
+        if let Some(repair) = &mut self.repair {
+            repair.note_reachable(from);
+        }
         let result = match message::decode(bytes) {
             Ok(PeerMessage::Raft(message)) if message.msg_type == MessageType::MsgSnapshot => Err(
                 MessageFault::Invalid("a snapshot message came without the snapshot"),
@@ -74,6 +77,13 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 self.hear_condition(from, condition);
                 Ok(())
             }
+            Ok(PeerMessage::StateRequest(request)) => {
+                self.state_requested = Some((from, request));
+                Ok(())
+            }
+            Ok(PeerMessage::StateOffer(_)) => Err(MessageFault::Invalid(
+                "a snapshot message came without the snapshot",
+            )),
             Err(fault) => Err(fault),
         };
         self.count(result)

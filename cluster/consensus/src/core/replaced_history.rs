@@ -8,10 +8,10 @@
 
 use super::Core;
 use crate::failure::CoreError;
+use crate::log_storage::committed_term;
 use crate::machine::{Outgoing, StateMachine};
 use crate::message::{self, PeerMessage};
 use holdfast_storage::disk::Disk;
-use raft::{Raft, Storage};
 use std::collections::BTreeMap;
 
 /// The question to the other members, and their answers.
@@ -94,11 +94,4 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             term: here,
         })
     }
-}
-
-/// The term of a committed entry. The log knows it from the last compacted entry on.
-pub(crate) fn committed_term<S: Storage>(raft: &Raft<S>, index: u64) -> Option<u64> {
-    let log = &raft.raft_log;
-    let known = index > 0 && index <= log.committed && index + 1 >= log.first_index();
-    known.then(|| log.term(index).ok()).flatten()
 }

@@ -1,8 +1,8 @@
 //! Snapshots: made for members that need compacted entries, and installed on this member.
 
-use super::{Core, Io, encoded, fail, snapshot_fault};
+use super::{Core, Io, encoded, snapshot_fault};
 use crate::conf_state;
-use crate::failure::{CoreError, Failure};
+use crate::failure::CoreError;
 use crate::machine::StateMachine;
 use crate::message::{self, MessageFault, PeerMessage};
 use crate::snapshots::Prepared;
@@ -17,22 +17,23 @@ use raft::{SnapshotStatus, StateRole};
 use std::sync::atomic::Ordering;
 
 impl<M: StateMachine, D: Disk> Core<M, D> {
-    /// Whether this member needs the snapshot that a leader's message announces. Called before the
+    /// Whether this member needs the snapshot that a message announces. Called before the
     /// content is received.
     ///
     /// # Errors
     /// [`MessageFault`]: what is wrong with the message.
     pub fn wants(&self, from: u64, message: Bytes) -> Result<bool, MessageFault> {
-        match self.snapshot_message(from, message) {
-            Ok((message, position)) => {
-                let raft = &self.node.raft;
-                Ok(message.term >= raft.term && position.index > raft.raft_log.committed)
-            }
-            Err(fault) => {
-                self.status.refused_messages.fetch_add(1, Ordering::Relaxed);
-                Err(fault)
-            }
+        let raft = &self.node.raft;
+        let is_wanted = match message::decode(message.clone()) {
+            Ok(PeerMessage::StateOffer(offer)) => self.wants_state(offer),
+            _ => self.snapshot_message(from, message).map(|(message, at)| {
+                message.term >= raft.term && at.index > raft.raft_log.committed
+            }),
+        };
+        if is_wanted.is_err() {
+            self.status.refused_messages.fetch_add(1, Ordering::Relaxed);
         }
+        is_wanted
     }
 
     pub(super) fn snapshot_message(
@@ -83,6 +84,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         message: Bytes,
         incoming: M::Incoming,
     ) -> Result<bool, MessageFault> {
+        if let PeerMessage::StateOffer(offer) = message::decode(message.clone())? {
+            return self.take_state(offer, incoming);
+        }
         let (message, position) = self.snapshot_message(from, message)?;
         let state = message.get_snapshot().get_metadata().get_conf_state();
         // Checked before anything is replaced.
@@ -219,16 +223,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         machine
             .recorded()
             .map_err(|reason| snapshot_fault(position, reason))?;
-        self.node.mut_store().members = self.members.clone();
-        self.status.installed.fetch_add(1, Ordering::Relaxed);
         self.applying.installed(position.index);
-        self.status.applied.store(position.index, Ordering::Release);
-        // It is unknown whether the snapshot includes the proposals in flight.
-        fail(
-            self.proposals.take_waiting(),
-            Failure::LeaderChanged,
-            io.done,
-        );
+        self.finish_install(position, io);
         Ok(())
     }
 }

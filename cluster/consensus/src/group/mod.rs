@@ -246,6 +246,11 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         taken
     }
 
+    /// Asks the other members for a newer state; see [`Core::request_snapshot`].
+    pub fn request_snapshot(&self) {
+        self.core.lock().request_snapshot();
+    }
+
     /// Reports the result of sending a snapshot; see [`Core::snapshot_sent`].
     pub fn snapshot_sent(&self, to: u64, installed: bool) {
         self.task(Task::SnapshotSent(to, installed));

@@ -36,6 +36,7 @@ pub(crate) struct Cluster {
     pub(crate) hung: BTreeSet<u64>,
     pub(crate) incarnations: u64,
     pub(crate) snapshots: usize,
+    pub(crate) drops_snapshots: bool,
     /// Bytes of all delivered messages.
     pub(crate) sent_bytes: usize,
     /// Bytes of log for members that were sent no snapshot.
@@ -166,6 +167,7 @@ impl Cluster {
                     member.core.receive(from, bytes, &mut member.done).unwrap();
                     self.work(to);
                 }
+                Packet::Snapshot(..) if self.drops_snapshots => {}
                 Packet::Snapshot(message, view) => {
                     self.snapshots += 1;
                     assert!(member.core.wants(from, message.clone()).unwrap());

@@ -5,6 +5,7 @@ mod flow_control;
 mod harness;
 mod hung_disks;
 mod log;
+mod state_repair;
 
 use crate::machine::{LEARNER, LONG, REMOVE, VOTER};
 use bytes::Bytes;
