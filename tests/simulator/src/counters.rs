@@ -101,6 +101,8 @@ counters! {
     torn_tails,
     /// Permanently lost disks.
     lost_disks,
+    /// Lost stores that a snapshot has replaced.
+    stores_repaired,
     /// Temporary pauses of a process.
     pauses,
     /// Network partitions, in one or both directions.

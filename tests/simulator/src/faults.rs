@@ -21,6 +21,7 @@ enum Fault {
     Pause,
     Transfer,
     LoseDisk,
+    LoseStore,
 }
 
 impl World {
@@ -48,6 +49,7 @@ impl World {
                 Fault::SlowDisk,
                 Fault::FullStore,
                 Fault::LostSync,
+                Fault::LoseStore,
             ]);
         }
         if plan.pauses {
@@ -123,6 +125,7 @@ impl World {
                 }
             }
             Fault::LoseDisk => self.lose_disk(place),
+            Fault::LoseStore => self.lose_store(place),
         }
     }
 
@@ -212,6 +215,27 @@ impl World {
         }
     }
 
+    /// Destroys a member's store, but not its log. Other members keep theirs meanwhile.
+    fn lose_store(&mut self, place: usize) {
+        let leader = self
+            .leader()
+            .and_then(|leader| self.nodes[leader].process.as_ref());
+        let voters = leader.map_or(0, |leader| leader.members().voters.len());
+        let is_other_lost = self
+            .nodes
+            .iter()
+            .any(|node| node.lost || node.is_store_lost);
+        if voters < 3 || is_other_lost || !self.nodes[place].runs() || self.nodes[place].retired {
+            return;
+        }
+        let id = self.nodes[place].id;
+        self.trace(|_| format!("member {id} loses its store"));
+        self.crash(place);
+        let node = &mut self.nodes[place];
+        (node.store, node.founding) = Default::default();
+        node.is_store_lost = true;
+    }
+
     /// Destroys a member's disk. The member must be removed and a new one added. Affects only a
     /// minority of the members.
     fn lose_disk(&mut self, place: usize) {
@@ -235,7 +259,8 @@ impl World {
         // A pending membership change could remove another voter.
         let quiet = self.now > self.admin.changed_at + 30 * SECOND;
         let enough = voters.len() >= 5 || (voters.len() >= 3 && quiet);
-        if lost || !enough || self.nodes[place].retired || place == leader {
+        let is_repairing = self.nodes.iter().any(|node| node.is_store_lost);
+        if lost || is_repairing || !enough || self.nodes[place].retired || place == leader {
             return;
         }
         let id = self.nodes[place].id;

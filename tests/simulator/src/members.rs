@@ -80,7 +80,7 @@ impl World {
         } else if members.len() > 1 && self.random.percent(40) {
             let all: Vec<u64> = members.iter().map(|member| member.id).collect();
             let id = *self.random.pick(&all);
-            if members.voters() == [id] {
+            if members.voters() == [id] || self.nodes.iter().any(|node| node.is_store_lost) {
                 return;
             }
             Command::MemberRemove { id }

@@ -424,6 +424,8 @@ pub(crate) struct Node {
     pub(crate) leaving: bool,
     /// The disk was destroyed.
     pub(crate) lost: bool,
+    /// The store was destroyed, and no snapshot has replaced it yet.
+    pub(crate) is_store_lost: bool,
     pub(crate) full_disk: bool,
     /// Number of injected disk errors. They explain errors of the process.
     pub(crate) faults: u32,
@@ -451,6 +453,7 @@ impl Node {
             told_term: 0,
             leaving: false,
             lost: false,
+            is_store_lost: false,
             full_disk: false,
             faults: 0,
             tick_generation: 0,

@@ -283,6 +283,12 @@ impl World {
         if leader != 0 {
             truth.leads(id, term, leader);
         }
+        if !status.is_state_lost() && std::mem::take(&mut self.nodes[place].is_store_lost) {
+            truth.counters.stores_repaired += 1;
+        }
+        if status.is_state_lost() && leader == id {
+            truth.violated(|| format!("member {id} leads without a state"));
+        }
         if status.applied() != applied && status.applied() > 1 {
             let told = status.applied();
             truth.violated(|| format!("member {id} has applied {applied} and says {told}"));

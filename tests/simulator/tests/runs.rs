@@ -31,6 +31,7 @@ fn no_seed_violates_anything() {
         total.member_changes,
         total.power_cuts,
         total.torn_tails,
+        total.stores_repaired,
         total.indexes_unloaded,
         total.queued_commands,
         total.backlogs_restored,
