@@ -12,4 +12,5 @@ pub(crate) mod persister;
 pub(crate) mod quota_alarms;
 mod reclaimer;
 pub(crate) mod spare_segments;
+pub(crate) mod store_repair;
 pub(crate) mod tasks;

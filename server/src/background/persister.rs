@@ -3,6 +3,7 @@
 
 use super::log_keys::LogKeys;
 use super::reclaimer::{Reclaimer, report_erasures};
+use super::store_repair::StoreRepair;
 use holdfast_node::Node;
 use holdfast_replica::{CheckpointError, Checkpointer};
 use holdfast_threads::lower_thread_priority;
@@ -53,6 +54,7 @@ impl Persister {
         &self,
         node: &Node,
         mut checkpointer: Checkpointer,
+        mut store_repair: StoreRepair,
     ) -> Result<(), CheckpointError> {
         lower_thread_priority();
         let mut offered_at = None;
@@ -81,7 +83,8 @@ impl Persister {
             if is_early {
                 reclaimer.checkpointed(checkpointed_at.elapsed());
             }
-            log_keys.has_erased |= report_erasures(node);
+            store_repair.step(node)?;
+            log_keys.has_erased |= !store_repair.delays_erasures() && report_erasures(node);
             store.adapt_cache(begun.elapsed());
             report(node, &checkpointer);
             node.store.measure_disks();

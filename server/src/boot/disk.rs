@@ -120,25 +120,26 @@ impl Directory {
         Ok(log)
     }
 
-    /// `is_alone`: this member was the only initial member of the raft group.
+    pub(super) fn store_options(&self, config: &Config) -> Result<StoreOptions, BootError> {
+        Ok(StoreOptions {
+            level: self.data_dir.level()?,
+            cache_bytes: config.value_cache_bytes,
+            grown_cache_bytes: config.value_cache_max_bytes,
+            // See `set_aside_if_repairable`, which also covers invalid state records.
+            may_set_aside: false,
+            keyring: self.keyring.clone(),
+            ..StoreOptions::default()
+        })
+    }
+
     pub(super) fn open_store(
         &self,
         config: &Config,
         identity: &Identity,
         log: &RaftLog<RealDisk>,
-        is_alone: bool,
     ) -> Result<(Store, Opened), BootError> {
-        let options = StoreOptions {
-            cache_bytes: config.value_cache_bytes,
-            grown_cache_bytes: config.value_cache_max_bytes,
-            level: self.data_dir.level()?,
-            // The store can be rebuilt only from a log that starts at the first entry.
-            may_set_aside: log.mark().index <= 1 && is_alone,
-            keyring: self.keyring.clone(),
-            ..StoreOptions::default()
-        };
         let store_dir = self.data_dir.store_dir();
-        let (store, opened) = Store::open(&store_dir, options)?;
+        let (store, opened) = Store::open(&store_dir, self.store_options(config)?)?;
         let is_new = log.hard_state().vote == 0 && log.last_index() <= FOUNDING_INDEX;
         if self.known.is_some() && is_new && opened.applied.index <= FOUNDING_INDEX {
             bootstrap::tell_if_founded_otherwise(config, identity);
@@ -146,9 +147,6 @@ impl Directory {
         if self.known.is_none() && opened.applied.index > FOUNDING_INDEX {
             // For example after an interrupted restore.
             return Err(self.without_identity());
-        }
-        if let Some(path) = &opened.set_aside {
-            tracing::error!(path = %path.display(), "the store was damaged and moved aside; rebuilding it from the raft log");
         }
         Ok((store, opened))
     }

@@ -43,6 +43,17 @@ pub(crate) enum BootError {
         path.display()
     )]
     StoreLost { path: PathBuf },
+    #[error(
+        "{damage}. The store is not repaired, because {reason}. If other members have the data, replace this member. Otherwise restore a backup"
+    )]
+    StoreDamaged {
+        damage: Box<BootError>,
+        reason: String,
+    },
+    #[error(
+        "{0}. Remove the member from the cluster, delete its data directory, and add it again as a new one. If it is the only member, restore a backup"
+    )]
+    LogDamaged(LogError),
     #[error(transparent)]
     Store(#[from] OpenError),
     #[error(transparent)]

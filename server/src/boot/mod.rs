@@ -3,10 +3,12 @@
 mod disk;
 mod errors;
 pub(crate) mod keyring;
+mod repair;
 mod state;
 
 pub(crate) use disk::FOUNDING_INDEX;
 
+use crate::background::store_repair::StoreRepair;
 use crate::calls::MESSAGE_OVERHEAD_BYTES;
 use crate::metrics::Metrics;
 use crate::security::tls;
@@ -48,6 +50,7 @@ use holdfast_storage::disk::RealDisk;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::RaftLog;
 use keyring::KeyringKey;
+use repair::Damage;
 use state::Beginning;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -75,6 +78,8 @@ pub(crate) struct Booted {
     pub(crate) hub: Hub,
     /// For the thread that writes to the store.
     pub(crate) checkpointer: Checkpointer,
+    /// For the same thread.
+    pub(crate) store_repair: StoreRepair,
 }
 
 /// Opens the member's files and creates the shared state of its threads. Only the audit log and the
@@ -97,6 +102,7 @@ pub(crate) fn boot(
         opened,
         clock,
         audit: (auditor, audit_key),
+        damage,
     } = restore(&config, key)?;
     let traces = start_traces(&config, &identity, metrics)?;
     let machine_options = machine.options().clone();
@@ -175,6 +181,7 @@ pub(crate) fn boot(
         config,
     });
     Ok(Booted {
+        store_repair: damage.report(&node, &data_dir)?,
         node,
         data_dir,
         hub: replica.hub,
@@ -233,6 +240,7 @@ struct Restored {
     opened: Opened,
     clock: Clock,
     audit: (Auditor, NodeKey),
+    damage: Damage,
 }
 
 /// Opens the data directory, determines the member's identity and restores its state.
@@ -245,14 +253,18 @@ fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootErr
         to_write,
         mut contacts,
     } = bootstrap::identify(config, &directory.data_dir, &security)?;
-    let log = directory.open_log(config)?;
+    let (log, was_log_cut) = directory.open_or_cut_log(config)?;
     let is_alone = holdfast_consensus::founding_voters(&log) == [identity.member];
     if founding.is_empty() && is_alone {
         // The initial membership, in case the store must be rebuilt. The log of a group with
         // several initial members does not contain all of it.
         founding = vec![bootstrap::alone(config, &identity)];
     }
-    let (store, opened) = directory.open_store(config, &identity, &log, is_alone)?;
+    // Damage is handled below, together with that of the state records.
+    let store = match directory.open_store(config, &identity, &log) {
+        Err(error) if !error.is_store_damage() => return Err(error),
+        store => store,
+    };
     // Start the audit log first: if it fails, no cluster may have been created and no member
     // removed.
     let audit = start_audit(config, &identity, &directory)?;
@@ -262,8 +274,19 @@ fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootErr
         founding,
         to_write,
     };
-    let machine = directory.restore(config, beginning, &log, (store, &opened), clock)?;
-    if machine.tenants().members().is_empty() && contacts.is_empty() {
+    let load = |(store, opened): (_, Opened)| {
+        let machine = directory.restore(config, beginning.clone(), &log, (store, &opened), clock);
+        machine.map(|machine| (machine, opened))
+    };
+    let (machine, opened) = store.and_then(load).or_else(|error| {
+        directory.set_aside_if_repairable(config, &log, is_alone, error)?;
+        load(directory.open_store(config, &identity, &log)?)
+    })?;
+    let is_empty = machine.tenants().members().is_empty();
+    let members_before_loss = is_empty
+        .then(|| directory.repair_peers(config, &log).ok())
+        .flatten();
+    if is_empty && members_before_loss.is_none() && contacts.is_empty() {
         contacts = bootstrap::contacts(config, &identity, &security)?;
     }
     Ok(Restored {
@@ -276,6 +299,10 @@ fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootErr
         opened,
         clock,
         audit,
+        damage: Damage {
+            members_before_loss,
+            was_log_cut,
+        },
     })
 }
 

@@ -1,9 +1,10 @@
 //! Restores the replicated state from the store, and handles `--force-new-cluster`.
 
-use super::disk::Directory;
+use super::disk::{Directory, FOUNDING_INDEX};
 use super::errors::BootError;
 use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, Profile};
+use holdfast_consensus::CoreError;
 use holdfast_node::state::clock::Clock;
 use holdfast_state::{Machine, MachineOptions, Member};
 use holdfast_storage::backend::{Opened, Store};
@@ -18,6 +19,7 @@ use std::sync::Arc;
 const LEASE_CHECKPOINT_INTERVAL: Millis = Millis(10_000);
 
 /// The identity and initial membership that the state is restored with.
+#[derive(Clone)]
 pub(super) struct Beginning<'a> {
     pub(super) identity: &'a Identity,
     pub(super) founding: Vec<Member>,
@@ -56,12 +58,7 @@ impl Directory {
         }
         let mut machine = Machine::restore(Arc::new(store), opened.applied, options, clock.now())?;
         machine.quarantine_by_name(config.quarantine_tenants.clone());
-        if machine.tenants().members().is_empty() && log.last_index() > 0 {
-            // A member has no entries before it knows its cluster's members.
-            return Err(BootError::StoreLost {
-                path: self.data_dir.store_dir(),
-            });
-        }
+        self.check_store_fits_log(config, log, &machine, opened)?;
         if machine.tenants().members().len() != 1 {
             // Checked at each start: without TLS, any client of the peer port can impersonate a
             // member.
@@ -79,6 +76,33 @@ impl Directory {
             self.data_dir.write_identity(&identity)?;
         }
         Ok(machine)
+    }
+
+    /// Accepts an empty store beside a used log only during a repair. Otherwise its disk may just
+    /// not be mounted.
+    fn check_store_fits_log(
+        &self,
+        config: &Config,
+        log: &RaftLog<RealDisk>,
+        machine: &Machine,
+        opened: &Opened,
+    ) -> Result<(), BootError> {
+        let (applied, mark) = (opened.applied.index, log.mark().index);
+        // A member has no entries before it knows its cluster's members.
+        if machine.tenants().members().is_empty() && log.last_index() > 0 {
+            let lost = BootError::StoreLost {
+                path: self.data_dir.store_dir(),
+            };
+            if applied > 0
+                || self.data_dir.damaged_stores()?.is_empty()
+                || self.repair_peers(config, log).is_err()
+            {
+                return Err(lost);
+            }
+        } else if applied < mark && mark > FOUNDING_INDEX {
+            return Err(CoreError::Gap { applied, mark }.into());
+        }
+        Ok(())
     }
 
     /// Makes this member the only one of its cluster (`--force-new-cluster`), unless an earlier

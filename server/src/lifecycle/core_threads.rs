@@ -6,6 +6,7 @@ use super::{AnyError, chain};
 use crate::background::compaction::remove_compacted;
 use crate::background::idle_tenants::unload_indexes;
 use crate::background::persister::Persister;
+use crate::background::store_repair::StoreRepair;
 use crate::background::{backlogs, spare_segments};
 use holdfast_continuous_backup::Uploader;
 use holdfast_node::Node;
@@ -38,6 +39,7 @@ impl CoreThreads {
         node: &Arc<Node>,
         mut hub: Hub,
         checkpointer: Checkpointer,
+        store_repair: StoreRepair,
         uploader: Option<Arc<Uploader>>,
         failed: &UnboundedSender<String>,
     ) -> Result<CoreThreads, AnyError> {
@@ -75,7 +77,7 @@ impl CoreThreads {
         let persister = Arc::new(Persister::new());
         let persist = persister.clone();
         let persisting = spawn("persist", failed, move || {
-            Ok(persist.run(&persisting, checkpointer)?)
+            Ok(persist.run(&persisting, checkpointer, store_repair)?)
         })?;
         Ok(CoreThreads {
             threads,

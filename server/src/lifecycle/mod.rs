@@ -191,6 +191,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         data_dir,
         hub,
         checkpointer,
+        store_repair,
     } = boot::boot(
         config.clone(),
         key,
@@ -210,7 +211,14 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     let listeners = client_sockets.listeners(tls.as_ref())?;
     tell_when_certificates_expire(&node, &metrics, tls.as_deref());
     let uploader = continuous_backup::start_uploads(&node, archive, &metrics.registry)?;
-    let core_threads = CoreThreads::start(&node, hub, checkpointer, uploader.clone(), &failed)?;
+    let core_threads = CoreThreads::start(
+        &node,
+        hub,
+        checkpointer,
+        store_repair,
+        uploader.clone(),
+        &failed,
+    )?;
     crate::moves::start(&node, fleet_socket, tls.clone(), uploader.clone())?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

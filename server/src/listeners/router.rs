@@ -279,7 +279,8 @@ impl Router {
         }
         let node = connection.node();
         let has_users = connection.tenant.auth().is_enabled();
-        if !node.lifecycle.is_ready() && node.settings().initial_auth && !has_users {
+        let expects_users = node.settings().initial_auth || node.raft.status.is_state_lost();
+        if !node.lifecycle.is_ready() && expects_users && !has_users {
             // Access cannot be checked before the initial setup has enabled authentication.
             let status = http::StatusCode::SERVICE_UNAVAILABLE;
             let reason = waits_for(node);

@@ -55,6 +55,14 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Whether the store's files are at fault, and not the process or its keys.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            OpenError::Io { source, .. } => is_damage(source),
+            other => matches!(other, OpenError::Damaged { .. }),
+        }
+    }
+
     /// Resolves the path now, because it cannot be resolved after the store is closed.
     pub(super) fn shown(mut self) -> OpenError {
         let (OpenError::Io { path, .. }
@@ -156,6 +164,13 @@ pub enum ReadError {
         /// The cause.
         source: io::Error,
     },
+}
+
+impl ReadError {
+    /// Whether the catalog's files are at fault, and not the process or its keys.
+    pub fn is_catalog_damage(&self) -> bool {
+        matches!(self, ReadError::Io { source, .. } if is_damage(source))
+    }
 }
 
 /// Why staged rows could not be written to disk. They stay staged and readable.

@@ -29,6 +29,22 @@ pub enum RepairError {
 }
 
 impl Store {
+    /// Stops all writes if a read has met damage in the catalog. Only for the persister thread.
+    ///
+    /// # Errors
+    /// [`PersistError::Stopped`] in that case.
+    pub fn check_catalog(&self) -> Result<(), PersistError> {
+        let Writer::Files(writer) = &mut self.persister.lock().writer else {
+            return Ok(());
+        };
+        let damage = writer.engine.contents.read().catalog_damage.get().cloned();
+        damage.map_or(Ok(()), |damage| {
+            Err(writer.stop(format!(
+                "its catalog is damaged, which the next start repairs: {damage}"
+            )))
+        })
+    }
+
     /// The damage that the start, reads and writes have found in the segments in use.
     pub fn damage(&self) -> Vec<Damage> {
         match self.staged.engine() {

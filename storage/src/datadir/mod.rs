@@ -12,6 +12,7 @@
 //! ```
 
 mod checks;
+mod damaged_stores;
 mod encryption;
 #[cfg(test)]
 mod encryption_tests;
@@ -19,12 +20,15 @@ mod errors;
 mod format;
 mod identity;
 mod locks;
+mod peers_file;
 #[cfg(test)]
 mod tests;
 
+pub use damaged_stores::DamagedStore;
 pub use encryption::{EncryptError, encrypt};
 pub use errors::{DataDirError, LookError};
 pub use identity::{Identity, IdentityError, Profile};
+pub use peers_file::PeersFile;
 
 use crate::level::FIRST_LEVEL;
 use errors::io_error;

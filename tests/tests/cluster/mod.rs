@@ -23,6 +23,7 @@ mod replaced_history;
 mod restore;
 mod situations;
 mod start;
+mod store_repair;
 #[cfg(target_os = "linux")]
 mod verdicts;
 

@@ -9,7 +9,7 @@ use holdfast_state::{DEFAULT_TENANT, Tenant};
 use std::net::SocketAddr;
 
 /// RPC names of these records in audit rules.
-pub(super) const PEER_RPCS: [&str; 3] = [INTRODUCE, FORWARD, MOVE];
+pub(super) const PEER_RPCS: [&str; 4] = [INTRODUCE, FORWARD, MOVE, REPAIR];
 const INTRODUCE: &str = "Peer/Introduce";
 const FORWARD: &str = "Peer/Forward";
 const MOVE: &str = "Peer/Move";
@@ -92,6 +92,18 @@ impl PeerAudit {
     /// Records a step of a quarantine or a repair, for the platform and for the tenant.
     pub fn repair(&self, tenant: &Tenant, what: &str) {
         self.record_for_both(REPAIR, tenant, what);
+    }
+
+    /// Records a step of the repair of this member's whole store or log.
+    pub fn member_repair(&self, what: &str) {
+        self.record(
+            REPAIR,
+            (DEFAULT_TENANT, None),
+            None,
+            None,
+            what,
+            Outcome::Ok,
+        );
     }
 
     fn record_for_both(&self, rpc: &str, tenant: &Tenant, what: &str) {

@@ -72,7 +72,7 @@ pub async fn keep_contacts(node: &Node) {
                 continue;
             }
         }
-        let members = node.state.tenants.members();
+        let members = node.peer_members();
         let news = news(&members, node.identity.member, answers);
         let found: Vec<_> = news.iter().map(|told| format!("{:x}", told.id)).collect();
         if heard.replace(news) {
@@ -91,7 +91,7 @@ pub async fn keep_contacts(node: &Node) {
 /// themselves.
 async fn ask_members(node: &Node) -> Vec<Description> {
     let net = &node.cluster.net;
-    let members = node.state.tenants.members();
+    let members = node.peer_members();
     let asked = net.connected().into_iter();
     let asked = asked.filter(|id| members.get(*id).is_some());
     let answers = join_all(asked.map(|id| net.describe(id, ANSWER_MAX))).await;
@@ -112,7 +112,7 @@ async fn ask_by_flags(node: &Node) -> Vec<Description> {
         })
     });
     let answers = join_all(asked).await.into_iter().flatten();
-    let members = node.state.tenants.members();
+    let members = node.peer_members();
     let is_told = config.initial_cluster_state == ClusterState::Existing;
     answers
         .filter(|(answer, proven)| may_introduce(&members, answer, *proven, is_told))

@@ -36,6 +36,9 @@ impl Handler {
     }
 
     fn tenant(&self, id: u32) -> Result<Arc<Tenant>, Status> {
+        if self.node.raft.status.is_state_lost() {
+            return Err(Status::unavailable("its store is damaged"));
+        }
         let tenant = self.node.state.tenants.get(TenantId(id));
         tenant.ok_or_else(|| Status::not_found("unknown tenant"))
     }
@@ -52,7 +55,7 @@ impl Handler {
 
 impl PeerHandler for Handler {
     fn check(&self, hello: &Hello) -> Result<Known, Refusal> {
-        let members = self.node.state.tenants.members();
+        let members = self.node.peer_members();
         if members.is_removed(hello.from) {
             return Err(Refusal::Removed);
         }
@@ -282,6 +285,9 @@ impl PeerHandler for Handler {
     }
 
     fn quarantines(&self) -> Vec<u32> {
+        if self.node.raft.status.is_state_lost() {
+            return vec![super::quarantines::ALL_TENANTS];
+        }
         self.node.unusable_tenants().iter().map(|id| id.0).collect()
     }
 

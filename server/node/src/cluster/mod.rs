@@ -43,6 +43,7 @@ use holdfast_peer::{PeerAddress, PeerVersion};
 use holdfast_state::Membership;
 use holdfast_storage::level::{LevelError, newest_level};
 use state::TimeoutCause;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -129,8 +130,24 @@ impl Node {
         }
     }
 
+    /// The members that this one connects to and accepts. Without a store, these are the last known.
+    fn peer_members(&self) -> Arc<Membership> {
+        let (members, before) = (
+            self.state.tenants.members(),
+            self.cluster.members_before_loss.get(),
+        );
+        before
+            .filter(|_| members.is_empty())
+            .cloned()
+            .unwrap_or(members)
+    }
+
     /// Applies a membership to the peer connections at once.
     pub fn take_members(&self, members: &Membership) {
+        let before = self.cluster.members_before_loss.get();
+        let members = before
+            .filter(|_| members.is_empty())
+            .map_or(members, Arc::as_ref);
         let me = self.identity.member;
         let learner = members.get(me).is_none_or(|member| member.is_learner);
         self.cluster.learner.store(learner, Ordering::Relaxed);

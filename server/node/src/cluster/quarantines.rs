@@ -11,6 +11,9 @@ use std::time::Duration;
 
 const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// In a member's list of quarantines, this says that its whole store waits for a repair. No tenant
+/// has this id, because it has the staging bit.
+pub(super) const ALL_TENANTS: u32 = u32::MAX;
 
 impl Node {
     /// The members that have no usable copy, for each tenant with such a member.
@@ -118,7 +121,10 @@ impl Node {
     pub async fn refresh_quarantines(&self) {
         let cluster = &self.cluster;
         let ask = async |peer| {
-            if let Ok(ids) = cluster.net.quarantines(peer, PEER_TIMEOUT).await {
+            if let Ok(mut ids) = cluster.net.quarantines(peer, PEER_TIMEOUT).await {
+                if ids == [ALL_TENANTS] {
+                    ids = self.state.tenants.all().iter().map(|it| it.id.0).collect();
+                }
                 cluster
                     .peer_quarantines
                     .lock()

@@ -13,6 +13,9 @@ pub fn waits_for(node: &Node) -> String {
         return "the other members reject this member because its certificate is revoked"
             .to_owned();
     }
+    if node.raft.status.is_state_lost() {
+        return "the store was damaged: waiting for a snapshot from another member. Start all members. If none has a sound store, restore a backup".to_owned();
+    }
     let (members, me) = (node.state.tenants.members(), node.identity.member);
     let connected = node.cluster.net.connected();
     if members.is_empty() {

@@ -13,7 +13,7 @@ impl Node {
         refusals.insert(refused_by);
         let accepted_by = cluster.net.connected();
         let is_lost = *cluster.without_leader.borrow();
-        let voters = self.state.tenants.members().voters();
+        let voters = self.peer_members().voters();
         let me = self.identity.member;
         is_out(&voters, me, &refusals, &accepted_by, is_lost)
     }
@@ -30,7 +30,7 @@ impl Node {
         if !is_news {
             return;
         }
-        let (voters, me) = (self.state.tenants.members().voters(), self.identity.member);
+        let (voters, me) = (self.peer_members().voters(), self.identity.member);
         let is_out = is_out(&voters, me, &revoked_by, &[], false);
         if cluster.revoked.swap(is_out, Ordering::Relaxed) != is_out && is_out {
             // Wakes the streams, which then check `is_revoked`.

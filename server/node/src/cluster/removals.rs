@@ -41,7 +41,7 @@ impl Node {
                 return self.state.tenants.members().is_removed(member);
             }
         }
-        let (me, members) = (self.identity.member, self.state.tenants.members());
+        let (me, members) = (self.identity.member, self.peer_members());
         let others = members
             .iter()
             .filter(|other| other.id != me && other.id != member);

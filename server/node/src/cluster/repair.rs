@@ -61,6 +61,9 @@ async fn detect(node: &Arc<Node>) {
             let node = node.clone();
             // This fails only at shutdown.
             let _ = spawn_blocking(move || {
+                if node.config.auto_repair && node.state.backlogs.needs_snapshot() {
+                    node.raft.group.request_snapshot();
+                }
                 if node.with_machine(Machine::record_quarantines) {
                     node.sync_store();
                 }

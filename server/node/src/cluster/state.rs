@@ -24,6 +24,8 @@ pub struct Cluster {
     pub machine_options: MachineOptions,
     /// Peers to connect to while the membership is unknown.
     pub contacts: Vec<PeerAddress>,
+    /// The members from before the loss of the store, if this process has started without one.
+    pub members_before_loss: OnceLock<Arc<Membership>>,
     /// Members that are missing in the local membership.
     pub discovered_peers: DiscoveredPeers,
     /// The last term in which this member applied everything that the leader had committed.
@@ -91,6 +93,7 @@ impl Cluster {
             tls,
             machine_options,
             contacts,
+            members_before_loss: OnceLock::new(),
             discovered_peers: DiscoveredPeers::default(),
             in_step: AtomicU64::new(0),
             refusals: Mutex::default(),

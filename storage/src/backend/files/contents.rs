@@ -8,7 +8,7 @@ use super::{
 use crate::{
     backend::{
         anchor::shown,
-        errors::{Damage, ReadError},
+        errors::{Damage, ReadError, is_damage},
     },
     types::TenantId,
 };
@@ -17,7 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
 };
 
 /// How a store uses its disk. Lengths are those in the files, after compression.
@@ -42,6 +42,8 @@ pub(in crate::backend) struct Contents {
     /// records stay as they are. No row of their tenants can be read.
     pub(super) unopened: Arc<BTreeMap<SegmentId, Damage>>,
     pub(super) catalog: CatalogView,
+    /// The first damage that a read of the catalog has met, through any view.
+    pub(in crate::backend) catalog_damage: Arc<OnceLock<String>>,
 }
 
 impl Contents {
@@ -76,6 +78,11 @@ impl Contents {
         prefix: &[u8],
     ) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
         let records = self.catalog.records(super::catalog::Kind::State, prefix);
+        if let Err(error) = &records
+            && is_damage(error)
+        {
+            self.catalog_damage.get_or_init(|| error.to_string());
+        }
         records.map_err(|source| ReadError::Io {
             path: shown(self.catalog.path()),
             source,

@@ -92,6 +92,7 @@ pub(in crate::backend) fn open(
             .collect(),
         unopened: Arc::new(unopened.clone()),
         catalog: view,
+        catalog_damage: Arc::default(),
     };
     let mut writer = FileWriter {
         engine: Arc::new(FileEngine {

@@ -88,6 +88,16 @@ impl IncomingState {
         })
     }
 
+    /// Whether it has a tenant in quarantine of which `tenants` has a usable copy.
+    pub fn lacks_copy_in(&self, tenants: &Tenants) -> bool {
+        self.state.tenants.iter().any(|(id, stored)| {
+            stored.quarantine.is_some()
+                && tenants
+                    .get(*id)
+                    .is_some_and(|own| !own.quarantine.is_active())
+        })
+    }
+
     /// The members at that position.
     pub fn members(&self) -> &Membership {
         &self.state.members

@@ -1,6 +1,6 @@
 //! A member as it is stored (`docs/internals/formats.md`, "State records").
 
-use super::{MEMBER_URLS_MAX, Member, MemberVersion};
+use super::{MEMBER_URLS_MAX, Member, MemberVersion, Membership};
 use bytes::{Buf, BufMut, Bytes};
 
 /// Why bytes are not a member's record.
@@ -25,6 +25,30 @@ const LEARNER: u8 = 1;
 const WANTS_VOTE: u8 = 2;
 /// The member's key is at the end.
 const HAS_KEY: u8 = 4;
+
+impl Membership {
+    /// The present members, each as `id u64 | length u32 | record`, little endian.
+    pub fn encode_list(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for member in self.iter() {
+            let record = member.encode();
+            out.put_u64_le(member.id);
+            out.put_u32_le(record.len() as u32);
+            out.put_slice(&record);
+        }
+        out
+    }
+
+    /// The reverse of [`Membership::encode_list`]; `None` for invalid bytes.
+    pub fn decode_list(mut bytes: &[u8]) -> Option<Membership> {
+        let mut members = Vec::new();
+        while !bytes.is_empty() {
+            let (id, length) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
+            members.push(Member::decode(id, bytes.split_off(..length as usize)?).ok()?);
+        }
+        Membership::assemble(members, []).ok()
+    }
+}
 
 impl Member {
     /// The record's value; the id is its key.

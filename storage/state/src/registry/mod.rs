@@ -244,6 +244,11 @@ impl Registry {
         id <= self.last && !self.records.contains_key(&id)
     }
 
+    /// Whether any tenant was ever removed.
+    pub fn has_former(&self) -> bool {
+        (TenantId::DEFAULT.0..=self.last.0).any(|id| self.is_former(TenantId(id)))
+    }
+
     /// The deleted tenants whose data may be removed at `now`, in seconds since the epoch.
     pub fn purged_by(&self, now: u64) -> Vec<TenantId> {
         let is_over = |record: &TenantRecord| record.purged_at.is_some_and(|at| at <= now);

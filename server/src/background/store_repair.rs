@@ -1,0 +1,112 @@
+//! The persister's part in the repair of a whole store (`docs/internals/store-repair.md`).
+
+use holdfast_login::unix_now;
+use holdfast_node::Node;
+use holdfast_state::Membership;
+use holdfast_storage::backend::PersistError;
+use holdfast_storage::datadir::{DamagedStore, PeersFile};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a damaged store is kept for diagnosis: long enough for a weekend.
+const RETENTION_SECS: u64 = 3 * 86_400;
+/// The pause after a file could not be written or removed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) struct StoreRepair {
+    damaged_stores: Vec<DamagedStore>,
+    /// The members in the file `peers`.
+    recorded: Arc<Membership>,
+    awaits_snapshot: bool,
+    retry_at: Instant,
+}
+
+impl StoreRepair {
+    /// Audits what the start has found.
+    pub(crate) fn new(
+        node: &Node,
+        damaged_stores: Vec<DamagedStore>,
+        was_log_cut: bool,
+    ) -> StoreRepair {
+        let (audit, awaits_snapshot) = (&node.cluster.audit, node.raft.status.is_state_lost());
+        if was_log_cut {
+            audit.member_repair("a damaged part of the raft log was cut away");
+        }
+        if awaits_snapshot {
+            audit.member_repair("the store is damaged, and waits for a snapshot");
+        }
+        StoreRepair {
+            damaged_stores,
+            recorded: Arc::default(),
+            awaits_snapshot,
+            retry_at: Instant::now(),
+        }
+    }
+
+    /// Whether no erasure may end, because a damaged store may have the tenant's data.
+    pub(super) fn delays_erasures(&self) -> bool {
+        !self.damaged_stores.is_empty()
+    }
+
+    /// Fails if the process should end, so that its next start repairs the catalog.
+    pub(super) fn step(&mut self, node: &Node) -> Result<(), PersistError> {
+        if !node.raft.status.is_state_lost() && std::mem::take(&mut self.awaits_snapshot) {
+            tracing::warn!("repaired the store with another member's snapshot");
+            node.cluster
+                .audit
+                .member_repair("the store was repaired with a snapshot");
+        }
+        if Instant::now() >= self.retry_at {
+            self.record_members(node);
+            self.remove_damaged_stores(node);
+        }
+        // A member that cannot be repaired is more useful while it runs.
+        match node.config.auto_repair && self.recorded.len() > 1 {
+            true => node.state.tenants.store().check_catalog(),
+            false => Ok(()),
+        }
+    }
+
+    fn record_members(&mut self, node: &Node) {
+        let (tenants, members) = (&node.state.tenants, node.state.tenants.members());
+        if members.is_empty() || Arc::ptr_eq(&members, &self.recorded) {
+            return;
+        }
+        let file = PeersFile::new(&node.config.data_dir, tenants.store().keyring().cloned());
+        match file.write(&members.encode_list()) {
+            Ok(()) => self.recorded = members,
+            Err(error) => {
+                tracing::warn!(%error, "cannot record the members in the data directory; retrying later");
+                self.retry_at = Instant::now() + RETRY_INTERVAL;
+            }
+        }
+    }
+
+    fn remove_damaged_stores(&mut self, node: &Node) {
+        let tenants = &node.state.tenants;
+        if self.damaged_stores.is_empty() {
+            return;
+        }
+        // Until then, a damaged store may have the last copy of a tenant's rows.
+        let is_replaced = node.lifecycle.is_ready() && tenants.quarantined().is_empty();
+        // Only its key shows that a tenant was removed between the damaged store and the snapshot.
+        let may_have_removed_tenant = tenants.pending_erasures() > 0
+            || (tenants.store().keyring().is_none() && tenants.registry().has_former());
+        let is_space_short = node.store.disks.is_low();
+        self.damaged_stores.retain(|store| {
+            let is_old = unix_now().saturating_sub(store.moved_at) > RETENTION_SECS;
+            if !is_replaced || !(is_old || may_have_removed_tenant || is_space_short) {
+                return store.path().try_exists().unwrap_or(true);
+            }
+            let (path, removed) = (store.path().display(), store.remove());
+            match &removed {
+                Ok(()) => tracing::info!(%path, "removed a damaged store"),
+                Err(error) => {
+                    tracing::warn!(%path, %error, "cannot remove a damaged store; retrying later");
+                    self.retry_at = Instant::now() + RETRY_INTERVAL;
+                }
+            }
+            removed.is_err()
+        });
+    }
+}

@@ -1,0 +1,285 @@
+//! Damage that one tenant's copy cannot repair: in the catalog, or in the raft log.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
+use holdfast_proto::admin::{
+    HealthRequest, TenantDeleteRequest, admin_client::AdminClient, tenants_client::TenantsClient,
+};
+use holdfast_storage::Change;
+use holdfast_storage::backend::{Store, StoreOptions};
+use holdfast_tests::{
+    PATIENCE,
+    cluster::{Cluster, ClusterOptions, Tenant},
+    eventually, holdfast_only,
+    wire::{get, put, values},
+};
+use std::path::{Path, PathBuf};
+use std::{fs, os::unix::fs::FileExt};
+
+const ASIDE: &str = "store.damaged-1";
+
+fn files(path: &Path) -> Vec<PathBuf> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().flat_map(|it| files(&it.path())).collect(),
+        Err(_) => vec![path.to_owned()],
+    }
+}
+
+/// Changes one byte in each of the files that has such a place.
+fn flip(files: Vec<PathBuf>, place: impl Fn(&[u8]) -> Option<usize>) {
+    let flipped = files.iter().filter_map(|path| {
+        let bytes = fs::read(path).ok()?;
+        let at = place(&bytes)?;
+        let file = fs::File::options().write(true).open(path).ok()?;
+        file.write_all_at(&[!*bytes.get(at)?], at as u64).ok()
+    });
+    assert!(flipped.count() > 0);
+}
+
+/// Byte 60 of a table is in its first block of records.
+fn damage_catalog(data: &Path) {
+    let mut all = files(&data.join("store"));
+    all.retain(|path| {
+        path.strip_prefix(data)
+            .unwrap()
+            .to_string_lossy()
+            .contains("/catalog")
+    });
+    flip(all, |_| Some(60));
+}
+
+fn damage_log_entry(data: &Path, value: &str) {
+    flip(files(&data.join("log")), |bytes| {
+        bytes
+            .windows(value.len())
+            .take(1 << 20)
+            .position(|it| it == value.as_bytes())
+    });
+}
+
+#[track_caller]
+fn wait_logged(cluster: &Cluster, member: usize, text: &str) {
+    let log = cluster.member(member).log();
+    assert!(log.wait_after(0, text, PATIENCE).is_some(), "{text}");
+}
+
+async fn write(cluster: &Cluster, member: usize, value: &str) {
+    let raw = cluster.raw(member);
+    eventually(PATIENCE, "a put", async || {
+        raw.put(put("k", value)).await.ok()
+    })
+    .await;
+}
+
+async fn expect_value(cluster: &Cluster, member: usize, value: &str) {
+    let raw = cluster.raw(member);
+    let found = eventually(PATIENCE, "a read", async || raw.range(get("k")).await.ok()).await;
+    assert_eq!(values(&found), [value]);
+}
+
+async fn remove_neighbour(cluster: &Cluster, member: usize) {
+    let request = TenantDeleteRequest {
+        name: "neighbour".to_owned(),
+        force: true,
+        grace_seconds: Some(0),
+    };
+    let mut tenants = TenantsClient::new(cluster.admin(member).carrier);
+    tenants.tenant_delete(request).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_a_damaged_catalog_votes_serves_nothing_and_is_repaired() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, ClusterOptions::new().idle_neighbour());
+    write(&cluster, 0, "before").await;
+    let (id, data) = (cluster.id(0).await, cluster.member(0).data_dir().to_owned());
+    cluster.terminate(0);
+    write(&cluster, 1, "missed").await;
+    cluster.kill(1);
+    cluster.kill(2);
+    damage_catalog(&data);
+
+    // The second start finds an empty store.
+    for is_first in [true, false] {
+        cluster.launch(0);
+        wait_logged(&cluster, 0, "moved aside");
+        let is_reported = async || {
+            let page = cluster.page(0, "/readyz").await.ok()?;
+            (page.status == 503 && page.text.contains("the store was damaged")).then_some(())
+        };
+        eventually(PATIENCE, "it is not ready", is_reported).await;
+        if is_first {
+            cluster.kill(0);
+        }
+    }
+
+    // While these files exist, no snapshot can be stored.
+    let obstacles = (1..200).map(|n| data.join(format!("store/generation-{n}")));
+    obstacles
+        .clone()
+        .for_each(|path| fs::write(path, "").unwrap());
+    cluster.restart(1);
+    write(&cluster, 1, "during").await;
+    let is_in_status = async || {
+        let mut admin = AdminClient::new(cluster.admin(1).carrier);
+        let health = admin.health(HealthRequest::default()).await.ok()?;
+        format!("{health:?}")
+            .contains("repair on member m0")
+            .then_some(())
+    };
+    eventually(PATIENCE, "the status names it", is_in_status).await;
+    obstacles.for_each(|path| fs::remove_file(path).unwrap());
+
+    expect_value(&cluster, 0, "during").await;
+    assert_eq!(cluster.id(0).await, id);
+    cluster.restart(2);
+    cluster.same_hash().await;
+    let is_audited =
+        |path: &PathBuf| fs::read_to_string(path).is_ok_and(|it| it.contains("store was repaired"));
+    eventually(PATIENCE, "an audit record", async || {
+        files(&data.join("audit")).into_iter().find(is_audited)
+    })
+    .await;
+    assert!(data.join(ASIDE).exists());
+    remove_neighbour(&cluster, 1).await;
+    wait_logged(&cluster, 0, "erased a removed tenant");
+    assert!(!data.join(ASIDE).exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
+async fn a_catalog_that_is_damaged_while_it_is_used_is_repaired_by_the_next_start() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady().idle_neighbour());
+    write(&cluster, 0, "v").await;
+    cluster.terminate(0);
+    cluster.restart(0);
+    let data = cluster.member(0).data_dir().to_owned();
+    damage_catalog(&data);
+    // An erasure rewrites the catalog.
+    remove_neighbour(&cluster, 1).await;
+    assert!(cluster.wait_exit(0, PATIENCE));
+    for flag in ["--auto-repair=false", "--force-new-cluster"] {
+        let exit = cluster.try_restart_with(0, flag).unwrap_err();
+        assert!(exit.says("is not repaired, because --"), "{exit:#?}");
+        assert!(!data.join(ASIDE).exists());
+    }
+    cluster.restart(0);
+    expect_value(&cluster, 0, "v").await;
+    wait_logged(&cluster, 0, "removed a damaged store");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
+async fn the_only_member_leaves_its_damaged_store_in_place() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(
+        1,
+        ClusterOptions::new()
+            .idle_neighbour()
+            .flag("--snapshot-count=1")
+            .flag("--log-level=debug"),
+    );
+    wait_logged(&cluster, 0, "saved snapshot");
+    cluster.terminate(0);
+    damage_catalog(cluster.member(0).data_dir());
+    let exit = cluster.try_restart(0).unwrap_err();
+    assert!(exit.says("restore a backup"), "{exit:#?}");
+    assert!(!cluster.member(0).data_dir().join(ASIDE).exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn early_log_damage_and_invalid_records_are_repaired_but_late_log_damage_is_refused() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(
+        3,
+        ClusterOptions::new()
+            .steady()
+            .idle_neighbour()
+            .unencrypted(),
+    );
+    let data = cluster.member(0).data_dir().to_owned();
+    for value in ["Zq8#Lw2!", "second", "third"] {
+        write(&cluster, 0, value).await;
+    }
+    cluster.terminate(0);
+    damage_log_entry(&data, "Zq8#Lw2!");
+    cluster.restart(0);
+    wait_logged(&cluster, 0, "cut away a damaged part of the raft log");
+
+    cluster.terminate(0);
+    let (store, opened) = Store::open(&data.join("store"), StoreOptions::default()).unwrap();
+    store.stage(
+        opened.applied,
+        vec![Change::PutMeta(vec![0xfe].into(), "".into())],
+    );
+    store.persist().unwrap();
+    store.checkpoint().unwrap();
+    drop(store);
+    cluster.restart(0);
+    wait_logged(&cluster, 0, "repaired the store");
+    cluster.same_hash().await;
+
+    // The copy has an earlier checkpoint than the next entry.
+    cluster.terminate(0);
+    holdfast_tests::copy_folder(&data.join("store"), &data.join("copy"));
+    cluster.restart(0);
+    write(&cluster, 0, "Xv5%Jk7&").await;
+    write(&cluster, 0, "last").await;
+    cluster.kill(0);
+    fs::remove_dir_all(data.join("store")).unwrap();
+    fs::rename(data.join("copy"), data.join("store")).unwrap();
+    damage_log_entry(&data, "Xv5%Jk7&");
+    let exit = cluster.try_restart(0).unwrap_err();
+    assert!(
+        exit.says("damaged at offset") && exit.says("add it again as a new one"),
+        "{exit:#?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_needs_the_users_of_its_quarantined_default_tenant_gets_a_snapshot() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, ClusterOptions::new().steady().idle_neighbour());
+    cluster.terminate(0);
+    // Unlike damage, this quarantine is not repaired before the commands below.
+    cluster.restart_with(0, "--quarantine-tenants=default");
+    let admin = cluster.admin(1);
+    admin.user_add_without_password("ops").await.unwrap();
+    admin.user_grant_role("ops", "root").await.unwrap();
+    remove_neighbour(&cluster, 1).await;
+    write(&cluster, 1, "after").await;
+    wait_logged(&cluster, 0, "installed a snapshot");
+    expect_value(&cluster, 0, "after").await;
+    cluster.same_hash_in(Tenant::Inside).await;
+}
+
+#[test]
+fn a_store_stops_writing_after_a_read_has_met_damage_in_its_catalog() {
+    let data = tempfile::tempdir().unwrap();
+    let open = || {
+        Store::open(&data.path().join("store"), StoreOptions::default())
+            .unwrap()
+            .0
+    };
+    let store = open();
+    let record = |n: u32| {
+        Change::PutMeta(
+            n.to_string().into(),
+            holdfast_tests::wire::random_value(1000),
+        )
+    };
+    store.stage_between_entries((0..500).map(record).collect());
+    store.persist().unwrap();
+    store.checkpoint().unwrap();
+    drop(store);
+    let store = open();
+    flip(files(data.path()), |_| Some(250_000));
+    store.check_catalog().unwrap();
+    assert!(store.meta(&[]).unwrap_err().is_catalog_damage());
+    let error = store.check_catalog().unwrap_err().to_string();
+    assert!(error.contains("its catalog is damaged"), "{error}");
+}
