@@ -125,21 +125,27 @@ impl Directory {
             level: self.data_dir.level()?,
             cache_bytes: config.value_cache_bytes,
             grown_cache_bytes: config.value_cache_max_bytes,
-            // See `set_aside_if_repairable`, which also covers invalid state records.
-            may_set_aside: false,
+            refuses_damaged_segments: false,
             keyring: self.keyring.clone(),
             ..StoreOptions::default()
         })
     }
 
+    /// `has_whole_log`: see [`Directory::set_aside_if_repairable`].
     pub(super) fn open_store(
         &self,
         config: &Config,
         identity: &Identity,
         log: &RaftLog<RealDisk>,
+        has_whole_log: bool,
     ) -> Result<(Store, Opened), BootError> {
+        let options = StoreOptions {
+            // The log repairs a tenant even if there is no other member.
+            refuses_damaged_segments: has_whole_log && config.auto_repair,
+            ..self.store_options(config)?
+        };
         let store_dir = self.data_dir.store_dir();
-        let (store, opened) = Store::open(&store_dir, self.store_options(config)?)?;
+        let (store, opened) = Store::open(&store_dir, options)?;
         let is_new = log.hard_state().vote == 0 && log.last_index() <= FOUNDING_INDEX;
         if self.known.is_some() && is_new && opened.applied.index <= FOUNDING_INDEX {
             bootstrap::tell_if_founded_otherwise(config, identity);

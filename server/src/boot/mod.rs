@@ -261,7 +261,7 @@ fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootErr
         founding = vec![bootstrap::alone(config, &identity)];
     }
     // Damage is handled below, together with that of the state records.
-    let store = match directory.open_store(config, &identity, &log) {
+    let store = match directory.open_store(config, &identity, &log, is_alone) {
         Err(error) if !error.is_store_damage() => return Err(error),
         store => store,
     };
@@ -280,7 +280,7 @@ fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootErr
     };
     let (machine, opened) = store.and_then(load).or_else(|error| {
         directory.set_aside_if_repairable(config, &log, is_alone, error)?;
-        load(directory.open_store(config, &identity, &log)?)
+        load(directory.open_store(config, &identity, &log, is_alone)?)
     })?;
     let is_empty = machine.tenants().members().is_empty();
     let members_before_loss = is_empty

@@ -43,8 +43,7 @@ pub enum OpenError {
         /// What does not fit.
         reason: &'static str,
     },
-    /// The store is damaged where no repair is safe, and the options forbid setting it aside.
-    /// Nothing was changed.
+    /// The store is damaged. Nothing was changed.
     #[error("store is damaged: {}: {reason}", path.display())]
     Damaged {
         /// The damaged file or directory.

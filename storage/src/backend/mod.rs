@@ -55,11 +55,7 @@ use home::Home;
 use parking_lot::Mutex;
 use persist::{Persister, Writer};
 use staged::{Lookup, Seen, Staged};
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 /// Staged changes are sealed at this size, so that no large vector grows while readers wait.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -79,11 +75,9 @@ pub struct StoreOptions {
     /// Free bytes that must remain on the disk. Below that, [`Store::persist`] returns an error.
     /// `None` means the share of the disk that [`crate::disk::DiskSpace::reserve`] returns.
     pub reserve_bytes: Option<u64>,
-    /// Whether a store that cannot be repaired is renamed and replaced by an empty one. Use `false`
-    /// if the raft log does not begin with its first entry and no peer or snapshot can rebuild the
-    /// store. Damage in segments is then left to [`Store::damage`]. Other damage is an error, and
-    /// nothing is changed.
-    pub may_set_aside: bool,
+    /// Whether a segment that the start finds damaged is an error. Otherwise it is left to
+    /// [`Store::damage`]. Other damage is always an error, and nothing is changed.
+    pub refuses_damaged_segments: bool,
     /// The format level of the data directory. It decides the format of a store that is created. An
     /// existing one keeps its format until [`Store::convert_catalog`].
     pub level: u32,
@@ -100,7 +94,7 @@ impl Default for StoreOptions {
             segment_bytes: 8 << 20,
             max_batch_bytes: 8 << 20,
             reserve_bytes: None,
-            may_set_aside: true,
+            refuses_damaged_segments: true,
             level: crate::level::FIRST_LEVEL,
             keyring: None,
         }
@@ -114,9 +108,6 @@ pub struct Opened {
     /// the raft log begins later than the next entry, the store cannot be brought up to date. The
     /// caller must then refuse to start, or fetch a snapshot.
     pub applied: LogPosition,
-    /// The store was damaged beyond repair and was renamed to this path. The new store is empty and
-    /// must be rebuilt.
-    pub set_aside: Option<PathBuf>,
     /// The contents came as a snapshot ([`Store::install`]), and [`Store::installed_recorded`] has
     /// not confirmed yet that the raft log knows it. If the log does not hold the entry at
     /// `applied`, it must be restarted there.
@@ -144,7 +135,6 @@ impl std::fmt::Debug for Store {
 
 impl Store {
     /// Opens the store in `dir`, creating it if it is missing.
-    /// [`StoreOptions::may_set_aside`] decides about damage.
     ///
     /// # Errors
     /// See [`OpenError`].

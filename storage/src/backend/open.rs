@@ -8,41 +8,19 @@ use super::{
     generations::{self, Current, Unreadable},
     home::Home,
 };
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 /// The result of opening a directory.
 type Parts = (Home, FileWriter, Opened);
 
 pub(super) fn open(dir: &Path, options: &StoreOptions) -> Result<Parts, OpenError> {
-    let (path, reason) = match attempt(dir, options) {
-        Err(OpenError::Damaged { path, reason }) if options.may_set_aside => (path, reason),
-        other => return other,
-    };
-    let aside = set_aside(dir)?;
-    tracing::error!(
-        damaged = %path.display(), %reason, kept = %aside.display(),
-        "store is damaged: moved it aside to rebuild it"
-    );
-    let (home, writer, mut opened) = attempt(dir, options)?;
-    opened.set_aside = Some(aside);
-    Ok((home, writer, opened))
-}
-
-fn attempt(dir: &Path, options: &StoreOptions) -> Result<Parts, OpenError> {
     std::fs::create_dir_all(dir).map_err(OpenError::io(dir))?;
     let anchor = Anchor::take(dir)?;
     // Resolve the paths in errors now, while the descriptor is open.
-    attempt_at(&anchor.path(dir), &anchor, options).map_err(OpenError::shown)
+    open_at(&anchor.path(dir), &anchor, options).map_err(OpenError::shown)
 }
 
-fn attempt_at(
-    dir: &Path,
-    anchor: &Arc<Anchor>,
-    options: &StoreOptions,
-) -> Result<Parts, OpenError> {
+fn open_at(dir: &Path, anchor: &Arc<Anchor>, options: &StoreOptions) -> Result<Parts, OpenError> {
     let current = match Current::read(dir) {
         Ok(Some(current)) => current,
         Ok(None) => begin_first(dir, options, anchor)?,
@@ -65,7 +43,6 @@ fn attempt_at(
     let newest = generations::clear(dir, current.generation)?;
     let opened = Opened {
         applied,
-        set_aside: None,
         installed: current.installed,
     };
     Ok((
@@ -98,31 +75,6 @@ fn begin_first(
         .write(dir)
         .map_err(|failure| OpenError::io(failure.path)(failure.source))?;
     Ok(first)
-}
-
-/// Renames the store's directory to the first free `<dir>.damaged-<n>`.
-fn set_aside(dir: &Path) -> Result<PathBuf, OpenError> {
-    let mut name = dir.as_os_str().to_owned();
-    name.push(".damaged");
-    let aside = free_name(Path::new(&name))?;
-    std::fs::rename(dir, &aside).map_err(OpenError::io(dir))?;
-    if let Some(parent) = dir.parent() {
-        sync_dir(parent)?;
-    }
-    Ok(aside)
-}
-
-fn free_name(base: &Path) -> Result<PathBuf, OpenError> {
-    let mut n = 1u32;
-    loop {
-        let mut name = base.as_os_str().to_owned();
-        name.push(format!("-{n}"));
-        let path = PathBuf::from(name);
-        if !path.try_exists().map_err(OpenError::io(&path))? {
-            return Ok(path);
-        }
-        n += 1;
-    }
 }
 
 fn sync_dir(dir: &Path) -> Result<(), OpenError> {

@@ -143,7 +143,6 @@ fn copy_data(dir: &DataDir, keyring: Arc<Keyring>) -> Result<(), Cause> {
         level,
         keyring,
         cache_bytes: 0,
-        may_set_aside: false,
         ..StoreOptions::default()
     };
     let log = open_log(&dir.log, None)?;

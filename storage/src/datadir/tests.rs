@@ -320,3 +320,17 @@ fn the_logs_own_directory_must_stay() {
         Err(DataDirError::LogDirChanged { .. })
     ));
 }
+
+#[test]
+fn a_store_is_set_aside_whole_and_replaces_no_earlier_one() {
+    let base = tempfile::tempdir().unwrap();
+    let dir = DataDir::open(&base.path().join("data"), None).unwrap();
+    for name in ["store.damaged-1", "store.damaged-2"] {
+        fs::write(dir.store_dir().join("current"), name).unwrap();
+        let aside = dir.set_store_aside().unwrap();
+        assert_eq!(aside, dir.root().join(name));
+        assert_eq!(fs::read(aside.join("current")).unwrap(), name.as_bytes());
+        assert_eq!(dir.store_dir().read_dir().unwrap().count(), 0);
+    }
+    assert_eq!(dir.damaged_stores().unwrap().len(), 2);
+}

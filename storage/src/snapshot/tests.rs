@@ -157,7 +157,6 @@ fn a_snapshot_is_of_its_moment_and_installs_as_it_was() {
         assert_eq!(info.rows, 399 + 100);
         let (installed, opened) = Store::open(&target, options()).unwrap();
         assert_eq!(opened.applied, info.position);
-        assert_eq!(opened.set_aside, None);
         assert_eq!(contents(&installed.view()), expected);
     }
     let left: Vec<_> = fs::read_dir(dir.path()).unwrap().collect();

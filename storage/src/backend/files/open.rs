@@ -204,7 +204,9 @@ fn read_segments(
                 segments.push(segment);
                 continue;
             }
-            Err(OpenError::Damaged { path, reason }) if !options.may_set_aside => (path, reason),
+            Err(OpenError::Damaged { path, reason }) if !options.refuses_damaged_segments => {
+                (path, reason)
+            }
             Err(OpenError::Io { path, source }) if is_damage(&source) => (path, source.to_string()),
             Err(error) => return Err(error),
         };

@@ -17,7 +17,7 @@ const CATALOG: &str = "generation-0/catalog";
 fn options(level: u32) -> StoreOptions {
     StoreOptions {
         level,
-        may_set_aside: false,
+        refuses_damaged_segments: false,
         ..small()
     }
 }

@@ -37,7 +37,7 @@ pub(super) fn image(from: &Path, to: &Path) {
 
 pub(super) fn strict() -> StoreOptions {
     StoreOptions {
-        may_set_aside: false,
+        refuses_damaged_segments: false,
         cache_bytes: 0,
         ..small()
     }
@@ -145,7 +145,7 @@ fn damage_to_any_file_is_an_error_or_changes_nothing() {
 }
 
 #[test]
-fn a_short_segment_stays_untouched_or_set_aside_whole() {
+fn a_short_segment_is_reported_or_refused_and_stays_untouched() {
     for name in ["1-0.rows", "1-0.headers"] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("store");
@@ -160,14 +160,10 @@ fn a_short_segment_stays_untouched_or_set_aside_whole() {
         store.scrub(T2).unwrap();
         drop(store);
         fs::write(segment_file(&path, "1-77.rows"), b"unlisted").unwrap();
-        let (store, opened) = Store::open(&path, small()).unwrap();
-        let aside = opened.set_aside.unwrap();
-        assert_eq!(aside, dir.path().join("store.damaged-1"));
-        assert_eq!(fs::read(segment_file(&aside, name)).unwrap(), b"short");
-        assert!(segment_file(&aside, "1-77.rows").exists());
-        assert_eq!(opened.applied, LogPosition::default());
-        stage(&store, 2..=5);
-        check(&store, 5);
+        let refused = Store::open(&path, small());
+        assert!(matches!(refused, Err(OpenError::Damaged { .. })));
+        assert_eq!(fs::read(segment_file(&path, name)).unwrap(), b"short");
+        assert!(segment_file(&path, "1-77.rows").exists());
     }
 }
 

@@ -119,7 +119,6 @@ fn a_snapshot_takes_the_place_of_everything() {
             let expected = Opened {
                 applied: at(1006),
                 installed: true,
-                ..Opened::default()
             };
             assert_eq!(opened, expected);
             check_tagged(&store, 31, 5);
@@ -218,7 +217,6 @@ fn a_kill_at_any_point_of_the_switch_leaves_the_old_or_the_new() {
     for new in [after, half_removed, without_lock, removed] {
         let (store, opened) = Store::open(&new, small()).unwrap();
         assert_eq!((opened.applied, opened.installed), (at(1005), true));
-        assert_eq!(opened.set_aside, None);
         check_tagged(&store, 30, 5);
         assert_eq!(entries(&new), ["current", "generation-1", "store.lock"]);
     }
@@ -254,7 +252,7 @@ fn a_damaged_or_missing_name_of_the_current_contents_is_damage() {
     store.persist().unwrap();
     drop(store);
     let strict = StoreOptions {
-        may_set_aside: false,
+        refuses_damaged_segments: false,
         ..small()
     };
     type Harm = fn(&Path);
@@ -277,9 +275,6 @@ fn a_damaged_or_missing_name_of_the_current_contents_is_damage() {
         let refused = Store::open(&path, strict.clone());
         assert!(matches!(refused, Err(OpenError::Damaged { .. })), "{name}");
         assert_eq!(entries(&path), before, "{name}");
-        let (_, opened) = Store::open(&path, small()).unwrap();
-        assert_eq!(entries(&opened.set_aside.unwrap()), before, "{name}");
-        assert_eq!(opened.applied, LogPosition::default());
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) fn store_options() -> StoreOptions {
         cache_bytes: 16 << 10,
         reserve_bytes: Some(0),
         max_batch_bytes: 4 << 10,
-        may_set_aside: false,
+        refuses_damaged_segments: false,
         ..StoreOptions::default()
     }
 }
