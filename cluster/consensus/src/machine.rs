@@ -102,12 +102,6 @@ pub trait StateMachine: Send + 'static {
         true
     }
 
-    /// Whether a snapshot omits a part that this state has. A requested one is then refused, and
-    /// another member is asked.
-    fn would_lose_data(&self, _incoming: &Self::Incoming) -> bool {
-        false
-    }
-
     /// The members at the last applied entry. Empty in a new member that waits for its first
     /// snapshot.
     fn members(&self) -> Members;

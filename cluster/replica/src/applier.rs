@@ -135,10 +135,6 @@ impl<O: Observer> StateMachine for Applier<O> {
         incoming.oldest_index() > self.machine.position().index
     }
 
-    fn would_lose_data(&self, incoming: &IncomingState) -> bool {
-        incoming.lacks_copy_in(self.machine.tenants())
-    }
-
     fn apply(
         &mut self,
         position: LogPosition,

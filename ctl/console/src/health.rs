@@ -109,6 +109,89 @@ pub fn describe(problem: &HealthProblem) -> String {
     }
 }
 
+/// What to do about a kind of problem, and the command for that.
+fn advice_for(kind: &str) -> (&'static str, &'static str) {
+    match kind {
+        "damaged" => (
+            "It is not repaired automatically. Compare the copies before you replace a member. See:",
+            LOG_COMMAND,
+        ),
+        "quarantined" => (
+            "Remove no member. --auto-repair=false and --quarantine-tenants prevent the repair. See:",
+            LOG_COMMAND,
+        ),
+        "no_good_copy" => (
+            "Start all members, without --quarantine-tenants. If that does not help, see:",
+            "holdfastctl tenant reset --help",
+        ),
+        "member_degraded" | "member_unavailable" => (
+            "It returns by itself when the cause is gone. Stop no other member. Its log has more:",
+            LOG_COMMAND,
+        ),
+        "disk_hangs" => (
+            "Writes may stop until it is repaired. On that machine, see:",
+            "journalctl -k -n 100",
+        ),
+        "corrupt" => (
+            "Writes are refused. Unless a member is damaged, the tenant's root can run:",
+            "holdfastctl alarm disarm",
+        ),
+        "no_space" | "near_quota" => (
+            "Puts are refused at the quota. Tell the owner, or raise it:",
+            "holdfastctl tenant update NAME --limit bytes=SIZE",
+        ),
+        "disk_short" => (
+            "The largest tenants are refused first. Enlarge the disks, or delete and compact:",
+            "holdfastctl tenant usage",
+        ),
+        "root_key_unavailable" => (
+            "Do not restart it. Bring the key back, or rotate to a new one:",
+            "holdfastctl encryption status",
+        ),
+        "importing" => (
+            "Writes are refused until it is. The tenant's root sees the progress:",
+            "holdfastctl migrate status --help",
+        ),
+        "rolling_back" => (
+            "Requests are refused until the cluster has completed it. Check again:",
+            "holdfastctl status",
+        ),
+        "awaiting_rollback" => (
+            "The tenant has no data, and is not served. Its root restores the backup:",
+            "holdfastctl tenant rollback --help",
+        ),
+        "fenced_for_move" => (
+            "The tenant is not served. This shows what its move waits for:",
+            "holdfastctl tenant get NAME",
+        ),
+        "second_copy" => (
+            "This can outlast a deletion by a minute. If both clusters still list it, run on one:",
+            "holdfastctl tenant delete NAME --force",
+        ),
+        "lost_on_target" => (
+            "Delete the copy here if the tenant was deleted or has moved on. Otherwise open it:",
+            "holdfastctl tenant move NAME --abort --force",
+        ),
+        "fenced" => (
+            "Writes are refused. Delete the tenant if it has moved. Otherwise see:",
+            "holdfastctl migrate unfence --help",
+        ),
+        "ca_expires" => (
+            "The tenant's root must renew or remove it:",
+            "holdfastctl tenant set-client-ca --help",
+        ),
+        "upgrade_not_finalized" => (
+            "New features stay off until it is. Finalize it, or go back to the old release. See:",
+            "holdfastctl upgrade status",
+        ),
+        "no_backup_key" => (
+            "Snapshots cannot include them. Give all members the same --backup-key-file:",
+            "(umask 077; set -C; openssl rand -hex 32 > backup.key)",
+        ),
+        _ => ("The leader's log has the details:", LOG_COMMAND),
+    }
+}
+
 /// The problems in the members' reports. Those that another tenant can cause are not critical.
 fn of_reports(sample: &Sample) -> Vec<Warning> {
     let mut all: Vec<Warning> = Vec::new();
@@ -122,85 +205,7 @@ fn of_reports(sample: &Sample) -> Vec<Warning> {
         if all.iter().any(|w| w.reported.as_ref() == Some(problem)) {
             continue;
         }
-        let (advice, command) = match problem.kind.as_str() {
-            "damaged" => (
-                "It is not repaired automatically. Compare the copies before you replace a member. See:",
-                LOG_COMMAND,
-            ),
-            "quarantined" => (
-                "The other members serve the tenant. Remove no member. If this lasts, see:",
-                LOG_COMMAND,
-            ),
-            "no_good_copy" => (
-                "Unless --quarantine-tenants names it, roll it back from the backup or delete it. See:",
-                LOG_COMMAND,
-            ),
-            "member_degraded" | "member_unavailable" => (
-                "It returns by itself when the cause is gone. Stop no other member. Its log has more:",
-                LOG_COMMAND,
-            ),
-            "disk_hangs" => (
-                "Writes may stop until it is repaired. On that machine, see:",
-                "journalctl -k -n 100",
-            ),
-            "corrupt" => (
-                "Writes are refused. Unless a member is damaged, the tenant's root can run:",
-                "holdfastctl alarm disarm",
-            ),
-            "no_space" | "near_quota" => (
-                "Puts are refused at the quota. Tell the owner, or raise it:",
-                "holdfastctl tenant update NAME --limit bytes=SIZE",
-            ),
-            "disk_short" => (
-                "The largest tenants are refused first. Enlarge the disks, or delete and compact:",
-                "holdfastctl tenant usage",
-            ),
-            "root_key_unavailable" => (
-                "Do not restart it. Bring the key back, or rotate to a new one:",
-                "holdfastctl encryption status",
-            ),
-            "importing" => (
-                "Writes are refused until it is. The tenant's root sees the progress:",
-                "holdfastctl migrate status --help",
-            ),
-            "rolling_back" => (
-                "Requests are refused until the cluster has completed it. Check again:",
-                "holdfastctl status",
-            ),
-            "awaiting_rollback" => (
-                "The tenant has no data, and is not served. Its root restores the backup:",
-                "holdfastctl tenant rollback --help",
-            ),
-            "fenced_for_move" => (
-                "The tenant is not served. This shows what its move waits for:",
-                "holdfastctl tenant get NAME",
-            ),
-            "second_copy" => (
-                "This can outlast a deletion by a minute. If both clusters still list it, run on one:",
-                "holdfastctl tenant delete NAME --force",
-            ),
-            "lost_on_target" => (
-                "Delete the copy here if the tenant was deleted or has moved on. Otherwise open it:",
-                "holdfastctl tenant move NAME --abort --force",
-            ),
-            "fenced" => (
-                "Writes are refused. Delete the tenant if it has moved. Otherwise see:",
-                "holdfastctl migrate unfence --help",
-            ),
-            "ca_expires" => (
-                "The tenant's root must renew or remove it:",
-                "holdfastctl tenant set-client-ca --help",
-            ),
-            "upgrade_not_finalized" => (
-                "New features stay off until it is. Finalize it, or go back to the old release. See:",
-                "holdfastctl upgrade status",
-            ),
-            "no_backup_key" => (
-                "Snapshots cannot include them. Give all members the same --backup-key-file:",
-                "(umask 077; set -C; openssl rand -hex 32 > backup.key)",
-            ),
-            _ => ("The leader's log has the details:", LOG_COMMAND),
-        };
+        let (advice, command) = advice_for(&problem.kind);
         all.push(Warning {
             // A member has a verdict only while the others can serve.
             is_critical: (own.contains(&problem)
@@ -300,7 +305,7 @@ pub(crate) fn leadership(sample: &Sample) -> Option<Warning> {
     if sample.statuses().next().is_none() {
         return Some(critical(
             "No member tells its status.",
-            "The members are down, cannot be reached from here, or refuse your user. Check:",
+            "The members are down, cannot be reached, refuse your user, or have your tenant in quarantine. Check:",
             "holdfastctl endpoint health",
         ));
     }

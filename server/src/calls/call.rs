@@ -6,7 +6,8 @@ use super::index_load::{load_index, pin_index};
 use super::payer::Payer;
 use super::report::{Ended, Reporter};
 use super::request_kind::{
-    is_administration, manages_platform, request_kind, tells_how_the_cluster_is, waits_for_clients,
+    is_administration, is_served_in_quarantine, request_kind, tells_how_the_cluster_is,
+    waits_for_clients,
 };
 use super::stream::{HeldStream, StreamGuard};
 use super::tasks::boxed;
@@ -21,7 +22,6 @@ use holdfast_node::audit::Entry;
 use holdfast_proto::{MIGRATION_HEADER, Rpc, RpcKind};
 use holdfast_shares::{Account, Charge, Resource, units};
 use holdfast_state::{IndexPin, RequestKind, ServingState};
-use holdfast_storage::TenantId;
 use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
 use prost::Message;
 use std::future::Future;
@@ -303,7 +303,7 @@ impl<'a> Call<'a> {
     fn check_quarantine(&self) -> Result<(), Status> {
         let tenant = &self.connection.tenant;
         match tenant.quarantine.check_since(self.quarantine_changes) {
-            Err(_) if tenant.id == TenantId::DEFAULT && manages_platform(self.rpc) => Ok(()),
+            Err(_) if is_served_in_quarantine(tenant, self.rpc) => Ok(()),
             checked => checked.map_err(|refusal| status::refused(&refusal)),
         }
     }

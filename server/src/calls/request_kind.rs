@@ -1,7 +1,8 @@
 //! The row of each RPC in the table of serving states, and other classes of RPCs.
 
 use holdfast_proto::Rpc;
-use holdfast_state::RequestKind;
+use holdfast_state::{RequestKind, Tenant};
+use holdfast_storage::TenantId;
 
 /// What an RPC needs to begin. Its commands and linearizable reads are checked when they happen.
 #[rustfmt::skip]
@@ -50,9 +51,12 @@ pub(super) fn waits_for_clients(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::Lock | Rpc::Campaign)
 }
 
-/// RPCs that need nothing of `default` but its users, and so are served during its quarantine.
-pub(super) fn manages_platform(rpc: Rpc) -> bool {
-    tells_how_the_cluster_is(rpc)
-        || rpc == Rpc::MoveLeader
-        || (is_administration(rpc) && rpc.service() != Rpc::ImportStatus.service())
+/// The platform's RPCs need nothing of `default` but its users. If those are outdated, a deleted
+/// administrator would still pass.
+pub(super) fn is_served_in_quarantine(tenant: &Tenant, rpc: Rpc) -> bool {
+    let manages_platform = rpc == Rpc::MoveLeader
+        || (is_administration(rpc) && rpc.service() != Rpc::ImportStatus.service());
+    tenant.id == TenantId::DEFAULT
+        && (tells_how_the_cluster_is(rpc)
+            || (manages_platform && !tenant.quarantine.has_outdated_platform_users()))
 }

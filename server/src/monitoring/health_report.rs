@@ -70,9 +70,10 @@ fn damage(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
     of_tenants("damaged", &summary, tenants)
 }
 
-/// The tenants that some members have no usable copy of, and those that none has one of.
+/// The tenants that some members have no usable copy of, and those that no running one has.
 fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
     let members = node.state.tenants.members();
+    let running = [node.cluster.net.connected(), vec![node.identity.member]].concat();
     let (mut repairable, mut lost, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (id, on) in node.quarantines() {
         let Some(tenant) = node
@@ -83,10 +84,9 @@ fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
         else {
             continue;
         };
-        if members
-            .iter()
-            .all(|member| on.contains(&member.id) || !member.is_started())
-        {
+        if members.iter().all(|member| {
+            on.contains(&member.id) || !member.is_started() || !running.contains(&member.id)
+        }) {
             lost.push(tenant.name());
         } else {
             repairable.push(tenant.name());
@@ -104,7 +104,7 @@ fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
         of_tenants("quarantined", &summary, repairable),
         of_tenants(
             "no_good_copy",
-            "No member has a usable copy of the data",
+            "No running member has a usable copy of the data",
             lost,
         ),
     ]

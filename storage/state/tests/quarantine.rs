@@ -148,8 +148,9 @@ fn a_command_that_meets_damage_is_applied_whole_and_once_when_the_error_has_pass
 }
 
 #[test]
-fn a_copy_must_be_between_the_begin_of_the_repair_and_the_members_position() {
+fn a_copy_must_have_the_applied_commands_and_no_later_entry_than_the_member() {
     let [mut own, mut good] = [2; 2].map(member);
+    own.dispatch(A, &[put("applied", 0)]);
     own.flip();
     own.dispatch(A, &[write_then_read()]);
     let repair = own.begin();
@@ -157,6 +158,7 @@ fn a_copy_must_be_between_the_begin_of_the_repair_and_the_members_position() {
         repair.install(&own.copy_from(&good), NOW),
         Err(RepairError::Behind)
     ));
+    good.dispatch(A, &[put("applied", 0)]);
     good.dispatch(A, &[write_then_read()]);
     good.dispatch(A, &[put("in the copy", 0)]);
     let copy = own.copy_from(&good);
@@ -183,7 +185,10 @@ fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy(
     own.machine().record_quarantines();
     let reader = SnapshotReader::new(own.tenants().store().view(), 7).unwrap();
     let snapshot = receive(receiver.tenants().store().incoming(None).unwrap(), reader);
-    receiver.machine().install(snapshot, NOW).unwrap();
+    let snapshot =
+        holdfast_state::IncomingState::read(snapshot, receiver.machine().options(), NOW).unwrap();
+    assert!(snapshot.omitted_copy(&receiver.tenants()).is_some());
+    receiver.machine().install_state(snapshot, NOW).unwrap();
     assert!(
         receiver
             .tenants()
@@ -253,4 +258,38 @@ fn a_thread_names_the_tenant_only_while_it_applies_its_command() {
         .run_next(|_| true, || NOW, |_, _| seen = applying_tenant())
         .unwrap();
     assert_eq!(seen.as_deref(), Some("a"));
+}
+
+#[test]
+fn a_member_that_lags_can_supply_the_rows_or_the_state_before_the_waiting_commands() {
+    let grant = Command::LeaseGrant { id: 7, ttl: 9 };
+    let log = [grant, write_then_read(), put("leased", 7)].map(|command| [command]);
+    for received in [0, 2] {
+        let [mut own, mut lagging, mut good] = [1; 3].map(member);
+        own.flip();
+        for (group, count) in [(&mut own, 3), (&mut good, 3), (&mut lagging, received)] {
+            log[..count]
+                .iter()
+                .for_each(|entry| group.dispatch(A, entry));
+        }
+        let repair = own.begin();
+        let state = repair.install(&own.copy_from(&lagging), NOW).unwrap();
+        own.finish(repair, state, &good);
+    }
+}
+
+#[test]
+fn leases_do_not_expire_during_a_quarantine_and_restart_after_it() {
+    let mut own = member(2);
+    own.machine().promote_leases(NOW, NOW);
+    own.dispatch(A, &[Command::LeaseGrant { id: 7, ttl: 9 }]);
+    own.a().quarantine.begin(QuarantineCause::Damaged, "test");
+    let (repair, later) = (own.begin(), Millis(60_000));
+    assert!(own.a().due_lease_owners(later).is_empty());
+    let state = repair.reload(true, later).unwrap();
+    own.machine()
+        .finish_repair(&repair, state, later, NOW)
+        .unwrap();
+    assert!(own.a().due_lease_owners(later).is_empty());
+    assert!(!own.a().due_lease_owners(Millis(120_000)).is_empty());
 }

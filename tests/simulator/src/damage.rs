@@ -98,7 +98,9 @@ impl World {
             Step::Copied(copy) => match repair.install(&copy, process.clock()) {
                 Ok(state) => Step::Installed(Box::new(state)),
                 Err(RepairError::Ahead) => Step::Copied(copy),
-                Err(RepairError::Obsolete | RepairError::Store(_)) => return None,
+                Err(RepairError::Behind | RepairError::Obsolete | RepairError::Store(_)) => {
+                    return None;
+                }
                 Err(error) => {
                     self.violated(|| format!("a member has sent an unusable copy: {error}"));
                     return None;
@@ -124,7 +126,7 @@ impl World {
         Some(Attempt { step, ..attempt })
     }
 
-    /// The copy of a random member, if it runs and can read one.
+    /// The copy of a random member, if it runs and can read one. It may lag.
     fn copy(&mut self, receiver: &Process, repair: &Repair) -> Option<IncomingStore> {
         let source = &self
             .random
@@ -134,7 +136,7 @@ impl World {
             .replica
             .tenants;
         let id = repair.tenant.id;
-        let view = source.view_for_repair(&*source.get(id)?, repair.min_index)?;
+        let view = source.view_for_repair(&*source.get(id)?, 0)?;
         let mut installer = receiver
             .replica
             .tenants

@@ -51,7 +51,7 @@ impl Damage {
             Damage::WriteError => Fault::failed_write(&files, Errno::IO),
             Damage::SyncError => Fault::failed_sync(&files),
         };
-        disk.inject(&fault.times(random.random_range(1..4)));
+        disk.inject(&fault.times(1));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Single cases of quarantine and repair.
 
-use super::{REPAIR_TIMEOUT, ctl, flip_last, options, repaired, status_says};
+use super::{REPAIR_TIMEOUT, ctl, flip_last, logged, options, repaired, status_says};
+use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
 use holdfast_tests::wire::{Against, IntoOp, b, cmp, get, put, put_leased, txn, values};
@@ -124,7 +125,7 @@ async fn a_member_joins_a_single_server_whose_tenant_is_damaged() {
     assert_eq!(
         status_says(
             &cluster,
-            "No member has a usable copy of the data in tenant inside"
+            "No running member has a usable copy of the data in tenant inside"
         )
         .await,
         1
@@ -151,39 +152,42 @@ async fn a_watch_ends_instead_of_omitting_a_damaged_previous_value_and_other_key
     assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
     assert_eq!(values(&raw.range(get("first")).await.unwrap()), ["v"]);
     assert_eq!(
-        status_says(&cluster, "No member has a usable copy").await,
+        status_says(&cluster, "No running member has a usable copy").await,
         1
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: restarts a cluster"]
-async fn a_leader_that_starts_with_a_tenant_in_quarantine_keeps_its_commands_and_leases() {
+async fn a_leader_that_starts_with_a_tenant_in_quarantine_transfers_the_leadership() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, options());
     cluster.terminate(2);
     cluster.restart_with(2, "--quarantine-tenants=inside");
-    cluster.lead(2).await;
-    let [inside, neighbour] =
-        [Tenant::Inside, Tenant::Neighbour].map(|tenant| cluster.client(tenant, 0, "root"));
+    let (inside, id) = (cluster.raw(0), cluster.id(2).await);
     inside
-        .grant(pb::LeaseGrantRequest { id: 7, ttl: 1 })
+        .grant(pb::LeaseGrantRequest { id: 7, ttl: 600 })
         .await
         .unwrap();
     inside.put(put_leased("leased", "v", 7)).await.unwrap();
-    neighbour
-        .grant(pb::LeaseGrantRequest { id: 7, ttl: 6 })
-        .await
-        .unwrap();
-    neighbour.put(put_leased("leased", "v", 7)).await.unwrap();
-    let has_expired = async |raw: &holdfast_tests::Raw| {
-        (raw.range(get("leased")).await.ok()?.count == 0).then_some(())
-    };
-    eventually(REPAIR_TIMEOUT, "the neighbour's lease expires", || {
-        has_expired(&neighbour)
-    })
+    eventually(
+        REPAIR_TIMEOUT,
+        "the member leads, and gives that up",
+        async || {
+            if logged(
+                &cluster,
+                2,
+                "transferring leadership because a tenant is in quarantine",
+            ) > 0
+            {
+                return Some(());
+            }
+            // The leader may have changed meanwhile.
+            let _ = cluster.admin(cluster.leader().await).move_leader(id).await;
+            None
+        },
+    )
     .await;
-    assert_eq!(has_expired(&inside).await, None);
     assert!(cluster.raw(2).range(get("leased")).await.is_err());
     assert_eq!(
         status_says(
@@ -200,10 +204,44 @@ async fn a_leader_that_starts_with_a_tenant_in_quarantine_keeps_its_commands_and
     );
     cluster.terminate(2);
     cluster.restart_with(2, "--quarantine-tenants=");
-    cluster.lead(2).await;
-    eventually(REPAIR_TIMEOUT, "the tenant's lease expires", || {
-        has_expired(&inside)
-    })
-    .await;
     check_equal(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts a cluster"]
+async fn a_member_that_needs_a_snapshot_keeps_the_last_good_copy_and_repairs_the_others() {
+    holdfast_only!();
+    let mut cluster = stopped(3, options().short_log(1)).await;
+    cluster.restart_all(&[0, 1]);
+    for _ in 0..20 {
+        cluster.admin(0).put(put("k", "w")).await.unwrap();
+    }
+    for member in 0..2 {
+        // The last checkpoint cuts the log.
+        cluster.terminate(member);
+        flip_last(&cluster, member, Tenant::Inside, "headers");
+    }
+    cluster.restart_all(&[0, 1]);
+    cluster.restart(2);
+    check_equal(&cluster).await;
+    assert!(logged(&cluster, 2, "receiving a snapshot") > 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts a cluster"]
+async fn a_member_with_outdated_platform_users_serves_no_administrator() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, options());
+    cluster.terminate(2);
+    cluster.restart_with(2, "--quarantine-tenants=default");
+    let health = async || {
+        AdminClient::new(cluster.admin(2).carrier)
+            .health(HealthRequest {})
+            .await
+    };
+    health().await.unwrap();
+    cluster.admin(0).role_add("new").await.unwrap();
+    // This member has then passed that entry.
+    cluster.raw(2).range(get("k")).await.unwrap();
+    assert_eq!(health().await.unwrap_err().code(), Code::Unavailable);
 }

@@ -165,7 +165,6 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let log = &self.node.raft.raft_log;
         let is_in_log = log.match_term(position.index, position.term);
         if !self.machine.can_install(&incoming)
-            || (!self.status.is_state_lost() && self.machine.would_lose_data(&incoming))
             || self.is_suspended()
             || self.node.snap().is_some()
             || (!is_in_log && self.node.store().log.is_busy())

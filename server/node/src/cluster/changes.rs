@@ -292,8 +292,15 @@ impl Node {
     /// The voter that should lead after this member.
     pub(super) fn successor(&self) -> Option<holdfast_consensus::Progress> {
         let (members, net) = (self.state.tenants.members(), &self.cluster.net);
-        self.validator(&members)
-            .successor(|it| holdfast_health::rank(net.health_of(it.id), it.is_disk_low))
+        self.validator(&members).successor(|it| {
+            let report = net.health_of(it.id);
+            let is_fit = report.is_none_or(|it| !it.is_sick) && !it.is_disk_low;
+            (
+                is_fit,
+                std::cmp::Reverse(self.quarantine_count(it.id)),
+                holdfast_health::rank(report, it.is_disk_low),
+            )
+        })
     }
 
     /// Transfers leadership to the successor.

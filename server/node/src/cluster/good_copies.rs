@@ -16,8 +16,7 @@ impl Node {
     async fn current_quarantines(&self) -> BTreeMap<u64, BTreeSet<TenantId>> {
         let net = &self.cluster.net;
         let ask = |peer: u64| async move {
-            let ids = net.quarantines(peer, PEER_TIMEOUT).await.ok()?;
-            Some((peer, ids.into_iter().map(TenantId).collect()))
+            Some((peer, self.ask_quarantines(peer, PEER_TIMEOUT).await?))
         };
         let reports = join_all(net.connected().into_iter().map(ask)).await;
         let own = (self.identity.member, self.unusable_tenants());

@@ -395,6 +395,12 @@ impl SnapshotSink for Sink {
         let options = &node.cluster.machine_options;
         let state = IncomingState::read(incoming, options, node.state.clock.now())
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if let Some(tenant) = state.omitted_copy(&node.state.tenants) {
+            return Err(Status::failed_precondition(format!(
+                "the snapshot omits tenant {}, of which the receiver may have the last good copy; it waits for the sender's repair",
+                tenant.name()
+            )));
+        }
         let index = state.position().index;
         let read = begun.elapsed();
         let taken = node

@@ -11,6 +11,9 @@ use std::time::Duration;
 
 const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A quarantine lasts if two checks at this interval find it. Most repairs take less, and a lease of
+/// 10 s can miss its renewals for twice as long.
+const LEADER_QUARANTINE_INTERVAL: Duration = Duration::from_secs(3);
 /// In a member's list of quarantines, this says that its whole store waits for a repair. No tenant
 /// has this id, because it has the staging bit.
 pub(super) const ALL_TENANTS: u32 = u32::MAX;
@@ -117,18 +120,66 @@ impl Node {
         });
     }
 
+    /// The tenants that a member has no usable copy of, if it responds.
+    pub(super) async fn ask_quarantines(
+        &self,
+        peer: u64,
+        timeout: Duration,
+    ) -> Option<BTreeSet<TenantId>> {
+        Some(
+            match &self.cluster.net.quarantines(peer, timeout).await.ok()?[..] {
+                [ALL_TENANTS] => self.state.tenants.all().iter().map(|it| it.id).collect(),
+                ids => ids.iter().copied().map(TenantId).collect(),
+            },
+        )
+    }
+
+    /// How many tenants a member has last reported as unusable.
+    pub(super) fn quarantine_count(&self, peer: u64) -> usize {
+        self.cluster
+            .peer_quarantines
+            .lock()
+            .get(&peer)
+            .map_or(0, BTreeSet::len)
+    }
+
+    /// Only the leader renews a tenant's leases and backs it up. So one whose quarantine lasts transfers
+    /// the leadership to a healthy member with fewer. Never returns.
+    pub(super) async fn transfer_leadership_in_quarantine(&self) {
+        loop {
+            let before = self.cluster.quarantined.borrow().clone();
+            tokio::time::sleep(LEADER_QUARANTINE_INTERVAL).await;
+            let lasting = before
+                .intersection(&self.cluster.quarantined.borrow())
+                .count();
+            if lasting > 0
+                && self.raft.status.leads()
+                && let Some(next) = self.successor()
+                && self.quarantine_count(next.id) < lasting
+                && !next.is_disk_low
+                && self
+                    .cluster
+                    .net
+                    .health_of(next.id)
+                    .is_some_and(|it| !it.is_sick && !it.has_stalled)
+                && self.raft.group.transfer_leader(next.id).is_ok()
+            {
+                tracing::info!(
+                    to = format!("{:x}", next.id),
+                    "transferring leadership because a tenant is in quarantine on this member"
+                );
+                // Raft takes no proposals during a transfer, which may fail.
+                tokio::time::sleep(LEADER_QUARANTINE_INTERVAL * 5).await;
+            }
+        }
+    }
+
     /// Asks the other members for their quarantines. One that does not respond keeps its last list.
-    pub async fn refresh_quarantines(&self) {
+    async fn refresh_quarantines(&self) {
         let cluster = &self.cluster;
         let ask = async |peer| {
-            if let Ok(mut ids) = cluster.net.quarantines(peer, PEER_TIMEOUT).await {
-                if ids == [ALL_TENANTS] {
-                    ids = self.state.tenants.all().iter().map(|it| it.id.0).collect();
-                }
-                cluster
-                    .peer_quarantines
-                    .lock()
-                    .insert(peer, ids.into_iter().map(TenantId).collect());
+            if let Some(ids) = self.ask_quarantines(peer, PEER_TIMEOUT).await {
+                cluster.peer_quarantines.lock().insert(peer, ids);
             }
         };
         join_all(cluster.net.connected().into_iter().map(ask)).await;

@@ -49,6 +49,7 @@ pub async fn repair_tenants(node: &Arc<Node>) {
     tokio::join!(
         detect(node),
         repair_in_turns(node),
+        node.transfer_leadership_in_quarantine(),
         node.follow_peer_quarantines()
     );
 }
@@ -116,37 +117,64 @@ impl Node {
     /// Tries the other members' copies, and then the own one. Returns whether it has tried any.
     fn try_repair(&self, tenant: &Arc<Tenant>) -> bool {
         let (name, begun) = (tenant.name(), Instant::now());
-        if self
-            .config
-            .quarantine_tenants
-            .iter()
-            .any(|it| **it == *name)
+        if tenant
+            .quarantine
+            .report()
+            .is_none_or(|report| report.is_held)
         {
             return false;
         }
         self.review_quarantines();
-        let mut failures = Vec::new();
-        for source in self.repair_sources(tenant.id) {
+        let (sources, mut failures) = (self.repair_sources(tenant.id), BTreeMap::new());
+        // A member that lags may have the last good copy, and cannot catch up before this repair.
+        let lagging = self
+            .peers_with_copy(tenant.id)
+            .into_iter()
+            .filter(|peer| sources.contains(peer));
+        for (source, may_lag) in sources
+            .iter()
+            .map(|id| (*id, false))
+            .chain(lagging.map(|id| (id, true)))
+        {
             let Some(repair) = self.with_machine(|machine| machine.begin_repair(tenant)) else {
                 return !failures.is_empty();
             };
-            match self.repair_from(source, &repair) {
+            let min_index = if may_lag { 0 } else { repair.min_index };
+            match self.repair_from(source, &repair, min_index) {
                 Ok(()) => {
-                    let (source, took_ms) =
-                        (format!("{source:x}"), begun.elapsed().as_millis() as u64);
-                    tracing::warn!(tenant = %name, source, took_ms, "repaired a tenant");
-                    self.cluster.audit.repair(
-                        tenant,
-                        &format!("was repaired from the copy of member {source}"),
-                    );
-                    self.cluster.repairs.fetch_add(1, Ordering::Relaxed);
+                    self.report_repair(tenant, source, begun.elapsed());
                     return true;
                 }
-                Err(error) => failures.push(format!("member {source:x}: {error}")),
-            }
+                Err(AttemptError::Call(CallError::Answered(status))) => {
+                    failures.insert(source, status.message().to_owned())
+                }
+                Err(error) => failures.insert(source, error.to_string()),
+            };
         }
+        let failures = Vec::from_iter(
+            failures
+                .iter()
+                .map(|(source, error)| format!("member {source:x}: {error}")),
+        );
         tracing::warn!(tenant = %name, error = failures.join("; "), "cannot repair a tenant; retrying later");
         true
+    }
+
+    fn report_repair(&self, tenant: &Tenant, source: u64, took: Duration) {
+        if source == self.identity.member {
+            tracing::warn!(tenant = %tenant.name(), "opened a tenant again with this member's own copy");
+            return self
+                .cluster
+                .audit
+                .repair(tenant, "was opened again with this member's own copy");
+        }
+        let (source, took_ms) = (format!("{source:x}"), took.as_millis() as u64);
+        self.cluster.audit.repair(
+            tenant,
+            &format!("was repaired from the copy of member {source}"),
+        );
+        self.cluster.repairs.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!(tenant = %tenant.name(), source, took_ms, "repaired a tenant");
     }
 
     fn repair_sources(&self, id: TenantId) -> Vec<u64> {
@@ -154,6 +182,7 @@ impl Node {
         if let Some(majority) = self.cluster.repair_sources.lock().get(&id) {
             sources.retain(|source| majority.contains(source));
         }
+        // A member that needs a snapshot cannot reach the position of a copy.
         if !self.config.auto_repair || self.state.backlogs.needs_snapshot() {
             sources.clear();
         }
@@ -168,10 +197,15 @@ impl Node {
         sources
     }
 
-    fn repair_from(&self, source: u64, repair: &Repair) -> Result<(), AttemptError> {
+    fn repair_from(
+        &self,
+        source: u64,
+        repair: &Repair,
+        min_index: u64,
+    ) -> Result<(), AttemptError> {
         let state = match source == self.identity.member {
             true => repair.reload(self.config.auto_repair, self.state.clock.now())?,
-            false => self.fetch_copy(source, repair)?,
+            false => self.fetch_copy(source, repair, min_index)?,
         };
         let _previous = self
             .raft
@@ -186,12 +220,17 @@ impl Node {
         Ok(())
     }
 
-    fn fetch_copy(&self, source: u64, repair: &Repair) -> Result<RepairedState, AttemptError> {
+    fn fetch_copy(
+        &self,
+        source: u64,
+        repair: &Repair,
+        min_index: u64,
+    ) -> Result<RepairedState, AttemptError> {
         let store = self.state.tenants.store();
         let mut pieces = self
             .cluster
             .net
-            .copy_tenant(source, repair.tenant.id.0, repair.min_index);
+            .copy_tenant(source, repair.tenant.id.0, min_index);
         let mut next = pieces.next_piece()?;
         let mut installer = store.incoming_tenant(self.identity.cluster)?;
         while let Some(piece) = next {

@@ -88,14 +88,19 @@ impl IncomingState {
         })
     }
 
-    /// Whether it has a tenant in quarantine of which `tenants` has a usable copy.
-    pub fn lacks_copy_in(&self, tenants: &Tenants) -> bool {
-        self.state.tenants.iter().any(|(id, stored)| {
-            stored.quarantine.is_some()
-                && tenants
-                    .get(*id)
-                    .is_some_and(|own| !own.quarantine.is_active())
-        })
+    /// A tenant that this state omits, and whose rows in `own` can repair the sender's. They may be
+    /// the last good copy, so this state must not replace them.
+    pub fn omitted_copy(&self, own: &Tenants) -> Option<Arc<Tenant>> {
+        let omitted = self.state.tenants.iter();
+        omitted
+            .filter(|(_, stored)| stored.quarantine.is_some())
+            .find_map(|(id, stored)| {
+                // At revision 1, a tenant has no rows.
+                let needed = stored.state.mvcc.revision().max(2);
+                own.get(*id).filter(|tenant| {
+                    tenant.revision() >= needed && own.view_for_repair(tenant, 0).is_some()
+                })
+            })
     }
 
     /// The members at that position.

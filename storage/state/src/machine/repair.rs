@@ -58,7 +58,7 @@ impl From<ReadError> for RepairError {
 
 /// One attempt to repair a tenant. A member makes one at a time.
 ///
-/// 1. [`Machine::begin_repair`] fixes the log position that a copy must have reached.
+/// 1. [`Machine::begin_repair`] fixes the log position that a copy should have reached.
 /// 2. On any thread, [`Repair::install`] puts another member's copy into the store, or
 ///    [`Repair::reload`] reads this member's own copy again.
 /// 3. [`Machine::finish_repair`] replaces the state in memory, and queues the waiting commands.
@@ -66,7 +66,7 @@ impl From<ReadError> for RepairError {
 pub struct Repair {
     /// The tenant.
     pub tenant: Arc<Tenant>,
-    /// A copy must have applied the tenant's commands up to this log index.
+    /// A copy that has applied the tenant's commands up to this log index is recent enough.
     pub min_index: u64,
     tenants: Arc<Tenants>,
     options: MachineOptions,
@@ -81,10 +81,10 @@ pub struct RepairedState(TenantState);
 
 impl Repair {
     /// Validates another member's copy, and replaces the tenant's rows and records by it. The
-    /// commands after the copy's position keep waiting.
+    /// commands after the copy's position keep waiting. Of an older copy, it can use only the rows.
     ///
     /// # Errors
-    /// [`RepairError`]; the store is unchanged.
+    /// [`RepairError`].
     pub fn install(&self, copy: &IncomingStore, now: Millis) -> Result<RepairedState, RepairError> {
         let (id, view, store) = (self.tenant.id, copy.view(), &self.tenants.store);
         let index = view.position().index;
@@ -99,7 +99,8 @@ impl Repair {
             .queued
             .first()
             .map_or(index, |first| first.position.index - 1);
-        if applied < self.min_index {
+        let takes_records = self.waits_after(applied)?;
+        if !takes_records && !self.has_same_rows(&view)? {
             return Err(RepairError::Behind);
         }
         let _not_erased = self.tenants.repairing.lock();
@@ -107,9 +108,34 @@ impl Repair {
             return Err(RepairError::TooManyCommands);
         }
         store.replace_tenant(id, copy, self.generation, |key| {
-            is_newer_than_copy(key, index)
+            !takes_records || is_newer_than_copy(key, index)
         })?;
-        Ok(RepairedState(stored.state))
+        match takes_records {
+            true => Ok(RepairedState(stored.state)),
+            false => self.reload(false, now),
+        }
+    }
+
+    /// Whether all of the tenant's commands after this log index wait in the store.
+    fn waits_after(&self, index: u64) -> Result<bool, RepairError> {
+        if index >= self.min_index || self.cause.needs_other_copy() {
+            return Ok(index >= self.min_index);
+        }
+        let waiting = QueuedCommand::restore(&self.queued_records()?, self.tenant.id)?;
+        Ok(waiting
+            .first()
+            .is_some_and(|first| first.position.index <= index))
+    }
+
+    /// Whether an older copy has the rows that this member should have. One log has made both, so equal
+    /// revisions mean equal rows. Only a rollback stages rows without a revision.
+    fn has_same_rows(&self, copy: &StoreView) -> Result<bool, ReadError> {
+        let mut is_same = !self.cause.needs_other_copy();
+        for kind in [RecordKind::Revision, RecordKind::Rollback] {
+            let key = record_key(kind, self.tenant.id, &[]);
+            is_same &= copy.meta(&key)? == self.tenants.store.meta(&key)?;
+        }
+        Ok(is_same)
     }
 
     /// Reads the state from this member's own store. With `scrubs`, all values must be intact, too.
@@ -210,8 +236,7 @@ impl Machine {
             .iter()
             .any(|name| **name == *tenant.name())
         {
-            let cause = QuarantineCause::Requested;
-            tenant.quarantine.begin(cause, cause.describe());
+            tenant.quarantine.hold();
         }
     }
 

@@ -373,7 +373,7 @@ pub enum Refusal {
     #[error("etcdserver: this member's data is damaged: {0}")]
     Damaged(String),
     /// See [`crate::Quarantine`].
-    #[error("etcdserver: the tenant is in quarantine on this member: try another member")]
+    #[error("etcdserver: the tenant is in quarantine on this member")]
     Quarantined,
     /// The store could not be read, for a cause outside the tenant's segments.
     #[error("etcdserver: storage: {0}")]

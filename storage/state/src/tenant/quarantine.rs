@@ -72,6 +72,8 @@ pub struct QuarantineReport {
     pub reason: String,
     /// The size of the commands that wait in the store.
     pub waiting_bytes: u64,
+    /// Whether a setting of this process has named the tenant, which must then not be repaired.
+    pub is_held: bool,
     has_waiting_auth_change: bool,
     recorded: Option<QuarantineCause>,
 }
@@ -146,6 +148,7 @@ impl Quarantine {
             cause,
             reason: reason.to_owned(),
             waiting_bytes: 0,
+            is_held: false,
             has_waiting_auth_change: false,
             recorded: None,
         });
@@ -157,6 +160,14 @@ impl Quarantine {
     pub(crate) fn begin_if_damaged<T>(&self, result: &Result<T, Refusal>) {
         if let Err(Refusal::Damaged(reason)) = result {
             self.begin(QuarantineCause::Damaged, reason);
+        }
+    }
+
+    pub(crate) fn hold(&self) {
+        let cause = QuarantineCause::Requested;
+        self.begin(cause, cause.describe());
+        if let Some(report) = self.all.lock().get_mut(&self.id) {
+            report.is_held = true;
         }
     }
 

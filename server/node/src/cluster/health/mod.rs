@@ -182,6 +182,8 @@ impl Monitor {
         voters.iter().find_map(reason)?;
         let next = self.node.successor()?;
         let reason = reason(voters.iter().find(|peer| peer.id == next.id)?)?;
-        (reason == TransferReason::Health || !next.is_disk_low).then_some((next.id, reason))
+        let is_fit = !next.is_disk_low
+            && self.node.quarantine_count(next.id) <= self.node.cluster.quarantined.borrow().len();
+        (reason == TransferReason::Health || is_fit).then_some((next.id, reason))
     }
 }
