@@ -340,7 +340,7 @@ async fn serve_clients(
         }
     }
     let begin = async {
-        get_ready(node).await?;
+        get_ready(node, supervisor.data_dir).await?;
         tell_ready(node, &places);
         supervisor.notifier.ready();
         if let Some(banner) = banner {

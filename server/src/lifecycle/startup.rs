@@ -3,11 +3,14 @@
 
 use super::initial_setup;
 use super::notify::Notifier;
+use crate::background::catalog_conversion::convert_new_member;
 use crate::boot::keyring::{KeyringKey, UnlockError};
 use holdfast_config::{Config, Feature};
 use holdfast_node::Node;
 use holdfast_node::cluster::{self, waits_for, wants_vote};
+use holdfast_storage::datadir::DataDir;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -50,7 +53,13 @@ pub(super) fn wait_for_root_key(
 
 /// Waits until this member belongs to a working cluster, and has applied all entries that were
 /// committed when it started. Only then may clients read.
-pub(crate) async fn get_ready(node: &Node) -> Result<(), AnyError> {
+pub(crate) async fn get_ready(node: &Arc<Node>, data_dir: &DataDir) -> Result<(), AnyError> {
+    let has_started_before = node
+        .state
+        .tenants
+        .members()
+        .iter()
+        .any(|member| member.id == node.identity.member && member.has_published());
     node.take_members(&node.state.tenants.members());
     tokio::select! {
         published = cluster::publish(node) => published?,
@@ -95,6 +104,9 @@ pub(crate) async fn get_ready(node: &Node) -> Result<(), AnyError> {
                 "--quarantine-tenants names a tenant that does not exist"
             );
         }
+    }
+    if !has_started_before {
+        convert_new_member(node, data_dir).await;
     }
     node.lifecycle.set_ready();
     Ok(())

@@ -17,7 +17,7 @@ use std::{path::Path, time::SystemTime};
 
 const CONVERTED: &str = "converted the store's catalog";
 
-/// When the copy was begun and finished.
+/// Two moments during the conversion.
 fn conversion_times(data: &Path) -> Option<[SystemTime; 2]> {
     let catalog = data.join("store/generation-0/catalog");
     let changed_at = |name| catalog.join(name).metadata().ok()?.modified().ok();
@@ -25,12 +25,28 @@ fn conversion_times(data: &Path) -> Option<[SystemTime; 2]> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn members_convert_their_catalogs_in_the_order_of_their_ids() {
     holdfast_only!();
-    let mut cluster = Cluster::start(3, Old.with(ClusterOptions::new()));
+    let disks = [FaultDisk::new(), FaultDisk::new(), FaultDisk::new()];
+    let mut options = Old.with(ClusterOptions::new());
+    for (index, disk) in disks.iter().enumerate() {
+        // Otherwise a new member of this build converts at its first start.
+        disk.inject(&Fault::failed_write(
+            "/fjall.new/keyspaces/1/tables/",
+            Errno::NOSPC,
+        ));
+        options = options.disk(index, disk);
+    }
+    let mut cluster = Cluster::start(3, options);
     cluster.raw(0).put(put("k", "v")).await.unwrap();
     New.roll_out(&mut cluster, &[0, 1, 2]);
     finalize(&cluster, 0).await;
+    for index in 0..3 {
+        cluster.terminate(index);
+    }
+    disks.iter().for_each(FaultDisk::heal);
+    cluster.restart_all(&[0, 1, 2]);
     let mut members = Vec::new();
     for index in 0..3 {
         let times = async || conversion_times(cluster.member(index).data_dir());
