@@ -20,7 +20,7 @@ use holdfast_node::Node;
 use holdfast_peer::{LeaseTimes, TimeToLive};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::Resource;
-use holdfast_state::{Answer, Command, LeaseLife, Tenant, caller_bytes};
+use holdfast_state::{Answer, Command, LeaseLife, RequestKind, Tenant, caller_bytes};
 use keep_alive::KeepAlives;
 use leader::{ASK_AGAIN, LeaderCalls, leader_of, not_leader};
 use std::sync::Arc;
@@ -220,6 +220,8 @@ impl<'a> LeaseService<'a> {
     ) -> Result<Reply<pb::LeaseLeasesResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::LeaseLeases, request).await;
         call.run(async {
+            // A tenant without all of its keys also lacks their leases.
+            call.check_served(RequestKind::Read)?;
             let authorized = call.authorize(LeaseOf).await?;
             let caller = authorized.caller().clone();
             let leases = self.judged(&caller, |access| {
