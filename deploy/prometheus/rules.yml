@@ -453,7 +453,7 @@ groups:
             Its writes are refused. Run "holdfastctl status" to see whether a member is damaged.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfasttenantcorrupt
       - alert: HoldfastDataDamaged
-        expr: max by (job) (holdfast_health_problems{job="holdfast", kind=~"damaged|no_good_copy"}) > 0
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind=~"damaged|no_good_copy|awaiting_rollback"}) > 0
         labels: {severity: critical}
         annotations:
           summary: 'A member of {{ $labels.job }} has damaged data.'
