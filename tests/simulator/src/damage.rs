@@ -1,10 +1,10 @@
 //! Damages the rows of neighbours, and repairs them. A repair makes one step in each round of
 //! background work, so that commands, crashes, snapshots and elections come between its steps.
 
-use crate::node::{CLUSTER, Process};
+use crate::node::{CLUSTER, Input, Process};
 use crate::upkeep::sorted;
 use crate::world::World;
-use holdfast_state::{QuarantineCause, Repair, RepairError, RepairedState};
+use holdfast_state::{Command, QuarantineCause, Repair, RepairError, RepairedState};
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::IncomingStore;
 use holdfast_storage::level::SECOND_LEVEL;
@@ -43,8 +43,28 @@ impl World {
             Some(attempt) if self.random.percent(40) => Some(attempt),
             Some(attempt) => self.continue_repair(&mut process, attempt),
         };
+        let repaired = process.repair.as_ref().map(|it| it.repair.tenant.id);
         self.nodes[place].process = Some(process);
         self.wake(place);
+        if let Some(tenant) = repaired.filter(|_| !self.calm) {
+            self.disturb_repair(place, tenant);
+        }
+    }
+
+    /// Repairs are too short for the random faults to meet many of them.
+    fn disturb_repair(&mut self, place: usize, tenant: TenantId) {
+        match (self.random.below(10), self.leader()) {
+            (0, _) if self.plan.crashes => self.crash(place),
+            (1, Some(leader)) if self.plan.transfers => {
+                let to = self.random.pick(&self.nodes).id;
+                self.give(leader, Input::Transfer(to));
+            }
+            (2..=5, Some(leader)) => {
+                let revision = self.truth().neighbours.revision(tenant);
+                self.propose_if_leader(leader, tenant, &Command::Compact { revision });
+            }
+            _ => {}
+        }
     }
 
     fn damage_and_detect(&mut self, process: &mut Process, percent: u64) {

@@ -30,6 +30,10 @@ impl Neighbours {
         TenantId(self.last.max(TenantId::DEFAULT.0 + 1))
     }
 
+    pub(crate) fn revision(&self, tenant: TenantId) -> i64 {
+        self.models.get(&tenant).map_or(1, |model| model.revision)
+    }
+
     pub(crate) fn compacted(&self, tenant: TenantId) -> i64 {
         self.models.get(&tenant).map_or(-1, |model| model.compacted)
     }
@@ -126,10 +130,14 @@ impl World {
             13..=20 => (newest, Command::Txn(self.some_txn(0))),
             _ => (newest, Command::Put(self.some_put(0))),
         };
+        let place = self.random.below(self.nodes.len() as u64) as usize;
+        self.propose_if_leader(place, tenant, &command);
+    }
+
+    /// Only the leader may propose commands without a client.
+    pub(crate) fn propose_if_leader(&mut self, place: usize, tenant: TenantId, command: &Command) {
         let mut data = Vec::new();
         command.encode(tenant, &Caller::Server, &mut data);
-        // Only the leader may propose commands without a client.
-        let place = self.random.below(self.nodes.len() as u64) as usize;
         let Some(process) = &mut self.nodes[place].process else {
             return;
         };
