@@ -12,7 +12,7 @@ mod log_growth;
 mod log_search;
 mod other_disk;
 mod random;
-mod reclaiming;
+pub(crate) mod reclaiming;
 mod slow_receiver;
 mod small_disks;
 mod thin_volume;

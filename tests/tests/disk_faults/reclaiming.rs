@@ -86,7 +86,7 @@ async fn defragment(raw: &Raw) -> Result<(), Status> {
 }
 
 /// Whether any file below `path` has `text`. The server may remove files meanwhile.
-fn contains(path: &Path, text: &str) -> bool {
+pub(crate) fn contains(path: &Path, text: &str) -> bool {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), text)),
         Err(_) => {

@@ -23,6 +23,7 @@ mod metrics;
 mod reflection;
 mod resources;
 mod scale;
+mod shared_work;
 mod slow_snapshots;
 mod user_limits;
 
