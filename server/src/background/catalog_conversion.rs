@@ -60,7 +60,10 @@ fn convert(node: &Node) -> bool {
     let converted = node.state.tenants.store().convert_catalog();
     match &converted {
         Ok(()) => {
-            tracing::info!(took = ?started_at.elapsed(), "converted the store's catalog to fjall")
+            tracing::info!(
+                took_ms = started_at.elapsed().as_millis() as u64,
+                "converted the store's catalog to fjall"
+            );
         }
         Err(error) => tracing::warn!(%error, "the store keeps its old catalog; retrying later"),
     }
