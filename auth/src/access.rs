@@ -10,7 +10,8 @@ use std::cell::OnceCell;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// More roles are merged at once, because a transaction can have thousands of keys.
+/// Up to this many roles of an external caller are tried one by one for each key. More roles are
+/// merged first, because a transaction can have thousands of keys.
 const ROLES_TRIED_MAX: usize = 16;
 
 /// Why a request is refused. The messages are etcd's, so that clients recognise them.
@@ -32,19 +33,25 @@ pub enum Denied {
     /// its operator would look for a missing role.
     #[error("etcdserver: permission denied: certificate and token name different users")]
     Disagree,
-    /// Only a host name led the client to its tenant, and authentication is off there or would be.
-    /// Then certificates alone restrict who may use the tenant.
+    /// The client selected its tenant only by host name, and authentication is off in that tenant,
+    /// or the request would turn it off. Any client can use a host name, so a tenant without
+    /// authentication admits only clients whose certificates name it.
     #[error(
         "etcdserver: permission denied: without authentication, a tenant is open only to clients with a certificate that names it"
     )]
     NeedsCertificate,
+    /// The tenant has revoked the connection's certificate.
+    #[error("etcdserver: permission denied: the client certificate is revoked")]
+    Revoked,
 }
 
 impl From<BindingError> for Denied {
     fn from(error: BindingError) -> Denied {
         match error {
             BindingError::IssuerChanged => Denied::InvalidToken,
-            BindingError::Unbound | BindingError::TooLarge => Denied::NotPermitted,
+            BindingError::Unbound | BindingError::Revoked | BindingError::TooLarge => {
+                Denied::NotPermitted
+            }
         }
     }
 }
@@ -78,26 +85,29 @@ impl<T> Authorized<T> {
 /// outlive it.
 #[derive(Debug)]
 pub struct Access<'a> {
-    by: By<'a>,
+    source: GrantSource<'a>,
     /// Whether administrators of this tenant also administer the platform.
     administers_platform: bool,
 }
 
+/// Where a caller's permissions come from.
 #[derive(Debug)]
-enum By<'a> {
+enum GrantSource<'a> {
     /// Authentication is off, or the caller is the server itself.
     Everything,
     User(&'a Arc<User>),
+    /// A caller without a user record.
     External {
         /// The caller's roles that exist, by name.
         roles: Vec<(&'a str, &'a Role)>,
-        together: OnceCell<Grants>,
+        /// The union of these roles, computed when it is first needed.
+        merged_grants: OnceCell<Grants>,
     },
 }
 
 /// How recent a token must be.
 #[derive(Clone, Copy)]
-enum Freshness {
+enum TokenFreshness {
     /// For requests: the user has not changed since the token was issued.
     Request,
     /// For streams: the password has not changed. Their permissions are checked again after each
@@ -110,9 +120,9 @@ impl AuthState {
     ///
     /// # Errors
     /// [`Denied`] if authentication is on and the caller is anonymous, unknown, or has a token from
-    /// before a change of its user.
+    /// before a change of its user. In any case if its certificate is revoked.
     pub fn access(&self, caller: &Caller) -> Result<Access<'_>, Denied> {
-        self.resolve(caller, Freshness::Request)
+        self.resolve(caller, TokenFreshness::Request)
     }
 
     /// Like [`AuthState::access`], for a stream that `caller` opened earlier. A change of the
@@ -122,37 +132,43 @@ impl AuthState {
     /// # Errors
     /// The same as [`AuthState::access`].
     pub fn stream_access(&self, caller: &Caller) -> Result<Access<'_>, Denied> {
-        self.resolve(caller, Freshness::Stream)
+        self.resolve(caller, TokenFreshness::Stream)
     }
 
-    fn resolve(&self, caller: &Caller, freshness: Freshness) -> Result<Access<'_>, Denied> {
+    /// Finds where the caller's permissions come from, and refuses revoked or outdated credentials.
+    fn resolve(&self, caller: &Caller, freshness: TokenFreshness) -> Result<Access<'_>, Denied> {
+        self.check_certificate(caller)?;
         let administers_platform = self.administers_platform || *caller == Caller::Server;
         if !self.is_enabled() {
             return Ok(Access {
-                by: By::Everything,
+                source: GrantSource::Everything,
                 administers_platform,
             });
         }
-        let by = match caller {
-            Caller::Server => By::Everything,
+        let source = match caller {
+            Caller::Server => GrantSource::Everything,
+            Caller::Certified(_) => return self.resolve(caller.principal(), freshness),
             Caller::Anonymous => return Err(Denied::Unidentified),
             Caller::User { id, token } => {
                 let user = self.user_by_id(*id).ok_or(Denied::NotPermitted)?;
-                let stale = token.is_some_and(|token| {
-                    let now = self.epochs(user);
-                    token.credential != now.credential
-                        || (matches!(freshness, Freshness::Request) && token.epoch != now.epoch)
+                // A new password (`credential`) invalidates a token everywhere. A change of the
+                // user's roles (`epoch`) invalidates it only for new requests.
+                let is_stale = token.is_some_and(|token| {
+                    let current = self.epochs(user);
+                    token.credential != current.credential
+                        || (matches!(freshness, TokenFreshness::Request)
+                            && token.epoch != current.epoch)
                 });
-                if stale {
+                if is_stale {
                     return Err(Denied::InvalidToken);
                 }
-                By::User(user)
+                GrantSource::User(user)
             }
             Caller::External { subject, .. } if subject.is_empty() => {
                 return Err(Denied::Unidentified);
             }
             Caller::External { subject, .. }
-                if matches!(freshness, Freshness::Stream) && self.user(subject).is_some() =>
+                if matches!(freshness, TokenFreshness::Stream) && self.user(subject).is_some() =>
             {
                 // A user with this name was created meanwhile, and its own roles apply.
                 return Err(Denied::InvalidToken);
@@ -160,14 +176,14 @@ impl AuthState {
             Caller::External { roles, .. } if roles.len() > bounds::ROLES_PER_USER => {
                 return Err(Denied::NotPermitted);
             }
-            Caller::External { roles, .. } => By::External {
+            Caller::External { roles, .. } => GrantSource::External {
                 roles: roles
                     .iter()
                     // The issuer chooses these names, but only administrators grant built-in roles.
                     .filter(|name| !is_built_in(name))
                     .filter_map(|name| self.role_entry(name))
                     .collect(),
-                together: OnceCell::new(),
+                merged_grants: OnceCell::new(),
             },
             Caller::Oidc(caller) => {
                 let roles = self.bound_roles(caller).map_err(Denied::from)?;
@@ -175,16 +191,17 @@ impl AuthState {
             }
         };
         Ok(Access {
-            by,
+            source,
             administers_platform,
         })
     }
 
+    /// The access of a caller that has these roles, but no user record.
     pub(crate) fn access_of_roles<'a>(&self, roles: Vec<(&'a str, &'a Role)>) -> Access<'a> {
         Access {
-            by: By::External {
+            source: GrantSource::External {
                 roles,
-                together: OnceCell::new(),
+                merged_grants: OnceCell::new(),
             },
             administers_platform: self.administers_platform,
         }
@@ -220,7 +237,7 @@ impl AuthState {
     ) -> Result<Authorized<T>, E> {
         let decide = || {
             let policy = policy.ok_or(Denied::NoPolicy)?;
-            if policy != Policy::Public || asks_for_something(&request) {
+            if policy != Policy::Public || requires_role_or_keys(&request) {
                 let access = self.access(caller)?;
                 access.permits(policy, &request)?;
                 access.check_empty_writes(&request)?;
@@ -245,40 +262,42 @@ impl AuthState {
         policy: Policy,
         request: T,
     ) -> Result<Authorized<T>, Denied> {
-        let mut caller = caller.clone();
-        if let By::User(user) = self.stream_access(&caller)?.by
-            && let Caller::User {
-                token: Some(token), ..
-            } = &mut caller
-        {
-            *token = self.epochs(user);
-        }
+        // Give the caller the user's current epochs. With those of its token, a change of roles
+        // since the stream began would fail the check below, and again when the command is applied.
+        let caller = match (self.stream_access(caller)?.source, caller.principal()) {
+            (GrantSource::User(user), Caller::User { id, token: Some(_) }) => Caller::User {
+                id: *id,
+                token: Some(self.epochs(user)),
+            }
+            .with_certificate(caller.certificate()),
+            _ => caller.clone(),
+        };
         self.authorize(&caller, Some(policy), request)
     }
 }
 
-fn asks_for_something(request: &impl RequiredAccess) -> bool {
-    let mut asks = request.required_role() != RequiredRole::Any;
-    request.required_access(&mut |_, _| asks = true);
-    asks
+fn requires_role_or_keys(request: &impl RequiredAccess) -> bool {
+    let mut is_required = request.required_role() != RequiredRole::Any;
+    request.required_access(&mut |_, _| is_required = true);
+    is_required
 }
 
 impl Access<'_> {
     /// Whether the caller is an administrator of the tenant.
     pub fn is_admin(&self) -> bool {
-        match &self.by {
-            By::Everything => true,
-            By::User(user) => user.is_root(),
-            By::External { .. } => false,
+        match &self.source {
+            GrantSource::Everything => true,
+            GrantSource::User(user) => user.is_root(),
+            GrantSource::External { .. } => false,
         }
     }
 
     /// Whether the caller is an administrator of the platform.
     pub fn is_platform_admin(&self) -> bool {
-        let has_role = match &self.by {
-            By::Everything => true,
-            By::User(user) => user.is_administrator(),
-            By::External { .. } => false,
+        let has_role = match &self.source {
+            GrantSource::Everything => true,
+            GrantSource::User(user) => user.is_administrator(),
+            GrantSource::External { .. } => false,
         };
         self.administers_platform && has_role
     }
@@ -294,44 +313,44 @@ impl Access<'_> {
     }
 
     fn has_role(&self, role: &str) -> bool {
-        match &self.by {
-            By::Everything => false,
-            By::User(user) => user.roles.contains(role),
-            By::External { roles, .. } => roles.iter().any(|(held, _)| *held == role),
+        match &self.source {
+            GrantSource::Everything => false,
+            GrantSource::User(user) => user.roles.contains(role),
+            GrantSource::External { roles, .. } => roles.iter().any(|(name, _)| *name == role),
         }
     }
 
     /// The names of the caller's roles. It has none while authentication is off.
     pub fn roles(&self) -> Vec<&str> {
-        match &self.by {
-            By::Everything => Vec::new(),
-            By::User(user) => user.roles.iter().map(AsRef::as_ref).collect(),
-            By::External { roles, .. } => roles.iter().map(|(name, _)| *name).collect(),
+        match &self.source {
+            GrantSource::Everything => Vec::new(),
+            GrantSource::User(user) => user.roles.iter().map(AsRef::as_ref).collect(),
+            GrantSource::External { roles, .. } => roles.iter().map(|(name, _)| *name).collect(),
         }
     }
 
     /// The user, if the caller has a user record and authentication is on.
     pub fn user(&self) -> Option<&Arc<User>> {
-        match &self.by {
-            By::User(user) => Some(user),
-            By::Everything | By::External { .. } => None,
+        match &self.source {
+            GrantSource::User(user) => Some(user),
+            GrantSource::Everything | GrantSource::External { .. } => None,
         }
     }
 
     /// Whether `verb` is granted on every key of `keys`. An empty range is always granted.
     pub fn allows(&self, verb: Verb, keys: &KeyRange) -> bool {
-        match &self.by {
-            By::Everything => true,
-            By::User(user) => user.grants().allows(verb, keys),
-            By::External { roles, .. } => {
+        match &self.source {
+            GrantSource::Everything => true,
+            GrantSource::User(user) => user.grants().allows(verb, keys),
+            GrantSource::External { roles, .. } => {
                 // One role is enough for most requests. Merging the roles is expensive, so do it
                 // only if no single role is enough.
-                let by_one = || {
+                let is_granted_by_one_role = || {
                     roles
                         .iter()
                         .any(|(_, role)| role.grants().allows(verb, keys))
                 };
-                (roles.len() <= ROLES_TRIED_MAX && by_one())
+                (roles.len() <= ROLES_TRIED_MAX && is_granted_by_one_role())
                     || self.grants().is_some_and(|all| all.allows(verb, keys))
             }
         }
@@ -346,11 +365,15 @@ impl Access<'_> {
 
     /// The union of the caller's permissions; `None` if it needs none.
     pub(crate) fn grants(&self) -> Option<&Grants> {
-        match &self.by {
-            By::Everything => None,
-            By::User(user) => Some(user.grants()),
-            By::External { roles, together } => Some(
-                together.get_or_init(|| Grants::union(roles.iter().map(|(_, role)| role.grants()))),
+        match &self.source {
+            GrantSource::Everything => None,
+            GrantSource::User(user) => Some(user.grants()),
+            GrantSource::External {
+                roles,
+                merged_grants,
+            } => Some(
+                merged_grants
+                    .get_or_init(|| Grants::union(roles.iter().map(|(_, role)| role.grants()))),
             ),
         }
     }

@@ -1,4 +1,5 @@
-//! Roles that exist without a record.
+//! Built-in roles. They can be granted without having been created, and their rights are fixed in
+//! code.
 
 /// Name of the first user, and of the role that may do everything.
 pub const ROOT: &str = "root";
@@ -7,7 +8,8 @@ pub const ROOT: &str = "root";
 /// tenant `default` can have it. The prefix keeps it apart from roles that existed before it.
 pub const PLATFORM_ADMIN: &str = "holdfast:platform-admin";
 
-/// A part of an administrator's work that has its own role. None can change users or roles.
+/// A part of an administrator's work that can be delegated through a built-in role. No duty permits
+/// changing users or roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
     /// Save snapshots and compute hashes. A snapshot has all keys and password hashes.
@@ -50,7 +52,7 @@ pub fn is_administrative(role: &str) -> bool {
     role == ROOT || role == PLATFORM_ADMIN
 }
 
-/// Whether a role exists without a record. A record of it has no effect.
+/// Whether a role is built in. If a role of that name is also stored, its permissions are ignored.
 pub fn is_built_in(role: &str) -> bool {
     is_administrative(role) || Duty::of_role(role).is_some()
 }

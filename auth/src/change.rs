@@ -2,7 +2,7 @@
 
 use crate::{
     AccessChanges, KeyRange, LimitChanges, PLATFORM_ADMIN, PasswordHash, Permission,
-    RequiredAccess, RequiredRole, User, UserId, Verb,
+    RequiredAccess, RequiredRole, Revocation, RevocationId, User, UserId, Verb,
 };
 use bytes::Bytes;
 use std::fmt;
@@ -88,8 +88,13 @@ pub enum AuthChange {
     },
     /// Replace or delete several roles, users and issuers.
     Batch(Arc<AccessChanges>),
-    /// From now on the tenant's rows name their writers. This makes each row longer, so a
-    /// member proposes this only when a user with a quota writes. It cannot be undone.
+    /// Add entries with valid targets to the list of revocations, all or none.
+    Revoke(Arc<[Revocation]>),
+    /// Remove entries from that list.
+    Unrevoke(Arc<[RevocationId]>),
+    /// From now on, each stored revision of a key records the user who wrote it, for user quotas.
+    /// That takes space, so a member proposes this only when a user with a quota first writes. It
+    /// cannot be undone.
     RecordWriters,
     /// Replace a hash after a successful login, for example an imported bcrypt hash. Has no effect
     /// if the password changed since, and does not count as a change of the user.
@@ -125,6 +130,8 @@ impl RequiredAccess for AuthChange {
             | AuthChange::UserSetLimits { .. }
             | AuthChange::RoleSetLimits { .. }
             | AuthChange::Batch(_)
+            | AuthChange::Revoke(_)
+            | AuthChange::Unrevoke(_)
             | AuthChange::RecordWriters
             | AuthChange::UpgradePassword { .. } => RequiredRole::Admin,
         }
@@ -164,13 +171,13 @@ pub enum Affected {
         roles: Vec<Arc<str>>,
     },
     /// External callers with the name of this new user: its own roles apply from now on.
-    NamedLike(Arc<str>),
-    /// Authentication was enabled or disabled, or a batch was applied.
+    ExternalCallersNamed(Arc<str>),
+    /// Authentication was enabled or disabled, or a batch or a revocation was applied.
     Everyone,
 }
 
 /// A write to the store. The first byte of the key is the type of the record: `s` settings, `u`
-/// user, `r` role, `i` issuer, `w` writers.
+/// user, `r` role, `i` issuer, `v` revocation, `w` writers.
 #[derive(Clone, PartialEq, Eq)]
 pub enum RecordChange {
     /// Write this key and value.

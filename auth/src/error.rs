@@ -57,16 +57,17 @@ pub enum AuthError {
     /// The value of a limit is not one of [`UserLimit::values`].
     #[error("etcdserver: limit \"{}\" must be between {} and {}", .0.name(), .0.values().start(), .0.values().end())]
     InvalidLimit(UserLimit),
-    /// The record of a built-in role has no effect.
+    /// Limits were set for a built-in role, which cannot have any.
     #[error("etcdserver: a built-in role has no limits, set them for its users")]
     LimitOfBuiltInRole,
     /// A batch defines or deletes a built-in role.
     #[error("etcdserver: a built-in role cannot be defined, only granted")]
     BuiltInRole,
-    /// An issuer breaks this rule.
+    /// An issuer is invalid, for the given reason.
     #[error("etcdserver: invalid issuer: {0}")]
     InvalidIssuer(&'static str),
-    /// Audit records and questions could not tell such a user from a caller of the issuer.
+    /// A user's name has the form `<issuer>:<subject>`. Audit records and access queries could not
+    /// distinguish that user from a caller with a token of the issuer.
     #[error("etcdserver: a user's name must not begin with the name of an issuer and a colon")]
     NameOfIssuer,
     /// A batch takes the role `root` from the user `root`.
@@ -79,11 +80,19 @@ pub enum AuthError {
         "etcdserver: access has changed meanwhile: the auth revision is {found}, not {expected}. Compare again"
     )]
     StaleRevision {
-        /// That of the batch.
+        /// The revision for which the batch was computed.
         expected: u64,
-        /// That of the state.
+        /// The current revision.
         found: u64,
     },
+    /// A revocation is invalid, for the given reason.
+    #[error("etcdserver: invalid revocation: {0}")]
+    InvalidRevocation(&'static str),
+    /// See [`bounds::REVOCATIONS`](crate::bounds::REVOCATIONS).
+    #[error(
+        "etcdserver: the list of revocations is full: `cert revoke --all-of USER` still works, and `cert unrevoke` removes the entries of expired certificates"
+    )]
+    TooManyRevocations,
     /// A limit of [`bounds`](crate::bounds) is reached.
     #[error("etcdserver: too many {0}")]
     TooMany(&'static str),

@@ -1,4 +1,5 @@
-//! Answers questions about access. Each verdict is that of [`Access::permits`]; this module only
+//! Explains access: whether a caller has a permission (`CanI`), who has it (`WhoCan`), and what a
+//! denied request lacks. The decisions come from [`Access`], as for real requests; this module only
 //! adds the reasons.
 
 use crate::{
@@ -13,7 +14,7 @@ const SHOWN_KEY_BYTES: usize = 100;
 /// Whether a caller has a permission, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
-    /// Whether a request that needs all of it is granted.
+    /// Whether the caller has the whole permission.
     pub is_allowed: bool,
     /// The caller's roles that grant at least a part.
     pub roles: Vec<String>,
@@ -21,7 +22,7 @@ pub struct Verdict {
     pub uncovered: Vec<Demand>,
 }
 
-/// What can have roles.
+/// The kinds of principals that can be granted roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GranteeKind {
     /// A user.
@@ -32,15 +33,17 @@ pub enum GranteeKind {
     Group,
 }
 
-/// A user, subject or group that has a permission.
+/// A user, subject or group that has a permission, or a part of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grantee {
-    /// Which of them it is.
+    /// Whether this is a user, a subject or a group.
     pub kind: GranteeKind,
-    /// For subjects and groups, it begins with the issuer's name and a colon.
+    /// The name. For subjects and groups, it begins with the issuer's name and a colon.
     pub name: String,
     /// Its roles that grant at least a part.
     pub roles: Vec<String>,
+    /// Whether it lacks some of the keys, or one of reading and writing.
+    pub is_partial: bool,
 }
 
 impl AuthState {
@@ -62,11 +65,11 @@ impl AuthState {
     ///
     /// # Errors
     /// See [`AuthState::access`].
-    pub fn verdict(&self, caller: &Caller, wanted: &Permission) -> Result<Verdict, Denied> {
+    pub fn verdict(&self, caller: &Caller, permission: &Permission) -> Result<Verdict, Denied> {
         let access = self.access(caller)?;
         let mut uncovered = Vec::new();
         if let Some(grants) = access.grants() {
-            wanted.required_access(&mut |verb, keys| {
+            permission.required_access(&mut |verb, keys| {
                 let parts = grants.uncovered(verb, keys).into_iter();
                 uncovered.extend(parts.map(|keys| Demand { verb, keys }));
             });
@@ -74,32 +77,47 @@ impl AuthState {
         let roles = access
             .roles()
             .into_iter()
-            .filter(|role| self.grants_part(role, wanted));
+            .filter(|role| self.grants_part(role, permission));
         Ok(Verdict {
-            is_allowed: access.permits(Policy::KeyScoped, wanted).is_ok(),
+            is_allowed: access.permits(Policy::KeyScoped, permission).is_ok(),
             roles: roles.map(str::to_owned).collect(),
             uncovered,
         })
     }
 
-    /// All who have a permission. Empty while authentication is off: then no role is needed.
-    pub fn grantees(&self, wanted: &Permission) -> Vec<Grantee> {
-        let mut found = Vec::new();
+    /// All users, subjects and groups that have at least a part of a permission. The backup role
+    /// counts as reading every key, because a snapshot contains all keys. Empty while
+    /// authentication is off, because no role is needed then.
+    pub fn grantees(&self, permission: &Permission) -> Vec<Grantee> {
+        let mut grantees = Vec::new();
         if !self.is_enabled() {
-            return found;
+            return grantees;
         }
+        // First find the roles that grant a part of the permission, then the users and the issuers'
+        // subjects and groups that have one of these roles.
         let names = self.roles().map(|(name, _)| name).chain([ROOT]);
-        let granting: BTreeSet<_> = names
-            .filter(|role| self.grants_part(role, wanted))
+        let verbs = permission.kind.verbs();
+        let granting_roles: BTreeSet<_> = names
+            .filter(|role| self.grants_part(role, permission))
+            .chain(verbs.contains(&Verb::Read).then(|| Duty::Backup.role()))
             .collect();
-        let mut judge = |kind, name, access: Access<'_>| {
+        let mut add_if_granted = |kind, name, access: Access<'_>| {
             let roles = access
                 .roles()
                 .into_iter()
-                .filter(|role| granting.contains(role));
+                .filter(|role| granting_roles.contains(role));
             let roles: Vec<_> = roles.map(str::to_owned).collect();
-            if !roles.is_empty() && access.permits(Policy::KeyScoped, wanted).is_ok() {
-                found.push(Grantee { kind, name, roles });
+            let has_all = |verb: &Verb| {
+                (*verb == Verb::Read && access.has_duty(Duty::Backup))
+                    || access.allows(*verb, &permission.keys)
+            };
+            if !roles.is_empty() {
+                grantees.push(Grantee {
+                    kind,
+                    name,
+                    roles,
+                    is_partial: !verbs.iter().all(has_all),
+                });
             }
         };
         for user in self.users() {
@@ -107,13 +125,14 @@ impl AuthState {
                 id: user.id,
                 token: None,
             }) {
-                judge(GranteeKind::User, user.name.to_string(), access);
+                add_if_granted(GranteeKind::User, user.name.to_string(), access);
             }
         }
         for (prefix, issuer) in self.issuers() {
             let subjects = issuer
                 .subjects
                 .iter()
+                .filter(|(name, _)| !self.is_subject_revoked(&issuer.url, name))
                 .map(|binding| (GranteeKind::Subject, binding));
             let groups = issuer
                 .groups
@@ -121,7 +140,7 @@ impl AuthState {
                 .map(|binding| (GranteeKind::Group, binding));
             for (kind, (name, roles)) in subjects.chain(groups) {
                 if let Ok(roles) = self.roles_named(roles.iter()) {
-                    judge(
+                    add_if_granted(
                         kind,
                         format!("{prefix}:{name}"),
                         self.access_of_roles(roles),
@@ -129,21 +148,22 @@ impl AuthState {
                 }
             }
         }
-        found
+        grantees
     }
 
-    fn grants_part(&self, role: &str, wanted: &Permission) -> bool {
+    /// Whether `role` grants one of the permission's verbs on at least one of its keys.
+    fn grants_part(&self, role: &str, permission: &Permission) -> bool {
         let overlaps = |verb: &Verb| {
             self.role(role)
-                .is_some_and(|role| role.grants().overlaps(*verb, &wanted.keys))
+                .is_some_and(|role| role.grants().overlaps(*verb, &permission.keys))
         };
-        role == ROOT || (!is_built_in(role) && wanted.kind.verbs().iter().any(overlaps))
+        role == ROOT || (!is_built_in(role) && permission.kind.verbs().iter().any(overlaps))
     }
 }
 
 impl Access<'_> {
-    /// The first requirement that the caller fails, as the rest of a sentence about it, in ASCII.
-    /// It has only keys of the request.
+    /// Describes the first requirement that the caller fails, for example `needs the role root`.
+    /// The text is ASCII, and reveals no keys but those in the request.
     pub fn missing(&self, policy: Policy, request: &impl RequiredAccess) -> Option<String> {
         let roles = [request.required_role(), policy.required_role()];
         if let Some(role) = roles
@@ -156,7 +176,10 @@ impl Access<'_> {
         request.required_access(&mut |verb, keys| {
             if first.is_none() && !self.allows(verb, keys) {
                 let verb = if verb == Verb::Read { "read" } else { "write" };
-                first = Some(format!("lacks the permission to {verb} {}", shown(keys)));
+                first = Some(format!(
+                    "lacks the permission to {verb} {}",
+                    describe_keys(keys)
+                ));
             }
         });
         first
@@ -178,7 +201,7 @@ fn sufficient_roles(required: RequiredRole<'_>) -> String {
     }
 }
 
-fn shown(keys: &KeyRange) -> String {
+fn describe_keys(keys: &KeyRange) -> String {
     let quoted = |key: &[u8]| match key.split_at_checked(SHOWN_KEY_BYTES) {
         Some((start, [_, ..])) => format!("\"{}\"...", start.escape_ascii()),
         _ => format!("\"{}\"", key.escape_ascii()),

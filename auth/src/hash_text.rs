@@ -19,7 +19,7 @@ const OUTPUT_BYTES: std::ops::RangeInclusive<usize> = 16..=64;
 /// Accepted bcrypt costs (log2 of the rounds). Cost 14 takes about a second.
 const BCRYPT_COSTS: std::ops::RangeInclusive<u32> = 4..=14;
 /// 22 characters of salt, 31 of hash.
-const BCRYPT_TAIL: usize = 53;
+const BCRYPT_SALT_AND_HASH_CHARS: usize = 53;
 
 /// A validated password hash: Argon2id as a PHC string, or bcrypt. `Debug` does not show it.
 #[derive(Clone, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl PasswordHash {
             return Err(PasswordHashError::TooLong);
         }
         let scheme = match text.strip_prefix("$argon2id$v=19$") {
-            Some(rest) => argon2id(rest)?,
+            Some(rest) => parse_argon2id(rest)?,
             None => bcrypt(text)?,
         };
         Ok(PasswordHash {
@@ -108,7 +108,7 @@ impl PasswordHash {
 }
 
 /// Parses `m=…,t=…,p=…$salt$output`.
-fn argon2id(rest: &str) -> Result<HashScheme, PasswordHashError> {
+fn parse_argon2id(rest: &str) -> Result<HashScheme, PasswordHashError> {
     let mut fields = rest.split('$');
     let (Some(parameters), Some(salt), Some(output), None) =
         (fields.next(), fields.next(), fields.next(), fields.next())
@@ -118,7 +118,7 @@ fn argon2id(rest: &str) -> Result<HashScheme, PasswordHashError> {
     let mut parameters = parameters.split(',');
     let mut parameter = |name: &str| {
         let text = parameters.next().and_then(|field| field.strip_prefix(name));
-        text.and_then(decimal).ok_or(PasswordHashError::Form)
+        text.and_then(parse_decimal).ok_or(PasswordHashError::Form)
     };
     let (memory_kib, passes, lanes) = (parameter("m=")?, parameter("t=")?, parameter("p=")?);
     if parameters.next().is_some() {
@@ -143,13 +143,14 @@ fn argon2id(rest: &str) -> Result<HashScheme, PasswordHashError> {
     })
 }
 
+/// Parses `$2a$cost$` followed by salt and hash, or the same with `2b` or `2y`.
 fn bcrypt(text: &str) -> Result<HashScheme, PasswordHashError> {
     let rest = ["$2a$", "$2b$", "$2y$"]
         .iter()
         .find_map(|prefix| text.strip_prefix(prefix))
         .ok_or(PasswordHashError::Form)?;
     let (cost, tail) = rest.split_once('$').ok_or(PasswordHashError::Form)?;
-    let tail_is_text = tail.len() == BCRYPT_TAIL
+    let tail_is_text = tail.len() == BCRYPT_SALT_AND_HASH_CHARS
         && tail
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'));
@@ -165,7 +166,7 @@ fn bcrypt(text: &str) -> Result<HashScheme, PasswordHashError> {
 }
 
 /// Parses a number in PHC format: only digits, without leading zeros.
-fn decimal(text: &str) -> Option<u32> {
+fn parse_decimal(text: &str) -> Option<u32> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     if !digits || (text.len() > 1 && text.starts_with('0')) {
         return None;
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn both_schemes_are_read() {
+    fn argon2id_and_bcrypt_hashes_are_parsed() {
         assert_eq!(
             argon("m=19456,t=2,p=1"),
             Ok(HashScheme::Argon2id {
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused() {
+    fn malformed_hashes_are_refused() {
         for parameters in [
             "m=4294967296,t=1,p=1",
             "m=+9,t=1,p=1",
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_is_not_shown() {
+    fn debug_output_hides_the_hash() {
         let hash = PasswordHash::parse(BCRYPT).unwrap();
         assert_eq!(format!("{hash:?}"), "PasswordHash(..)");
     }

@@ -1,17 +1,20 @@
 //! A tenant's OpenID Connect issuers, and the roles that it binds to their subjects and groups.
 
+use crate::token::IssuerKeys;
 use crate::{AuthError, bounds, check_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// With a subject, the name must fit into the owner of a lease.
+/// Limits an issuer's name, because `<issuer>:<subject>` is stored as the owner of a lease.
 const NAME_BYTES_MAX: usize = 63;
 const SETTING_BYTES_MAX: usize = 512;
+/// Enough for 64 RSA keys without certificates.
+const KEYS_BYTES_MAX: usize = 32 << 10;
 
 /// Role names by subject or by group.
 pub type Bindings = BTreeMap<Arc<str>, BTreeSet<Arc<str>>>;
 
-/// An OpenID Connect provider whose tokens a tenant accepts. Its keys are not replicated.
+/// An OpenID Connect provider whose tokens a tenant accepts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issuer {
     /// The exact `iss` of its tokens, and the base of its discovery document.
@@ -26,10 +29,17 @@ pub struct Issuer {
     pub subjects: Bindings,
     /// Roles by group.
     pub groups: Bindings,
+    /// Its public keys. Without them, each member fetches the keys.
+    pub keys: Option<IssuerKeys>,
+    /// Whether the issuer's tokens are refused from clients that selected the tenant only by its
+    /// name, not by its UID. A name can be given to another tenant, which would then receive those
+    /// clients. False only for issuers that were last changed at format level 1.
+    pub requires_uid: bool,
 }
 
 impl Issuer {
-    /// Checks all that does not depend on the tenant's roles or on a member's settings.
+    /// Validates the fields, as far as that needs neither the tenant's roles nor a member's
+    /// settings.
     ///
     /// # Errors
     /// [`AuthError`] for the first invalid field.
@@ -45,6 +55,9 @@ impl Issuer {
         if !self.settings().iter().all(is_valid) {
             return invalid("URL, audience and claims must have 1 to 512 printable bytes");
         }
+        if self.keys_text().len() > KEYS_BYTES_MAX {
+            return invalid("its keys must have at most 32 KiB");
+        }
         if self.subjects.len() + self.groups.len() > bounds::BINDINGS_PER_ISSUER {
             return Err(AuthError::TooMany("subjects and groups of an issuer"));
         }
@@ -55,7 +68,18 @@ impl Issuer {
             })
     }
 
-    /// What decides whether a token is valid, and whom it names.
+    /// The text of its keys; empty without any.
+    pub fn keys_text(&self) -> &str {
+        self.keys.as_ref().map_or("", IssuerKeys::text)
+    }
+
+    /// Whether both issuers accept the same tokens, and derive the same subjects and groups from
+    /// them.
+    pub fn verifies_like(&self, other: &Issuer) -> bool {
+        self.settings() == other.settings() && self.keys == other.keys
+    }
+
+    /// The text settings, in the order in which they are stored.
     pub(crate) fn settings(&self) -> [&str; 4] {
         [
             &self.url,
@@ -65,6 +89,7 @@ impl Issuer {
         ]
     }
 
+    /// Each subject and group with its roles.
     pub(crate) fn bindings(&self) -> impl Iterator<Item = (&Arc<str>, &BTreeSet<Arc<str>>)> {
         self.subjects.iter().chain(&self.groups)
     }

@@ -23,7 +23,7 @@ pub enum KeyRange {
 }
 
 /// The range end that stands for no upper bound.
-const OPEN: &[u8] = &[0];
+const UNBOUNDED_END: &[u8] = &[0];
 
 impl KeyRange {
     /// Converts etcd's `(key, range_end)` pair. Without an end it is a single key. The end `\0`
@@ -31,12 +31,12 @@ impl KeyRange {
     pub fn from_pair(key: Bytes, range_end: Bytes) -> KeyRange {
         if range_end.is_empty() {
             KeyRange::Point(key)
-        } else if range_end != OPEN {
+        } else if range_end != UNBOUNDED_END {
             KeyRange::Span {
                 start: key,
                 end: range_end,
             }
-        } else if key.is_empty() || key == OPEN {
+        } else if key.is_empty() || key == UNBOUNDED_END {
             KeyRange::All
         } else {
             KeyRange::From(key)
@@ -48,8 +48,11 @@ impl KeyRange {
         match self {
             KeyRange::Point(key) => (key.clone(), Bytes::new()),
             KeyRange::Span { start, end } => (start.clone(), end.clone()),
-            KeyRange::From(start) => (start.clone(), Bytes::from_static(OPEN)),
-            KeyRange::All => (Bytes::from_static(OPEN), Bytes::from_static(OPEN)),
+            KeyRange::From(start) => (start.clone(), Bytes::from_static(UNBOUNDED_END)),
+            KeyRange::All => (
+                Bytes::from_static(UNBOUNDED_END),
+                Bytes::from_static(UNBOUNDED_END),
+            ),
         }
     }
 
@@ -100,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_mean_what_etcd_means() {
+    fn key_and_range_end_select_the_same_keys_as_in_etcd() {
         check("a", "", &["a"], &["", "a\0", "b"]);
         check("a", "c", &["a", "b", "b\u{ff}"], &["c", "A"]);
         check("b", "\0", &["b", "c", "zzz"], &["a", ""]);
@@ -109,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn only_crossed_spans_are_empty() {
+    fn a_range_is_empty_only_if_its_end_is_not_after_its_start() {
         assert!(KeyRange::from_pair("b".into(), "b".into()).is_empty());
         assert!(!KeyRange::from_pair("b".into(), "".into()).is_empty());
         assert!(!KeyRange::from_pair("b".into(), "\0".into()).is_empty());

@@ -39,7 +39,7 @@ impl UserLimit {
             .find(|limit| limit.name() == name)
     }
 
-    /// Its number in records and commands, which is never used again.
+    /// The limit's number in stored records and commands. A number must never be reused.
     pub fn code(self) -> u8 {
         self as u8 + 1
     }

@@ -53,16 +53,17 @@ impl HashParams {
     /// [`HashError::Params`] unless the memory is 19,456 to 65,536 KiB, with 2 to 8 passes and 1 to
     /// 4 lanes.
     pub fn new(memory_kib: u32, passes: u32, lanes: u32) -> Result<HashParams, HashError> {
-        let least = HashParams::default();
-        let fits = (least.memory_kib..=64 * 1024).contains(&memory_kib)
-            && (least.passes..=8).contains(&passes)
-            && (least.lanes..=4).contains(&lanes);
-        fits.then_some(HashParams {
-            memory_kib,
-            passes,
-            lanes,
-        })
-        .ok_or(HashError::Params)
+        let min = HashParams::default();
+        let is_valid = (min.memory_kib..=64 * 1024).contains(&memory_kib)
+            && (min.passes..=8).contains(&passes)
+            && (min.lanes..=4).contains(&lanes);
+        is_valid
+            .then_some(HashParams {
+                memory_kib,
+                passes,
+                lanes,
+            })
+            .ok_or(HashError::Params)
     }
 
     fn argon2(&self) -> Result<Argon2<'static>, HashError> {
@@ -114,8 +115,8 @@ pub fn verify(password: &[u8], hash: &PasswordHash) -> bool {
         HashScheme::Argon2id { .. } => phc::PasswordHash::new(hash.as_str())
             .is_ok_and(|hash| Argon2::default().verify_password(password, &hash).is_ok()),
         HashScheme::Bcrypt { .. } => {
-            let fits = bcrypt::verify(password, hash.as_str()).unwrap_or(false);
-            fits && password.len() <= BCRYPT_BYTES && !password.contains(&0)
+            let is_valid = bcrypt::verify(password, hash.as_str()).unwrap_or(false);
+            is_valid && password.len() <= BCRYPT_BYTES && !password.contains(&0)
         }
     }
 }
@@ -123,11 +124,11 @@ pub fn verify(password: &[u8], hash: &PasswordHash) -> bool {
 /// Whether a password should be hashed again after a successful login: for bcrypt, and for Argon2id
 /// below the default cost.
 pub fn needs_upgrade(hash: &PasswordHash) -> bool {
-    let least = HashParams::default();
+    let min = HashParams::default();
     match hash.scheme() {
         HashScheme::Argon2id {
             memory_kib, passes, ..
-        } => memory_kib < least.memory_kib || passes < least.passes,
+        } => memory_kib < min.memory_kib || passes < min.passes,
         HashScheme::Bcrypt { .. } => true,
     }
 }

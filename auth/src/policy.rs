@@ -129,8 +129,14 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Access/AccessExport",
         Policy::Duty(Duty::Auditor),
     ),
-    // Only administrators may ask about others.
+    // Only administrators may ask about the access of another caller.
     ("/holdfast.admin.v1.Access/CanI", Policy::Authenticated),
+    (
+        "/holdfast.admin.v1.Access/ListRevocations",
+        Policy::Duty(Duty::Auditor),
+    ),
+    ("/holdfast.admin.v1.Access/Revoke", Policy::TenantAdmin),
+    ("/holdfast.admin.v1.Access/Unrevoke", Policy::TenantAdmin),
     ("/holdfast.admin.v1.Access/WhoAmI", Policy::Authenticated),
     ("/holdfast.admin.v1.Access/WhoCan", Policy::TenantAdmin),
     (
@@ -149,7 +155,7 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Admin/GetUserLimits",
         Policy::Authenticated,
     ),
-    // Only those who monitor the platform get more than the name of their tenant.
+    // A caller that does not monitor the platform gets only the name of its tenant.
     ("/holdfast.admin.v1.Admin/Health", Policy::Authenticated),
     (
         "/holdfast.admin.v1.Admin/ListTokenKeys",
@@ -171,7 +177,7 @@ pub const POLICIES: &[(&str, Policy)] = &[
         "/holdfast.admin.v1.Admin/SetUserLimits",
         Policy::TenantAdmin,
     ),
-    // For those who monitor a tenant or the platform: see its required role.
+    // The request's required role restricts this to monitors of a tenant or of the platform.
     ("/holdfast.admin.v1.Admin/Top", Policy::Authenticated),
     (
         "/holdfast.admin.v1.Admin/UpgradeProfile",
@@ -208,6 +214,10 @@ pub const POLICIES: &[(&str, Policy)] = &[
     (
         "/holdfast.admin.v1.Tenants/TenantAudit",
         Policy::Duty(Duty::Auditor),
+    ),
+    (
+        "/holdfast.admin.v1.Tenants/TenantCertificates",
+        Policy::Duty(Duty::Monitoring),
     ),
     (
         "/holdfast.admin.v1.Tenants/TenantCreate",
@@ -318,7 +328,7 @@ mod tests {
 
     /// etcd#20580: this list has every HTTP path that is open without authentication.
     #[test]
-    fn what_is_open_over_http_is_a_short_list() {
+    fn only_the_listed_http_paths_are_public() {
         let public = HTTP_POLICIES
             .iter()
             .filter(|(_, policy)| *policy == HttpPolicy::Public);
@@ -330,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn an_http_row_is_for_its_path_and_below() {
+    fn an_http_policy_covers_its_path_and_subpaths() {
         let public = Some(HttpPolicy::Public);
         for path in ["/version", "/livez", "/livez/", "/readyz/data_corruption"] {
             assert_eq!(http_policy(path), public, "{path}");

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use std::ops::Bound;
 
 /// The smallest key. The empty string is not a valid key.
-const LEAST_KEY: &[u8] = &[0];
+const MIN_KEY: &[u8] = &[0];
 
 /// Lower bound inclusive, upper bound exclusive; no upper bound means unbounded. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +22,7 @@ struct Interval {
 }
 
 impl Interval {
+    /// The interval with the same keys; `None` for an empty range.
     fn of(keys: &KeyRange) -> Option<Interval> {
         let (lower, upper) = match keys {
             KeyRange::Point(key) => {
@@ -38,6 +39,7 @@ impl Interval {
         Some(Interval { lower, upper })
     }
 
+    /// The inverse of [`Interval::of`]: `[k, k\0)` becomes the single key `k` again.
     fn into_keys(self) -> KeyRange {
         let end = match self.upper {
             Some(upper) if upper.strip_suffix(&[0]) == Some(&self.lower) => Bytes::new(),
@@ -59,12 +61,12 @@ fn reaches(upper: Option<&Bytes>, end: Option<&[u8]>) -> bool {
 
 /// A union of intervals, merged and sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Ranges {
+struct IntervalSet {
     merged: Vec<Interval>,
 }
 
-impl Ranges {
-    fn of(mut intervals: Vec<Interval>) -> Ranges {
+impl IntervalSet {
+    fn of(mut intervals: Vec<Interval>) -> IntervalSet {
         intervals.sort_by(|a, b| a.lower.cmp(&b.lower));
         let mut merged: Vec<Interval> = Vec::new();
         for next in intervals {
@@ -78,45 +80,53 @@ impl Ranges {
             }
         }
         merged.shrink_to_fit();
-        Ranges { merged }
+        IntervalSet { merged }
     }
 
     /// Whether the union contains every key of `keys`.
-    fn cover(&self, keys: &KeyRange) -> bool {
+    fn covers(&self, keys: &KeyRange) -> bool {
         match keys {
             KeyRange::Point(key) => self
-                .last_from(key)
-                .is_some_and(|at| at.upper.as_ref().is_none_or(|upper| key < upper)),
+                .last_starting_by(key)
+                .is_some_and(|interval| interval.upper.as_ref().is_none_or(|upper| key < upper)),
             KeyRange::Span { start, end } => {
                 end <= start
                     || self
-                        .last_from(start)
-                        .is_some_and(|at| reaches(at.upper.as_ref(), Some(end)))
+                        .last_starting_by(start)
+                        .is_some_and(|interval| reaches(interval.upper.as_ref(), Some(end)))
             }
-            KeyRange::From(start) => self.cover_all_from(start),
-            KeyRange::All => self.cover_all_from(LEAST_KEY),
+            KeyRange::From(start) => self.covers_all_from(start),
+            KeyRange::All => self.covers_all_from(MIN_KEY),
         }
     }
 
-    /// The intervals that have a key of `wanted`.
-    fn overlapping<'a>(&'a self, wanted: &'a Interval) -> impl Iterator<Item = &'a Interval> {
-        let ends_before = |at: &Interval| {
-            at.upper
+    /// The intervals that have a key of `requested`.
+    fn overlapping<'a>(&'a self, requested: &'a Interval) -> impl Iterator<Item = &'a Interval> {
+        let ends_before = |interval: &Interval| {
+            interval
+                .upper
                 .as_ref()
-                .is_some_and(|upper| *upper <= wanted.lower)
+                .is_some_and(|upper| *upper <= requested.lower)
         };
         let rest = &self.merged[self.merged.partition_point(ends_before)..];
-        rest.iter()
-            .take_while(|at| wanted.upper.as_ref().is_none_or(|upper| at.lower < *upper))
+        rest.iter().take_while(|interval| {
+            requested
+                .upper
+                .as_ref()
+                .is_none_or(|upper| interval.lower < *upper)
+        })
     }
 
-    fn cover_all_from(&self, start: &[u8]) -> bool {
-        self.last_from(start).is_some_and(|at| at.upper.is_none())
+    fn covers_all_from(&self, start: &[u8]) -> bool {
+        self.last_starting_by(start)
+            .is_some_and(|interval| interval.upper.is_none())
     }
 
     /// The last interval that starts at or before `key`: the only one that can contain it.
-    fn last_from(&self, key: &[u8]) -> Option<&Interval> {
-        let after = self.merged.partition_point(|at| at.lower[..] <= *key);
+    fn last_starting_by(&self, key: &[u8]) -> Option<&Interval> {
+        let after = self
+            .merged
+            .partition_point(|interval| interval.lower[..] <= *key);
         self.merged[..after].last()
     }
 }
@@ -125,8 +135,8 @@ impl Ranges {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grants {
     root: bool,
-    read: Ranges,
-    write: Ranges,
+    read: IntervalSet,
+    write: IntervalSet,
 }
 
 impl Grants {
@@ -155,8 +165,8 @@ impl Grants {
         }
         Grants {
             root: false,
-            read: Ranges::of(read),
-            write: Ranges::of(write),
+            read: IntervalSet::of(read),
+            write: IntervalSet::of(write),
         }
     }
 
@@ -170,17 +180,17 @@ impl Grants {
         }
         Grants {
             root,
-            read: Ranges::of(read),
-            write: Ranges::of(write),
+            read: IntervalSet::of(read),
+            write: IntervalSet::of(write),
         }
     }
 
     /// Whether `verb` is granted on every key of `keys`. An empty range is always granted.
     pub fn allows(&self, verb: Verb, keys: &KeyRange) -> bool {
-        self.root || self.ranges(verb).cover(keys)
+        self.root || self.ranges(verb).covers(keys)
     }
 
-    fn ranges(&self, verb: Verb) -> &Ranges {
+    fn ranges(&self, verb: Verb) -> &IntervalSet {
         match verb {
             Verb::Read => &self.read,
             Verb::Write => &self.write,
@@ -191,8 +201,8 @@ impl Grants {
     pub(crate) fn overlaps(&self, verb: Verb, keys: &KeyRange) -> bool {
         match keys {
             KeyRange::Point(_) => self.allows(verb, keys),
-            _ => Interval::of(keys).is_some_and(|wanted| {
-                self.root || self.ranges(verb).overlapping(&wanted).next().is_some()
+            _ => Interval::of(keys).is_some_and(|requested| {
+                self.root || self.ranges(verb).overlapping(&requested).next().is_some()
             }),
         }
     }
@@ -200,31 +210,33 @@ impl Grants {
     /// The parts of `keys` on which `verb` is not granted, ascending.
     pub(crate) fn uncovered(&self, verb: Verb, keys: &KeyRange) -> Vec<KeyRange> {
         let mut gaps = Vec::new();
-        let Some(wanted) = Interval::of(keys).filter(|_| !self.root) else {
+        let Some(requested) = Interval::of(keys).filter(|_| !self.root) else {
             return gaps;
         };
-        let mut lower = wanted.lower.clone().max(Bytes::from_static(LEAST_KEY));
-        for granted in self.ranges(verb).overlapping(&wanted) {
+        // Walk through the granted intervals. `lower` is the first key that is not yet classified.
+        let mut lower = requested.lower.clone().max(Bytes::from_static(MIN_KEY));
+        for granted in self.ranges(verb).overlapping(&requested) {
             if lower < granted.lower {
                 let upper = Some(granted.lower.clone());
                 gaps.push(Interval { lower, upper }.into_keys());
             }
             match &granted.upper {
-                Some(upper) if !reaches(Some(upper), wanted.upper.as_deref()) => {
+                Some(upper) if !reaches(Some(upper), requested.upper.as_deref()) => {
                     lower = upper.clone()
                 }
                 _ => return gaps,
             }
         }
-        gaps.push(Interval { lower, ..wanted }.into_keys());
+        gaps.push(Interval { lower, ..requested }.into_keys());
         gaps
     }
 
+    /// The end of the granted interval that contains `key`; `None` if no interval contains it.
     pub(crate) fn granted_until(&self, verb: Verb, key: &[u8]) -> Option<Bound<&[u8]>> {
         if self.root {
             return Some(Bound::Unbounded);
         }
-        match self.ranges(verb).last_from(key)?.upper.as_deref() {
+        match self.ranges(verb).last_starting_by(key)?.upper.as_deref() {
             Some(upper) => (key < upper).then_some(Bound::Excluded(upper)),
             None => Some(Bound::Unbounded),
         }
@@ -244,6 +256,8 @@ mod tests {
         KeyRange::from_pair(key.into(), end.into())
     }
 
+    /// Asserts which ranges the `granted` read permissions cover, and which they do not. Each range
+    /// is etcd's pair of key and range end.
     #[track_caller]
     fn check(
         granted: &[(&'static str, &'static str)],
@@ -274,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_is_one_key() {
+    fn a_grant_of_one_key_covers_no_other_key() {
         check(
             &[("a", "")],
             &[("a", ""), ("a", "a\0"), ("z", "b")],
@@ -283,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_touches_or_overlaps_is_one() {
+    fn adjacent_and_overlapping_grants_are_merged() {
         check(
             &[("c", "d"), ("a", "b"), ("b", "c"), ("a", "bb")],
             &[("a", "d"), ("a", "c"), ("bz", "cz")],
@@ -300,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_takes_a_grant_without_end() {
+    fn an_unbounded_range_needs_an_unbounded_grant() {
         check(&[("\0", "\0")], &[("\0", "\0"), ("a", "\0"), ("", "")], &[]);
         check(
             &[("\0", "a"), ("a", "\u{ff}\u{ff}")],

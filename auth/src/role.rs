@@ -14,6 +14,7 @@ pub struct Role {
     /// Bytes of keys and range ends.
     pub(crate) key_bytes: usize,
     limits: UserLimits,
+    /// The merged ranges of `permissions`, computed when they are first needed.
     grants: OnceLock<Arc<Grants>>,
 }
 
@@ -65,7 +66,9 @@ impl Role {
     }
 
     pub(crate) fn kind_of(&self, keys: &KeyRange) -> Option<PermissionKind> {
-        self.permissions.get(&keys.to_pair()).map(|held| held.kind)
+        self.permissions
+            .get(&keys.to_pair())
+            .map(|entry| entry.kind)
     }
 
     /// Returns the role with one more permission, or with another type of access for an existing

@@ -1,4 +1,7 @@
 //! Roles, users and issuers as an administrator declares them, without passwords and epochs.
+//!
+//! Declarative access management (`AccessApply`) compares the desired [`AccessSpec`] with the
+//! current one, and replicates the difference as one [`AccessChanges`].
 
 use crate::{Issuer, Role, User, UserLimits};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +28,7 @@ impl From<&User> for UserSpec {
 /// Some or all of a tenant's roles, users and issuers, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessSpec {
-    /// Without built-in ones.
+    /// The roles, except built-in ones.
     pub roles: BTreeMap<Arc<str>, Arc<Role>>,
     /// The users.
     pub users: BTreeMap<Arc<str>, UserSpec>,
@@ -39,13 +42,13 @@ type Changes<T> = BTreeMap<Arc<str>, Option<T>>;
 /// Changes that are applied together or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessChanges {
-    /// The only auth revision to which they apply.
+    /// The auth revision for which the changes were computed. At any other, they are refused.
     pub revision: u64,
     /// New roles by name; `None` deletes one.
     pub roles: Changes<Arc<Role>>,
-    /// The same for users. They keep their passwords.
+    /// New or changed users by name; `None` deletes one. Existing users keep their passwords.
     pub users: Changes<UserSpec>,
-    /// The same for issuers.
+    /// New or changed issuers by name; `None` deletes one.
     pub issuers: Changes<Arc<Issuer>>,
 }
 
@@ -57,14 +60,14 @@ impl AccessChanges {
 }
 
 impl AccessSpec {
-    /// The changes from this spec, which is that of `revision`, to `wanted`. With `prune`, they
-    /// delete what `wanted` lacks.
-    pub fn changes_to(&self, wanted: &AccessSpec, prune: bool, revision: u64) -> AccessChanges {
+    /// Computes the changes that turn this spec, taken at auth revision `revision`, into `desired`.
+    /// With `prune`, they also delete the entries that `desired` lacks.
+    pub fn changes_to(&self, desired: &AccessSpec, prune: bool, revision: u64) -> AccessChanges {
         AccessChanges {
             revision,
-            roles: difference(&self.roles, &wanted.roles, prune),
-            users: difference(&self.users, &wanted.users, prune),
-            issuers: difference(&self.issuers, &wanted.issuers, prune),
+            roles: difference(&self.roles, &desired.roles, prune),
+            users: difference(&self.users, &desired.users, prune),
+            issuers: difference(&self.issuers, &desired.issuers, prune),
         }
     }
 
@@ -82,16 +85,16 @@ impl AccessSpec {
 }
 
 fn difference<T: Clone + PartialEq>(
-    present: &BTreeMap<Arc<str>, T>,
-    wanted: &BTreeMap<Arc<str>, T>,
+    current: &BTreeMap<Arc<str>, T>,
+    desired: &BTreeMap<Arc<str>, T>,
     prune: bool,
 ) -> Changes<T> {
-    let put = wanted
+    let put = desired
         .iter()
-        .filter(|(name, value)| present.get(*name) != Some(value));
-    let deleted = present
+        .filter(|(name, value)| current.get(*name) != Some(value));
+    let deleted = current
         .keys()
-        .filter(|name| prune && !wanted.contains_key(*name));
+        .filter(|name| prune && !desired.contains_key(*name));
     put.map(|(name, value)| (name.clone(), Some(value.clone())))
         .chain(deleted.map(|name| (name.clone(), None)))
         .collect()

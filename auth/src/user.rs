@@ -32,7 +32,8 @@ pub struct User {
     /// The limits that apply: the user's own, otherwise the largest of its roles.
     pub effective_limits: UserLimits,
     /// The records of `roles`, without built-in ones.
-    pub(crate) held: Arc<[Arc<Role>]>,
+    pub(crate) role_records: Arc<[Arc<Role>]>,
+    /// The cached result of [`User::grants`].
     pub(crate) grants: OnceLock<Arc<Grants>>,
 }
 
@@ -45,7 +46,7 @@ impl PartialEq for User {
             && self.epoch == other.epoch
             && self.credential == other.credential
             && self.limits == other.limits
-            && self.held == other.held
+            && self.role_records == other.role_records
     }
 }
 
@@ -57,8 +58,8 @@ impl User {
         self.roles.contains(ROOT)
     }
 
-    /// Whether the user administers the tenant or, if it is `default`, the platform. External issuers
-    /// cannot authenticate administrators.
+    /// Whether the user administers the tenant or, if it is `default`, the platform. External
+    /// issuers cannot authenticate administrators.
     pub fn is_administrator(&self) -> bool {
         self.roles.iter().any(|role| is_administrative(role))
     }
@@ -69,7 +70,7 @@ impl User {
             if self.is_root() {
                 return Arc::new(Grants::root());
             }
-            match &self.held[..] {
+            match &self.role_records[..] {
                 // Most users have one role and can share its grants.
                 [role] => Arc::clone(role.shared_grants()),
                 roles => Arc::new(Grants::union(roles.iter().map(|role| role.grants()))),

@@ -34,7 +34,7 @@ fn bcrypt_of(password: &[u8]) -> PasswordHash {
 }
 
 #[test]
-fn a_hashed_password_fits_and_no_other() {
+fn a_hash_matches_only_its_own_password() {
     let params = HashParams::default();
     let made = hash_argon2id(b"correct horse", [1; 16], &params).unwrap();
     assert_eq!(
@@ -59,7 +59,7 @@ fn a_hashed_password_fits_and_no_other() {
 }
 
 #[test]
-fn vectors_of_others_fit() {
+fn test_vectors_of_other_implementations_verify() {
     assert!(verify(b"password", &hash(REFERENCE)));
     assert!(!verify(b"passwore", &hash(REFERENCE)));
     for (password, text) in BCRYPT {
@@ -72,7 +72,7 @@ fn vectors_of_others_fit() {
 }
 
 #[test]
-fn bcrypt_does_not_look_at_the_first_72_bytes_only() {
+fn a_password_over_72_bytes_never_matches_a_bcrypt_hash() {
     let longest = [b'x'; 72];
     let stored = bcrypt_of(&longest);
     assert!(verify(&longest, &stored));
@@ -82,7 +82,7 @@ fn bcrypt_does_not_look_at_the_first_72_bytes_only() {
 }
 
 #[test]
-fn bcrypt_does_not_repeat_a_password_at_its_zero_byte() {
+fn a_password_with_a_zero_byte_never_matches_a_bcrypt_hash() {
     // bcrypt repeats the password and its terminator, so it treats these two as equal.
     assert!(verify(b"a", &bcrypt_of(b"a\0a")));
     assert!(!verify(b"a\0a", &bcrypt_of(b"a")));
@@ -111,7 +111,7 @@ fn a_password_of_10_mib_is_refused_early() {
 }
 
 #[test]
-fn nothing_fits_a_decoy_and_it_costs_as_much() {
+fn a_decoy_hash_matches_no_password_and_has_the_real_cost() {
     let params = HashParams::new(20 * 1024, 3, 2).unwrap();
     let decoy = decoy(&params).unwrap();
     let real = hash_argon2id(b"", [0; 16], &params).unwrap();
@@ -123,7 +123,7 @@ fn nothing_fits_a_decoy_and_it_costs_as_much() {
 }
 
 #[test]
-fn weaker_hashes_are_made_anew() {
+fn weaker_hashes_need_an_upgrade() {
     let fresh = hash_argon2id(b"p", [0; 16], &HashParams::default()).unwrap();
     assert!(!needs_upgrade(&fresh));
     assert!(needs_upgrade(&hash(REFERENCE)));
@@ -133,7 +133,7 @@ fn weaker_hashes_are_made_anew() {
 }
 
 #[test]
-fn costs_below_the_least_or_beyond_the_bounds_are_refused() {
+fn hash_costs_outside_the_limits_are_refused() {
     for (memory, passes, lanes) in [
         (19 * 1024 - 1, 2, 1),
         (64 * 1024 + 1, 2, 1),
@@ -150,7 +150,7 @@ fn costs_below_the_least_or_beyond_the_bounds_are_refused() {
 }
 
 #[test]
-fn memory_is_what_verifying_takes() {
+fn memory_bytes_follows_the_scheme_and_cost_of_a_hash() {
     assert_eq!(memory_bytes(&hash(REFERENCE)), 256 * 1024);
     let fresh = decoy(&HashParams::default()).unwrap();
     assert_eq!(memory_bytes(&fresh), 19 << 20);

@@ -1,7 +1,7 @@
 //! The server's side of a handshake.
 
 use crate::key_material::unix_time;
-use crate::role::Role;
+use crate::role::HolderRole;
 use std::io;
 use std::time::SystemTime;
 
@@ -9,7 +9,7 @@ use rustls::{AlertDescription, HandshakeKind, InvalidMessage, PeerIncompatible};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
-use crate::error::{Invalid, tls_error};
+use crate::error::{CertRejection, tls_error};
 use crate::identity::CertificateIdentity;
 use crate::server::ServerTls;
 use crate::stream::MaybeTls;
@@ -39,7 +39,7 @@ where
         .await
         .map_err(HandshakeError::from_io)?;
     let connection = stream.get_ref().1;
-    // The configuration rules this out. If it happened all the same, the certificate below would be
+    // Resumption is disabled. If a session were resumed anyway, the certificate below would be
     // one of an earlier session.
     if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
         return Err(HandshakeError::Protocol("a session was resumed".to_owned()));
@@ -53,7 +53,7 @@ where
             // The handshake has verified the chain already, with the same trust. This call returns
             // the identity.
             let identity = clients
-                .verify(chain, Role::Client, unix_time(SystemTime::now()))
+                .verify(chain, HolderRole::Client, unix_time(SystemTime::now()))
                 .map_err(HandshakeError::Certificate)?;
             Some(identity)
         }
@@ -104,7 +104,7 @@ pub enum HandshakeError {
     NoCertificate,
     /// The client's certificate is refused.
     #[error("client certificate refused: {0}")]
-    Certificate(#[source] Invalid),
+    Certificate(#[source] CertRejection),
     /// The client ended the handshake, usually because it does not trust the server's certificate.
     #[error("client refused the connection with alert {0}")]
     Alert(String),
@@ -144,7 +144,7 @@ impl HandshakeError {
     fn from_tls(error: &rustls::Error) -> Self {
         use rustls::Error as E;
         match error {
-            E::InvalidCertificate(reason) => Self::Certificate(Invalid::from_rustls(reason)),
+            E::InvalidCertificate(reason) => Self::Certificate(CertRejection::from_rustls(reason)),
             E::NoCertificatesPresented => Self::NoCertificate,
             E::InvalidMessage(
                 InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion,

@@ -30,7 +30,7 @@ pub struct AlertStream<S> {
 pub struct Revoked(Arc<AtomicBool>);
 
 impl Revoked {
-    /// Whether the server has reported it by now.
+    /// Whether the server has sent the alert `certificate_revoked` so far.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
@@ -54,7 +54,7 @@ impl<S> AlertStream<S> {
         &self.stream
     }
 
-    fn note(&self, error: &io::Error) {
+    fn note_revocation(&self, error: &io::Error) {
         let revoked = rustls::Error::AlertReceived(AlertDescription::CertificateRevoked);
         if tls_error(error) == Some(&revoked) {
             self.revoked.0.store(true, Ordering::Relaxed);
@@ -64,7 +64,7 @@ impl<S> AlertStream<S> {
 
 impl<S: AsyncRead + Unpin> AlertStream<S> {
     /// Returns the alert behind a failed write, or the error itself.
-    fn reason<T>(
+    fn replace_error_with_alert<T>(
         &mut self,
         cx: &mut Context<'_>,
         written: Poll<io::Result<T>>,
@@ -73,13 +73,13 @@ impl<S: AsyncRead + Unpin> AlertStream<S> {
             return written;
         };
         // The connection is lost, so any other data on it is discarded.
-        let mut rest = [0; 1024];
+        let mut discarded = [0; 1024];
         for _ in 0..READS_MAX {
-            let mut rest = ReadBuf::new(&mut rest);
-            match Pin::new(&mut self.stream).poll_read(cx, &mut rest) {
-                Poll::Ready(Ok(())) if !rest.filled().is_empty() => {}
+            let mut discarded = ReadBuf::new(&mut discarded);
+            match Pin::new(&mut self.stream).poll_read(cx, &mut discarded) {
+                Poll::Ready(Ok(())) if !discarded.filled().is_empty() => {}
                 Poll::Ready(Err(alert)) if tls_error(&alert).is_some() => {
-                    self.note(&alert);
+                    self.note_revocation(&alert);
                     return Poll::Ready(Err(alert));
                 }
                 _ => break,
@@ -97,7 +97,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AlertStream<S> {
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         if let Poll::Ready(Err(error)) = &read {
-            self.note(error);
+            self.note_revocation(error);
         }
         read
     }
@@ -110,12 +110,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for AlertStream<S> {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.reason(cx, written)
+        self.replace_error_with_alert(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        self.reason(cx, flushed)
+        self.replace_error_with_alert(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -128,7 +128,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for AlertStream<S> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.reason(cx, written)
+        self.replace_error_with_alert(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The CAs of a listener or a client.
+//! The trusted CAs (trust anchors) of a listener or a client.
 
 use std::time::SystemTime;
 
@@ -8,6 +8,7 @@ use x509_parser::{
     x509::X509Name,
 };
 
+use crate::serial::IssuerAndSerial;
 use crate::{
     error::{TlsError, Warning},
     key_material::{certificates, check_validity, parse, printable, system_time},
@@ -30,15 +31,15 @@ pub(crate) fn key_hash(spki: &[u8]) -> KeyHash {
 /// A set of trusted CAs.
 #[derive(Debug, Default)]
 pub(crate) struct Anchors {
-    /// The input of path building.
+    /// The CAs in the form that webpki needs to build a certification path.
     pub(crate) anchors: Vec<TrustAnchor<'static>>,
-    /// What path building ignores, in the same order.
-    pub(crate) facts: Vec<AnchorFacts>,
+    /// For each anchor, at the same index, the details that webpki ignores.
+    pub(crate) details: Vec<AnchorDetails>,
 }
 
 /// Facts from the CA's certificate that its trust anchor lacks.
 #[derive(Debug)]
-pub(crate) struct AnchorFacts {
+pub(crate) struct AnchorDetails {
     /// The subject as in the certificate, to match it with a revocation list.
     pub(crate) subject_der: Vec<u8>,
     pub(crate) not_before: SystemTime,
@@ -48,14 +49,17 @@ pub(crate) struct AnchorFacts {
     pub(crate) spki: Vec<u8>,
     /// For a certificate that is not a CA, the certificate in DER. It is trusted itself, but not as
     /// an issuer.
-    pub(crate) only: Option<Vec<u8>>,
-    /// The certificate in DER if another CA issued it. Only for CAs of files.
-    pub(crate) subordinate: Option<Vec<u8>>,
-    /// See [`crate::OwnedCas`]. `None` for CAs of files.
+    pub(crate) non_ca_der: Option<Vec<u8>>,
+    /// The certificate in DER, if another CA issued it. Not set for tenants' CAs.
+    pub(crate) subordinate_der: Option<Vec<u8>>,
+    /// The issuer and serial number, if another CA issued this one and so can revoke it.
+    pub(crate) serial: Option<IssuerAndSerial>,
+    /// The tenant that registered the CA (see [`crate::OwnedCas`]). `None` for a CA from the
+    /// listener's CA files.
     pub(crate) owner: Option<u32>,
 }
 
-impl AnchorFacts {
+impl AnchorDetails {
     /// The subject for messages.
     pub(crate) fn subject(&self) -> String {
         X509Name::from_der(&self.subject_der)
@@ -84,17 +88,17 @@ impl Anchors {
         warnings: &mut Vec<Warning>,
     ) -> Result<(), TlsError> {
         for (index, der) in certificates(file, "PEM CA certificate")?.iter().enumerate() {
-            let bad = |reason: String| TlsError::BadCertificate {
+            let bad_certificate = |reason: String| TlsError::BadCertificate {
                 path: file.path.clone(),
                 number: index + 1,
                 reason,
             };
             if self.anchors.len() >= MAX_ANCHORS {
-                return Err(bad(format!("more than {MAX_ANCHORS} CAs")));
+                return Err(bad_certificate(format!("more than {MAX_ANCHORS} CAs")));
             }
-            let cert = parse(der).map_err(bad)?;
+            let cert = parse(der).map_err(bad_certificate)?;
             let anchor = webpki::anchor_from_trusted_cert(der)
-                .map_err(|error| bad(format!("cannot be used as a CA: {error}")))?;
+                .map_err(|error| bad_certificate(format!("cannot be used as a CA: {error}")))?;
             check_validity(&file.path, &cert, now, warnings);
             let is_ca = is_ca(&cert);
             if !is_ca {
@@ -104,14 +108,15 @@ impl Anchors {
                 });
             }
             let is_subordinate = cert.subject().as_raw() != cert.issuer().as_raw();
-            self.facts.push(AnchorFacts {
+            self.details.push(AnchorDetails {
                 subject_der: cert.subject().as_raw().to_vec(),
                 not_before: system_time(cert.validity().not_before),
                 not_after: system_time(cert.validity().not_after),
                 key_sha256: key_hash(cert.public_key().raw),
                 spki: cert.public_key().raw.to_vec(),
-                only: (!is_ca).then(|| der.to_vec()),
-                subordinate: is_subordinate.then(|| der.to_vec()),
+                non_ca_der: (!is_ca).then(|| der.to_vec()),
+                subordinate_der: is_subordinate.then(|| der.to_vec()),
+                serial: IssuerAndSerial::of_subordinate(&cert),
                 owner: None,
             });
             self.anchors.push(anchor.to_owned());

@@ -10,7 +10,7 @@ use crate::{
     error::{IssueError, TlsError, Warning},
     issue::{LeafRequest, YEAR, issue},
     key_material::{self, Side},
-    source_file::{Kind, SourceFile},
+    source_file::{FileKind, SourceFile},
 };
 
 const CERT: &str = "cert.pem";
@@ -46,11 +46,11 @@ pub fn self_signed(
     dir: &Path,
 ) -> Result<SelfSigned, IssueError> {
     let mut warnings = Vec::new();
-    durable_file::private_dir(dir, &mut warnings)?;
+    durable_file::ensure_private_dir(dir, &mut warnings)?;
     durable_file::remove_leftovers(dir, &[CERT, KEY])?;
     let (cert_file, key_file) = (dir.join(CERT), dir.join(KEY));
     let now = SystemTime::now();
-    let created = !usable(&cert_file, &key_file, now)?;
+    let created = !is_usable_pair(&cert_file, &key_file, now)?;
     if created {
         let request = LeafRequest {
             // etcd uses the same pair as client certificate between members.
@@ -60,7 +60,7 @@ pub fn self_signed(
         };
         issue(&request.params(now)?, None)?.write_as(dir, CERT, KEY)?;
     }
-    durable_file::narrow(&key_file, durable_file::PRIVATE, &mut warnings)?;
+    durable_file::restrict_permissions(&key_file, durable_file::PRIVATE_MODE, &mut warnings)?;
     Ok(SelfSigned {
         cert_file,
         key_file,
@@ -69,12 +69,13 @@ pub fn self_signed(
     })
 }
 
-fn usable(cert: &Path, key: &Path, now: SystemTime) -> Result<bool, IssueError> {
+/// Whether both files exist, the key matches the certificate, and the certificate has not expired.
+fn is_usable_pair(cert: &Path, key: &Path, now: SystemTime) -> Result<bool, IssueError> {
     if !cert.exists() || !key.exists() {
         return Ok(false);
     }
-    let cert = SourceFile::read(cert, Kind::Certificates)?;
-    let key = SourceFile::read(key, Kind::PrivateKey)?;
+    let cert = SourceFile::read(cert, FileKind::Certificates)?;
+    let key = SourceFile::read(key, FileKind::PrivateKey)?;
     match key_material::load(&cert, &key, Side::Server, now, &mut Vec::new()) {
         Ok(material) => Ok(material
             .not_after

@@ -1,4 +1,5 @@
-//! Checks a client CA before it gets an owner; see [`crate::OwnedCas`].
+//! Validates a client CA before a tenant registers it. This crate calls that tenant the CA's
+//! *owner*; see [`crate::OwnedCas`].
 
 use std::time::SystemTime;
 
@@ -27,7 +28,7 @@ pub(crate) const MAX_INPUT_BYTES: usize = 64 << 10;
 /// The RSA keys that the TLS library supports.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
-/// The certificate of a CA that may get an owner.
+/// A validated CA certificate that a tenant may register.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CaCertificate {
@@ -45,7 +46,7 @@ pub struct CaCertificate {
     pub der: Vec<u8>,
 }
 
-/// Why a certificate cannot be a client CA with an owner.
+/// Why a certificate cannot be registered as a tenant's client CA.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CaError {
@@ -174,7 +175,7 @@ pub(crate) fn check<'a>(
     let anchor = webpki::anchor_from_trusted_cert(der)
         .map_err(|error| CaError::Unreadable(error.to_string()))?;
     let subject = || printable(&cert.subject().to_string());
-    // Older versions cannot say that they are CAs: such a certificate may be that of a user.
+    // Before X.509 version 3, a certificate cannot state that it is a CA, so it may be a user's.
     if cert.version() != X509Version::V3 || !is_ca(&cert) {
         return Err(CaError::NotACa { subject: subject() });
     }
@@ -184,7 +185,9 @@ pub(crate) fn check<'a>(
     Ok((cert, anchor))
 }
 
+/// Whether the TLS library can verify signatures of this key.
 fn is_supported(key: &SubjectPublicKeyInfo<'_>) -> bool {
+    // The first element of a SubjectPublicKeyInfo identifies the algorithm.
     let algorithm = Any::from_der(key.raw)
         .and_then(|(_, key)| Any::from_der(key.data))
         .map(|(_, algorithm)| algorithm.data);

@@ -8,14 +8,17 @@ use std::{
 };
 
 use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme, SupportedProtocolVersion,
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+    SupportedProtocolVersion,
     client::{
-        Resumption, WebPkiServerVerifier,
+        Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
     crypto::{
         CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
     },
+    server::ParsedCertificate,
     sign::SingleCertAndKey,
     version::{TLS12, TLS13},
 };
@@ -23,12 +26,12 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::anchors::Anchors;
-use crate::error::{Invalid, TlsError, Warning, tls_error};
+use crate::error::{CertRejection, TlsError, Warning, tls_error};
 use crate::issue::Issued;
 use crate::key_material::{self, Side, may_sign};
 use crate::provider::provider;
 use crate::settings::{ClientTlsSettings, TlsVersion};
-use crate::source_file::{Kind, SourceFile};
+use crate::source_file::{FileKind, SourceFile};
 
 /// A TLS connection to a server over `T`.
 pub type ClientStream<T> = tokio_rustls::client::TlsStream<T>;
@@ -47,6 +50,7 @@ const SYSTEM_BUNDLES: [&str; 6] = [
 #[derive(Clone)]
 pub struct ClientTls {
     config: Arc<ClientConfig>,
+    /// The name to verify in place of the dialled host.
     server_name: Option<ServerName<'static>>,
     requires_h2: bool,
     warnings: Arc<[Warning]>,
@@ -88,7 +92,7 @@ pub enum ConnectError {
         host: String,
         /// Why.
         #[source]
-        reason: Invalid,
+        reason: CertRejection,
     },
     /// The server did not select HTTP/2, although it was the only protocol offered.
     #[error("{0} does not offer HTTP/2 (ALPN h2)")]
@@ -112,8 +116,8 @@ impl ClientTls {
         let key = match (&settings.cert_file, &settings.key_file) {
             (None, None) => None,
             (Some(cert), Some(key)) => {
-                let cert = SourceFile::read(cert, Kind::Certificates)?;
-                let key = SourceFile::read(key, Kind::PrivateKey)?;
+                let cert = SourceFile::read(cert, FileKind::Certificates)?;
+                let key = SourceFile::read(key, FileKind::PrivateKey)?;
                 let material = key_material::load(&cert, &key, Side::Client, now, &mut warnings)?;
                 Some(SingleCertAndKey::from(material.certified))
             }
@@ -154,7 +158,7 @@ impl ClientTls {
         let ca = SourceFile::in_memory("the CA's certificate", ca_pem);
         let cert = SourceFile::in_memory("the client certificate", &own.cert_pem);
         let key = SourceFile::in_memory("the client's key", &own.key_pem);
-        let verifier = verifier_of(roots_in(&ca, now, &mut warnings)?)?;
+        let verifier = verifier_of_file(&ca, now, &mut warnings)?;
         let material = key_material::load(&cert, &key, Side::Client, now, &mut warnings)?;
         let key = Some(SingleCertAndKey::from(material.certified));
         let config = client_config(provider(), &[&TLS13], verifier, key, &["h2".to_owned()])?;
@@ -259,6 +263,7 @@ impl ConnectError {
     }
 }
 
+/// Describes a failed handshake, with the likely cause for common mistakes.
 fn explain(error: &rustls::Error) -> String {
     use rustls::{AlertDescription as A, CertificateError as C, Error as E, InvalidMessage as M};
     match error {
@@ -285,54 +290,104 @@ fn verifier(
         warnings.push(Warning::VerificationOff);
         return Ok(any_server());
     }
-    verifier_of(match &settings.ca_file {
-        Some(path) => roots_in(&SourceFile::read(path, Kind::CaBundle)?, now, warnings)?,
-        None => system_roots()?,
-    })
+    match &settings.ca_file {
+        Some(path) => verifier_of_file(&SourceFile::read(path, FileKind::CaBundle)?, now, warnings),
+        None => Ok(verifier_of(system_roots()?, Vec::new())),
+    }
 }
 
-fn roots_in(
+fn verifier_of_file(
     file: &SourceFile,
     now: SystemTime,
     warnings: &mut Vec<Warning>,
-) -> Result<RootCertStore, TlsError> {
+) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
     let mut anchors = Anchors::default();
     anchors.add(file, now, warnings)?;
     // A self-signed server certificate can be pinned by using it as the CA file. It is then
     // intended that it is not a CA.
     warnings.retain(|warning| !matches!(warning, Warning::NotACa { .. }));
-    Ok(RootCertStore {
-        roots: anchors.anchors,
+    // webpki lets every anchor sign, so the key of a pinned server could certify any other host.
+    let cas = std::iter::zip(anchors.anchors, anchors.details)
+        .filter(|(_, details)| details.non_ca_der.is_none());
+    Ok(verifier_of(
+        cas.map(|(anchor, _)| anchor).collect(),
+        key_material::certificates(file, "PEM CA certificate")?,
+    ))
+}
+
+fn verifier_of(
+    roots: RootCertStore,
+    pinned: Vec<CertificateDer<'static>>,
+) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(ServerVerifier {
+        roots,
+        pinned,
+        algorithms: provider().signature_verification_algorithms,
     })
 }
 
-fn verifier_of(roots: RootCertStore) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
-        .build()
-        .map_err(|error| TlsError::Config(error.to_string()))?;
-    Ok(Arc::new(SigningCas(verifier)))
+/// Checks what path building ignores: whether the intermediate CAs may sign certificates.
+///
+/// As in Go, a certificate that is itself in the CA file needs no path. `openssl req -x509` marks
+/// a self-signed certificate as a CA, which path building refuses for a server.
+#[derive(Debug)]
+struct ServerVerifier {
+    /// The trusted CAs. There are none if the CA file only pins servers.
+    roots: RootCertStore,
+    algorithms: WebPkiSupportedAlgorithms,
+    /// The certificates of the CA file.
+    pinned: Vec<CertificateDer<'static>>,
 }
 
-/// Checks what path building ignores: whether the intermediate CAs may sign certificates.
-#[derive(Debug)]
-struct SigningCas(Arc<WebPkiServerVerifier>);
+/// Checks the validity, the purpose and the name of a certificate that is trusted itself.
+fn verify_pinned(
+    der: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+    now: UnixTime,
+) -> Result<ServerCertVerified, rustls::Error> {
+    let cert = key_material::parse(der).map_err(|_| CertificateError::BadEncoding)?;
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if now < cert.validity().not_before.timestamp() {
+        return Err(CertificateError::NotValidYet.into());
+    }
+    if now > cert.validity().not_after.timestamp() {
+        return Err(CertificateError::Expired.into());
+    }
+    let usage = cert.extended_key_usage();
+    if !usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth)) {
+        return Err(CertificateError::InvalidPurpose.into());
+    }
+    verify_server_name(&ParsedCertificate::try_from(der)?, name)?;
+    Ok(ServerCertVerified::assertion())
+}
 
-impl ServerCertVerifier for SigningCas {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if self.pinned.iter().any(|cert| cert[..] == end_entity[..]) {
+            return verify_pinned(end_entity, server_name, now);
+        }
         let signing: Vec<_> = intermediates
             .iter()
             .filter(|cert| may_sign(cert) != Some(false))
             .cloned()
             .collect();
-        self.0
-            .verify_server_cert(end_entity, &signing, server_name, ocsp_response, now)
+        let cert = ParsedCertificate::try_from(end_entity)?;
+        verify_server_cert_signed_by_trust_anchor(
+            &cert,
+            &self.roots,
+            &signing,
+            now,
+            self.algorithms.all,
+        )?;
+        verify_server_name(&cert, server_name)?;
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -341,7 +396,7 @@ impl ServerCertVerifier for SigningCas {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, cert, signature)
+        verify_tls12_signature(message, cert, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -350,11 +405,11 @@ impl ServerCertVerifier for SigningCas {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, cert, signature)
+        verify_tls13_signature(message, cert, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
@@ -374,7 +429,7 @@ fn system_roots() -> Result<RootCertStore, TlsError> {
                 )
             })?,
     };
-    let file = SourceFile::read(&path, Kind::CaBundle)?;
+    let file = SourceFile::read(&path, FileKind::CaBundle)?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&file.bytes).flatten());
     if roots.is_empty() {
@@ -427,5 +482,63 @@ impl ServerCertVerifier for AnyServer {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TestCa, TestLeaf};
+
+    #[test]
+    fn a_pinned_server_certificate_cannot_issue_other_certificates() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let params = |host: &str| rcgen::CertificateParams::new([host.to_owned()]).unwrap();
+        let pinned = params("vault").self_signed(&key).unwrap();
+        let issuer = rcgen::Issuer::new(params("vault"), &key);
+        let forged = params("other").signed_by(&key, &issuer).unwrap();
+        let file = SourceFile::in_memory("CAs", &pinned.pem());
+        let verifier = verifier_of_file(&file, SystemTime::now(), &mut Vec::new()).unwrap();
+        let verify = |cert: &rcgen::Certificate, host| {
+            let name = server_name(host).unwrap();
+            verifier.verify_server_cert(cert.der(), &[], &name, &[], UnixTime::now())
+        };
+        verify(&pinned, "vault").unwrap();
+        assert_eq!(
+            verify(&forged, "other").unwrap_err(),
+            rustls::Error::from(CertificateError::UnknownIssuer)
+        );
+    }
+
+    #[test]
+    fn a_ca_certificate_serves_only_if_it_is_pinned_valid_and_for_that_server() {
+        let ca = TestCa::new("issuer").unwrap();
+        let leaf = || TestLeaf {
+            is_ca: true,
+            ..TestLeaf::server(&["vault"])
+        };
+        let verify = |leaf: TestLeaf, is_pinned: bool, host: &str| {
+            let pem = ca.issue(&leaf).unwrap().cert_pem;
+            let file = SourceFile::in_memory("CAs", if is_pinned { &pem } else { ca.cert_pem() });
+            let verifier = verifier_of_file(&file, SystemTime::now(), &mut Vec::new()).unwrap();
+            let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+            let name = server_name(host).unwrap();
+            verifier.verify_server_cert(&der, &[], &name, &[], UnixTime::now())
+        };
+        verify(leaf(), true, "vault").unwrap();
+        let of_client = TestLeaf {
+            server_auth: false,
+            client_auth: true,
+            ..leaf()
+        };
+        for (refused, reason) in [
+            (verify(leaf(), false, "vault"), "CaUsedAsEndEntity"),
+            (verify(leaf(), true, "other"), "NotValidForName"),
+            (verify(leaf().expired(), true, "vault"), "Expired"),
+            (verify(leaf().not_yet_valid(), true, "vault"), "NotValidYet"),
+            (verify(of_client, true, "vault"), "InvalidPurpose"),
+        ] {
+            assert!(format!("{refused:?}").contains(reason), "{refused:?}");
+        }
     }
 }

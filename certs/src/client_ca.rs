@@ -15,7 +15,7 @@ use crate::{
     issue::{Issued, LeafRequest, new_key},
     key_material::{certificates, parse},
     named_user::plain_common_name,
-    source_file::{Kind, SourceFile},
+    source_file::{FileKind, SourceFile},
 };
 
 /// A CA for client certificates, with its key. The subject names the organization. CAs of the same
@@ -106,7 +106,7 @@ impl fmt::Debug for ClientCa {
 ///
 /// The file cannot be read, or has no certificate.
 pub fn certificates_in(path: &Path) -> Result<Vec<Vec<u8>>, TlsError> {
-    let file = SourceFile::read(path, Kind::CaBundle)?;
+    let file = SourceFile::read(path, FileKind::CaBundle)?;
     let found = certificates(&file, "PEM CA certificate")?;
     Ok(found.iter().map(|cert| cert.to_vec()).collect())
 }

@@ -1,8 +1,13 @@
-//! The proof that the owner of a client CA consents to its registration.
+//! The proof that the holder of a client CA's key consents to its registration for a tenant.
+//!
+//! A CA's certificate is public, and the CA decides which tenant a client reaches. Without a proof,
+//! an attacker could register a victim's CA and so receive the victim's clients and their writes.
 //!
 //! A [`Consent`] is a short text that describes the whole registration. The proof is an ordinary
-//! client certificate of the CA, whose common name has the digest of that text. The text includes
-//! the CA's key, so a key that was computed from an existing signature cannot have a proof.
+//! client certificate of the CA, whose common name has the digest of that text.
+//!
+//! With ECDSA, an attacker can compute a second public key that verifies an existing signature. The
+//! text covers the CA's key, so an existing proof is not valid for such a key.
 
 use crate::key_material::unix_time;
 use std::fmt;
@@ -17,7 +22,7 @@ use webpki::{EndEntityCert, KeyUsage};
 use crate::anchors::key_hash;
 use crate::ca_certificate::{CaCertificate, MAX_CAS, MAX_INPUT_BYTES};
 use crate::dev_authority::read_key;
-use crate::error::{Invalid, IssueError};
+use crate::error::{CertRejection, IssueError};
 use crate::identity::LeafNames;
 use crate::issue::{LeafRequest, generate, issue_leaf};
 use crate::provider::{provider, sha256};
@@ -91,14 +96,14 @@ pub enum ProofError {
         /// See [`Consent::common_name`].
         common_name: String,
     },
-    /// A proof has another common name than this one.
+    /// A proof was issued for another registration. Has the common name that this one needs.
     #[error(
         "a proof is for another registration: the challenge, the CAs, their order or --accept-platform-ca differ; this one needs the common name {0}"
     )]
     OtherRegistration(String),
     /// A proof has the right name, but is not valid.
     #[error("a proof is refused: {0}")]
-    Refused(Invalid),
+    Refused(CertRejection),
 }
 
 /// Everything that the owner of a CA consents to.
@@ -137,8 +142,8 @@ impl Consent {
     pub fn prove(&self, key_file: &Path) -> Result<String, IssueError> {
         let refused = |reason| IssueError::Request(format!("{} {reason}", key_file.display()));
         let key = read_key(key_file)?.ok_or_else(|| refused("does not exist"))?;
-        let own = key_hash(&key.subject_public_key_info());
-        let cas = self.cas.iter().filter(|ca| ca.key_sha256 == own);
+        let key_digest = key_hash(&key.subject_public_key_info());
+        let cas = self.cas.iter().filter(|ca| ca.key_sha256 == key_digest);
         let proofs = cas
             .map(|ca| self.issue(ca, &key))
             .collect::<Result<String, _>>()?;
@@ -180,14 +185,16 @@ impl Consent {
         let proofs = all
             .iter()
             .filter(|der| name_of(der).as_ref() == Some(&common_name));
+        // Prepare the most helpful error for the case that no proof is accepted.
         let mut names = all.iter().filter_map(name_of);
         let mut refusal = names
             .any(|name| name.starts_with(NAME_PREFIX) && name != common_name)
             .then(|| ProofError::OtherRegistration(common_name.clone()));
         for proof in proofs.take(MAX_CAS) {
-            match check_issuer(proof, ca, now).map_err(|error| Invalid::from_webpki(&error)) {
+            match check_issuer(proof, ca, now).map_err(|error| CertRejection::from_webpki(&error)) {
                 Ok(()) => return Ok(()),
-                Err(Invalid::UnknownIssuer | Invalid::BadSignature) => {}
+                // This proof may be that of another CA in the same registration.
+                Err(CertRejection::UnknownIssuer | CertRejection::BadSignature) => {}
                 Err(invalid) => refusal = Some(ProofError::Refused(invalid)),
             }
         }
@@ -223,9 +230,15 @@ impl fmt::Display for Consent {
 }
 
 fn fingerprint(ca: &CaCertificate) -> String {
-    hex::encode(sha256(&ca.der).as_ref())
+    ca_fingerprint(&ca.der)
 }
 
+/// The SHA-256 of a CA's certificate, as a [`Consent`] shows it.
+pub fn ca_fingerprint(der: &[u8]) -> String {
+    hex::encode(sha256(der).as_ref())
+}
+
+/// Verifies `proof` as a client certificate that `ca` has issued directly.
 fn check_issuer(
     proof: &CertificateDer<'_>,
     ca: &CaCertificate,

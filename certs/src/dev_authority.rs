@@ -14,17 +14,19 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use time::OffsetDateTime;
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::durable_file::{self, PRIVATE, PUBLIC};
+use crate::durable_file::{self, PRIVATE_MODE, PUBLIC_MODE};
 use crate::error::{IssueError, TlsError, Warning};
 use crate::identity::LeafNames;
-use crate::issue::{Issued, LeafRequest, YEAR, generate, issue_leaf, new_key, set_validity, unhex};
+use crate::issue::{
+    Issued, LeafRequest, YEAR, generate, issue_leaf, new_key, parse_serial, set_validity,
+};
 use crate::key_material::{self, Side, certificates, parse, system_time, unix_time};
 use crate::provider::{provider, sha256};
-use crate::source_file::{Kind, SourceFile};
+use crate::source_file::{FileKind, SourceFile};
 
 const CA_VALIDITY: Duration = YEAR.saturating_mul(10);
 /// Certificates are renewed when less than this is left.
-const RENEW_BEFORE_END: Duration = Duration::from_secs(30 * 24 * 3600);
+const RENEW_BEFORE_EXPIRY: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// The files of a CA, and the first part of its name.
 #[derive(Debug, Clone, Copy)]
@@ -35,7 +37,7 @@ pub(crate) struct CaFiles {
 }
 
 /// An opened CA, with its directory.
-pub(crate) struct Authority {
+pub(crate) struct DirectoryCa {
     pub(crate) dir: PathBuf,
     files: CaFiles,
     cert: CertificateDer<'static>,
@@ -44,9 +46,10 @@ pub(crate) struct Authority {
     key: Option<KeyPair>,
 }
 
-impl Authority {
-    /// Opens the CA in `dir`, or creates it (ECDSA P-256, 10 years). If the CA and its key are
-    /// missing, there must be no certificate that it issued: `leaf` finds one.
+impl DirectoryCa {
+    /// Opens the CA in `dir`, or creates it (ECDSA P-256, 10 years). `leaf` looks for a certificate
+    /// that an earlier CA issued. If it finds one while both the CA and its key are missing, this
+    /// fails.
     pub(crate) fn open_or_create(
         dir: &Path,
         files: CaFiles,
@@ -54,7 +57,7 @@ impl Authority {
         warnings: &mut Vec<Warning>,
     ) -> Result<Self, IssueError> {
         let now = SystemTime::now();
-        durable_file::private_dir(dir, warnings)?;
+        durable_file::ensure_private_dir(dir, warnings)?;
         durable_file::remove_leftovers(dir, &[files.cert, files.key])?;
         let cert_file = dir.join(files.cert);
         let key_file = dir.join(files.key);
@@ -75,20 +78,25 @@ impl Authority {
             let ca_key = match key.take() {
                 Some(found) => found,
                 None => {
-                    let made = new_key()?;
-                    durable_file::write(dir, files.key, made.serialize_pem().as_bytes(), PRIVATE)?;
-                    made
+                    let created = new_key()?;
+                    durable_file::write(
+                        dir,
+                        files.key,
+                        created.serialize_pem().as_bytes(),
+                        PRIVATE_MODE,
+                    )?;
+                    created
                 }
             };
-            let made = ca_params(unique_name(&ca_key, files.title), now)?
+            let created = ca_params(unique_name(&ca_key, files.title), now)?
                 .self_signed(&ca_key)
                 .map_err(generate)?;
-            durable_file::write(dir, files.cert, made.pem().as_bytes(), PUBLIC)?;
+            durable_file::write(dir, files.cert, created.pem().as_bytes(), PUBLIC_MODE)?;
             key = Some(ca_key);
         }
         let (cert, not_after) = read_ca(&cert_file, &key_file, key.as_ref(), now)?;
         if key.is_some() {
-            durable_file::narrow(&key_file, PRIVATE, warnings)?;
+            durable_file::restrict_permissions(&key_file, PRIVATE_MODE, warnings)?;
         }
         Ok(Self {
             dir: dir.to_owned(),
@@ -125,7 +133,7 @@ impl Authority {
             .iter()
             .map(|serial| {
                 Ok(RevokedCertParams {
-                    serial_number: SerialNumber::from_slice(&unhex(serial)?),
+                    serial_number: SerialNumber::from_slice(&parse_serial(serial)?),
                     revocation_time: OffsetDateTime::from(now),
                     reason_code: None,
                     invalidity_date: None,
@@ -152,9 +160,10 @@ impl Authority {
         Issuer::from_ca_cert_der(&self.cert, key).map_err(generate)
     }
 
-    /// The names of a certificate on disk, if it can be used for a while. Returns `None` for
-    /// everything that a crash of this program can cause. Anything else is an error.
-    pub(crate) fn good_leaf(
+    /// The names in a certificate on disk, or `None` if it must be issued again: it is missing,
+    /// damaged, or about to expire. A certificate of another CA is an error, so that it is not
+    /// overwritten.
+    pub(crate) fn usable_leaf_names(
         &self,
         (cert, key): (&str, &str),
         sides: &[Side],
@@ -164,8 +173,8 @@ impl Authority {
         if !cert_file.exists() || !key_file.exists() {
             return Ok(None);
         }
-        let cert = SourceFile::read(&cert_file, Kind::Certificates)?;
-        let key = SourceFile::read(&key_file, Kind::PrivateKey)?;
+        let cert = SourceFile::read(&cert_file, FileKind::Certificates)?;
+        let key = SourceFile::read(&key_file, FileKind::PrivateKey)?;
         // The side only affects warnings, which are discarded here.
         let side = sides.first().copied().unwrap_or(Side::Server);
         let material = match key_material::load(&cert, &key, side, now, &mut Vec::new()) {
@@ -191,13 +200,13 @@ impl Authority {
             }
         }
         // A certificate cannot outlive its CA, so near the CA's end it is not renewed every time.
-        let wanted =
-            RENEW_BEFORE_END.min(self.not_after.duration_since(now).unwrap_or(Duration::ZERO));
-        let left = material
+        let min_remaining =
+            RENEW_BEFORE_EXPIRY.min(self.not_after.duration_since(now).unwrap_or(Duration::ZERO));
+        let remaining = material
             .not_after
             .duration_since(now)
             .unwrap_or(Duration::ZERO);
-        if left + Duration::from_secs(1) < wanted {
+        if remaining + Duration::from_secs(1) < min_remaining {
             return Ok(None);
         }
         let leaf = material.certified.cert.first();
@@ -259,7 +268,10 @@ pub(crate) fn read_key(path: &Path) -> Result<Option<KeyPair>, IssueError> {
     if !path.exists() {
         return Ok(None);
     }
-    Ok(Some(parse_key(&SourceFile::read(path, Kind::PrivateKey)?)?))
+    Ok(Some(parse_key(&SourceFile::read(
+        path,
+        FileKind::PrivateKey,
+    )?)?))
 }
 
 pub(crate) fn parse_key(file: &SourceFile) -> Result<KeyPair, TlsError> {
@@ -269,14 +281,15 @@ pub(crate) fn parse_key(file: &SourceFile) -> Result<KeyPair, TlsError> {
     })
 }
 
-/// Reads a CA's certificate, which must be valid now and match the key, and the end of its validity.
+/// Reads a CA's certificate, which must be valid now and match the key, and the end of its
+/// validity.
 pub(crate) fn read_ca(
     cert_file: &Path,
     key_file: &Path,
     key: Option<&KeyPair>,
     now: SystemTime,
 ) -> Result<(CertificateDer<'static>, SystemTime), IssueError> {
-    let file = SourceFile::read(cert_file, Kind::Certificates)?;
+    let file = SourceFile::read(cert_file, FileKind::Certificates)?;
     parse_ca(&file, key_file, key, now)
 }
 

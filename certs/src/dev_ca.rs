@@ -8,8 +8,8 @@ use std::{
 };
 
 use crate::{
-    dev_authority::{Authority, CaFiles},
-    durable_file::{self, PRIVATE},
+    dev_authority::{CaFiles, DirectoryCa},
+    durable_file::{self, PRIVATE_MODE},
     error::{IssueError, Warning},
     issue::{Issued, LeafRequest},
     key_material::Side,
@@ -20,6 +20,7 @@ const CA: CaFiles = CaFiles {
     key: "ca.key",
     title: "Holdfast development CA",
 };
+/// This and the next two constants are the file names of a certificate and its key.
 const SERVER: (&str, &str) = ("server.crt", "server.key");
 const CLIENT: (&str, &str) = ("client-root.crt", "client-root.key");
 const ANYONE: (&str, &str) = ("client-anyone.crt", "client-anyone.key");
@@ -27,7 +28,7 @@ const ANYONE: (&str, &str) = ("client-anyone.crt", "client-anyone.key");
 /// A CA in its own directory, for development and tests: its key is stored unencrypted beside the
 /// certificates.
 pub struct DevCa {
-    authority: Authority,
+    authority: DirectoryCa,
     warnings: Vec<Warning>,
 }
 
@@ -75,7 +76,7 @@ impl DevCa {
     /// issued, but the CA's key is missing.
     pub fn open_or_create(dir: &Path) -> Result<Self, IssueError> {
         let mut warnings = Vec::new();
-        let authority = Authority::open_or_create(
+        let authority = DirectoryCa::open_or_create(
             dir,
             CA,
             || {
@@ -93,7 +94,7 @@ impl DevCa {
             warnings,
         };
         ca.renew()?;
-        ca.narrow_keys()
+        ca.restrict_key_permissions()
     }
 
     /// Where the files are.
@@ -117,8 +118,7 @@ impl DevCa {
     }
 
     /// Issues certificates again that are missing, damaged or end within 30 days, and returns their
-    /// certificate files. A server that runs for months calls this periodically; its reload picks
-    /// the files up.
+    /// certificate files.
     ///
     /// # Errors
     ///
@@ -127,7 +127,9 @@ impl DevCa {
         let now = SystemTime::now();
         let mut renewed = Vec::new();
         for leaf in leaves() {
-            let found = self.authority.good_leaf(leaf.files, &[leaf.side], now)?;
+            let found = self
+                .authority
+                .usable_leaf_names(leaf.files, &[leaf.side], now)?;
             if found.is_none() {
                 let dir = &self.authority.dir;
                 self.issue(&leaf.request)?
@@ -181,11 +183,11 @@ impl DevCa {
             .revocation_list(serials_hex, number, validity)
     }
 
-    fn narrow_keys(mut self) -> Result<Self, IssueError> {
+    fn restrict_key_permissions(mut self) -> Result<Self, IssueError> {
         for name in [SERVER.1, CLIENT.1, ANYONE.1] {
             let path = self.authority.dir.join(name);
             if path.exists() {
-                durable_file::narrow(&path, PRIVATE, &mut self.warnings)?;
+                durable_file::restrict_permissions(&path, PRIVATE_MODE, &mut self.warnings)?;
             }
         }
         Ok(self)

@@ -9,8 +9,8 @@ use std::{
 };
 
 use crate::{
-    dev_authority::{Authority, CaFiles},
-    durable_file::{self, PRIVATE},
+    dev_authority::{CaFiles, DirectoryCa},
+    durable_file::{self, PRIVATE_MODE},
     error::{IssueError, Warning},
     identity::LeafNames,
     issue::{Issued, LeafRequest, YEAR},
@@ -31,7 +31,7 @@ const MAX_NAME_BYTES: usize = 200;
 /// A CA for members in a directory, which may be that of a [`crate::DevCa`]. For development and
 /// tests: its key is stored unencrypted beside the certificates.
 pub struct DevPeerCa {
-    authority: Authority,
+    authority: DirectoryCa,
     warnings: Vec<Warning>,
 }
 
@@ -62,7 +62,7 @@ impl DevPeerCa {
                 .find(|name| name.starts_with(MEMBER) && name.ends_with(".crt"))
                 .map(|name| dir.join(name))
         };
-        let authority = Authority::open_or_create(dir, CA, orphan, &mut warnings)?;
+        let authority = DirectoryCa::open_or_create(dir, CA, orphan, &mut warnings)?;
         Ok(Self {
             authority,
             warnings,
@@ -97,11 +97,11 @@ impl DevPeerCa {
         let sides = [Side::Server, Side::Client];
         let found = self
             .authority
-            .good_leaf((cert, key), &sides, SystemTime::now())?;
+            .usable_leaf_names((cert, key), &sides, SystemTime::now())?;
         if !found.is_some_and(|found| covers(&found, &request)) {
             self.authority.issue(&request)?.write_as(dir, cert, key)?;
         }
-        durable_file::narrow(&dir.join(key), PRIVATE, &mut Vec::new())?;
+        durable_file::restrict_permissions(&dir.join(key), PRIVATE_MODE, &mut Vec::new())?;
         let [cert, key] = names.map(|name| dir.join(name));
         Ok(DevMemberFiles { cert, key })
     }
@@ -149,6 +149,7 @@ fn request(name: &str, hosts: &[&str]) -> Result<LeafRequest, IssueError> {
     })
 }
 
+/// Whether an existing certificate has the requested URI and all requested hosts.
 fn covers(found: &LeafNames, request: &LeafRequest) -> bool {
     let has = |host: &String| match host.parse::<IpAddr>() {
         Ok(address) => found.ip_sans.contains(&address),

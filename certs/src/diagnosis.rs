@@ -1,7 +1,8 @@
-//! Finds out why a client cannot talk to a server, with connections of its own.
+//! Diagnoses why a client cannot talk to a server, by opening separate test connections.
 //!
-//! The error of a failed request seldom says it: in TLS 1.3 the server refuses a certificate after
-//! the client's handshake has ended, and a server that expects another protocol only hangs up.
+//! The error of a failed request seldom shows the cause: in TLS 1.3 the server refuses a
+//! certificate after the client's handshake has ended, and a server that expects another protocol
+//! only closes the connection.
 
 use crate::error::tls_error;
 use std::io;
@@ -26,7 +27,7 @@ use crate::target::Target;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The type of the frame that begins the server's preface.
 const SETTINGS: u8 = 4;
-/// The most names of a certificate that are reported.
+/// The maximum number of a certificate's names that are reported.
 const NAMES_MAX: usize = 16;
 
 /// What keeps a client from talking to a server.
@@ -80,16 +81,18 @@ pub async fn refuses_http1(target: &Target) -> bool {
 }
 
 async fn diagnose_plaintext(target: &Target) -> Option<Obstacle> {
-    let answer = exchange_prefaces(open(target).await?).await;
-    if matches!(answer, Ok([_, _, _, SETTINGS, _])) {
+    let response = exchange_prefaces(open(target).await?).await;
+    // The fourth byte of a frame is its type. With SETTINGS, plaintext HTTP/2 works.
+    if matches!(response, Ok([_, _, _, SETTINGS, _])) {
         return None;
     }
+    // Try TLS instead. Even an alert shows that the server speaks TLS.
     match unverified_handshake(target, "h2").await? {
         Ok(()) => Some(Obstacle::SpeaksTls),
         Err(error) if matches!(tls_error(&error), Some(Error::AlertReceived(_))) => {
             Some(Obstacle::SpeaksTls)
         }
-        Err(_) => answer.is_ok().then_some(Obstacle::NoHttp2),
+        Err(_) => response.is_ok().then_some(Obstacle::NoHttp2),
     }
 }
 
@@ -109,18 +112,19 @@ async fn diagnose_tls(tls: &ClientTls, target: &Target) -> Option<Obstacle> {
         Err(error) => error,
     };
     match tls_error(&error) {
-        Some(Error::InvalidCertificate(reason)) => of_server_certificate(reason),
-        Some(Error::AlertReceived(alert)) => of_alert(*alert, has_certificate),
+        Some(Error::InvalidCertificate(reason)) => obstacle_from_certificate_error(reason),
+        Some(Error::AlertReceived(alert)) => obstacle_from_alert(*alert, has_certificate),
         Some(Error::PeerIncompatible(_)) => Some(Obstacle::TlsVersion),
+        // The response was no TLS, or the connection was closed: try plaintext instead.
         Some(Error::InvalidMessage(_)) | None => {
-            let answer = exchange_prefaces(open(target).await?).await.ok()?;
-            (answer[3] == SETTINGS || &answer == b"HTTP/").then_some(Obstacle::SpeaksPlaintext)
+            let response = exchange_prefaces(open(target).await?).await.ok()?;
+            (response[3] == SETTINGS || &response == b"HTTP/").then_some(Obstacle::SpeaksPlaintext)
         }
         Some(_) => None,
     }
 }
 
-fn of_server_certificate(reason: &CertificateError) -> Option<Obstacle> {
+fn obstacle_from_certificate_error(reason: &CertificateError) -> Option<Obstacle> {
     let time =
         |at: &UnixTime| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(at.as_secs()));
     Some(match reason {
@@ -149,7 +153,7 @@ fn host_in(listed: &str) -> Option<String> {
     matches!(kind, "DnsName" | "IpAddress").then(|| host.escape_debug().to_string())
 }
 
-fn of_alert(alert: Alert, has_certificate: bool) -> Option<Obstacle> {
+fn obstacle_from_alert(alert: Alert, has_certificate: bool) -> Option<Obstacle> {
     Some(match alert {
         Alert::ProtocolVersion => Obstacle::TlsVersion,
         Alert::NoApplicationProtocol => Obstacle::NoHttp2,
@@ -172,13 +176,13 @@ async fn open(target: &Target) -> Option<TcpOrUnix> {
     open_socket(target).await.ok()
 }
 
-/// Returns the first bytes of the server's answer.
+/// Sends the HTTP/2 preface, and returns the first bytes of the server's response.
 async fn exchange_prefaces(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<[u8; 5]> {
     stream.write_all(PREFACE).await?;
     stream.flush().await?;
-    let mut begin = [0; 5];
-    stream.read_exact(&mut begin).await?;
-    Ok(begin)
+    let mut first_bytes = [0; 5];
+    stream.read_exact(&mut first_bytes).await?;
+    Ok(first_bytes)
 }
 
 /// A handshake that accepts every server. It shows no certificate, and nothing is sent after it.

@@ -9,9 +9,9 @@ use std::{
 use crate::error::{IssueError, Warning};
 
 /// Mode of files that hold secrets.
-pub(crate) const PRIVATE: u32 = 0o600;
+pub(crate) const PRIVATE_MODE: u32 = 0o600;
 /// Mode of files that anybody may read.
-pub(crate) const PUBLIC: u32 = 0o644;
+pub(crate) const PUBLIC_MODE: u32 = 0o644;
 
 /// Replaces `dir/name`.
 pub(crate) fn write(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> Result<(), IssueError> {
@@ -32,7 +32,10 @@ pub(crate) fn remove_leftovers(dir: &Path, names: &[&str]) -> Result<(), IssueEr
 
 /// Creates `dir` (and its parents) if needed, accessible to its owner only. An existing one loses
 /// any further permissions.
-pub(crate) fn private_dir(dir: &Path, warnings: &mut Vec<Warning>) -> Result<(), IssueError> {
+pub(crate) fn ensure_private_dir(
+    dir: &Path,
+    warnings: &mut Vec<Warning>,
+) -> Result<(), IssueError> {
     let make = || {
         if !dir.is_dir() {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
@@ -44,11 +47,11 @@ pub(crate) fn private_dir(dir: &Path, warnings: &mut Vec<Warning>) -> Result<(),
         path: dir.to_owned(),
         source,
     })?;
-    narrow(dir, 0o700, warnings)
+    restrict_permissions(dir, 0o700, warnings)
 }
 
 /// Removes permissions beyond `mode`.
-pub(crate) fn narrow(
+pub(crate) fn restrict_permissions(
     path: &Path,
     mode: u32,
     warnings: &mut Vec<Warning>,

@@ -1,5 +1,5 @@
-//! Errors of TLS files ([`TlsError`]), of a peer's certificate ([`Invalid`]) and of issuing one
-//! ([`IssueError`]), and mere warnings ([`Warning`]).
+//! Errors of TLS files ([`TlsError`]), of a peer's certificate ([`CertRejection`]) and of issuing
+//! one ([`IssueError`]), and mere warnings ([`Warning`]).
 
 use std::{fmt, io, path::PathBuf, time::SystemTime};
 
@@ -92,13 +92,13 @@ pub enum TlsError {
     },
     /// The files are valid, but a connected member would be refused.
     #[error(
-        "the new files are not loaded, because they would reject {whose}: {reason}. They are loaded when that has changed, or after a restart"
+        "the new files are not loaded, because they would reject {holder}: {reason}. They are loaded when that has changed, or after a restart"
     )]
-    CutsOff {
+    WouldRejectMember {
         /// The owner of that certificate.
-        whose: Whose,
+        holder: CertificateHolder,
         /// Why it would be refused.
-        reason: Invalid,
+        reason: CertRejection,
     },
     /// The settings contradict each other.
     #[error("TLS settings: {0}")]
@@ -118,8 +118,8 @@ pub enum TlsError {
 
 impl TlsError {
     pub(crate) fn is_of_own_certificate(&self) -> bool {
-        let own = Whose::Own;
-        matches!(self, Self::CutsOff { whose, .. } if *whose == own)
+        let own = CertificateHolder::Own;
+        matches!(self, Self::WouldRejectMember { holder, .. } if *holder == own)
     }
 
     /// True when another attempt on the same file contents may succeed (the file was not readable).
@@ -313,7 +313,7 @@ impl fmt::Display for Warning {
 /// live connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Invalid {
+pub enum CertRejection {
     /// The certificate, one of its issuers or its CA has expired.
     #[error("certificate or one of its CAs expired on {}", utc(*not_after))]
     Expired {
@@ -391,17 +391,19 @@ pub enum Invalid {
     /// complex).
     #[error("certificate path refused: {0}")]
     Path(String),
-    /// A CA above the certificate's own, with this subject, is trusted for another owner.
+    /// The certificate's CA was issued by the CA with this subject, which belongs to another tenant
+    /// or to the platform.
     #[error(
         "certificate fits two tenants, because its CA is below {0:?} of another tenant or of the platform: use an independent CA"
     )]
     SeveralOwners(String),
-    /// Not all CAs with the name of the certificate's issuer were tried.
+    /// Too many registered CAs have the name of the certificate's issuer to try them all.
     #[error(
         "many CAs have the name of the certificate's issuer, and it identifies the key of none: if its CA is registered, append the CA's certificate to the client's"
     )]
     AmbiguousIssuer,
-    /// The CA of a live connection has got, lost or changed its owner.
+    /// Since the connection was opened, its CA was registered, unregistered, or moved to another
+    /// tenant.
     #[error("the CA of the certificate has another owner now")]
     OwnerChanged,
     /// The listener no longer authenticates clients by certificate.
@@ -409,7 +411,7 @@ pub enum Invalid {
     NoClientAuth,
 }
 
-impl Invalid {
+impl CertRejection {
     /// A short fixed word for metric labels and audit records.
     pub fn label(&self) -> &'static str {
         match self {
@@ -444,7 +446,7 @@ impl Invalid {
 /// Why a certificate could not be issued or stored.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// A key or CA of existing data is missing.
+    /// A key or CA is missing, although a data directory that depends on it exists.
     #[error("{} is missing, but {} has data that belongs to it: put the file back, or move the data away to begin anew", path.display(), data.display())]
     Lost {
         /// The missing file.
@@ -502,14 +504,14 @@ pub fn utc(at: SystemTime) -> String {
 
 /// The owner of a certificate, for messages.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Whose {
+pub enum CertificateHolder {
     /// This member's own.
     Own,
     /// Another member's, by name.
     Member(String),
 }
 
-impl fmt::Display for Whose {
+impl fmt::Display for CertificateHolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Own => f.write_str("this member's own certificate"),

@@ -6,15 +6,16 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use x509_parser::{
     asn1_rs::Tag,
     extensions::GeneralName,
-    prelude::X509Certificate,
     x509::{AttributeTypeAndValue, X509Name},
 };
 
 use crate::{
     anchors::KeyHash,
-    error::Invalid,
+    error::CertRejection,
+    issue_time::issued_at,
     key_material::{parse, system_time},
     provider::sha256,
+    serial::IssuerAndSerial,
 };
 
 /// Maximum subject alternative names of a certificate.
@@ -46,6 +47,11 @@ pub struct CertificateIdentity {
     pub serial_hex: String,
     /// SHA-256 of the certificate in lower-case hexadecimal.
     pub fingerprint_sha256: String,
+    /// Issuer and serial number of each presented certificate, the leaf first, and of the trusted
+    /// CA if it is an intermediate. Revoking any of them revokes this identity.
+    pub serials: Vec<IssuerAndSerial>,
+    /// When the certificate was issued, if it states that; otherwise `not_before`.
+    pub issued_at: SystemTime,
     /// When the certificate's validity begins.
     pub not_before: SystemTime,
     /// When the identity expires: the earliest expiry on the verified path from the certificate to
@@ -54,16 +60,16 @@ pub struct CertificateIdentity {
     /// SHA-256 of the public key (SubjectPublicKeyInfo) of the CA at the end of the verified path,
     /// in lower-case hexadecimal. Distinguishes two CAs that issue the same common name.
     pub ca_key_sha256: String,
-    /// The owner of that CA if it is one of [`crate::OwnedCas`]; `None` if it is one of the
-    /// listener's files. The names above are then those of the owner: `root` of an owner is not
-    /// `root` of the files' CAs.
+    /// The tenant that registered that CA (see [`crate::OwnedCas`]); `None` for a CA from the
+    /// listener's CA files. The names above apply within that tenant: its `root` is not the
+    /// platform's `root`.
     pub ca_owner: Option<u32>,
     /// See [`Issuers::keys`].
     pub(crate) issuer_keys: Vec<KeyHash>,
     /// The certificates as presented, leaf first, to be verified again.
     pub(crate) chain: Arc<[CertificateDer<'static>]>,
     /// The name to which this side connected; `None` if the holder opened the connection.
-    pub(crate) dialled: Option<ServerName<'static>>,
+    pub(crate) dialled_host: Option<ServerName<'static>>,
 }
 
 /// The CAs on the verified path above a leaf.
@@ -74,6 +80,9 @@ pub(crate) struct Issuers {
     pub(crate) keys: Vec<KeyHash>,
     /// The owner of the trusted CA.
     pub(crate) owner: Option<u32>,
+    /// Issuer and serial number of the trusted CA if it is an intermediate, because clients need
+    /// not present it.
+    pub(crate) serial: Option<IssuerAndSerial>,
 }
 
 impl Issuers {
@@ -83,6 +92,7 @@ impl Issuers {
             not_after,
             keys: Vec::new(),
             owner: None,
+            serial: None,
         }
     }
 }
@@ -93,7 +103,8 @@ pub(crate) struct LeafNames {
     pub(crate) uri_sans: Vec<String>,
     pub(crate) dns_sans: Vec<String>,
     pub(crate) ip_sans: Vec<IpAddr>,
-    pub(crate) serial_hex: String,
+    pub(crate) serial: IssuerAndSerial,
+    pub(crate) issued_at: SystemTime,
     pub(crate) not_before: SystemTime,
     pub(crate) not_after: SystemTime,
     /// Whether the extended key usage names clientAuth; `None` without the extension.
@@ -104,14 +115,15 @@ pub(crate) struct LeafNames {
 
 impl LeafNames {
     /// Reads the names in an untrusted certificate.
-    pub(crate) fn parse(der: &[u8]) -> Result<Self, Invalid> {
-        let cert = parse(der).map_err(Invalid::Malformed)?;
+    pub(crate) fn parse(der: &[u8]) -> Result<Self, CertRejection> {
+        let cert = parse(der).map_err(CertRejection::Malformed)?;
         let mut names = Self {
             common_name: common_name(cert.subject())?,
             uri_sans: Vec::new(),
             dns_sans: Vec::new(),
             ip_sans: Vec::new(),
-            serial_hex: serial_hex(&cert),
+            serial: IssuerAndSerial::of(&cert),
+            issued_at: issued_at(&cert),
             not_before: system_time(cert.validity().not_before),
             not_after: system_time(cert.validity().not_after),
             client_auth: None,
@@ -129,14 +141,16 @@ impl LeafNames {
             return Ok(names);
         };
         if sans.value.general_names.len() > MAX_SANS {
-            return Err(Invalid::Malformed(format!(
+            return Err(CertRejection::Malformed(format!(
                 "more than {MAX_SANS} subject alternative names"
             )));
         }
         for name in &sans.value.general_names {
             match name {
-                GeneralName::URI(uri) => names.uri_sans.push(bounded(uri, MAX_NAME_BYTES)?),
-                GeneralName::DNSName(dns) => names.dns_sans.push(bounded(dns, MAX_NAME_BYTES)?),
+                GeneralName::URI(uri) => names.uri_sans.push(validated_name(uri, MAX_NAME_BYTES)?),
+                GeneralName::DNSName(dns) => {
+                    names.dns_sans.push(validated_name(dns, MAX_NAME_BYTES)?)
+                }
                 GeneralName::IPAddress(octets) => names.ip_sans.push(ip_address(octets)?),
                 GeneralName::Invalid(..) => return Err(malformed("subject alternative name")),
                 // Mail addresses, directory names and the like are not used as identities.
@@ -156,12 +170,23 @@ impl LeafNames {
             .first()
             .map(|leaf| hex::encode(sha256(leaf).as_ref()))
             .unwrap_or_default();
+        // Unparsable certificates can be skipped: they are not on the verified path.
+        let ca_serials = chain
+            .iter()
+            .skip(1)
+            .filter_map(|der| Some(IssuerAndSerial::of(&parse(der).ok()?)));
         CertificateIdentity {
             common_name: self.common_name,
             uri_sans: self.uri_sans,
             dns_sans: self.dns_sans,
             ip_sans: self.ip_sans,
-            serial_hex: self.serial_hex,
+            serial_hex: self.serial.hex.clone(),
+            serials: [self.serial]
+                .into_iter()
+                .chain(ca_serials)
+                .chain(issuers.serial)
+                .collect(),
+            issued_at: self.issued_at,
             fingerprint_sha256,
             not_before: self.not_before,
             not_after: self.not_after.min(issuers.not_after),
@@ -169,30 +194,30 @@ impl LeafNames {
             ca_owner: issuers.owner,
             issuer_keys: issuers.keys,
             chain: chain.iter().map(|cert| cert.clone().into_owned()).collect(),
-            dialled: None,
+            dialled_host: None,
         }
     }
 }
 
-fn malformed(what: &str) -> Invalid {
-    Invalid::Malformed(format!("unreadable {what}"))
+fn malformed(what: &str) -> CertRejection {
+    CertRejection::Malformed(format!("unreadable {what}"))
 }
 
 /// Go uses the last of several common names, OpenSSL's tools the first. So several names are
 /// refused, because the user would be ambiguous.
-fn common_name(subject: &X509Name<'_>) -> Result<Option<String>, Invalid> {
+fn common_name(subject: &X509Name<'_>) -> Result<Option<String>, CertRejection> {
     let mut names = subject.iter_common_name();
     let Some(first) = names.next() else {
         return Ok(None);
     };
     if names.next().is_some() {
-        return Err(Invalid::Malformed("several common names".to_owned()));
+        return Err(CertRejection::Malformed("several common names".to_owned()));
     }
-    let name = bounded(&attribute_text(first)?, MAX_COMMON_NAME_BYTES)?;
+    let name = validated_name(&attribute_text(first)?, MAX_COMMON_NAME_BYTES)?;
     Ok((!name.is_empty()).then_some(name))
 }
 
-fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Result<String, Invalid> {
+fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Result<String, CertRejection> {
     let value = attribute.attr_value();
     let bytes = value.data;
     match value.tag() {
@@ -216,21 +241,21 @@ fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Result<String, Inval
 }
 
 /// Names are used in log lines, metric labels and comparisons: none may have a NUL or a line break.
-fn bounded(name: &str, max_bytes: usize) -> Result<String, Invalid> {
+fn validated_name(name: &str, max_bytes: usize) -> Result<String, CertRejection> {
     if name.len() > max_bytes {
-        return Err(Invalid::Malformed(format!(
+        return Err(CertRejection::Malformed(format!(
             "a name longer than {max_bytes} bytes"
         )));
     }
     if name.chars().any(char::is_control) {
-        return Err(Invalid::Malformed(
+        return Err(CertRejection::Malformed(
             "a name with control characters".to_owned(),
         ));
     }
     Ok(name.to_owned())
 }
 
-fn ip_address(octets: &[u8]) -> Result<IpAddr, Invalid> {
+fn ip_address(octets: &[u8]) -> Result<IpAddr, CertRejection> {
     if let Ok(v4) = <[u8; 4]>::try_from(octets) {
         return Ok(IpAddr::from(v4));
     }
@@ -238,14 +263,6 @@ fn ip_address(octets: &[u8]) -> Result<IpAddr, Invalid> {
         return Ok(IpAddr::from(v6));
     }
     Err(malformed("address"))
-}
-
-fn serial_hex(cert: &X509Certificate<'_>) -> String {
-    let digits = hex::encode(cert.raw_serial());
-    match digits.trim_start_matches('0') {
-        "" => "0".to_owned(),
-        significant => significant.to_owned(),
-    }
 }
 
 #[cfg(test)]
@@ -262,9 +279,9 @@ mod tests {
         params.self_signed(&key).unwrap().der().to_vec()
     }
 
-    fn reason(result: Result<LeafNames, Invalid>) -> String {
+    fn reason(result: Result<LeafNames, CertRejection>) -> String {
         match result {
-            Err(Invalid::Malformed(reason)) => reason,
+            Err(CertRejection::Malformed(reason)) => reason,
             Err(other) => panic!("{other}"),
             Ok(_) => panic!("accepted"),
         }
@@ -294,7 +311,7 @@ mod tests {
                 "::1".parse().unwrap()
             ]
         );
-        assert_eq!(names.serial_hex, "aff");
+        assert_eq!(names.serial.hex, "aff");
         assert_eq!(names.client_auth, None);
     }
 

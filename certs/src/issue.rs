@@ -13,10 +13,9 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
+use crate::issue_time::{self, BACKDATE};
 use crate::{durable_file, error::IssueError, identity::LeafNames};
 
-/// Certificates start this much in the past, for clients whose clock is behind.
-pub(crate) const BACKDATE: Duration = Duration::from_secs(5 * 60);
 /// One year.
 pub(crate) const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -88,7 +87,7 @@ impl LeafRequest {
                 Err(_) => SanType::DnsName(
                     host.as_str()
                         .try_into()
-                        .map_err(|_| not_a_name("host", host))?,
+                        .map_err(|_| invalid_name_error("host", host))?,
                 ),
             });
         }
@@ -96,7 +95,7 @@ impl LeafRequest {
             let name = uri
                 .as_str()
                 .try_into()
-                .map_err(|_| not_a_name("URI", uri))?;
+                .map_err(|_| invalid_name_error("URI", uri))?;
             params.subject_alt_names.push(SanType::URI(name));
         }
         params.is_ca = IsCa::ExplicitNoCa;
@@ -147,8 +146,18 @@ impl Issued {
     }
 
     pub(crate) fn write_as(&self, dir: &Path, cert: &str, key: &str) -> Result<(), IssueError> {
-        durable_file::write(dir, key, self.key_pem.as_bytes(), durable_file::PRIVATE)?;
-        durable_file::write(dir, cert, self.cert_pem.as_bytes(), durable_file::PUBLIC)
+        durable_file::write(
+            dir,
+            key,
+            self.key_pem.as_bytes(),
+            durable_file::PRIVATE_MODE,
+        )?;
+        durable_file::write(
+            dir,
+            cert,
+            self.cert_pem.as_bytes(),
+            durable_file::PUBLIC_MODE,
+        )
     }
 
     pub(crate) fn new(cert: &rcgen::Certificate, key: &KeyPair) -> Result<Self, IssueError> {
@@ -157,7 +166,7 @@ impl Issued {
         Ok(Self {
             cert_pem: cert.pem(),
             key_pem: key.serialize_pem(),
-            serial_hex: names.serial_hex,
+            serial_hex: names.serial.hex,
             not_after: names.not_after,
         })
     }
@@ -189,7 +198,12 @@ pub(crate) fn issue_leaf(
     issuer: &Issuer<'_, &KeyPair>,
     ca_not_after: SystemTime,
 ) -> Result<Issued, IssueError> {
-    let mut params = request.params(SystemTime::now())?;
+    let now = SystemTime::now();
+    let mut params = request.params(now)?;
+    // A client certificate states its time of issue, which revocations of a user compare.
+    if !request.server_auth {
+        params.custom_extensions.extend(issue_time::extension(now));
+    }
     params.not_after = params.not_after.min(OffsetDateTime::from(ca_not_after));
     params.use_authority_key_identifier_extension = true;
     issue(&params, Some(issuer))
@@ -202,8 +216,8 @@ pub(crate) fn set_validity(
 ) -> Result<(), IssueError> {
     /// A longer validity is probably a wrong unit. The limit also keeps the end representable in
     /// X.509.
-    const LONGEST: Duration = YEAR.saturating_mul(100);
-    if validity.is_zero() || validity > LONGEST {
+    const VALIDITY_MAX: Duration = YEAR.saturating_mul(100);
+    if validity.is_zero() || validity > VALIDITY_MAX {
         return Err(IssueError::Request(
             "the validity of a certificate must be between 1 second and 100 years".to_owned(),
         ));
@@ -220,11 +234,12 @@ pub(crate) fn set_validity(
     Ok(())
 }
 
+/// Converts an error of the certificate library.
 pub(crate) fn generate(error: rcgen::Error) -> IssueError {
     IssueError::Generate(error.to_string())
 }
 
-pub(crate) fn not_a_name(what: &str, name: &str) -> IssueError {
+pub(crate) fn invalid_name_error(what: &str, name: &str) -> IssueError {
     IssueError::Request(format!(
         "{what} {:?} cannot be used in a certificate",
         name.chars().take(200).collect::<String>()
@@ -232,7 +247,7 @@ pub(crate) fn not_a_name(what: &str, name: &str) -> IssueError {
 }
 
 /// The bytes of a serial number in hexadecimal.
-pub(crate) fn unhex(text: &str) -> Result<Vec<u8>, IssueError> {
+pub(crate) fn parse_serial(text: &str) -> Result<Vec<u8>, IssueError> {
     let bad = || IssueError::Request(format!("serial number {text:?} is not hexadecimal"));
     if text.is_empty() || text.len() > 40 {
         return Err(bad());

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    durable_file::{self, PRIVATE},
+    durable_file::{self, PRIVATE_MODE},
     error::IssueError,
 };
 
@@ -27,7 +27,8 @@ pub fn new_key_line() -> Result<String, IssueError> {
     Ok(hex::encode(key) + "\n")
 }
 
-/// The key file `name` in `dir`, which is created if it is missing. Even a damaged one is kept.
+/// Returns the path of the key file `name` in `dir`, and creates a random key there if the file is
+/// missing. An existing file is never replaced, even if it is damaged.
 ///
 /// # Errors
 ///
@@ -35,7 +36,7 @@ pub fn new_key_line() -> Result<String, IssueError> {
 pub fn key_in(dir: &Path, name: &str, data: Option<&Path>) -> Result<PathBuf, IssueError> {
     let path = dir.join(name);
     require_for_data(&path, data)?;
-    // Otherwise a concurrent first start could replace a key that is already in use.
+    // Lock the directory, so that a concurrent first start cannot replace a key that is in use.
     let _lock = File::open(dir)
         .and_then(|file| file.lock().map(|()| file))
         .map_err(|source| IssueError::Write {
@@ -43,7 +44,7 @@ pub fn key_in(dir: &Path, name: &str, data: Option<&Path>) -> Result<PathBuf, Is
             source,
         })?;
     if is_missing(&path) {
-        durable_file::write(dir, name, new_key_line()?.as_bytes(), PRIVATE)?;
+        durable_file::write(dir, name, new_key_line()?.as_bytes(), PRIVATE_MODE)?;
     }
     Ok(path)
 }
@@ -57,7 +58,8 @@ pub fn backup_key_in(dir: &Path) -> Result<PathBuf, IssueError> {
     key_in(dir, BACKUP_KEY_FILE, None)
 }
 
-/// Keeps a lost key or CA from being generated anew. `data` is a data directory that has used it.
+/// Fails if `file` is missing although the data directory `data` has used it. Generating a new key
+/// or CA would hide the loss, and would not fit the existing data.
 ///
 /// # Errors
 ///

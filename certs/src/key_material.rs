@@ -9,7 +9,7 @@ use x509_parser::prelude::{
 };
 
 use crate::{
-    error::{Invalid, TlsError, Warning},
+    error::{CertRejection, TlsError, Warning},
     provider::provider,
     source_file::SourceFile,
 };
@@ -234,6 +234,8 @@ pub(crate) fn printable(name: &str) -> String {
         .collect()
 }
 
+/// Parses a chain, and warns about everything for which peers may refuse it. Returns the end of the
+/// leaf's validity.
 fn inspect_chain(
     path: &Path,
     chain: &[CertificateDer<'static>],
@@ -261,7 +263,7 @@ fn inspect_chain(
         return Err(TlsError::BadCertificate {
             path: path.to_owned(),
             number: 1,
-            reason: Invalid::OldVersion.to_string(),
+            reason: CertRejection::OldVersion.to_string(),
         });
     }
     if leaf.is_ca() {

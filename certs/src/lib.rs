@@ -6,6 +6,10 @@
 //! [`ServerTls`], [`accept`], [`ClientTls`], [`TlsConnector`], [`PeerTls`] and the stream types
 //! [`ServerStream`] and [`ClientStream`].
 //!
+//! Client CAs come from two sources. *File CAs* are in the listener's CA files and belong to the
+//! platform. *Owned CAs* ([`OwnedCas`]) are registered at run time, each for an *owner*: a tenant,
+//! which this crate knows only as a number.
+//!
 //! # Invariants
 //!
 //! * **No session resumption.** A resumed session skips the verification of the client certificate,
@@ -16,7 +20,7 @@
 //! * **One verification.** The handshake and the later re-check of a live connection
 //!   ([`ServerTls::still_valid`]) run the same function on the same trust material.
 //! * **The nearest owner decides.** A certificate has no more rights than the nearest owner of a CA
-//!   on its path. A CA of the files counts only if its key has no owner and no owned CA issued it.
+//!   on its path. A file CA counts only if its key has no owner and no owned CA issued it.
 //! * **Invalid files change nothing.** A failed reload leaves the configuration in use unchanged.
 //! * **Bounded input.** Files, chains, names and SAN lists have limits. Exceeding one is an error,
 //!   never a panic.
@@ -44,21 +48,23 @@ mod dev_peers;
 mod diagnosis;
 mod durable_file;
 mod error;
-mod holders;
 mod identity;
 mod issue;
+mod issue_time;
 mod key_files;
 mod key_material;
 mod member;
 mod member_key;
 mod named_user;
 mod owned_cas;
+mod peer_certificates;
 mod peer_connector;
 mod peer_settings;
 mod peer_tls;
 mod pem_ca;
 mod provider;
 mod role;
+mod serial;
 mod server;
 mod settings;
 mod source_file;
@@ -79,11 +85,12 @@ pub use client::{ClientStream, ClientTls, ConnectError, connect};
 pub use client_ca::{ClientCa, certificates_in};
 pub use cluster_ca::ClusterCa;
 pub use connector::{ClientIo, TlsConnector};
-pub use consent::{Challenge, Consent, ProofError};
+pub use consent::{Challenge, Consent, ProofError, ca_fingerprint};
+pub use crl::{CrlEntries, read_crl_entries};
 pub use dev_ca::{DevCa, DevCaFiles};
 pub use dev_peers::{DevMemberFiles, DevPeerCa};
 pub use diagnosis::{Obstacle, diagnose, refuses_http1};
-pub use error::{Invalid, IssueError, TlsError, Warning, Whose, utc};
+pub use error::{CertRejection, CertificateHolder, IssueError, TlsError, Warning, utc};
 pub use identity::CertificateIdentity;
 pub use issue::{Issued, LeafRequest};
 pub use key_files::{
@@ -94,11 +101,13 @@ pub use member::{MemberClaim, MemberRefused};
 pub use member_key::{ChannelBinding, MemberKey, MemberPublicKey, MemberStatement};
 pub use named_user::{IdentityError, NameSource, NamedUser};
 pub use owned_cas::OwnedCas;
+pub use peer_certificates::expiry_notice;
 pub use peer_connector::PeerConnector;
 pub use peer_settings::{PeerPolicy, PeerTlsSettings};
 pub use peer_tls::PeerTls;
 pub use pem_ca::PemCa;
-pub use server::{Polled, Reloaded, ServerTls};
+pub use serial::{IssuerAndSerial, normalize_serial};
+pub use server::{ReloadOutcome, ServerTls, TlsLoadReport};
 pub use settings::{
     CRL_GRACE, ClientAuth, ClientTlsSettings, CrlExpiry, CrlUnknown, EkuPolicy, ServerTlsSettings,
     TlsVersion,

@@ -1,13 +1,14 @@
-//! The member that a certificate names, and whether that is the claimed one.
+//! Reads the member name in a peer's certificate, and checks it against the member that the peer
+//! claims to be.
 
-use crate::role::Role;
+use crate::role::HolderRole;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::error::Invalid;
+use crate::error::CertRejection;
 use crate::identity::{CertificateIdentity, LeafNames};
 use crate::named_user::{IdentityError, plain_common_name, spiffe_id};
 use crate::peer_settings::PeerPolicy;
@@ -15,7 +16,7 @@ use crate::peer_settings::PeerPolicy;
 /// Maximum names of one certificate that are resolved: each is a query to an external DNS server.
 const MAX_LOOKUPS: usize = 16;
 /// etcd allows 10 s for a whole handshake; a member that waits for DNS should still be in time.
-const LOOKUP_DEADLINE: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl CertificateIdentity {
     /// The member that the certificate names: `<name>` of a URI `spiffe://<trust
@@ -53,33 +54,44 @@ pub(crate) fn named_member(
 /// makes them.
 #[derive(Debug, Clone)]
 pub(crate) struct MemberRules {
-    /// Whether every certificate must name a member, and of which trust domain.
+    /// `Some` if every certificate must name a member. The inner value is the required trust
+    /// domain.
     named: Option<Option<String>>,
     /// Members present their server certificate to others, too, so it must allow both uses.
-    one_pair: bool,
+    uses_one_certificate: bool,
 }
 
 impl MemberRules {
-    pub(crate) fn new(policy: &PeerPolicy, one_pair: bool) -> Self {
+    pub(crate) fn new(policy: &PeerPolicy, uses_one_certificate: bool) -> Self {
         let named = match policy {
             PeerPolicy::Named { trust_domain, .. } => Some(trust_domain.clone()),
             PeerPolicy::AnyOfCa { .. } | PeerPolicy::Unverified => None,
         };
-        Self { named, one_pair }
+        Self {
+            named,
+            uses_one_certificate,
+        }
     }
 
     /// Members and clients often share a CA. The members' listener, which transfers the log, must
     /// not accept a client's certificate.
-    pub(crate) fn check(&self, names: &LeafNames, role: Role<'_>) -> Result<(), Invalid> {
-        if matches!(role, Role::Client) && self.one_pair && names.server_auth == Some(false) {
-            return Err(Invalid::ForClients(
+    pub(crate) fn check(
+        &self,
+        names: &LeafNames,
+        role: HolderRole<'_>,
+    ) -> Result<(), CertRejection> {
+        if matches!(role, HolderRole::Client)
+            && self.uses_one_certificate
+            && names.server_auth == Some(false)
+        {
+            return Err(CertRejection::ForClients(
                 "its extended key usage has clientAuth alone",
             ));
         }
         if let Ok(Some((_, id))) = spiffe_id(&names.uri_sans, None)
             && let ["tenant", _, "user", _] = id.path.split('/').collect::<Vec<_>>()[..]
         {
-            return Err(Invalid::ForClients("its URI names a user"));
+            return Err(CertRejection::ForClients("its URI names a user"));
         }
         if let Some(trust_domain) = &self.named {
             self.name_of(names, trust_domain.as_deref())?;
@@ -87,14 +99,21 @@ impl MemberRules {
         Ok(())
     }
 
-    fn name_of(&self, names: &LeafNames, trust_domain: Option<&str>) -> Result<String, Invalid> {
+    fn name_of(
+        &self,
+        names: &LeafNames,
+        trust_domain: Option<&str>,
+    ) -> Result<String, CertRejection> {
         named_member(&names.uri_sans, names.common_name.as_deref(), trust_domain)
-            .map_err(|error| Invalid::NamesNoMember(error.to_string()))?
-            .ok_or_else(|| Invalid::NamesNoMember("it has neither a URI nor a common name".into()))
+            .map_err(|error| CertRejection::NamesNoMember(error.to_string()))?
+            .ok_or_else(|| {
+                CertRejection::NamesNoMember("it has neither a URI nor a common name".into())
+            })
     }
 
-    /// What a certificate of this member has if it does not name the member `own_name`.
-    pub(crate) fn misnamed(&self, names: &LeafNames, own_name: &str) -> Option<String> {
+    /// If certificates must name members and this one does not name `own_name`, describes what it
+    /// names instead.
+    pub(crate) fn name_mismatch(&self, names: &LeafNames, own_name: &str) -> Option<String> {
         let trust_domain = self.named.as_ref()?;
         match self.name_of(names, trust_domain.as_deref()) {
             Ok(name) if name == own_name => None,
@@ -171,6 +190,7 @@ impl MemberRefused {
     }
 }
 
+/// See [`crate::PeerTls::check_member`].
 pub(crate) fn check_member(
     policy: &PeerPolicy,
     peer: Option<&CertificateIdentity>,
@@ -187,6 +207,7 @@ pub(crate) fn check_member(
         .ok_or(MemberRefused::NoCertificate)?
         .named_member(trust_domain)?
         .ok_or(MemberRefused::NamesNobody)?;
+    // The certificate must have the claimed name, and also the name in the member table, if any.
     let known = claim.known.filter(|known| !known.is_empty());
     for expected in [Some(claim.name), known].into_iter().flatten() {
         if named != expected {
@@ -216,11 +237,12 @@ where
 {
     let remote = remote.to_canonical();
     let is_remote = |address: &IpAddr| address.to_canonical() == remote;
+    // No DNS query is needed if the certificate names no host at all, or has the address itself.
     if peer.ip_sans.is_empty() && peer.dns_sans.is_empty() || peer.ip_sans.iter().any(is_remote) {
         return Ok(());
     }
     let mut lookups = JoinSet::new();
-    for host in hosts_to_ask(&peer.dns_sans, member_hosts) {
+    for host in hosts_to_resolve(&peer.dns_sans, member_hosts) {
         lookups.spawn(look_up(host));
     }
     let matches = async {
@@ -233,7 +255,7 @@ where
         }
         false
     };
-    if tokio::time::timeout(LOOKUP_DEADLINE, matches)
+    if tokio::time::timeout(LOOKUP_TIMEOUT, matches)
         .await
         .unwrap_or(false)
     {
@@ -250,12 +272,13 @@ where
 }
 
 /// The certificate's own names, and the members' hosts that match its wildcards.
-fn hosts_to_ask(dns_sans: &[String], member_hosts: &[String]) -> Vec<String> {
+fn hosts_to_resolve(dns_sans: &[String], member_hosts: &[String]) -> Vec<String> {
     let suffixes: Vec<_> = dns_sans
         .iter()
         .filter_map(|name| name.strip_prefix('*').filter(|rest| rest.len() > 1))
         .filter(|rest| rest.starts_with('.'))
         .collect();
+    // Whether `host` is a DNS name that ends with the suffix of one of the wildcards.
     let covered = |host: &&String| {
         host.parse::<IpAddr>().is_err()
             && suffixes.iter().any(|suffix| {
@@ -352,10 +375,10 @@ mod tests {
             "é.svc",
         ]);
         assert_eq!(
-            hosts_to_ask(&sans, &members),
+            hosts_to_resolve(&sans, &members),
             ["a.b.etcd.svc", "a.example", "m0.ETCD.svc"]
         );
         let many: Vec<_> = (0..100).map(|n| format!("h{n}.example")).collect();
-        assert_eq!(hosts_to_ask(&many, &[]).len(), MAX_LOOKUPS);
+        assert_eq!(hosts_to_resolve(&many, &[]).len(), MAX_LOOKUPS);
     }
 }

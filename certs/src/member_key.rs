@@ -1,4 +1,4 @@
-//! Authenticates the data directory at the other end of a connection, beside the certificate.
+//! Proves which data directory is at the other end of a connection between members.
 //!
 //! A certificate is not enough: other clusters of the same CA have members of the same names, and
 //! removed members keep their certificates. So each data directory has a key. Its holder signs a
@@ -36,7 +36,8 @@ pub struct ChannelBinding([u8; 32]);
 pub struct MemberStatement {
     /// The connection.
     pub channel: ChannelBinding,
-    /// Whether the signer opened the connection. So the other end cannot return the same signature.
+    /// Whether the signer opened the connection. This keeps the other end from sending the
+    /// signature back as its own.
     pub is_dialler: bool,
     /// The cluster's id.
     pub cluster: u64,
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_is_good_for_one_statement() {
+    fn a_signature_verifies_only_its_own_statement() {
         let key = MemberKey::from_seed(&[7; 32]).unwrap();
         let right = MemberStatement {
             channel: ChannelBinding([1; 32]),

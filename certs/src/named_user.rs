@@ -27,7 +27,7 @@ pub struct NamedUser {
     pub by: NameSource,
 }
 
-/// The place of a user's name in a certificate.
+/// The field of a certificate that has the user's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameSource {
     /// The URI alternative name.
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_spiffe_id_names_nobody() {
+    fn a_uri_that_is_not_a_spiffe_id_is_refused() {
         let long = format!("spiffe://td/{}", "a".repeat(MAX_ID_BYTES));
         let long_domain = format!("spiffe://{}/a", "d".repeat(256));
         for uri in [
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn two_uris_are_nobody_even_if_they_are_equal() {
+    fn two_uris_are_refused_even_if_they_are_equal() {
         let uri = "spiffe://td/tenant/a/user/b".to_owned();
         let twice = [uri.clone(), uri];
         assert_eq!(

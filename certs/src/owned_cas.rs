@@ -1,4 +1,9 @@
-//! Client CAs that have an owner. They are added and removed at run time.
+//! The client CAs that tenants register at run time.
+//!
+//! The CA that verifies a client's certificate decides which tenant the client belongs to. This
+//! crate knows the tenant only as a number, the CA's *owner*. There can be many thousands of CAs,
+//! so an index finds the few candidates for a certificate. *File CAs* are the platform's CAs, from
+//! the listener's CA files.
 
 use std::{
     collections::{BTreeSet, HashMap, hash_map::RandomState},
@@ -16,8 +21,9 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
+use crate::serial::IssuerAndSerial;
 use crate::{
-    anchors::{AnchorFacts, Anchors, KeyHash, key_hash},
+    anchors::{AnchorDetails, Anchors, KeyHash, key_hash},
     ca_certificate::{self, CaError, MAX_CAS},
     key_material::{is_signed_by, parse, system_time},
 };
@@ -35,7 +41,7 @@ const POSITIONS: std::ops::Range<u8> = 0..MAX_CAS as u8;
 /// In [`IssuerEntry::key_id`]: the entry is for certificates that name no key.
 const ANY_KEY: u64 = 0;
 
-/// Client CAs that have an owner, a number that only the caller understands.
+/// The client CAs of all owners (tenants), indexed by subject and key.
 ///
 /// Share it in an `Arc` with [`crate::ServerTls::load_with_owned_cas`] of every client listener. A
 /// certificate whose path ends at one of these CAs has [`crate::CertificateIdentity::ca_owner`].
@@ -49,32 +55,35 @@ const ANY_KEY: u64 = 0;
 ///   the listener's revocation lists include one that the CA signed, it applies, too. Without one,
 ///   certificates are accepted, whatever [`crate::CrlUnknown`] says.
 ///
-/// A certificate finds its CA by the name of its issuer and the authority key identifier, or by the
-/// CA's certificate behind it. The index computes identifiers from the keys, because a CA can claim
-/// any. Without such a match, only the 8 earliest CAs of that name are tried.
+/// A certificate's CA is looked up by the issuer name and the authority key identifier, or by the
+/// CA's certificate if the client presents it too. The index computes key identifiers from the
+/// keys, because a CA could claim another CA's identifier. Without such a match, only the 8
+/// earliest registered CAs of that name are tried.
 ///
 /// The number of an owner must not be used for another one later: live connections would belong to
 /// the new owner. The CA of the listener's files, and any CA above it, should not get an owner: the
 /// operators' own certificates would belong to that owner.
 #[derive(Default)]
 pub struct OwnedCas {
-    index: RwLock<Index>,
-    /// Its random keys prevent that CAs are made whose names collide.
+    index: RwLock<CaIndex>,
+    /// Randomly seeded, so that a tenant cannot construct CAs whose names collide.
     hasher: RandomState,
 }
 
 #[derive(Default)]
-struct Index {
+struct CaIndex {
     owners: HashMap<u32, Box<[OwnedCa]>>,
     /// For each CA, one entry with [`ANY_KEY`] and one for each of its key identifiers.
     by_issuer: BTreeSet<IssuerEntry>,
     /// The intermediate CAs, by the name and key identifier of their own issuers.
     by_parent: BTreeSet<IssuerEntry>,
+    /// The owner of each CA's public key. A key has only one owner.
     by_key: HashMap<KeyHash, u32>,
     generation: u64,
 }
 
-/// Finds a CA as the issuer of a certificate.
+/// An index entry that leads from an issuer's name and key identifier to a CA. Entries with equal
+/// hashes sort by `sequence`, the order of registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct IssuerEntry {
     /// Hash of its subject.
@@ -92,6 +101,7 @@ struct IssuerEntry {
 struct OwnedCa {
     /// See [`IssuerEntry`].
     name: u64,
+    /// The hashes of its possible key identifiers: see [`OwnedCas::key_ids`].
     key_ids: [u64; 4],
     sequence: u64,
     subject: Box<[u8]>,
@@ -100,10 +110,12 @@ struct OwnedCa {
     name_constraints: Option<Box<[u8]>>,
     not_before: SystemTime,
     not_after: SystemTime,
+    /// Present if another CA has issued this one.
     intermediate: Option<Box<Intermediate>>,
+    serial: Option<Box<IssuerAndSerial>>,
 }
 
-/// What shows the issuer of an intermediate CA. The hashes are those of [`IssuerEntry`].
+/// Identifies the issuer of an intermediate CA, with the same hashes as in [`IssuerEntry`].
 #[derive(PartialEq)]
 struct Intermediate {
     parent_name: u64,
@@ -116,10 +128,10 @@ impl OwnedCas {
     /// many owners there are. Each has a sequence number, which orders the CAs of all owners by the
     /// time of their registration.
     ///
-    /// Returns the reasons for which some are not used. The others are used, and the previous CAs
-    /// are not: a CA that its owner has given up must not stay because its successor is unusable.
-    /// [`crate::CaCertificate::parse_all`] finds such errors in advance, except that the key has
-    /// another owner. Expired CAs are kept, to tell clients why they are refused.
+    /// Returns an error for each unusable CA. The usable ones replace the previous CAs even then: a
+    /// CA that its owner has removed must not stay trusted because its successor is unusable.
+    /// [`crate::CaCertificate::parse_all`] finds these errors in advance, except that a key has
+    /// another owner. Expired CAs are kept, so that their clients learn why they are refused.
     ///
     /// Call this, [`Self::remove`] and [`Self::replace_all`] from one thread at a time.
     #[must_use = "the owner's clients are refused if its CA is not used"]
@@ -128,7 +140,7 @@ impl OwnedCas {
         owner: u32,
         cas: impl IntoIterator<Item = (u64, impl AsRef<[u8]>)>,
     ) -> Vec<CaError> {
-        let (cas, mut errors) = self.read(cas);
+        let (cas, mut errors) = self.parse_cas(cas);
         self.index.write().set(owner, cas, &mut errors);
         errors
     }
@@ -148,10 +160,10 @@ impl OwnedCas {
         C: IntoIterator<Item = (u64, D)>,
         D: AsRef<[u8]>,
     {
-        let mut index = Index::default();
+        let mut index = CaIndex::default();
         let mut refused = Vec::new();
         for (owner, cas) in all {
-            let (cas, mut errors) = self.read(cas);
+            let (cas, mut errors) = self.parse_cas(cas);
             index.set(owner, cas, &mut errors);
             refused.extend(errors.into_iter().map(|error| (owner, error)));
         }
@@ -159,12 +171,12 @@ impl OwnedCas {
         index.generation = current.generation + 1;
         let previous = std::mem::replace(&mut *current, index);
         drop(current);
-        // Takes a while, so not with the lock.
+        // Freeing a large index is slow, so do it after releasing the lock.
         drop(previous);
         refused
     }
 
-    /// Changes with the CAs. Live connections must then be checked with
+    /// A counter that rises with each change of the CAs. Live connections must then be checked with
     /// [`crate::ServerTls::still_owned`].
     pub fn generation(&self) -> u64 {
         self.index.read().generation
@@ -178,23 +190,28 @@ impl OwnedCas {
         self.index.read().by_key.get(key).copied()
     }
 
-    /// Whether certificates belong to `owner` that these keys issued, from the issuer to the
-    /// trusted CA: the nearest owner counts.
-    pub(crate) fn is_nearest(&self, owner: Option<u32>, issuer_keys: &[KeyHash]) -> bool {
+    /// Whether a certificate belongs to `owner`. `issuer_keys` is its path, from its issuer up to
+    /// the trusted CA. That CA must belong to `owner`, and no CA below it may have an owner.
+    pub(crate) fn is_nearest_owner(&self, owner: Option<u32>, issuer_keys: &[KeyHash]) -> bool {
         let index = self.index.read();
-        let Some((ca, between)) = issuer_keys.split_last() else {
+        let Some((ca, intermediates)) = issuer_keys.split_last() else {
             return owner.is_none();
         };
         index.by_key.get(ca).copied() == owner
-            && !between.iter().any(|key| index.by_key.contains_key(key))
+            && !intermediates
+                .iter()
+                .any(|key| index.by_key.contains_key(key))
     }
 
-    /// The CAs that may have issued one of these certificates, and whether there are more of them.
+    /// The CAs that may have issued one of these certificates, and whether further candidates were
+    /// left out because of [`MAX_CANDIDATES`].
     pub(crate) fn issuers(&self, chain: &[CertificateDer<'_>]) -> (Anchors, bool) {
         let mut found = Anchors::default();
         if self.is_empty() {
             return (found, false);
         }
+        // Collect what to look up, as hashes of a name and a key identifier: the CA certificates in
+        // the chain (`presented`), and the issuer of each certificate (`named`).
         let (mut presented, mut named) = (Vec::new(), Vec::new());
         for cert in chain.iter().filter_map(|der| parse(der).ok()) {
             if cert.is_ca() {
@@ -205,6 +222,7 @@ impl OwnedCas {
             named.push((self.hasher.hash_one(cert.issuer().as_raw()), key_id));
         }
         let index = self.index.read();
+        // An unknown key identifier may have been computed in another way: search by name alone.
         let named = named.into_iter().map(|(name, key_id)| {
             let is_known = candidates(&index.by_issuer, name, key_id).next().is_some();
             (name, if is_known { key_id } else { ANY_KEY })
@@ -223,14 +241,15 @@ impl OwnedCas {
             let cas = index.owners.get(&owner);
             if let Some(ca) = cas.and_then(|cas| cas.get(usize::from(position))) {
                 found.anchors.push(ca.anchor());
-                found.facts.push(ca.facts(owner));
+                found.details.push(ca.details(owner));
             }
         }
         (found, has_more)
     }
 
-    /// Whether `parent` has issued a CA of another owner. As for clients, only a few are tried.
-    pub(crate) fn has_issued_another(
+    /// Whether `parent` has issued a CA of another owner than `owner`. Tries at most
+    /// [`MAX_CANDIDATES`] CAs for each key identifier.
+    pub(crate) fn has_issued_ca_of_other_owner(
         &self,
         parent: &X509Certificate<'_>,
         owner: Option<u32>,
@@ -247,13 +266,13 @@ impl OwnedCas {
             .any(|cert| is_signed_by(&cert, parent.public_key().raw))
     }
 
-    fn read(
+    fn parse_cas(
         &self,
         cas: impl IntoIterator<Item = (u64, impl AsRef<[u8]>)>,
     ) -> (Vec<OwnedCa>, Vec<CaError>) {
         let (mut usable, mut errors) = (Vec::new(), Vec::new());
         for (sequence, der) in cas {
-            match self.read_one(sequence, &CertificateDer::from(der.as_ref())) {
+            match self.parse_ca(sequence, &CertificateDer::from(der.as_ref())) {
                 Ok(ca) => usable.push(ca),
                 Err(error) => errors.push(error),
             }
@@ -261,7 +280,7 @@ impl OwnedCas {
         (usable, errors)
     }
 
-    fn read_one(&self, sequence: u64, der: &CertificateDer<'_>) -> Result<OwnedCa, CaError> {
+    fn parse_ca(&self, sequence: u64, der: &CertificateDer<'_>) -> Result<OwnedCa, CaError> {
         let (cert, anchor) = ca_certificate::check(der)?;
         let intermediate =
             (cert.issuer().as_raw() != cert.subject().as_raw()).then(|| Intermediate {
@@ -271,6 +290,7 @@ impl OwnedCas {
             });
         Ok(OwnedCa {
             intermediate: intermediate.map(Box::new),
+            serial: IssuerAndSerial::of_subordinate(&cert).map(Box::new),
             name: self.hasher.hash_one(cert.subject().as_raw()),
             key_ids: self.key_ids(&cert),
             sequence,
@@ -312,12 +332,14 @@ impl fmt::Debug for OwnedCas {
     }
 }
 
-impl Index {
+impl CaIndex {
+    /// Replaces the CAs of an owner in all indexes. CAs whose keys have another owner, and those
+    /// beyond the limit, are left out and reported in `errors`.
     fn set(&mut self, owner: u32, mut cas: Vec<OwnedCa>, errors: &mut Vec<CaError>) {
         cas.retain(|ca| match self.by_key.get(&key_hash(&ca.spki)) {
             Some(other) if *other != owner => {
                 errors.push(CaError::HasOwner {
-                    subject: ca.facts(owner).subject(),
+                    subject: ca.details(owner).subject(),
                     owner: *other,
                 });
                 false
@@ -375,6 +397,7 @@ fn candidates(
 }
 
 impl OwnedCa {
+    /// This CA's entries in [`CaIndex::by_issuer`].
     fn entries(&self, owner: u32, position: u8) -> impl Iterator<Item = IssuerEntry> {
         let key_ids = self.key_ids.into_iter().chain([ANY_KEY]);
         key_ids.map(move |key_id| IssuerEntry {
@@ -386,6 +409,7 @@ impl OwnedCa {
         })
     }
 
+    /// This CA's entries in [`CaIndex::by_parent`]; none for a root CA.
     fn parent_entries(&self, owner: u32, position: u8) -> impl Iterator<Item = IssuerEntry> {
         self.intermediate.iter().flat_map(move |ca| {
             [ca.parent_key_id, ANY_KEY].map(|key_id| IssuerEntry {
@@ -401,28 +425,29 @@ impl OwnedCa {
     fn anchor(&self) -> TrustAnchor<'static> {
         let constraints = self.name_constraints.as_ref();
         TrustAnchor {
-            subject: content(&self.subject).to_vec().into(),
-            subject_public_key_info: content(&self.spki).to_vec().into(),
+            subject: der_content(&self.subject).to_vec().into(),
+            subject_public_key_info: der_content(&self.spki).to_vec().into(),
             name_constraints: constraints.map(|der| der.to_vec().into()),
         }
     }
 
-    fn facts(&self, owner: u32) -> AnchorFacts {
-        AnchorFacts {
+    fn details(&self, owner: u32) -> AnchorDetails {
+        AnchorDetails {
             subject_der: self.subject.to_vec(),
             not_before: self.not_before,
             not_after: self.not_after,
             key_sha256: key_hash(&self.spki),
             spki: self.spki.to_vec(),
-            only: None,
-            subordinate: None,
+            non_ca_der: None,
+            subordinate_der: None,
+            serial: self.serial.as_deref().cloned(),
             owner: Some(owner),
         }
     }
 }
 
-/// Without its tag and length, as path building has it.
-fn content(der: &[u8]) -> &[u8] {
+/// A DER value without its tag and length, as webpki expects it.
+fn der_content(der: &[u8]) -> &[u8] {
     Any::from_der(der)
         .map(|(_, value)| value.data)
         .unwrap_or_default()
@@ -450,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_leave_nothing_behind() {
+    fn replaced_and_removed_cas_leave_no_index_entries() {
         let der = |name: &str| {
             let pem = TestCa::new(name).unwrap().cert_pem().to_owned();
             let mut found = CaCertificate::parse_all(pem.as_bytes(), SystemTime::now()).unwrap();
@@ -466,6 +491,7 @@ mod tests {
         // The same again is no change.
         assert_eq!(cas.set(1, [a, b, c]), []);
         assert_eq!(cas.generation(), generation);
+        // Four changes that end with the first CAs restore the first index.
         assert_eq!(cas.set(1, [c]), []);
         assert_eq!(cas.set(3, [a, b]), []);
         cas.remove(3);

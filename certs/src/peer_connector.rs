@@ -17,7 +17,7 @@ use crate::{
     alerts::AlertStream,
     client::ConnectError,
     connector::{ClientIo, open_socket},
-    error::Invalid,
+    error::CertRejection,
     identity::CertificateIdentity,
     peer_tls::PeerTls,
     target::Target,
@@ -28,30 +28,30 @@ use crate::{
 /// There is no deadline here: the HTTP client's connect timeout covers name resolution, connection
 /// and handshake.
 #[derive(Debug, Clone)]
-pub struct PeerConnector(Arc<Shared>);
+pub struct PeerConnector(Arc<ConnectorState>);
 
 #[derive(Debug)]
-struct Shared {
+struct ConnectorState {
     tls: Option<Arc<PeerTls>>,
     target: Target,
-    last: Mutex<Option<CertificateIdentity>>,
+    last_identity: Mutex<Option<CertificateIdentity>>,
 }
 
 impl PeerConnector {
     /// Connects to `target`, whatever the URI of a request is (see [`Target::dial_uri`]). `https`
     /// needs `tls`.
     pub fn new(tls: Option<Arc<PeerTls>>, target: Target) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(ConnectorState {
             tls,
             target,
-            last: Mutex::default(),
+            last_identity: Mutex::default(),
         }))
     }
 
     /// The identity at the other end of the latest connection, for [`PeerTls::check_member`].
     /// `None` before the first connection, without TLS, and if members are not verified.
     pub fn identity(&self) -> Option<CertificateIdentity> {
-        self.0.last.lock().clone()
+        self.0.last_identity.lock().clone()
     }
 
     /// Checks the latest connection again, like [`PeerTls::still_valid`]; `Ok` if there is nothing
@@ -60,7 +60,7 @@ impl PeerConnector {
     /// # Errors
     ///
     /// The reason why the connection has to be closed.
-    pub fn still_valid(&self, now: SystemTime) -> Result<(), Invalid> {
+    pub fn still_valid(&self, now: SystemTime) -> Result<(), CertRejection> {
         match (&self.0.tls, self.identity()) {
             (Some(tls), Some(peer)) => tls.still_valid(&peer, now),
             _ => Ok(()),
@@ -82,7 +82,7 @@ impl PeerConnector {
                 (ClientIo::Tls(Box::new(AlertStream::new(stream))), identity)
             }
         };
-        *self.0.last.lock() = identity;
+        *self.0.last_identity.lock() = identity;
         Ok(io)
     }
 }

@@ -1,8 +1,8 @@
 //! TLS between members: the listener and the outgoing connections, from one set of files.
 
 use crate::key_material::unix_time;
-use crate::role::Role;
-use crate::sources::{MembersPlan, Plan};
+use crate::role::HolderRole;
+use crate::sources::{ListenerSpec, PeerListenerSpec};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -12,7 +12,7 @@ use rustls::HandshakeKind;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::client::{ClientStream, ConnectError, server_name};
-use crate::error::{Invalid, TlsError, tls_error};
+use crate::error::{CertRejection, TlsError, tls_error};
 use crate::identity::CertificateIdentity;
 use crate::member::{self, MemberClaim, MemberRefused};
 use crate::peer_settings::{PeerPolicy, PeerTlsSettings};
@@ -38,11 +38,11 @@ impl PeerTls {
     pub fn load(settings: PeerTlsSettings) -> Result<Self, TlsError> {
         let listener = settings.listener()?;
         let separate_pair = settings.separate_pair()?;
-        let members = MembersPlan {
+        let members = PeerListenerSpec {
             policy: settings.policy.clone(),
             separate_pair,
         };
-        let listener = ServerTls::load_plan(Plan {
+        let listener = ServerTls::load_spec(ListenerSpec {
             listener,
             members: Some(members),
             owned: Arc::default(),
@@ -82,30 +82,30 @@ impl PeerTls {
             host: host.to_owned(),
             reason,
         };
-        let broken = |reason: &str| ConnectError::Tls {
+        let tls_failure = |reason: &str| ConnectError::Tls {
             host: host.to_owned(),
             reason: reason.to_owned(),
         };
         let loaded = self.listener.loaded();
-        // Every load of a plan with members creates one.
+        // A listener for members always has an outgoing configuration.
         let config = loaded
             .outgoing
             .clone()
-            .ok_or_else(|| broken("no configuration for connections to members"))?;
+            .ok_or_else(|| tls_failure("no configuration for connections to members"))?;
         let stream = tokio_rustls::TlsConnector::from(config)
             .connect(name.clone(), io)
             .await
             .map_err(|error| match tls_error(&error) {
                 Some(rustls::Error::InvalidCertificate(reason)) => {
-                    refused(Invalid::from_rustls(reason))
+                    refused(CertRejection::from_rustls(reason))
                 }
                 _ => ConnectError::handshake(host, error),
             })?;
         let connection = stream.get_ref().1;
-        // The configuration rules this out. If it happened all the same, the certificate below
+        // Resumption is disabled. If a session were resumed anyway, the certificate below
         // would be one of an earlier session.
         if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
-            return Err(broken("a session was resumed"));
+            return Err(tls_failure("a session was resumed"));
         }
         if connection.alpn_protocol() != Some(b"h2".as_slice()) {
             return Err(ConnectError::NoHttp2(host.to_owned()));
@@ -115,13 +115,13 @@ impl PeerTls {
             Some(trust) => {
                 let chain = connection
                     .peer_certificates()
-                    .ok_or_else(|| broken("the server presented no certificate"))?;
+                    .ok_or_else(|| tls_failure("the server presented no certificate"))?;
                 // The handshake has verified the chain already, with the same trust. This call
                 // returns the identity.
                 let now = unix_time(SystemTime::now());
                 Some(
                     trust
-                        .verify(chain, Role::Server(&name), now)
+                        .verify(chain, HolderRole::Server(&name), now)
                         .map_err(refused)?,
                 )
             }
@@ -175,14 +175,14 @@ impl PeerTls {
 
     /// Registers the certificate of a connected member until `peer` is dropped. Files that would
     /// refuse it are not loaded, and there are warnings before it expires.
-    pub fn speaks_with(&self, name: &str, peer: &Arc<CertificateIdentity>) {
-        self.listener.holders.add(name, peer);
+    pub fn register_connected_member(&self, name: &str, peer: &Arc<CertificateIdentity>) {
+        self.listener.peer_certificates.add(name, peer);
     }
 
     /// Whether a connection opened at `since` must be reopened, to see whether its holder has a new
     /// certificate by now: new files would refuse the present one.
     pub fn is_outdated(&self, peer: &CertificateIdentity, since: Instant) -> bool {
-        self.listener.holders.is_outdated(peer, since)
+        self.listener.peer_certificates.is_outdated(peer, since)
     }
 
     /// Checks the holder of a live connection again, whichever side opened it, with the
@@ -191,7 +191,11 @@ impl PeerTls {
     /// # Errors
     ///
     /// The reason why the connection has to be closed.
-    pub fn still_valid(&self, peer: &CertificateIdentity, now: SystemTime) -> Result<(), Invalid> {
+    pub fn still_valid(
+        &self,
+        peer: &CertificateIdentity,
+        now: SystemTime,
+    ) -> Result<(), CertRejection> {
         self.listener.still_valid(peer, now)
     }
 }

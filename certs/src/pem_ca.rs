@@ -1,4 +1,5 @@
-//! A CA for programs that store certificates and keys elsewhere than in files, and renew them.
+//! A CA for programs such as the Kubernetes operator, which keep certificates and keys as PEM text
+//! instead of files, and renew them.
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +16,8 @@ use crate::{
     dev_authority::{ca_params, parse_ca, parse_key},
     error::IssueError,
     identity::LeafNames,
-    issue::{BACKDATE, Issued, LeafRequest, generate},
+    issue::{Issued, LeafRequest, generate},
+    issue_time::BACKDATE,
     key_material::{certificates, is_signed_by, parse, system_time},
     source_file::SourceFile,
 };
@@ -69,9 +71,9 @@ impl PemCa {
         self.ca.issue(request)
     }
 
-    /// The CA with a new certificate for 10 years, if renewal is due at `now`. Key and subject stay,
-    /// so either certificate verifies all that the CA issues. A CA that this crate has not created
-    /// is not renewed: the new certificate would lack its issuer or its constraints.
+    /// The CA with a new certificate for 10 years, if renewal is due at `now`. Key and subject
+    /// stay, so either certificate verifies all that the CA issues. A CA that this crate has not
+    /// created is not renewed: the new certificate would lack its issuer or its constraints.
     ///
     /// # Errors
     ///
@@ -93,6 +95,7 @@ impl PemCa {
             .self_signed(&self.ca.key)
             .map_err(generate)?;
         let new = parse(cert.der()).map_err(IssueError::Generate)?;
+        // Another issuer or other extensions show that this crate has not created the CA.
         if new.issuer().as_raw() != old.issuer().as_raw() || new.extensions() != old.extensions() {
             return Ok(None);
         }
@@ -115,7 +118,8 @@ impl PemCa {
         let matches = is_signed_by(&cert, &self.ca.key.subject_public_key_info())
             && key.subject_public_key_info() == cert.public_key().raw
             && names.common_name.unwrap_or_default() == request.common_name
-            && canonical(&[names.dns_sans, addresses].concat()) == canonical(&request.hosts)
+            && canonical_hosts(&[names.dns_sans, addresses].concat())
+                == canonical_hosts(&request.hosts)
             && names.uri_sans == request.uris
             && names.server_auth == Some(request.server_auth)
             && names.client_auth == Some(request.client_auth);
@@ -152,7 +156,7 @@ fn lifetime(not_before: SystemTime, not_after: SystemTime) -> Duration {
         .unwrap_or_default()
 }
 
-fn canonical(hosts: &[String]) -> BTreeSet<String> {
+fn canonical_hosts(hosts: &[String]) -> BTreeSet<String> {
     let of = |host: &String| match host.parse::<IpAddr>() {
         Ok(address) => address.to_string(),
         Err(_) => host.to_ascii_lowercase(),

@@ -1,19 +1,19 @@
 //! Whether a certificate is verified as that of a client or of a server.
 
-use crate::error::Invalid;
+use crate::error::CertRejection;
 use rustls_pki_types::ServerName;
 use webpki::KeyUsage;
 
 /// The side of the connection on which the holder of a certificate is.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Role<'a> {
-    /// It connected to this side.
+pub(crate) enum HolderRole<'a> {
+    /// The holder connected to this process.
     Client,
-    /// This side connected to it, at this name.
+    /// This process connected to the holder, under this host name.
     Server(&'a ServerName<'a>),
 }
 
-impl Role<'_> {
+impl HolderRole<'_> {
     pub(crate) fn key_usage(self) -> KeyUsage {
         match self {
             Self::Client => KeyUsage::client_auth(),
@@ -21,10 +21,11 @@ impl Role<'_> {
         }
     }
 
-    /// Path building does not report which purpose was required.
-    pub(crate) fn refusal(self, invalid: Invalid) -> Invalid {
+    /// Makes a "wrong purpose" error specific to this role, because webpki does not report which
+    /// purpose was required.
+    pub(crate) fn refusal(self, invalid: CertRejection) -> CertRejection {
         match (self, invalid) {
-            (Self::Server(_), Invalid::WrongPurpose) => Invalid::NotForServers,
+            (Self::Server(_), CertRejection::WrongPurpose) => CertRejection::NotForServers,
             (_, other) => other,
         }
     }

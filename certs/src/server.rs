@@ -1,4 +1,8 @@
 //! The TLS configuration of a listener, and its reload.
+//!
+//! The files are polled, and a change replaces the whole configuration atomically. Invalid files
+//! leave the old configuration in use. Valid files that would refuse a connected member are
+//! *deferred*: they are retried periodically, and only their revocations take effect at once.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,67 +24,69 @@ use crate::ca_certificate::CaCertificate;
 use crate::cipher_suites;
 use crate::client::{any_server, client_config};
 use crate::crl::Crls;
-use crate::error::{Invalid, TlsError, Warning};
-use crate::holders::{self, Holders};
+use crate::error::{CertRejection, TlsError, Warning};
 use crate::identity::CertificateIdentity;
 use crate::key_material::{self, Side};
 use crate::owned_cas::OwnedCas;
+use crate::peer_certificates::{self, PeerCertificates};
 use crate::provider::provider;
 use crate::settings::{ClientAuth, ServerTlsSettings, TlsVersion};
 use crate::source_file::FileFingerprint;
-use crate::sources::{Digest, MembersPlan, Plan, Sources, stamps};
-use crate::trust::Trust;
-use crate::verifier::Verifier;
+use crate::sources::{Digest, ListenerFiles, ListenerSpec, PeerListenerSpec, fingerprints};
+use crate::trust::TrustStore;
+use crate::verifier::HandshakeVerifier;
 
 /// The TLS configuration of a listener: built from settings, replaced when its files change.
 ///
 /// Cheap to read from every thread. Share it in an `Arc`.
 pub struct ServerTls {
-    plan: Plan,
-    loaded: ArcSwap<Loaded>,
-    watch: Mutex<Watch>,
+    spec: ListenerSpec,
+    loaded: ArcSwap<LoadedTls>,
+    reload_state: Mutex<ReloadState>,
     /// The connected members.
-    pub(crate) holders: Holders,
+    pub(crate) peer_certificates: PeerCertificates,
 }
 
 /// One consistent state: a new connection uses all of it or none of it.
 #[derive(Clone)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedTls {
     pub(crate) config: Arc<ServerConfig>,
     /// `None` if no client certificates are required.
-    pub(crate) clients: Option<Arc<Trust>>,
+    pub(crate) clients: Option<Arc<TrustStore>>,
     /// For connections to other members.
     pub(crate) outgoing: Option<Arc<ClientConfig>>,
     /// The certificates that this member presents to others.
     own: Vec<CertificateIdentity>,
-    report: Reloaded,
+    report: TlsLoadReport,
 }
 
-struct Watch {
-    stamps: Vec<FileFingerprint>,
+/// What the last poll saw, so that unchanged files are neither loaded nor reported again.
+struct ReloadState {
+    /// The metadata of each file, which shows a change without reading the file.
+    fingerprints: Vec<FileFingerprint>,
     /// The digest of the contents that were tried last, valid or not.
     digest: Digest,
-    /// Whether all stamps are old enough to be sure to change with the file.
+    /// Whether the files are old enough that any further change alters their fingerprints.
     settled: bool,
     /// The last read error that was reported; reading is retried at every poll.
-    unreadable: Option<String>,
-    held_back: Option<HeldBack>,
+    last_read_error: Option<String>,
+    deferred: Option<DeferredReload>,
 }
 
-/// Files that are not loaded because they would cut off a member.
-struct HeldBack {
+/// A reload that is postponed, because the new files would refuse a connected member.
+struct DeferredReload {
     message: String,
-    /// When they are retried, independent of changes of the system clock.
-    due: Instant,
-    /// Whether to report it. Another member's certificate is reported only at the second try,
-    /// because the member may have a new one by then.
+    /// When the reload is tried again.
+    retry_at: Instant,
+    /// Whether the problem is reported. Another member's certificate is reported only at the second
+    /// attempt, because the member may have reconnected with a new one by then.
     is_reported: bool,
 }
 
-/// The state after a load.
+/// Describes a loaded TLS configuration: its warnings, generation and expiry times.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Reloaded {
+pub struct TlsLoadReport {
     /// Warnings for the operator.
     pub warnings: Vec<Warning>,
     /// Counts the loads of this listener, from 1. A connection accepted under a lower number must
@@ -100,13 +106,13 @@ pub struct Reloaded {
     pub crl_next_update: Option<SystemTime>,
 }
 
-/// The outcome of [`ServerTls::watch_poll`].
+/// The outcome of [`ServerTls::reload_if_changed`].
 #[derive(Debug)]
-pub enum Polled {
+pub enum ReloadOutcome {
     /// Nothing new, or a failure that persists and was reported already.
     Unchanged,
     /// The files changed and are in use.
-    Reloaded(Reloaded),
+    Reloaded(TlsLoadReport),
     /// The files changed but cannot be used; the previous configuration stays in use. Reported once
     /// per change.
     Failed(TlsError),
@@ -132,31 +138,33 @@ impl ServerTls {
         settings: ServerTlsSettings,
         owned: Arc<OwnedCas>,
     ) -> Result<Self, TlsError> {
-        Self::load_plan(Plan {
+        Self::load_spec(ListenerSpec {
             listener: settings,
             members: None,
             owned,
         })
     }
 
-    pub(crate) fn load_plan(plan: Plan) -> Result<Self, TlsError> {
-        check(&plan.listener)?;
+    pub(crate) fn load_spec(spec: ListenerSpec) -> Result<Self, TlsError> {
+        validate_settings(&spec.listener)?;
         let now = SystemTime::now();
-        let stamps = stamps(&plan);
-        let sources = Sources::read(&plan)?;
-        let loaded = build(&plan, &sources, 1, now)?;
-        let watch = Watch {
-            settled: stamps.iter().all(|stamp| stamp.is_settled(now)),
-            stamps,
+        let fingerprints = fingerprints(&spec);
+        let sources = ListenerFiles::read(&spec)?;
+        let loaded = build(&spec, &sources, 1, now)?;
+        let reload_state = ReloadState {
+            settled: fingerprints
+                .iter()
+                .all(|fingerprint| fingerprint.is_settled(now)),
+            fingerprints,
             digest: sources.digest(),
-            unreadable: None,
-            held_back: None,
+            last_read_error: None,
+            deferred: None,
         };
         Ok(Self {
-            plan,
+            spec,
             loaded: ArcSwap::from_pointee(loaded),
-            watch: Mutex::new(watch),
-            holders: Holders::default(),
+            reload_state: Mutex::new(reload_state),
+            peer_certificates: PeerCertificates::default(),
         })
     }
 
@@ -166,11 +174,11 @@ impl ServerTls {
     }
 
     /// The state in use: warnings, generation, ends of validity.
-    pub fn report(&self) -> Reloaded {
+    pub fn report(&self) -> TlsLoadReport {
         self.loaded.load().report.clone()
     }
 
-    /// The number of the load in use; see [`Reloaded::generation`].
+    /// The number of the load in use; see [`TlsLoadReport::generation`].
     pub fn generation(&self) -> u64 {
         self.loaded.load().report.generation
     }
@@ -180,7 +188,7 @@ impl ServerTls {
         self.loaded.load().clients.is_some()
     }
 
-    pub(crate) fn loaded(&self) -> Arc<Loaded> {
+    pub(crate) fn loaded(&self) -> Arc<LoadedTls> {
         self.loaded.load_full()
     }
 
@@ -189,12 +197,12 @@ impl ServerTls {
     /// # Errors
     ///
     /// A file cannot be used; the previous configuration stays in use.
-    pub fn reload(&self) -> Result<Reloaded, TlsError> {
-        let mut watch = self.watch.lock();
+    pub fn reload(&self) -> Result<TlsLoadReport, TlsError> {
+        let mut reload_state = self.reload_state.lock();
         let now = SystemTime::now();
-        let stamps = stamps(&self.plan);
-        let sources = Sources::read(&self.plan)?;
-        watch.saw(stamps, sources.digest(), now);
+        let fingerprints = fingerprints(&self.spec);
+        let sources = ListenerFiles::read(&self.spec)?;
+        reload_state.record_attempt(fingerprints, sources.digest(), now);
         self.replace(&sources, now)
     }
 
@@ -203,68 +211,75 @@ impl ServerTls {
     ///
     /// If a set of files is replaced one by one, a poll may see only some of the new ones. It then
     /// reports a failure (for example a key that does not match), and the next poll succeeds.
-    pub fn watch_poll(&self) -> Polled {
-        let mut watch = self.watch.lock();
+    pub fn reload_if_changed(&self) -> ReloadOutcome {
+        let mut reload_state = self.reload_state.lock();
         let now = SystemTime::now();
-        // Taken before reading, so that a file that changes while it is read has another stamp at
-        // the next poll.
-        let stamps = stamps(&self.plan);
-        let is_due = watch
-            .held_back
+        // Take the fingerprints before reading, so that the next poll notices a file that changes
+        // while it is read.
+        let fingerprints = fingerprints(&self.spec);
+        let is_due = reload_state
+            .deferred
             .as_ref()
-            .is_some_and(|held| held.due <= Instant::now());
-        let is_same = watch.settled && watch.unreadable.is_none() && stamps == watch.stamps;
+            .is_some_and(|pending| pending.retry_at <= Instant::now());
+        let is_same = reload_state.settled
+            && reload_state.last_read_error.is_none()
+            && fingerprints == reload_state.fingerprints;
         if is_same && !is_due {
-            return Polled::Unchanged;
+            return ReloadOutcome::Unchanged;
         }
-        let sources = match Sources::read(&self.plan) {
+        // Each failure is reported once: an I/O error until its message changes, and any other
+        // error, such as a file that is too large, until the files change.
+        let sources = match ListenerFiles::read(&self.spec) {
             Ok(sources) => sources,
             Err(error) if error.is_transient() => {
                 let message = error.to_string();
-                if watch.unreadable.as_ref() == Some(&message) {
-                    return Polled::Unchanged;
+                if reload_state.last_read_error.as_ref() == Some(&message) {
+                    return ReloadOutcome::Unchanged;
                 }
-                watch.unreadable = Some(message);
-                return Polled::Failed(error);
+                reload_state.last_read_error = Some(message);
+                return ReloadOutcome::Failed(error);
             }
             Err(error) => {
-                let reported = stamps == watch.stamps;
-                watch.stamps = stamps;
+                let reported = fingerprints == reload_state.fingerprints;
+                reload_state.fingerprints = fingerprints;
                 if reported {
-                    return Polled::Unchanged;
+                    return ReloadOutcome::Unchanged;
                 }
-                watch.digest = Digest::default();
-                return Polled::Failed(error);
+                reload_state.digest = Digest::default();
+                return ReloadOutcome::Failed(error);
             }
         };
         let digest = sources.digest();
         // After a read error, even known contents are loaded again, so that the end of the failure
         // is reported.
-        let known = digest == watch.digest && watch.unreadable.is_none() && !is_due;
-        watch.saw(stamps, digest, now);
+        let known =
+            digest == reload_state.digest && reload_state.last_read_error.is_none() && !is_due;
+        reload_state.record_attempt(fingerprints, digest, now);
         if known {
-            return Polled::Unchanged;
+            return ReloadOutcome::Unchanged;
         }
-        let before = watch.held_back.take();
+        let before = reload_state.deferred.take();
         match self.replace(&sources, now) {
-            Ok(report) => Polled::Reloaded(report),
-            Err(error @ TlsError::CutsOff { .. }) => {
+            Ok(report) => ReloadOutcome::Reloaded(report),
+            Err(error @ TlsError::WouldRejectMember { .. }) => {
+                // Defer the reload. `DeferredReload::is_reported` says when this is first reported;
+                // after that, only a different message is.
                 let message = error.to_string();
                 let may_report = before.is_some() || error.is_of_own_certificate();
                 let is_known =
-                    before.is_some_and(|held| held.is_reported && held.message == message);
-                watch.held_back = Some(HeldBack {
+                    before.is_some_and(|pending| pending.is_reported && pending.message == message);
+                reload_state.deferred = Some(DeferredReload {
                     message,
-                    due: Instant::now() + TRY_AGAIN,
+                    retry_at: Instant::now() + DEFERRED_RELOAD_INTERVAL,
                     is_reported: may_report,
                 });
                 if may_report && !is_known {
-                    Polled::Failed(error)
+                    ReloadOutcome::Failed(error)
                 } else {
-                    Polled::Unchanged
+                    ReloadOutcome::Unchanged
                 }
             }
-            Err(error) => Polled::Failed(error),
+            Err(error) => ReloadOutcome::Failed(error),
         }
     }
 
@@ -274,33 +289,62 @@ impl ServerTls {
     /// # Errors
     ///
     /// The reason why the connection has to be closed.
-    pub fn still_valid(&self, peer: &CertificateIdentity, now: SystemTime) -> Result<(), Invalid> {
+    pub fn still_valid(
+        &self,
+        peer: &CertificateIdentity,
+        now: SystemTime,
+    ) -> Result<(), CertRejection> {
         match &self.loaded.load().clients {
             Some(clients) => clients.verify_again(peer, now),
-            None => Err(Invalid::NoClientAuth),
+            None => Err(CertRejection::NoClientAuth),
         }
     }
 
     /// Like [`Self::still_valid`], after a change of the owned CAs only. This verifies signatures
-    /// only if the change concerns the certificate, so that a change is cheap with many connections.
-    /// A CA that was replaced by one with the same key counts as the same.
+    /// only if the change concerns the certificate, so that a change is cheap with many
+    /// connections. A CA that was replaced by one with the same key counts as the same.
     ///
     /// # Errors
     ///
     /// The reason why the connection has to be closed.
-    pub fn still_owned(&self, peer: &CertificateIdentity, now: SystemTime) -> Result<(), Invalid> {
+    pub fn still_owned(
+        &self,
+        peer: &CertificateIdentity,
+        now: SystemTime,
+    ) -> Result<(), CertRejection> {
         match &self.loaded.load().clients {
             Some(clients) => clients.check_owner(peer, now),
-            None => Err(Invalid::NoClientAuth),
+            None => Err(CertRejection::NoClientAuth),
         }
     }
 
-    /// Whether the certificates of a CA would also fit others than `owner` (`None`: a new one).
-    /// That is so for a CA of the files, and directly above or below one of them or of another owner.
+    /// Whether registering `ca` for `owner` (`None`: a new tenant) would make certificates
+    /// ambiguous. That is the case if `ca` is a file CA, or has issued or was issued by a file CA
+    /// or a CA of another owner.
     pub fn overlaps(&self, ca: &CaCertificate, owner: Option<u32>) -> bool {
         let loaded = self.loaded.load();
         let clients = loaded.clients.as_ref();
         clients.is_some_and(|clients| clients.overlaps(ca, owner))
+    }
+
+    /// The SHA-256 of the DER subject of each file CA.
+    pub fn ca_name_hashes(&self) -> Vec<[u8; 32]> {
+        let loaded = self.loaded.load();
+        loaded
+            .clients
+            .iter()
+            .flat_map(|trust| trust.ca_name_hashes())
+            .collect()
+    }
+
+    /// The loaded revocation lists that the CA with this certificate has signed.
+    pub fn crls_signed_by(&self, ca_der: &[u8]) -> Vec<crate::CrlEntries> {
+        let loaded = self.loaded.load();
+        loaded
+            .clients
+            .iter()
+            .flat_map(|trust| trust.crls_signed_by(ca_der))
+            .collect()
     }
 
     /// Identifies the CAs and revocation lists of the files in use.
@@ -315,11 +359,12 @@ impl ServerTls {
 
     /// The CAs with an owner whose client certificates this listener accepts.
     pub fn owned_cas(&self) -> &OwnedCas {
-        &self.plan.owned
+        &self.spec.owned
     }
 
-    /// The CAs of the files whose key has an owner, as subject and owner. They are not used, but
-    /// would be when the owner gives them up: the operator should remove them from the file.
+    /// The subject and owner of each file CA whose key a tenant has registered too. Such a CA would
+    /// get the platform's rights when the tenant removes it, so the operator should delete it from
+    /// the file.
     pub fn file_cas_with_owner(&self) -> Vec<(String, u32)> {
         let loaded = self.loaded.load();
         let clients = loaded.clients.as_ref();
@@ -329,18 +374,23 @@ impl ServerTls {
     /// Certificates of this member and of connected members that are refused, or will be soon, by
     /// the CAs and lists in use. Files that are not loaded because they would cut off a member are
     /// reported, too.
-    pub fn ending(&self, now: SystemTime) -> Vec<String> {
-        let held_back = {
-            let watch = self.watch.lock();
-            let held_back = watch.held_back.as_ref().filter(|held| held.is_reported);
-            held_back.map(|held| held.message.clone())
+    pub fn expiry_warnings(&self, now: SystemTime) -> Vec<String> {
+        let deferred = {
+            let reload_state = self.reload_state.lock();
+            let deferred = reload_state
+                .deferred
+                .as_ref()
+                .filter(|pending| pending.is_reported);
+            deferred.map(|pending| pending.message.clone())
         };
         let loaded = self.loaded.load();
         let ending = loaded.clients.as_ref().map(|trust| {
-            let ending = self.holders.ending(trust, &loaded.own, now);
+            let ending = self
+                .peer_certificates
+                .expiry_warnings(trust, &loaded.own, now);
             ending.iter().map(ToString::to_string).collect::<Vec<_>>()
         });
-        held_back
+        deferred
             .into_iter()
             .chain(ending.into_iter().flatten())
             .collect()
@@ -352,11 +402,12 @@ impl ServerTls {
         self.loaded.load().clients.as_ref()?.next_change(after)
     }
 
-    /// Call this only with `watch` locked, so that generations are consecutive.
-    fn replace(&self, sources: &Sources, now: SystemTime) -> Result<Reloaded, TlsError> {
+    /// Builds a configuration from `sources` and uses it, unless it would refuse a member. Call
+    /// this only with `reload_state` locked, so that generations are consecutive.
+    fn replace(&self, sources: &ListenerFiles, now: SystemTime) -> Result<TlsLoadReport, TlsError> {
         let generation = self.generation() + 1;
-        let mut loaded = build(&self.plan, sources, generation, now)?;
-        let made_at = |loaded: &Loaded| loaded.clients.as_ref()?.crls_made_at();
+        let mut loaded = build(&self.spec, sources, generation, now)?;
+        let made_at = |loaded: &LoadedTls| loaded.clients.as_ref()?.crls_made_at();
         if let (Some(before), Some(now)) = (made_at(&self.loaded.load()), made_at(&loaded))
             && now < before
         {
@@ -365,18 +416,20 @@ impl ServerTls {
         let before = self.loaded.load();
         if let (Some(trust), Some(next)) = (&before.clients, &loaded.clients) {
             // Revocations always take effect, even if the new files are not loaded.
-            let revokes_more = trust.also_revoke(next);
-            let cut_off = self
-                .holders
-                .cut_off((trust, &before.own), (next, &loaded.own), now);
-            if let Some((whose, reason)) = cut_off {
+            let revokes_more = trust.add_revocations_of(next);
+            let find_newly_refused = self.peer_certificates.find_newly_refused(
+                (trust, &before.own),
+                (next, &loaded.own),
+                now,
+            );
+            if let Some((holder, reason)) = find_newly_refused {
                 if revokes_more {
                     // The new generation makes live connections be checked again.
-                    let mut judging = Loaded::clone(&before);
-                    judging.report.generation = generation;
-                    self.loaded.store(Arc::new(judging));
+                    let mut with_new_generation = LoadedTls::clone(&before);
+                    with_new_generation.report.generation = generation;
+                    self.loaded.store(Arc::new(with_new_generation));
                 }
-                return Err(TlsError::CutsOff { whose, reason });
+                return Err(TlsError::WouldRejectMember { holder, reason });
             }
         }
         let report = loaded.report.clone();
@@ -389,27 +442,33 @@ impl fmt::Debug for ServerTls {
     /// Shows the settings only, because the loaded state holds private keys.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ServerTls")
-            .field("settings", &self.plan.listener)
+            .field("settings", &self.spec.listener)
             .finish_non_exhaustive()
     }
 }
 
-impl Watch {
-    fn saw(&mut self, stamps: Vec<FileFingerprint>, digest: Digest, now: SystemTime) {
-        self.settled = stamps.iter().all(|stamp| stamp.is_settled(now));
-        self.stamps = stamps;
+impl ReloadState {
+    fn record_attempt(
+        &mut self,
+        fingerprints: Vec<FileFingerprint>,
+        digest: Digest,
+        now: SystemTime,
+    ) {
+        self.settled = fingerprints
+            .iter()
+            .all(|fingerprint| fingerprint.is_settled(now));
+        self.fingerprints = fingerprints;
         self.digest = digest;
-        self.unreadable = None;
+        self.last_read_error = None;
     }
 }
 
-/// How often files that would cut off a member are retried: it may have another certificate by
-/// then.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+/// How often a deferred reload is retried. The affected member may have a new certificate by then.
+const DEFERRED_RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Refuses settings that would silently have no effect, because the user relies on the protection
 /// that they name.
-fn check(settings: &ServerTlsSettings) -> Result<(), TlsError> {
+fn validate_settings(settings: &ServerTlsSettings) -> Result<(), TlsError> {
     let refuse = |reason: &str| Err(TlsError::Settings(reason.to_owned()));
     if settings.min_version > settings.max_version {
         return refuse("the minimum TLS version is higher than the maximum");
@@ -449,13 +508,14 @@ fn versions(settings: &ServerTlsSettings) -> Vec<&'static SupportedProtocolVersi
         .collect()
 }
 
+/// Builds everything that a listener needs from the contents of its files.
 fn build(
-    plan: &Plan,
-    sources: &Sources,
+    spec: &ListenerSpec,
+    sources: &ListenerFiles,
     generation: u64,
     now: SystemTime,
-) -> Result<Loaded, TlsError> {
-    let settings = &plan.listener;
+) -> Result<LoadedTls, TlsError> {
+    let settings = &spec.listener;
     let mut warnings = Vec::new();
     let key = key_material::load(
         &sources.cert,
@@ -478,42 +538,46 @@ fn build(
                 .map(|file| Crls::load(file, now, &mut warnings))
                 .transpose()?;
             let next_update = crls.as_ref().and_then(|crls| crls.next_update);
-            ca_not_after = cas.facts.iter().map(|ca| ca.not_after).min();
-            let rules = plan.members.as_ref().map(MembersPlan::rules);
-            let owned = plan.owned.clone();
-            let trust = Trust::new(settings, rules, cas, owned, crls, &mut warnings)?;
+            ca_not_after = cas.details.iter().map(|ca| ca.not_after).min();
+            let rules = spec.members.as_ref().map(PeerListenerSpec::rules);
+            let owned = spec.owned.clone();
+            let trust = TrustStore::new(settings, rules, cas, owned, crls, &mut warnings)?;
             (Some(Arc::new(trust)), next_update)
         }
     };
     let provider = chosen_provider(settings)?;
     let not_after = key.not_after;
     let leaf = key.certified.cert.first();
-    let notice = leaf.map_or(Duration::ZERO, |leaf| holders::notice_of(leaf));
+    let notice = leaf.map_or(Duration::ZERO, |leaf| {
+        peer_certificates::expiry_notice_of(leaf)
+    });
     let mut outgoing_not_after = None;
     let mut own = Vec::new();
-    let outgoing = match &plan.members {
+    // A listener for members also gets the client configuration for outgoing connections.
+    let outgoing = match &spec.members {
         None => None,
         Some(members) => {
             let (cert, own_key) = match &sources.outgoing {
                 Some((cert, key)) => (cert, key),
                 None => (&sources.cert, &sources.key),
             };
-            let mut found = Vec::new();
-            let key = key_material::load(cert, own_key, Side::Client, now, &mut found)?;
+            let mut outgoing_warnings = Vec::new();
+            let key = key_material::load(cert, own_key, Side::Client, now, &mut outgoing_warnings)?;
             outgoing_not_after = Some(key.not_after);
-            for (file, serves) in [(&sources.cert, true), (cert, false)] {
+            // Keep both of this member's certificates, so that a reload can check them too.
+            for (file, as_server) in [(&sources.cert, true), (cert, false)] {
                 let chain = key_material::certificates(file, "PEM certificate")?;
-                own.extend(holders::own(&chain, serves));
-                found.extend(members.misnamed(&file.path, &chain));
+                own.extend(peer_certificates::own_identity(&chain, as_server));
+                outgoing_warnings.extend(members.name_mismatch(&file.path, &chain));
             }
             // Both sides may use the same pair.
-            for warning in found {
+            for warning in outgoing_warnings {
                 if !warnings.contains(&warning) {
                     warnings.push(warning);
                 }
             }
             let verifier: Arc<dyn ServerCertVerifier> = match &clients {
-                Some(trust) => Arc::new(Verifier(trust.clone())),
+                Some(trust) => Arc::new(HandshakeVerifier(trust.clone())),
                 None => any_server(),
             };
             let key = SingleCertAndKey::from(key.certified);
@@ -530,12 +594,12 @@ fn build(
     };
     let key = SingleCertAndKey::from(key.certified);
     let config = config(settings, provider, key, clients.as_ref())?;
-    Ok(Loaded {
+    Ok(LoadedTls {
         config: Arc::new(config),
         clients,
         outgoing,
         own,
-        report: Reloaded {
+        report: TlsLoadReport {
             warnings,
             generation,
             not_after,
@@ -561,13 +625,15 @@ fn config(
     settings: &ServerTlsSettings,
     provider: Arc<CryptoProvider>,
     key: SingleCertAndKey,
-    clients: Option<&Arc<Trust>>,
+    clients: Option<&Arc<TrustStore>>,
 ) -> Result<ServerConfig, TlsError> {
     let builder = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&versions(settings))
         .map_err(|error| TlsError::Config(error.to_string()))?;
     let builder = match clients {
-        Some(clients) => builder.with_client_cert_verifier(Arc::new(Verifier(clients.clone()))),
+        Some(clients) => {
+            builder.with_client_cert_verifier(Arc::new(HandshakeVerifier(clients.clone())))
+        }
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(key));
@@ -583,7 +649,7 @@ fn config(
     Ok(config)
 }
 
-impl Reloaded {
+impl TlsLoadReport {
     /// How long the server certificate is still valid; `None` once it has expired.
     pub fn remaining(&self, now: SystemTime) -> Option<Duration> {
         self.not_after.duration_since(now).ok()

@@ -64,6 +64,9 @@ pub enum CrlUnknown {
     /// Refuse it: a list of the wrong issuer must not silently mean "nothing is revoked".
     #[default]
     Refuse,
+    /// Refuse it only if one of the CAs in the listener's CA files has a list. Otherwise the lists
+    /// are meant for tenants' CAs, and must not lock out all other clients.
+    RefuseIfAnyCaHasList,
     /// Accept it (etcd's behaviour).
     Accept,
 }

@@ -12,7 +12,7 @@ use crate::error::TlsError;
 
 /// The expected content of a file, which determines its size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FileKind {
     /// A certificate chain of a handful of certificates.
     Certificates,
     /// One private key.
@@ -23,7 +23,7 @@ pub(crate) enum Kind {
     Crl,
 }
 
-impl Kind {
+impl FileKind {
     const fn limit_bytes(self) -> u64 {
         match self {
             Self::Certificates => 1 << 20,
@@ -62,7 +62,7 @@ impl SourceFile {
     }
 
     /// Reads `path` whole.
-    pub(crate) fn read(path: &Path, kind: Kind) -> Result<Self, TlsError> {
+    pub(crate) fn read(path: &Path, kind: FileKind) -> Result<Self, TlsError> {
         let read_error = |source| TlsError::Read {
             path: path.to_owned(),
             source,
@@ -127,10 +127,11 @@ impl FileFingerprint {
         }
     }
 
-    /// Whether a later change is sure to alter this stamp. File systems count time in steps of
-    /// milliseconds up to two seconds; a file rewritten in place within one step keeps its stamp.
+    /// Whether a later change is sure to alter this fingerprint. File timestamps have a resolution
+    /// of up to two seconds, so a file that is rewritten in place within that time can keep its
+    /// fingerprint.
     pub(crate) fn is_settled(&self, now: SystemTime) -> bool {
-        const COARSEST_STEP: Duration = Duration::from_secs(2);
+        const TIMESTAMP_RESOLUTION_MAX: Duration = Duration::from_secs(2);
         let Self::File { modified, .. } = self else {
             return true;
         };
@@ -144,7 +145,7 @@ impl FileFingerprint {
         // A modification time in the future is ignored. Treating it as unsettled would mean reading
         // the file at every poll.
         now.duration_since(modified)
-            .map_or(true, |age| age > COARSEST_STEP)
+            .map_or(true, |age| age > TIMESTAMP_RESOLUTION_MAX)
     }
 }
 
@@ -157,18 +158,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let missing = dir.path().join("missing");
         assert!(matches!(
-            SourceFile::read(&missing, Kind::Certificates),
+            SourceFile::read(&missing, FileKind::Certificates),
             Err(TlsError::Read { path, .. }) if path == missing
         ));
         assert!(matches!(
-            SourceFile::read(dir.path(), Kind::Certificates),
+            SourceFile::read(dir.path(), FileKind::Certificates),
             Err(TlsError::NotRegular { .. })
         ));
         let big = dir.path().join("big");
-        let limit = usize::try_from(Kind::PrivateKey.limit_bytes()).unwrap();
+        let limit = usize::try_from(FileKind::PrivateKey.limit_bytes()).unwrap();
         fs::write(&big, vec![b'x'; limit]).unwrap();
         assert_eq!(
-            SourceFile::read(&big, Kind::PrivateKey)
+            SourceFile::read(&big, FileKind::PrivateKey)
                 .unwrap()
                 .bytes
                 .len(),
@@ -176,13 +177,13 @@ mod tests {
         );
         fs::write(&big, vec![b'x'; limit + 1]).unwrap();
         assert!(matches!(
-            SourceFile::read(&big, Kind::PrivateKey),
+            SourceFile::read(&big, FileKind::PrivateKey),
             Err(TlsError::TooLarge { .. })
         ));
     }
 
     #[test]
-    fn a_swapped_directory_link_changes_the_stamp() {
+    fn a_swapped_directory_link_changes_the_fingerprint() {
         let dir = tempfile::tempdir().unwrap();
         for version in ["v1", "v2"] {
             fs::create_dir(dir.path().join(version)).unwrap();

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use crate::error::{TlsError, Warning};
 use crate::provider::sha256;
 use crate::settings::{ClientAuth, ServerTlsSettings};
-use crate::source_file::{FileFingerprint, Kind, SourceFile};
+use crate::source_file::{FileFingerprint, FileKind, SourceFile};
 
 pub(crate) type Digest = [u8; 32];
 
 /// The contents of all files of a listener, read in one go.
-pub(crate) struct Sources {
+pub(crate) struct ListenerFiles {
     pub(crate) cert: SourceFile,
     pub(crate) key: SourceFile,
     pub(crate) cas: Vec<SourceFile>,
@@ -25,28 +25,28 @@ pub(crate) struct Sources {
     pub(crate) outgoing: Option<(SourceFile, SourceFile)>,
 }
 
-impl Sources {
-    pub(crate) fn read(plan: &Plan) -> Result<Self, TlsError> {
-        let settings = &plan.listener;
+impl ListenerFiles {
+    pub(crate) fn read(spec: &ListenerSpec) -> Result<Self, TlsError> {
+        let settings = &spec.listener;
         let cas = ca_files(settings)
             .iter()
-            .map(|path| SourceFile::read(path, Kind::CaBundle))
+            .map(|path| SourceFile::read(path, FileKind::CaBundle))
             .collect::<Result<_, _>>()?;
         let crl = settings
             .crl_file
             .as_deref()
-            .map(|path| SourceFile::read(path, Kind::Crl))
+            .map(|path| SourceFile::read(path, FileKind::Crl))
             .transpose()?;
-        let outgoing = match plan.separate_pair() {
+        let outgoing = match spec.separate_pair() {
             None => None,
             Some((cert, key)) => Some((
-                SourceFile::read(cert, Kind::Certificates)?,
-                SourceFile::read(key, Kind::PrivateKey)?,
+                SourceFile::read(cert, FileKind::Certificates)?,
+                SourceFile::read(key, FileKind::PrivateKey)?,
             )),
         };
         Ok(Self {
-            cert: SourceFile::read(&settings.cert_file, Kind::Certificates)?,
-            key: SourceFile::read(&settings.key_file, Kind::PrivateKey)?,
+            cert: SourceFile::read(&settings.cert_file, FileKind::Certificates)?,
+            key: SourceFile::read(&settings.key_file, FileKind::PrivateKey)?,
             cas,
             crl,
             outgoing,
@@ -78,9 +78,9 @@ fn ca_files(settings: &ServerTlsSettings) -> &[PathBuf] {
     }
 }
 
-pub(crate) fn stamps(plan: &Plan) -> Vec<FileFingerprint> {
-    let settings = &plan.listener;
-    let outgoing = plan.separate_pair().into_iter();
+pub(crate) fn fingerprints(spec: &ListenerSpec) -> Vec<FileFingerprint> {
+    let settings = &spec.listener;
+    let outgoing = spec.separate_pair().into_iter();
     [&settings.cert_file, &settings.key_file]
         .into_iter()
         .chain(ca_files(settings))
@@ -91,15 +91,15 @@ pub(crate) fn stamps(plan: &Plan) -> Vec<FileFingerprint> {
 }
 
 /// The files and settings to load.
-pub(crate) struct Plan {
+pub(crate) struct ListenerSpec {
     pub(crate) listener: ServerTlsSettings,
     /// Set for a listener for other members.
-    pub(crate) members: Option<MembersPlan>,
+    pub(crate) members: Option<PeerListenerSpec>,
     /// Always empty for a listener for other members.
     pub(crate) owned: Arc<OwnedCas>,
 }
 
-impl Plan {
+impl ListenerSpec {
     pub(crate) fn separate_pair(&self) -> Option<(&PathBuf, &PathBuf)> {
         let members = self.members.as_ref()?;
         members
@@ -110,24 +110,28 @@ impl Plan {
 }
 
 /// The additional settings of a listener for other members.
-pub(crate) struct MembersPlan {
+pub(crate) struct PeerListenerSpec {
     pub(crate) policy: PeerPolicy,
     /// Certificate and key for outgoing connections, if they are different ones.
     pub(crate) separate_pair: Option<(PathBuf, PathBuf)>,
 }
 
-impl MembersPlan {
+impl PeerListenerSpec {
     pub(crate) fn rules(&self) -> MemberRules {
         MemberRules::new(&self.policy, self.separate_pair.is_none())
     }
 
     /// Whether other members would refuse this member's certificate because of its name.
-    pub(crate) fn misnamed(&self, path: &Path, chain: &[CertificateDer<'_>]) -> Option<Warning> {
+    pub(crate) fn name_mismatch(
+        &self,
+        path: &Path,
+        chain: &[CertificateDer<'_>],
+    ) -> Option<Warning> {
         let PeerPolicy::Named { own_name, .. } = &self.policy else {
             return None;
         };
         let found = match LeafNames::parse(chain.first()?) {
-            Ok(names) => self.rules().misnamed(&names, own_name)?,
+            Ok(names) => self.rules().name_mismatch(&names, own_name)?,
             Err(invalid) => invalid.to_string(),
         };
         Some(Warning::NamesAnotherMember {

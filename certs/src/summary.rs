@@ -10,7 +10,7 @@ use crate::{
     key_material::{certificates, parse},
     member::named_member,
     named_user::{IdentityError, NamedUser, named_user},
-    source_file::{Kind, SourceFile},
+    source_file::{FileKind, SourceFile},
 };
 
 /// The contents of one certificate. `subject`, `issuer` and the tenants may contain control
@@ -22,6 +22,8 @@ pub struct CertificateSummary {
     pub subject: String,
     /// The issuer, in the same form.
     pub issuer: String,
+    /// SHA-256 of the issuer's name in DER.
+    pub issuer_sha256: [u8; 32],
     /// DNS names, then addresses.
     pub hosts: Vec<String>,
     /// URI alternative names.
@@ -55,7 +57,7 @@ impl CertificateSummary {
     ///
     /// The file cannot be read, has no certificate, or has one that the server could not read.
     pub fn read(path: &Path) -> Result<Vec<Self>, TlsError> {
-        let file = SourceFile::read(path, Kind::CaBundle)?;
+        let file = SourceFile::read(path, FileKind::CaBundle)?;
         let found = certificates(&file, "PEM certificate")?;
         let numbered = found.iter().zip(1..).map(|(der, number)| {
             Self::of(der).map_err(|reason| TlsError::BadCertificate {
@@ -76,6 +78,7 @@ impl CertificateSummary {
             subject: cert.subject().to_string(),
             issuer: cert.issuer().to_string(),
             hosts: names.dns_sans.iter().cloned().chain(addresses).collect(),
+            issuer_sha256: names.serial.issuer_sha256,
             is_ca: cert.is_ca(),
             server_auth: names.server_auth,
             client_auth: names.client_auth,
@@ -85,12 +88,13 @@ impl CertificateSummary {
             member: named_member(&names.uri_sans, common_name, None).unwrap_or_default(),
             subject_tenant: tenant_of(cert.subject()),
             issuer_tenant: tenant_of(cert.issuer()),
-            serial_hex: names.serial_hex,
+            serial_hex: names.serial.hex,
             uris: names.uri_sans,
         })
     }
 }
 
+/// The tenant in a name of the form `O=<tenant>, CN=<tenant> client CA`.
 fn tenant_of(name: &X509Name<'_>) -> Option<String> {
     let organization = name.iter_organization().next()?.as_str().ok()?;
     let common_name = name.iter_common_name().next()?.as_str().ok()?;

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_as_etcdctl_takes_them() {
+    fn endpoints_are_parsed_as_in_etcdctl() {
         let cases = [
             ("http://h:1", true, tcp("h", 1, false)),
             ("https://h:1/", false, tcp("h", 1, true)),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_have_an_effect_is_refused() {
+    fn an_endpoint_with_invalid_or_unused_parts_is_refused() {
         for endpoint in [
             "",
             ":2379",

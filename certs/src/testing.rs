@@ -3,7 +3,7 @@
 //! so.
 
 use crate::key_material::unix_time;
-use crate::role::Role;
+use crate::role::HolderRole;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -19,20 +19,20 @@ use rustls_pki_types::CertificateDer;
 use time::OffsetDateTime;
 
 use crate::anchors::Anchors;
-use crate::durable_file::{self, PUBLIC};
-use crate::error::{Invalid, IssueError, TlsError};
+use crate::durable_file::{self, PUBLIC_MODE};
+use crate::error::{CertRejection, IssueError, TlsError};
 use crate::identity::{CertificateIdentity, Issuers, LeafNames};
-use crate::issue::{Issued, generate, new_key, not_a_name, unhex};
+use crate::issue::{Issued, generate, invalid_name_error, new_key, parse_serial};
 use crate::provider::provider;
 use crate::settings::ServerTlsSettings;
 use crate::source_file::SourceFile;
-use crate::trust::Trust;
+use crate::trust::TrustStore;
 
 mod peers;
 mod registration;
 
 pub use peers::TestPeers;
-pub use registration::verdict_of;
+pub use registration::verify_client_chain;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -161,7 +161,7 @@ impl TestLeaf {
 /// # Errors
 ///
 /// The certificate cannot be parsed, or has invalid names.
-pub fn unverified_identity(leaf: &[u8]) -> Result<CertificateIdentity, Invalid> {
+pub fn unverified_identity(leaf: &[u8]) -> Result<CertificateIdentity, CertRejection> {
     let chain = [CertificateDer::from(leaf)];
     let names = LeafNames::parse(leaf)?;
     let issuers = Issuers::unknown(later(SystemTime::now(), DAY));
@@ -170,9 +170,9 @@ pub fn unverified_identity(leaf: &[u8]) -> Result<CertificateIdentity, Invalid> 
 
 /// Verifies client certificates without a listener: for the fuzz target of untrusted certificates.
 #[derive(Debug)]
-pub struct Judge(Trust);
+pub struct ClientChainVerifier(TrustStore);
 
-impl Judge {
+impl ClientChainVerifier {
     /// Trusts the CAs of this PEM text. Every policy has its strictest value; there are no
     /// revocation lists.
     ///
@@ -188,7 +188,7 @@ impl Judge {
         let mut cas = Anchors::default();
         cas.add(&file, SystemTime::now(), &mut Vec::new())?;
         let settings = ServerTlsSettings::new("", "");
-        Trust::new(&settings, None, cas, Arc::default(), None, &mut Vec::new()).map(Self)
+        TrustStore::new(&settings, None, cas, Arc::default(), None, &mut Vec::new()).map(Self)
     }
 
     /// The result of a handshake at this time with these certificates (DER), leaf first.
@@ -196,16 +196,16 @@ impl Judge {
     /// # Errors
     ///
     /// The handshake would be refused.
-    pub fn verdict(
+    pub fn verify(
         &self,
         chain: &[Vec<u8>],
         now: SystemTime,
-    ) -> Result<CertificateIdentity, Invalid> {
+    ) -> Result<CertificateIdentity, CertRejection> {
         let chain: Vec<_> = chain
             .iter()
             .map(|der| CertificateDer::from(der.as_slice()))
             .collect();
-        self.0.verify(&chain, Role::Client, unix_time(now))
+        self.0.verify(&chain, HolderRole::Client, unix_time(now))
     }
 }
 
@@ -291,7 +291,7 @@ impl TestCa {
     /// # Errors
     ///
     /// The library cannot make it.
-    pub fn that_is_none(common_name: &str) -> Result<Self, IssueError> {
+    pub fn without_ca_constraint(common_name: &str) -> Result<Self, IssueError> {
         let mut made = Self::new(common_name)?;
         made.params.is_ca = IsCa::ExplicitNoCa;
         made.params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -364,7 +364,7 @@ impl TestCa {
         .collect();
         for uri in &leaf.uris {
             let name = uri.as_str().try_into();
-            let name = name.map_err(|_| not_a_name("URI", uri))?;
+            let name = name.map_err(|_| invalid_name_error("URI", uri))?;
             params.subject_alt_names.push(SanType::URI(name));
         }
         for host in &leaf.hosts {
@@ -372,7 +372,7 @@ impl TestCa {
                 Ok(address) => SanType::IpAddress(address),
                 Err(_) => {
                     let name = host.as_str().try_into();
-                    SanType::DnsName(name.map_err(|_| not_a_name("host", host))?)
+                    SanType::DnsName(name.map_err(|_| invalid_name_error("host", host))?)
                 }
             });
         }
@@ -410,7 +410,7 @@ impl TestCa {
             .iter()
             .map(|serial| {
                 Ok(RevokedCertParams {
-                    serial_number: SerialNumber::from_slice(&unhex(serial)?),
+                    serial_number: SerialNumber::from_slice(&parse_serial(serial)?),
                     revocation_time: date(list.this_update)?,
                     reason_code: None,
                     invalidity_date: None,
@@ -518,7 +518,7 @@ fn later(at: SystemTime, by: Duration) -> SystemTime {
 }
 
 fn write(dir: &Path, name: &str, pem: &str) -> Result<PathBuf, IssueError> {
-    durable_file::write(dir, name, pem.as_bytes(), PUBLIC)?;
+    durable_file::write(dir, name, pem.as_bytes(), PUBLIC_MODE)?;
     Ok(dir.join(name))
 }
 
@@ -526,16 +526,16 @@ fn write(dir: &Path, name: &str, pem: &str) -> Result<PathBuf, IssueError> {
 mod tests {
     use super::*;
     use crate::{
-        CertificateIdentity, ClientTls, ClientTlsSettings, HandshakeError, Invalid, ServerTls,
-        ServerTlsSettings, accept, connect,
+        CertRejection, CertificateIdentity, ClientTls, ClientTlsSettings, HandshakeError,
+        ServerTls, ServerTlsSettings, accept, connect,
     };
 
-    struct Site {
+    struct Fixture {
         dir: tempfile::TempDir,
         ca: TestCa,
     }
 
-    impl Site {
+    impl Fixture {
         fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
             let ca = TestCa::new("test CA").unwrap();
@@ -555,11 +555,11 @@ mod tests {
         }
 
         /// The server's result for this certificate.
-        async fn judge(
+        async fn handshake(
             &self,
             settings: ServerTlsSettings,
             client: &Issued,
-        ) -> Result<CertificateIdentity, Invalid> {
+        ) -> Result<CertificateIdentity, CertRejection> {
             client.write(self.dir.path(), "client").unwrap();
             let tls = ServerTls::load(settings).unwrap();
             let client = ClientTls::load(&ClientTlsSettings {
@@ -578,27 +578,34 @@ mod tests {
             }
         }
 
-        async fn judge_leaf(&self, leaf: &TestLeaf) -> Result<CertificateIdentity, Invalid> {
+        async fn handshake_with(
+            &self,
+            leaf: &TestLeaf,
+        ) -> Result<CertificateIdentity, CertRejection> {
             let leaf = self.ca.issue(leaf).unwrap();
-            self.judge(self.settings(), &leaf).await
+            self.handshake(self.settings(), &leaf).await
         }
     }
 
     #[tokio::test]
-    async fn good_certificates_are_good_and_bad_ones_bad_for_their_reason() {
-        let site = Site::new();
+    async fn test_certificates_are_accepted_or_refused_as_intended() {
+        let fixture = Fixture::new();
         let alice = TestLeaf::client("alice");
-        let peer = site.judge_leaf(&alice).await.unwrap();
+        let peer = fixture.handshake_with(&alice).await.unwrap();
         assert_eq!(peer.common_name.as_deref(), Some("alice"));
         let uri = "spiffe://td/tenant/a/user/b";
-        let peer = site.judge_leaf(&TestLeaf::client_uri(uri)).await.unwrap();
+        let peer = fixture
+            .handshake_with(&TestLeaf::client_uri(uri))
+            .await
+            .unwrap();
         assert_eq!((peer.common_name, peer.uri_sans), (None, vec![uri.into()]));
-        let below = site.ca.intermediate("below").unwrap();
+        let below = fixture.ca.intermediate("below").unwrap();
         let leaf = below.issue(&alice).unwrap();
-        site.judge(site.settings(), &leaf).await.unwrap();
+        fixture.handshake(fixture.settings(), &leaf).await.unwrap();
         let deep = below.intermediate("deep").unwrap().issue(&alice).unwrap();
-        site.judge(site.settings(), &deep).await.unwrap();
+        fixture.handshake(fixture.settings(), &deep).await.unwrap();
 
+        // Each defective certificate is refused for its own reason.
         let ca = TestLeaf {
             is_ca: true,
             ..alice.clone()
@@ -629,50 +636,56 @@ mod tests {
             (two_uris, "several_uris"),
             (two_names, "malformed"),
         ] {
-            let refused = site.judge_leaf(&leaf).await.map(drop);
+            let refused = fixture.handshake_with(&leaf).await.map(drop);
             assert_eq!(refused.map_err(|invalid| invalid.label()), Err(label));
         }
-        for (stranger, expected) in [
-            ("another CA", Invalid::UnknownIssuer),
-            ("test CA", Invalid::BadSignature),
+        // An untrusted CA is refused, even with the name of the trusted one.
+        for (untrusted, expected) in [
+            ("another CA", CertRejection::UnknownIssuer),
+            ("test CA", CertRejection::BadSignature),
         ] {
-            let stranger = TestCa::new(stranger).unwrap().issue(&alice).unwrap();
-            let refused = site.judge(site.settings(), &stranger).await.map(drop);
+            let untrusted = TestCa::new(untrusted).unwrap().issue(&alice).unwrap();
+            let refused = fixture
+                .handshake(fixture.settings(), &untrusted)
+                .await
+                .map(drop);
             assert_eq!(refused, Err(expected));
         }
-        let refused = site.judge(site.settings(), &site.ca.itself()).await;
-        assert_eq!(refused.map(drop), Err(Invalid::CaAsLeaf));
+        let refused = fixture
+            .handshake(fixture.settings(), &fixture.ca.itself())
+            .await;
+        assert_eq!(refused.map(drop), Err(CertRejection::CaAsLeaf));
     }
 
     #[tokio::test]
-    async fn revocation_lists_revoke_and_grow_old() {
-        let site = Site::new();
-        let first = site.ca.issue(&TestLeaf::client("alice")).unwrap();
+    async fn test_revocation_lists_revoke_and_expire() {
+        let fixture = Fixture::new();
+        let first = fixture.ca.issue(&TestLeaf::client("alice")).unwrap();
         // The same holder with the same key: only the certificate is revoked.
         let second = TestLeaf {
             key_pem: Some(first.key_pem.clone()),
             ..TestLeaf::client("alice")
         };
-        let second = site.ca.issue(&second).unwrap();
+        let second = fixture.ca.issue(&second).unwrap();
         assert_ne!(first.serial_hex, second.serial_hex);
-        let mut settings = site.settings();
+        let mut settings = fixture.settings();
         let list = TestCrl::of(&[&first]);
-        let file = site
+        let file = fixture
             .ca
-            .write_revocation_list(site.dir.path(), "list", &list);
+            .write_revocation_list(fixture.dir.path(), "list", &list);
         settings.crl_file = Some(file.unwrap());
-        let refused = site.judge(settings.clone(), &first).await.map(drop);
-        assert_eq!(refused, Err(Invalid::Revoked));
-        let peer = site.judge(settings.clone(), &second).await.unwrap();
+        let refused = fixture.handshake(settings.clone(), &first).await.map(drop);
+        assert_eq!(refused, Err(CertRejection::Revoked));
+        let peer = fixture.handshake(settings.clone(), &second).await.unwrap();
         assert_eq!(peer.serial_hex, second.serial_hex);
         let list = list.outdated();
-        let file = site
+        let file = fixture
             .ca
-            .write_revocation_list(site.dir.path(), "list", &list);
+            .write_revocation_list(fixture.dir.path(), "list", &list);
         assert_eq!(settings.crl_file, Some(file.unwrap()));
         assert!(matches!(
-            site.judge(settings, &second).await,
-            Err(Invalid::CrlExpired { .. })
+            fixture.handshake(settings, &second).await,
+            Err(CertRejection::CrlExpired { .. })
         ));
     }
 }

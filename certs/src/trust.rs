@@ -1,7 +1,11 @@
 //! Verifies the certificates of clients and of other members, in the handshake and when live
 //! connections are checked again.
+//!
+//! A chain is tried first against the *file CAs*, which belong to the platform, and then against
+//! the *owned CAs*, which tenants have registered. The CA decides the client's tenant, so a chain
+//! that fits two owners is refused. [`OwnedCas`] has the rules.
 
-use crate::role::Role;
+use crate::role::HolderRole;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -14,10 +18,10 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use webpki::{EndEntityCert, VerifiedPath};
 
-use crate::anchors::{AnchorFacts, Anchors, KeyHash, key_hash};
+use crate::anchors::{AnchorDetails, Anchors, KeyHash, key_hash};
 use crate::ca_certificate::CaCertificate;
-use crate::crl::{CrlPolicy, Crls, ListSigner};
-use crate::error::{Invalid, TlsError, Warning};
+use crate::crl::{CrlEntries, CrlIssuer, CrlPolicy, Crls};
+use crate::error::{CertRejection, TlsError, Warning};
 use crate::identity::{CertificateIdentity, Issuers, LeafNames};
 use crate::key_material::{is_signed_by, may_sign, parse, printable, system_time, unix_time};
 use crate::member::MemberRules;
@@ -28,35 +32,36 @@ use crate::settings::{EkuPolicy, ServerTlsSettings};
 /// Maximum certificates that a client may present. Path building may have to try many orders; few
 /// certificates keep that cheap.
 const MAX_PRESENTED: usize = 8;
-/// Maximum CAs of the files between a CA of the files and one that has an owner. Cross-signed CAs
-/// can form loops.
-const MAX_ABOVE: usize = 4;
+/// How many file CAs are followed upwards in search of an owned CA. Cross-signed CAs can form
+/// loops.
+const MAX_ANCESTOR_DEPTH: usize = 4;
 /// With more CAs than this, their names are not sent to clients: the list would fill the handshake
 /// message.
 const MAX_HINTS: usize = 64;
 
 /// The certificates of a client or member.
-struct Presented<'a> {
+struct PresentedChain<'a> {
     leaf: EndEntityCert<'a>,
     intermediates: &'a [CertificateDer<'a>],
 }
 
 /// Everything that is needed to verify a certificate.
 #[derive(Debug)]
-pub(crate) struct Trust {
-    /// The CAs of the files.
+pub(crate) struct TrustStore {
+    /// The file CAs.
     cas: Anchors,
     /// Always empty for certificates of other members.
     owned: Arc<OwnedCas>,
     crls: Crls,
-    /// Newer files that are not in use, except that their lists revoke certificates, too.
-    held_back: ArcSwapOption<Trust>,
+    /// The files of a deferred reload. Only their revocation lists are in force.
+    deferred: ArcSwapOption<TrustStore>,
     crl_policy: CrlPolicy,
     eku: EkuPolicy,
     allowed_common_names: Vec<String>,
     allowed_hostnames: Vec<ServerName<'static>>,
     /// For certificates of other members; `None` for those of clients.
     members: Option<MemberRules>,
+    /// The subjects of the file CAs, which help a client to choose its certificate.
     hints: Vec<DistinguishedName>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
@@ -64,15 +69,15 @@ pub(crate) struct Trust {
 /// SHA-256 hashes by which two listeners can compare whom they trust.
 #[derive(Debug, Default)]
 pub struct TrustDigests {
-    /// Of the public key of each CA.
+    /// The hash of each CA's public key.
     pub ca_keys: Vec<Vec<u8>>,
-    /// Of the issuer and the entries of each list that one of these CAs has signed.
+    /// The hash of the issuer and entries of each revocation list that one of these CAs has signed.
     pub crls_of_cas: Vec<Vec<u8>>,
     /// The same for the other lists.
     pub other_crls: Vec<Vec<u8>>,
 }
 
-impl Trust {
+impl TrustStore {
     pub(crate) fn new(
         settings: &ServerTlsSettings,
         members: Option<MemberRules>,
@@ -93,7 +98,7 @@ impl Trust {
         let algorithms = provider().signature_verification_algorithms;
         let mut crls = crls;
         if let Some(crls) = &mut crls {
-            crls.bind(&cas.facts, &algorithms, warnings);
+            crls.bind(&cas.details, &algorithms, warnings);
         }
         let hints = if cas.anchors.len() <= MAX_HINTS {
             RootCertStore {
@@ -107,7 +112,7 @@ impl Trust {
             cas,
             owned,
             crls: crls.unwrap_or_default(),
-            held_back: ArcSwapOption::empty(),
+            deferred: ArcSwapOption::empty(),
             crl_policy: CrlPolicy {
                 expiry: settings.crl_expiry,
                 unknown: settings.crl_unknown,
@@ -124,7 +129,7 @@ impl Trust {
     /// The first time after `after` at which the result for a certificate may change without a
     /// reload or an expired certificate.
     pub(crate) fn next_change(&self, after: SystemTime) -> Option<SystemTime> {
-        self.crls.next_end(self.crl_policy, after)
+        self.crls.next_expiry(self.crl_policy, after)
     }
 
     /// See [`Crls::made_at`].
@@ -137,54 +142,54 @@ impl Trust {
     pub(crate) fn verify(
         &self,
         chain: &[CertificateDer<'_>],
-        role: Role<'_>,
+        role: HolderRole<'_>,
         now: UnixTime,
-    ) -> Result<CertificateIdentity, Invalid> {
+    ) -> Result<CertificateIdentity, CertRejection> {
         let Some((leaf_der, intermediates)) = chain.split_first() else {
-            return Err(Invalid::Malformed("no certificate".to_owned()));
+            return Err(CertRejection::Malformed("no certificate".to_owned()));
         };
         if chain.len() > MAX_PRESENTED {
-            return Err(Invalid::Path(format!(
+            return Err(CertRejection::Path(format!(
                 "more than {MAX_PRESENTED} certificates presented"
             )));
         }
-        let presented = Presented {
+        let presented = PresentedChain {
             leaf: EndEntityCert::try_from(leaf_der)
-                .map_err(|error| Invalid::from_webpki(&error))?,
+                .map_err(|error| CertRejection::from_webpki(&error))?,
             intermediates,
         };
         let issuers = self.find_issuers(chain, &presented, role, now)?;
         let names = LeafNames::parse(leaf_der)?;
         let usage = match role {
-            Role::Client => names.client_auth,
-            Role::Server(_) => names.server_auth,
+            HolderRole::Client => names.client_auth,
+            HolderRole::Server(_) => names.server_auth,
         };
         if self.eku == EkuPolicy::Required && usage != Some(true) {
-            return Err(role.refusal(Invalid::WrongPurpose));
+            return Err(role.refusal(CertRejection::WrongPurpose));
         }
         // A SPIFFE certificate has exactly one URI (X509-SVID §2). With several, the user would be
         // ambiguous.
         if names.uri_sans.len() > 1 {
-            return Err(Invalid::SeveralUris);
+            return Err(CertRejection::SeveralUris);
         }
-        let is_for = |host: &ServerName<'_>| {
+        let is_valid_for = |host: &ServerName<'_>| {
             presented
                 .leaf
                 .verify_is_valid_for_subject_name(host)
                 .is_ok()
         };
-        if let Role::Server(host) = role
-            && !is_for(host)
+        if let HolderRole::Server(host) = role
+            && !is_valid_for(host)
         {
-            return Err(Invalid::WrongHost(host.to_str().into_owned()));
+            return Err(CertRejection::WrongHost(host.to_str().into_owned()));
         }
         if let Some(members) = &self.members {
             members.check(&names, role)?;
         }
-        self.check_allowed(&is_for, &names)?;
+        self.check_allowed(&is_valid_for, &names)?;
         let mut identity = names.into_identity(chain, issuers);
-        if let Role::Server(host) = role {
-            identity.dialled = Some(host.to_owned());
+        if let HolderRole::Server(host) = role {
+            identity.dialled_host = Some(host.to_owned());
         }
         Ok(identity)
     }
@@ -193,44 +198,52 @@ impl Trust {
     fn find_issuers(
         &self,
         chain: &[CertificateDer<'_>],
-        presented: &Presented<'_>,
-        role: Role<'_>,
+        presented: &PresentedChain<'_>,
+        role: HolderRole<'_>,
         now: UnixTime,
-    ) -> Result<Issuers, Invalid> {
-        let by_files = match self.find_path(&self.cas, presented, role, now) {
+    ) -> Result<Issuers, CertRejection> {
+        let file_ca_error = match self.find_path(&self.cas, presented, role, now) {
             Ok((issuers, _)) => return Ok(issuers),
             Err(invalid) => invalid,
         };
+        // No file CA accepts the chain, so try the tenants' CAs. If they fail too, report the more
+        // specific error. An unknown issuer or a wrong signature only means "not this CA".
         let (owned, has_more) = self.owned.issuers(chain);
-        let (issuers, nearest) = match (self.find_path(&owned, presented, role, now), &by_files) {
-            (Ok(found), _) => found,
-            (Err(by_owned), Invalid::UnknownIssuer | Invalid::BadSignature) => {
-                return Err(match by_owned {
-                    Invalid::UnknownIssuer => by_files,
-                    Invalid::BadSignature if has_more => Invalid::AmbiguousIssuer,
-                    other => other,
-                });
-            }
-            (Err(_), _) => return Err(by_files),
-        };
-        let others = self.cas.facts.iter().chain(&owned.facts);
-        let others = others.filter(|ca| ca.owner != nearest.owner && ca.only.is_none());
-        match self.ca_above(&others, &issuers.keys, presented) {
-            Some(other) => Err(Invalid::SeveralOwners(other.subject())),
+        let (issuers, nearest) =
+            match (self.find_path(&owned, presented, role, now), &file_ca_error) {
+                (Ok(found), _) => found,
+                (
+                    Err(owned_ca_error),
+                    CertRejection::UnknownIssuer | CertRejection::BadSignature,
+                ) => {
+                    return Err(match owned_ca_error {
+                        CertRejection::UnknownIssuer => file_ca_error,
+                        CertRejection::BadSignature if has_more => CertRejection::AmbiguousIssuer,
+                        other => other,
+                    });
+                }
+                (Err(_), _) => return Err(file_ca_error),
+            };
+        // Refuse the chain if it continues upwards to a CA of the platform or of another tenant.
+        let others = self.cas.details.iter().chain(&owned.details);
+        let others = others.filter(|ca| ca.owner != nearest.owner && ca.non_ca_der.is_none());
+        match self.find_ancestor_ca(&others, &issuers.keys, presented) {
+            Some(other) => Err(CertRejection::SeveralOwners(other.subject())),
             None => Ok(issuers),
         }
     }
 
-    /// The one of `cas` to which the presented certificates lead from one of these keys.
+    /// Follows the presented certificates upwards from `keys`, and returns the first of `cas` that
+    /// has signed one of them.
     ///
     /// Only signatures count: neither expiry nor revocation may hand a client to another owner. The
     /// registered certificate of a CA is no evidence, because its owner can make up its issuer.
-    fn ca_above<'a>(
+    fn find_ancestor_ca<'a>(
         &self,
-        cas: &(impl Iterator<Item = &'a AnchorFacts> + Clone),
+        cas: &(impl Iterator<Item = &'a AnchorDetails> + Clone),
         keys: &[KeyHash],
-        presented: &Presented<'_>,
-    ) -> Option<&'a AnchorFacts> {
+        presented: &PresentedChain<'_>,
+    ) -> Option<&'a AnchorDetails> {
         let all = presented
             .intermediates
             .iter()
@@ -242,7 +255,7 @@ impl Trust {
                 subject == cert.issuer().as_raw() && is_signed_by(&cert, spki)
             };
             let found = cas.clone().find(|ca| {
-                is_issuer(&ca.subject_der, &ca.spki) && self.is_of_owner(ca, &[ca.key_sha256])
+                is_issuer(&ca.subject_der, &ca.spki) && self.has_rights_of_ca(ca, &[ca.key_sha256])
             });
             if found.is_some() {
                 return found;
@@ -254,18 +267,20 @@ impl Trust {
         None
     }
 
+    /// Builds and verifies a path from the leaf to one of `cas`. Returns the path's CAs, and the
+    /// details of the trusted CA at its end.
     fn find_path<'a>(
         &self,
         cas: &'a Anchors,
-        presented: &Presented<'_>,
-        role: Role<'_>,
+        presented: &PresentedChain<'_>,
+        role: HolderRole<'_>,
         now: UnixTime,
-    ) -> Result<(Issuers, &'a AnchorFacts), Invalid> {
-        // Path building has no error for this reason.
-        let unfit_issuer = Cell::new(None);
+    ) -> Result<(Issuers, &'a AnchorDetails), CertRejection> {
+        // webpki has no error for this reason, so the callback passes it out through a cell.
+        let non_signing_issuer = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
-            if let Some(invalid) = self.unfit_issuer(path) {
-                unfit_issuer.set(Some(invalid));
+            if let Some(invalid) = self.non_signing_issuer(path) {
+                non_signing_issuer.set(Some(invalid));
                 return Err(webpki::Error::UnknownIssuer);
             }
             self.check_path(cas, path, now)
@@ -282,57 +297,62 @@ impl Trust {
                 Some(&check),
             )
             .map_err(|error| {
-                let other = || role.refusal(Invalid::from_webpki(&error));
-                unfit_issuer.take().unwrap_or_else(other)
+                let other = || role.refusal(CertRejection::from_webpki(&error));
+                non_signing_issuer.take().unwrap_or_else(other)
             })?;
-        let ca = facts_of(cas, &path).ok_or(Invalid::UnknownIssuer)?;
+        let ca = anchor_details(cas, &path).ok_or(CertRejection::UnknownIssuer)?;
         let mut not_after = ca.not_after;
         for cert in path.intermediate_certificates() {
             let der = cert.der();
-            let parsed = parse(&der).map_err(Invalid::Malformed)?;
+            let parsed = parse(&der).map_err(CertRejection::Malformed)?;
             not_after = not_after.min(system_time(parsed.validity().not_after));
         }
         let issuers = Issuers {
             not_after,
             keys: issuer_keys(&path, ca),
+            serial: ca.serial.clone(),
             owner: ca.owner,
         };
         Ok((issuers, ca))
     }
 
     /// The refusal for an intermediate CA whose key usage does not permit signing certificates.
-    fn unfit_issuer(&self, path: &VerifiedPath<'_>) -> Option<Invalid> {
+    fn non_signing_issuer(&self, path: &VerifiedPath<'_>) -> Option<CertRejection> {
         // Profile strict requires the key usage, as RFC 5280 does for each CA (4.2.1.3).
-        let unsaid = self.eku != EkuPolicy::Required;
+        let may_sign_by_default = self.eku != EkuPolicy::Required;
         let mut issuers = path.intermediate_certificates().map(|cert| cert.der());
-        let unfit = issuers.find(|der| !may_sign(der).unwrap_or(unsaid))?;
+        let unfit = issuers.find(|der| !may_sign(der).unwrap_or(may_sign_by_default))?;
         let subject = parse(&unfit).map(|cert| printable(&cert.subject().to_string()));
-        Some(Invalid::IssuerMayNotSign(subject.unwrap_or_default()))
+        Some(CertRejection::IssuerMayNotSign(subject.unwrap_or_default()))
     }
 
-    /// Whether the certificates that a CA issued through these keys have the rights of its owner,
-    /// or of the files if it has none.
-    fn is_of_owner(&self, ca: &AnchorFacts, issuer_keys: &[KeyHash]) -> bool {
-        self.owned.is_nearest(ca.owner, issuer_keys)
-            && (ca.owner.is_some() || !self.is_below_owned(ca, MAX_ABOVE))
+    /// Whether a certificate with the path `issuer_keys` to `ca` gets the rights of that CA: those
+    /// of its owner, or the platform's for a file CA.
+    fn has_rights_of_ca(&self, ca: &AnchorDetails, issuer_keys: &[KeyHash]) -> bool {
+        self.owned.is_nearest_owner(ca.owner, issuer_keys)
+            && (ca.owner.is_some() || !self.is_below_owned(ca, MAX_ANCESTOR_DEPTH))
     }
 
-    /// Whether an owned CA issued a CA of the files, directly or through others of the files. Then
-    /// the files do not give it more rights than its owner has.
-    fn is_below_owned(&self, ca: &AnchorFacts, max_above: usize) -> bool {
-        let Some(der) = ca.subordinate.as_ref().filter(|_| !self.owned.is_empty()) else {
+    /// Whether an owned CA issued the file CA `ca`, directly or through other file CAs. A tenant
+    /// then controls `ca`, so it must not get the platform's rights.
+    fn is_below_owned(&self, ca: &AnchorDetails, max_depth: usize) -> bool {
+        let Some(der) = ca
+            .subordinate_der
+            .as_ref()
+            .filter(|_| !self.owned.is_empty())
+        else {
             return false;
         };
         let Ok(cert) = parse(der) else {
             return false;
         };
         let (owned, _) = self.owned.issuers(&[CertificateDer::from(der.as_slice())]);
-        let above = self.cas.facts.iter().filter(|above| {
+        let above = self.cas.details.iter().filter(|above| {
             above.subject_der == cert.issuer().as_raw()
                 && (self.owned.owner_of(&above.key_sha256).is_some()
-                    || (max_above > 0 && self.is_below_owned(above, max_above - 1)))
+                    || (max_depth > 0 && self.is_below_owned(above, max_depth - 1)))
         });
-        let mut above = owned.facts.iter().chain(above);
+        let mut above = owned.details.iter().chain(above);
         above.any(|above| is_signed_by(&cert, &above.spki))
     }
 
@@ -341,31 +361,33 @@ impl Trust {
         &self,
         identity: &CertificateIdentity,
         now: SystemTime,
-    ) -> Result<(), Invalid> {
-        let role = match &identity.dialled {
-            Some(host) => Role::Server(host),
-            None => Role::Client,
+    ) -> Result<(), CertRejection> {
+        let role = match &identity.dialled_host {
+            Some(host) => HolderRole::Server(host),
+            None => HolderRole::Client,
         };
         let verified = self.verify(&identity.chain, role, unix_time(now))?;
         if verified.ca_owner != identity.ca_owner {
-            return Err(Invalid::OwnerChanged);
+            return Err(CertRejection::OwnerChanged);
         }
         Ok(())
     }
 
-    /// Like [`Trust::verify_again`], if only the owned CAs have changed. Most changes do not concern
-    /// the identity, which a look at its keys shows.
+    /// Like [`TrustStore::verify_again`], if only the owned CAs have changed. Skips the signature
+    /// checks if the keys on the identity's path still lead to the same owner.
     pub(crate) fn check_owner(
         &self,
         identity: &CertificateIdentity,
         now: SystemTime,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), CertRejection> {
         let keys = &identity.issuer_keys;
         let is_below_owned = || {
-            let mut cas = self.cas.facts.iter();
-            cas.any(|ca| keys.last() == Some(&ca.key_sha256) && self.is_below_owned(ca, MAX_ABOVE))
+            let mut cas = self.cas.details.iter();
+            cas.any(|ca| {
+                keys.last() == Some(&ca.key_sha256) && self.is_below_owned(ca, MAX_ANCESTOR_DEPTH)
+            })
         };
-        let is_same = self.owned.is_nearest(identity.ca_owner, keys)
+        let is_same = self.owned.is_nearest_owner(identity.ca_owner, keys)
             && (identity.ca_owner.is_some() || !is_below_owned());
         if is_same {
             return Ok(());
@@ -373,18 +395,30 @@ impl Trust {
         self.verify_again(identity, now)
     }
 
-    /// The CAs of the files that are not used because their key has an owner: subject and owner.
+    /// The subject and owner of each file CA that is ignored because its key has an owner.
     pub(crate) fn cas_with_owner(&self) -> Vec<(String, u32)> {
-        let cas = self.cas.facts.iter();
+        let cas = self.cas.details.iter();
         cas.filter_map(|ca| Some((ca.subject(), self.owned.owner_of(&ca.key_sha256)?)))
             .collect()
+    }
+
+    pub(crate) fn ca_name_hashes(&self) -> Vec<[u8; 32]> {
+        self.cas
+            .details
+            .iter()
+            .map(|ca| key_hash(&ca.subject_der))
+            .collect()
+    }
+
+    pub(crate) fn crls_signed_by(&self, ca_der: &[u8]) -> Vec<CrlEntries> {
+        self.crls.signed_by(ca_der, &self.algorithms)
     }
 
     pub(crate) fn digests(&self) -> TrustDigests {
         TrustDigests {
             ca_keys: self
                 .cas
-                .facts
+                .details
                 .iter()
                 .map(|ca| ca.key_sha256.to_vec())
                 .collect(),
@@ -399,19 +433,22 @@ impl Trust {
             return false;
         };
         let spki = candidate.public_key().raw;
-        let is_above_files = self.cas.facts.iter().any(|own| {
-            let cert = own.subordinate.as_ref().and_then(|der| parse(der).ok());
+        // The candidate is a file CA, or has issued one.
+        let is_above_files = self.cas.details.iter().any(|own| {
+            let cert = own.subordinate_der.as_ref().and_then(|der| parse(der).ok());
             own.spki == spki || cert.is_some_and(|cert| is_signed_by(&cert, spki))
         });
         let (owned, _) = self.owned.issuers(&[ca.der.as_slice().into()]);
-        // The caller's registry decides about equal keys.
+        // The tenant registry itself refuses a key that another tenant has.
         let others = owned
-            .facts
+            .details
             .iter()
             .filter(|other| other.owner != owner && other.spki != spki);
-        let mut issuers = others.chain(&self.cas.facts);
+        let mut issuers = others.chain(&self.cas.details);
+        // The other two cases: the candidate has issued a CA of another tenant, or was issued by
+        // such a CA or by a file CA.
         is_above_files
-            || self.owned.has_issued_another(&candidate, owner)
+            || self.owned.has_issued_ca_of_other_owner(&candidate, owner)
             || issuers.any(|issuer| {
                 issuer.subject_der == candidate.issuer().as_raw()
                     && is_signed_by(&candidate, &issuer.spki)
@@ -427,15 +464,15 @@ impl Trust {
         path: &VerifiedPath<'_>,
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
-        let ca = facts_of(cas, path).ok_or(webpki::Error::UnknownIssuer)?;
+        let ca = anchor_details(cas, path).ok_or(webpki::Error::UnknownIssuer)?;
         let leaf = path.end_entity();
-        if let Some(only) = &ca.only
-            && (leaf.der().as_ref() != only.as_slice()
+        if let Some(non_ca_der) = &ca.non_ca_der
+            && (leaf.der().as_ref() != non_ca_der.as_slice()
                 || path.intermediate_certificates().next().is_some())
         {
             return Err(webpki::Error::UnknownIssuer);
         }
-        if !self.is_of_owner(ca, &issuer_keys(path, ca)) {
+        if !self.has_rights_of_ca(ca, &issuer_keys(path, ca)) {
             return Err(webpki::Error::UnknownIssuer);
         }
         let at = from_unix_time(now);
@@ -455,7 +492,7 @@ impl Trust {
             return Ok(());
         }
         // From the anchor down, so that the issuer of each one is known.
-        let mut issuer = ListSigner::anchor(ca);
+        let mut issuer = CrlIssuer::anchor(ca);
         for cert in path.intermediate_certificates().rev() {
             self.check_revocation(cert, false, &issuer, now)?;
             issuer = issuer.below(cert);
@@ -465,7 +502,8 @@ impl Trust {
 
     /// The names of CAs that are sent to clients.
     pub(crate) fn hints(&self) -> &[DistinguishedName] {
-        // With a list, Go's clients send a certificate only if it names their CA.
+        // If the server names CAs, Go's clients send only certificates of those. Tenants' CAs are
+        // not in the list, so send none while any are registered.
         if self.owned.is_empty() {
             &self.hints
         } else {
@@ -473,17 +511,18 @@ impl Trust {
         }
     }
 
+    /// Checks one certificate against the lists in use, and against those of a deferred reload.
     fn check_revocation(
         &self,
         cert: &webpki::Cert<'_>,
         is_leaf: bool,
-        issuer: &ListSigner,
+        issuer: &CrlIssuer,
         now: UnixTime,
     ) -> Result<(), webpki::Error> {
         let (policy, algorithms) = (self.crl_policy, &self.algorithms);
         self.crls
-            .judge(cert, is_leaf, issuer, policy, algorithms, now)?;
-        match &*self.held_back.load() {
+            .check(cert, is_leaf, issuer, policy, algorithms, now)?;
+        match &*self.deferred.load() {
             Some(newer) if newer.crls.revokes(cert, issuer, algorithms) => {
                 Err(webpki::Error::CertRevoked)
             }
@@ -493,31 +532,33 @@ impl Trust {
 
     /// From now on, also refuses the certificates that the lists of `newer` revoke, even if its CAs
     /// are not used. Returns `false` if these lists are not new.
-    pub(crate) fn also_revoke(&self, newer: &Arc<Trust>) -> bool {
-        let known = self.held_back.load();
+    pub(crate) fn add_revocations_of(&self, newer: &Arc<TrustStore>) -> bool {
+        let known = self.deferred.load();
         let known = known.as_ref().map_or(&self.crls, |known| &known.crls);
         if newer.crls.has_same_lists(known) {
             return false;
         }
-        self.held_back.store(Some(newer.clone()));
+        self.deferred.store(Some(newer.clone()));
         true
     }
 
+    /// Applies the listener's lists of allowed common names and host names. An empty list allows
+    /// all.
     fn check_allowed(
         &self,
-        is_for: &dyn Fn(&ServerName<'_>) -> bool,
+        is_valid_for: &dyn Fn(&ServerName<'_>) -> bool,
         names: &LeafNames,
-    ) -> Result<(), Invalid> {
+    ) -> Result<(), CertRejection> {
         if !self.allowed_common_names.is_empty() {
             let name = names.common_name.as_deref().unwrap_or_default();
             if !self.allowed_common_names.iter().any(|own| own == name) {
-                return Err(Invalid::NotAllowed(format!(
+                return Err(CertRejection::NotAllowed(format!(
                     "common name {name:?} of the certificate is not among the allowed ones"
                 )));
             }
         }
-        if !self.allowed_hostnames.is_empty() && !self.allowed_hostnames.iter().any(is_for) {
-            return Err(Invalid::NotAllowed(
+        if !self.allowed_hostnames.is_empty() && !self.allowed_hostnames.iter().any(is_valid_for) {
+            return Err(CertRejection::NotAllowed(
                 "the certificate is not valid for any of the allowed host names".to_owned(),
             ));
         }
@@ -527,15 +568,15 @@ impl Trust {
 
 /// The same CA may be in the set twice (renewed with the same key), so the anchor is found by its
 /// position.
-fn facts_of<'a>(cas: &'a Anchors, path: &VerifiedPath<'_>) -> Option<&'a AnchorFacts> {
+fn anchor_details<'a>(cas: &'a Anchors, path: &VerifiedPath<'_>) -> Option<&'a AnchorDetails> {
     let used = path.anchor();
     let mut anchors = cas.anchors.iter();
     let index = anchors.position(|anchor| std::ptr::eq(anchor, used))?;
-    cas.facts.get(index)
+    cas.details.get(index)
 }
 
 /// See [`Issuers::keys`].
-fn issuer_keys(path: &VerifiedPath<'_>, ca: &AnchorFacts) -> Vec<KeyHash> {
+fn issuer_keys(path: &VerifiedPath<'_>, ca: &AnchorDetails) -> Vec<KeyHash> {
     path.intermediate_certificates()
         .map(|cert| key_hash(&cert.subject_public_key_info()))
         .chain([ca.key_sha256])
@@ -548,7 +589,7 @@ fn from_unix_time(at: UnixTime) -> SystemTime {
         .unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
-impl Invalid {
+impl CertRejection {
     pub(crate) fn from_webpki(error: &webpki::Error) -> Self {
         use webpki::Error as E;
         match error {

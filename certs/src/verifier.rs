@@ -1,6 +1,6 @@
-//! Connects [`Trust`] with the TLS library.
+//! Connects [`TrustStore`] with the TLS library.
 
-use crate::role::Role;
+use crate::role::HolderRole;
 use std::sync::Arc;
 
 use rustls::{
@@ -11,18 +11,18 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::trust::Trust;
+use crate::trust::TrustStore;
 
-/// Uses [`Trust`] in the handshake.
+/// Uses [`TrustStore`] in the handshake.
 #[derive(Debug)]
-pub(crate) struct Verifier(pub(crate) Arc<Trust>);
+pub(crate) struct HandshakeVerifier(pub(crate) Arc<TrustStore>);
 
-impl Verifier {
-    fn judge(
+impl HandshakeVerifier {
+    fn verify_chain(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        role: Role<'_>,
+        role: HolderRole<'_>,
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
         let mut chain = Vec::with_capacity(1 + intermediates.len());
@@ -39,7 +39,7 @@ impl Verifier {
     }
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for HandshakeVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.0.hints()
     }
@@ -50,7 +50,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.judge(end_entity, intermediates, Role::Client, now)
+        self.verify_chain(end_entity, intermediates, HolderRole::Client, now)
             .map(|()| ClientCertVerified::assertion())
     }
 
@@ -77,7 +77,7 @@ impl ClientCertVerifier for Verifier {
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for HandshakeVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -86,8 +86,13 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        self.judge(end_entity, intermediates, Role::Server(server_name), now)
-            .map(|()| ServerCertVerified::assertion())
+        self.verify_chain(
+            end_entity,
+            intermediates,
+            HolderRole::Server(server_name),
+            now,
+        )
+        .map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

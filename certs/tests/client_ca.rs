@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use crate::support::{Ca, Pki, ca_params, identity_of, refusal, valid_between};
 use holdfast_certs::{
-    ClientAuth, ClientCa, ClientTls, ClientTlsSettings, Invalid, IssueError, Issued, ServerTls,
-    TlsError, certificates_in,
+    CertRejection, ClientAuth, ClientCa, ClientTls, ClientTlsSettings, IssueError, Issued,
+    ServerTls, TlsError, certificates_in,
 };
 use rcgen::DnType;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
@@ -45,10 +45,14 @@ async fn issued_certificates_name_only_the_user() {
     assert_eq!(peer.common_name.as_deref(), Some("root"));
     assert!(peer.uri_sans.is_empty() && peer.dns_sans.is_empty() && peer.ip_sans.is_empty());
 
+    // The other CA of the same name does not verify the certificate.
     let tls = server(&pki, &[&previous]);
     let refused = refusal(&tls, &client(&pki, &issued)).await;
     assert!(
-        matches!(refused, Invalid::UnknownIssuer | Invalid::BadSignature),
+        matches!(
+            refused,
+            CertRejection::UnknownIssuer | CertRejection::BadSignature
+        ),
         "{refused}"
     );
 }
@@ -94,6 +98,7 @@ fn a_stored_ca_issues_further_certificates() {
     let issued = ca.issue("bob", 36_500 * DAY).unwrap();
     assert_eq!(issued.not_after, own.not_after, "ends with its CA");
 
+    // A missing key, the key of another CA, and an expired CA are errors.
     let missing = ClientCa::read(&cert, &pki.path("no.key")).unwrap_err();
     assert!(matches!(missing, IssueError::NoCaKey { .. }), "{missing}");
     let other = pki.write("other.key", Ca::new("other").key.serialize_pem());

@@ -9,7 +9,7 @@ use crate::support::{
     refusal, valid_between,
 };
 use holdfast_certs::{
-    ClientAuth, ClientTls, ClientTlsSettings, EkuPolicy, HandshakeError, Invalid, ServerTls,
+    CertRejection, ClientAuth, ClientTls, ClientTlsSettings, EkuPolicy, HandshakeError, ServerTls,
     ServerTlsSettings, TlsError, TlsVersion, Warning, accept,
 };
 use rcgen::{
@@ -18,7 +18,7 @@ use rcgen::{
 use tokio::io::AsyncWriteExt;
 
 #[tokio::test]
-async fn a_good_client_is_let_in_with_its_identity() {
+async fn a_valid_client_certificate_yields_its_identity() {
     let pki = Pki::new();
     let mut params = leaf_params("alice", &[Eku::ClientAuth]);
     params.serial_number = Some(vec![0, 0xab, 0xcd].into());
@@ -82,17 +82,17 @@ async fn a_client_without_certificate_is_refused() {
 #[tokio::test]
 async fn a_certificate_of_a_wrong_ca_is_refused() {
     let pki = Pki::new();
-    let stranger = Ca::new("another CA").client("alice");
+    let untrusted = Ca::new("another CA").client("alice");
     let tls = pki.server();
     assert_eq!(
-        refusal(&tls, &pki.client_with(&stranger)).await,
-        Invalid::UnknownIssuer
+        refusal(&tls, &pki.client_with(&untrusted)).await,
+        CertRejection::UnknownIssuer
     );
     // The same name, another key.
     let impostor = Ca::new("client CA").client("alice");
     assert_eq!(
         refusal(&tls, &pki.client_with(&impostor)).await,
-        Invalid::BadSignature
+        CertRejection::BadSignature
     );
 }
 
@@ -102,7 +102,7 @@ async fn the_server_ca_does_not_vouch_for_clients() {
     let leaf = pki.server_ca.client("alice");
     assert_eq!(
         refusal(&pki.server(), &pki.client_with(&leaf)).await,
-        Invalid::UnknownIssuer
+        CertRejection::UnknownIssuer
     );
 }
 
@@ -116,16 +116,16 @@ async fn expired_and_not_yet_valid_certificates_are_refused() {
     };
     assert!(matches!(
         refusal(&tls, &client(-7200, -3600)).await,
-        Invalid::Expired { .. }
+        CertRejection::Expired { .. }
     ));
     assert!(matches!(
         refusal(&tls, &client(3600, 7200)).await,
-        Invalid::NotYetValid { .. }
+        CertRejection::NotYetValid { .. }
     ));
 }
 
 #[tokio::test]
-async fn an_expired_ca_vouches_for_nobody_until_it_is_renewed() {
+async fn clients_of_an_expired_ca_are_refused_until_it_is_renewed() {
     let pki = Pki::new();
     let old = Ca::from_params(valid_between(support::ca_params("old CA"), -7200, -3600));
     let leaf = old.client("alice");
@@ -137,7 +137,7 @@ async fn an_expired_ca_vouches_for_nobody_until_it_is_renewed() {
     ));
     assert!(matches!(
         refusal(&tls, &pki.client_with(&leaf)).await,
-        Invalid::Expired { .. }
+        CertRejection::Expired { .. }
     ));
     // Renewed with the same key, beside the old one.
     let key = KeyPair::from_pem(&old.key.serialize_pem()).unwrap();
@@ -155,7 +155,7 @@ async fn certificates_for_other_purposes_are_refused() {
         let leaf = pki.client_ca.sign(&leaf_params("alice", usage));
         assert_eq!(
             refusal(&tls, &pki.client_with(&leaf)).await,
-            Invalid::WrongPurpose,
+            CertRejection::WrongPurpose,
             "{usage:?}"
         );
     }
@@ -169,12 +169,12 @@ async fn certificates_for_other_purposes_are_refused() {
         .sign(&leaf_params("alice", &[Eku::ServerAuth]));
     assert_eq!(
         refusal(&lenient, &pki.client_with(&server_only)).await,
-        Invalid::WrongPurpose
+        CertRejection::WrongPurpose
     );
 }
 
 #[tokio::test]
-async fn a_ca_certificate_is_no_client() {
+async fn a_ca_certificate_is_refused_as_a_client_certificate() {
     let pki = Pki::new();
     let tls = pki.server();
     let mut params = support::ca_params("alice");
@@ -183,7 +183,7 @@ async fn a_ca_certificate_is_no_client() {
     let sub_ca = pki.client_ca.sign(&params);
     assert_eq!(
         refusal(&tls, &pki.client_with(&sub_ca)).await,
-        Invalid::CaAsLeaf
+        CertRejection::CaAsLeaf
     );
     // The CA itself.
     let der = pki
@@ -199,7 +199,7 @@ async fn a_ca_certificate_is_no_client() {
     };
     assert_eq!(
         refusal(&tls, &pki.client_with(&itself)).await,
-        Invalid::CaAsLeaf
+        CertRejection::CaAsLeaf
     );
 }
 
@@ -248,11 +248,14 @@ async fn the_shortest_openssl_recipes_are_refused_with_their_reason() {
     settings.min_version = TlsVersion::Tls12;
     let tls = ServerTls::load(settings).unwrap();
     for version in ["-tls1_2", "-tls1_3"] {
-        for (name, refused) in [("self", Invalid::CaAsLeaf), ("old", Invalid::OldVersion)] {
+        for (name, refused) in [
+            ("self", CertRejection::CaAsLeaf),
+            ("old", CertRejection::OldVersion),
+        ] {
             let files = format!("-cert {name}.crt -key {name}.key {version}");
-            let answer = openssl_client(&tls, &dir, &files).await;
+            let response = openssl_client(&tls, &dir, &files).await;
             assert!(
-                matches!(answer, Err(HandshakeError::Certificate(why)) if why == refused),
+                matches!(response, Err(HandshakeError::Certificate(why)) if why == refused),
                 "{files}"
             );
         }
@@ -264,12 +267,13 @@ async fn the_shortest_openssl_recipes_are_refused_with_their_reason() {
 /// openssl's default section marks every certificate as a CA; the key usage says what the key is
 /// for.
 #[tokio::test]
-async fn who_may_not_sign_certificates_makes_no_clients_and_no_servers() {
+async fn certificates_of_an_intermediate_without_key_cert_sign_are_refused() {
     let pki = Pki::new();
     let mut lenient = pki.settings();
     lenient.client_eku = EkuPolicy::IfPresent;
     let lenient = ServerTls::load(lenient).unwrap();
     let strict = pki.server();
+    // A chain in which `ca` issues a CA certificate with these usages to alice, who signs `leaf`.
     let signed_by = |usages: Vec<KeyUsagePurpose>, ca: &Ca, leaf: &CertificateParams| {
         let key = KeyPair::generate().unwrap();
         let mut params = support::ca_params("alice");
@@ -282,16 +286,17 @@ async fn who_may_not_sign_certificates_makes_no_clients_and_no_servers() {
         leaf
     };
     let root = leaf_params("root", &[Eku::ClientAuth]);
-    let unfit = Invalid::IssuerMayNotSign("CN=alice".to_owned());
+    let unfit = CertRejection::IssuerMayNotSign("CN=alice".to_owned());
     let to_sign = || vec![KeyUsagePurpose::DigitalSignature];
     let forged = pki.client_with(&signed_by(to_sign(), &pki.client_ca, &root));
     assert_eq!(refusal(&strict, &forged).await, unfit);
     assert_eq!(refusal(&lenient, &forged).await, unfit);
     // RFC 5280 requires this key usage for each CA; Go, and so etcd, does not.
-    let unsaid = pki.client_with(&signed_by(Vec::new(), &pki.client_ca, &root));
-    assert_eq!(refusal(&strict, &unsaid).await, unfit);
-    identity_of(&lenient, &unsaid).await;
+    let without_key_usage = pki.client_with(&signed_by(Vec::new(), &pki.client_ca, &root));
+    assert_eq!(refusal(&strict, &without_key_usage).await, unfit);
+    identity_of(&lenient, &without_key_usage).await;
 
+    // A client refuses such a chain from a server, too.
     let mut server = leaf_params("server", &[Eku::ServerAuth]);
     server.subject_alt_names = vec![SanType::DnsName("localhost".try_into().unwrap())];
     pki.write_pair("server", &signed_by(to_sign(), &pki.server_ca, &server));
@@ -317,7 +322,7 @@ async fn a_chain_through_an_intermediate_is_accepted_and_ends_with_it() {
     let tls = pki.server();
     assert_eq!(
         refusal(&tls, &pki.client_with(&leaf)).await,
-        Invalid::UnknownIssuer,
+        CertRejection::UnknownIssuer,
         "without the intermediate there is no path"
     );
     leaf.pem.push_str(&intermediate.pem);
@@ -336,7 +341,7 @@ async fn a_chain_of_too_many_certificates_is_refused() {
     }
     assert!(matches!(
         refusal(&pki.server(), &pki.client_with(&leaf)).await,
-        Invalid::Path(_)
+        CertRejection::Path(_)
     ));
 }
 
@@ -350,7 +355,7 @@ async fn a_name_with_a_nul_is_refused() {
     let leaf = pki.client_ca.sign(&params);
     assert!(matches!(
         refusal(&pki.server(), &pki.client_with(&leaf)).await,
-        Invalid::Malformed(_)
+        CertRejection::Malformed(_)
     ));
 }
 
@@ -366,7 +371,7 @@ async fn only_listed_common_names_get_in() {
     for name in ["Alice", "alice2", ""] {
         let client = pki.client_with(&pki.client_ca.client(name));
         assert!(
-            matches!(refusal(&tls, &client).await, Invalid::NotAllowed(_)),
+            matches!(refusal(&tls, &client).await, CertRejection::NotAllowed(_)),
             "{name:?}"
         );
     }
@@ -401,7 +406,7 @@ async fn only_listed_hosts_get_in() {
         assert!(
             matches!(
                 refusal(&tls, &client(san.clone())).await,
-                Invalid::NotAllowed(_)
+                CertRejection::NotAllowed(_)
             ),
             "{san:?}"
         );
@@ -449,7 +454,7 @@ fn settings_without_effect_or_in_conflict_are_refused() {
 }
 
 #[tokio::test]
-async fn what_is_not_tls_is_named() {
+async fn a_handshake_with_non_tls_bytes_fails_with_the_reason() {
     let pki = Pki::new();
     let tls = Arc::new(pki.server());
     let garbage = vec![0x55; 1 << 20];
@@ -525,7 +530,7 @@ async fn a_client_checks_the_server_too() {
 /// A user's own certificate among the CAs, or a leaf that came with its chain, does not become a
 /// CA.
 #[tokio::test]
-async fn a_trusted_certificate_that_is_no_ca_is_good_for_itself_alone() {
+async fn a_trusted_non_ca_certificate_authenticates_only_itself() {
     let pki = Pki::new();
     for usage in [None, Some(KeyUsagePurpose::DigitalSignature)] {
         let mut params = leaf_params("alice", &[Eku::ClientAuth]);
@@ -539,13 +544,13 @@ async fn a_trusted_certificate_that_is_no_ca_is_good_for_itself_alone() {
             [Warning::NotACa { .. }]
         ));
         let root = pki.client_with(&alice.client("root"));
-        assert_eq!(refusal(&tls, &root).await, Invalid::UnknownIssuer);
+        assert_eq!(refusal(&tls, &root).await, CertRejection::UnknownIssuer);
         // Nor by a CA of its own in between.
         let between = alice.intermediate("between", 7);
         let mut root = between.client("root");
         root.pem.push_str(&between.pem);
         let root = pki.client_with(&root);
-        assert_eq!(refusal(&tls, &root).await, Invalid::UnknownIssuer);
+        assert_eq!(refusal(&tls, &root).await, CertRejection::UnknownIssuer);
         identity_of(&tls, &pki.good_client()).await;
     }
 }

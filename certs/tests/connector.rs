@@ -17,6 +17,7 @@ async fn echo_one(mut io: impl AsyncRead + AsyncWrite + Unpin) {
     io.flush().await.unwrap();
 }
 
+/// Sends one byte, and expects it back.
 async fn ask(mut io: ClientIo) {
     io.write_all(b"?").await.unwrap();
     io.flush().await.unwrap();
@@ -33,7 +34,9 @@ async fn call(connector: &TlsConnector, uri: &str) -> Result<ClientIo, ConnectEr
     Ok(connecting.await?.into_inner())
 }
 
-fn in_time<'a, T>(work: impl Future<Output = T> + 'a) -> Pin<Box<dyn Future<Output = T> + 'a>> {
+fn with_timeout<'a, T>(
+    work: impl Future<Output = T> + 'a,
+) -> Pin<Box<dyn Future<Output = T> + 'a>> {
     Box::pin(async { tokio::time::timeout(DEADLINE, work).await.unwrap() })
 }
 
@@ -64,7 +67,7 @@ async fn the_uri_or_the_fixed_target_decides_about_tls() {
             assert!(matches!(io, ClientIo::Tls(_)));
             ask(io).await;
         };
-        let (name, ()) = in_time(async { tokio::join!(serve, dial) }).await;
+        let (name, ()) = with_timeout(async { tokio::join!(serve, dial) }).await;
         assert_eq!(name.as_deref(), Some("alice"));
     }
     let serve = async { echo_one(listener.accept().await.unwrap().0).await };
@@ -73,7 +76,7 @@ async fn the_uri_or_the_fixed_target_decides_about_tls() {
         assert!(matches!(io, ClientIo::Plain(_)));
         ask(io).await;
     };
-    in_time(async { tokio::join!(serve, dial) }).await;
+    with_timeout(async { tokio::join!(serve, dial) }).await;
 }
 
 #[tokio::test]
@@ -96,7 +99,7 @@ async fn unix_sockets_with_and_without_tls() {
             }
         };
         let dial = async { ask(call(&connector, &uri).await.unwrap()).await };
-        in_time(async { tokio::join!(serve, dial) }).await;
+        with_timeout(async { tokio::join!(serve, dial) }).await;
     }
 }
 
@@ -128,12 +131,12 @@ async fn errors_say_what_is_wrong() {
         tcp.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
             .await
             .unwrap();
-        // Held open until the client has judged.
+        // Keep the connection open until the client has read the response.
         let _ = tokio::time::timeout(Duration::from_secs(5), tcp.read(&mut [0; 4096])).await;
         tcp
     };
     let uri = format!("https://{address}");
-    let (_tcp, result) = in_time(async { tokio::join!(serve, call(&connector, &uri)) }).await;
+    let (_tcp, result) = with_timeout(async { tokio::join!(serve, call(&connector, &uri)) }).await;
     let message = result.unwrap_err().to_string();
     assert!(message.contains("does not speak TLS"), "{message}");
 }

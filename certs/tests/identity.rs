@@ -4,8 +4,8 @@ use std::fs;
 
 use crate::support::{Ca, Pki, identity_of, leaf_params, refusal, write_private};
 use holdfast_certs::{
-    ClientTls, CrlExpiry, CrlUnknown, EkuPolicy, IdentityError, Invalid, NameSource, NamedUser,
-    ServerTls, ServerTlsSettings,
+    CertRejection, ClientTls, CrlExpiry, CrlUnknown, EkuPolicy, IdentityError, NameSource,
+    NamedUser, ServerTls, ServerTlsSettings,
 };
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose as Eku, SanType};
 
@@ -51,14 +51,14 @@ async fn two_uri_sans_are_refused_in_every_profile() {
             &["urn:a", "urn:b", "urn:c"],
         ] {
             let invalid = refusal(&tls, &client(&pki, "alice", others)).await;
-            assert_eq!(invalid, Invalid::SeveralUris, "{others:?}");
+            assert_eq!(invalid, CertRejection::SeveralUris, "{others:?}");
         }
         identity_of(&tls, &client(&pki, "alice", &[uri])).await;
     }
 }
 
 #[tokio::test]
-async fn the_common_name_of_another_user_beside_a_uri_counts_for_nothing() {
+async fn the_common_name_is_ignored_if_there_is_a_uri() {
     let pki = Pki::new();
     let uri = "spiffe://example.org/tenant/a/user/b";
     let user = named(&pki, "root", &[uri]).await.unwrap().unwrap();
@@ -90,7 +90,7 @@ async fn a_certificate_without_alternative_names_is_its_common_name() {
 }
 
 #[tokio::test]
-async fn a_certificate_without_any_name_opens_the_connection_and_is_nobody() {
+async fn a_certificate_without_a_name_connects_but_names_no_user() {
     let pki = Pki::new();
     assert_eq!(named(&pki, "", &[]).await, Ok(None));
     // Host names name a machine, not a user.
@@ -121,12 +121,18 @@ async fn a_peer_certificate_is_no_client_and_a_client_certificate_no_peer() {
     let user = pki.good_client();
     identity_of(&for_peers, &member).await;
     identity_of(&for_clients, &user).await;
-    assert_eq!(refusal(&for_clients, &member).await, Invalid::UnknownIssuer);
-    assert_eq!(refusal(&for_peers, &user).await, Invalid::UnknownIssuer);
+    assert_eq!(
+        refusal(&for_clients, &member).await,
+        CertRejection::UnknownIssuer
+    );
+    assert_eq!(
+        refusal(&for_peers, &user).await,
+        CertRejection::UnknownIssuer
+    );
 }
 
 #[tokio::test]
-async fn the_quick_start_has_a_certificate_for_nobody_in_particular() {
+async fn the_quick_start_issues_a_certificate_without_a_user() {
     let dir = tempfile::tempdir().unwrap();
     let ca = holdfast_certs::DevCa::open_or_create(dir.path()).unwrap();
     let files = ca.files();

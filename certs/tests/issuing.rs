@@ -12,7 +12,7 @@ use crate::support::{
     Ca, handshake, identity_of, leaf_params, refusal, valid_between, write_private,
 };
 use holdfast_certs::{
-    ClientTls, ClientTlsSettings, DevCa, Invalid, IssueError, LeafRequest, ServerTls,
+    CertRejection, ClientTls, ClientTlsSettings, DevCa, IssueError, LeafRequest, ServerTls,
     ServerTlsSettings, TlsError, Warning, self_signed,
 };
 use rcgen::ExtendedKeyUsagePurpose as Eku;
@@ -105,7 +105,7 @@ fn opening_again_changes_nothing() {
 }
 
 #[test]
-fn leaves_near_their_end_are_renewed_and_the_ca_is_kept() {
+fn certificates_near_expiry_are_renewed_and_the_ca_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     let ca = DevCa::open_or_create(dir.path()).unwrap();
     let files = ca.files();
@@ -184,7 +184,7 @@ fn every_state_a_crash_can_leave_is_repaired() {
 }
 
 #[test]
-fn what_somebody_else_put_there_is_not_overwritten() {
+fn a_certificate_of_another_ca_is_not_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let ca = DevCa::open_or_create(dir.path()).unwrap();
     let other = Ca::new("own CA").server();
@@ -211,6 +211,7 @@ fn a_ca_without_its_key_serves_until_something_must_be_issued() {
         DevCa::open_or_create(dir.path()),
         Err(IssueError::NoCaKey { .. })
     ));
+    // Without the CA's certificate too, no new CA is created beside the old CA's certificates.
     fs::remove_file(&files.ca_cert).unwrap();
     assert!(matches!(
         DevCa::open_or_create(dir.path()),
@@ -291,7 +292,10 @@ async fn issued_certificates_work_and_can_be_revoked() {
     let list = ca.revocation_list(&[&alice.serial_hex], 2, DAY).unwrap();
     fs::write(&crl, list).unwrap();
     tls.reload().unwrap();
-    assert_eq!(refusal(&tls, &tls_for("alice")).await, Invalid::Revoked);
+    assert_eq!(
+        refusal(&tls, &tls_for("alice")).await,
+        CertRejection::Revoked
+    );
     let spiffe = ca
         .issue(&LeafRequest {
             uris: vec!["spiffe://td/tenant/a/user/b".to_owned()],
@@ -353,7 +357,7 @@ async fn the_automatic_certificate_is_made_once_and_can_be_pinned() {
 }
 
 #[test]
-fn an_automatic_certificate_that_is_of_no_use_is_made_again() {
+fn an_unusable_automatic_certificate_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let hosts = ["localhost".to_owned()];
     let made = self_signed(&hosts, 1, dir.path()).unwrap();
@@ -375,6 +379,7 @@ fn an_automatic_certificate_that_is_of_no_use_is_made_again() {
         self_signed(&hosts, 1, dir.path()).unwrap().created,
         "expired"
     );
+    // A damaged file is an error, and is not replaced.
     write_private(&made.cert_file, b"damaged");
     let error = self_signed(&hosts, 1, dir.path()).unwrap_err();
     assert!(error.to_string().contains("cert.pem"), "{error}");

@@ -61,7 +61,7 @@ fn a_megabyte_of_garbage_is_refused_everywhere() {
 }
 
 #[test]
-fn der_in_pem_clothes_is_refused() {
+fn pem_with_invalid_der_content_is_refused() {
     let pki = Pki::new();
     for name in ["server.crt", "client-ca.crt"] {
         let good = fs::read(pki.path(name)).unwrap();
@@ -94,7 +94,7 @@ fn a_key_of_another_certificate_is_refused() {
 }
 
 #[test]
-fn an_encrypted_key_is_called_so() {
+fn an_encrypted_key_is_reported_as_encrypted() {
     let pki = Pki::new();
     for content in [
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMAMCAQE=\n-----END ENCRYPTED PRIVATE KEY-----\n",
@@ -128,7 +128,7 @@ fn a_message_never_quotes_the_private_key() {
 }
 
 #[test]
-fn what_works_but_should_not_be_is_a_warning() {
+fn usable_files_with_problems_load_with_warnings() {
     let pki = Pki::new();
     let warnings = || ServerTls::load(pki.settings()).unwrap().report().warnings;
     assert_eq!(warnings(), []);

@@ -1,4 +1,5 @@
-//! Client CAs with an owner: who gets which rights, whatever a certificate claims.
+//! Client CAs that tenants (owners) register: which owner a certificate belongs to, whatever it
+//! claims. "The files" are the listener's CA files, whose CAs belong to the platform.
 
 use crate::support;
 use std::{
@@ -12,7 +13,7 @@ use crate::support::{
 };
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use holdfast_certs::{
-    CaCertificate, CaError, CertificateIdentity, CrlUnknown, Invalid, OwnedCas, ServerTls,
+    CaCertificate, CaError, CertRejection, CertificateIdentity, CrlUnknown, OwnedCas, ServerTls,
     ServerTlsSettings,
 };
 use parking_lot::Mutex;
@@ -27,13 +28,13 @@ use rustls::{
 const NONE: [Vec<u8>; 0] = [];
 
 /// A listener with CAs that have an owner.
-struct Site {
+struct Fixture {
     pki: Pki,
     owned: Arc<OwnedCas>,
     tls: ServerTls,
 }
 
-impl Site {
+impl Fixture {
     fn new(cas: &[(u32, &Ca)]) -> Self {
         Self::with(Pki::new(), cas, |_| {})
     }
@@ -57,12 +58,12 @@ impl Site {
         self.identity(leaf).await.ca_owner
     }
 
-    async fn refusal(&self, leaf: &Leaf) -> Invalid {
+    async fn refusal(&self, leaf: &Leaf) -> CertRejection {
         refusal(&self.tls, &self.pki.client_with(leaf)).await
     }
 
     /// The result of both checks of a live connection, which must agree.
-    fn still(&self, peer: &CertificateIdentity) -> Result<(), Invalid> {
+    fn recheck(&self, peer: &CertificateIdentity) -> Result<(), CertRejection> {
         let now = SystemTime::now();
         let full = self.tls.still_valid(peer, now);
         assert_eq!(self.tls.still_owned(peer, now), full);
@@ -101,61 +102,73 @@ fn with_key_id(ca: &Ca) -> Leaf {
 #[tokio::test]
 async fn a_certificate_belongs_to_the_owner_of_its_ca() {
     let (one, two) = (Ca::new("one CA"), Ca::new("two CA"));
-    let site = Site::new(&[(1, &one), (2, &two)]);
+    let fixture = Fixture::new(&[(1, &one), (2, &two)]);
     let below = two.intermediate("below two", 7);
     for (leaf, owner) in [
-        (site.pki.client_ca.client("alice"), None),
+        (fixture.pki.client_ca.client("alice"), None),
         (one.client("alice"), Some(1)),
         (with_key_id(&two), Some(2)),
         (chain(below.client("alice"), &[&below.pem]), Some(2)),
     ] {
-        let peer = site.identity(&leaf).await;
+        let peer = fixture.identity(&leaf).await;
         assert_eq!(peer.ca_owner, owner);
         assert_eq!(peer.common_name.as_deref(), Some("alice"));
-        assert_eq!(site.still(&peer), Ok(()));
+        assert_eq!(fixture.recheck(&peer), Ok(()));
     }
     let ca = &CaCertificate::parse_all(one.pem.as_bytes(), SystemTime::now()).unwrap()[0];
-    let peer = site.identity(&one.client("alice")).await;
+    let peer = fixture.identity(&one.client("alice")).await;
     let hex = hex::encode(ca.key_sha256);
     assert_eq!(peer.ca_key_sha256, hex);
     let unknown = Ca::new("another CA").client("alice");
-    assert_eq!(site.refusal(&unknown).await, Invalid::UnknownIssuer);
+    assert_eq!(
+        fixture.refusal(&unknown).await,
+        CertRejection::UnknownIssuer
+    );
     let namesake = Ca::new("one CA").client("alice");
-    assert_eq!(site.refusal(&namesake).await, Invalid::BadSignature);
+    assert_eq!(
+        fixture.refusal(&namesake).await,
+        CertRejection::BadSignature
+    );
 }
 
 #[tokio::test]
 async fn live_connections_end_when_their_ca_is_removed_or_moved() {
     let (one, two) = (Ca::new("one CA"), Ca::new("two CA"));
-    let site = Site::new(&[(1, &one), (2, &two)]);
-    let of_files = site.identity(&site.pki.client_ca.client("alice")).await;
-    let of_two = site.identity(&two.client("alice")).await;
-    let live = site.identity(&one.client("alice")).await;
-    let generation = site.owned.generation();
+    let fixture = Fixture::new(&[(1, &one), (2, &two)]);
+    let of_files = fixture
+        .identity(&fixture.pki.client_ca.client("alice"))
+        .await;
+    let of_two = fixture.identity(&two.client("alice")).await;
+    let live = fixture.identity(&one.client("alice")).await;
+    let generation = fixture.owned.generation();
     // A second CA, as before a rotation.
     let next = Ca::new("one CA");
-    assert_eq!(register(&site.owned, 1, [one.der(), next.der()]), []);
-    assert_ne!(site.owned.generation(), generation);
-    assert_eq!(site.still(&live), Ok(()));
-    site.identity(&next.client("alice")).await;
+    assert_eq!(register(&fixture.owned, 1, [one.der(), next.der()]), []);
+    assert_ne!(fixture.owned.generation(), generation);
+    assert_eq!(fixture.recheck(&live), Ok(()));
+    fixture.identity(&next.client("alice")).await;
 
-    assert_eq!(register(&site.owned, 1, [next.der()]), []);
-    assert_eq!(site.still(&live), Err(Invalid::BadSignature));
-    site.owned.remove(1);
-    assert_eq!(site.still(&live), Err(Invalid::UnknownIssuer));
+    // The old CA is dropped, then all CAs of the owner, and then another owner registers it.
+    assert_eq!(register(&fixture.owned, 1, [next.der()]), []);
+    assert_eq!(fixture.recheck(&live), Err(CertRejection::BadSignature));
+    fixture.owned.remove(1);
+    assert_eq!(fixture.recheck(&live), Err(CertRejection::UnknownIssuer));
     assert_eq!(
-        site.refusal(&one.client("alice")).await,
-        Invalid::UnknownIssuer
+        fixture.refusal(&one.client("alice")).await,
+        CertRejection::UnknownIssuer
     );
-    assert_eq!(register(&site.owned, 3, [one.der()]), []);
-    assert_eq!(site.still(&live), Err(Invalid::OwnerChanged));
-    assert_eq!(site.owner(&one.client("alice")).await, Some(3));
+    assert_eq!(register(&fixture.owned, 3, [one.der()]), []);
+    assert_eq!(fixture.recheck(&live), Err(CertRejection::OwnerChanged));
+    assert_eq!(fixture.owner(&one.client("alice")).await, Some(3));
 
     // The CA of the files gets an owner.
-    assert_eq!(site.still(&of_files), Ok(()));
-    assert_eq!(register(&site.owned, 4, [site.pki.client_ca.der()]), []);
-    assert_eq!(site.still(&of_files), Err(Invalid::OwnerChanged));
-    assert_eq!(site.still(&of_two), Ok(()));
+    assert_eq!(fixture.recheck(&of_files), Ok(()));
+    assert_eq!(
+        register(&fixture.owned, 4, [fixture.pki.client_ca.der()]),
+        []
+    );
+    assert_eq!(fixture.recheck(&of_files), Err(CertRejection::OwnerChanged));
+    assert_eq!(fixture.recheck(&of_two), Ok(()));
 }
 
 #[tokio::test]
@@ -166,44 +179,51 @@ async fn a_file_with_all_cas_gives_owners_no_more_rights() {
     let below = middle.intermediate("below", 8);
     let all = [&pki.client_ca, &below, &root, &middle].map(|ca| ca.pem.as_str());
     pki.write("client-ca.crt", all.concat());
-    let site = Site::with(pki, &[], |_| {});
+    let fixture = Fixture::with(pki, &[], |_| {});
     let leaf = |ca: &Ca| ca.client("root");
-    let live = site.identity(&leaf(&below)).await;
+    // While no tenant has registered the root, all CAs in the file belong to the platform.
+    let live = fixture.identity(&leaf(&below)).await;
     assert_eq!(live.ca_owner, None);
-    assert_eq!(site.tls.file_cas_with_owner(), []);
+    assert_eq!(fixture.tls.file_cas_with_owner(), []);
 
-    assert_eq!(register(&site.owned, 1, [root.der()]), []);
+    assert_eq!(register(&fixture.owned, 1, [root.der()]), []);
     let expected = [("CN=root of one".to_owned(), 1)];
-    assert_eq!(site.tls.file_cas_with_owner(), expected);
-    assert_eq!(site.owner(&leaf(&root)).await, Some(1));
+    assert_eq!(fixture.tls.file_cas_with_owner(), expected);
+    assert_eq!(fixture.owner(&leaf(&root)).await, Some(1));
     let complete = chain(leaf(&below), &[&below.pem, &middle.pem]);
-    assert_eq!(site.owner(&complete).await, Some(1));
+    assert_eq!(fixture.owner(&complete).await, Some(1));
     // Without the chain, the file's CAs would accept it as one of theirs.
     for ca in [&middle, &below] {
-        assert_eq!(site.refusal(&leaf(ca)).await, Invalid::UnknownIssuer);
+        assert_eq!(
+            fixture.refusal(&leaf(ca)).await,
+            CertRejection::UnknownIssuer
+        );
     }
-    assert_eq!(site.still(&live), Err(Invalid::UnknownIssuer));
-    assert_eq!(site.owner(&leaf(&site.pki.client_ca)).await, None);
+    assert_eq!(fixture.recheck(&live), Err(CertRejection::UnknownIssuer));
+    assert_eq!(fixture.owner(&leaf(&fixture.pki.client_ca)).await, None);
     let next = Ca::new("root of one");
-    assert_eq!(register(&site.owned, 1, [root.der(), next.der()]), []);
-    assert_eq!(site.owner(&leaf(&root)).await, Some(1));
+    assert_eq!(register(&fixture.owned, 1, [root.der(), next.der()]), []);
+    assert_eq!(fixture.owner(&leaf(&root)).await, Some(1));
 }
 
 /// The files, or another owner, may have a valid certificate of the same key.
 #[tokio::test]
 async fn an_expired_ca_of_an_owner_leads_to_no_other_rights() {
     let pki = Pki::new();
-    let (one, evil) = (Ca::new("one CA"), Ca::new("evil CA"));
+    let (one, attacker) = (Ca::new("one CA"), Ca::new("evil CA"));
     let below = pki.client_ca.intermediate("below", 7);
     pki.write("client-ca.crt", format!("{}{}", pki.client_ca.pem, one.pem));
-    let site = Site::with(pki, &[(9, &evil)], |_| {});
+    let fixture = Fixture::with(pki, &[(9, &attacker)], |_| {});
     for (owner, ca) in [(1, &one), (2, &below)] {
         let params = valid_between(ca.params.clone(), -7200, -3600);
         let expired = params.self_signed(&ca.key).unwrap();
-        assert_eq!(register(&site.owned, owner, [expired.der()]), []);
-        for behind in [&ca.pem, &cross_signed(ca, &evil)] {
+        assert_eq!(register(&fixture.owned, owner, [expired.der()]), []);
+        for behind in [&ca.pem, &cross_signed(ca, &attacker)] {
             let leaf = chain(ca.client("root"), &[behind]);
-            assert!(matches!(site.refusal(&leaf).await, Invalid::Expired { .. }));
+            assert!(matches!(
+                fixture.refusal(&leaf).await,
+                CertRejection::Expired { .. }
+            ));
         }
     }
 }
@@ -218,10 +238,10 @@ fn cross_signed(subject: &Ca, issuer: &Ca) -> String {
 
 /// Owner 1 is an attacker. He has the key of his CA, and knows all certificates of the others.
 #[tokio::test]
-async fn the_holder_of_a_ca_key_cannot_leave_his_own_rights() {
-    let (evil, victim) = (Ca::new("evil CA"), Ca::new("victim CA"));
-    let site = Site::new(&[(1, &evil), (2, &victim)]);
-    let platform = &site.pki.client_ca;
+async fn a_ca_key_cannot_issue_certificates_for_another_owner() {
+    let (attacker, victim) = (Ca::new("evil CA"), Ca::new("victim CA"));
+    let fixture = Fixture::new(&[(1, &attacker), (2, &victim)]);
+    let platform = &fixture.pki.client_ca;
     for target in [platform, &victim] {
         // An intermediate CA with the name and the key identifier of the target.
         let mut params = target.params.clone();
@@ -229,21 +249,22 @@ async fn the_holder_of_a_ca_key_cannot_leave_his_own_rights() {
         let key_id = target.params.key_identifier(&target.key);
         params.key_identifier_method = KeyIdMethod::PreSpecified(key_id);
         let key = KeyPair::generate().unwrap();
-        let pem = params.signed_by(&key, &evil.issuer()).unwrap().pem();
+        let pem = params.signed_by(&key, &attacker.issuer()).unwrap().pem();
         let namesake = Ca { key, params, pem };
-        // The same, which claims that the target issued it.
+        // A CA with the target's name, but with the attacker's registered key.
         let as_target = Ca::with_key(
             namesake.params.clone(),
-            KeyPair::from_pem(&evil.key.serialize_pem()).unwrap(),
+            KeyPair::from_pem(&attacker.key.serialize_pem()).unwrap(),
         );
         let sub = as_target.intermediate("sub", 6);
-        let cross = cross_signed(target, &evil);
+        let cross = cross_signed(target, &attacker);
+        // Certificates below the intermediate stay with the attacker, whatever chain they have.
         for forged in [namesake.client("root"), with_key_id(&namesake)] {
             for behind in [
                 vec![&namesake.pem],
                 vec![&namesake.pem, &target.pem],
                 vec![&target.pem, &namesake.pem],
-                vec![&target.pem, &cross, &namesake.pem, &evil.pem],
+                vec![&target.pem, &cross, &namesake.pem, &attacker.pem],
             ] {
                 let behind: Vec<_> = behind.into_iter().map(String::as_str).collect();
                 let leaf = Leaf {
@@ -252,46 +273,47 @@ async fn the_holder_of_a_ca_key_cannot_leave_his_own_rights() {
                     der: forged.der.clone(),
                     serial: forged.serial.clone(),
                 };
-                assert_eq!(site.owner(&chain(leaf, &behind)).await, Some(1));
+                assert_eq!(fixture.owner(&chain(leaf, &behind)).await, Some(1));
             }
         }
+        // Certificates that falsely name the target as their issuer are refused.
         for leaf in [as_target.client("root"), with_key_id(&as_target)] {
             let leaf = chain(leaf, &[&target.pem, &cross]);
-            assert_eq!(site.refusal(&leaf).await, Invalid::BadSignature);
+            assert_eq!(fixture.refusal(&leaf).await, CertRejection::BadSignature);
         }
         let leaf = chain(sub.client("root"), &[&sub.pem, &target.pem, &cross]);
-        assert_eq!(site.refusal(&leaf).await, Invalid::BadSignature);
+        assert_eq!(fixture.refusal(&leaf).await, CertRejection::BadSignature);
     }
     // He can vouch for the key of another owner, but does not get its certificates.
-    let cross = cross_signed(&victim, &evil);
-    let leaf = chain(victim.client("alice"), &[&cross, &evil.pem]);
-    assert_eq!(site.refusal(&leaf).await.label(), "several_owners");
-    assert_eq!(site.owner(&victim.client("alice")).await, Some(2));
+    let cross = cross_signed(&victim, &attacker);
+    let leaf = chain(victim.client("alice"), &[&cross, &attacker.pem]);
+    assert_eq!(fixture.refusal(&leaf).await.label(), "several_owners");
+    assert_eq!(fixture.owner(&victim.client("alice")).await, Some(2));
 }
 
 #[tokio::test]
 async fn a_certificate_that_fits_two_owners_goes_to_neither() {
     let root = Ca::new("root");
-    let site = Site::new(&[(5, &root)]);
-    for (above, owner) in [(&root, Some(5)), (&site.pki.client_ca, None)] {
+    let fixture = Fixture::new(&[(5, &root)]);
+    for (above, owner) in [(&root, Some(5)), (&fixture.pki.client_ca, None)] {
         let below = above.intermediate("below", 7);
         let parsed = CaCertificate::parse_all(below.pem.as_bytes(), SystemTime::now()).unwrap();
-        assert!(site.tls.overlaps(&parsed[0], Some(6)));
-        assert_eq!(site.tls.overlaps(&parsed[0], Some(5)), owner.is_none());
+        assert!(fixture.tls.overlaps(&parsed[0], Some(6)));
+        assert_eq!(fixture.tls.overlaps(&parsed[0], Some(5)), owner.is_none());
         let leaf = chain(with_key_id(&below), &[&below.pem]);
-        let live = site.identity(&leaf).await;
+        let live = fixture.identity(&leaf).await;
         assert_eq!(live.ca_owner, owner);
-        assert_eq!(register(&site.owned, 6, [below.der()]), []);
-        assert_eq!(site.refusal(&leaf).await.label(), "several_owners");
-        assert!(site.still(&live).is_err());
-        assert_eq!(site.owner(&above.client("alice")).await, owner);
+        assert_eq!(register(&fixture.owned, 6, [below.der()]), []);
+        assert_eq!(fixture.refusal(&leaf).await.label(), "several_owners");
+        assert!(fixture.recheck(&live).is_err());
+        assert_eq!(fixture.owner(&above.client("alice")).await, owner);
     }
     // The order of registration does not matter. Without its chain, a client fits only one owner.
     let below = root.intermediate("earlier", 8);
-    assert_eq!(register(&site.owned, 4, [below.der()]), []);
+    assert_eq!(register(&fixture.owned, 4, [below.der()]), []);
     let leaf = chain(with_key_id(&below), &[&below.pem]);
-    assert_eq!(site.refusal(&leaf).await.label(), "several_owners");
-    assert_eq!(site.owner(&with_key_id(&below)).await, Some(4));
+    assert_eq!(fixture.refusal(&leaf).await.label(), "several_owners");
+    assert_eq!(fixture.owner(&with_key_id(&below)).await, Some(4));
 }
 
 #[tokio::test]
@@ -300,6 +322,8 @@ async fn an_intermediate_with_a_made_up_issuer_captures_no_client() {
     let root = Ca::with_key(support::ca_params("root"), key);
     let middle = root.intermediate("middle", 7);
     let mut issuing = middle.intermediate("issuing", 8);
+    // The thief has the key of `issuing`, a CA below the root of owner 5, and registers it with a
+    // certificate from an invented issuer. The client's real chain still shows owner 5.
     let made_up = issuing
         .params
         .signed_by(&issuing.key, &Ca::new("middle").issuer())
@@ -308,13 +332,13 @@ async fn an_intermediate_with_a_made_up_issuer_captures_no_client() {
     let expired = cross_signed(&issuing, &middle);
     for thief in [4, 6] {
         for copy in [&issuing.pem, &expired] {
-            let site = Site::new(&[(5, &root)]);
-            assert_eq!(register(&site.owned, thief, [made_up.der()]), []);
+            let fixture = Fixture::new(&[(5, &root)]);
+            assert_eq!(register(&fixture.owned, thief, [made_up.der()]), []);
             let leaf = chain(with_key_id(&issuing), &[copy, &middle.pem]);
-            assert_eq!(site.refusal(&leaf).await.label(), "several_owners");
+            assert_eq!(fixture.refusal(&leaf).await.label(), "several_owners");
             // Without another owner above it, this is a CA that was issued again.
-            site.owned.remove(5);
-            assert_eq!(site.owner(&leaf).await, Some(thief));
+            fixture.owned.remove(5);
+            assert_eq!(fixture.owner(&leaf).await, Some(thief));
         }
     }
 }
@@ -324,18 +348,19 @@ async fn cas_with_equal_names_and_key_identifiers_are_told_apart() {
     // Many clusters have a CA with the default name of a tool.
     let cas: Vec<_> = (0..20).map(|_| Ca::new("etcd-ca")).collect();
     let owners: Vec<_> = (1..).zip(&cas).collect();
-    let site = Site::new(&owners);
+    let fixture = Fixture::new(&owners);
     for (owner, ca) in &owners {
-        assert_eq!(site.owner(&with_key_id(ca)).await, Some(*owner));
+        assert_eq!(fixture.owner(&with_key_id(ca)).await, Some(*owner));
         // Without the key identifier, only the first ones are tried.
         let leaf = ca.client("alice");
         if *owner <= 8 {
-            assert_eq!(site.owner(&leaf).await, Some(*owner));
+            assert_eq!(fixture.owner(&leaf).await, Some(*owner));
         } else {
-            assert_eq!(site.refusal(&leaf).await, Invalid::AmbiguousIssuer);
+            assert_eq!(fixture.refusal(&leaf).await, CertRejection::AmbiguousIssuer);
         }
-        assert_eq!(site.owner(&chain(leaf, &[&ca.pem])).await, Some(*owner));
+        assert_eq!(fixture.owner(&chain(leaf, &[&ca.pem])).await, Some(*owner));
     }
+    // An earlier owner whose CA claims the key identifier of owner 20 does not displace that CA.
     let copied = |ca: &Ca| {
         let mut params = ca.params.clone();
         params.key_identifier_method =
@@ -343,50 +368,53 @@ async fn cas_with_equal_names_and_key_identifiers_are_told_apart() {
         Ca::from_params(params)
     };
     let copy = copied(&cas[19]);
-    assert_eq!(register(&site.owned, 5, [copy.der()]), []);
-    assert_eq!(site.owner(&with_key_id(&cas[19])).await, Some(20));
+    assert_eq!(register(&fixture.owned, 5, [copy.der()]), []);
+    assert_eq!(fixture.owner(&with_key_id(&cas[19])).await, Some(20));
     // Its certificates point to the other key, so they need their CA behind them.
     assert_eq!(
-        site.owner(&chain(with_key_id(&copy), &[&copy.pem])).await,
+        fixture
+            .owner(&chain(with_key_id(&copy), &[&copy.pem]))
+            .await,
         Some(5)
     );
     // The identifier that OpenSSL, Vault and older releases of Go compute.
     let mut last = Ca::new("etcd-ca");
     let sha1 = digest(&SHA1_FOR_LEGACY_USE_ONLY, last.key.public_key_raw());
     last.params.key_identifier_method = KeyIdMethod::PreSpecified(sha1.as_ref().to_vec());
-    assert_eq!(register(&site.owned, 21, [last.der()]), []);
-    assert_eq!(site.owner(&with_key_id(&last)).await, Some(21));
+    assert_eq!(register(&fixture.owned, 21, [last.der()]), []);
+    assert_eq!(fixture.owner(&with_key_id(&last)).await, Some(21));
 }
 
 #[tokio::test]
 async fn a_key_has_one_owner() {
     let (one, other) = (Ca::new("one CA"), Ca::new("other CA"));
-    let site = Site::new(&[(1, &one)]);
+    let fixture = Fixture::new(&[(1, &one)]);
     // The same key under another name.
     let renamed = Ca::with_key(
         support::ca_params("renamed"),
         KeyPair::from_pem(&one.key.serialize_pem()).unwrap(),
     );
-    let refused = register(&site.owned, 2, [renamed.der(), other.der()]);
+    let refused = register(&fixture.owned, 2, [renamed.der(), other.der()]);
     let has_owner = |owner| CaError::HasOwner {
         subject: "CN=renamed".to_owned(),
         owner,
     };
     assert_eq!(refused, [has_owner(1)]);
-    assert_eq!(site.owner(&one.client("alice")).await, Some(1));
-    assert_eq!(site.owner(&other.client("alice")).await, Some(2));
+    assert_eq!(fixture.owner(&one.client("alice")).await, Some(1));
+    assert_eq!(fixture.owner(&other.client("alice")).await, Some(2));
     // An owner may replace a certificate by one with the same key.
-    assert_eq!(register(&site.owned, 1, [renamed.der()]), []);
-    assert_eq!(site.owner(&renamed.client("alice")).await, Some(1));
+    assert_eq!(register(&fixture.owned, 1, [renamed.der()]), []);
+    assert_eq!(fixture.owner(&renamed.client("alice")).await, Some(1));
 
+    // If all CAs are replaced at once, the first owner of a key gets it.
     let all = [(7, vec![one.der()]), (8, vec![renamed.der()]), (9, vec![])];
     let all = all.map(|(owner, cas)| (owner, in_sequence(owner, cas)));
-    let refused = site.owned.replace_all(all);
+    let refused = fixture.owned.replace_all(all);
     assert_eq!(refused, [(8, has_owner(7))]);
-    assert_eq!(site.owner(&one.client("alice")).await, Some(7));
+    assert_eq!(fixture.owner(&one.client("alice")).await, Some(7));
     assert_eq!(
-        site.refusal(&other.client("alice")).await,
-        Invalid::UnknownIssuer
+        fixture.refusal(&other.client("alice")).await,
+        CertRejection::UnknownIssuer
     );
 }
 
@@ -399,36 +427,42 @@ async fn certificates_of_owners_pass_the_same_checks() {
         -7200,
         -3600,
     ));
-    let site = Site::with(Pki::new(), &[(1, &ca), (2, &short)], |settings| {
+    let fixture = Fixture::with(Pki::new(), &[(1, &ca), (2, &short)], |settings| {
         settings.allowed_common_names = vec!["alice".to_owned()];
     });
     let der = expired.params.self_signed(&expired.key).unwrap();
-    assert_eq!(register(&site.owned, 3, [der.der()]), []);
+    assert_eq!(register(&fixture.owned, 3, [der.der()]), []);
     let leaf = |ca: &Ca, name, usage| ca.sign(&leaf_params(name, &[usage]));
 
-    let peer = site.identity(&short.client("alice")).await;
+    let peer = fixture.identity(&short.client("alice")).await;
     assert!(peer.not_after <= support::in_future(support::HOUR));
     assert!(matches!(
-        site.refusal(&expired.client("alice")).await,
-        Invalid::Expired { .. }
+        fixture.refusal(&expired.client("alice")).await,
+        CertRejection::Expired { .. }
     ));
     assert!(matches!(
-        site.refusal(&ca.client("bob")).await,
-        Invalid::NotAllowed(_)
+        fixture.refusal(&ca.client("bob")).await,
+        CertRejection::NotAllowed(_)
     ));
     let for_servers = leaf(&ca, "alice", Eku::ServerAuth);
-    assert_eq!(site.refusal(&for_servers).await, Invalid::WrongPurpose);
+    assert_eq!(
+        fixture.refusal(&for_servers).await,
+        CertRejection::WrongPurpose
+    );
     let mut user = ca.intermediate("user", 7);
     user.params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     user.pem = cross_signed(&user, &ca);
     let leaf = chain(user.client("alice"), &[&user.pem]);
     assert_eq!(
-        site.refusal(&leaf).await,
-        Invalid::IssuerMayNotSign("CN=user".to_owned())
+        fixture.refusal(&leaf).await,
+        CertRejection::IssuerMayNotSign("CN=user".to_owned())
     );
     let padding = ca.intermediate("padding", 8).pem;
     let long = chain(ca.client("alice"), &[padding.as_str(); 8]);
-    assert!(matches!(site.refusal(&long).await, Invalid::Path(_)));
+    assert!(matches!(
+        fixture.refusal(&long).await,
+        CertRejection::Path(_)
+    ));
 }
 
 #[tokio::test]
@@ -438,7 +472,7 @@ async fn revocation_lists_are_optional_for_owners() {
     let pki = Pki::new();
     let lists = [pki.client_ca.crl(&[]), listed.crl(&[&bad.serial])];
     pki.write("crl", lists.map(|list| list.pem().unwrap()).concat());
-    let site = Site::with(pki, &[(1, &listed), (2, &other)], |settings| {
+    let fixture = Fixture::with(pki, &[(1, &listed), (2, &other)], |settings| {
         settings.crl_file = Some(settings.cert_file.with_file_name("crl"));
         settings.crl_unknown = CrlUnknown::Refuse;
     });
@@ -449,11 +483,11 @@ async fn revocation_lists_are_optional_for_owners() {
         listed.client("alice"),
         other.client("alice"),
         chain(below.client("alice"), &[&below.pem]),
-        site.pki.client_ca.client("alice"),
+        fixture.pki.client_ca.client("alice"),
     ] {
-        site.identity(&leaf).await;
+        fixture.identity(&leaf).await;
     }
-    assert_eq!(site.refusal(&bad).await, Invalid::Revoked);
+    assert_eq!(fixture.refusal(&bad).await, CertRejection::Revoked);
 }
 
 /// Presents a certificate, and notes the names of CAs that the server sends.
@@ -476,14 +510,14 @@ impl ResolvesClientCert for Hints {
 
 /// A Go client sends no certificate if the server names CAs and its own is not among them.
 #[tokio::test]
-async fn no_ca_is_named_as_long_as_one_has_an_owner() {
+async fn the_server_sends_no_ca_names_while_any_ca_has_an_owner() {
     let ca = Ca::new("one CA");
     for version in [&TLS12, &TLS13] {
-        let site = Site::with(Pki::new(), &[], |settings| {
+        let fixture = Fixture::with(Pki::new(), &[], |settings| {
             settings.min_version = holdfast_certs::TlsVersion::Tls12;
         });
-        let leaf = site.pki.client_ca.client("alice");
-        let mut config = raw_client(&site.pki, &leaf, &[version]);
+        let leaf = fixture.pki.client_ca.client("alice");
+        let mut config = raw_client(&fixture.pki, &leaf, &[version]);
         let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(
             &leaf.key.serialize_der().try_into().unwrap(),
         );
@@ -494,8 +528,8 @@ async fn no_ca_is_named_as_long_as_one_has_an_owner() {
         config.client_auth_cert_resolver = hints.clone();
         let config = Arc::new(config);
         for cas in [NONE.to_vec(), vec![ca.der()], NONE.to_vec()] {
-            assert_eq!(register(&site.owned, 1, cas), []);
-            raw_handshake(&site.tls, config.clone()).await.1.unwrap();
+            assert_eq!(register(&fixture.owned, 1, cas), []);
+            raw_handshake(&fixture.tls, config.clone()).await.1.unwrap();
         }
         assert_eq!(*hints.names.lock(), [1, 0, 1]);
     }
@@ -569,11 +603,11 @@ fn copies(ca: &Ca, number: usize) -> Vec<Vec<u8>> {
     let key = ca.key.public_key_raw();
     let key_id = ca.params.key_identifier(&ca.key);
     let position = |part: &[u8]| der.windows(part.len()).position(|at| at == part).unwrap();
-    let places = [position(key) + 1, position(&key_id)];
+    let offsets = [position(key) + 1, position(&key_id)];
     let copy = |number: usize| {
         let mut copy = der.clone();
-        for place in places {
-            copy[place..place + 8].copy_from_slice(&(number as u64).to_be_bytes());
+        for offset in offsets {
+            copy[offset..offset + 8].copy_from_slice(&(number as u64).to_be_bytes());
         }
         copy
     };
@@ -581,15 +615,15 @@ fn copies(ca: &Ca, number: usize) -> Vec<Vec<u8>> {
 }
 
 fn cpu_time(work: impl FnOnce()) -> Duration {
-    let begun = thread_time();
+    let started_at = thread_time();
     work();
-    thread_time() - begun
+    thread_time() - started_at
 }
 
 #[tokio::test]
 async fn many_cas_do_not_slow_down_a_verification() {
     let ca = Ca::new("etcd-ca");
-    let [one, many] = [(); 2].map(|()| Site::new(&[(1_000_000, &ca)]));
+    let [one, many] = [(); 2].map(|()| Fixture::new(&[(1_000_000, &ca)]));
     let leaf = with_key_id(&ca);
     let peers = [one.identity(&leaf).await, many.identity(&leaf).await];
     // All have the same name, which is the worst case.
@@ -605,8 +639,8 @@ async fn many_cas_do_not_slow_down_a_verification() {
     let (load_few, load_all) = (load(400), load(40_000));
     assert!(load_all < 1_000 * load_few, "{load_all:?}, {load_few:?}");
 
-    let verify = |site: &Site, peer: &CertificateIdentity| {
-        cpu_time(|| assert_eq!(site.tls.still_valid(peer, SystemTime::now()), Ok(())))
+    let verify = |fixture: &Fixture, peer: &CertificateIdentity| {
+        cpu_time(|| assert_eq!(fixture.tls.still_valid(peer, SystemTime::now()), Ok(())))
     };
     let (mut with_one, mut with_many) = (Duration::MAX, Duration::MAX);
     for _ in 0..100 {

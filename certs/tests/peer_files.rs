@@ -9,14 +9,14 @@ use std::{
 use crate::support::{
     Ca, DEADLINE, Leaf, ca_params, leaf_params,
     peers::{
-        Side, Site, claim, connection, member_params, refused_by_dialler, refused_by_listener,
+        Fixture, Side, claim, connection, member_params, refused_by_dialler, refused_by_listener,
         with_uri,
     },
     valid_between,
 };
 use holdfast_certs::{
-    ConnectError, DevCa, DevPeerCa, Invalid, PeerConnector, PeerPolicy, PeerTls, PeerTlsSettings,
-    Polled, Target, TlsError, accept,
+    CertRejection, ConnectError, DevCa, DevPeerCa, PeerConnector, PeerPolicy, PeerTls,
+    PeerTlsSettings, ReloadOutcome, Target, TlsError, accept,
 };
 use rcgen::ExtendedKeyUsagePurpose as Eku;
 use tokio::net::TcpListener;
@@ -24,75 +24,79 @@ use tower_service::Service;
 
 #[tokio::test]
 async fn revocation_acts_in_both_directions_and_on_live_connections() {
-    let site = Site::new();
-    let leaf = site.ca.sign(&member_params("m1"));
-    let m1 = PeerTls::load(site.strict("m1", &leaf)).unwrap();
-    site.write("crl", site.ca.crl(&[]).pem().unwrap());
-    let mut settings = site.strict("m2", &site.ca.sign(&member_params("m2")));
-    settings.crl_file = Some(site.path("crl"));
+    let fixture = Fixture::new();
+    let leaf = fixture.ca.sign(&member_params("m1"));
+    let m1 = PeerTls::load(fixture.strict("m1", &leaf)).unwrap();
+    fixture.write("crl", fixture.ca.crl(&[]).pem().unwrap());
+    let mut settings = fixture.strict("m2", &fixture.ca.sign(&member_params("m2")));
+    settings.crl_file = Some(fixture.path("crl"));
     let m2 = PeerTls::load(settings).unwrap();
     let accepted = connection(&m1, &m2).await.1.unwrap().unwrap();
     let dialled = connection(&m2, &m1).await.0.unwrap().unwrap();
-    site.write("crl", site.ca.crl(&[&leaf.serial]).pem().unwrap());
+    fixture.write("crl", fixture.ca.crl(&[&leaf.serial]).pem().unwrap());
     let now = SystemTime::now();
     assert_eq!(m2.still_valid(&accepted, now), Ok(()));
-    let polled = m2.listener().watch_poll();
-    assert!(matches!(polled, Polled::Reloaded(_)), "{polled:?}");
+    let polled = m2.listener().reload_if_changed();
+    assert!(matches!(polled, ReloadOutcome::Reloaded(_)), "{polled:?}");
     for live in [&accepted, &dialled] {
-        assert_eq!(m2.still_valid(live, now), Err(Invalid::Revoked));
+        assert_eq!(m2.still_valid(live, now), Err(CertRejection::Revoked));
     }
-    assert_eq!(refused_by_listener(&m1, &m2).await, Invalid::Revoked);
-    assert_eq!(refused_by_dialler(&m2, &m1).await, Invalid::Revoked);
+    assert_eq!(refused_by_listener(&m1, &m2).await, CertRejection::Revoked);
+    assert_eq!(refused_by_dialler(&m2, &m1).await, CertRejection::Revoked);
 }
 
-/// Neither for the revoked member, nor because of other problems with the files.
+/// A deferred reload still applies its revocations, whatever the reason for the deferral.
 #[tokio::test]
-async fn no_revocation_is_held_back() {
-    let site = Site::new();
-    site.write("crl", site.ca.crl(&[]).pem().unwrap());
-    let own = site.ca.sign(&member_params("m1"));
-    let mut settings = site.strict("m1", &own);
-    settings.crl_file = Some(site.path("crl"));
+async fn revocations_apply_even_if_the_reload_is_deferred() {
+    let fixture = Fixture::new();
+    fixture.write("crl", fixture.ca.crl(&[]).pem().unwrap());
+    let own = fixture.ca.sign(&member_params("m1"));
+    let mut settings = fixture.strict("m1", &own);
+    settings.crl_file = Some(fixture.path("crl"));
     let m1 = PeerTls::load(settings).unwrap();
-    let (second, third) = (site.ca.sign(&member_params("m2")), site.member("m3"));
-    let m2 = PeerTls::load(site.strict("m2", &second)).unwrap();
+    let (second, third) = (fixture.ca.sign(&member_params("m2")), fixture.member("m3"));
+    let m2 = PeerTls::load(fixture.strict("m2", &second)).unwrap();
     let live = Arc::new(connection(&m2, &m1).await.1.unwrap().unwrap());
-    m1.speaks_with("m2", &live);
-    // This CA is still needed.
-    site.write("peer-ca.crt", &Ca::new("next CA").pem);
-    site.write("crl", site.ca.crl(&[&second.serial]).pem().unwrap());
-    let polled = m1.listener().watch_poll();
+    m1.register_connected_member("m2", &live);
+    // Removing the CA that is still needed defers the reload. The list revokes m2 all the same.
+    fixture.write("peer-ca.crt", &Ca::new("next CA").pem);
+    fixture.write("crl", fixture.ca.crl(&[&second.serial]).pem().unwrap());
+    let polled = m1.listener().reload_if_changed();
     assert!(
-        matches!(polled, Polled::Failed(TlsError::CutsOff { .. })),
+        matches!(
+            polled,
+            ReloadOutcome::Failed(TlsError::WouldRejectMember { .. })
+        ),
         "{polled:?}"
     );
     let now = SystemTime::now();
-    assert_eq!(m1.still_valid(&live, now), Err(Invalid::Revoked));
-    assert_eq!(refused_by_listener(&m2, &m1).await, Invalid::Revoked);
+    assert_eq!(m1.still_valid(&live, now), Err(CertRejection::Revoked));
+    assert_eq!(refused_by_listener(&m2, &m1).await, CertRejection::Revoked);
     connection(&third, &m1).await.1.unwrap().unwrap();
-    // Its own certificate is on the list.
-    site.write("peer-ca.crt", &site.ca.pem);
+    // A list that revokes this member's own certificate does not defer a reload.
+    fixture.write("peer-ca.crt", &fixture.ca.pem);
     let revoked = [&second.serial, &own.serial];
-    site.write("crl", site.ca.crl(&revoked).pem().unwrap());
-    let polled = m1.listener().watch_poll();
-    assert!(matches!(polled, Polled::Reloaded(_)), "{polled:?}");
+    fixture.write("crl", fixture.ca.crl(&revoked).pem().unwrap());
+    let polled = m1.listener().reload_if_changed();
+    assert!(matches!(polled, ReloadOutcome::Reloaded(_)), "{polled:?}");
 }
 
 #[tokio::test]
-async fn a_reload_is_of_both_directions_and_a_bad_file_changes_neither() {
-    let site = Site::new();
+async fn a_reload_covers_both_directions_and_a_bad_file_changes_neither() {
+    let fixture = Fixture::new();
     let next_ca = Ca::new("next CA");
-    site.write("peer-ca.crt", site.ca.pem.clone() + &next_ca.pem);
-    let m2 = site.member("m2");
+    fixture.write("peer-ca.crt", fixture.ca.pem.clone() + &next_ca.pem);
+    let m2 = fixture.member("m2");
     let [serving, calling] = ["serving", "calling"].map(|name| {
-        let leaf = site.ca.sign(&member_params("m1"));
-        site.write_pair(name, &leaf);
+        let leaf = fixture.ca.sign(&member_params("m1"));
+        fixture.write_pair(name, &leaf);
         leaf
     });
-    let mut settings = site.strict("m1", &serving);
-    settings.client_cert_file = Some(site.path("calling.crt"));
-    settings.client_key_file = Some(site.path("calling.key"));
+    let mut settings = fixture.strict("m1", &serving);
+    settings.client_cert_file = Some(fixture.path("calling.crt"));
+    settings.client_key_file = Some(fixture.path("calling.key"));
     let m1 = PeerTls::load(settings).unwrap();
+    // The serial numbers that m2 sees when m1 connects to it, and when it connects to m1.
     let seen = async |m1: &PeerTls| {
         let accepted = connection(m1, &m2).await.1.unwrap().unwrap();
         let dialled = connection(&m2, m1).await.0.unwrap().unwrap();
@@ -104,58 +108,71 @@ async fn a_reload_is_of_both_directions_and_a_bad_file_changes_neither() {
     };
     assert_eq!(seen(&m1).await, [hex(&calling), hex(&serving)]);
     // The pair for outgoing connections is watched, too.
-    let next = site.ca.sign(&member_params("m1"));
-    site.write("calling.key", next.key.serialize_pem());
-    let polled = m1.listener().watch_poll();
+    let next = fixture.ca.sign(&member_params("m1"));
+    fixture.write("calling.key", next.key.serialize_pem());
+    let polled = m1.listener().reload_if_changed();
     assert!(
-        matches!(polled, Polled::Failed(TlsError::KeyMismatch { .. })),
+        matches!(polled, ReloadOutcome::Failed(TlsError::KeyMismatch { .. })),
         "{polled:?}"
     );
     assert_eq!(seen(&m1).await, [hex(&calling), hex(&serving)]);
-    site.write("calling.crt", &next.pem);
-    let polled = m1.listener().watch_poll();
-    assert!(matches!(polled, Polled::Reloaded(_)), "{polled:?}");
+    fixture.write("calling.crt", &next.pem);
+    let polled = m1.listener().reload_if_changed();
+    assert!(matches!(polled, ReloadOutcome::Reloaded(_)), "{polled:?}");
     assert_eq!(seen(&m1).await, [hex(&next), hex(&serving)]);
-    // So is the CA, for outgoing and for accepted connections.
-    site.write("peer-ca.crt", &next_ca.pem);
-    let polled = m1.listener().watch_poll();
+    // The CA file is watched, too. A new CA is loaded only after m1 has certificates from it, and
+    // then applies in both directions.
+    fixture.write("peer-ca.crt", &next_ca.pem);
+    let polled = m1.listener().reload_if_changed();
     assert!(
-        matches!(polled, Polled::Failed(TlsError::CutsOff { .. })),
+        matches!(
+            polled,
+            ReloadOutcome::Failed(TlsError::WouldRejectMember { .. })
+        ),
         "{polled:?}"
     );
     for name in ["m1", "calling"] {
-        site.write_pair(name, &next_ca.sign(&member_params("m1")));
+        fixture.write_pair(name, &next_ca.sign(&member_params("m1")));
     }
-    let polled = m1.listener().watch_poll();
-    assert!(matches!(polled, Polled::Reloaded(_)), "{polled:?}");
-    assert_eq!(refused_by_listener(&m2, &m1).await, Invalid::UnknownIssuer);
-    assert_eq!(refused_by_dialler(&m1, &m2).await, Invalid::UnknownIssuer);
+    let polled = m1.listener().reload_if_changed();
+    assert!(matches!(polled, ReloadOutcome::Reloaded(_)), "{polled:?}");
+    assert_eq!(
+        refused_by_listener(&m2, &m1).await,
+        CertRejection::UnknownIssuer
+    );
+    assert_eq!(
+        refused_by_dialler(&m1, &m2).await,
+        CertRejection::UnknownIssuer
+    );
 }
 
 #[test]
 fn the_outgoing_pair_is_watched_when_all_files_are_long_settled() {
-    let site = Site::new();
-    let leaf = site.ca.sign(&member_params("m1"));
-    site.write_pair("calling", &leaf);
-    let mut settings = site.strict("m1", &leaf);
-    settings.client_cert_file = Some(site.path("calling.crt"));
-    settings.client_key_file = Some(site.path("calling.key"));
+    let fixture = Fixture::new();
+    let leaf = fixture.ca.sign(&member_params("m1"));
+    fixture.write_pair("calling", &leaf);
+    let mut settings = fixture.strict("m1", &leaf);
+    settings.client_cert_file = Some(fixture.path("calling.crt"));
+    settings.client_key_file = Some(fixture.path("calling.key"));
     let long_ago = SystemTime::now() - Duration::from_secs(3600);
-    for entry in fs::read_dir(site.dir.path()).unwrap() {
+    for entry in fs::read_dir(fixture.dir.path()).unwrap() {
         let file = fs::File::open(entry.unwrap().path()).unwrap();
         file.set_modified(long_ago).unwrap();
     }
     let m1 = PeerTls::load(settings).unwrap();
-    assert!(matches!(m1.listener().watch_poll(), Polled::Unchanged));
-    site.write_pair("calling", &site.ca.sign(&member_params("m1")));
-    let polled = m1.listener().watch_poll();
-    assert!(matches!(polled, Polled::Reloaded(_)), "{polled:?}");
+    assert!(matches!(
+        m1.listener().reload_if_changed(),
+        ReloadOutcome::Unchanged
+    ));
+    fixture.write_pair("calling", &fixture.ca.sign(&member_params("m1")));
+    let polled = m1.listener().reload_if_changed();
+    assert!(matches!(polled, ReloadOutcome::Reloaded(_)), "{polled:?}");
 }
 
 #[test]
 fn the_report_says_when_each_certificate_ends() {
     const HOUR: i64 = 3600;
-    let site = Site::new();
+    let fixture = Fixture::new();
     let ends = |until: i64| valid_between(member_params("m1"), -HOUR, until * HOUR);
     let ca = |until: i64| {
         Ca::from_params(valid_between(ca_params("another CA"), -HOUR, until * HOUR)).pem
@@ -163,20 +180,20 @@ fn the_report_says_when_each_certificate_ends() {
     // In whole hours from now; certificates count in seconds.
     let now = SystemTime::now();
     let hours = |at: SystemTime| (at.duration_since(now).unwrap().as_secs() + 60) / 3600;
-    site.write_pair("calling", &site.ca.sign(&ends(3)));
-    let mut settings = site.strict("m1", &site.ca.sign(&ends(7)));
+    fixture.write_pair("calling", &fixture.ca.sign(&ends(3)));
+    let mut settings = fixture.strict("m1", &fixture.ca.sign(&ends(7)));
     let one = PeerTls::load(settings.clone()).unwrap();
     let report = one.listener().report();
     let outgoing = report.outgoing_not_after.map(hours);
     assert_eq!((hours(report.not_after), outgoing), (7, Some(7)));
-    settings.client_cert_file = Some(site.path("calling.crt"));
-    settings.client_key_file = Some(site.path("calling.key"));
+    settings.client_cert_file = Some(fixture.path("calling.crt"));
+    settings.client_key_file = Some(fixture.path("calling.key"));
     let two = PeerTls::load(settings).unwrap();
-    site.write(
+    fixture.write(
         "peer-ca.crt",
-        [ca(20), site.ca.pem.clone(), ca(10), ca(30)].concat(),
+        [ca(20), fixture.ca.pem.clone(), ca(10), ca(30)].concat(),
     );
-    let Polled::Reloaded(report) = two.listener().watch_poll() else {
+    let ReloadOutcome::Reloaded(report) = two.listener().reload_if_changed() else {
         panic!("no reload");
     };
     let [outgoing, ca] = [report.outgoing_not_after, report.ca_not_after].map(|at| at.map(hours));
@@ -188,22 +205,22 @@ fn the_report_says_when_each_certificate_ends() {
 
 #[tokio::test]
 async fn a_separate_client_certificate_may_be_for_clients_only() {
-    let site = Site::new();
+    let fixture = Fixture::new();
     let uri = "spiffe://holdfast/member/m1";
-    let calling = site
+    let calling = fixture
         .ca
         .sign(&with_uri(leaf_params("m1", &[Eku::ClientAuth]), uri));
-    let serving = site
+    let serving = fixture
         .ca
         .sign(&with_uri(leaf_params("m1", &[Eku::ServerAuth]), uri));
-    site.write_pair("calling", &calling);
-    let mut settings = site.strict("m1", &serving);
-    settings.client_cert_file = Some(site.path("calling.crt"));
+    fixture.write_pair("calling", &calling);
+    let mut settings = fixture.strict("m1", &serving);
+    settings.client_cert_file = Some(fixture.path("calling.crt"));
     assert!(matches!(
         PeerTls::load(settings.clone()),
         Err(TlsError::Settings(_))
     ));
-    settings.client_key_file = Some(site.path("calling.key"));
+    settings.client_key_file = Some(fixture.path("calling.key"));
     let m1 = PeerTls::load(settings.clone()).unwrap();
     let PeerTlsSettings { policy, .. } = &mut settings;
     *policy = PeerPolicy::Named {
@@ -220,8 +237,8 @@ async fn a_separate_client_certificate_may_be_for_clients_only() {
 
 #[test]
 fn settings_of_which_a_part_would_have_no_effect_are_refused() {
-    let site = Site::new();
-    let good = site.strict("m1", &site.ca.sign(&member_params("m1")));
+    let fixture = Fixture::new();
+    let good = fixture.strict("m1", &fixture.ca.sign(&member_params("m1")));
     PeerTls::load(good.clone()).unwrap();
     let change: [fn(&mut PeerTlsSettings); 4] = [
         |s| s.ca_files.clear(),
@@ -245,14 +262,14 @@ fn settings_of_which_a_part_would_have_no_effect_are_refused() {
 }
 
 #[tokio::test]
-async fn the_connector_remembers_who_answered() {
-    let site = Site::new();
-    site.write("crl", site.ca.crl(&[]).pem().unwrap());
-    let mut settings = site.strict("m1", &site.ca.sign(&member_params("m1")));
-    settings.crl_file = Some(site.path("crl"));
+async fn the_connector_keeps_the_identity_of_its_last_connection() {
+    let fixture = Fixture::new();
+    fixture.write("crl", fixture.ca.crl(&[]).pem().unwrap());
+    let mut settings = fixture.strict("m1", &fixture.ca.sign(&member_params("m1")));
+    settings.crl_file = Some(fixture.path("crl"));
     let m1 = Arc::new(PeerTls::load(settings).unwrap());
-    let leaf = site.ca.sign(&member_params("m2"));
-    let m2 = PeerTls::load(site.strict("m2", &leaf)).unwrap();
+    let leaf = fixture.ca.sign(&member_params("m2"));
+    let m2 = PeerTls::load(fixture.strict("m2", &leaf)).unwrap();
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target =
         Target::parse(&format!("https://{}", socket.local_addr().unwrap()), false).unwrap();
@@ -271,10 +288,10 @@ async fn the_connector_remembers_who_answered() {
     let peer = connector.identity().unwrap();
     assert_eq!(m1.check_member(Some(&peer), &claim("m2", None)), Ok(()));
     assert_eq!(connector.still_valid(SystemTime::now()), Ok(()));
-    site.write("crl", site.ca.crl(&[&leaf.serial]).pem().unwrap());
+    fixture.write("crl", fixture.ca.crl(&[&leaf.serial]).pem().unwrap());
     m1.listener().reload().unwrap();
     let judged = connector.still_valid(SystemTime::now());
-    assert_eq!(judged, Err(Invalid::Revoked));
+    assert_eq!(judged, Err(CertRejection::Revoked));
     let mut plain = PeerConnector::new(None, target);
     let refused = plain
         .call("http://anything/".parse().unwrap())
@@ -284,7 +301,7 @@ async fn the_connector_remembers_who_answered() {
 }
 
 #[tokio::test]
-async fn a_development_cluster_and_its_clients_have_nothing_in_common() {
+async fn development_members_and_clients_have_separate_cas() {
     let dir = tempfile::tempdir().unwrap();
     let clients = DevCa::open_or_create(dir.path()).unwrap().files();
     let ca = DevPeerCa::open_or_create(dir.path()).unwrap();
@@ -311,7 +328,7 @@ async fn a_development_cluster_and_its_clients_have_nothing_in_common() {
         "m1",
     ));
     let refused = refused_by_listener(&intruder.unwrap(), &m2).await;
-    assert_eq!(refused, Invalid::UnknownIssuer);
+    assert_eq!(refused, CertRejection::UnknownIssuer);
 }
 
 #[test]
@@ -332,9 +349,9 @@ fn members_of_a_development_cluster_keep_their_certificates() {
     }
     assert!(ca.member("m2", &["höst"]).is_err());
     // A certificate of another CA is not overwritten.
-    let stranger = Ca::new("another CA").sign(&member_params("m1"));
-    fs::write(&files.cert, &stranger.pem).unwrap();
-    fs::write(&files.key, stranger.key.serialize_pem()).unwrap();
+    let untrusted = Ca::new("another CA").sign(&member_params("m1"));
+    fs::write(&files.cert, &untrusted.pem).unwrap();
+    fs::write(&files.key, untrusted.key.serialize_pem()).unwrap();
     assert!(ca.member("m1", &[]).is_err());
     // The CA is not created again while certificates of the old one exist.
     fs::remove_file(ca.ca_cert()).unwrap();

@@ -8,21 +8,21 @@ use std::{
 use crate::support::{
     Ca, leaf_params,
     peers::{
-        BOTH, Site, claim, connection, member_params, raw_connection, refused_by_dialler,
+        BOTH_USAGES, Fixture, claim, connection, member_params, raw_connection, refused_by_dialler,
         refused_by_listener, with_uri,
     },
     valid_between,
 };
 use holdfast_certs::{
-    ConnectError, Invalid, MemberClaim, MemberRefused, PeerPolicy, PeerTls, PeerTlsSettings,
+    CertRejection, ConnectError, MemberClaim, MemberRefused, PeerPolicy, PeerTls, PeerTlsSettings,
     Warning, self_signed,
 };
 use rcgen::{ExtendedKeyUsagePurpose as Eku, IsCa, SanType};
 
 #[tokio::test]
 async fn members_see_each_other_by_name() {
-    let site = Site::new();
-    let (m1, m2) = (site.member("m1"), site.member("m2"));
+    let fixture = Fixture::new();
+    let (m1, m2) = (fixture.member("m1"), fixture.member("m2"));
     assert!(m1.listener().report().warnings.is_empty());
     let (dialled, accepted) = connection(&m1, &m2).await;
     let (dialled, accepted) = (dialled.unwrap().unwrap(), accepted.unwrap().unwrap());
@@ -33,14 +33,14 @@ async fn members_see_each_other_by_name() {
     assert_eq!(m2.still_valid(&accepted, now), Ok(()));
     assert!(matches!(
         m1.still_valid(&dialled, dialled.not_after + Duration::from_secs(1)),
-        Err(Invalid::Expired { .. })
+        Err(CertRejection::Expired { .. })
     ));
 }
 
 #[tokio::test]
-async fn in_strict_a_certificate_speaks_for_its_own_member_alone() {
-    let site = Site::new();
-    let (m1, m2) = (site.member("m1"), site.member("m2"));
+async fn in_strict_a_certificate_authenticates_only_the_member_it_names() {
+    let fixture = Fixture::new();
+    let (m1, m2) = (fixture.member("m1"), fixture.member("m2"));
     let (_, accepted) = connection(&m1, &m2).await;
     let peer = accepted.unwrap();
     let check = |claim: &MemberClaim<'_>| m2.check_member(peer.as_ref(), claim);
@@ -57,6 +57,7 @@ async fn in_strict_a_certificate_speaks_for_its_own_member_alone() {
     assert_eq!(check(&claim("m2", None)), another("m2"));
     assert_eq!(check(&claim("m1", Some("m2"))), another("m2"));
     assert_eq!(check(&claim("", None)), another(""));
+    // An id without a known name cannot use the name of another member.
     let taken = MemberClaim {
         named_elsewhere: true,
         ..claim("m1", None)
@@ -79,12 +80,12 @@ async fn in_strict_a_certificate_speaks_for_its_own_member_alone() {
 
 #[tokio::test]
 async fn in_etcds_profile_any_certificate_of_the_ca_serves() {
-    let site = Site::new();
-    let (m1, m2) = (site.lenient("m1"), site.lenient("m2"));
+    let fixture = Fixture::new();
+    let (m1, m2) = (fixture.lenient("m1"), fixture.lenient("m2"));
     let nameless = {
         let mut params = leaf_params("", &[]);
         params.distinguished_name = rcgen::DistinguishedName::new();
-        PeerTls::load(site.etcd("nameless", &site.ca.sign(&params))).unwrap()
+        PeerTls::load(fixture.etcd("nameless", &fixture.ca.sign(&params))).unwrap()
     };
     for dialler in [&m1, &nameless] {
         let (dialled, accepted) = connection(dialler, &m2).await;
@@ -103,14 +104,14 @@ async fn in_etcds_profile_any_certificate_of_the_ca_serves() {
     let none = m2.check_member(None, &claim("m1", None));
     assert_eq!(none, Err(MemberRefused::NoCertificate));
     // Profile `strict` refuses such a certificate.
-    let refused = refused_by_listener(&nameless, &site.member("m3")).await;
-    assert!(matches!(refused, Invalid::WrongPurpose), "{refused}");
+    let refused = refused_by_listener(&nameless, &fixture.member("m3")).await;
+    assert!(matches!(refused, CertRejection::WrongPurpose), "{refused}");
 }
 
 /// Both profiles, although clients and members have the same CA here.
 #[tokio::test]
-async fn certificates_of_clients_open_nothing() {
-    let site = Site::new();
+async fn client_certificates_are_refused_between_members() {
+    let fixture = Fixture::new();
     let user = "spiffe://holdfast/tenant/a/user/m1";
     for (params, why) in [
         (leaf_params("m1", &[Eku::ClientAuth]), "clientAuth alone"),
@@ -118,52 +119,68 @@ async fn certificates_of_clients_open_nothing() {
             with_uri(leaf_params("m1", &[Eku::ClientAuth]), user),
             "clientAuth alone",
         ),
-        (with_uri(leaf_params("m1", &BOTH), user), "names a user"),
+        (
+            with_uri(leaf_params("m1", &BOTH_USAGES), user),
+            "names a user",
+        ),
         (with_uri(member_params("m1"), user), "several URI names"),
     ] {
-        let leaf = site.ca.sign(&params);
+        let leaf = fixture.ca.sign(&params);
         // As a member with this certificate would dial.
-        let intruder = PeerTls::load(site.etcd("m1", &leaf)).unwrap();
-        for listener in [site.member("m2"), site.lenient("m2")] {
+        let intruder = PeerTls::load(fixture.etcd("m1", &leaf)).unwrap();
+        for listener in [fixture.member("m2"), fixture.lenient("m2")] {
             let refused = refused_by_listener(&intruder, &listener).await.to_string();
             assert!(refused.contains(why), "{refused}");
         }
     }
     // What a server presents is judged the same way.
-    let leaf = site.ca.sign(&with_uri(leaf_params("m1", &BOTH), user));
-    let pretender = PeerTls::load(site.etcd("m1", &leaf)).unwrap();
-    for dialler in [site.member("m2"), site.lenient("m2")] {
+    let leaf = fixture
+        .ca
+        .sign(&with_uri(leaf_params("m1", &BOTH_USAGES), user));
+    let pretender = PeerTls::load(fixture.etcd("m1", &leaf)).unwrap();
+    for dialler in [fixture.member("m2"), fixture.lenient("m2")] {
         let refused = refused_by_dialler(&dialler, &pretender).await;
-        assert_eq!(refused, Invalid::ForClients("its URI names a user"));
+        assert_eq!(refused, CertRejection::ForClients("its URI names a user"));
     }
 }
 
 #[tokio::test]
 async fn in_strict_a_certificate_has_to_name_a_member() {
-    let site = Site::new();
-    let m2 = site.member("m2");
-    let mut nameless = leaf_params("", &BOTH);
+    let fixture = Fixture::new();
+    let m2 = fixture.member("m2");
+    let mut nameless = leaf_params("", &BOTH_USAGES);
     nameless.distinguished_name = rcgen::DistinguishedName::new();
     for params in [
         nameless,
-        with_uri(leaf_params("m1", &BOTH), "spiffe://holdfast/ns/x/sa/etcd"),
-        with_uri(leaf_params("m1", &BOTH), "https://m1.example/"),
-        leaf_params("spiffe://holdfast/member/m1", &BOTH),
+        with_uri(
+            leaf_params("m1", &BOTH_USAGES),
+            "spiffe://holdfast/ns/x/sa/etcd",
+        ),
+        with_uri(leaf_params("m1", &BOTH_USAGES), "https://m1.example/"),
+        leaf_params("spiffe://holdfast/member/m1", &BOTH_USAGES),
     ] {
-        let odd = PeerTls::load(site.etcd("m1", &site.ca.sign(&params))).unwrap();
+        let odd = PeerTls::load(fixture.etcd("m1", &fixture.ca.sign(&params))).unwrap();
         let refused = refused_by_listener(&odd, &m2).await;
-        assert!(matches!(refused, Invalid::NamesNoMember(_)), "{refused}");
+        assert!(
+            matches!(refused, CertRejection::NamesNoMember(_)),
+            "{refused}"
+        );
         let refused = refused_by_dialler(&m2, &odd).await;
-        assert!(matches!(refused, Invalid::NamesNoMember(_)), "{refused}");
+        assert!(
+            matches!(refused, CertRejection::NamesNoMember(_)),
+            "{refused}"
+        );
     }
     // Without a URI the common name is enough. A URI of another trust domain is refused.
-    let plain = PeerTls::load(site.strict("m1", &site.ca.sign(&leaf_params("m1", &BOTH)))).unwrap();
+    let plain =
+        PeerTls::load(fixture.strict("m1", &fixture.ca.sign(&leaf_params("m1", &BOTH_USAGES))))
+            .unwrap();
     let (_, accepted) = connection(&plain, &m2).await;
     assert_eq!(
         accepted.unwrap().unwrap().named_member(None),
         Ok(Some("m1".to_owned()))
     );
-    let mut settings = site.strict("m3", &site.ca.sign(&member_params("m3")));
+    let mut settings = fixture.strict("m3", &fixture.ca.sign(&member_params("m3")));
     settings.policy = PeerPolicy::Named {
         own_name: "m3".to_owned(),
         trust_domain: Some("example.org".to_owned()),
@@ -178,9 +195,9 @@ async fn in_strict_a_certificate_has_to_name_a_member() {
 }
 
 #[tokio::test]
-async fn bad_certificates_are_bad_for_their_reason_in_both_directions() {
-    let site = Site::new();
-    let m2 = site.member("m2");
+async fn invalid_certificates_are_refused_with_their_reason_in_both_directions() {
+    let fixture = Fixture::new();
+    let m2 = fixture.member("m2");
     let mut as_ca = member_params("m1");
     as_ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let other_ca = Ca::new("another CA");
@@ -189,28 +206,30 @@ async fn bad_certificates_are_bad_for_their_reason_in_both_directions() {
         (other_ca.sign(&member_params("m1")), "unknown_issuer"),
         (false_ca.sign(&member_params("m1")), "bad_signature"),
         (
-            site.ca
+            fixture
+                .ca
                 .sign(&valid_between(member_params("m1"), -7200, -3600)),
             "expired",
         ),
         (
-            site.ca
+            fixture
+                .ca
                 .sign(&valid_between(member_params("m1"), 3600, 7200)),
             "not_yet_valid",
         ),
-        (site.ca.sign(&as_ca), "ca_as_leaf"),
+        (fixture.ca.sign(&as_ca), "ca_as_leaf"),
     ];
     for (leaf, label) in cases {
-        let bad = PeerTls::load(site.strict("m1", &leaf)).unwrap();
+        let bad = PeerTls::load(fixture.strict("m1", &leaf)).unwrap();
         assert_eq!(refused_by_listener(&bad, &m2).await.label(), label);
         assert_eq!(refused_by_dialler(&m2, &bad).await.label(), label);
     }
     // For one direction only.
-    let server_only = site.ca.sign(&with_uri(
+    let server_only = fixture.ca.sign(&with_uri(
         leaf_params("m1", &[Eku::ServerAuth]),
         "spiffe://holdfast/member/m1",
     ));
-    let server_only = PeerTls::load(site.strict("m1", &server_only)).unwrap();
+    let server_only = PeerTls::load(fixture.strict("m1", &server_only)).unwrap();
     assert!(matches!(
         server_only.listener().report().warnings[..],
         [Warning::WrongPurpose {
@@ -220,16 +239,16 @@ async fn bad_certificates_are_bad_for_their_reason_in_both_directions() {
     ));
     assert_eq!(
         refused_by_listener(&server_only, &m2).await,
-        Invalid::WrongPurpose
+        CertRejection::WrongPurpose
     );
-    let client_only = site.ca.sign(&with_uri(
+    let client_only = fixture.ca.sign(&with_uri(
         leaf_params("m1", &[Eku::ClientAuth]),
         "spiffe://holdfast/member/m1",
     ));
-    let client_only = PeerTls::load(site.strict("m1", &client_only)).unwrap();
+    let client_only = PeerTls::load(fixture.strict("m1", &client_only)).unwrap();
     assert_eq!(
         refused_by_dialler(&m2, &client_only).await,
-        Invalid::NotForServers
+        CertRejection::NotForServers
     );
     // For another host.
     let mut elsewhere = member_params("m1");
@@ -239,15 +258,15 @@ async fn bad_certificates_are_bad_for_their_reason_in_both_directions() {
     elsewhere
         .subject_alt_names
         .push(SanType::IpAddress("10.0.0.1".parse().unwrap()));
-    let elsewhere = PeerTls::load(site.strict("m1", &site.ca.sign(&elsewhere))).unwrap();
+    let elsewhere = PeerTls::load(fixture.strict("m1", &fixture.ca.sign(&elsewhere))).unwrap();
     let refused = refused_by_dialler(&m2, &elsewhere).await;
-    assert_eq!(refused, Invalid::WrongHost("127.0.0.1".to_owned()));
+    assert_eq!(refused, CertRejection::WrongHost("127.0.0.1".to_owned()));
 }
 
 #[tokio::test]
 async fn the_lists_of_allowed_names_hold_in_both_directions() {
-    let site = Site::new();
-    let m1 = site.lenient("m1");
+    let fixture = Fixture::new();
+    let m1 = fixture.lenient("m1");
     for (names, hosts, good) in [
         (vec!["m1", "m2"], vec![], true),
         (vec!["m2"], vec![], false),
@@ -255,7 +274,7 @@ async fn the_lists_of_allowed_names_hold_in_both_directions() {
         (vec![], vec!["127.0.0.1"], true),
         (vec![], vec!["other.example"], false),
     ] {
-        let mut settings = site.etcd("m2", &site.ca.sign(&member_params("m2")));
+        let mut settings = fixture.etcd("m2", &fixture.ca.sign(&member_params("m2")));
         let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         settings.policy = PeerPolicy::AnyOfCa {
             allowed_common_names: list(&names),
@@ -268,22 +287,22 @@ async fn the_lists_of_allowed_names_hold_in_both_directions() {
             connection(&m2, &m1).await.0.unwrap();
         } else {
             let refused = refused_by_listener(&m1, &m2).await;
-            assert!(matches!(refused, Invalid::NotAllowed(_)), "{refused}");
+            assert!(matches!(refused, CertRejection::NotAllowed(_)), "{refused}");
             let refused = refused_by_dialler(&m2, &m1).await;
-            assert!(matches!(refused, Invalid::NotAllowed(_)), "{refused}");
+            assert!(matches!(refused, CertRejection::NotAllowed(_)), "{refused}");
         }
     }
 }
 
 #[tokio::test]
-async fn etcds_address_rule() {
-    let site = Site::new();
+async fn in_etcds_profile_a_certificate_must_match_the_source_address() {
+    let fixture = Fixture::new();
     let address = |text: &str| text.parse::<IpAddr>().unwrap();
     let sans = |names: Vec<SanType>| {
-        let mut params = leaf_params("m1", &BOTH);
+        let mut params = leaf_params("m1", &BOTH_USAGES);
         params.subject_alt_names = names;
         // The listener of the other direction does not matter here.
-        PeerTls::load(site.etcd("m1", &site.ca.sign(&params))).unwrap()
+        PeerTls::load(fixture.etcd("m1", &fixture.ca.sign(&params))).unwrap()
     };
     let dns = |name: &str| SanType::DnsName(name.try_into().unwrap());
     let ip = |text: &str| SanType::IpAddress(address(text));
@@ -291,8 +310,9 @@ async fn etcds_address_rule() {
         let found = tokio::net::lookup_host((host, 0)).await?;
         Ok(found.collect())
     };
-    let m2 = site.lenient("m2");
+    let m2 = fixture.lenient("m2");
     let members = ["localhost".to_owned(), "10.0.0.1".to_owned()];
+    // Each case: the certificate's names, the source address, and whether they match.
     for (names, remote, good) in [
         (vec![], "10.0.0.1", true),
         (vec![ip("10.0.0.1")], "10.0.0.1", true),
@@ -316,12 +336,13 @@ async fn etcds_address_rule() {
             assert_eq!(refused.label(), "address");
         }
     }
+    // With `skip_address_check`, another address is accepted.
     let peer = connection(&sans(vec![ip("10.0.0.1")]), &m2)
         .await
         .1
         .unwrap()
         .unwrap();
-    let mut settings = site.etcd("m3", &site.ca.sign(&member_params("m3")));
+    let mut settings = fixture.etcd("m3", &fixture.ca.sign(&member_params("m3")));
     settings.policy = PeerPolicy::AnyOfCa {
         allowed_common_names: Vec::new(),
         allowed_hostnames: Vec::new(),
@@ -334,8 +355,8 @@ async fn etcds_address_rule() {
             .await,
         Ok(())
     );
-    // By name, not by address.
-    let strict = site.member("m4");
+    // Profile `strict` identifies members by name, and ignores the address.
+    let strict = fixture.member("m4");
     assert_eq!(
         strict
             .check_address(&peer, address("10.0.0.2"), &[], look_up)
@@ -345,10 +366,10 @@ async fn etcds_address_rule() {
 }
 
 #[tokio::test]
-async fn automatic_certificates_encrypt_and_verify_nobody() {
-    let site = Site::new();
+async fn automatic_certificates_encrypt_without_authentication() {
+    let fixture = Fixture::new();
     let auto = |name: &str| {
-        let made = self_signed(&["127.0.0.1".to_owned()], 1, &site.path(name)).unwrap();
+        let made = self_signed(&["127.0.0.1".to_owned()], 1, &fixture.path(name)).unwrap();
         PeerTls::load(PeerTlsSettings::unverified(made.cert_file, made.key_file)).unwrap()
     };
     let (a, b) = (auto("a"), auto("b"));
@@ -359,7 +380,7 @@ async fn automatic_certificates_encrypt_and_verify_nobody() {
     assert_eq!(report.outgoing_not_after, Some(report.not_after));
     assert_eq!(report.ca_not_after, None);
     // A member that verifies certificates refuses it.
-    let m1 = site.member("m1");
+    let m1 = fixture.member("m1");
     let (accepted, dialled) = raw_connection(&m1, &a).await;
     assert!(accepted.is_err());
     assert!(

@@ -35,7 +35,7 @@ async fn a_tls12_client_is_refused_unless_allowed() {
 }
 
 #[tokio::test]
-async fn a_client_that_knows_both_gets_tls13() {
+async fn a_client_that_offers_tls12_and_tls13_gets_tls13() {
     let pki = Pki::new();
     let leaf = pki.client_ca.client("alice");
     let client = Arc::new(raw_client(&pki, &leaf, &[&TLS13, &TLS12]));
@@ -156,6 +156,7 @@ async fn application_protocols_are_agreed_on() {
     let (accepted, _) = handshake(&tls, &client(&["smtp"])).await;
     assert!(matches!(accepted, Err(HandshakeError::Incompatible(_))));
 
+    // A client that offers only HTTP/2 refuses a server that selects no protocol.
     let mut settings = pki.settings();
     settings.alpn = Vec::new();
     let silent = ServerTls::load(settings).unwrap();

@@ -11,7 +11,7 @@ use crate::support::{
     Ca, Leaf, Pki, handshake, identity_of, leaf_params, raw_client, raw_handshake, refusal,
     valid_between,
 };
-use holdfast_certs::{Invalid, Polled, ServerTls, TlsError, Warning};
+use holdfast_certs::{CertRejection, ReloadOutcome, ServerTls, TlsError, Warning};
 use rcgen::ExtendedKeyUsagePurpose as Eku;
 use rustls::version::TLS13;
 use rustls_pki_types::CertificateDer;
@@ -22,23 +22,24 @@ async fn shown(pki: &Pki, tls: &ServerTls, client: &Leaf) -> CertificateDer<'sta
     raw_handshake(tls, client).await.1.unwrap().server_cert
 }
 
+/// Polls the files, expects a reload, and returns the new generation.
 fn reloaded(tls: &ServerTls) -> u64 {
-    match tls.watch_poll() {
-        Polled::Reloaded(report) => report.generation,
+    match tls.reload_if_changed() {
+        ReloadOutcome::Reloaded(report) => report.generation,
         other => panic!("{other:?}"),
     }
 }
 
 fn failed(tls: &ServerTls) -> TlsError {
-    match tls.watch_poll() {
-        Polled::Failed(error) => error,
+    match tls.reload_if_changed() {
+        ReloadOutcome::Failed(error) => error,
         other => panic!("{other:?}"),
     }
 }
 
 fn unchanged(tls: &ServerTls) {
-    let polled = tls.watch_poll();
-    assert!(matches!(polled, Polled::Unchanged), "{polled:?}");
+    let polled = tls.reload_if_changed();
+    assert!(matches!(polled, ReloadOutcome::Unchanged), "{polled:?}");
 }
 
 #[tokio::test]
@@ -81,7 +82,7 @@ fn a_touched_file_is_not_a_reload() {
 }
 
 #[test]
-fn files_that_are_long_settled_are_still_watched() {
+fn a_change_of_an_old_file_is_detected() {
     let pki = Pki::new();
     let long_ago = SystemTime::now() - Duration::from_secs(3600);
     for name in ["server.crt", "server.key", "client-ca.crt"] {
@@ -193,10 +194,10 @@ async fn a_new_revocation_list_acts_on_new_and_live_connections() {
         assert_eq!(reloaded(tls), 2);
         assert_eq!(
             tls.still_valid(&live, SystemTime::now()),
-            Err(Invalid::Revoked)
+            Err(CertRejection::Revoked)
         );
         assert_eq!(tls.still_valid(&other, SystemTime::now()), Ok(()));
-        assert_eq!(refusal(tls, &client).await, Invalid::Revoked);
+        assert_eq!(refusal(tls, &client).await, CertRejection::Revoked);
         pki.write("crl", pki.client_ca.crl(&[]).pem().unwrap());
     }
 }
@@ -211,9 +212,9 @@ async fn a_ca_that_is_taken_away_ends_live_connections() {
     reloaded(&tls);
     assert_eq!(
         tls.still_valid(&live, SystemTime::now()),
-        Err(Invalid::UnknownIssuer)
+        Err(CertRejection::UnknownIssuer)
     );
-    assert_eq!(refusal(&tls, &client).await, Invalid::UnknownIssuer);
+    assert_eq!(refusal(&tls, &client).await, CertRejection::UnknownIssuer);
 }
 
 #[tokio::test]
@@ -225,7 +226,7 @@ async fn an_identity_ends_at_its_not_after() {
     assert_eq!(tls.still_valid(&live, live.not_after), Ok(()));
     assert!(matches!(
         tls.still_valid(&live, live.not_after + Duration::from_secs(1)),
-        Err(Invalid::Expired { not_after }) if not_after == live.not_after
+        Err(CertRejection::Expired { not_after }) if not_after == live.not_after
     ));
 }
 

@@ -12,7 +12,7 @@ use crate::support::{
     thread_time,
 };
 use holdfast_certs::{
-    ClientTls, CrlExpiry, CrlUnknown, HandshakeError, Invalid, Polled, ServerTls,
+    CertRejection, ClientTls, CrlExpiry, CrlUnknown, HandshakeError, ReloadOutcome, ServerTls,
     ServerTlsSettings, TlsError, TlsVersion, Warning,
 };
 use rcgen::{
@@ -47,7 +47,7 @@ async fn a_revoked_certificate_is_refused_and_others_are_not() {
         identity_of(&tls, &pki.client_with(&good)).await;
         assert_eq!(
             refusal(&tls, &pki.client_with(&bad)).await,
-            Invalid::Revoked
+            CertRejection::Revoked
         );
     }
 }
@@ -73,7 +73,7 @@ async fn each_of_several_issuers_has_its_list() {
         for leaf in &revoked {
             assert_eq!(
                 refusal(&tls, &pki.client_with(leaf)).await,
-                Invalid::Revoked
+                CertRejection::Revoked
             );
         }
         identity_of(&tls, &pki.client_with(&other.client("c"))).await;
@@ -94,14 +94,14 @@ async fn of_two_lists_of_one_issuer_the_newer_counts() {
         pki.write("crl", content);
         assert_eq!(
             refusal(&with_crl(&pki, |_| {}), &pki.client_with(&leaf)).await,
-            Invalid::Revoked
+            CertRejection::Revoked
         );
     }
 }
 
 /// Serial numbers are never reused, so any list of the issuer counts.
 #[tokio::test]
-async fn a_list_for_others_revokes_what_it_names() {
+async fn a_listed_certificate_is_revoked_even_outside_the_lists_scope() {
     let pki = Pki::new();
     let at = |uri: &str| vec![format!("http://crl.example/{uri}")];
     let mut params = leaf_params("mallory", &[ExtendedKeyUsagePurpose::ClientAuth]);
@@ -119,7 +119,7 @@ async fn a_list_for_others_revokes_what_it_names() {
     let tls = with_crl(&pki, |settings| settings.crl_unknown = CrlUnknown::Accept);
     assert_eq!(
         refusal(&tls, &pki.client_with(&leaf)).await,
-        Invalid::Revoked
+        CertRejection::Revoked
     );
 }
 
@@ -139,7 +139,7 @@ async fn older_lists_are_warned_of() {
 }
 
 #[tokio::test]
-async fn a_revoked_intermediate_takes_its_leaves_with_it() {
+async fn revoking_an_intermediate_revokes_its_certificates() {
     let pki = Pki::new();
     let intermediate = pki.client_ca.intermediate("intermediate", 4711);
     let mut leaf = intermediate.client("alice");
@@ -154,12 +154,12 @@ async fn a_revoked_intermediate_takes_its_leaves_with_it() {
     write(&pki.client_ca.crl(&[&4711.into()]));
     assert_eq!(
         refusal(&with_crl(&pki, |_| {}), &client).await,
-        Invalid::Revoked
+        CertRejection::Revoked
     );
 }
 
 #[tokio::test]
-async fn a_list_of_another_issuer_proves_nothing() {
+async fn a_list_of_another_issuer_leaves_the_revocation_status_unknown() {
     let pki = Pki::new();
     pki.write("crl", Ca::new("other CA").crl(&[]).pem().unwrap());
     let client = pki.good_client();
@@ -168,13 +168,16 @@ async fn a_list_of_another_issuer_proves_nothing() {
         strict.report().warnings[..],
         [Warning::CaWithoutCrl { .. }]
     ));
-    assert_eq!(refusal(&strict, &client).await, Invalid::RevocationUnknown);
+    assert_eq!(
+        refusal(&strict, &client).await,
+        CertRejection::RevocationUnknown
+    );
     let lenient = with_crl(&pki, |s| s.crl_unknown = CrlUnknown::Accept);
     identity_of(&lenient, &client).await;
 }
 
 #[tokio::test]
-async fn a_forged_list_proves_nothing() {
+async fn a_list_signed_by_another_key_is_not_trusted() {
     let pki = Pki::new();
     // The right name, but signed with another key: it must not undo a revocation.
     pki.write("crl", Ca::new("client CA").crl(&[]).pem().unwrap());
@@ -182,13 +185,13 @@ async fn a_forged_list_proves_nothing() {
         let tls = with_crl(&pki, |s| s.crl_unknown = unknown);
         assert_eq!(
             refusal(&tls, &pki.good_client()).await,
-            Invalid::CrlNotTrusted
+            CertRejection::CrlNotTrusted
         );
     }
 }
 
 #[tokio::test]
-async fn an_outdated_list_refuses_unless_told_otherwise() {
+async fn an_expired_list_refuses_clients_unless_expiry_is_ignored() {
     let pki = Pki::new();
     let bad = pki.client_ca.client("mallory");
     let list = pki.client_ca.crl_between(&[&bad.serial], -7200, -3600);
@@ -202,13 +205,13 @@ async fn an_outdated_list_refuses_unless_told_otherwise() {
     assert!(strict.report().crl_next_update.unwrap() < SystemTime::now());
     assert!(matches!(
         refusal(&strict, &client).await,
-        Invalid::CrlExpired { .. }
+        CertRejection::CrlExpired { .. }
     ));
     let lenient = with_crl(&pki, |s| s.crl_expiry = CrlExpiry::Ignore);
     identity_of(&lenient, &client).await;
     assert_eq!(
         refusal(&lenient, &pki.client_with(&bad)).await,
-        Invalid::Revoked
+        CertRejection::Revoked
     );
 }
 
@@ -221,14 +224,15 @@ async fn a_list_that_runs_out_ends_live_connections() {
     assert_eq!(tls.still_valid(&peer, SystemTime::now()), Ok(()));
     assert!(matches!(
         tls.still_valid(&peer, support::in_future(2 * HOUR)),
-        Err(Invalid::CrlExpired { .. })
+        Err(CertRejection::CrlExpired { .. })
     ));
 }
 
 #[tokio::test]
-async fn members_go_on_for_a_while_with_a_list_that_is_late() {
+async fn members_accept_an_expired_list_during_the_grace_period() {
     let pki = Pki::new();
     let bad = pki.client_ca.client("mallory");
+    // The list expired 3600 s ago: longer than the first grace period, and within the second.
     let list = pki.client_ca.crl_between(&[&bad.serial], -7200, -3600);
     pki.write("crl", list.pem().unwrap());
     let grace = |seconds| {
@@ -239,14 +243,14 @@ async fn members_go_on_for_a_while_with_a_list_that_is_late() {
     let client = pki.good_client();
     assert!(matches!(
         refusal(&grace(3500), &client).await,
-        Invalid::CrlExpired { .. }
+        CertRejection::CrlExpired { .. }
     ));
     let late = grace(7200);
     let peer = identity_of(&late, &client).await;
     // It still revokes certificates.
     assert_eq!(
         refusal(&late, &pki.client_with(&bad)).await,
-        Invalid::Revoked
+        CertRejection::Revoked
     );
     // Live connections end when new ones are refused, and the time is known in advance.
     let now = SystemTime::now();
@@ -254,14 +258,14 @@ async fn members_go_on_for_a_while_with_a_list_that_is_late() {
     assert!(end > now && end <= support::in_future(HOUR));
     assert_eq!(late.still_valid(&peer, now), Ok(()));
     let ended = late.still_valid(&peer, end);
-    assert!(matches!(ended, Err(Invalid::CrlExpired { .. })));
+    assert!(matches!(ended, Err(CertRejection::CrlExpired { .. })));
     assert_eq!(late.next_change(end), None);
 }
 
 /// A session from before the revocation must not bypass the check. `the_resumption_test_can_fail`
 /// shows that such a client does resume where that is allowed.
 #[tokio::test]
-async fn a_session_from_before_the_revocation_is_of_no_use() {
+async fn a_revoked_client_cannot_resume_an_earlier_session() {
     for (version, min_version) in [(&TLS13, TlsVersion::Tls13), (&TLS12, TlsVersion::Tls12)] {
         let pki = Pki::new();
         let leaf = pki.client_ca.client("mallory");
@@ -274,20 +278,23 @@ async fn a_session_from_before_the_revocation_is_of_no_use() {
         assert_eq!(seen.unwrap().kind, HandshakeKind::Full);
         accepted.unwrap();
         pki.write("crl", pki.client_ca.crl(&[&leaf.serial]).pem().unwrap());
-        assert!(matches!(tls.watch_poll(), Polled::Reloaded(_)));
+        assert!(matches!(
+            tls.reload_if_changed(),
+            ReloadOutcome::Reloaded(_)
+        ));
         for _ in 0..2 {
             let (accepted, seen) = raw_handshake(&tls, client.clone()).await;
             assert!(seen.is_err());
             assert!(matches!(
                 accepted,
-                Err(HandshakeError::Certificate(Invalid::Revoked))
+                Err(HandshakeError::Certificate(CertRejection::Revoked))
             ));
         }
     }
 }
 
 #[tokio::test]
-async fn a_bad_list_or_none_does_not_let_the_revoked_back_in() {
+async fn a_damaged_or_missing_list_keeps_earlier_revocations() {
     let pki = Pki::new();
     let leaf = pki.client_ca.client("mallory");
     let (bad, good) = (pki.client_with(&leaf), pki.good_client());
@@ -296,17 +303,17 @@ async fn a_bad_list_or_none_does_not_let_the_revoked_back_in() {
     let garbage = "-----BEGIN X509 CRL-----\nMAA=\n-----END X509 CRL-----\n";
     for content in ["", garbage] {
         pki.write("crl", content);
-        assert!(matches!(tls.watch_poll(), Polled::Failed(_)));
-        assert_eq!(refusal(&tls, &bad).await, Invalid::Revoked);
+        assert!(matches!(tls.reload_if_changed(), ReloadOutcome::Failed(_)));
+        assert_eq!(refusal(&tls, &bad).await, CertRejection::Revoked);
         identity_of(&tls, &good).await;
     }
     std::fs::remove_file(pki.path("crl")).unwrap();
-    assert!(matches!(tls.watch_poll(), Polled::Failed(_)));
-    assert_eq!(refusal(&tls, &bad).await, Invalid::Revoked);
+    assert!(matches!(tls.reload_if_changed(), ReloadOutcome::Failed(_)));
+    assert_eq!(refusal(&tls, &bad).await, CertRejection::Revoked);
 }
 
 #[tokio::test]
-async fn a_reload_brings_an_outdated_list_and_the_next_one_in() {
+async fn a_reload_applies_an_expired_list_and_then_its_successor() {
     let pki = Pki::new();
     let tls = {
         pki.write("crl", pki.client_ca.crl(&[]).pem().unwrap());
@@ -316,7 +323,7 @@ async fn a_reload_brings_an_outdated_list_and_the_next_one_in() {
     let live = identity_of(&tls, &client).await;
     let outdated = pki.client_ca.crl_between(&[], -7200, -3600);
     pki.write("crl", outdated.pem().unwrap());
-    let Polled::Reloaded(report) = tls.watch_poll() else {
+    let ReloadOutcome::Reloaded(report) = tls.reload_if_changed() else {
         panic!("not reloaded");
     };
     assert!(matches!(
@@ -325,14 +332,17 @@ async fn a_reload_brings_an_outdated_list_and_the_next_one_in() {
     ));
     assert!(matches!(
         tls.still_valid(&live, SystemTime::now()),
-        Err(Invalid::CrlExpired { .. })
+        Err(CertRejection::CrlExpired { .. })
     ));
     assert!(matches!(
         refusal(&tls, &client).await,
-        Invalid::CrlExpired { .. }
+        CertRejection::CrlExpired { .. }
     ));
     pki.write("crl", pki.client_ca.crl(&[]).pem().unwrap());
-    assert!(matches!(tls.watch_poll(), Polled::Reloaded(_)));
+    assert!(matches!(
+        tls.reload_if_changed(),
+        ReloadOutcome::Reloaded(_)
+    ));
     assert_eq!(tls.still_valid(&live, SystemTime::now()), Ok(()));
     identity_of(&tls, &client).await;
 }
@@ -382,7 +392,7 @@ async fn each_of_two_cas_of_one_name_has_its_list() {
     assert_eq!(tls.report().warnings, []);
     for leaf in &revoked {
         let client = pki.client_with(leaf);
-        assert_eq!(refusal(&tls, &client).await, Invalid::Revoked);
+        assert_eq!(refusal(&tls, &client).await, CertRejection::Revoked);
     }
     for ca in [&pki.client_ca, &other] {
         identity_of(&tls, &pki.client_with(&ca.client("c"))).await;
@@ -391,9 +401,9 @@ async fn each_of_two_cas_of_one_name_has_its_list() {
 
 /// The CPU time of a handshake. Both sides run on this thread.
 async fn refusal_cost(tls: &ServerTls, client: &ClientTls) -> Duration {
-    let begun = thread_time();
-    assert_eq!(refusal(tls, client).await, Invalid::Revoked);
-    thread_time() - begun
+    let started_at = thread_time();
+    assert_eq!(refusal(tls, client).await, CertRejection::Revoked);
+    thread_time() - started_at
 }
 
 /// The length of a list does not slow down the verification of a certificate: the list has one

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::error::ConfigError;
 use crate::settings::Settings;
 use crate::table::Key;
-use crate::url::{Host, Place, parse_tcp};
+use crate::url::{Host, UrlEndpoint, parse_tcp};
 
 /// Maximum sinks. A strict request may wait for all of them, so more are probably a mistake.
 const MAX_SINKS: usize = 8;
@@ -36,7 +36,7 @@ pub struct AuditConfig {
 pub enum AuditSync {
     /// Never: left to the operating system.
     None,
-    /// Periodically, with each checkpoint.
+    /// Periodically, with each checkpoint, and before each change of access.
     Checkpoint,
     /// After each block. A strict record is then on disk before its request is carried out.
     Block,
@@ -125,9 +125,9 @@ fn sink(text: &str, data_dir: &Path) -> Result<AuditSink, String> {
             path_of(path, data_dir).map(AuditSink::SyslogSocket)
         }
         Some(address) => match parse_tcp(address)? {
-            Place::Tcp { port: 0, .. } => Err("the port cannot be 0".to_owned()),
-            Place::Tcp { host, port } => Ok(AuditSink::SyslogAddress { host, port }),
-            Place::Socket { path } => Ok(AuditSink::SyslogSocket(path)),
+            UrlEndpoint::Tcp { port: 0, .. } => Err("the port cannot be 0".to_owned()),
+            UrlEndpoint::Tcp { host, port } => Ok(AuditSink::SyslogAddress { host, port }),
+            UrlEndpoint::Socket { path } => Ok(AuditSink::SyslogSocket(path)),
         },
         None => Err(
             "expected file:<path>, stdout, syslog:<path of a socket>, syslog:<host>:<port> or none"

@@ -10,7 +10,7 @@ use crate::table::Key;
 /// Where and how often all tenants are backed up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupConfig {
-    /// `file:///path` or `s3://bucket/prefix`.
+    /// `file:///path`, or a bucket such as `s3://bucket/prefix`.
     pub url: String,
     /// Time between two increments.
     pub interval: Duration,
@@ -22,18 +22,25 @@ pub struct BackupConfig {
     pub retention_count: usize,
 }
 
+/// Whether `--backup-url` says that no continuous backup is wanted.
+pub(crate) fn is_off(settings: &Settings) -> bool {
+    settings.text(Key::BackupUrl) == "off"
+}
+
 /// `None` without `--backup-url`.
 pub(crate) fn build(settings: &Settings) -> Result<Option<BackupConfig>, ConfigError> {
     let url = settings.text(Key::BackupUrl);
-    let others = [
+    let dependent = [
         Key::BackupInterval,
         Key::BackupFullInterval,
         Key::BackupRetentionAge,
         Key::BackupRetentionCount,
     ];
-    if url.is_empty() {
-        // Whoever sets one of these believes that backups are made.
-        return match others.into_iter().find(|key| settings.is_given(*key)) {
+    if is_off(settings) {
+        return Ok(None);
+    } else if url.is_empty() {
+        // An operator who gives one of these settings expects backups, so do not ignore it.
+        return match dependent.into_iter().find(|key| settings.is_given(*key)) {
             Some(key) => Err(settings.invalid(key, "it needs --backup-url".to_owned())),
             None => Ok(None),
         };

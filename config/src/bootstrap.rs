@@ -6,7 +6,7 @@ use crate::settings::Settings;
 use crate::table::Key;
 use crate::url::{ListenUrl, Scheme, is_host_name};
 
-/// Maximum length of a host name. Member names appear in every log line and metric of a cluster.
+/// Maximum length of a member's name, which appears in log lines and metrics. Any host name fits.
 const MAX_NAME_BYTES: usize = 255;
 
 /// Far more members than Raft handles well. Bounds the data that each member keeps about the
@@ -19,6 +19,7 @@ pub(crate) const MAX_URLS: usize = 32;
 /// Maximum length of a DNS label (RFC 1035 §2.3.4). It includes the fixed part of the service name.
 const MAX_LABEL_BYTES: usize = 63;
 
+/// The flags that profile `strict` needs for TLS between members, for messages.
 pub(crate) const STRICT_FILES: &str =
     "--peer-cert-file, --peer-key-file, --peer-client-cert-auth and --peer-trusted-ca-file";
 
@@ -158,7 +159,8 @@ pub(crate) fn initial_cluster(settings: &Settings) -> Result<Vec<InitialMember>,
     if source == key {
         return InitialMember::parse_list(text).map_err(|reason| settings.invalid(key, reason));
     }
-    let rival = if !text.is_empty() {
+    // The members are discovered, so no second setting may name them.
+    let conflicting = if !text.is_empty() {
         key
     } else if source == Key::DiscoverySrv && discovery_service::is_used(settings) {
         Key::DiscoveryEndpoints
@@ -167,8 +169,8 @@ pub(crate) fn initial_cluster(settings: &Settings) -> Result<Vec<InitialMember>,
     };
     Err(ConfigError::Conflict(format!(
         "--{} ({}) and --{} ({}) both name the members: choose one",
-        rival.row().name,
-        settings.origin(rival),
+        conflicting.row().name,
+        settings.origin(conflicting),
         source.row().name,
         settings.origin(source),
     )))
@@ -180,7 +182,7 @@ pub(crate) fn discovery_srv(settings: &mut Settings) -> Result<Option<DiscoveryS
     let domain = settings.text(Key::DiscoverySrv);
     if domain.is_empty() {
         if !suffix.is_empty() {
-            settings.notice(format!(
+            settings.add_notice(format!(
                 "--{} has no effect: --{} is not given",
                 Key::DiscoverySrvName.row().name,
                 Key::DiscoverySrv.row().name,
@@ -193,10 +195,11 @@ pub(crate) fn discovery_srv(settings: &mut Settings) -> Result<Option<DiscoveryS
         let reason = "expected a domain such as example.com".to_owned();
         return Err(settings.invalid(Key::DiscoverySrv, reason));
     }
-    let longest = MAX_LABEL_BYTES - "_etcd-server-ssl-".len();
+    let max_suffix_bytes = MAX_LABEL_BYTES - "_etcd-server-ssl-".len();
     let in_alphabet = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
-    if suffix.len() > longest || !suffix.bytes().all(in_alphabet) {
-        let reason = format!("expected at most {longest} letters, digits, dashes and underscores");
+    if suffix.len() > max_suffix_bytes || !suffix.bytes().all(in_alphabet) {
+        let reason =
+            format!("expected at most {max_suffix_bytes} letters, digits, dashes and underscores");
         return Err(settings.invalid(Key::DiscoverySrvName, reason));
     }
     Ok(Some(DiscoverySrv {

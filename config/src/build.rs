@@ -11,7 +11,7 @@ use crate::feature::FeatureGates;
 use crate::profile::Profile;
 use crate::profile_settings;
 use crate::settings::Settings;
-use crate::table::{Key, Standing};
+use crate::table::{Key, Support};
 use crate::value::{parse_duration, parse_int};
 use crate::{audit, backup, bootstrap, discovery_service, issuer, log, security, validate};
 
@@ -22,7 +22,7 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 const HEARTBEATS_PER_RAFT_TIMEOUT: u32 = 2;
 
 /// Defaults that differ in the quick start.
-const QUICK_START: [(Key, &str); 3] = [
+const QUICK_START_DEFAULTS: [(Key, &str); 3] = [
     (Key::Profile, "strict"),
     (Key::DataDir, "holdfast-data"),
     (Key::ClientCertAuth, "true"),
@@ -31,7 +31,7 @@ const QUICK_START: [(Key, &str); 3] = [
 #[expect(clippy::too_many_lines, reason = "one line for each setting")]
 pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
     let settings = &mut settings;
-    let standing_notices = settings.standing_notices()?;
+    let support_notices = settings.support_notices()?;
     let quick_start = settings.is_quick_start();
     derive_defaults(settings, quick_start)?;
     let profile = match settings.text(Key::Profile) {
@@ -133,6 +133,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         audit: audit::build(settings)?,
         fleet: crate::fleet::build(settings)?,
         backup: backup::build(settings)?,
+        is_backup_off: backup::is_off(settings),
         backup_keys: backup::keys(settings)?,
         snapshot_default_only: settings.boolean(Key::SnapshotDefaultOnly)?,
 
@@ -158,7 +159,7 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         by_profile,
         settings: settings.clone(),
     };
-    config.notices.extend(standing_notices);
+    config.notices.extend(support_notices);
     validate::check(&mut config)?;
     Ok(config)
 }
@@ -166,12 +167,12 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
 /// Derives the defaults that depend on other settings.
 fn derive_defaults(settings: &mut Settings, quick_start: bool) -> Result<(), ConfigError> {
     if quick_start {
-        for (key, value) in QUICK_START {
-            settings.derive(key, value.to_owned(), Origin::QuickStart);
+        for (key, value) in QUICK_START_DEFAULTS {
+            settings.set_derived_default(key, value.to_owned(), Origin::QuickStart);
         }
         let url = format!("https://localhost:{}", settings.text(Key::Port));
         for key in [Key::ListenClientUrls, Key::AdvertiseClientUrls] {
-            settings.derive(key, url.clone(), Origin::QuickStart);
+            settings.set_derived_default(key, url.clone(), Origin::QuickStart);
         }
     } else if settings.is_given(Key::Port) {
         return Err(ConfigError::Conflict(
@@ -181,7 +182,7 @@ fn derive_defaults(settings: &mut Settings, quick_start: bool) -> Result<(), Con
         ));
     } else if settings.origin(Key::DataDir) != Origin::Image {
         let data_dir = format!("{}.etcd", settings.text(Key::Name));
-        settings.derive(Key::DataDir, data_dir, Origin::Default);
+        settings.set_derived_default(Key::DataDir, data_dir, Origin::Default);
     }
     // As in etcd, a member without `--initial-cluster` bootstraps a single-member cluster, unless
     // the members are discovered.
@@ -192,7 +193,7 @@ fn derive_defaults(settings: &mut Settings, quick_start: bool) -> Result<(), Con
     } else {
         Vec::new()
     };
-    settings.derive(Key::InitialCluster, cluster.join(","), Origin::Default);
+    settings.set_derived_default(Key::InitialCluster, cluster.join(","), Origin::Default);
     Ok(())
 }
 
@@ -204,22 +205,21 @@ fn name(settings: &Settings) -> Result<String, ConfigError> {
     }
 }
 
-/// Returns a timeout for connections between members. It is never shorter than the leader's normal
-/// pauses.
+/// Returns a timeout for connections between members, raised to at least two heartbeat intervals.
 fn raft_timeout(
     settings: &mut Settings,
     key: Key,
     heartbeat: Duration,
 ) -> Result<Duration, ConfigError> {
     let time = settings.time_or_default(key)?;
-    let least = heartbeat * HEARTBEATS_PER_RAFT_TIMEOUT;
-    if time < least && settings.is_given(key) {
-        settings.notice(format!(
-            "--{} ({time:?}) is raised to {HEARTBEATS_PER_RAFT_TIMEOUT} heartbeat intervals ({least:?})",
+    let min_timeout = heartbeat * HEARTBEATS_PER_RAFT_TIMEOUT;
+    if time < min_timeout && settings.is_given(key) {
+        settings.add_notice(format!(
+            "--{} ({time:?}) is raised to {HEARTBEATS_PER_RAFT_TIMEOUT} heartbeat intervals ({min_timeout:?})",
             key.row().name
         ));
     }
-    Ok(time.max(least))
+    Ok(time.max(min_timeout))
 }
 
 fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, ConfigError> {
@@ -237,6 +237,7 @@ fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, ConfigError> {
             _ => Err(invalid("the number cannot be negative".to_owned())),
         };
     }
+    // As in etcd, a number without a unit means hours.
     let hours = text
         .bytes()
         .all(|b| b.is_ascii_digit())
@@ -270,24 +271,26 @@ fn auth_token(settings: &Settings) -> Result<String, ConfigError> {
 /// precedence wins; within one source, the feature gate wins.
 fn feature_gates(settings: &Settings) -> Result<FeatureGates, ConfigError> {
     let text = settings.text(Key::FeatureGates);
-    let gates_layer = settings.origin(Key::FeatureGates).layer();
+    let gates_precedence = settings.origin(Key::FeatureGates).precedence();
     let mut gates = FeatureGates::default();
-    let mut stronger = Vec::new();
+    let mut overrides = Vec::new();
+    // Apply the older flags first, then `--feature-gates`, and then once more those older flags
+    // whose source has the higher precedence.
     for key in Key::ALL {
-        let (Standing::Gate(feature), Some(given)) = (key.row().standing, settings.given(*key))
+        let (Support::Gate(feature), Some(given)) = (key.row().support, settings.given(*key))
         else {
             continue;
         };
         let on = settings.boolean(*key)?;
-        if given.origin.layer() > gates_layer {
-            stronger.push((feature, on));
+        if given.origin.precedence() > gates_precedence {
+            overrides.push((feature, on));
         }
         gates.set(feature, on);
     }
     gates
         .merge(text)
         .map_err(|reason| settings.invalid(Key::FeatureGates, reason))?;
-    for (feature, on) in stronger {
+    for (feature, on) in overrides {
         gates.set(feature, on);
     }
     Ok(gates)

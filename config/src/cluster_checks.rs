@@ -7,7 +7,7 @@ use crate::feature::Feature;
 use crate::origin::Origin;
 use crate::profile::Profile;
 use crate::table::Key;
-use crate::url::{Host, ListenUrl, Place};
+use crate::url::{Host, ListenUrl, UrlEndpoint};
 use std::net::IpAddr;
 
 impl Config {
@@ -39,6 +39,69 @@ impl Config {
         Ok(own)
     }
 
+    /// Checks that the settings agree with a restored data directory, which was made for the member
+    /// `name` of a cluster with the members `restored`.
+    ///
+    /// A member with data normally ignores the bootstrap settings. Without this check, three
+    /// members that were each restored as a single-member cluster would start as three separate
+    /// clusters.
+    ///
+    /// # Errors
+    ///
+    /// The name or the members differ.
+    pub fn check_restored(
+        &self,
+        name: &str,
+        restored: &[InitialMember],
+    ) -> Result<(), ConfigError> {
+        let source = member_source(&self.settings);
+        let is_alone = restored.len() == 1;
+        let covers = |all: &[InitialMember], member: &InitialMember| {
+            all.iter().any(|other| {
+                let has = |url| other.peer_urls.iter().any(|own| own.is_same_endpoint(url));
+                // The peer URLs of a single member do not matter, because no peer connects to them.
+                other.name == member.name && (is_alone || member.peer_urls.iter().all(has))
+            })
+        };
+        let listed = &self.initial_cluster;
+        // `key` is the setting to blame. Discovery implies several members, and an explicit list
+        // must equal the restored one. Without either, a single restored member must not be set to
+        // join an existing cluster.
+        let (key, agrees) = if name != self.name {
+            (Key::Name, false)
+        } else if source != Key::InitialCluster {
+            (source, !is_alone)
+        } else if self.settings.is_given(source) {
+            let has_all = restored.iter().all(|member| covers(listed, member));
+            (
+                source,
+                has_all && listed.iter().all(|member| covers(restored, member)),
+            )
+        } else {
+            (
+                Key::InitialClusterState,
+                !is_alone || self.initial_cluster_state == ClusterState::New,
+            )
+        };
+        if agrees {
+            return Ok(());
+        }
+        let members = restored.iter().flat_map(|member| {
+            member
+                .peer_urls
+                .iter()
+                .map(|url| format!("{}={url}", member.name))
+        });
+        Err(ConfigError::Conflict(format!(
+            "{} was restored for member {name} of the cluster {}, which contradicts {} with the value {:?}. \
+             Correct that setting, or empty the directory and restore again with this member's --env-file or --config-file",
+            self.data_dir.display(),
+            members.collect::<Vec<_>>().join(","),
+            self.describe_setting(key),
+            self.settings.text(key),
+        )))
+    }
+
     /// Checks the requirements for creating a data directory, and returns this member's entry.
     /// [`crate::load`] cannot do it, since it does not know whether data exists. `members` are from
     /// [`Config::initial_cluster`], or were discovered.
@@ -59,13 +122,13 @@ impl Config {
     ) -> Result<&'m InitialMember, ConfigError> {
         let source = member_source(&self.settings);
         let is_discovered = source != Key::InitialCluster;
-        let named = |key: Key| self.named(key);
+        let describe_setting = |key: Key| self.describe_setting(key);
         let Some(own) = members.iter().find(|member| member.name == self.name) else {
             return Err(ConfigError::Conflict(format!(
                 "{} has no member called {:?}, the value of this member's {}",
-                named(source),
+                describe_setting(source),
                 self.name,
-                named(Key::Name),
+                describe_setting(Key::Name),
             )));
         };
         // Discovery matches this member by address, so its URLs in DNS may have other names. For a
@@ -73,13 +136,14 @@ impl Config {
         if !is_discovered && self.initial_cluster_state == ClusterState::New {
             self.check_advertised(own)?;
         }
+        // A new cluster of one member has no peer connections to check.
         if members.len() == 1 && self.initial_cluster_state == ClusterState::New {
             return Ok(own);
         }
         if members.len() == 1 {
             return Err(ConfigError::Conflict(format!(
                 "{} names no other member, so that there is no cluster to join",
-                named(source)
+                describe_setting(source)
             )));
         }
         self.check_peer_urls(members.iter().flat_map(|member| &member.peer_urls))?;
@@ -95,7 +159,7 @@ impl Config {
         &self,
         urls: impl Iterator<Item = &'u ListenUrl> + Clone,
     ) -> Result<(), ConfigError> {
-        let source = self.named(member_source(&self.settings));
+        let source = self.describe_setting(member_source(&self.settings));
         if self.for_profile(self.profile).listen_peer_urls.is_empty() {
             return Err(ConfigError::Conflict(format!(
                 "--{} is needed, because {source} names other members, which must be able to connect to this member",
@@ -111,7 +175,7 @@ impl Config {
     }
 
     /// A setting with its origin, for messages.
-    fn named(&self, key: Key) -> String {
+    fn describe_setting(&self, key: Key) -> String {
         format!("--{} ({})", key.row().name, self.settings.origin(key))
     }
 
@@ -123,8 +187,8 @@ impl Config {
             return None;
         }
         let mut urls = self.initial_advertise_peer_urls.iter();
-        urls.find_map(|url| match &url.place {
-            Place::Tcp {
+        urls.find_map(|url| match &url.endpoint {
+            UrlEndpoint::Tcp {
                 host: Host::Ip(ip), ..
             } if !ip.is_loopback() && !ip.is_unspecified() => Some(*ip),
             _ => None,
@@ -159,11 +223,11 @@ impl Config {
 
     fn check_peer_url(&self, profile: Profile, url: &ListenUrl) -> Result<(), ConfigError> {
         let tls = &self.peer_tls;
-        let certified = tls.certificate.is_some() && tls.trusted_ca_file.is_some();
+        let has_certificates = tls.certificate.is_some() && tls.trusted_ca_file.is_some();
         let local_plaintext = url.is_local() && self.allow_plaintext;
-        let refused = |fault| Err(ConfigError::Conflict(format!("peer URL {url}: {fault}")));
+        let refused = |reason| Err(ConfigError::Conflict(format!("peer URL {url}: {reason}")));
         match profile {
-            Profile::Strict if url.is_tls() && !certified => refused(format!(
+            Profile::Strict if url.is_tls() && !has_certificates => refused(format!(
                 "profile strict needs certificates between members: give {STRICT_FILES}"
             )),
             Profile::Strict if !url.is_tls() && !local_plaintext => refused(format!(
@@ -258,7 +322,7 @@ impl Config {
             (tls.trusted_ca_file.is_some(), "--trusted-ca-file"),
             (tls.client_cert_auth, "--client-cert-auth"),
         ];
-        let missing = needed.into_iter().filter(|(is_there, _)| !is_there);
+        let missing = needed.into_iter().filter(|(is_present, _)| !is_present);
         missing.map(|(_, flag)| flag).collect()
     }
 }

@@ -7,7 +7,7 @@ use holdfast_terminal::nearest;
 use crate::error::ConfigError;
 use crate::help::Help;
 use crate::settings::Settings;
-use crate::table::{Key, Standing};
+use crate::table::{Key, Support};
 use crate::value::parse_bool;
 
 /// The parsed command line.
@@ -21,6 +21,7 @@ pub(crate) enum CommandLine {
 #[derive(Debug)]
 pub(crate) struct Flag {
     pub(crate) key: Key,
+    /// The flag's name in an older etcd release, if that name was used.
     older: Option<&'static str>,
     pub(crate) value: String,
 }
@@ -78,8 +79,13 @@ impl CommandLine {
 pub(crate) fn apply(flags: &[Flag], settings: &mut Settings) -> Result<(), ConfigError> {
     for Flag { key, older, value } in flags {
         let row = key.row();
-        if *key == Key::Port || !matches!(row.standing, Standing::Command { .. }) {
-            settings.offer(*key, *older, value, Origin::Flag(older.unwrap_or(row.name)))?;
+        if *key == Key::Port || !matches!(row.support, Support::Command { .. }) {
+            settings.set_from_source(
+                *key,
+                *older,
+                value,
+                Origin::Flag(older.unwrap_or(row.name)),
+            )?;
         }
     }
     Ok(())

@@ -69,7 +69,7 @@ pub struct Config {
     pub memory_budget_bytes: u64,
     /// Size in bytes of the cache for recently used values.
     pub value_cache_bytes: u64,
-    /// Its size while many single keys are read, if that is larger.
+    /// The size in bytes to which that cache may grow while many single keys are read.
     pub value_cache_max_bytes: u64,
 
     /// Name of this member: 1 to 255 bytes, without control characters.
@@ -179,6 +179,8 @@ pub struct Config {
     pub fleet: Option<FleetConfig>,
     /// The continuous backup, if there is one.
     pub backup: Option<BackupConfig>,
+    /// Whether `--backup-url=off` confirms that an earlier continuous backup has ended.
+    pub is_backup_off: bool,
     /// The keys of backups. The first encrypts, and all decrypt.
     pub backup_keys: Vec<crate::KeySource>,
     /// Whether a snapshot of `default` leaves the other tenants out.
@@ -229,7 +231,14 @@ impl Config {
         print::values(&self.settings, &self.notices)
     }
 
-    /// Whether a snapshot of `default` is refused if there are other tenants.
+    /// The variables of `--env-file` that configure object stores and key services.
+    #[must_use]
+    pub fn service_variables(&self) -> &[(String, Secret)] {
+        &self.settings.service_variables
+    }
+
+    /// Whether a snapshot of `default` would have to include other tenants, but no backup key
+    /// exists to encrypt them. Such a snapshot is refused if there are other tenants.
     pub fn lacks_backup_key(&self) -> bool {
         self.backup_keys.is_empty() && !self.snapshot_default_only
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 const MAX_TOKEN_BYTES: usize = 255;
 
 /// The settings that have an effect only together with token and endpoints.
-const DEPENDENT: [Key; 11] = [
+const DEPENDENT_SETTINGS: [Key; 11] = [
     Key::DiscoveryDialTimeout,
     Key::DiscoveryRequestTimeout,
     Key::DiscoveryKeepaliveTime,
@@ -28,7 +28,8 @@ const DEPENDENT: [Key; 11] = [
 /// Another cluster, at which the members of a new cluster register.
 #[derive(Debug, Clone)]
 pub struct DiscoveryService {
-    /// Names the new cluster at the service. Whoever knows it can register a member.
+    /// Names the new cluster at the service. It is secret, because it suffices to register a
+    /// member.
     pub token: Secret,
     /// The client endpoints of the service, as given; not empty.
     pub endpoints: Vec<String>,
@@ -62,10 +63,13 @@ pub(crate) fn is_used(settings: &Settings) -> bool {
 pub(crate) fn build(settings: &mut Settings) -> Result<Option<DiscoveryService>, ConfigError> {
     let token = settings.secret(Key::DiscoveryToken);
     if token.is_some() != is_used(settings) {
-        return Err(together(Key::DiscoveryToken, Key::DiscoveryEndpoints));
+        return Err(must_be_given_together(
+            Key::DiscoveryToken,
+            Key::DiscoveryEndpoints,
+        ));
     }
     let Some(token) = token else {
-        for key in DEPENDENT {
+        for key in DEPENDENT_SETTINGS {
             note_no_effect(settings, key, "--discovery-endpoints is not given");
         }
         return Ok(None);
@@ -96,16 +100,17 @@ pub(crate) fn build(settings: &mut Settings) -> Result<Option<DiscoveryService>,
 
 fn note_no_effect(settings: &mut Settings, key: Key, reason: &str) {
     if settings.is_given(key) && settings.text(key) != key.row().default {
-        settings.notice(format!("--{} has no effect: {reason}", key.row().name));
+        settings.add_notice(format!("--{} has no effect: {reason}", key.row().name));
     }
 }
 
-fn together(one: Key, other: Key) -> ConfigError {
+fn must_be_given_together(one: Key, other: Key) -> ConfigError {
     let (one, other) = (one.row().name, other.row().name);
     ConfigError::Conflict(format!("--{one} and --{other} must be given together"))
 }
 
-/// etcd normalizes its keys like file paths. A token that this would change names other keys there.
+/// Refuses a token that etcd would change: etcd normalizes the discovery keys like file paths, and
+/// would then use other keys than this member.
 fn check_token(token: &str) -> Result<(), String> {
     if token.len() > MAX_TOKEN_BYTES || token.chars().any(char::is_control) {
         Err(format!(
@@ -136,10 +141,11 @@ fn certificate(settings: &Settings) -> Result<Option<CertificateFiles>, ConfigEr
             cert_file,
             key_file,
         })),
-        _ => Err(together(cert, key)),
+        _ => Err(must_be_given_together(cert, key)),
     }
 }
 
+/// User name and password, from their two flags or from `--discovery-user=name:password`.
 fn login(settings: &Settings) -> Result<Option<(String, Secret)>, ConfigError> {
     let (user, password) = (Key::DiscoveryUser, Key::DiscoveryPassword);
     match (settings.secret(user), settings.secret(password)) {
@@ -147,8 +153,8 @@ fn login(settings: &Settings) -> Result<Option<(String, Secret)>, ConfigError> {
         (Some(name), Some(password)) => Ok(Some((name.expose().to_owned(), password))),
         (Some(both), None) => match both.expose().split_once(':') {
             Some((name, password)) => Ok(Some((name.to_owned(), Secret::new(password)))),
-            None => Err(together(user, password)),
+            None => Err(must_be_given_together(user, password)),
         },
-        (None, Some(_)) => Err(together(user, password)),
+        (None, Some(_)) => Err(must_be_given_together(user, password)),
     }
 }

@@ -10,13 +10,14 @@ use crate::table::Key;
 /// What protects the keyring of the data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EncryptionConfig {
-    /// The root keys. The first wraps, and all unwrap. Empty for an unencrypted directory.
+    /// The root keys. The first one encrypts the keyring, and any of them may decrypt it. Empty for
+    /// an unencrypted directory.
     pub keys: Vec<KeySource>,
     /// The public half of a key that also opens the keyring.
     pub recovery_key_file: Option<PathBuf>,
 }
 
-/// The quick start creates a root key if none is given.
+/// Parses the settings. The quick start needs no root key here, because it creates one.
 pub(crate) fn build(
     settings: &Settings,
     quick_start: bool,

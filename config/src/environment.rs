@@ -9,18 +9,29 @@ use holdfast_terminal::nearest;
 
 use crate::error::ConfigError;
 use crate::settings::Settings;
-use crate::table::{Key, ROWS, Standing};
+use crate::table::{Key, ROWS, Support};
 
 /// The variables with one of the prefixes.
 #[derive(Debug, Default)]
 pub(crate) struct Variables {
-    /// Known settings, ordered by name, so that the result does not depend on the order of the
-    /// environment.
+    /// For each known variable: its setting, the setting's older name if the variable uses that,
+    /// and its value. Ordered by name, so that the order of the environment does not matter.
     known: BTreeMap<String, (Key, Option<&'static str>, String)>,
     unknown: Vec<String>,
 }
 
 impl Variables {
+    /// The variables that would be settings with the other prefix, such as `ETCD_BACKUP_URL` for
+    /// `HOLDFAST_BACKUP_URL`, each with that setting.
+    pub(crate) fn with_wrong_prefix(&self) -> Vec<(String, Key)> {
+        let by_name = by_name();
+        let found = self.unknown.iter().filter_map(|name| {
+            let (key, _) = by_name.get(&with_other_prefix(name)?)?;
+            matches!(key.row().support, Support::Applies).then(|| (name.clone(), *key))
+        });
+        found.collect()
+    }
+
     pub(crate) fn value(&self, key: Key) -> Option<&str> {
         self.known
             .values()
@@ -66,20 +77,39 @@ pub(crate) fn read(
 pub(crate) fn apply(variables: Variables, settings: &mut Settings) -> Result<(), ConfigError> {
     let by_name = by_name();
     for name in variables.unknown {
-        let meant = other_family(&name).filter(|other| by_name.contains_key(other));
-        let nearest =
-            meant.unwrap_or_else(|| nearest(&name, by_name.keys().map(String::as_str)).to_owned());
+        let intended = with_other_prefix(&name).filter(|other| by_name.contains_key(other));
+        let nearest = intended
+            .unwrap_or_else(|| nearest(&name, by_name.keys().map(String::as_str)).to_owned());
         let name = name.escape_debug();
-        settings.notice(format!("the environment variable {name} is not a setting and was ignored; the nearest known one is {nearest}"));
+        settings.add_notice(format!("the environment variable {name} is not a setting and was ignored; the nearest known one is {nearest}"));
     }
     for (name, (key, older, value)) in variables.known {
-        if !matches!(key.row().standing, Standing::Command { .. }) {
-            settings.offer(key, older, &value, Origin::Environment(name))?;
+        if !matches!(key.row().support, Support::Command { .. }) {
+            settings.set_from_source(key, older, &value, Origin::Environment(name))?;
         }
     }
     Ok(())
 }
 
+/// In profile `strict`, refuses a variable with the wrong prefix unless its setting is given
+/// otherwise, because the setting would be silently missing. Profile `etcd` only warns: an
+/// environment made for etcd may have `ETCD_BACKUP_INTERVAL` for its own scripts.
+pub(crate) fn refuse_wrong_prefix(
+    variables: &[(String, Key)],
+    settings: &Settings,
+) -> Result<(), ConfigError> {
+    match variables.iter().find(|(_, key)| !settings.is_given(*key)) {
+        Some((name, _)) if settings.text(Key::Profile) == "strict" => {
+            Err(ConfigError::Conflict(format!(
+                "the environment variable {name} is not a setting: rename it to {}, or remove it",
+                with_other_prefix(name).unwrap_or_default()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The setting of each known variable, with the setting's older name if the variable uses that.
 fn by_name() -> BTreeMap<String, (Key, Option<&'static str>)> {
     let variables = Key::ALL
         .iter()
@@ -89,7 +119,7 @@ fn by_name() -> BTreeMap<String, (Key, Option<&'static str>)> {
 }
 
 /// The same name with the other prefix.
-fn other_family(name: &str) -> Option<String> {
+fn with_other_prefix(name: &str) -> Option<String> {
     match name.strip_prefix("HOLDFAST_") {
         Some(rest) => Some(format!("ETCD_{rest}")),
         None => name

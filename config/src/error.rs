@@ -60,6 +60,14 @@ pub enum ConfigError {
         /// The cause.
         source: io::Error,
     },
+    /// The file of `--env-file` could not be read.
+    #[error("cannot read the settings in {}: {source}; name another file with --env-file=FILE, or none with --env-file=", path.display())]
+    ReadEnvFile {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
     /// The configuration file is malformed.
     #[error("configuration file {}: {reason}", path.display())]
     MalformedFile {

@@ -88,7 +88,7 @@ impl Feature {
     }
 
     /// Why the feature has no effect here; `None` if it has one.
-    pub(crate) fn idle_reason(self) -> Option<&'static str> {
+    pub(crate) fn no_effect_reason(self) -> Option<&'static str> {
         match self {
             Self::CompactHashCheck | Self::InitialCorruptCheck | Self::SetMemberLocalAddr => None,
             Self::FastLeaseKeepAlive => Some("leases are always renewed in memory"),
@@ -151,11 +151,11 @@ impl FeatureGates {
     }
 
     /// Features that were changed from their default but have no effect, with the reason.
-    pub(crate) fn idle(&self) -> impl Iterator<Item = (Feature, &'static str)> {
+    pub(crate) fn without_effect(&self) -> impl Iterator<Item = (Feature, &'static str)> {
         let changed =
             |feature: &Feature| self.enabled(*feature) != FeatureGates::default().enabled(*feature);
         let features = Feature::ALL.into_iter().filter(changed);
-        features.filter_map(|feature| Some((feature, feature.idle_reason()?)))
+        features.filter_map(|feature| Some((feature, feature.no_effect_reason()?)))
     }
 
     pub(crate) fn set(&mut self, feature: Feature, on: bool) {
@@ -227,9 +227,12 @@ mod tests {
             ]
         );
         assert_eq!(gates.iter().count(), 11);
-        let idle: Vec<_> = gates.idle().map(|(feature, _)| feature.name()).collect();
+        let without_effect: Vec<_> = gates
+            .without_effect()
+            .map(|(feature, _)| feature.name())
+            .collect();
         assert_eq!(
-            idle,
+            without_effect,
             [
                 "FastLeaseKeepAlive",
                 "LeaseCheckpointPersist",

@@ -11,7 +11,7 @@ use holdfast_terminal::nearest;
 
 use crate::error::ConfigError;
 use crate::settings::Settings;
-use crate::table::{Key, Kind, ROWS, Row};
+use crate::table::{Key, ROWS, Row, ValueKind};
 use node::Node;
 
 /// Maximum file size. A configuration has a few KiB; do not parse anything much larger.
@@ -43,7 +43,7 @@ pub(crate) fn apply(path: &Path, bytes: &[u8], settings: &mut Settings) -> Resul
 
     for (name, node) in flat {
         let Some((file_key, (key, older))) = known.get_key_value(name.as_str()) else {
-            return Err(misplaced(&name).map_or_else(
+            return Err(misplaced_flag_hint(&name).map_or_else(
                 || ConfigError::UnknownKey {
                     path: path.to_owned(),
                     nearest: nearest(&name, known.keys().copied()).to_owned(),
@@ -57,7 +57,7 @@ pub(crate) fn apply(path: &Path, bytes: &[u8], settings: &mut Settings) -> Resul
         else {
             continue;
         };
-        settings.offer(
+        settings.set_from_source(
             *key,
             *older,
             &value,
@@ -102,7 +102,7 @@ fn value(row: &Row, node: Node) -> Result<Option<String>, &'static str> {
         (_, Node::Null) => return Ok(None),
         // etcd's configuration file has durations as integer nanoseconds.
         (
-            Kind::Time(..),
+            ValueKind::Time(..),
             Node::Scalar {
                 text,
                 is_integer: true,
@@ -110,7 +110,11 @@ fn value(row: &Row, node: Node) -> Result<Option<String>, &'static str> {
         ) => format!("{text}ns"),
         (_, Node::Scalar { text, .. }) => text,
         (
-            Kind::List | Kind::ListenUrls | Kind::DialUrls | Kind::PeerListenUrls | Kind::PeerUrls,
+            ValueKind::List
+            | ValueKind::ListenUrls
+            | ValueKind::DialUrls
+            | ValueKind::PeerListenUrls
+            | ValueKind::PeerUrls,
             Node::List(items),
         ) => {
             let items: Option<Vec<_>> = items.into_iter().map(Node::into_scalar).collect();
@@ -134,7 +138,7 @@ fn known_keys() -> KnownKeys {
 }
 
 /// A hint for a name that is a flag but not a valid key at this place.
-fn misplaced(name: &str) -> Option<String> {
+fn misplaced_flag_hint(name: &str) -> Option<String> {
     let (key, _) = Key::by_flag(name)?;
     Some(
         match key

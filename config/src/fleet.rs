@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use crate::error::ConfigError;
 use crate::settings::Settings;
 use crate::table::Key;
-use crate::url::{Host, ListenUrl, Place, Scheme};
+use crate::url::{Host, ListenUrl, Scheme, UrlEndpoint};
 
 /// How this member sends and receives tenants.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) fn build(settings: &Settings) -> Result<Option<FleetConfig>, ConfigEr
     if let Some(missing) = keys.into_iter().find(|key| !is_set(key)) {
         return Err(settings.invalid(given, format!("it needs --{}", missing.row().name)));
     }
-    // Otherwise each client or member could ask for a tenant to be moved to itself.
+    // With a shared CA, any client or member could pose as a cluster and receive a tenant.
     for other in [Key::TrustedCaFile, Key::PeerTrustedCaFile] {
         if settings.path(other) == settings.path(Key::FleetTrustedCaFile) {
             let reason = format!(
@@ -59,7 +59,7 @@ fn listen(settings: &Settings) -> Result<SocketAddr, ConfigError> {
     let [
         ListenUrl {
             scheme: Scheme::Https,
-            place: Place::Tcp { host, port },
+            endpoint: UrlEndpoint::Tcp { host, port },
         },
     ] = urls.as_slice()
     else {

@@ -2,7 +2,7 @@
 
 use holdfast_terminal::{definitions, hanging, wrap};
 
-use crate::table::{Key, Kind, ROWS, Row, Section, Standing};
+use crate::table::{Key, ROWS, Row, Section, Support, ValueKind};
 
 /// Which help text was requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,10 +34,10 @@ const SOURCES: &str = "A setting can be a flag (--x=value, --x value or -x), a v
     called Holdfast. Flags override variables, and variables override the file.";
 
 /// A flag of `--help`, the name of its value, and a description that fits beside them.
-type Summary = (Key, &'static str, &'static str);
+type FlagSummary = (Key, &'static str, &'static str);
 
 #[rustfmt::skip]
-const COMMON: [(&str, &[Summary]); 6] = [
+const COMMON_FLAGS: [(&str, &[FlagSummary]); 6] = [
     ("Member", &[
         (Key::Name, "NAME", "name, unique in the cluster"),
         (Key::DataDir, "DIR", "where the data is stored"),
@@ -67,7 +67,7 @@ const COMMON: [(&str, &[Summary]); 6] = [
         (Key::EncryptionKeys, "SOURCE", "key that encrypts the data directory"),
         (Key::QuotaBackendBytes, "BYTES", "storage per tenant (default 2 GiB)"),
         (Key::AutoCompactionRetention, "TIME", "history to keep"),
-        (Key::BackupUrl, "URL", "continuous backup to file:// or s3://"),
+        (Key::BackupUrl, "URL", "directory or bucket for backups"),
         (Key::BackupKeyFile, "FILE", "key that encrypts the backups"),
     ]),
     ("Logs and metrics", &[
@@ -98,13 +98,17 @@ impl Help {
 }
 
 fn common(width: usize) -> String {
-    let term = |(key, value, _): &Summary| format!("--{} {value}", key.row().name);
-    let summaries = COMMON.iter().flat_map(|(_, summaries)| *summaries);
+    let term = |(key, value, _): &FlagSummary| format!("--{} {value}", key.row().name);
+    let summaries = COMMON_FLAGS.iter().flat_map(|(_, summaries)| *summaries);
     // All groups share their columns.
-    let longest = summaries.map(|one| term(one).len()).max().unwrap_or(0);
+    let longest = summaries
+        .map(|summary| term(summary).len())
+        .max()
+        .unwrap_or(0);
     let mut text = String::new();
-    for (title, summaries) in COMMON {
-        let entry = |one: &Summary| (format!("{:longest$}", term(one)), one.2.to_owned());
+    for (title, summaries) in COMMON_FLAGS {
+        let entry =
+            |summary: &FlagSummary| (format!("{:longest$}", term(summary)), summary.2.to_owned());
         let entries: Vec<_> = summaries.iter().map(entry).collect();
         text.push_str(&format!("\n{title}:\n{}", definitions(&entries, width)));
     }
@@ -121,7 +125,7 @@ fn all(width: usize) -> String {
         text.push_str(&format!("\n{}:\n", section.title()));
         for row in rows_of(section) {
             let flag = match row.kind {
-                Kind::Anything => format!("--{}", row.name),
+                ValueKind::Anything => format!("--{}", row.name),
                 _ => format!("--{} '{}'", row.name, row.default),
             };
             text.push_str(&hanging("  ", &flag, 2, width));
@@ -134,7 +138,7 @@ fn all(width: usize) -> String {
 /// The help of a row, with its choices, its unit, and whether it has an effect.
 fn description(row: &Row) -> String {
     let mut sentences = vec![row.help.to_owned()];
-    if let Kind::Choice(choices) = row.kind {
+    if let ValueKind::Choice(choices) = row.kind {
         let mut shown = choices.to_vec();
         shown.retain(|choice| !choice.is_empty());
         sentences.push(format!("One of {}.", shown.join(", ")));
@@ -145,11 +149,14 @@ fn description(row: &Row) -> String {
     if let Some(strict) = row.strict {
         sentences.push(format!("In profile strict the default is '{strict}'."));
     }
-    match row.standing {
-        Standing::Ignored(why) | Standing::Fixed(_, why) if !why.is_empty() => {
+    if row.is_shared {
+        sentences.push("Must be the same on all members.".to_owned());
+    }
+    match row.support {
+        Support::Ignored(why) | Support::Fixed(_, why) if !why.is_empty() => {
             sentences.push(format!("Accepted, without effect: {why}."));
         }
-        Standing::Refused(_, why) => sentences.push(format!("Not supported: {why}.")),
+        Support::Refused(_, why) => sentences.push(format!("Not supported: {why}.")),
         _ => {}
     }
     sentences.extend(row.older.iter().map(|older| format!("Also --{older}.")));

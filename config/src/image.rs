@@ -1,8 +1,9 @@
 //! The conventions of etcd's container images (docs/operations/install.md, "In place of etcd's
 //! image").
 //!
-//! They apply only in Holdfast's image, and only to a program started as `etcd`. They provide
-//! defaults, so every explicit setting wins.
+//! Deployments of etcd's and Bitnami's images rely on variables such as
+//! `ALLOW_NONE_AUTHENTICATION`, and on fixed paths. Holdfast supports them only in its own image,
+//! and only when started as `etcd`. They provide defaults, so every explicit setting wins.
 
 use crate::origin::Origin;
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use crate::table::Key;
 use crate::url::Scheme;
 
 /// The image sets this variable to `true`.
-const MARKER: &str = "HOLDFAST_IMAGE";
+const IMAGE_VARIABLE: &str = "HOLDFAST_IMAGE";
 const ALLOW_NONE: &str = "ALLOW_NONE_AUTHENTICATION";
 const PASSWORD: &str = "ETCD_ROOT_PASSWORD";
 const PASSWORD_FILE: &str = "ETCD_ROOT_PASSWORD_FILE";
@@ -37,14 +38,15 @@ const URL_SETTINGS: [Key; 5] = [
     Key::InitialAdvertisePeerUrls,
 ];
 
-/// The variables of the conventions, which are not settings.
-pub(crate) struct Image {
+/// The variables of Bitnami's image that were found in the environment.
+pub(crate) struct ImageConventions {
     variables: BTreeMap<String, String>,
-    /// Compose and shells turn an unset variable into an empty one. It still asks for a password.
+    /// A password variable is present but empty, as Compose and shells make it from an unset one.
+    /// The operator still wanted a password, so this alone must not start an open server.
     has_empty_password: bool,
 }
 
-impl Image {
+impl ImageConventions {
     /// Takes the image's variables out of `environment`. Returns nothing if the conventions do not
     /// apply.
     pub(crate) fn detect(
@@ -53,8 +55,8 @@ impl Image {
     ) -> Result<Option<Self>, ConfigError> {
         let is_image = environment
             .iter()
-            .any(|(name, value)| name == MARKER && value == "true");
-        environment.retain(|(name, _)| name != MARKER);
+            .any(|(name, value)| name == IMAGE_VARIABLE && value == "true");
+        environment.retain(|(name, _)| name != IMAGE_VARIABLE);
         if !is_image || !is_etcd {
             return Ok(None);
         }
@@ -92,16 +94,20 @@ impl Image {
         self.refuse_unsupported()?;
         if settings.text(Key::Profile) == "strict" {
             for name in self.variables.keys() {
-                settings.notice(format!("{name} has no effect with --profile=strict"));
+                settings.add_notice(format!("{name} has no effect with --profile=strict"));
             }
             return Ok(());
         }
         let password = self.password(&read_file)?;
-        if password.is_some() || self.says_yes(ALLOW_NONE) {
+        // A password or `ALLOW_NONE_AUTHENTICATION=yes` selects Bitnami's defaults. If the start
+        // looks like one of Bitnami's image but has neither, refuse it rather than run an open
+        // server.
+        if password.is_some() || self.is_enabled(ALLOW_NONE) {
             self.bitnami_defaults(settings, password)?;
         } else if self.variables.contains_key(ALLOW_NONE) || self.has_empty_password
             || is_bare && !settings.is_given(Key::ListenClientUrls)
-            // The variable was lost. Do not start an empty, open cluster beside the real data.
+            // Bitnami's data directory exists, but the variables that select it are missing. Do not
+            // start an empty cluster without authentication beside the real data.
             || !settings.is_given(Key::DataDir) && exists(BITNAMI_DATA_DIR, &read_file)
         {
             return Err(ConfigError::Conflict(format!(
@@ -110,16 +116,16 @@ impl Image {
                  authentication"
             )));
         }
-        permit_written_plaintext(settings)
+        allow_plaintext_for_http_urls(settings)
     }
 
-    fn says_yes(&self, name: &str) -> bool {
+    fn is_enabled(&self, name: &str) -> bool {
         let value = self.variables.get(name).map(|value| value.to_lowercase());
         matches!(value.as_deref(), Some("yes" | "true" | "1"))
     }
 
     fn refuse_unsupported(&self) -> Result<(), ConfigError> {
-        if let Some(name) = RESTORE_SWITCHES.iter().find(|name| self.says_yes(name)) {
+        if let Some(name) = RESTORE_SWITCHES.iter().find(|name| self.is_enabled(name)) {
             return Err(ConfigError::Conflict(format!(
                 "{name} is not supported: run `etcdutl snapshot restore` first, then start without it"
             )));
@@ -150,6 +156,8 @@ impl Image {
         }
     }
 
+    /// Sets the defaults of Bitnami's image: all interfaces, its data directory, and authentication
+    /// if there is a password.
     fn bitnami_defaults(
         &self,
         settings: &mut Settings,
@@ -157,12 +165,12 @@ impl Image {
     ) -> Result<(), ConfigError> {
         let has_tls = settings.is_given(Key::CertFile) || settings.boolean(Key::AutoTls)?;
         let advertised = settings.urls(Key::AdvertiseClientUrls)?;
-        let says_plaintext = self.says_yes(ALLOW_NONE)
+        let requests_plaintext = self.is_enabled(ALLOW_NONE)
             || settings.boolean(Key::AllowPlaintext)?
             || settings.is_given(Key::AdvertiseClientUrls)
                 && advertised.iter().any(|url| url.scheme == Scheme::Http);
-        // A password asks for protection. It does not say that the network may read it.
-        if !has_tls && !says_plaintext && !settings.is_given(Key::ListenClientUrls) {
+        // Setting a password does not imply consent to sending it in plaintext.
+        if !has_tls && !requests_plaintext && !settings.is_given(Key::ListenClientUrls) {
             return Err(ConfigError::Conflict(format!(
                 "{PASSWORD} is set, but clients would send it without TLS: set ETCD_CERT_FILE and \
                  ETCD_KEY_FILE, or accept that with ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379"
@@ -170,12 +178,12 @@ impl Image {
         }
         let scheme = if has_tls { "https" } else { "http" };
         let listen = format!("{scheme}://0.0.0.0:2379");
-        settings.derive(Key::ListenClientUrls, listen, Origin::Image);
+        settings.set_derived_default(Key::ListenClientUrls, listen, Origin::Image);
         let advertise = format!("{scheme}://127.0.0.1:2379");
-        settings.derive(Key::AdvertiseClientUrls, advertise, Origin::Image);
-        settings.derive(Key::DataDir, BITNAMI_DATA_DIR.to_owned(), Origin::Image);
+        settings.set_derived_default(Key::AdvertiseClientUrls, advertise, Origin::Image);
+        settings.set_derived_default(Key::DataDir, BITNAMI_DATA_DIR.to_owned(), Origin::Image);
         if password.is_some() {
-            settings.derive(Key::InitialAuth, "true".to_owned(), Origin::Image);
+            settings.set_derived_default(Key::InitialAuth, "true".to_owned(), Origin::Image);
         }
         settings.root_password = password;
         Ok(())
@@ -197,13 +205,13 @@ fn exists(path: &str, read_file: impl Fn(&Path) -> io::Result<Vec<u8>>) -> bool 
 
 /// A container must listen on an address other than loopback to be reached at all. So an `http://`
 /// URL counts as the request for plaintext.
-fn permit_written_plaintext(settings: &mut Settings) -> Result<(), ConfigError> {
+fn allow_plaintext_for_http_urls(settings: &mut Settings) -> Result<(), ConfigError> {
     for key in URL_SETTINGS {
         for url in settings.urls(key)? {
             if url.scheme == Scheme::Http && !url.is_local() {
-                settings.derive(Key::AllowPlaintext, "true".to_owned(), Origin::Image);
+                settings.set_derived_default(Key::AllowPlaintext, "true".to_owned(), Origin::Image);
                 let name = key.row().name;
-                settings.notice(format!(
+                settings.add_notice(format!(
                     "--{name}: {url} has no TLS, so the network can read and change its traffic"
                 ));
             }

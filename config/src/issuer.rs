@@ -34,13 +34,15 @@ pub struct ExternalIssuerConfig {
     pub roles_claim: Option<String>,
 }
 
-/// What the platform permits the tenants' OpenID Connect issuers.
+/// The platform's limits on the tenants' OpenID Connect issuers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OidcConfig {
-    /// The only origins to which a member connects for them. All have the scheme `https`.
+    /// The only origins from which a member fetches issuers' keys. All have the scheme `https`.
     pub allowed_origins: Vec<url::Origin>,
     /// Further CAs of those origins.
     pub ca_file: Option<PathBuf>,
+    /// How long fetched keys stay in use while fetches fail.
+    pub keys_max_age: Duration,
     /// Maximum time until a token expires. Others are refused.
     pub max_life: Duration,
 }
@@ -48,7 +50,7 @@ pub struct OidcConfig {
 pub(crate) fn oidc(settings: &Settings) -> Result<OidcConfig, ConfigError> {
     let key = Key::OidcAllowedOrigins;
     let origin = |text: String| match url::Url::parse(&text) {
-        // A path or wildcard would suggest a rule that does not exist.
+        // Only whole origins are compared, so refuse a path or wildcard instead of ignoring it.
         Ok(url)
             if url.scheme() == "https"
                 && !text.contains('*')
@@ -69,6 +71,7 @@ pub(crate) fn oidc(settings: &Settings) -> Result<OidcConfig, ConfigError> {
             .map(origin)
             .collect::<Result<_, _>>()?,
         ca_file: settings.path(Key::OidcCaFile),
+        keys_max_age: settings.time(Key::OidcKeysMaxAge)?,
         max_life: settings.time(Key::AuthJwtMaxLife)?,
     })
 }
@@ -84,13 +87,13 @@ pub(crate) fn external(settings: &Settings) -> Result<Option<ExternalIssuerConfi
         ))
     };
     let Some(jwks_file) = settings.path(Key::AuthJwksFile) else {
-        let useless = [
+        let dependent = [
             Key::AuthJwtIssuer,
             Key::AuthJwtAudience,
             Key::AuthJwtUserClaim,
             Key::AuthJwtRolesClaim,
         ];
-        return match useless
+        return match dependent
             .into_iter()
             .find(|key| settings.is_given(*key) && !settings.text(*key).is_empty())
         {

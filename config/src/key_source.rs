@@ -29,7 +29,7 @@ pub struct TransitKey {
     pub mount: String,
     /// The name of the key.
     pub name: String,
-    /// Without it, the token is in `VAULT_TOKEN`.
+    /// The file with the Vault token. Without it, the token is taken from `VAULT_TOKEN`.
     pub token_file: Option<PathBuf>,
     /// Replaces the system's CAs.
     pub ca_file: Option<PathBuf>,
@@ -41,7 +41,7 @@ pub struct TransitKey {
     pub auth_mount: String,
 }
 
-/// What a [`KeySource`] must look like. It omits the input, which may be a misplaced secret.
+/// A [`KeySource`] is malformed. The message omits the input, which may be a misplaced secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct KeySourceError(&'static str);
@@ -64,7 +64,7 @@ impl KeySource {
     }
 }
 
-/// A colon after a slash belongs to a path.
+/// Splits `scheme:rest`. A colon after a slash is part of a path, and ends no scheme.
 fn split_scheme(text: &str) -> Option<(&str, &str)> {
     text.split_once(':')
         .filter(|(scheme, _)| !scheme.contains('/'))

@@ -26,6 +26,7 @@ mod command_line;
 mod config;
 mod discovery_service;
 mod encryption;
+mod env_file;
 mod environment;
 mod error;
 mod feature;
@@ -43,6 +44,7 @@ mod profile_settings;
 mod sandbox;
 mod security;
 mod settings;
+mod shared;
 mod table;
 mod tracing;
 mod url;
@@ -56,6 +58,7 @@ pub use bootstrap::{DiscoverySrv, InitialMember, MAX_MEMBERS};
 pub use config::{AutoCompaction, ClusterState, Config, GrpcKeepalive, MetricsDetail};
 pub use discovery_service::DiscoveryService;
 pub use encryption::EncryptionConfig;
+pub use env_file::{UNIT_DATA_DIR, UNIT_ENV_FILE, unit_has_settings};
 pub use error::ConfigError;
 pub use feature::{Feature, FeatureGates, Stage};
 pub use fleet::FleetConfig;
@@ -70,7 +73,7 @@ pub use sandbox::SandboxConfig;
 pub use security::{CertificateFiles, TlsVersion, TransportSecurity};
 pub use settings::Secret;
 pub use tracing::TracingConfig;
-pub use url::{Host, ListenUrl, Place, Scheme};
+pub use url::{Host, ListenUrl, Scheme, UrlEndpoint};
 pub use value::parse_duration;
 
 use std::ffi::OsString;
@@ -78,7 +81,7 @@ use std::io;
 use std::path::Path;
 
 use command_line::CommandLine;
-use image::Image;
+use image::ImageConventions;
 use settings::Settings;
 use table::Key;
 
@@ -102,8 +105,8 @@ pub enum Outcome {
 /// * `arguments` — the remaining arguments.
 /// * `environment` — all variables (`std::env::vars_os()`). Only `ETCD_*` and `HOLDFAST_*` are
 ///   read, and in the container image `ALLOW_NONE_AUTHENTICATION`.
-/// * `read_file` — reads the file given by `--config-file`. Outside of the container image, it
-///   is called only if there is one.
+/// * `read_file` — reads the files given by `--config-file` and `--env-file`. Outside of the
+///   container image, it is called only if there is one.
 ///
 /// # Errors
 ///
@@ -123,17 +126,30 @@ pub fn load(
         return Ok(Outcome::Version);
     }
     let is_etcd = program.file_name().is_some_and(|name| name == "etcd");
-    let mut environment = environment.into_iter().collect();
-    let image = Image::detect(is_etcd, &mut environment)?;
+    let mut settings = Settings::default();
+    let of_file = match flags.iter().rfind(|flag| flag.key == Key::EnvFile) {
+        Some(flag) if !flag.value.is_empty() => {
+            env_file::read(Path::new(&flag.value), &read_file, &mut settings)?
+        }
+        _ => Vec::new(),
+    };
+    // The process's own variables come last, so they override those of `--env-file`.
+    let mut environment = of_file.into_iter().chain(environment).collect();
+    let image = ImageConventions::detect(is_etcd, &mut environment)?;
     let variables = environment::read(environment)?;
 
-    let mut settings = Settings::default();
     if is_etcd {
-        settings.note_name_etcd();
+        settings.note_started_as_etcd();
     }
-    let mounted = image.as_ref().and_then(|_| Image::config_file(&read_file));
+    let mounted = image
+        .as_ref()
+        .and_then(|_| ImageConventions::config_file(&read_file));
     let path = config_file(&flags, &variables).or(mounted);
-    let is_bare = path.is_none() && flags.iter().all(|flag| flag.key == Key::PrintConfig);
+    let is_bare = path.is_none()
+        && flags
+            .iter()
+            .all(|flag| matches!(flag.key, Key::PrintConfig | Key::EnvFile));
+    // Apply the sources in the order of their precedence: file, environment, flags.
     if let Some(path) = path {
         let path = Path::new(path);
         let bytes = read_file(path).map_err(|source| ConfigError::ReadFile {
@@ -143,11 +159,13 @@ pub fn load(
         settings.note_file();
         file::apply(path, &bytes, &mut settings)?;
     }
+    let with_wrong_prefix = variables.with_wrong_prefix();
     environment::apply(variables, &mut settings)?;
     command_line::apply(&flags, &mut settings)?;
     if let Some(image) = image {
         image.apply(&mut settings, is_bare, &read_file)?;
     }
+    environment::refuse_wrong_prefix(&with_wrong_prefix, &settings)?;
 
     let print = command_line::switch(&flags, Key::PrintConfig)?;
     let config = build::config(settings)?;

@@ -31,7 +31,7 @@ pub enum Origin {
 
 impl Origin {
     /// Precedence of the source. Higher values win.
-    pub(crate) fn layer(&self) -> u8 {
+    pub(crate) fn precedence(&self) -> u8 {
         match self {
             Self::Default
             | Self::QuickStart

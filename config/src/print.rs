@@ -3,12 +3,12 @@
 use std::fmt::Write;
 
 use crate::settings::Settings;
-use crate::table::{Key, Standing};
+use crate::table::{Key, Support};
 
 /// All effective values, and all given values, each with its origin.
 pub(crate) fn values(settings: &Settings, notices: &[String]) -> String {
     let shown =
-        |key: &&Key| settings.is_given(**key) || matches!(key.row().standing, Standing::Applies);
+        |key: &&Key| settings.is_given(**key) || matches!(key.row().support, Support::Applies);
     let rows: Vec<_> = Key::ALL
         .iter()
         .filter(shown)

@@ -49,7 +49,7 @@ pub(crate) struct ByProfile {
 /// Evaluates the settings with the defaults of each profile. Afterwards, the defaults of `profile`
 /// are active.
 pub(crate) fn build(settings: &mut Settings, profile: Profile) -> Result<ByProfile, ConfigError> {
-    let mut under = |profile| {
+    let mut build_for = |profile| {
         settings.use_profile(profile);
         Ok::<_, ConfigError>(ProfileSettings {
             cors: match profile == Profile::Strict && settings.list(Key::Cors).is_empty() {
@@ -70,7 +70,7 @@ pub(crate) fn build(settings: &mut Settings, profile: Profile) -> Result<ByProfi
             corrupt_check_time: settings.time_or_never(Key::CorruptCheckTime)?,
         })
     };
-    let (strict, etcd) = (under(Profile::Strict)?, under(Profile::Etcd)?);
+    let (strict, etcd) = (build_for(Profile::Strict)?, build_for(Profile::Etcd)?);
     settings.use_profile(profile);
     Ok(ByProfile { strict, etcd })
 }

@@ -52,7 +52,7 @@ pub(crate) fn build(settings: &Settings) -> Result<Option<SandboxConfig>, Config
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::{Kind, Standing};
+    use crate::table::{Support, ValueKind};
 
     /// `Config::input_files` or the server's `sandbox/rules.rs` has code for these.
     const WITH_OWN_RULE: &str = "audit-log auth-token backup-key backup-key-file backup-url \
@@ -74,8 +74,10 @@ mod tests {
     fn every_setting_that_could_name_a_file_is_known_to_the_sandbox() {
         for key in Key::ALL.iter().filter(|key| !INPUT_FILES.contains(key)) {
             let row = key.row();
-            if matches!(row.kind, Kind::Text | Kind::List | Kind::ListenUrls)
-                && matches!(row.standing, Standing::Applies)
+            if matches!(
+                row.kind,
+                ValueKind::Text | ValueKind::List | ValueKind::ListenUrls
+            ) && matches!(row.support, Support::Applies)
             {
                 let mut known = WITH_OWN_RULE.split(' ').chain(WITHOUT_FILES.split(' '));
                 assert!(

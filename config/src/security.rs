@@ -76,7 +76,7 @@ pub enum TlsVersion {
 }
 
 /// The settings for clients or for members.
-struct Side {
+struct TlsSettingKeys {
     certificate: (Key, Key),
     outgoing: Option<(Key, Key)>,
     client_cert_auth: Key,
@@ -88,7 +88,7 @@ struct Side {
     auto_tls: Key,
 }
 
-const CLIENT: Side = Side {
+const CLIENT: TlsSettingKeys = TlsSettingKeys {
     certificate: (Key::CertFile, Key::CertKeyFile),
     outgoing: None,
     client_cert_auth: Key::ClientCertAuth,
@@ -100,7 +100,7 @@ const CLIENT: Side = Side {
     auto_tls: Key::AutoTls,
 };
 
-const PEER: Side = Side {
+const PEER: TlsSettingKeys = TlsSettingKeys {
     certificate: (Key::PeerCertFile, Key::PeerCertKeyFile),
     outgoing: Some((Key::PeerClientCertFile, Key::PeerClientKeyFile)),
     client_cert_auth: Key::PeerClientCertAuth,
@@ -122,8 +122,8 @@ pub(crate) fn build(
 ) -> Result<(TransportSecurity, TransportSecurity), ConfigError> {
     let (min_version, max_version) = versions(settings)?;
     let suites = cipher_suites(settings, min_version, max_version)?;
-    let mut client = side(settings, &CLIENT, quick_start)?;
-    let mut peer = side(settings, &PEER, quick_start)?;
+    let mut client = build_side(settings, &CLIENT, quick_start)?;
+    let mut peer = build_side(settings, &PEER, quick_start)?;
     for tls in [&mut client, &mut peer] {
         tls.min_version = min_version;
         tls.max_version = max_version;
@@ -132,16 +132,18 @@ pub(crate) fn build(
     Ok((client, peer))
 }
 
-fn side(
+/// Builds the settings for clients or for members. [`build`] fills in the versions and cipher
+/// suites, which both share.
+fn build_side(
     settings: &Settings,
-    keys: &Side,
+    keys: &TlsSettingKeys,
     quick_start: bool,
 ) -> Result<TransportSecurity, ConfigError> {
     let tls = TransportSecurity {
-        certificate: pair(settings, keys.certificate)?,
+        certificate: certificate_files(settings, keys.certificate)?,
         outgoing_certificate: keys
             .outgoing
-            .map(|keys| pair(settings, keys))
+            .map(|keys| certificate_files(settings, keys))
             .transpose()?
             .flatten(),
         client_cert_auth: settings.boolean(keys.client_cert_auth)?,
@@ -161,13 +163,13 @@ fn side(
     };
     if tls.trusted_ca_file.is_none() && !quick_start {
         let ca = keys.trusted_ca_file.row().name;
-        let useless = [
+        let dependent = [
             (tls.client_cert_auth, keys.client_cert_auth),
             (tls.crl_file.is_some(), keys.crl_file),
             (!tls.allowed_cn.is_empty(), keys.allowed_cn),
             (!tls.allowed_hostname.is_empty(), keys.allowed_hostname),
         ];
-        if let Some((_, key)) = useless.into_iter().find(|(is_set, _)| *is_set) {
+        if let Some((_, key)) = dependent.into_iter().find(|(is_set, _)| *is_set) {
             return Err(ConfigError::Conflict(format!(
                 "--{} ({}) needs --{ca}: without a CA no certificate can be verified",
                 key.row().name,
@@ -184,7 +186,7 @@ fn side(
     Ok(tls)
 }
 
-fn pair(
+fn certificate_files(
     settings: &Settings,
     (cert, key): (Key, Key),
 ) -> Result<Option<CertificateFiles>, ConfigError> {
@@ -224,7 +226,7 @@ fn versions(settings: &mut Settings) -> Result<(TlsVersion, TlsVersion), ConfigE
         .flatten();
     let min = given_min.unwrap_or(max);
     if given_min.is_none() && max == TlsVersion::Tls12 {
-        settings.derive(
+        settings.set_derived_default(
             Key::TlsMinVersion,
             "TLS1.2".to_owned(),
             settings.origin(Key::TlsMaxVersion),
@@ -239,7 +241,7 @@ fn versions(settings: &mut Settings) -> Result<(TlsVersion, TlsVersion), ConfigE
 }
 
 /// The offered TLS 1.2 cipher suites. All have forward secrecy and authenticated encryption.
-const SOUND_SUITES: [&str; 6] = [
+const SECURE_SUITES: [&str; 6] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
     "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
@@ -250,7 +252,7 @@ const SOUND_SUITES: [&str; 6] = [
 
 /// Cipher suites that etcd accepts but that are not offered here: no forward secrecy, CBC, RC4 or
 /// 3DES.
-const UNSOUND_SUITES: [&str; 16] = [
+const INSECURE_SUITES: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -276,33 +278,34 @@ const TLS13_SUITES: [&str; 3] = [
     "TLS_CHACHA20_POLY1305_SHA256",
 ];
 
+/// The secure TLS 1.2 suites among those of `--cipher-suites`; empty for no restriction.
 fn cipher_suites(
     settings: &mut Settings,
     min: TlsVersion,
     max: TlsVersion,
 ) -> Result<Vec<&'static str>, ConfigError> {
     let names = settings.list(Key::CipherSuites);
-    let mut sound = Vec::new();
+    let mut secure = Vec::new();
     for given in &names {
         // Go's older name of the ChaCha20 suites.
         let legacy = given
             .ends_with("_CHACHA20_POLY1305")
             .then(|| format!("{given}_SHA256"));
         let name = legacy.as_deref().unwrap_or(given);
-        if let Some(suite) = SOUND_SUITES.iter().find(|suite| **suite == name) {
-            sound.push(*suite);
-        } else if UNSOUND_SUITES.contains(&name) {
-            settings.notice(format!(
+        if let Some(suite) = SECURE_SUITES.iter().find(|suite| **suite == name) {
+            secure.push(*suite);
+        } else if INSECURE_SUITES.contains(&name) {
+            settings.add_notice(format!(
                 "--cipher-suites: {name} is insecure and will not be offered"
             ));
         } else if TLS13_SUITES.contains(&name) {
-            settings.notice(format!(
+            settings.add_notice(format!(
                 "--cipher-suites: {name} has no effect: the suites of TLS 1.3 are always enabled"
             ));
         } else {
-            let known = SOUND_SUITES
+            let known = SECURE_SUITES
                 .into_iter()
-                .chain(UNSOUND_SUITES)
+                .chain(INSECURE_SUITES)
                 .chain(TLS13_SUITES);
             let reason = format!(
                 "unknown cipher suite {name:?}; the nearest known one is {}",
@@ -311,6 +314,8 @@ fn cipher_suites(
             return Err(settings.invalid(Key::CipherSuites, reason));
         }
     }
+    // A choice of suites has no effect with TLS 1.3 alone. That is an error if the operator has set
+    // this minimum version, and only a notice if it is the default.
     if names.is_empty() || min == TlsVersion::Tls13 {
         if settings.is_given(Key::TlsMinVersion) && !names.is_empty() {
             return Err(ConfigError::Conflict(
@@ -318,13 +323,13 @@ fn cipher_suites(
             ));
         }
         if !names.is_empty() {
-            settings.notice("--cipher-suites has no effect: only TLS 1.3 is enabled unless --tls-min-version=TLS1.2 is given".to_owned());
+            settings.add_notice("--cipher-suites has no effect: only TLS 1.3 is enabled unless --tls-min-version=TLS1.2 is given".to_owned());
         }
         return Ok(Vec::new());
     }
-    if sound.is_empty() && max == TlsVersion::Tls12 {
+    if secure.is_empty() && max == TlsVersion::Tls12 {
         let reason = "none of these suites can be offered for TLS 1.2".to_owned();
         return Err(settings.invalid(Key::CipherSuites, reason));
     }
-    Ok(sound)
+    Ok(secure)
 }

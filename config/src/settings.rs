@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::error::ConfigError;
 use crate::profile::Profile;
-use crate::table::{Key, Kind, Standing};
+use crate::table::{Key, Support, ValueKind};
 use crate::url::ListenUrl;
 use crate::value::{parse_bool, parse_duration, parse_int, parse_list};
 
@@ -43,9 +43,10 @@ const SECRETS: [Key; 3] = [
 
 /// A value from one of the sources.
 #[derive(Debug, Clone)]
-pub(crate) struct Given {
+pub(crate) struct GivenValue {
     pub(crate) value: String,
     pub(crate) origin: Origin,
+    /// The setting's name in an older etcd release, if that name was used.
     older: Option<&'static str>,
     /// The real value of a secret setting. `value` then has a placeholder.
     secret: Option<Secret>,
@@ -54,19 +55,21 @@ pub(crate) struct Given {
 /// All settings, with defaults for those that were not given.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Settings {
-    given: BTreeMap<Key, Given>,
+    given: BTreeMap<Key, GivenValue>,
     /// Defaults that depend on other settings.
     derived: BTreeMap<Key, (String, Origin)>,
     /// The profile whose defaults apply.
     profile: Profile,
-    file: bool,
+    has_config_file: bool,
     notices: Vec<String>,
     /// From the container image's `ETCD_ROOT_PASSWORD`, which has no flag.
     pub(crate) root_password: Option<Secret>,
+    /// The variables of `--env-file` that configure object stores and key services.
+    pub(crate) service_variables: Vec<(String, Secret)>,
 }
 
 /// Settings that disable the quick start.
-const ENDING_QUICK_START: [Key; 35] = [
+const DISABLING_QUICK_START: [Key; 35] = [
     Key::DataDir,
     Key::WalDir,
     Key::ListenClientUrls,
@@ -106,7 +109,7 @@ const ENDING_QUICK_START: [Key; 35] = [
 
 impl Settings {
     /// Sets a value from a source. Sources must be processed in increasing order of precedence.
-    pub(crate) fn offer(
+    pub(crate) fn set_from_source(
         &mut self,
         key: Key,
         older: Option<&'static str>,
@@ -126,12 +129,13 @@ impl Settings {
             Some(_) => "(not shown)".to_owned(),
             None => canonical(row.kind, value),
         };
-        let rival = self
+        // One source may give a setting twice. The current name then wins over an older name.
+        let conflicting = self
             .given
             .get(&key)
-            .filter(|rival| rival.origin.layer() == origin.layer());
-        if let Some(rival) = rival {
-            match (rival.older, older) {
+            .filter(|conflicting| conflicting.origin.precedence() == origin.precedence());
+        if let Some(conflicting) = conflicting {
+            match (conflicting.older, older) {
                 (None, Some(older)) => {
                     self.notices.push(format!(
                         "--{older} ({origin}) is ignored: --{} is given too",
@@ -142,24 +146,24 @@ impl Settings {
                 (Some(older), None) => {
                     self.notices.push(format!(
                         "--{older} ({}) is ignored: --{} is given too",
-                        rival.origin, row.name
+                        conflicting.origin, row.name
                     ));
                 }
                 _ if matches!(origin, Origin::File { .. }) => {
                     return Err(ConfigError::Conflict(format!(
                         "--{} is given twice: {}; {origin}",
-                        row.name, rival.origin
+                        row.name, conflicting.origin
                     )));
                 }
                 // As in etcd, repeated feature gates are merged. For other flags, the last value
                 // wins.
-                _ if key == Key::FeatureGates => value = format!("{},{value}", rival.value),
+                _ if key == Key::FeatureGates => value = format!("{},{value}", conflicting.value),
                 _ => {}
             }
         }
         self.given.insert(
             key,
-            Given {
+            GivenValue {
                 value,
                 origin,
                 older,
@@ -170,7 +174,7 @@ impl Settings {
     }
 
     /// Sets a default that depends on other settings.
-    pub(crate) fn derive(&mut self, key: Key, value: String, origin: Origin) {
+    pub(crate) fn set_derived_default(&mut self, key: Key, value: String, origin: Origin) {
         self.derived.insert(key, (value, origin));
     }
 
@@ -181,16 +185,16 @@ impl Settings {
 
     /// Records that a configuration file was read, even if it was empty.
     pub(crate) fn note_file(&mut self) {
-        self.file = true;
+        self.has_config_file = true;
     }
 
     /// Uses the defaults for a program started under the name `etcd`: its environment was probably
     /// set up for etcd.
-    pub(crate) fn note_name_etcd(&mut self) {
-        self.derive(Key::Profile, "etcd".to_owned(), Origin::NameEtcd);
+    pub(crate) fn note_started_as_etcd(&mut self) {
+        self.set_derived_default(Key::Profile, "etcd".to_owned(), Origin::NameEtcd);
     }
 
-    pub(crate) fn notice(&mut self, notice: String) {
+    pub(crate) fn add_notice(&mut self, notice: String) {
         self.notices.push(notice);
     }
 
@@ -203,10 +207,12 @@ impl Settings {
     /// do not disable it.
     pub(crate) fn is_quick_start(&self) -> bool {
         let has_strict = self.text(Key::Profile) == "strict";
-        !self.file && has_strict && !ENDING_QUICK_START.iter().any(|key| self.is_given(*key))
+        !self.has_config_file
+            && has_strict
+            && !DISABLING_QUICK_START.iter().any(|key| self.is_given(*key))
     }
 
-    pub(crate) fn given(&self, key: Key) -> Option<&Given> {
+    pub(crate) fn given(&self, key: Key) -> Option<&GivenValue> {
         self.given.get(&key)
     }
 
@@ -219,11 +225,11 @@ impl Settings {
     /// # Errors
     ///
     /// An unsupported setting that cannot be ignored safely.
-    pub(crate) fn standing_notices(&self) -> Result<Vec<String>, ConfigError> {
+    pub(crate) fn support_notices(&self) -> Result<Vec<String>, ConfigError> {
         let mut notices = Vec::new();
         for (
             key,
-            Given {
+            GivenValue {
                 value,
                 origin,
                 older,
@@ -235,22 +241,22 @@ impl Settings {
             if let Some(older) = older {
                 notices.push(format!("--{older} is an older spelling of --{name}"));
             }
-            match key.row().standing {
-                Standing::Applies | Standing::Command { .. } => {}
-                Standing::Gate(feature) => {
+            match key.row().support {
+                Support::Applies | Support::Command { .. } => {}
+                Support::Gate(feature) => {
                     notices.push(format!(
                         "--{name} is an older spelling of --feature-gates={}={value}",
                         feature.name()
                     ));
                 }
-                Standing::Fixed(agreed, _) if agreed.contains(&value.as_str()) => {}
-                Standing::Ignored(why) | Standing::Fixed(_, why) => {
+                Support::Fixed(matching, _) if matching.contains(&value.as_str()) => {}
+                Support::Ignored(why) | Support::Fixed(_, why) => {
                     notices.push(format!(
                         "--{name} ({origin}) is accepted and has no effect: {why}"
                     ));
                 }
-                Standing::Refused(harmless, _) if harmless.contains(&value.as_str()) => {}
-                Standing::Refused(_, reason) => {
+                Support::Refused(harmless, _) if harmless.contains(&value.as_str()) => {}
+                Support::Refused(_, reason) => {
                     return Err(ConfigError::Unsupported {
                         name,
                         origin: origin.clone(),
@@ -364,12 +370,12 @@ impl Settings {
 }
 
 /// Normalizes a value, so that equal values are compared and displayed alike.
-fn canonical(kind: Kind, value: &str) -> String {
+fn canonical(kind: ValueKind, value: &str) -> String {
     match kind {
-        Kind::Bool => {
+        ValueKind::Bool => {
             parse_bool(value).map_or_else(|_| value.to_owned(), |value| value.to_string())
         }
-        Kind::Int(..) => {
+        ValueKind::Int(..) => {
             parse_int(value).map_or_else(|_| value.to_owned(), |value| value.to_string())
         }
         _ => value.to_owned(),

@@ -16,7 +16,7 @@ use crate::value::{parse_bool, parse_duration, parse_int};
 pub(crate) struct Row {
     /// Name of the flag without dashes. Also the key in the file, unless `file_keys` is set.
     pub(crate) name: &'static str,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ValueKind,
     /// The default in its form on the command line; empty for "not set".
     pub(crate) default: &'static str,
     /// The default in profile `strict`, if it differs.
@@ -31,12 +31,14 @@ pub(crate) struct Row {
     pub(crate) file_keys: &'static [&'static str],
     /// Whether etcd has this setting, which determines the prefix of the variable.
     pub(crate) etcd: bool,
-    pub(crate) standing: Standing,
+    /// Whether it must be the same on all members, which then compare it.
+    pub(crate) is_shared: bool,
+    pub(crate) support: Support,
 }
 
 /// Format of a value. Ranges are inclusive.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Kind {
+pub(crate) enum ValueKind {
     /// `--x`, `--x=true`, `--x=false`. Never takes the next argument as its value.
     Bool,
     /// Like a boolean, but accepts any value: for flags that etcd itself ignores.
@@ -60,7 +62,7 @@ pub(crate) enum Kind {
 
 /// Whether and how a setting is supported.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Standing {
+pub(crate) enum Support {
     Applies,
     /// A flag of an older release for something that is now a feature gate.
     Gate(Feature),
@@ -146,7 +148,7 @@ impl Row {
     const fn new(
         section: Section,
         name: &'static str,
-        kind: Kind,
+        kind: ValueKind,
         default: &'static str,
         help: &'static str,
     ) -> Self {
@@ -160,6 +162,7 @@ impl Row {
             section,
             older: &[],
             file_keys: &[],
+            is_shared: false,
             etcd: !matches!(
                 section,
                 Section::Holdfast
@@ -168,10 +171,10 @@ impl Row {
                     | Section::Backup
                     | Section::Fleet
             ),
-            standing: if matches!(section, Section::Command) {
-                Standing::Command { variable: false }
+            support: if matches!(section, Section::Command) {
+                Support::Command { variable: false }
             } else {
-                Standing::Applies
+                Support::Applies
             },
         }
     }
@@ -180,6 +183,13 @@ impl Row {
     const fn strict(self, default: &'static str) -> Self {
         Self {
             strict: Some(default),
+            ..self
+        }
+    }
+
+    const fn shared(self) -> Self {
+        Self {
+            is_shared: true,
             ..self
         }
     }
@@ -196,22 +206,23 @@ impl Row {
         Self { file_keys, ..self }
     }
 
-    const fn standing(self, standing: Standing) -> Self {
-        Self { standing, ..self }
+    const fn support(self, support: Support) -> Self {
+        Self { support, ..self }
     }
 
     /// Whether the flag can be given without a value. It then never takes the next argument.
     pub(crate) fn is_switch(&self) -> bool {
-        matches!(self.kind, Kind::Bool | Kind::Anything)
+        matches!(self.kind, ValueKind::Bool | ValueKind::Anything)
     }
 
-    /// Names of the environment variable, the current one first.
+    /// Names of the environment variable, the current one first. Each further one comes with the
+    /// older name of the setting from which it is derived.
     pub(crate) fn variables(&self) -> impl Iterator<Item = (String, Option<&'static str>)> {
         let prefix = if self.etcd { "ETCD_" } else { "HOLDFAST_" };
         let variable =
             move |name: &str| format!("{prefix}{}", name.to_ascii_uppercase().replace('-', "_"));
-        let given_there = !matches!(self.standing, Standing::Command { variable: false });
-        let current = given_there.then(|| (variable(self.name), None));
+        let is_settable = !matches!(self.support, Support::Command { variable: false });
+        let current = is_settable.then(|| (variable(self.name), None));
         current.into_iter().chain(
             self.older
                 .iter()
@@ -219,11 +230,12 @@ impl Row {
         )
     }
 
-    /// Paths of the key in the file, the current one first.
+    /// Paths of the key in the file, the current one first. The second value is set for an older
+    /// name of the setting.
     pub(crate) fn keys(&self) -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
-        let given_there = !matches!(self.standing, Standing::Command { .. });
+        let is_settable = !matches!(self.support, Support::Command { .. });
         let nested = self.file_keys.iter().map(|key| (*key, None));
-        let top = (self.file_keys.is_empty() && given_there).then_some((self.name, None));
+        let top = (self.file_keys.is_empty() && is_settable).then_some((self.name, None));
         nested
             .chain(top)
             .chain(self.older.iter().map(|older| (*older, Some(*older))))
@@ -232,9 +244,9 @@ impl Row {
     /// Parses a value as URLs.
     pub(crate) fn urls(&self, value: &str) -> Result<Vec<ListenUrl>, String> {
         match self.kind {
-            Kind::ListenUrls => ListenUrl::parse_listen_list(value),
-            Kind::PeerListenUrls => ListenUrl::parse_peer_listen_list(value),
-            Kind::PeerUrls => ListenUrl::parse_peer_list(value),
+            ValueKind::ListenUrls => ListenUrl::parse_listen_list(value),
+            ValueKind::PeerListenUrls => ListenUrl::parse_peer_listen_list(value),
+            ValueKind::PeerUrls => ListenUrl::parse_peer_list(value),
             _ => ListenUrl::parse_list(value),
         }
     }
@@ -242,38 +254,39 @@ impl Row {
     /// Checks the syntax and range of a value.
     pub(crate) fn check(&self, value: &str) -> Result<(), String> {
         match self.kind {
-            Kind::Bool => parse_bool(value).map(drop),
-            Kind::Choice(choices) if choices.contains(&value) => Ok(()),
-            Kind::Choice(choices) => {
+            ValueKind::Bool => parse_bool(value).map(drop),
+            ValueKind::Choice(choices) if choices.contains(&value) => Ok(()),
+            ValueKind::Choice(choices) => {
                 let shown: Vec<_> = choices
                     .iter()
                     .map(|c| if c.is_empty() { "\"\"" } else { c })
                     .collect();
                 Err(format!("expected one of {}", shown.join(", ")))
             }
-            Kind::Int(min, max) => match parse_int(value)? {
+            ValueKind::Int(min, max) => match parse_int(value)? {
                 number if (min..=max).contains(&number) => Ok(()),
                 _ => Err(format!("the number must be from {min} to {max}")),
             },
-            Kind::Time(min_ms, max_ms) => {
+            ValueKind::Time(min_ms, max_ms) => {
                 let (min, max) = (Duration::from_millis(min_ms), Duration::from_millis(max_ms));
                 match parse_duration(value)? {
                     time if (min..=max).contains(&time) => Ok(()),
                     _ => Err(format!(
                         "the duration must be from {min:?} to {}",
-                        shown_hours(max)
+                        format_duration_limit(max)
                     )),
                 }
             }
-            Kind::ListenUrls | Kind::DialUrls | Kind::PeerListenUrls | Kind::PeerUrls => {
-                self.urls(value).map(drop)
-            }
-            Kind::Anything | Kind::Text | Kind::List => Ok(()),
+            ValueKind::ListenUrls
+            | ValueKind::DialUrls
+            | ValueKind::PeerListenUrls
+            | ValueKind::PeerUrls => self.urls(value).map(drop),
+            ValueKind::Anything | ValueKind::Text | ValueKind::List => Ok(()),
         }
     }
 }
 
-fn shown_hours(time: Duration) -> String {
+fn format_duration_limit(time: Duration) -> String {
     if time.as_secs() >= 3600 {
         format!("{}h", time.as_secs() / 3600)
     } else {

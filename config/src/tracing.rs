@@ -33,6 +33,8 @@ pub(crate) fn build(settings: &Settings) -> Result<Option<TracingConfig>, Config
         "" => settings.text(Key::Name),
         id => id,
     };
+    // An explicit `--allow-plaintext=false` wins. Otherwise an `http://` address asks for
+    // plaintext.
     let is_forbidden =
         settings.is_given(Key::AllowPlaintext) && !settings.boolean(Key::AllowPlaintext)?;
     Ok(Some(TracingConfig {

@@ -49,7 +49,7 @@ pub enum Host {
 
 /// The endpoint of a URL.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Place {
+pub enum UrlEndpoint {
     /// A TCP endpoint. With port 0, the system chooses the port.
     Tcp {
         /// The host.
@@ -72,7 +72,7 @@ pub struct ListenUrl {
     /// The protocol.
     pub scheme: Scheme,
     /// The endpoint.
-    pub place: Place,
+    pub endpoint: UrlEndpoint,
 }
 
 impl ListenUrl {
@@ -85,12 +85,12 @@ impl ListenUrl {
     /// Whether only this machine can connect: a unix socket, `localhost`, 127.0.0.0/8 or `::1`.
     #[must_use]
     pub fn is_local(&self) -> bool {
-        match &self.place {
-            Place::Socket { .. } => true,
-            Place::Tcp {
+        match &self.endpoint {
+            UrlEndpoint::Socket { .. } => true,
+            UrlEndpoint::Tcp {
                 host: Host::Ip(ip), ..
             } => ip.to_canonical().is_loopback(),
-            Place::Tcp {
+            UrlEndpoint::Tcp {
                 host: Host::Name(name),
                 ..
             } => name.eq_ignore_ascii_case("localhost"),
@@ -100,24 +100,24 @@ impl ListenUrl {
     /// Whether it means all interfaces. Clients cannot connect to such an address.
     #[must_use]
     pub fn is_wildcard(&self) -> bool {
-        matches!(&self.place, Place::Tcp { host: Host::Ip(ip), .. } if ip.is_unspecified())
+        matches!(&self.endpoint, UrlEndpoint::Tcp { host: Host::Ip(ip), .. } if ip.is_unspecified())
     }
 
     /// Path of the unix socket, if it is one.
     #[must_use]
     pub fn socket_path(&self) -> Option<&Path> {
-        match &self.place {
-            Place::Socket { path } => Some(path),
-            Place::Tcp { .. } => None,
+        match &self.endpoint {
+            UrlEndpoint::Socket { path } => Some(path),
+            UrlEndpoint::Tcp { .. } => None,
         }
     }
 
     /// The port, if it is a TCP endpoint.
     #[must_use]
     pub fn port(&self) -> Option<u16> {
-        match &self.place {
-            Place::Tcp { port, .. } => Some(*port),
-            Place::Socket { .. } => None,
+        match &self.endpoint {
+            UrlEndpoint::Tcp { port, .. } => Some(*port),
+            UrlEndpoint::Socket { .. } => None,
         }
     }
 
@@ -131,11 +131,11 @@ impl ListenUrl {
     /// The reason why it is invalid.
     pub fn parse_peer(text: &str) -> Result<Self, String> {
         let mut url = Self::parse(text)?;
-        match &mut url.place {
-            Place::Socket { .. } => Err(format!(
+        match &mut url.endpoint {
+            UrlEndpoint::Socket { .. } => Err(format!(
                 "{text:?}: members reach each other at http:// or https:// only"
             )),
-            Place::Tcp { host, .. } => {
+            UrlEndpoint::Tcp { host, .. } => {
                 if let Host::Name(name) = host {
                     name.make_ascii_lowercase();
                     if name.ends_with('.') {
@@ -168,11 +168,11 @@ impl ListenUrl {
     /// Whether both URLs have the same endpoint, without resolving names. `localhost` equals
     /// 127.0.0.1.
     pub(crate) fn is_same_endpoint(&self, other: &Self) -> bool {
-        let address = |url: &Self| match &url.place {
-            Place::Tcp {
+        let address = |url: &Self| match &url.endpoint {
+            UrlEndpoint::Tcp {
                 host: Host::Ip(ip), ..
             } => Some(ip.to_canonical()),
-            Place::Tcp {
+            UrlEndpoint::Tcp {
                 host: Host::Name(name),
                 ..
             } if name.eq_ignore_ascii_case("localhost") => Some(Ipv4Addr::LOCALHOST.into()),
@@ -180,7 +180,7 @@ impl ListenUrl {
         };
         let same_host = match (address(self), address(other)) {
             (Some(one), Some(two)) => one == two && self.port() == other.port(),
-            _ => self.place == other.place,
+            _ => self.endpoint == other.endpoint,
         };
         self.scheme == other.scheme && same_host
     }
@@ -202,18 +202,18 @@ impl ListenUrl {
                 ));
             }
         };
-        let place = match scheme {
+        let endpoint = match scheme {
             Scheme::Http | Scheme::Https => {
                 parse_tcp(rest).map_err(|reason| format!("{text:?}: {reason}"))?
             }
             Scheme::Unix | Scheme::Unixs if rest.is_empty() || rest.contains('\0') => {
                 return Err(format!("{text:?}: expected {}://path", scheme.as_str()));
             }
-            Scheme::Unix | Scheme::Unixs => Place::Socket {
+            Scheme::Unix | Scheme::Unixs => UrlEndpoint::Socket {
                 path: PathBuf::from(rest),
             },
         };
-        Ok(Self { scheme, place })
+        Ok(Self { scheme, endpoint })
     }
 
     /// Parses a comma-separated list. Keeps the order and removes duplicates.
@@ -229,10 +229,10 @@ impl ListenUrl {
     pub(crate) fn parse_listen_list(text: &str) -> Result<Vec<Self>, String> {
         let urls = Self::parse_list(text)?;
         for url in &urls {
-            if let Place::Tcp {
+            if let UrlEndpoint::Tcp {
                 host: Host::Name(name),
                 ..
-            } = &url.place
+            } = &url.endpoint
                 && name != "localhost"
             {
                 return Err(format!(
@@ -247,17 +247,17 @@ impl ListenUrl {
 impl fmt::Display for ListenUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = self.scheme.as_str();
-        match &self.place {
-            Place::Socket { path } => write!(f, "{scheme}://{}", path.display()),
-            Place::Tcp {
+        match &self.endpoint {
+            UrlEndpoint::Socket { path } => write!(f, "{scheme}://{}", path.display()),
+            UrlEndpoint::Tcp {
                 host: Host::Ip(IpAddr::V6(ip)),
                 port,
             } => write!(f, "{scheme}://[{ip}]:{port}"),
-            Place::Tcp {
+            UrlEndpoint::Tcp {
                 host: Host::Ip(ip),
                 port,
             } => write!(f, "{scheme}://{ip}:{port}"),
-            Place::Tcp {
+            UrlEndpoint::Tcp {
                 host: Host::Name(name),
                 port,
             } => write!(f, "{scheme}://{name}:{port}"),
@@ -266,7 +266,7 @@ impl fmt::Display for ListenUrl {
 }
 
 /// Parses `host:port`.
-pub(crate) fn parse_tcp(authority: &str) -> Result<Place, String> {
+pub(crate) fn parse_tcp(authority: &str) -> Result<UrlEndpoint, String> {
     if authority.contains(['/', '?', '#', '@']) {
         return Err(
             "a URL here is scheme://host:port only, without user, path or query".to_owned(),
@@ -300,7 +300,7 @@ pub(crate) fn parse_tcp(authority: &str) -> Result<Place, String> {
     } else {
         return Err(format!("{host:?} is neither an IP address nor a host name"));
     };
-    Ok(Place::Tcp { host, port })
+    Ok(UrlEndpoint::Tcp { host, port })
 }
 
 /// Letters, digits, `-`, `_` and `.`. Only digits and dots are rejected, as a misspelt IP address.
@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls() {
+    fn urls_are_parsed_by_etcds_rules() {
         for (text, listen, local) in [
             ("http://localhost:2379", true, true),
             ("https://127.0.0.1:2379", true, true),

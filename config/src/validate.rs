@@ -37,6 +37,7 @@ fn check_timing(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Checks that the required lists of URLs are given, and are not too long.
 fn check_presence(config: &Config) -> Result<(), ConfigError> {
     let settings = &config.settings;
     let is_advertised = settings.origin(Key::AdvertiseClientUrls) != Origin::Default;
@@ -64,6 +65,8 @@ fn check_presence(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Checks that each TLS listener has a certificate, and that plaintext to other machines is
+/// permitted.
 fn check_listeners(config: &mut Config) -> Result<(), ConfigError> {
     let client = ("--cert-file, --key-file", &config.client_tls);
     let peer = ("--peer-cert-file, --peer-key-file", &config.peer_tls);
@@ -135,6 +138,7 @@ fn check_features(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Adds a notice for each setting that is valid, but risky or without effect.
 fn note_risks(config: &mut Config) {
     let wildcard = config
         .advertise_client_urls
@@ -173,10 +177,15 @@ fn note_risks(config: &mut Config) {
                 .to_owned(),
         );
     }
-    notices.extend(config.feature_gates.idle().map(|(feature, reason)| {
-        let name = feature.name();
-        format!("the feature gate {name} has no effect: {reason}")
-    }));
+    notices.extend(
+        config
+            .feature_gates
+            .without_effect()
+            .map(|(feature, reason)| {
+                let name = feature.name();
+                format!("the feature gate {name} has no effect: {reason}")
+            }),
+    );
     if sinks.is_empty() && config.audit.rules_file.is_some() {
         notices.push("--audit-rules-file has no effect: --audit-log names no sink".to_owned());
     }

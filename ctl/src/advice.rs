@@ -1,10 +1,12 @@
 //! Says what is wrong with an endpoint or with the TLS flags, and what to do about it.
 
-use std::{io, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
+use futures::future::BoxFuture;
 use holdfast_certs::{
-    ClientTls, ConnectError, Obstacle, Target, TlsError, Warning, diagnose, refuses_http1, utc,
+    ClientTls, Obstacle, Target, TlsError, Warning, diagnose, refuses_http1, utc,
 };
+use holdfast_client::{Advisor, Symptom};
 use tokio::time::timeout;
 
 use crate::cli::TlsFiles;
@@ -12,17 +14,42 @@ use crate::cli::TlsFiles;
 /// The port that IANA has assigned to connections between etcd's members.
 const USUAL_PEER_PORT: u16 = 2380;
 
+/// Names the flag that has made a connection fail.
+pub(crate) struct FlagAdvisor {
+    pub(crate) files: TlsFiles,
+    pub(crate) tls: Option<ClientTls>,
+    /// The timeout of the extra connections that diagnose a failure.
+    pub(crate) timeout: Duration,
+}
+
+impl Advisor for FlagAdvisor {
+    fn advise<'a>(&'a self, target: &'a Target, symptom: Symptom) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            match symptom {
+                Symptom::NothingListens => Some(format!(
+                    "nothing listens on {target}: start the server, or give its address with --endpoints"
+                )),
+                Symptom::NoClientApi => Some(not_the_client_port(target)),
+                Symptom::ConnectionFails => {
+                    let tls = self.tls.as_ref();
+                    Box::pin(diagnose_connection(&self.files, tls, target, self.timeout)).await
+                }
+            }
+        })
+    }
+}
+
 /// Makes new connections to `target` to find out why one has failed. `None` if they work, or do not
-/// show the reason within `limit`.
-pub(crate) async fn after_failure(
+/// show the reason within `time_limit`.
+async fn diagnose_connection(
     files: &TlsFiles,
     tls: Option<&ClientTls>,
     target: &Target,
-    limit: Duration,
+    time_limit: Duration,
 ) -> Option<String> {
     let probe = async {
         let obstacle = diagnose(tls, target).await?;
-        let text = about(&obstacle, files, tls, target);
+        let text = obstacle_advice(&obstacle, files, tls, target);
         let has_tls = obstacle != Obstacle::SpeaksPlaintext
             && (target.is_tls() || obstacle == Obstacle::SpeaksTls);
         let is_peer_port = matches!(
@@ -41,20 +68,20 @@ pub(crate) async fn after_failure(
             false => text,
         })
     };
-    let text = timeout(limit, probe).await.ok()??;
+    let text = timeout(time_limit, probe).await.ok()??;
     Some(with_flag_names(text, files))
 }
 
 const USE_CLIENT_PORT: &str = "use the port of the server's --listen-client-urls, usually 2379";
 
-/// For a server that has none of etcd's services.
-pub(crate) fn not_the_client_port(target: &Target) -> String {
+/// The advice for a server that has none of etcd's services.
+fn not_the_client_port(target: &Target) -> String {
     format!(
         "{target} does not serve clients; it may be the peer port or the metrics port: {USE_CLIENT_PORT}"
     )
 }
 
-fn about(
+fn obstacle_advice(
     obstacle: &Obstacle,
     files: &TlsFiles,
     tls: Option<&ClientTls>,
@@ -107,17 +134,17 @@ fn about(
         Obstacle::ClientRevoked => {
             format!("the client certificate {cert} is revoked: ask for a new one")
         }
-        Obstacle::ClientOutOfDate => own_defect(cert, tls).unwrap_or_else(|| {
+        Obstacle::ClientOutOfDate => client_certificate_defect(cert, tls).unwrap_or_else(|| {
             format!(
                 "by the server's clock, {cert} or its CA has expired or is not valid yet: compare the clocks, or get a new certificate"
             )
         }),
-        Obstacle::ClientWrongPurpose => own_defect(cert, tls).unwrap_or_else(|| {
+        Obstacle::ClientWrongPurpose => client_certificate_defect(cert, tls).unwrap_or_else(|| {
             format!(
                 "{cert} or an intermediate CA in it lacks the extended key usage clientAuth: issue it again with that usage"
             )
         }),
-        Obstacle::ClientRefused => own_defect(cert, tls).unwrap_or_else(|| {
+        Obstacle::ClientRefused => client_certificate_defect(cert, tls).unwrap_or_else(|| {
             format!(
                 "the server refuses the client certificate {cert}: the server's log has the reason"
             )
@@ -125,8 +152,8 @@ fn about(
     }
 }
 
-/// What this program can see to be wrong with its own certificate.
-fn own_defect(cert: &str, tls: Option<&ClientTls>) -> Option<String> {
+/// A defect of the client certificate that can be found without the server, such as its expiry.
+fn client_certificate_defect(cert: &str, tls: Option<&ClientTls>) -> Option<String> {
     let own = Path::new(cert);
     tls?.warnings().iter().find_map(|warning| match warning {
         Warning::Expired {
@@ -148,24 +175,8 @@ fn own_defect(cert: &str, tls: Option<&ClientTls>) -> Option<String> {
     })
 }
 
-/// For a connection that has not reached a server; `None` for other errors.
-pub(crate) fn about_unreached(error: &ConnectError, target: &Target) -> Option<String> {
-    let ConnectError::Io { source, .. } = error else {
-        return None;
-    };
-    matches!(
-        source.kind(),
-        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound
-    )
-    .then(|| {
-        format!(
-            "nothing listens on {target}: start the server, or give its address with --endpoints"
-        )
-    })
-}
-
 /// For a file that cannot be used: the error, and the flag that has named the file.
-pub(crate) fn about_files(error: &TlsError, files: &TlsFiles) -> String {
+pub(crate) fn file_advice(error: &TlsError, files: &TlsFiles) -> String {
     let path = match error {
         TlsError::KeyMismatch { .. } => {
             let text = format!("{error}: give --key the key that was made with --cert");
@@ -190,14 +201,14 @@ pub(crate) fn about_files(error: &TlsError, files: &TlsFiles) -> String {
         .filter(|(_, file)| file.as_deref().map(Path::new) == Some(path))
         .map(|(flag, _)| flag)
         .collect();
-    if naming.is_empty() || files.is_of_other_cluster {
+    if naming.is_empty() || files.is_for_other_cluster {
         return error.to_string();
     }
     format!("{error}: check {}", naming.join(" and "))
 }
 
 fn with_flag_names(text: String, files: &TlsFiles) -> String {
-    match files.is_of_other_cluster {
+    match files.is_for_other_cluster {
         true => text + "\nThis command has flags of its own for this cluster: see its --help.",
         false => text,
     }

@@ -1,7 +1,9 @@
 //! Errors that end the program: an exit code and a message.
 
-use std::{error::Error as StdError, io, sync::Arc};
+use std::{error::Error as _, io};
 
+use holdfast_client::{Error, ErrorKind};
+use holdfast_diagnostics::root_cause;
 use tonic::{Code, Status};
 
 use crate::{output::printable, refusal};
@@ -42,20 +44,20 @@ pub enum Exit {
 pub struct Failure {
     exit: Exit,
     text: Option<String>,
-    /// Whole lines that follow the text, which thus stays that of etcdctl.
+    /// Lines that are printed after `text`. They are separate, so that `text` matches etcdctl's.
     advice: String,
     /// The exit code of a command that this program has run. It replaces `exit`.
     child_code: Option<u8>,
+    /// The cause, if an RPC has failed.
+    pub(crate) kind: ErrorKind,
 }
 
 impl Failure {
     /// An error with a message for the user.
     pub fn new(exit: Exit, text: impl Into<String>) -> Failure {
         Failure {
-            exit,
             text: Some(printable_lines(&text.into())),
-            advice: String::new(),
-            child_code: None,
+            ..Failure::reported(exit)
         }
     }
 
@@ -66,11 +68,12 @@ impl Failure {
             text: None,
             advice: String::new(),
             child_code: None,
+            kind: ErrorKind::Other,
         }
     }
 
     /// The failure of a command that this program has run, whose exit code is passed on.
-    pub(crate) fn of_child(code: u8, text: String) -> Failure {
+    pub(crate) fn from_child(code: u8, text: String) -> Failure {
         Failure {
             child_code: Some(code),
             ..Failure::new(Exit::Error, text)
@@ -84,11 +87,15 @@ impl Failure {
 
     /// A failed RPC, with the server's message.
     pub(crate) fn rpc(exit: Exit, status: &Status) -> Failure {
-        let exit = match is_misconfigured(status) {
+        let exit = match is_local(status) {
             true => Exit::BadConnection,
             false => exit,
         };
-        Failure::new(exit, status_text(status)).with_advice(refusal::advice(status))
+        Failure {
+            kind: ErrorKind::of(status),
+            advice: refusal::advice(status),
+            ..Failure::new(exit, status_text(status))
+        }
     }
 
     /// The same error, followed by these whole lines.
@@ -115,7 +122,7 @@ impl Failure {
     }
 
     /// The same error with its message replaced by `wrap`.
-    pub(crate) fn wrapped(self, wrap: impl FnOnce(&str) -> String) -> Failure {
+    pub(crate) fn map_text(self, wrap: impl FnOnce(&str) -> String) -> Failure {
         Failure {
             text: self.text.map(|text| wrap(&text)),
             ..self
@@ -144,31 +151,34 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Marks a status whose message is advice about the endpoint or the TLS flags.
-#[derive(Debug, thiserror::Error)]
-#[error("the endpoint or the TLS flags are wrong")]
-struct Misconfigured;
-
-/// A status that shows only `advice` to the user.
-pub(crate) fn misconfigured(code: Code, advice: String) -> Status {
-    let mut status = Status::new(code, advice);
-    status.set_source(Arc::new(Misconfigured));
-    status
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Settings(cause) => match cause.downcast() {
+                // The password prompt has failed.
+                Ok(failure) => *failure,
+                Err(cause) => Failure::new(Exit::BadArguments, cause.to_string()),
+            },
+            Error::Connect(status) => Failure::rpc(Exit::BadConnection, &status),
+            Error::Request(status) => Failure::rpc(Exit::Error, &status),
+        }
+    }
 }
 
-/// Whether the status comes from [`misconfigured`].
-pub(crate) fn is_misconfigured(status: &Status) -> bool {
-    status
-        .source()
-        .is_some_and(<dyn StdError>::is::<Misconfigured>)
+/// Whether the message of the status is the client's own text about an endpoint or a flag.
+pub(crate) fn is_local(status: &Status) -> bool {
+    matches!(
+        ErrorKind::of(status),
+        ErrorKind::Misconfigured | ErrorKind::Unreachable
+    )
 }
 
 /// The text that etcdctl prints for a gRPC status: the message alone for etcd's own errors, the
 /// format of grpc-go for others.
 pub(crate) fn status_text(status: &Status) -> String {
-    if is_misconfigured(status) {
+    if is_local(status) {
         printable_lines(status.message())
-    } else if status.message().starts_with("etcdserver: ") {
+    } else if ErrorKind::of(status) != ErrorKind::Other {
         printable(status.message())
     } else if status.code() == Code::DeadlineExceeded {
         DEADLINE.to_owned()
@@ -179,11 +189,7 @@ pub(crate) fn status_text(status: &Status) -> String {
             status.message()
         );
         // Only the innermost cause says why a connection failed, such as a TLS alert.
-        let mut cause = status.source();
-        while let Some(inner) = cause.and_then(StdError::source) {
-            cause = Some(inner);
-        }
-        if let Some(cause) = cause {
+        if let Some(cause) = status.source().map(root_cause) {
             text = format!("{text}: {cause}");
         }
         printable(&text)
@@ -197,4 +203,4 @@ fn printable_lines(text: &str) -> String {
 }
 
 /// etcdctl's message for an exceeded command timeout.
-pub(crate) const DEADLINE: &str = "context deadline exceeded";
+pub(crate) const DEADLINE: &str = holdfast_client::DEADLINE_EXCEEDED;

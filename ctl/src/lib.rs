@@ -1,10 +1,10 @@
 //! `holdfastctl`: etcdctl's grammar and output formats over the etcd v3 API.
 //!
 //! Data flows in one direction: [`cli`] parses the command line and the environment into an
-//! invocation, `commands` turns it into requests, `connect` finds a reachable endpoint, and
+//! invocation, `commands` turns it into requests, `holdfast-client` sends them, and
 //! [`output`] prints the responses. This crate must not know the server: it uses the wire types of
 //! `holdfast-proto`, reads audit files with `holdfast-audit` and snapshots with `holdfast-backup-file`,
-//! and starts the server binary (`server_program`) with flags only.
+//! and starts the server binary (`server_program`) for the commands of `holdfast-offline`.
 
 mod access_file;
 mod advice;
@@ -15,7 +15,6 @@ mod dev_cluster;
 mod failover;
 mod failure;
 mod import;
-mod login;
 mod new_files;
 pub mod output;
 mod part_file;
@@ -41,6 +40,7 @@ pub fn main() -> ExitCode {
         .skip(1)
         .map(OsStringExt::into_vec)
         .collect();
+    // The program also starts itself as a helper process, with an internal first argument.
     let outcome = match arguments.split_first() {
         Some((first, rest)) if first == dev_cluster::BECOME_MEMBER => {
             Err(dev_cluster::become_member(rest))

@@ -13,34 +13,35 @@ use rustix::fs::{Advice, fadvise};
 
 use crate::{Exit, Failure};
 
-/// The file is synced in steps. A member that uses the same disk waits for at most one of them.
-/// With asynchronous write-back, its syncs waited for tens of milliseconds.
+/// The file is synced after each *step* of this many bytes. A member on the same disk then waits
+/// for at most one step. With the kernel's asynchronous write-back, the member's syncs waited for
+/// tens of milliseconds.
 const STEP_BYTES: u64 = 1 << 20;
 /// The first steps are shorter, to learn how long a sync of few bytes takes.
 const FIRST_STEP_BYTES: u64 = 16 << 10;
-/// On slower disks, a step has this many bytes for each microsecond of such a sync, so that most of
-/// the time is still spent writing.
+/// On slower disks, a step has this many bytes per microsecond of the fastest sync, so that most of
+/// the time is still spent writing. For example, syncs of 5 ms give steps of 5 MB.
 const STEP_BYTES_PER_MICROSECOND: u64 = 1_000;
 
-/// When to sync next.
-struct Steps {
+/// The number of bytes between two syncs. It doubles after each sync, up to the size of a step.
+struct SyncInterval {
     bytes: u64,
     fastest_sync: Duration,
 }
 
-impl Steps {
-    fn new() -> Steps {
-        Steps {
+impl SyncInterval {
+    fn new() -> SyncInterval {
+        SyncInterval {
             bytes: FIRST_STEP_BYTES,
             fastest_sync: Duration::MAX,
         }
     }
 
-    fn synced_in(&mut self, time: Duration) {
+    fn record_sync(&mut self, time: Duration) {
         self.fastest_sync = self.fastest_sync.min(time);
         let micros = u64::try_from(self.fastest_sync.as_micros()).unwrap_or(u64::MAX);
-        let most = micros.saturating_mul(STEP_BYTES_PER_MICROSECOND);
-        self.bytes = self.bytes.saturating_mul(2).min(most.max(STEP_BYTES));
+        let max_bytes = micros.saturating_mul(STEP_BYTES_PER_MICROSECOND);
+        self.bytes = self.bytes.saturating_mul(2).min(max_bytes.max(STEP_BYTES));
     }
 }
 
@@ -50,7 +51,7 @@ pub(crate) struct PartFile {
     path: PathBuf,
     file: File,
     unsynced_bytes: u64,
-    steps: Steps,
+    sync_interval: SyncInterval,
 }
 
 impl PartFile {
@@ -72,7 +73,7 @@ impl PartFile {
             path,
             file,
             unsynced_bytes: 0,
-            steps: Steps::new(),
+            sync_interval: SyncInterval::new(),
         })
     }
 
@@ -80,10 +81,10 @@ impl PartFile {
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)?;
         self.unsynced_bytes += bytes.len() as u64;
-        if self.unsynced_bytes >= self.steps.bytes {
-            let begun = Instant::now();
+        if self.unsynced_bytes >= self.sync_interval.bytes {
+            let started_at = Instant::now();
             self.file.sync_data()?;
-            self.steps.synced_in(begun.elapsed());
+            self.sync_interval.record_sync(started_at.elapsed());
             self.unsynced_bytes = 0;
             // In the page cache, the file would displace a member's data. This is only advice.
             let _ = fadvise(&self.file, 0, None, Advice::DontNeed);
@@ -129,12 +130,12 @@ mod tests {
 
     /// The step after many syncs on a disk that needs `sync` and writes 200 MB a second.
     fn last_step(sync: Duration, first_sync: Duration) -> u64 {
-        let mut steps = Steps::new();
-        steps.synced_in(first_sync);
+        let mut sync_interval = SyncInterval::new();
+        sync_interval.record_sync(first_sync);
         for _ in 0..20 {
-            steps.synced_in(sync + Duration::from_nanos(5 * steps.bytes));
+            sync_interval.record_sync(sync + Duration::from_nanos(5 * sync_interval.bytes));
         }
-        steps.bytes
+        sync_interval.bytes
     }
 
     #[test]

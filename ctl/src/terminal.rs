@@ -13,25 +13,25 @@ use rustix::termios::{
 use crate::{Exit, Failure, output};
 
 /// Maximum length of a secret; longer input is probably a file given by mistake.
-const MAX_BYTES: usize = 4096;
+const MAX_SECRET_BYTES: usize = 4096;
 
 /// Reads a secret from standard input, after `prompt` if that is a terminal. At the end of the
 /// input, reads from the controlling terminal instead. `None` if there is no such terminal.
 pub(crate) fn ask(prompt: &str) -> Result<Option<String>, Failure> {
-    if let Some(secret) = ask_input(prompt)? {
+    if let Some(secret) = ask_stdin(prompt)? {
         return Ok(Some(secret));
     }
     match File::options().read(true).write(true).open("/dev/tty") {
-        Ok(terminal) => typed(terminal.as_fd(), &mut &terminal, prompt),
+        Ok(terminal) => read_without_echo(terminal.as_fd(), &mut &terminal, prompt),
         Err(_) => Ok(None),
     }
 }
 
 /// Like [`ask`], but reads only from standard input. `None` at the end of the input.
-pub(crate) fn ask_input(prompt: &str) -> Result<Option<String>, Failure> {
+pub(crate) fn ask_stdin(prompt: &str) -> Result<Option<String>, Failure> {
     let input = io::stdin();
     if input.is_terminal() {
-        typed(input.as_fd(), &mut input.lock(), prompt)
+        read_without_echo(input.as_fd(), &mut input.lock(), prompt)
     } else {
         line(&mut input.lock())
     }
@@ -41,9 +41,9 @@ pub(crate) fn ask_input(prompt: &str) -> Result<Option<String>, Failure> {
 pub(crate) fn line(input: &mut impl BufRead) -> Result<Option<String>, Failure> {
     let mut line = Vec::new();
     // One more byte for the line ending, and one to detect lines that are too long.
-    let most = MAX_BYTES as u64 + 2;
+    let max_bytes = MAX_SECRET_BYTES as u64 + 2;
     input
-        .take(most)
+        .take(max_bytes)
         .read_until(b'\n', &mut line)
         .map_err(unreadable)?;
     if line.is_empty() {
@@ -55,66 +55,66 @@ pub(crate) fn line(input: &mut impl BufRead) -> Result<Option<String>, Failure> 
             line.pop();
         }
     }
-    checked(line).map(Some)
+    validate_secret(line).map(Some)
 }
 
 /// Reads a line with echo off. Editing and interrupt keys are handled here: if the terminal handled
 /// them, an interrupt would kill the program and leave the echo off.
-fn typed(
+fn read_without_echo(
     terminal: BorrowedFd<'_>,
     input: &mut impl Read,
     prompt: &str,
 ) -> Result<Option<String>, Failure> {
-    let muted = Muted::new(terminal).map_err(unreadable)?;
+    let no_echo = NoEchoTerminal::new(terminal).map_err(unreadable)?;
     output::write_stderr(prompt.as_bytes());
-    let read = keys(input);
-    drop(muted);
+    let read = read_keystrokes(input);
+    drop(no_echo);
     output::write_stderr(b"\n");
     match read.map_err(unreadable)? {
-        Typed::Line(line) => checked(line).map(Some),
-        Typed::End => Ok(None),
-        Typed::Interrupt => Err(Failure::reported(Exit::Interrupted)),
+        TypedInput::Line(line) => validate_secret(line).map(Some),
+        TypedInput::End => Ok(None),
+        TypedInput::Interrupt => Err(Failure::reported(Exit::Interrupted)),
     }
 }
 
-enum Typed {
+enum TypedInput {
     Line(Vec<u8>),
     End,
     Interrupt,
 }
 
-fn keys(input: &mut impl Read) -> io::Result<Typed> {
+fn read_keystrokes(input: &mut impl Read) -> io::Result<TypedInput> {
     let mut line: Vec<u8> = Vec::new();
     let mut key = [0];
     loop {
         match input.read(&mut key) {
-            Ok(0) => return Ok(Typed::End),
+            Ok(0) => return Ok(TypedInput::End),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(error),
         }
         match key[0] {
-            b'\n' | b'\r' => return Ok(Typed::Line(line)),
+            b'\n' | b'\r' => return Ok(TypedInput::Line(line)),
             // ^C and ^\.
-            0x03 | 0x1c => return Ok(Typed::Interrupt),
+            0x03 | 0x1c => return Ok(TypedInput::Interrupt),
             // ^D.
-            0x04 if line.is_empty() => return Ok(Typed::End),
+            0x04 if line.is_empty() => return Ok(TypedInput::End),
             0x04 => {}
             // ^U.
             0x15 => line.clear(),
             // ^H and backspace delete a whole character.
             0x08 | 0x7f => while line.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {},
-            byte if line.len() <= MAX_BYTES => line.push(byte),
+            byte if line.len() <= MAX_SECRET_BYTES => line.push(byte),
             _ => {}
         }
     }
 }
 
-fn checked(line: Vec<u8>) -> Result<String, Failure> {
+fn validate_secret(line: Vec<u8>) -> Result<String, Failure> {
     let bad = |text: String| Failure::new(Exit::BadArguments, text);
-    if line.len() > MAX_BYTES {
+    if line.len() > MAX_SECRET_BYTES {
         return Err(bad(format!(
-            "the password is longer than {MAX_BYTES} bytes"
+            "the password is longer than {MAX_SECRET_BYTES} bytes"
         )));
     }
     String::from_utf8(line).map_err(|_| bad("the password is not valid UTF-8".to_owned()))
@@ -127,15 +127,15 @@ fn unreadable(error: impl Into<io::Error>) -> Failure {
 
 /// A terminal without echo that delivers each key at once. Its previous settings are restored on
 /// drop.
-struct Muted<'a> {
+struct NoEchoTerminal<'a> {
     terminal: BorrowedFd<'a>,
-    before: Termios,
+    saved_modes: Termios,
 }
 
-impl Muted<'_> {
-    fn new(terminal: BorrowedFd<'_>) -> rustix::io::Result<Muted<'_>> {
-        let before = tcgetattr(terminal)?;
-        let mut modes = before.clone();
+impl NoEchoTerminal<'_> {
+    fn new(terminal: BorrowedFd<'_>) -> rustix::io::Result<NoEchoTerminal<'_>> {
+        let saved_modes = tcgetattr(terminal)?;
+        let mut modes = saved_modes.clone();
         modes
             .local_modes
             .remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
@@ -143,14 +143,17 @@ impl Muted<'_> {
         modes.special_codes[SpecialCodeIndex::VTIME] = 0;
         // Discard what was typed before the prompt.
         tcsetattr(terminal, OptionalActions::Flush, &modes)?;
-        Ok(Muted { terminal, before })
+        Ok(NoEchoTerminal {
+            terminal,
+            saved_modes,
+        })
     }
 }
 
-impl Drop for Muted<'_> {
+impl Drop for NoEchoTerminal<'_> {
     fn drop(&mut self) {
         // If the terminal is closed, there is nothing to restore.
-        let _ = tcsetattr(self.terminal, OptionalActions::Drain, &self.before);
+        let _ = tcsetattr(self.terminal, OptionalActions::Drain, &self.saved_modes);
     }
 }
 
@@ -159,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_lose_their_end_and_nothing_else() {
+    fn reading_a_line_strips_only_its_line_ending() {
         for (input, expected) in [
             (&b"pw\n"[..], Some("pw")),
             (b"pw", Some("pw")),
@@ -170,15 +173,15 @@ mod tests {
         ] {
             assert_eq!(line(&mut &*input).unwrap().as_deref(), expected);
         }
-        let longest = vec![b'x'; MAX_BYTES];
+        let longest = vec![b'x'; MAX_SECRET_BYTES];
         assert!(line(&mut &longest[..]).is_ok());
-        assert!(line(&mut &vec![b'x'; MAX_BYTES + 1][..]).is_err());
+        assert!(line(&mut &vec![b'x'; MAX_SECRET_BYTES + 1][..]).is_err());
         let failure = line(&mut &b"secret\xff\n"[..]).unwrap_err();
         assert_eq!(failure.text(), Some("the password is not valid UTF-8"));
     }
 
     #[test]
-    fn typing_is_edited() {
+    fn editing_keys_change_the_typed_secret() {
         for (typed, expected) in [
             (&b"pw\n"[..], Some("pw")),
             (b"px\x7fw\r", Some("pw")),
@@ -188,13 +191,16 @@ mod tests {
             (b"\x04", None),
             (b"half", None),
         ] {
-            let line = match keys(&mut &*typed).unwrap() {
-                Typed::Line(line) => Some(String::from_utf8(line).unwrap()),
-                Typed::End => None,
-                Typed::Interrupt => panic!("interrupted"),
+            let line = match read_keystrokes(&mut &*typed).unwrap() {
+                TypedInput::Line(line) => Some(String::from_utf8(line).unwrap()),
+                TypedInput::End => None,
+                TypedInput::Interrupt => panic!("interrupted"),
             };
             assert_eq!(line.as_deref(), expected, "{typed:?}");
         }
-        assert!(matches!(keys(&mut &b"pw\x03"[..]), Ok(Typed::Interrupt)));
+        assert!(matches!(
+            read_keystrokes(&mut &b"pw\x03"[..]),
+            Ok(TypedInput::Interrupt)
+        ));
     }
 }

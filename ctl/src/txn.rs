@@ -32,11 +32,11 @@ pub fn read_transaction(
     mut prompt: impl FnMut(&str) -> Result<(), Failure>,
 ) -> Result<TxnRequest, Failure> {
     prompt("compares:")?;
-    let compare = section(&mut input, parse_compare)?;
+    let compare = read_section(&mut input, parse_compare)?;
     prompt("success requests (get, put, del):")?;
-    let success = section(&mut input, parse_request)?;
+    let success = read_section(&mut input, parse_request)?;
     prompt("failure requests (get, put, del):")?;
-    let failure = section(&mut input, parse_request)?;
+    let failure = read_section(&mut input, parse_request)?;
     Ok(TxnRequest {
         compare,
         success,
@@ -44,7 +44,7 @@ pub fn read_transaction(
     })
 }
 
-fn section<T>(
+fn read_section<T>(
     input: &mut impl BufRead,
     parse: impl Fn(&[u8]) -> Result<T, Failure>,
 ) -> Result<Vec<T>, Failure> {

@@ -13,7 +13,7 @@ use holdfast_audit::{
     Rules, SinkConfig, Subject,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SEED: [u8; 32] = [7; 32];
 
 struct Log {
@@ -43,7 +43,7 @@ impl Log {
         config.sinks = vec![SinkConfig::File(FileConfig::new(
             folder.path().join("audit.log"),
         ))];
-        config.deadline = PATIENCE;
+        config.deadline = TIMEOUT;
         let (auditor, _) = Auditor::start(config).expect("an auditor");
         let log = Log { folder, auditor };
         let refused = |code| Outcome::Denied {
@@ -68,6 +68,8 @@ impl Log {
     fn record(&self, principal: Option<&str>, rpc: &str, key: &[u8], outcome: Outcome<'_>) {
         let subject = Subject {
             tenant_id: None,
+            tenant_uid: None,
+            certificate: None,
             tenant: "default",
             principal,
             auth: AuthMethod::None,
@@ -81,6 +83,7 @@ impl Log {
             keys: &keys,
             object: None,
             request_bytes: 5,
+            action: None,
         };
         let end = End {
             outcome,
@@ -88,11 +91,11 @@ impl Log {
             duration: Duration::from_millis(1),
         };
         self.auditor.writer().end(&plan, &record, &end);
-        assert!(self.auditor.flush(PATIENCE));
+        assert!(self.auditor.flush(TIMEOUT));
     }
 
     fn stop(self) -> tempfile::TempDir {
-        self.auditor.stop(PATIENCE);
+        self.auditor.stop(TIMEOUT);
         self.folder
     }
 }
@@ -118,7 +121,7 @@ fn run(arguments: &[&str], folder: &Path) -> (Option<i32>, String, String) {
 const VERIFY: &[&str] = &["audit", "verify", "--public-key", "keys"];
 
 #[test]
-fn a_log_is_proven_with_its_key_only() {
+fn verify_succeeds_only_with_the_signers_public_key() {
     let folder = Log::start().stop();
     for place in ["audit.log", ".", "./audit.log"] {
         let (code, out, err) = run(&[VERIFY, &[place, "--closed"]].concat(), folder.path());
@@ -160,12 +163,12 @@ fn a_log_that_is_being_written_is_proven_up_to_its_last_checkpoint() {
     let log = Log::start_in(copy);
     let (code, out, err) = run(&[VERIFY, &["."]].concat(), log.folder.path());
     assert_eq!(code, Some(7), "{out}{err}");
-    let said = "audit.log: proven up to the last checkpoint\n";
-    assert!(out.starts_with(said), "{out}");
+    let printed = "audit.log: proven up to the last checkpoint\n";
+    assert!(out.starts_with(printed), "{out}");
 }
 
 #[test]
-fn what_was_changed_is_named() {
+fn verify_reports_a_modified_or_truncated_log() {
     let folder = Log::start().stop();
     let path = folder.path().join("audit.log");
     let whole = fs::read_to_string(&path).expect("the log");
@@ -176,6 +179,7 @@ fn what_was_changed_is_named() {
     let last = last.expect("a checkpoint").to_owned();
     let expect = ["--expect", &last];
 
+    // The unchanged log passes, and one with a changed user name fails.
     let (code, _, _) = run(&[VERIFY, &expect, &["."]].concat(), folder.path());
     assert_eq!(code, Some(0));
     fs::write(&path, whole.replace("bob", "eve")).expect("written");
@@ -202,7 +206,7 @@ fn what_was_changed_is_named() {
 }
 
 #[test]
-fn records_are_found_by_what_they_say() {
+fn grep_prints_the_records_that_match_its_filters() {
     let folder = Log::start().stop();
     let lines = |arguments: &[&str]| {
         let (code, out, err) = run(
@@ -242,7 +246,7 @@ fn records_are_found_by_what_they_say() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn invalid_audit_arguments_get_a_specific_error() {
     let folder = Log::start().stop();
     fs::write(folder.path().join("other.log"), "").expect("written");
     for (arguments, error) in [

@@ -45,9 +45,9 @@ fn dead_endpoint() -> String {
 
 #[track_caller]
 fn check(output: &Output, code: i32, stderr: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(said.lines().next().unwrap_or_default(), stderr);
-    assert_eq!(output.status.code(), Some(code), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(printed.lines().next().unwrap_or_default(), stderr);
+    assert_eq!(output.status.code(), Some(code), "{printed}");
     assert!(output.stdout.is_empty());
 }
 
@@ -81,15 +81,15 @@ fn help_and_version_succeed() {
         (&["completion", "bash"], "complete -F _holdfastctl"),
     ] {
         let output = run(arguments);
-        let said = String::from_utf8_lossy(&output.stdout);
+        let printed = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{arguments:?}");
-        assert!(said.contains(expected), "{arguments:?}: {said}");
+        assert!(printed.contains(expected), "{arguments:?}: {printed}");
         assert!(output.stderr.is_empty(), "{arguments:?}");
     }
 }
 
 #[test]
-fn every_command_of_the_help_has_its_own() {
+fn every_listed_command_has_its_own_help() {
     let listed = |arguments: &[&str]| -> Vec<String> {
         let output = run(arguments);
         assert!(output.status.success(), "{arguments:?}");
@@ -116,7 +116,7 @@ fn every_command_of_the_help_has_its_own() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn bad_command_lines() {
+fn a_bad_command_line_fails_with_its_exit_code_and_message() {
     for (arguments, code, stderr) in [
         (&["bogus"][..], 1, "Error: unrecognized subcommand 'bogus'"),
         (
@@ -336,9 +336,9 @@ fn an_unreachable_server_is_named() {
     check(&output, 2, &reason);
 
     let output = run(&[&flags[..], &["endpoint", "health", "-w", "json"]].concat());
-    let said = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(1));
-    assert!(said.starts_with(&format!(
+    assert!(printed.starts_with(&format!(
         "[{{\"endpoint\":\"{endpoint}\",\"health\":false,\"took\":"
     )));
     assert_eq!(output.stderr, b"Error: unhealthy cluster\n");
@@ -397,7 +397,7 @@ fn a_closed_pipe_ends_the_program_quietly() {
 }
 
 #[test]
-fn every_shell_gets_every_command() {
+fn each_completion_script_contains_every_command() {
     for shell in ["bash", "zsh", "fish"] {
         let script = String::from_utf8(run(&["completion", shell]).stdout).unwrap();
         for word in ["grant-role", "watch", "no-password", "endpoints"] {

@@ -15,17 +15,17 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 
 /// Only reached if the program hangs; everything here takes milliseconds.
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Site {
+struct TestCluster {
     dir: TempDir,
 }
 
-impl Site {
+impl TestCluster {
     /// Uses this shell script as the server binary. `$1` is `--name=<name>`, and `$here` is the
-    /// site's directory.
-    fn new(script: &str) -> Site {
-        let site = Site {
+    /// test's directory.
+    fn new(script: &str) -> TestCluster {
+        let site = TestCluster {
             dir: tempfile::tempdir().expect("a directory"),
         };
         let here = site.dir.path().display();
@@ -63,7 +63,7 @@ impl Site {
     }
 
     fn run(&self, arguments: &[&str]) -> Output {
-        ended(self.start(arguments))
+        wait_for_exit(self.start(arguments))
     }
 
     fn start(&self, arguments: &[&str]) -> Child {
@@ -82,10 +82,10 @@ impl Site {
     }
 }
 
-fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
+fn eventually<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(Instant::now() < deadline, "waited in vain for {what}");
@@ -93,7 +93,7 @@ fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-fn gone(pid: Pid) {
+fn wait_until_gone(pid: Pid) {
     eventually("the end of a process", || test_kill_process(pid).err());
 }
 
@@ -103,20 +103,20 @@ fn signal(child: &Child, signal: Signal) {
 }
 
 /// Waits for the command to exit, and kills it after the deadline.
-fn ended(mut child: Child) -> Output {
-    let deadline = Instant::now() + DEADLINE;
+fn wait_for_exit(mut child: Child) -> Output {
+    let deadline = Instant::now() + TIMEOUT;
     while child.try_wait().expect("a child").is_none() {
         if Instant::now() > deadline {
             child.kill().expect("kill");
             let output = child.wait_with_output().expect("it ends");
-            panic!("the command did not end: {}", said(&output));
+            panic!("the command did not end: {}", stderr_text(&output));
         }
         thread::sleep(Duration::from_millis(5));
     }
     child.wait_with_output().expect("it ended")
 }
 
-fn said(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -128,28 +128,28 @@ fn port() -> String {
 }
 
 /// A script that writes its process id and waits.
-const WAITS: &str = "echo $$ > \"$here/$name.pid\"\nexec sleep 1000";
+const WAITING_SCRIPT: &str = "echo $$ > \"$here/$name.pid\"\nexec sleep 1000";
 
 #[test]
-fn a_member_that_dies_at_start_ends_the_command_with_its_last_words() {
-    let site = Site::new(&format!(
-        "if [ $name = m2 ]; then echo 'no room at the inn' >&2; exit 7; fi\n{WAITS}"
+fn a_member_that_exits_at_startup_fails_the_command_with_its_log_tail() {
+    let site = TestCluster::new(&format!(
+        "if [ $name = m2 ]; then echo 'no room at the inn' >&2; exit 7; fi\n{WAITING_SCRIPT}"
     ));
     let output = site.run(&["2", "--base-port", &port()]);
-    assert_eq!(output.status.code(), Some(1), "{}", said(&output));
-    let text = said(&output);
+    assert_eq!(output.status.code(), Some(1), "{}", stderr_text(&output));
+    let text = stderr_text(&output);
     assert!(text.contains("member m2 ended before the cluster was ready: exit status: 7"));
     assert!(text.contains("no room at the inn"), "{text}");
     assert!(output.stdout.is_empty());
     // m1 may have been killed after it created the file, but before it wrote its process id.
     if fs::read_to_string(site.path("m1.pid")).is_ok_and(|text| text.ends_with('\n')) {
-        gone(site.pid("m1.pid"));
+        wait_until_gone(site.pid("m1.pid"));
     }
 }
 
 #[test]
 fn a_signal_stops_all_members_in_order() {
-    let site = Site::new(
+    let site = TestCluster::new(
         "trap 'echo stopped > \"$here/$name.stopped\"; exit 0' TERM\n\
          echo $$ > \"$here/$name.pid\"\n\
          while :; do sleep 0.01; done",
@@ -158,10 +158,10 @@ fn a_signal_stops_all_members_in_order() {
         let child = site.start(&["--base-port", &port()]);
         let pids = ["m1.pid", "m2.pid", "m3.pid"].map(|name| site.pid(name));
         signal(&child, number);
-        let output = ended(child);
-        assert_eq!(output.status.code(), Some(0), "{}", said(&output));
+        let output = wait_for_exit(child);
+        assert_eq!(output.status.code(), Some(0), "{}", stderr_text(&output));
         for (pid, name) in pids.into_iter().zip(["m1", "m2", "m3"]) {
-            gone(pid);
+            wait_until_gone(pid);
             fs::remove_file(site.path(&format!("{name}.stopped"))).expect("stopped in order");
             fs::remove_file(site.path(&format!("{name}.pid"))).expect("pid");
         }
@@ -172,7 +172,7 @@ fn a_signal_stops_all_members_in_order() {
 
 #[test]
 fn a_second_signal_kills_members_that_do_not_stop() {
-    let site = Site::new(
+    let site = TestCluster::new(
         "trap 'echo asked > \"$here/$name.asked\"' TERM\n\
          echo $$ > \"$here/$name.pid\"\n\
          while :; do sleep 0.01; done",
@@ -184,16 +184,16 @@ fn a_second_signal_kills_members_that_do_not_stop() {
         site.path("m1.asked").exists().then_some(())
     });
     signal(&child, Signal::TERM);
-    let output = ended(child);
-    gone(pid);
+    let output = wait_for_exit(child);
+    wait_until_gone(pid);
     assert_eq!(output.status.code(), Some(1));
-    assert!(said(&output).contains("not all members stopped cleanly: member m1: signal: 9"));
+    assert!(stderr_text(&output).contains("not all members stopped cleanly: member m1: signal: 9"));
 }
 
 #[test]
 #[cfg(target_os = "linux")]
 fn members_do_not_outlive_a_parent_that_is_killed() {
-    let site = Site::new(WAITS);
+    let site = TestCluster::new(WAITING_SCRIPT);
     let mut child = site.start(&["2", "--base-port", &port()]);
     let pids = ["m1.pid", "m2.pid"].map(|name| site.pid(name));
     for pid in pids {
@@ -202,30 +202,33 @@ fn members_do_not_outlive_a_parent_that_is_killed() {
     signal(&child, Signal::KILL);
     child.wait().expect("it ends");
     for pid in pids {
-        gone(pid);
+        wait_until_gone(pid);
     }
 }
 
 #[test]
 fn a_directory_keeps_its_cluster_and_runs_it_once() {
-    let site = Site::new(&format!(
-        "printf '%s\\n' \"$@\" > \"$here/$name.args\"\n{WAITS}"
+    let site = TestCluster::new(&format!(
+        "printf '%s\\n' \"$@\" > \"$here/$name.args\"\n{WAITING_SCRIPT}"
     ));
     let port = port();
     let first = site.start(&["2", "--base-port", &port]);
     let pid = site.pid("m1.pid");
     site.pid("m2.pid");
+    // A second command is refused while the first runs.
     let second = site.run(&[]);
-    assert_eq!(second.status.code(), Some(1), "{}", said(&second));
-    assert!(said(&second).contains("does a cluster run in this directory?"));
+    assert_eq!(second.status.code(), Some(1), "{}", stderr_text(&second));
+    assert!(stderr_text(&second).contains("does a cluster run in this directory?"));
     signal(&first, Signal::TERM);
-    ended(first);
-    gone(pid);
+    wait_for_exit(first);
+    wait_until_gone(pid);
+    // Another size or port is refused, too.
     for wrong in [&["3"][..], &["--base-port", "1234"]] {
         let output = site.run(wrong);
-        assert_eq!(output.status.code(), Some(128), "{}", said(&output));
-        assert!(said(&output).contains(&format!("a cluster of 2 with --base-port {port}")));
+        assert_eq!(output.status.code(), Some(128), "{}", stderr_text(&output));
+        assert!(stderr_text(&output).contains(&format!("a cluster of 2 with --base-port {port}")));
     }
+    // A restart without arguments uses the same flags and certificates.
     let arguments = fs::read_to_string(site.path("m2.args")).expect("arguments");
     fs::remove_file(site.path("m1.pid")).expect("pid");
     fs::remove_file(site.path("m2.pid")).expect("pid");
@@ -234,10 +237,10 @@ fn a_directory_keeps_its_cluster_and_runs_it_once() {
     site.pid("m1.pid");
     site.pid("m2.pid");
     signal(&again, Signal::TERM);
-    ended(again);
+    wait_for_exit(again);
     let repeated = fs::read_to_string(site.path("m2.args")).expect("arguments");
     assert_eq!(repeated, arguments);
-    // All files named in the flags exist and are accessible only to the owner.
+    // All files named in the flags exist. Only the keys are restricted to their owner.
     let named = arguments.lines().filter_map(|line| {
         let (flag, value) = line.split_once('=')?;
         flag.ends_with("-file").then(|| value.to_owned())
@@ -256,8 +259,24 @@ fn a_directory_keeps_its_cluster_and_runs_it_once() {
 }
 
 #[test]
-fn mistakes_are_named_before_anything_is_made() {
-    let site = Site::new("exit 0");
+fn with_no_start_only_the_script_of_a_member_starts_it_and_adds_flags() {
+    let site = TestCluster::new("echo \"$@\" > \"$here/$name.args\"");
+    assert!(site.run(&["--no-start"]).status.success());
+    assert!(site.path("dev/root.env").exists() && !site.path("dev/m2.log").exists());
+    let status = Command::new(site.path("dev/start-m2"))
+        .arg("--more")
+        .status();
+    assert!(status.expect("a script").success());
+    let arguments = fs::read_to_string(site.path("m2.args")).expect("arguments");
+    assert!(
+        arguments.ends_with("encryption.key --more\n"),
+        "{arguments}"
+    );
+}
+
+#[test]
+fn invalid_arguments_are_rejected_before_any_file_is_created() {
+    let site = TestCluster::new("exit 0");
     for wrong in [
         &["0"][..],
         &["8"],
@@ -273,7 +292,7 @@ fn mistakes_are_named_before_anything_is_made() {
             output.status.code(),
             Some(128),
             "{wrong:?}: {}",
-            said(&output)
+            stderr_text(&output)
         );
         assert!(!site.path("dev").join("certs").exists());
     }
@@ -283,6 +302,6 @@ fn mistakes_are_named_before_anything_is_made() {
         .output()
         .expect("the binary runs");
     assert_eq!(nowhere.status.code(), Some(128));
-    assert!(said(&nowhere).contains("--holdfast"));
+    assert!(stderr_text(&nowhere).contains("--holdfast"));
     assert!(!site.path("other").exists());
 }

@@ -61,16 +61,16 @@ where
     H: Fn(http::Request<Incoming>) -> F + Clone + Send + 'static,
     F: Future<Output = io::Result<http::Response<Body>>> + Send + 'static,
 {
-    // Clients close connections as they like.
+    // A client may close its connection at any time.
     let _ = http2::Builder::new(TokioExecutor::new())
         .serve_connection(TokioIo::new(io), service_fn(handler))
         .await;
 }
 
-/// Answers a request with one message.
+/// Responds to a request with one message.
 pub(crate) async fn unary<Q, A>(
     request: http::Request<Incoming>,
-    answer: impl FnOnce(Q) -> Result<A, Status>,
+    respond: impl FnOnce(Q) -> Result<A, Status>,
 ) -> http::Response<Body>
 where
     Q: Send + 'static,
@@ -78,18 +78,18 @@ where
     ProstCodec<A, Q>: Codec<Encode = A, Decode = Q> + Default,
 {
     Grpc::new(<ProstCodec<A, Q>>::default())
-        .unary(Once(Some(answer)), request)
+        .unary(UnaryHandler(Some(respond)), request)
         .await
 }
 
-struct Once<F>(Option<F>);
+struct UnaryHandler<F>(Option<F>);
 
-impl<Q, A, F: FnOnce(Q) -> Result<A, Status>> UnaryService<Q> for Once<F> {
+impl<Q, A, F: FnOnce(Q) -> Result<A, Status>> UnaryService<Q> for UnaryHandler<F> {
     type Response = A;
     type Future = std::future::Ready<Result<Response<A>, Status>>;
 
     fn call(&mut self, request: Request<Q>) -> Self::Future {
-        let answer = self.0.take().expect("asked once");
-        std::future::ready(answer(request.into_inner()).map(Response::new))
+        let respond = self.0.take().expect("asked once");
+        std::future::ready(respond(request.into_inner()).map(Response::new))
     }
 }

@@ -9,6 +9,7 @@
 mod audit;
 mod cli;
 mod dev_cluster;
+mod failover;
 mod grpc;
 mod login;
 mod outputs;

@@ -6,12 +6,13 @@
 use std::{fmt::Write, fs, path::Path};
 
 use holdfast_ctl::output::{
-    Answer, Backup, ClientCertificate, EndpointAnswer, EndpointHealth, Format, Style, render,
+    ClientCertificate, CommandOutput, EndpointHealth, EndpointResponse, Format, SnapshotSummary,
+    Style, render,
 };
 use holdfast_proto::{
     admin::{
-        Limit, ListTokenKeysResponse, RotateTokenKeyResponse, Tenant, TenantMode, TenantUsage,
-        TokenKey,
+        ClusterUsage, Limit, ListTokenKeysResponse, RotateTokenKeyResponse, Tenant, TenantMode,
+        TenantUsage, TokenKey,
     },
     authpb::Permission,
     etcdserverpb::*,
@@ -40,7 +41,7 @@ fn pair(key: &'static [u8], value: &'static [u8], lease: i64) -> KeyValue {
 }
 
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
+fn each_output(check: &mut dyn FnMut(&str, CommandOutput<'_>)) {
     let odd = pair(
         b"b<a>&r\"\xff\x01",
         "é\t\u{a0}\n\\".as_bytes(),
@@ -61,23 +62,23 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
         deleted: 2,
         prev_kvs: vec![pair(b"foo", b"bar", 0)],
     };
-    check("get", Answer::Get(&range));
+    check("get", CommandOutput::Get(&range));
     check(
         "get nothing",
-        Answer::Get(&RangeResponse {
+        CommandOutput::Get(&RangeResponse {
             header: header(),
             ..Default::default()
         }),
     );
-    check("put", Answer::Put(&put));
+    check("put", CommandOutput::Put(&put));
     check(
         "put without previous",
-        Answer::Put(&PutResponse {
+        CommandOutput::Put(&PutResponse {
             header: header(),
             prev_kv: None,
         }),
     );
-    check("del", Answer::Delete(&delete));
+    check("del", CommandOutput::Delete(&delete));
 
     let inner = Some(ResponseHeader {
         revision: 10,
@@ -106,10 +107,10 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
             )),
         ],
     };
-    check("txn", Answer::Txn(&txn));
+    check("txn", CommandOutput::Txn(&txn));
     check(
         "txn failed",
-        Answer::Txn(&TxnResponse {
+        CommandOutput::Txn(&TxnResponse {
             header: header(),
             ..Default::default()
         }),
@@ -133,14 +134,14 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
         ],
         ..Default::default()
     };
-    check("watch", Answer::Watch(&watch));
+    check("watch", CommandOutput::Watch(&watch));
     let compacted = WatchResponse {
         header: header(),
         canceled: true,
         compact_revision: 3,
         ..Default::default()
     };
-    check("watch compacted", Answer::Watch(&compacted));
+    check("watch compacted", CommandOutput::Watch(&compacted));
 
     let id = 0x390da1f7c5a7c711;
     let grant = LeaseGrantResponse {
@@ -149,17 +150,17 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
         ttl: 100,
         error: String::new(),
     };
-    check("lease grant", Answer::Grant(&grant));
+    check("lease grant", CommandOutput::Grant(&grant));
     check(
         "lease revoke",
-        Answer::Revoke(id, &LeaseRevokeResponse { header: header() }),
+        CommandOutput::Revoke(id, &LeaseRevokeResponse { header: header() }),
     );
     let renewed = LeaseKeepAliveResponse {
         header: header(),
         id,
         ttl: 100,
     };
-    check("lease keep-alive", Answer::KeepAlive(&renewed));
+    check("lease keep-alive", CommandOutput::KeepAlive(&renewed));
     let alive = LeaseTimeToLiveResponse {
         header: header(),
         id: 0x99,
@@ -169,7 +170,7 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
     };
     check(
         "lease timetolive --keys",
-        Answer::TimeToLive {
+        CommandOutput::TimeToLive {
             response: &alive,
             keys: true,
         },
@@ -180,20 +181,20 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
     };
     check(
         "lease timetolive",
-        Answer::TimeToLive {
+        CommandOutput::TimeToLive {
             response: &bare,
             keys: false,
         },
     );
-    let gone = LeaseTimeToLiveResponse {
+    let expired = LeaseTimeToLiveResponse {
         ttl: -1,
         granted_ttl: 0,
         ..bare
     };
     check(
         "lease timetolive expired",
-        Answer::TimeToLive {
-            response: &gone,
+        CommandOutput::TimeToLive {
+            response: &expired,
             keys: false,
         },
     );
@@ -201,10 +202,10 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
         header: header(),
         leases: vec![LeaseStatus { id }, LeaseStatus { id: 1 }],
     };
-    check("lease list", Answer::Leases(&leases));
+    check("lease list", CommandOutput::Leases(&leases));
     check(
         "lease list empty",
-        Answer::Leases(&LeaseLeasesResponse {
+        CommandOutput::Leases(&LeaseLeasesResponse {
             header: header(),
             leases: Vec::new(),
         }),
@@ -229,7 +230,7 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
         header: header(),
         members: vec![member, unstarted],
     };
-    check("member list", Answer::Members(&members));
+    check("member list", CommandOutput::Members(&members));
 
     let alarm = AlarmMember {
         member_id: 13668033151171901709,
@@ -239,10 +240,10 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
         header: header(),
         alarms: vec![alarm],
     };
-    check("alarm list", Answer::Alarms(&alarms));
+    check("alarm list", CommandOutput::Alarms(&alarms));
     check(
         "alarm disarm nothing",
-        Answer::Alarms(&AlarmResponse::default()),
+        CommandOutput::Alarms(&AlarmResponse::default()),
     );
 
     let health = [
@@ -257,7 +258,7 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
             error: Some("Active Alarm(s): NOSPACE ".to_owned()),
         },
     ];
-    check("endpoint health", Answer::Health(&health));
+    check("endpoint health", CommandOutput::Health(&health));
     let status = StatusResponse {
         header: header(),
         version: "3.7.1".to_owned(),
@@ -276,7 +277,7 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
         db_size_quota: 2147483648,
         downgrade_info: Some(DowngradeInfo::default()),
     };
-    let each = |endpoint: &str, response| EndpointAnswer {
+    let each = |endpoint: &str, response| EndpointResponse {
         endpoint: endpoint.to_owned(),
         response,
     };
@@ -284,30 +285,30 @@ fn named(check: &mut dyn FnMut(&str, Answer<'_>)) {
         each("127.0.0.1:2379", status),
         each("c:1", StatusResponse::default()),
     ];
-    check("endpoint status", Answer::Status(&statuses));
-    check("endpoint status of none", Answer::Status(&[]));
+    check("endpoint status", CommandOutput::Status(&statuses));
+    check("endpoint status of none", CommandOutput::Status(&[]));
     let hash = HashKvResponse {
         header: header(),
         hash: 4221722301,
         compact_revision: -1,
         hash_revision: 8,
     };
-    let hashes = [EndpointAnswer {
+    let hashes = [EndpointResponse {
         endpoint: "127.0.0.1:2379".to_owned(),
         response: hash,
     }];
-    check("endpoint hashkv", Answer::HashKv(&hashes));
+    check("endpoint hashkv", CommandOutput::HashKv(&hashes));
     access(check);
 }
 
 /// Responses about users, roles and tokens.
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
+fn access(check: &mut dyn FnMut(&str, CommandOutput<'_>)) {
     check(
         "role add",
-        Answer::Changed {
+        CommandOutput::Changed {
             header: header().as_ref(),
-            said: b"Role r created\n",
+            message: b"Role r created\n",
         },
     );
     for (name, enabled) in [("auth status", true), ("auth status off", false)] {
@@ -316,7 +317,7 @@ fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
             enabled,
             auth_revision: 7,
         };
-        check(name, Answer::AuthStatus(&status));
+        check(name, CommandOutput::AuthStatus(&status));
     }
     let names = vec!["a".to_owned(), "b<\"".to_owned()];
     let user = AuthUserGetResponse {
@@ -326,7 +327,7 @@ fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
     let name = "u";
     check(
         "user get",
-        Answer::User {
+        CommandOutput::User {
             name,
             response: &user,
         },
@@ -337,7 +338,7 @@ fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
     };
     check(
         "user get without roles",
-        Answer::User {
+        CommandOutput::User {
             name,
             response: &bare,
         },
@@ -346,15 +347,15 @@ fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
         header: header(),
         users: names.clone(),
     };
-    check("user list", Answer::Users(&users));
+    check("user list", CommandOutput::Users(&users));
     let roles = AuthRoleListResponse {
         header: header(),
         roles: names,
     };
-    check("role list", Answer::Roles(&roles));
+    check("role list", CommandOutput::Roles(&roles));
     check(
         "role list of none",
-        Answer::Roles(&AuthRoleListResponse {
+        CommandOutput::Roles(&AuthRoleListResponse {
             header: header(),
             roles: Vec::new(),
         }),
@@ -379,7 +380,7 @@ fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
     };
     check(
         "role get",
-        Answer::Role {
+        CommandOutput::Role {
             name: "r",
             response: &role,
         },
@@ -393,30 +394,30 @@ fn access(check: &mut dyn FnMut(&str, Answer<'_>)) {
     let keys = ListTokenKeysResponse {
         keys: vec![key("k1", 1_767_226_200), key("k2", 0)],
     };
-    check("token-key list", Answer::TokenKeys(&keys));
-    let rotated = EndpointAnswer {
+    check("token-key list", CommandOutput::TokenKeys(&keys));
+    let rotated = EndpointResponse {
         endpoint: "127.0.0.1:2379".to_owned(),
         response: RotateTokenKeyResponse {
             key_id: "k2".to_owned(),
             previous_retire_at_unix: 1_767_226_200,
         },
     };
-    check("token-key rotate", Answer::TokenKeyRotated(&rotated));
-    let backup = Backup {
+    check("token-key rotate", CommandOutput::TokenKeyRotated(&rotated));
+    let backup = SnapshotSummary {
         hash: 0xfe01_cf57,
         revision: 10,
         keys: 7,
         bytes: 2_097_184,
         version: "3.6.0".to_owned(),
-        ..Backup::default()
+        ..SnapshotSummary::default()
     };
-    check("snapshot status", Answer::Backup(&backup));
+    check("snapshot status", CommandOutput::Backup(&backup));
     tenants(check);
     limits(check);
 }
 
 /// The limits of a user.
-fn limits(check: &mut dyn FnMut(&str, Answer<'_>)) {
+fn limits(check: &mut dyn FnMut(&str, CommandOutput<'_>)) {
     let limit = |name: &str, own, effective, used| Limit {
         name: name.to_owned(),
         own,
@@ -428,11 +429,11 @@ fn limits(check: &mut dyn FnMut(&str, Answer<'_>)) {
         limit("units-per-second", None, None, None),
         limit("quota-bytes", None, Some(1_000), Some(66)),
     ];
-    check("user limit", Answer::Limits(&limits));
+    check("user limit", CommandOutput::Limits(&limits));
 }
 
 /// Responses about tenants, and a client certificate.
-fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
+fn tenants(check: &mut dyn FnMut(&str, CommandOutput<'_>)) {
     let limits = [("keys", 1000), ("bytes", 2_147_483_648)];
     let ca = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
     let acme = Tenant {
@@ -470,22 +471,33 @@ fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
     };
     check(
         "tenant get",
-        Answer::Tenant {
+        CommandOutput::Tenant {
             tenant: &acme,
-            said: None,
+            message: None,
         },
     );
     check(
         "tenant suspend",
-        Answer::Tenant {
+        CommandOutput::Tenant {
             tenant: &acme,
-            said: Some("Tenant acme is now read-only\n"),
+            message: Some("Tenant acme is now read-only\n"),
         },
     );
-    let all = [acme, deleted];
-    check("tenant list", Answer::Tenants(&all));
-    check("tenant list of none", Answer::Tenants(&[]));
-    check("tenant usage", Answer::TenantUsage(&all));
+    let mut all = [acme, deleted];
+    check("tenant list", CommandOutput::Tenants(&all));
+    check("tenant list of none", CommandOutput::Tenants(&[]));
+    all[0].cluster_usage = Some(ClusterUsage {
+        requests_per_second: 250,
+        units_per_second: 900,
+        quota_bytes: Some(2 << 30),
+        last_backup_at_unix: 1_767_312_000,
+        ..ClusterUsage::default()
+    });
+    all[1].cluster_usage = Some(ClusterUsage {
+        quarantined_on: vec!["n1".to_owned()],
+        ..ClusterUsage::default()
+    });
+    check("tenant usage", CommandOutput::TenantUsage(&all));
     let certificate = ClientCertificate {
         user: "alice".to_owned(),
         cert_file: "acme/client-alice.crt".to_owned(),
@@ -495,21 +507,24 @@ fn tenants(check: &mut dyn FnMut(&str, Answer<'_>)) {
     };
     check(
         "cert create-client",
-        Answer::ClientCertificate(&certificate),
+        CommandOutput::ClientCertificate(&certificate),
     );
     let token = "5f3a";
     let flags = &[
         ("discovery-token", token.to_owned()),
         ("discovery-cacert", "/etc/our ca.crt".to_owned()),
     ];
-    check("discovery create", Answer::Discovery { token, flags });
+    check(
+        "discovery create",
+        CommandOutput::Discovery { token, flags },
+    );
 }
 
-fn all(style: Style) -> String {
+fn render_all(style: Style) -> String {
     let mut text = String::new();
-    named(&mut |name, answer| {
+    each_output(&mut |name, output| {
         writeln!(text, "== {name}").unwrap();
-        match render(style, answer) {
+        match render(style, output) {
             Ok(printed) => {
                 // Escape raw bytes, so that the golden file is valid text.
                 let show = |bytes: &[u8]| {
@@ -532,14 +547,14 @@ fn all(style: Style) -> String {
 }
 
 #[track_caller]
-fn golden(name: &str, format: Format, hex: bool, value_only: bool) {
+fn check_golden(name: &str, format: Format, hex: bool, value_only: bool) {
     let style = Style {
         format,
         hex,
         value_only,
         width: usize::MAX,
     };
-    compare(name, &all(style));
+    compare(name, &render_all(style));
 }
 
 #[track_caller]
@@ -556,32 +571,32 @@ fn compare(name: &str, text: &str) {
 }
 
 #[test]
-fn simple() {
-    golden("simple", Format::Simple, false, false);
-    golden("simple_hex", Format::Simple, true, false);
-    golden("simple_values", Format::Simple, false, true);
+fn the_simple_format_matches_its_golden_files() {
+    check_golden("simple", Format::Simple, false, false);
+    check_golden("simple_hex", Format::Simple, true, false);
+    check_golden("simple_values", Format::Simple, false, true);
 }
 
 #[test]
-fn json() {
-    golden("json", Format::Json, false, false);
-    golden("json_hex", Format::Json, true, false);
+fn the_json_format_matches_its_golden_files() {
+    check_golden("json", Format::Json, false, false);
+    check_golden("json_hex", Format::Json, true, false);
 }
 
 #[test]
-fn fields() {
-    golden("fields", Format::Fields, false, false);
-    golden("fields_hex", Format::Fields, true, false);
+fn the_fields_format_matches_its_golden_files() {
+    check_golden("fields", Format::Fields, false, false);
+    check_golden("fields_hex", Format::Fields, true, false);
 }
 
 #[test]
-fn table() {
-    golden("table", Format::Table, false, false);
+fn the_table_format_matches_its_golden_file() {
+    check_golden("table", Format::Table, false, false);
 }
 
 #[test]
 fn every_table_fits_80_columns() {
-    let text = all(Style {
+    let text = render_all(Style {
         format: Format::Table,
         hex: false,
         value_only: false,

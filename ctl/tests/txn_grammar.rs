@@ -27,7 +27,7 @@ fn compare(
 }
 
 #[test]
-fn compares() {
+fn valid_compares_are_parsed() {
     use {CompareResult as R, CompareTarget as T, TargetUnion as U};
     for (line, expected) in [
         (
@@ -76,7 +76,7 @@ fn compares() {
 }
 
 #[test]
-fn malformed_compares() {
+fn malformed_compares_are_rejected() {
     for (line, text) in [
         ("mod", "malformed comparison: mod"),
         (
@@ -119,7 +119,7 @@ fn malformed_compares() {
 }
 
 #[test]
-fn requests() {
+fn valid_requests_are_parsed() {
     let get = |key: &'static str, end: &'static str| RangeRequest {
         key: key.into(),
         range_end: end.into(),
@@ -184,7 +184,7 @@ fn requests() {
 }
 
 #[test]
-fn malformed_requests() {
+fn malformed_requests_are_rejected() {
     for (line, exit) in [
         ("get", Exit::InvalidInput),
         ("frobnicate k", Exit::InvalidInput),

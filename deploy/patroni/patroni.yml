@@ -1,4 +1,4 @@
-# Patroni on Holdfast. The drill beside this file runs it, and sets names, addresses, files and
+# Patroni on Holdfast. tests/drills/patroni runs it, and sets names, addresses, files and
 # passwords by Patroni's variables PATRONI_*. See docs/reference/clients.md, "Patroni".
 namespace: /service/
 scope: shop

@@ -12,6 +12,8 @@ tests:
         values: '1x300'
       - series: 'process_start_time_seconds{job="holdfast", instance="n1"}'
         values: '1000x99 7000x200'
+      - series: 'holdfast_oidc_issuers_failing{job="holdfast", instance="n1"}'
+        values: '0x300'
       - series: 'holdfast_repairs_total{job="holdfast", instance="n1"}'
         values: '0x99 1x200'
       - series: 'etcd_server_has_leader{job="holdfast", instance="n1"}'
@@ -138,6 +140,14 @@ tests:
         values: '1x300'
       - series: 'holdfast_backup_age_seconds{job="holdfast", instance="n1"}'
         values: '10x300'
+      - series: 'holdfast_backup_age_seconds{job="holdfast", instance="n2"}'
+        values: 'NaN+0x300'
+      - series: 'holdfast_backup_verified_age_seconds{job="holdfast", instance="n1"}'
+        values: '0+60x300'
+      - series: 'holdfast_backup_verified_age_seconds{job="holdfast", instance="n2"}'
+        values: 'NaN+0x300'
+      - series: 'etcd_server_is_leader{job="holdfast", instance="n1"}'
+        values: '1x300'
       - series: 'holdfast_backup_failures_total{job="holdfast", instance="n1"}'
         values: '3x300'
       - series: 'holdfast_certificate_not_after_seconds{job="holdfast", instance="n1"}'
@@ -823,6 +833,23 @@ tests:
               description: Its copies diverge. Choose one, and delete the tenant on the other cluster.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsecondcopy
 
+  - name: the keys of an issuer cannot be fetched, on one member only briefly
+    interval: 1m
+    input_series:
+      - series: 'holdfast_oidc_issuers_failing{job="holdfast", instance="n1"}'
+        values: '1x20'
+      - series: 'holdfast_oidc_issuers_failing{job="holdfast", instance="n2"}'
+        values: '0x10 1x10'
+    alert_rule_test:
+      - alertname: HoldfastIssuerKeysUnavailable
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast, instance: n1}
+            exp_annotations:
+              summary: n1 gets no usable keys from an issuer of a tenant.
+              description: Its tokens are refused after --oidc-keys-max-age at the latest. The log names the cause.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastissuerkeysunavailable
+
   - name: a source reports the problem lost_on_target
     interval: 30s
     input_series:
@@ -837,6 +864,23 @@ tests:
               summary: The target of a move has lost tenant acme of holdfast.
               description: Open the source's copy, or delete it if it is not needed.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastmovedtenantlost
+
+  - name: a client certificate is not renewed
+    interval: 1m
+    input_series:
+      - series: 'holdfast_health_problems{job="holdfast", kind="client_certificate_expires", tenant="acme"}'
+        values: '1x20'
+      - series: 'holdfast_health_problems{job="holdfast", kind="client_certificate_expires", tenant="brief"}'
+        values: '1x12 stale'
+    alert_rule_test:
+      - alertname: HoldfastClientCertificateEnds
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast, tenant: acme}
+            exp_annotations:
+              summary: A client certificate of tenant acme needs renewal.
+              description: The tenant's administrator finds it with "holdfastctl cert list".
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastclientcertificateends
 
   - name: a tenant has used up its quota
     interval: 1m
@@ -868,7 +912,13 @@ tests:
         values: '1x60'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="not_verified"}'
         values: '1x60'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="settings_differ"}'
+        values: '1x60'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="no_backup_key"}'
+        values: '1x60'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="rewrap_fails"}'
+        values: '1x60'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="reload_fails"}'
         values: '1x60'
       - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="root_key_unavailable"}'
         values: '1x60'
@@ -932,6 +982,33 @@ tests:
               description: >-
                 Damage would go unnoticed. Run "holdfastctl status" for the reason.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatanotverified
+      - alertname: HoldfastKeyringRewrapFails
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: A keyring of holdfast cannot follow the rotations of its root key.
+              description: >-
+                Retire no version of that key. Run "holdfastctl encryption rotate" for the reason.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastkeyringrewrapfails
+      - alertname: HoldfastFilesNotLoaded
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: A member of holdfast still cannot load changed files.
+              description: >-
+                A removed CA or key still works there. Run "holdfastctl status" for the file.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastfilesnotloaded
+      - alertname: HoldfastSettingsDiffer
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: The members of holdfast differ in settings that must be the same.
+              description: >-
+                Backups or limits depend on which member leads or answers. Run "holdfastctl status".
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsettingsdiffer
       - alertname: HoldfastRootKeyUnavailable
         eval_time: 1h
         exp_alerts:
@@ -950,6 +1027,109 @@ tests:
               description: >-
                 Its snapshots cannot include them. Give all members the same --backup-key-file.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupkeymissing
+
+  - name: a member without the backup URL takes over, beside a follower with 0.1.0
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_is_leader{job="holdfast", instance="n1"}'
+        values: '1x9 0x20'
+      - series: 'etcd_server_is_leader{job="holdfast", instance="n3"}'
+        values: '0x9 1x20'
+      - series: 'holdfast_backup_age_seconds{job="holdfast", instance="n1"}'
+        values: '5x9 NaN+0x20'
+      - series: 'holdfast_backup_age_seconds{job="holdfast", instance="n2"}'
+        values: '0x30'
+      - series: 'holdfast_backup_failures_total{job="holdfast", instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {alertname: HoldfastBackupStopped, eval_time: 14m, exp_alerts: []}
+      - alertname: HoldfastBackupStopped
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: holdfast}
+            exp_annotations:
+              summary: No leader of holdfast reports a continuous backup.
+              description: >-
+                The leader lacks --backup-url, or is not scraped. Give all members the same URL.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupstopped
+
+  - name: all members have lost the backup URL
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_is_leader{job="holdfast", instance="n1"}'
+        values: '1x30'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n1", kind="no_backup_url"}'
+        values: '0x9 1x20'
+    alert_rule_test:
+      - {alertname: HoldfastBackupStopped, eval_time: 14m, exp_alerts: []}
+      - alertname: HoldfastBackupStopped
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: holdfast}
+            exp_annotations:
+              summary: No leader of holdfast reports a continuous backup.
+              description: >-
+                The leader lacks --backup-url, or is not scraped. Give all members the same URL.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupstopped
+
+  - name: a backup is not verified, not renewed, and lacks an import
+    interval: 1m
+    input_series:
+      - series: 'holdfast_backup_verified_age_seconds{job="holdfast", instance="n1"}'
+        values: 'NaN+0x90'
+      - series: 'holdfast_backup_verified_age_seconds{job="holdfast", instance="n2"}'
+        values: '85830+60x90'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n2", kind="backup_not_renewed"}'
+        values: '1x90'
+      - series: 'holdfast_health_problems{job="holdfast", instance="n2", kind="backup_lacks_import"}'
+        values: '1x90'
+    alert_rule_test:
+      - {alertname: HoldfastBackupNotVerified, eval_time: 69m, exp_alerts: []}
+      - alertname: HoldfastBackupNotVerified
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: The backup of holdfast was not verified within the last day.
+              description: >-
+                It may not be restorable. "holdfastctl status" shows the error.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupnotverified
+      - alertname: HoldfastBackupNotRenewed
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: The newest backup of holdfast needs old objects.
+              description: >-
+                Full backups fail or are too slow. A lifecycle rule may archive those objects.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupnotrenewed
+      - alertname: HoldfastBackupLacksImport
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: The backup of holdfast lacks the keys of an unfinished import.
+              description: >-
+                Keep its source until it is finished. "holdfastctl status" names the tenant.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackuplacksimport
+
+  - name: the leader has no metric of verifications
+    interval: 1m
+    input_series:
+      - series: 'holdfast_backup_age_seconds{job="holdfast", instance="n1"}'
+        values: '5x60'
+      - series: 'holdfast_backup_verified_age_seconds{job="holdfast", instance="n2"}'
+        values: 'NaN+0x60'
+    alert_rule_test:
+      - alertname: HoldfastBackupNotVerified
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: holdfast}
+            exp_annotations:
+              summary: The backup of holdfast was not verified within the last day.
+              description: >-
+                It may not be restorable. "holdfastctl status" shows the error.
+              runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupnotverified
 
   - name: uploads of backups fail
     interval: 1m
@@ -977,7 +1157,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: holdfast}
             exp_annotations:
-              summary: The leader of holdfast fails to upload backups.
+              summary: The leader of holdfast fails to upload or verify backups.
               description: >-
                 Check the store behind --backup-url, its credentials and its free space. The log of
                 the leader has the error.
@@ -1234,7 +1414,7 @@ tests:
             exp_annotations:
               summary: n1 refuses requests because no audit sink stores their record.
               description: >-
-                A strict audit rule covers these requests. Repair the sink, or change the rules and
+                They change access or are under a strict rule. Repair the sink, or change the rules and
                 reload them.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauditrefusesrequests
 

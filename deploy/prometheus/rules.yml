@@ -479,6 +479,24 @@ groups:
           description: >-
             Damage would go unnoticed. Run "holdfastctl status" for the reason.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastdatanotverified
+      - alert: HoldfastKeyringRewrapFails
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="rewrap_fails"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A keyring of {{ $labels.job }} cannot follow the rotations of its root key.'
+          description: >-
+            Retire no version of that key. Run "holdfastctl encryption rotate" for the reason.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastkeyringrewrapfails
+      - alert: HoldfastSettingsDiffer
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="settings_differ"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The members of {{ $labels.job }} differ in settings that must be the same.'
+          description: >-
+            Backups or limits depend on which member leads or answers. Run "holdfastctl status".
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastsettingsdiffer
       - alert: HoldfastRootKeyUnavailable
         expr: max by (job) (holdfast_health_problems{job="holdfast", kind="root_key_unavailable"}) > 0
         for: 15m
@@ -498,9 +516,58 @@ groups:
             Its snapshots cannot include them. Give all members the same --backup-key-file.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupkeymissing
 
-  # The members export these series only with --backup-url.
+  # The members export holdfast_backup_* only with --backup-url. The ages of a follower are NaN,
+  # which max() ignores and ">= 0" drops; 0.1.0 exports 0.
   - name: holdfast-backup
     rules:
+      - alert: HoldfastBackupStopped
+        expr: |
+          count by (job) (
+            holdfast_backup_failures_total{job="holdfast"}
+            or holdfast_health_problems{job="holdfast", kind="no_backup_url"} > 0
+          ) unless count by (job) (
+            holdfast_backup_age_seconds{job="holdfast"} >= 0
+            and on (job, instance) etcd_server_is_leader{job="holdfast"} == 1
+          )
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: 'No leader of {{ $labels.job }} reports a continuous backup.'
+          description: >-
+            The leader lacks --backup-url, or is not scraped. Give all members the same URL.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupstopped
+      - alert: HoldfastBackupNotVerified
+        expr: |
+          max by (job) (holdfast_backup_verified_age_seconds{job="holdfast"}) / 3600 > 24
+          or (
+            count by (job) (holdfast_backup_age_seconds{job="holdfast"} >= 0)
+            unless count by (job) (holdfast_backup_verified_age_seconds{job="holdfast"} >= 0)
+          )
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'The backup of {{ $labels.job }} was not verified within the last day.'
+          description: >-
+            It may not be restorable. "holdfastctl status" shows the error.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupnotverified
+      - alert: HoldfastBackupNotRenewed
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="backup_not_renewed"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'The newest backup of {{ $labels.job }} needs old objects.'
+          description: >-
+            Full backups fail or are too slow. A lifecycle rule may archive those objects.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackupnotrenewed
+      - alert: HoldfastBackupLacksImport
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="backup_lacks_import"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: 'The backup of {{ $labels.job }} lacks the keys of an unfinished import.'
+          description: >-
+            Keep its source until it is finished. "holdfastctl status" names the tenant.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastbackuplacksimport
       - alert: HoldfastBackupOld
         expr: max by (job) (holdfast_backup_age_seconds{job="holdfast"}) / 60 > 15
         # The age is infinite until a new leader has completed its first round.
@@ -519,7 +586,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'The leader of {{ $labels.job }} fails to upload backups.'
+          summary: 'The leader of {{ $labels.job }} fails to upload or verify backups.'
           description: >-
             Check the store behind --backup-url, its credentials and its free space. The log of the
             leader has the error.
@@ -578,6 +645,14 @@ groups:
             Members or clients are refused because of them, now or soon. The command "holdfastctl
             endpoint status --cluster -w json" names them.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastcertificateofmemberends
+      - alert: HoldfastClientCertificateEnds
+        expr: max by (job, tenant) (holdfast_health_problems{job="holdfast", kind="client_certificate_expires"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A client certificate of tenant {{ or $labels.tenant "(other)" }} needs renewal.'
+          description: The tenant's administrator finds it with "holdfastctl cert list".
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastclientcertificateends
       - alert: HoldfastTenantCaEnds
         expr: |
           (min by (job, tenant) (holdfast_client_ca_not_after_seconds{job="holdfast"}) - time())
@@ -606,6 +681,15 @@ groups:
             Profile strict refuses all certificates of a CA whose list expired seven days ago.
             Replace the file, which the member loads without a restart.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrevocationlistends
+      - alert: HoldfastFilesNotLoaded
+        expr: max by (job) (holdfast_health_problems{job="holdfast", kind="reload_fails"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A member of {{ $labels.job }} still cannot load changed files.'
+          description: >-
+            A removed CA or key still works there. Run "holdfastctl status" for the file.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastfilesnotloaded
       - alert: HoldfastCertificateReloadFails
         expr: |
           holdfast_certificate_reloads_total{job="holdfast", result="failed"}
@@ -680,6 +764,14 @@ groups:
           description: >-
             A client lacks a permission, or is probing for access. The audit log names the client.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsdenied
+      - alert: HoldfastIssuerKeysUnavailable
+        expr: holdfast_oidc_issuers_failing{job="holdfast"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} gets no usable keys from an issuer of a tenant.'
+          description: Its tokens are refused after --oidc-keys-max-age at the latest. The log names the cause.
+          runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastissuerkeysunavailable
       - alert: HoldfastAuditLost
         expr: |
           sum by (job, instance) (
@@ -714,6 +806,6 @@ groups:
           summary: >-
             {{ $labels.instance }} refuses requests because no audit sink stores their record.
           description: >-
-            A strict audit rule covers these requests. Repair the sink, or change the rules and
+            They change access or are under a strict rule. Repair the sink, or change the rules and
             reload them.
           runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastauditrefusesrequests

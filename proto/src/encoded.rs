@@ -40,7 +40,7 @@ pub struct WatchResponse {
 }
 
 /// Minimum size of events that are sent without copying them into the message.
-const SHARED_MIN: usize = 16 << 10;
+const SHARED_EVENT_BYTES_MIN: usize = 16 << 10;
 /// Protobuf key of `events`: field 11, length-delimited.
 const EVENTS_KEY: u8 = 11 << 3 | 2;
 
@@ -53,7 +53,7 @@ impl WatchResponse {
         for event in events {
             buffer.put_u8(EVENTS_KEY);
             encode_varint(event.len() as u64, buffer);
-            if event.len() < SHARED_MIN {
+            if event.len() < SHARED_EVENT_BYTES_MIN {
                 buffer.extend_from_slice(&event);
             } else {
                 parts.extend([buffer.split().freeze(), event]);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_answer_decodes_as_the_plain_message() {
+    fn a_watch_response_with_encoded_events_decodes_as_etcds_message() {
         let event = mvccpb::Event {
             r#type: mvccpb::event::EventType::Delete as i32,
             kv: Some(key_value()),
@@ -122,13 +122,19 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_the_message() {
+    fn the_concatenated_parts_equal_the_encoded_message() {
         let response = WatchResponse {
             header: header(),
             watch_id: 7,
-            events: [0, 3, SHARED_MIN, SHARED_MIN + 200, 1]
-                .map(|length| vec![length as u8; length].into())
-                .into(),
+            events: [
+                0,
+                3,
+                SHARED_EVENT_BYTES_MIN,
+                SHARED_EVENT_BYTES_MIN + 200,
+                1,
+            ]
+            .map(|length| vec![length as u8; length].into())
+            .into(),
             ..WatchResponse::default()
         };
         let whole = response.encode_to_vec();

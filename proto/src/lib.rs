@@ -6,88 +6,51 @@
 
 pub mod encoded;
 mod rpc;
+mod server_exit;
 mod without_details;
 
 pub use rpc::{CODES, Rpc, RpcKind};
+pub use server_exit::ServerExit;
 pub use tonic_reflection::pb::v1 as reflection;
 pub use without_details::WithoutDetails;
 
-/// Keys and the events that change them.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::too_many_lines,
-    reason = "generated code"
-)]
-pub mod mvccpb {
-    include!(concat!(env!("OUT_DIR"), "/messages/mvccpb.rs"));
+/// Declares a module with the generated code of each protobuf package.
+macro_rules! generated_modules {
+    ($($(#[$doc:meta])* $module:ident = $package:literal;)*) => {$(
+        $(#[$doc])*
+        #[allow(
+            missing_docs,
+            unreachable_pub,
+            unused_qualifications,
+            clippy::all,
+            clippy::too_many_lines,
+            reason = "generated code"
+        )]
+        pub mod $module {
+            include!(concat!(env!("OUT_DIR"), "/messages/", $package, ".rs"));
+        }
+    )*};
 }
 
-/// Users, roles and permissions.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::too_many_lines,
-    reason = "generated code"
-)]
-pub mod authpb {
-    include!(concat!(env!("OUT_DIR"), "/messages/authpb.rs"));
-}
-
-/// The client API: KV, Watch, Lease, Cluster, Maintenance and Auth.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::too_many_lines,
-    reason = "generated code"
-)]
-pub mod etcdserverpb {
-    include!(concat!(env!("OUT_DIR"), "/messages/etcdserverpb.rs"));
-}
-
-/// The lock recipe.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::too_many_lines,
-    reason = "generated code"
-)]
-pub mod v3lockpb {
-    include!(concat!(env!("OUT_DIR"), "/messages/v3lockpb.rs"));
-}
-
-/// The election recipe.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::too_many_lines,
-    reason = "generated code"
-)]
-pub mod v3electionpb {
-    include!(concat!(env!("OUT_DIR"), "/messages/v3electionpb.rs"));
-}
-
-/// The gRPC health protocol.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::too_many_lines,
-    reason = "generated code"
-)]
-pub mod health {
-    include!(concat!(env!("OUT_DIR"), "/messages/grpc.health.v1.rs"));
+generated_modules! {
+    /// Keys and the events that change them.
+    mvccpb = "mvccpb";
+    /// Users, roles and permissions.
+    authpb = "authpb";
+    /// The client API: KV, Watch, Lease, Cluster, Maintenance and Auth.
+    etcdserverpb = "etcdserverpb";
+    /// The lock recipe.
+    v3lockpb = "v3lockpb";
+    /// The election recipe.
+    v3electionpb = "v3electionpb";
+    /// The gRPC health protocol.
+    health = "grpc.health.v1";
+    /// The messages of the peer protocol. Both ends implement the framing themselves.
+    peer = "holdfast.peer.v1";
+    /// The protocol by which clusters move tenants.
+    fleet = "holdfast.fleet.v1";
+    /// The export of traces to an OpenTelemetry collector.
+    otlp = "opentelemetry.proto.collector.trace.v1";
 }
 
 pub use holdfast::admin::v1 as admin;
@@ -110,48 +73,6 @@ mod holdfast {
     }
 }
 
-/// The messages of the peer protocol. Both ends implement the framing themselves.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::too_many_lines,
-    reason = "generated code"
-)]
-pub mod peer {
-    include!(concat!(env!("OUT_DIR"), "/messages/holdfast.peer.v1.rs"));
-}
-
-/// The protocol by which clusters move tenants.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::too_many_lines,
-    reason = "generated code"
-)]
-pub mod fleet {
-    include!(concat!(env!("OUT_DIR"), "/messages/holdfast.fleet.v1.rs"));
-}
-
-/// The export of traces to an OpenTelemetry collector.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::too_many_lines,
-    reason = "generated code"
-)]
-pub mod otlp {
-    include!(concat!(
-        env!("OUT_DIR"),
-        "/messages/opentelemetry.proto.collector.trace.v1.rs"
-    ));
-}
-
 /// The descriptors of the peer protocol, as an encoded `google.protobuf.FileDescriptorSet`. Clients
 /// do not use it.
 pub const PEER_FILE_DESCRIPTOR_SET: &[u8] =
@@ -169,17 +90,21 @@ pub const SERVED_DESCRIPTOR_SETS: [&[u8]; 3] = [
     tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
 ];
 
-/// The header of reads and watches that want the state of one side of a migration, although the
-/// other side may have later writes. It grants no access.
+/// During a migration, a read or watch with this header accepts this cluster's state, although the
+/// other cluster may have later writes. The header grants no access.
 pub const MIGRATION_HEADER: &str = "holdfast-migration";
 
-/// The header of the platform's Snapshot with the names of tenants, separated by commas, whose data
-/// it may leave out if they are in quarantine.
+/// A header for a Snapshot of the whole platform: tenant names, separated by commas. The snapshot
+/// may omit the data of those that are in quarantine.
 pub const EXCLUDE_DAMAGED_HEADER: &str = "holdfast-exclude-damaged";
 
 /// With the value `true`, MemberRemove also removes a member with the last good copy of a tenant.
 /// etcd's request has no field for that.
 pub const FORCE_HEADER: &str = "holdfast-force";
+
+/// With this header, a gRPC health check also reports NOT_SERVING if the member has the caller's
+/// tenant in quarantine. Load balancers omit it, because the member still serves other tenants.
+pub const TENANT_HEALTH_HEADER: &str = "holdfast-tenant-health";
 
 /// The header of a refusal that says whose limit is reached. The message must stay etcd's.
 pub const LIMIT_HEADER: &str = "holdfast-limit";

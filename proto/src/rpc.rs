@@ -159,10 +159,14 @@ mod table {
         TenantMove = Unary "holdfast.admin.v1.Tenants" "TenantMove";
         TenantRegisterClientCas = Unary "holdfast.admin.v1.Tenants" "TenantRegisterClientCas";
         TenantGetOwn = Unary "holdfast.admin.v1.Tenants" "TenantGetOwn";
+        TenantCertificates = Unary "holdfast.admin.v1.Tenants" "TenantCertificates";
         TenantSetClientCas = Unary "holdfast.admin.v1.Tenants" "TenantSetClientCas";
         TenantAudit = ServerStream "holdfast.admin.v1.Tenants" "TenantAudit";
         AccessExport = Unary "holdfast.admin.v1.Access" "AccessExport";
         AccessApply = Unary "holdfast.admin.v1.Access" "AccessApply";
+        Revoke = Unary "holdfast.admin.v1.Access" "Revoke";
+        Unrevoke = Unary "holdfast.admin.v1.Access" "Unrevoke";
+        ListRevocations = Unary "holdfast.admin.v1.Access" "ListRevocations";
         WhoAmI = Unary "holdfast.admin.v1.Access" "WhoAmI";
         CanI = Unary "holdfast.admin.v1.Access" "CanI";
         WhoCan = Unary "holdfast.admin.v1.Access" "WhoCan";
@@ -213,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_unique_and_found() {
+    fn each_rpc_is_found_by_exactly_its_path() {
         for (position, rpc) in Rpc::ALL.iter().enumerate() {
             assert_eq!(*rpc as usize, position);
             assert_eq!(Rpc::from_path(rpc.path()), Some(*rpc));
@@ -231,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_are_where_their_number_points() {
+    fn the_names_of_status_codes_are_indexed_by_code() {
         for (number, name) in CODES.iter().enumerate() {
             let code = tonic::Code::from_i32(number as i32);
             assert_eq!(code as i32 as usize, number);

@@ -16,13 +16,13 @@ mod metrics;
 mod monitoring;
 mod moves;
 mod security;
+mod settings;
 mod v2;
 
 use holdfast_config::Outcome;
 use holdfast_node::version;
 use holdfast_terminal::escape_controls;
 use std::io::Write;
-use std::path::Path;
 use std::process::ExitCode;
 
 /// jemalloc suits many small allocations that other threads free, and returns unused memory to the
@@ -34,36 +34,59 @@ fn main() -> ExitCode {
     let mut args = std::env::args_os();
     let program = args.next().unwrap_or_default();
     let args: Result<Vec<String>, _> = args.map(std::ffi::OsString::into_string).collect();
-    let args = match args {
+    let mut args = match args {
         Ok(args) => args,
         Err(arg) => {
-            complain(&format!("{:?} is not valid UTF-8", arg.to_string_lossy()));
+            print_error(&format!("{:?} is not valid UTF-8", arg.to_string_lossy()));
             return ExitCode::FAILURE;
         }
     };
     let width = holdfast_terminal::width_of(std::io::stdout());
     match commands::run(program.as_ref(), &args, width) {
-        Some(Ok(text)) => return say(&escape_controls(text.as_bytes())),
+        Some(Ok(text)) => return print_output(&escape_controls(text.as_bytes())),
+        Some(Err(error)) if args[0] == holdfast_offline::JSON_ARGUMENT => {
+            // The user has called `holdfastctl`, whose errors have this form.
+            let _ = writeln!(
+                std::io::stderr(),
+                "Error: {}",
+                escape_controls(error.trim_end().as_bytes())
+            );
+            return ExitCode::FAILURE;
+        }
         Some(Err(error)) => {
-            complain(&error);
+            print_error(&error);
             return ExitCode::FAILURE;
         }
         None => {}
     }
-    match holdfast_config::load(program.as_ref(), args, std::env::vars_os(), read_settings) {
-        Ok(Outcome::Help(help)) => say(&help.text(width)),
-        Ok(Outcome::PrintConfig(text)) => say(&text),
-        Ok(Outcome::Version) => say(&version::text()),
-        Ok(Outcome::Serve(config)) => lifecycle::run(*config),
+    if settings::prints_unit_settings(&args) {
+        args.extend(settings::unit_flag());
+    }
+    match holdfast_config::load(
+        program.as_ref(),
+        args,
+        std::env::vars_os(),
+        settings::read_file,
+    ) {
+        Ok(Outcome::Help(help)) => print_output(&help.text(width)),
+        Ok(Outcome::PrintConfig(text)) => print_output(&text),
+        Ok(Outcome::Version) => print_output(&version::text()),
+        Ok(Outcome::Serve(config)) => match settings::adopt_service_variables(&config) {
+            Ok(()) => lifecycle::run(*config),
+            Err(error) => {
+                print_error(&format!("cannot apply --env-file: {error}"));
+                ExitCode::FAILURE
+            }
+        },
         Err(error) => {
-            complain(&error.to_string());
-            ExitCode::FAILURE
+            print_error(&error.to_string());
+            lifecycle::exit_code::of(&error).code().into()
         }
     }
 }
 
 /// Prints to stdout. A closed pipe is not an error.
-fn say(text: &str) -> ExitCode {
+fn print_output(text: &str) -> ExitCode {
     let mut stdout = std::io::stdout().lock();
     let written = stdout
         .write_all(text.as_bytes())
@@ -75,22 +98,9 @@ fn say(text: &str) -> ExitCode {
 }
 
 /// Prints an error to stderr, before the log is set up.
-fn complain(text: &str) {
-    // It may quote names from a backup.
+fn print_error(text: &str) {
+    // An error may quote untrusted names from a backup.
     let text = escape_controls(text.as_bytes());
     // Ignore a closed stderr.
     let _ = writeln!(std::io::stderr(), "holdfast: {text}");
-}
-
-/// Reads a file of settings. It may be a device without an end, so this stops well above the length
-/// that the configuration accepts.
-fn read_settings(path: &Path) -> std::io::Result<Vec<u8>> {
-    const READ_BYTES_MAX: u64 = 16 << 20;
-    let mut bytes = Vec::new();
-    let file = std::fs::File::open(path)?;
-    std::io::Read::read_to_end(&mut std::io::Read::take(file, READ_BYTES_MAX), &mut bytes)?;
-    match bytes.len() as u64 == READ_BYTES_MAX {
-        true => Err(std::io::ErrorKind::FileTooLarge.into()),
-        false => Ok(bytes),
-    }
 }

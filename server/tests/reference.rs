@@ -19,7 +19,7 @@ fn repository() -> PathBuf {
 }
 
 #[track_caller]
-fn compare(name: &str, page: &str) {
+fn assert_page_is_current(name: &str, page: &str) {
     let path = repository().join(name);
     let page = format!("{}\n", page.trim_end());
     if env::var_os("UPDATE_GOLDEN").is_some() {
@@ -57,7 +57,7 @@ fn the_reference_page_of_settings_is_current() {
         }
         page.push('\n');
     }
-    compare("docs/reference/settings.md", &page);
+    assert_page_is_current("docs/reference/settings.md", &page);
 }
 
 /// Who may call an RPC. Some handlers require more than the policy: see their `RequiredRole`.
@@ -137,5 +137,5 @@ fn the_reference_page_of_rpcs_is_current() {
     }
     // The links above resolve from this file. In the book, they must not leave its root.
     let page = page.replace("../../docs/", "../");
-    compare("docs/reference/rpcs.md", &page);
+    assert_page_is_current("docs/reference/rpcs.md", &page);
 }

@@ -1,4 +1,4 @@
-//! What is kept: the MVCC index, the rows behind it, leases, the raft log and snapshots.
+//! A member's storage: the MVCC index, the store with the rows, leases, the raft log and snapshots.
 //!
 //! This crate must not know about the network, TLS, users or permissions. Key ranges arrive as
 //! plain bounds, time as a parameter; clocks only say how long to pause. It is the only crate that

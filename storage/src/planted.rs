@@ -60,7 +60,7 @@ pub enum Defect {
     RepairDropsLaterCommands,
     /// A linearizable read does not wait for its tenant's backlog.
     ReadBeforeBacklog,
-    /// An entry that replaces another one does not remove the entries behind it.
+    /// An entry that replaces another one does not remove the entries after it.
     TailNotReplaced,
     /// After a failed sync of the store, readable data is assumed to be on disk.
     LostSyncBelieved,
@@ -104,7 +104,7 @@ pub enum Defect {
     FenceNotMoved,
 }
 
-/// Those that the simulation of two clusters finds.
+/// The defects that the simulation of two clusters finds.
 pub const MOVE_DEFECTS: [Defect; 9] = [
     Defect::FenceBeforeBackup,
     Defect::RestoredSourceServes,
@@ -117,7 +117,7 @@ pub const MOVE_DEFECTS: [Defect; 9] = [
     Defect::FenceNotMoved,
 ];
 
-/// Those that the simulation of one cluster finds.
+/// The defects that the simulation of one cluster finds.
 pub const DEFECTS: [Defect; 39] = [
     Defect::SyncSkipped,
     Defect::VoteNotKept,

@@ -12,7 +12,8 @@ pub struct TenantId(pub u32);
 impl TenantId {
     /// The tenant `default`.
     pub const DEFAULT: TenantId = TenantId(1);
-    /// No tenant has this bit. Rows under a number with it belong to the tenant without it.
+    /// No tenant's own number has this bit. With the bit set, the number is the tenant's *staging
+    /// id*, under which a rollback keeps rows. Those rows belong to the same tenant.
     pub const STAGING_BIT: u32 = 1 << 31;
 
     /// The numbers under which this tenant can have rows, ascending.
@@ -48,7 +49,7 @@ impl Revision {
         Revision { main, sub: 0 }
     }
 
-    /// A position behind all changes of transaction `main`.
+    /// A position after all changes of transaction `main`.
     pub const fn last(main: i64) -> Revision {
         Revision {
             main,
@@ -74,7 +75,8 @@ pub struct Row {
     pub lease: i64,
     /// Whether the change deleted the key.
     pub tombstone: bool,
-    /// Whose quota the row counts for; 0 for nobody's. The state machine chooses the numbers.
+    /// Identifies the writer whose quota the row is charged to; 0 for none. The state machine
+    /// chooses the numbers.
     pub writer: u64,
 }
 

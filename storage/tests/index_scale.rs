@@ -35,6 +35,7 @@ fn a_large_index_agrees_with_an_ordered_map() {
     let mut rows = BTreeMap::new();
     let mut sequence = Sequence(1);
     let mut held = Vec::new();
+    // Random puts and deletions, with compactions, gradual pruning, and snapshots that are kept.
     for step in 0..120_000 {
         let key = key(sequence.next(20_000));
         if step % 3 == 2 {
@@ -68,6 +69,7 @@ fn a_large_index_agrees_with_an_ordered_map() {
             }
         }
     }
+    // Rebuild a second index from the rows that pruning has left, as a restart does.
     let mut restore = Mvcc::restore(mvcc.revision(), mvcc.compacted());
     for (revision, (key, create_revision, version)) in &rows {
         let (create_revision, version) = (*create_revision, *version);
@@ -179,7 +181,7 @@ fn resident_bytes() -> usize {
     status.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
 }
 
-fn per<T>(what: &str, count: usize, run: impl FnOnce() -> T) -> T {
+fn time_per_item<T>(what: &str, count: usize, run: impl FnOnce() -> T) -> T {
     let start = Instant::now();
     let result = run();
     println!(
@@ -189,7 +191,8 @@ fn per<T>(what: &str, count: usize, run: impl FnOnce() -> T) -> T {
     result
 }
 
-/// The best of 20 shares, because other processes disturb the measurement.
+/// Times `picks` in 20 batches, and prints the best and the median, because other processes disturb
+/// the measurement.
 fn best(what: &str, picks: &[usize], mut run: impl FnMut(usize)) {
     let share = picks.len() / 20;
     let times = picks.chunks(share).map(|picks| {
@@ -218,7 +221,7 @@ fn measure_one_million_keys() {
 
     let before = resident_bytes();
     let mut mvcc = Mvcc::new();
-    per("put new key, random order", KEYS, || {
+    time_per_item("put new key, random order", KEYS, || {
         for key in &keys {
             mvcc.begin().put(key, 0);
         }
@@ -232,7 +235,7 @@ fn measure_one_million_keys() {
     best("get", &picks, |pick| {
         assert!(mvcc.get(&keys[pick]).is_some())
     });
-    per("iterate", KEYS, || {
+    time_per_item("iterate", KEYS, || {
         assert_eq!(
             mvcc.view()
                 .range_at(KeySpan::ALL, i64::MAX)
@@ -241,20 +244,20 @@ fn measure_one_million_keys() {
             KEYS
         )
     });
-    per("iterate backwards", KEYS, || {
+    time_per_item("iterate backwards", KEYS, || {
         assert_eq!(
             mvcc.view().range_at(KeySpan::ALL, i64::MAX).rev().count(),
             KEYS
         )
     });
-    per("count all", 1, || {
+    time_per_item("count all", 1, || {
         assert_eq!(
             mvcc.view().count_at(KeySpan::ALL, mvcc.revision()),
             KEYS as u64
         )
     });
     let (low, high) = (b"/registry/3", b"/registry/b");
-    per("count half", 1, || {
+    time_per_item("count half", 1, || {
         assert!(
             mvcc.view()
                 .count_at(KeySpan::between(low, high), mvcc.revision())
@@ -262,7 +265,7 @@ fn measure_one_million_keys() {
         )
     });
     let pinned = mvcc.revision();
-    per("put existing key, first time", KEYS / 2, || {
+    time_per_item("put existing key, first time", KEYS / 2, || {
         for pick in &picks[..KEYS / 2] {
             mvcc.begin().put(&keys[*pick], 0);
         }
@@ -276,12 +279,12 @@ fn measure_one_million_keys() {
         "memory: {} bytes per superseded version",
         (resident_bytes() - before) / again
     );
-    per("count all at a pinned revision", 1, || {
+    time_per_item("count all at a pinned revision", 1, || {
         assert_eq!(mvcc.view().count_at(KeySpan::ALL, pinned), KEYS as u64)
     });
     for batch in [1, 16, 64, 1024] {
         let mut published = mvcc.snapshot();
-        per(
+        time_per_item(
             &format!("put existing key, snapshot every {batch}"),
             KEYS / 10,
             || {
@@ -321,7 +324,7 @@ fn measure_one_million_keys() {
 
     let before = resident_bytes();
     let mut restore = Mvcc::restore(KEYS as i64 + 1, -1);
-    let restored = per("restore row", KEYS, || {
+    let restored = time_per_item("restore row", KEYS, || {
         for (number, key) in keys.iter().enumerate() {
             let main = number as i64 + 2;
             let revision = Revision::first(main);

@@ -1,3 +1,4 @@
+# shellcheck shell=bash disable=SC2034,SC2154 # It shares variables with its callers.
 # Sourced by the scripts beside it: starts $programs/holdfast with profile strict, mTLS and audit log,
 # without privileges, and creates a tenant. Sets work, port, url and server (its process id), and
 # holdfastctl's variables for the tenant's root.

@@ -2,6 +2,7 @@
 # Sourced by `run`: the suites in which an HTTP/2 library or a proxy makes our own six checks.
 # See docs/reference/clients.md, "HTTP/2 libraries and proxies".
 
+# shellcheck disable=SC2034 # tests/clients/run reads it.
 declare -A own_checks=(
     [grpc-go]=6 [grpc-go-3.5.0]=6 [grpcio]=18 [grpc-java]=6 [grpc-js]=6 [curl]=6
     [haproxy]=6 [nginx]=6 [envoy]=6

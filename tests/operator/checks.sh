@@ -22,7 +22,7 @@ throughout() {
         sleep 0.5
     done
 }
-# Unlike `!`, this stops a script.
+# Unlike `!`, this stops a script. It accepts any failure, even a timeout, so prefer `refuses`.
 not() { ! "$@"; }
 # prints REGEX COMMAND…: the command succeeds with such an output.
 prints() {

@@ -19,6 +19,19 @@ enter_phase() {
 }
 
 accepts_write() { via=$(url "$1") as mover put probe '' --command-timeout=1s; }
+# refuses_write CLUSTER: the cluster responds that it does not serve the tenant, or does not know the
+# tenant's CA. A timeout proves nothing, so the write is repeated. One accepted write is a failure.
+refuses_write() {
+    local deadline=$((SECONDS + 180)) output
+    while ((SECONDS < deadline)); do
+        if output=$(via=$(url "$1") as mover put probe '' 2>&1); then
+            fail "$1 has accepted a write"
+        fi
+        [[ ! $output =~ 'tenant is not served here'|'server does not trust the CA' ]] || return 0
+        sleep 0.5
+    done
+    fail "$1 has neither accepted nor refused a write: $output"
+}
 
 # interrupt_move PHASE VICTIM: moves from $from to $to, and swaps the two if the tenant has moved.
 interrupt_move() {
@@ -33,12 +46,12 @@ interrupt_move() {
     eventually as bystander put probe ''
     eventually leader "$from"
     if [[ $1 == Fenced || $1 == Aborting ]]; then
-        not accepts_write "$from"
+        refuses_write "$from"
         reports fenced "$move"
     else
         eventually accepts_write "$from"
     fi
-    not accepts_write "$to"
+    refuses_write "$to"
     heal
     # The tenant does not need the operator to get out of any phase.
     eventually as mover put probe ''
@@ -52,7 +65,7 @@ interrupt_move() {
     fi
     await_route mover "$from"
     finish_checker "$2 killed, $outcome"
-    not accepts_write "$to"
+    refuses_write "$to"
     (($(as mover lease list | wc -l) > 10000))
     wait_for_clusters
 }

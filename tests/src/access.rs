@@ -1,6 +1,6 @@
 //! The Access service: its calls, and the parts of its requests.
 
-use crate::{Carrier, Kind, Permission, Raw, soon, wire::b};
+use crate::{Kind, MetadataChannel, Permission, Raw, soon, wire::b};
 use holdfast_proto::{
     admin::{self as pb, access_client::AccessClient},
     authpb,
@@ -8,14 +8,16 @@ use holdfast_proto::{
 use tonic::{Response, Status};
 
 impl Raw {
-    fn access(&self) -> AccessClient<Carrier> {
+    fn access(&self) -> AccessClient<MetadataChannel> {
         AccessClient::new(self.carrier.clone())
     }
 
     /// Access.AccessExport, which must succeed. Returns the spec and the auth revision.
     pub async fn access_export(&self) -> (pb::AccessSpec, u64) {
         let request = pb::AccessExportRequest {};
-        let export = answer(self.access().access_export(request)).await.unwrap();
+        let export = await_response(self.access().access_export(request))
+            .await
+            .unwrap();
         (export.spec.unwrap(), export.auth_revision)
     }
 
@@ -24,12 +26,38 @@ impl Raw {
         &self,
         request: pb::AccessApplyRequest,
     ) -> Result<pb::AccessApplyResponse, Status> {
-        answer(self.access().access_apply(request)).await
+        await_response(self.access().access_apply(request)).await
+    }
+
+    /// Access.Revoke, without its flags. Returns the number of new entries.
+    pub async fn revoke_credentials(
+        &self,
+        targets: Vec<pb::RevocationTarget>,
+    ) -> Result<u64, Status> {
+        let request = pb::RevokeRequest {
+            targets,
+            ..Default::default()
+        };
+        Ok(await_response(self.access().revoke(request)).await?.changed)
+    }
+
+    /// The targets of Access.ListRevocations, which must succeed.
+    pub async fn revocations(&self) -> Vec<pb::RevocationTarget> {
+        let list = await_response(
+            self.access()
+                .list_revocations(pb::ListRevocationsRequest {}),
+        )
+        .await;
+        list.unwrap()
+            .revocations
+            .into_iter()
+            .filter_map(|entry| entry.target)
+            .collect()
     }
 
     /// Access.WhoAmI.
     pub async fn who_am_i(&self) -> Result<pb::WhoAmIResponse, Status> {
-        answer(self.access().who_am_i(pb::WhoAmIRequest {})).await
+        await_response(self.access().who_am_i(pb::WhoAmIRequest {})).await
     }
 
     /// Access.CanI. The empty name means the caller.
@@ -42,7 +70,7 @@ impl Raw {
             permission: Some(permission(asked)),
             user: user.to_owned(),
         };
-        answer(self.access().can_i(request)).await
+        await_response(self.access().can_i(request)).await
     }
 
     /// Access.WhoCan.
@@ -50,12 +78,12 @@ impl Raw {
         let request = pb::WhoCanRequest {
             permission: Some(permission(asked)),
         };
-        answer(self.access().who_can(request)).await
+        await_response(self.access().who_can(request)).await
     }
 }
 
 /// Waits for the response of a call. The box keeps the futures of the tests small.
-fn answer<T>(
+fn await_response<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> impl Future<Output = Result<T, Status>> {
     let call = Box::pin(call);
@@ -68,6 +96,14 @@ pub fn permission((kind, key, end): Permission<'_>) -> authpb::Permission {
         perm_type: kind.into(),
         key: b(key),
         range_end: b(end),
+    }
+}
+
+/// The certificates with this serial number.
+pub fn serial(hex: &str) -> pb::RevocationTarget {
+    pb::RevocationTarget {
+        serial: hex.to_owned(),
+        ..Default::default()
     }
 }
 

@@ -10,9 +10,9 @@ use tonic::{
 
 /// A codec that passes encoded messages through.
 #[derive(Clone, Copy, Default)]
-struct AsIs;
+struct PassthroughCodec;
 
-impl Encoder for AsIs {
+impl Encoder for PassthroughCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -22,7 +22,7 @@ impl Encoder for AsIs {
     }
 }
 
-impl Decoder for AsIs {
+impl Decoder for PassthroughCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -31,7 +31,7 @@ impl Decoder for AsIs {
     }
 }
 
-impl Codec for AsIs {
+impl Codec for PassthroughCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -47,15 +47,16 @@ impl Codec for AsIs {
 }
 
 impl Raw {
-    /// Calls the method at `path` (`/package.Service/Method`) of whatever kind with one message,
-    /// and gives the first message of the answer: none if it ended without.
-    pub async fn call_anything(&self, path: &str, message: Bytes) -> Result<Option<Bytes>, Status> {
+    /// Calls the unary or streaming method at `path` (`/package.Service/Method`) with one message.
+    /// Returns the first response message, or `None` if the stream ends without one.
+    pub async fn call_by_path(&self, path: &str, message: Bytes) -> Result<Option<Bytes>, Status> {
         let mut client = tonic::client::Grpc::new(self.carrier.clone());
         client.ready().await.expect("the connection is there");
         let path = path.parse().expect("a path");
         let first = async {
-            let answer = client.server_streaming(tonic::Request::new(message), path, AsIs);
-            answer.await?.into_inner().message().await
+            let response =
+                client.server_streaming(tonic::Request::new(message), path, PassthroughCodec);
+            response.await?.into_inner().message().await
         };
         soon("an answer", first).await
     }

@@ -1,4 +1,7 @@
-//! Holds the apply of long commands from outside, so that the server needs no hook for tests.
+//! Suspends the apply of long commands, so that tests can observe a tenant with a backlog.
+//!
+//! The server queues a long command in its tenant's backlog, which separate threads apply. The
+//! barrier stops these threads from outside the process, so the server needs no hook for tests.
 
 use crate::{PATIENCE, eventually};
 use nix::{

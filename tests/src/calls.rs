@@ -44,12 +44,16 @@ pub fn watch_range(key: &str, end: &str) -> pb::WatchCreateRequest {
 }
 
 /// Converts the response of a watch that could not be created to its error.
-pub fn watch_refusal(answer: &pb::WatchResponse) -> Result<(), Status> {
-    if !answer.canceled {
+pub fn watch_refusal(response: &pb::WatchResponse) -> Result<(), Status> {
+    if !response.canceled {
         return Ok(());
     }
-    assert_eq!((answer.watch_id, answer.created), (-1, true), "{answer:?}");
-    Err(reason(&answer.cancel_reason))
+    assert_eq!(
+        (response.watch_id, response.created),
+        (-1, true),
+        "{response:?}"
+    );
+    Err(reason(&response.cancel_reason))
 }
 
 /// Parses the reason of a cancelled watch, which is a status in Go's text format.

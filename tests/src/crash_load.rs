@@ -18,7 +18,7 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-/// In each tenant.
+/// The number of writers in each tenant.
 const WRITERS: usize = 4;
 /// Puts per transaction. All of them must be visible at its revision, or none.
 const TXN_PUTS: usize = 4;
@@ -37,7 +37,7 @@ pub struct CrashModel(Vec<TenantModel>);
 pub struct CrashLoad(Vec<TenantLoad>);
 
 /// What the clients of all tenants observed until the crash.
-pub struct Witnessed(Vec<TenantWitnessed>);
+pub struct CrashObservations(Vec<TenantObservations>);
 
 /// New connections to the tenant of the test and to `default`. A real etcd has only one tenant.
 pub async fn tenants_of(server: &Server) -> Vec<Vec<Raw>> {
@@ -55,38 +55,40 @@ impl CrashModel {
         let models = self.0.iter().zip(tenants);
         CrashLoad(
             models
-                .map(|(model, stubs)| model.start_load(stubs))
+                .map(|(model, clients)| model.start_load(clients))
                 .collect(),
         )
     }
 
     /// Compacts each tenant up to `behind` revisions before its last checked revision.
     pub async fn compact(&mut self, tenants: &[Vec<Raw>], behind: i64) {
-        for (model, stubs) in self.0.iter_mut().zip(tenants) {
-            model.compact(&stubs[0], behind).await;
+        for (model, clients) in self.0.iter_mut().zip(tenants) {
+            model.compact(&clients[0], behind).await;
         }
     }
 
     /// Compares each tenant with everything that its clients observed.
-    pub async fn check(&mut self, tenants: &[Vec<Raw>], witnessed: &Witnessed) {
+    pub async fn check(&mut self, tenants: &[Vec<Raw>], observations: &CrashObservations) {
         for (index, model) in self.0.iter_mut().enumerate() {
-            model.check(&tenants[index][0], &witnessed.0[index]).await;
+            model
+                .check(&tenants[index][0], &observations.0[index])
+                .await;
         }
     }
 }
 
 impl CrashLoad {
     /// Stops the load after the crash.
-    pub async fn end(self) -> Witnessed {
-        let mut witnessed = Vec::new();
+    pub async fn end(self) -> CrashObservations {
+        let mut observations = Vec::new();
         for load in self.0 {
-            witnessed.push(load.end().await);
+            observations.push(load.end().await);
         }
-        Witnessed(witnessed)
+        CrashObservations(observations)
     }
 }
 
-impl Witnessed {
+impl CrashObservations {
     /// Number of acknowledged writes in each tenant.
     pub fn writes(&self) -> Vec<usize> {
         self.0
@@ -123,29 +125,29 @@ struct TenantLoad {
 }
 
 /// Everything that clients observed until the server crashed.
-struct TenantWitnessed {
+struct TenantObservations {
     acknowledged: Vec<(i64, Vec<String>)>,
     seen: Vec<Event>,
 }
 
 impl TenantLoad {
     /// Stops the load after the server has crashed.
-    async fn end(self) -> TenantWitnessed {
+    async fn end(self) -> TenantObservations {
         self.done.store(true, Ordering::Relaxed);
         for writer in self.writers {
             writer.await.unwrap();
         }
         let seen = self.watcher.await.unwrap();
         let acknowledged = std::mem::take(&mut *self.acknowledged.lock().unwrap());
-        TenantWitnessed { acknowledged, seen }
+        TenantObservations { acknowledged, seen }
     }
 }
 
 impl TenantModel {
     /// Starts writers, which continue after errors, and a watcher, which stops when the server
     /// does. The watcher uses the first client.
-    fn start_load(&self, stubs: &[Raw]) -> TenantLoad {
-        let (watcher, known) = (stubs[0].clone(), self.history.last_revision());
+    fn start_load(&self, clients: &[Raw]) -> TenantLoad {
+        let (watcher, known) = (clients[0].clone(), self.history.last_revision());
         let watcher = tokio::spawn(async move {
             let mut watch = RawWatch::open(&watcher);
             watch
@@ -156,8 +158,8 @@ impl TenantModel {
                 })
                 .await;
             let mut events = Vec::new();
-            while let Ok(Some(answer)) = watch.message().await {
-                events.extend(answer.events);
+            while let Ok(Some(response)) = watch.message().await {
+                events.extend(response.events);
             }
             events
         });
@@ -165,12 +167,12 @@ impl TenantModel {
         let done = Arc::new(AtomicBool::new(false));
         let mut writers = Vec::new();
         for writer in 0..WRITERS {
-            let raw = stubs[writer % stubs.len()].clone();
+            let raw = clients[writer % clients.len()].clone();
             let (acknowledged, tag, done) = (acknowledged.clone(), self.tag.clone(), done.clone());
             writers.push(tokio::spawn(async move {
                 while !done.load(Ordering::Relaxed) {
                     match one_write(&raw, writer, tag.fetch_add(1, Ordering::Relaxed)).await {
-                        Some(answer) => acknowledged.lock().unwrap().push(answer),
+                        Some(response) => acknowledged.lock().unwrap().push(response),
                         None => tokio::time::sleep(RETRY_DELAY).await,
                     }
                 }
@@ -197,25 +199,26 @@ impl TenantModel {
     ///
     /// # Panics
     /// If an acknowledged write is missing, or the state does not match the events.
-    async fn check(&mut self, raw: &Raw, witnessed: &TenantWitnessed) {
+    async fn check(&mut self, raw: &Raw, observations: &TenantObservations) {
         let last = raw.revision().await;
         let from = self.history.last_revision() + 1;
         self.history.extend(replay(raw, from, last).await);
-        check_acknowledged(&self.history, &witnessed.acknowledged, from);
-        check_whole(&self.history, from);
-        check_seen(&self.history, &witnessed.seen, from);
+        check_acknowledged(&self.history, &observations.acknowledged, from);
+        check_txns_atomic(&self.history, from);
+        check_watched_events(&self.history, &observations.seen, from);
         check_state(raw, &self.history, self.compacted).await;
     }
 }
 
-/// Sends one write. Returns `None` if it was not acknowledged.
+/// Sends one write, whose kind and value come from the unique number `tag`. Returns its revision
+/// and its expected events, or `None` if it was not acknowledged.
 async fn one_write(raw: &Raw, writer: usize, tag: u64) -> Option<(i64, Vec<String>)> {
     let value = format!("{tag}");
     match tag % 7 {
         0 | 1 => {
             let ops = (0..TXN_PUTS).map(|index| put(&format!("t/{writer}/{index}"), &value).op());
-            let answer = raw.txn(always(ops.collect())).await.ok()?;
-            let at = revision(&answer.header);
+            let response = raw.txn(always(ops.collect())).await.ok()?;
+            let at = revision(&response.header);
             let events = (0..TXN_PUTS).map(|index| format!("+t/{writer}/{index}={value}@{at}"));
             Some((at, events.collect()))
         }
@@ -223,11 +226,11 @@ async fn one_write(raw: &Raw, writer: usize, tag: u64) -> Option<(i64, Vec<Strin
             // Deletes only this writer's keys, so that the deleted keys are known.
             let key = format!("d/{writer}/{tag}");
             let first = raw.put(put(&key, &value)).await.ok()?;
-            let answer = raw
+            let response = raw
                 .delete(del_range(&format!("d/{writer}/"), &format!("d/{writer}0")))
                 .await
                 .ok()?;
-            let at = revision(&answer.header);
+            let at = revision(&response.header);
             assert!(at > revision(&first.header));
             Some((at, vec![format!("-{key}@{at}")]))
         }
@@ -237,8 +240,8 @@ async fn one_write(raw: &Raw, writer: usize, tag: u64) -> Option<(i64, Vec<Strin
                 .await
                 .ok()?;
             let key = format!("l/{writer}");
-            let answer = raw.put(put_leased(&key, &value, id)).await.ok()?;
-            let at = revision(&answer.header);
+            let response = raw.put(put_leased(&key, &value, id)).await.ok()?;
+            let at = revision(&response.header);
             Some((at, vec![format!("+{key}={value}@{at}")]))
         }
         _ => {
@@ -249,8 +252,8 @@ async fn one_write(raw: &Raw, writer: usize, tag: u64) -> Option<(i64, Vec<Strin
             } else {
                 value
             };
-            let answer = raw.put(put(&key, &value)).await.ok()?;
-            let at = revision(&answer.header);
+            let response = raw.put(put(&key, &value)).await.ok()?;
+            let at = revision(&response.header);
             Some((at, vec![format!("+{key}={value}@{at}")]))
         }
     }
@@ -269,9 +272,9 @@ async fn replay(raw: &Raw, from: i64, last: i64) -> Vec<Event> {
     let (mut watch, _) = RawWatch::on(raw, request).await;
     let mut events: Vec<Event> = Vec::new();
     while events.last().is_none_or(|event| mod_revision(event) < last) {
-        let answer = watch.next().await;
-        assert!(!answer.canceled, "{answer:?}");
-        events.extend(answer.events);
+        let response = watch.next().await;
+        assert!(!response.canceled, "{response:?}");
+        events.extend(response.events);
     }
     events
 }
@@ -292,7 +295,7 @@ fn check_acknowledged(history: &History, acknowledged: &[(i64, Vec<String>)], fr
 }
 
 /// Each transaction of the load is either complete or absent.
-fn check_whole(history: &History, from: i64) {
+fn check_txns_atomic(history: &History, from: i64) {
     for at in from..=history.last_revision() {
         let events = history.at(at);
         assert!(!events.is_empty(), "revision {at} is empty");
@@ -316,7 +319,7 @@ fn check_whole(history: &History, from: i64) {
 
 /// Every event that a watcher received before the crash must be durable: it is in the history, in
 /// the same order.
-fn check_seen(history: &History, seen: &[Event], from: i64) {
+fn check_watched_events(history: &History, seen: &[Event], from: i64) {
     let texts = |events: &[Event]| -> Vec<String> { events.iter().map(event_text).collect() };
     let since: Vec<_> = (from..=history.last_revision())
         .flat_map(|at| texts(history.at(at)))

@@ -57,7 +57,7 @@ impl SmallDisk {
         ));
     }
 
-    /// Mounts another file system of the same size over this one. Open files stay on the old one.
+    /// Mounts another file system over this one. Open files stay on the old one.
     ///
     /// # Panics
     /// If the mount fails.
@@ -72,15 +72,15 @@ impl SmallDisk {
     }
 
     /// Uses up all inodes with empty files.
-    pub fn fill_with_names(&self) {
+    pub fn exhaust_inodes(&self) {
         let folder = self.folder.path().join("names");
         fs::create_dir(&folder).unwrap();
         let mut names = 0..;
         while fs::File::create(folder.join(names.next().unwrap_or(0).to_string())).is_ok() {}
     }
 
-    /// Deletes the files of [`Self::fill_with_names`].
-    pub fn remove_names(&self) {
+    /// Deletes the files of [`Self::exhaust_inodes`].
+    pub fn free_inodes(&self) {
         fs::remove_dir_all(self.folder.path().join("names")).unwrap();
     }
 
@@ -92,7 +92,7 @@ impl SmallDisk {
     }
 
     /// Frees the space used by [`Self::fill`].
-    pub fn relieve(&self) {
+    pub fn remove_ballast(&self) {
         fs::remove_file(self.ballast()).expect("the ballast can be removed");
     }
 

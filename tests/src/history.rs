@@ -16,7 +16,9 @@ struct Row {
     main: i64,
     key: Bytes,
     tombstone: bool,
+    /// The row's value in etcd's bbolt file.
     stored: Vec<u8>,
+    /// The row's key in that file: the encoded revision, followed by `t` for a tombstone.
     name: BytesMut,
 }
 

@@ -8,7 +8,7 @@ use tokio::{
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
-pub struct HttpAnswer {
+pub struct HttpResponse {
     /// The status code.
     pub status: u16,
     /// The headers, with names in lower case.
@@ -17,7 +17,7 @@ pub struct HttpAnswer {
     pub body: String,
 }
 
-impl HttpAnswer {
+impl HttpResponse {
     /// The value of the header `name` (lower case), if present.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers
@@ -28,12 +28,12 @@ impl HttpAnswer {
 }
 
 /// Sends `GET path` to a loopback port.
-pub async fn http_get(port: u16, path: &str) -> HttpAnswer {
+pub async fn http_get(port: u16, path: &str) -> HttpResponse {
     http_request(port, "GET", path, "").await
 }
 
 /// Sends a request with any method and a body.
-pub async fn http_request(port: u16, method: &str, path: &str, body: &str) -> HttpAnswer {
+pub async fn http_request(port: u16, method: &str, path: &str, body: &str) -> HttpResponse {
     soon(&format!("{method} {path}"), async {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let request = format!(
@@ -41,19 +41,19 @@ pub async fn http_request(port: u16, method: &str, path: &str, body: &str) -> Ht
             body.len()
         );
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await.unwrap();
-        parse(&answer)
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await.unwrap();
+        parse(&response)
     })
     .await
 }
 
-fn parse(answer: &[u8]) -> HttpAnswer {
-    let split = answer
+fn parse(response: &[u8]) -> HttpResponse {
+    let split = response
         .windows(4)
         .position(|window| window == b"\r\n\r\n")
-        .unwrap_or_else(|| panic!("no HTTP answer: {:?}", String::from_utf8_lossy(answer)));
-    let head = String::from_utf8_lossy(&answer[..split]).into_owned();
+        .unwrap_or_else(|| panic!("no HTTP answer: {:?}", String::from_utf8_lossy(response)));
+    let head = String::from_utf8_lossy(&response[..split]).into_owned();
     let mut lines = head.split("\r\n");
     let status = lines
         .next()
@@ -68,11 +68,11 @@ fn parse(answer: &[u8]) -> HttpAnswer {
         .iter()
         .any(|(name, value)| name == "transfer-encoding" && value == "chunked");
     let body = if chunked {
-        unchunk(&answer[split + 4..])
+        unchunk(&response[split + 4..])
     } else {
-        answer[split + 4..].to_vec()
+        response[split + 4..].to_vec()
     };
-    HttpAnswer {
+    HttpResponse {
         status,
         headers,
         body: String::from_utf8_lossy(&body).into_owned(),

@@ -4,6 +4,18 @@
 //! for tests that damage files, the directory names in its data directory. With
 //! `HOLDFAST_TEST_SERVER`, the same tests run against a real etcd, which verifies the tests
 //! themselves. Tests of Holdfast's own features start with [`holdfast_only`].
+//!
+//! The main types:
+//!
+//! * [`Server`] and [`cluster::Cluster`] start processes. By default they have profile `strict` and
+//!   three tenants: `default`, whose root administers the platform; `inside`, which the test uses;
+//!   and `neighbour`, which the harness keeps changing to expose missing isolation.
+//!
+//! * [`Raw`] has the gRPC clients of one connection, and [`wire`] builds requests for it.
+//!
+//! * [`AuthServer`] is a server with password authentication.
+//!
+//! * [`security::Site`] is a temporary directory with a CA, for tests that choose certificates.
 
 #![expect(
     clippy::unwrap_used,
@@ -56,22 +68,24 @@ pub use calls::{Call, reason, watch_range, watch_refusal};
 pub use clock::FakeClock;
 pub use cpu::{cpu_time, put_delay};
 pub use disk::{SmallDisk, ThinDisk, copy_folder};
-pub use errors::{bad_token, denied, fails, refused, refused_by, turned_away, unidentified};
+pub use errors::{
+    bad_token, denied, denied_or_bad_token, fails, refused, refused_by, unidentified,
+};
 pub use go::go_build;
-pub use http::{HttpAnswer, http_get, http_request};
+pub use http::{HttpResponse, http_get, http_request};
 pub use log::Log;
 pub use memory::{peak_rss_bytes, rss_bytes};
 pub use options::{ROOT_KEY, ServerOptions, encryption_key_flag};
 pub use ports::free_port;
 pub use process::Exit;
 pub use proxy::{Proxy, Route};
-pub use raw::{Carrier, Metadata, Raw};
+pub use raw::{Metadata, MetadataChannel, Raw};
 pub use running::{Running, on_path, outcome, require_program};
 pub use screen::{SCREEN_WIDTHS, Screen};
 pub use server::Server;
 pub use tenancy::register_ca;
-pub use unread::unread_answer;
-pub use users::{Guarded, Kind, Permission, ROOT_PASSWORD, password_of};
+pub use unread::unread_response;
+pub use users::{AuthServer, Kind, Permission, ROOT_PASSWORD, password_of};
 pub use watching::{RawWatch, event_text, watch_key, watch_prefix};
 
 use std::time::{Duration, Instant};

@@ -90,7 +90,8 @@ impl ServerOptions {
         self
     }
 
-    /// The neighbour sends no requests. For tests that count writes or log entries.
+    /// The harness sends no background requests to the tenant `neighbour`. For tests that count
+    /// writes or log entries.
     pub fn idle_neighbour(mut self) -> Self {
         self.is_neighbour_idle = true;
         self
@@ -119,7 +120,8 @@ impl ServerOptions {
         self.holdfast_binary(path).unencrypted()
     }
 
-    /// The same with encryption, for another build of Holdfast or a script that starts one.
+    /// Like [`Self::binary`], but with encryption. For another build of Holdfast, or a script that
+    /// starts one.
     pub fn holdfast_binary(mut self, path: PathBuf) -> Self {
         self.setup = Setup::Etcd;
         self.binary = Some(path);

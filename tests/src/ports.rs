@@ -9,12 +9,12 @@ use std::{
 
 /// Range of ports below the kernel's ephemeral ports (32768 and up). A stopped server can then
 /// reuse its port, even while a test opens thousands of connections.
-const FIRST: u16 = 10_000;
-const LAST: u16 = 32_000;
+const PORT_MIN: u16 = 10_000;
+const PORT_MAX: u16 = 32_000;
 
 /// Ports returned by [`free_port`] in this process. They are not returned again, because a test may
 /// stop its server for a while and restart it on the same port.
-static GIVEN: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
+static RETURNED_PORTS: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
 
 /// More ports than one test uses at a time, and far fewer than the limit of open files.
 const RESERVED_MAX: usize = 64;
@@ -35,15 +35,17 @@ fn reserve(port: u16) -> bool {
 /// Returns an unused loopback port, a different one at each call. Another process may take it
 /// before the caller does; in that case, the caller must retry.
 pub fn free_port() -> u16 {
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut given = RETURNED_PORTS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
     let given = given.get_or_insert_default();
-    if given.len() > usize::from(LAST - FIRST) / 2 {
+    if given.len() > usize::from(PORT_MAX - PORT_MIN) / 2 {
         // In long runs, the first ports are no longer in use.
         given.clear();
     }
     let mut random = rand::rng();
     for _ in 0..1_000 {
-        let port = random.random_range(FIRST..LAST);
+        let port = random.random_range(PORT_MIN..PORT_MAX);
         if !given.contains(&port)
             && reserve(port)
             && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()

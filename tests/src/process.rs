@@ -35,14 +35,19 @@ impl Exit {
             .is_some_and(|status| status.code().is_some_and(|code| code != 0))
     }
 
+    /// The exit code, if it exited by itself.
+    pub fn code(&self) -> Option<i32> {
+        self.status?.code()
+    }
+
     /// Whether some line of the log contains `text`.
-    pub fn says(&self, text: &str) -> bool {
+    pub fn logged(&self, text: &str) -> bool {
         self.log.iter().any(|line| line.contains(text))
     }
 
     /// Whether it exited because one of its ports was in use.
-    pub(crate) fn lacked_port(&self) -> bool {
-        self.says("ddress already in use")
+    pub(crate) fn port_was_in_use(&self) -> bool {
+        self.logged("ddress already in use")
     }
 }
 

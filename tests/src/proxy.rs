@@ -12,15 +12,15 @@ use tokio::{
 pub enum Route {
     /// Forwards them to this port.
     To(u16),
-    /// The same, with this delay for each 16 KiB from the client.
+    /// Like `To`, with this delay for each 16 KiB from the client.
     Slowly(u16, Duration),
-    /// The same, but answers HTTP's `PUT` itself, as an object store without space does.
+    /// Like `To`, but refuses each HTTP `PUT`, as an object store without space does.
     Full(u16),
     /// Closes them.
     Nowhere,
 }
 
-/// Stops on drop.
+/// A running proxy. It stops on drop.
 pub struct Proxy {
     /// Its port on the loopback interface.
     pub port: u16,
@@ -68,6 +68,7 @@ async fn forward(mut client: TcpStream, mut routes: watch::Receiver<Route>) -> s
     client.set_nodelay(true).and(server.set_nodelay(true))?;
     let ((mut requests, mut to_client), (mut responses, mut to_server)) =
         (client.split(), server.split());
+    // Forwards the client's bytes, and returns whether it stopped at a `PUT` that must be refused.
     let there = async {
         let mut piece = vec![0; 16 << 10];
         while let length @ 1.. = requests.read(&mut piece).await? {

@@ -2,7 +2,7 @@
 //! here, so that invalid messages can be encoded too.
 
 /// The state of the receiver, to create messages with similar values.
-pub struct Near {
+pub struct ReceiverState {
     /// The member.
     pub id: u64,
     /// Its term.
@@ -11,7 +11,7 @@ pub struct Near {
     pub committed: u64,
 }
 
-const NUMBERS: [u64; 12] = [
+const EXTREME_VALUES: [u64; 12] = [
     0,
     1,
     2,
@@ -29,17 +29,18 @@ const NUMBERS: [u64; 12] = [
 fn near(of: u64, byte: u8) -> u64 {
     match byte {
         0..200 => (of + u64::from(byte)).saturating_sub(100),
-        _ => NUMBERS[usize::from(byte - 200) % NUMBERS.len()],
+        _ => EXTREME_VALUES[usize::from(byte - 200) % EXTREME_VALUES.len()],
     }
 }
 
-impl Near {
-    /// Decodes a term relative to the receiver's term, which is 100.
+impl ReceiverState {
+    /// Maps a fuzzer's byte to a term: 100 is the receiver's term, 101 the next one, and so on.
+    /// Bytes from 200 on select extreme values.
     pub fn term_at(&self, byte: u8) -> u64 {
         near(self.term, byte)
     }
 
-    /// Decodes an index relative to the receiver's commit index, which is 100.
+    /// Like [`Self::term_at`], for an index relative to the receiver's commit index.
     pub fn index_at(&self, byte: u8) -> u64 {
         near(self.committed, byte)
     }
@@ -90,11 +91,13 @@ pub struct Entry {
     pub data: Vec<u8>,
 }
 
+/// Appends bytes with a 32-bit length.
 fn long(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend((bytes.len() as u32).to_le_bytes());
     out.extend(bytes);
 }
 
+/// Appends bytes with a 16-bit length.
 fn short(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend((bytes.len() as u16).to_le_bytes());
     out.extend(bytes);

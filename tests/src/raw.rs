@@ -17,7 +17,7 @@ use tonic::{
 };
 
 /// A connection that adds the same metadata to all calls.
-pub type Carrier = InterceptedService<Channel, Metadata>;
+pub type MetadataChannel = InterceptedService<Channel, Metadata>;
 
 /// The metadata added to each call of a [`Raw`]. Empty unless set by [`Raw::with_metadata`].
 #[derive(Clone, Default)]
@@ -39,19 +39,19 @@ pub struct Raw {
     /// The connection.
     pub channel: Channel,
     /// The connection with the metadata, for services without a client here.
-    pub carrier: Carrier,
+    pub carrier: MetadataChannel,
     /// KV.
-    pub kv: KvClient<Carrier>,
+    pub kv: KvClient<MetadataChannel>,
     /// Watch.
-    pub watch: WatchClient<Carrier>,
+    pub watch: WatchClient<MetadataChannel>,
     /// Lease.
-    pub lease: LeaseClient<Carrier>,
+    pub lease: LeaseClient<MetadataChannel>,
     /// Cluster.
-    pub cluster: ClusterClient<Carrier>,
+    pub cluster: ClusterClient<MetadataChannel>,
     /// Maintenance.
-    pub maintenance: MaintenanceClient<Carrier>,
+    pub maintenance: MaintenanceClient<MetadataChannel>,
     /// Auth.
-    pub auth: AuthClient<Carrier>,
+    pub auth: AuthClient<MetadataChannel>,
 }
 
 /// A unary call with a timeout, so that a missing response fails the test.
@@ -182,9 +182,9 @@ impl Raw {
     /// exist.
     pub async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
         let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
-        let answers = self.lease.clone().lease_keep_alive(requests).await?;
-        match answers.into_inner().message().await? {
-            Some(answer) => Ok(answer.ttl),
+        let responses = self.lease.clone().lease_keep_alive(requests).await?;
+        match responses.into_inner().message().await? {
+            Some(response) => Ok(response.ttl),
             None => Err(Status::unavailable("the stream ended without an answer")),
         }
     }
@@ -192,8 +192,8 @@ impl Raw {
     /// Lease.LeaseLeases. Returns the ids.
     pub async fn leases(&self) -> Result<Vec<i64>, Status> {
         let request = pb::LeaseLeasesRequest {};
-        let answer = self.lease.clone().lease_leases(request).await?.into_inner();
-        Ok(answer.leases.iter().map(|lease| lease.id).collect())
+        let response = self.lease.clone().lease_leases(request).await?.into_inner();
+        Ok(response.leases.iter().map(|lease| lease.id).collect())
     }
 
     /// Maintenance.Status.
@@ -225,8 +225,8 @@ impl Raw {
 
     /// The current revision.
     pub async fn revision(&self) -> i64 {
-        let answer = self.range(crate::wire::get("a")).await.expect("a range");
-        crate::wire::revision(&answer.header)
+        let response = self.range(crate::wire::get("a")).await.expect("a range");
+        crate::wire::revision(&response.header)
     }
 }
 

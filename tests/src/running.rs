@@ -1,4 +1,4 @@
-//! Other programs than the server.
+//! Runs programs other than the server, such as `holdfastctl`, and captures their output.
 
 use crate::Log;
 use std::{
@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-/// How long [`Running::wait_says`] waits.
+/// How long [`Running::wait_for_line`] waits.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A child process with its output. It is killed on drop.
@@ -22,7 +22,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts it.
+    /// Starts the command.
     pub fn start(command: &mut Command) -> Self {
         let mut process = command
             .stdin(Stdio::piped())
@@ -42,7 +42,7 @@ impl Running {
 
     /// Waits for a line of its standard output.
     #[track_caller]
-    pub fn wait_says(&self, text: &str) {
+    pub fn wait_for_line(&self, text: &str) {
         let line = self.output.wait_after(0, text, OUTPUT_TIMEOUT);
         assert!(line.is_some(), "{text}: not said\n{}", self.errors.tail(5));
     }

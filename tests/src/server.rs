@@ -65,7 +65,7 @@ impl Server {
             };
             match server.launch() {
                 Ok(()) => return Ok(server),
-                Err(exit) if attempts < 5 && exit.lacked_port() => {}
+                Err(exit) if attempts < 5 && exit.port_was_in_use() => {}
                 Err(exit) => return Err(exit),
             }
         }
@@ -214,9 +214,8 @@ impl Server {
         }
     }
 
-    /// Restarts the server with other flags, and the same set-up and ports.
-    /// It keeps its directory unless the
-    /// options name another one.
+    /// Restarts the server with other flags, and the same set-up and ports. It keeps its directory
+    /// unless the options name another one.
     pub fn restart_with(&mut self, options: ServerOptions) {
         let data = self.options.data.clone();
         self.options = options;

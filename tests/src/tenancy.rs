@@ -33,10 +33,10 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-/// Between two rounds of the neighbour, so that it costs the tests little time.
+/// The pause between two rounds of the neighbour's requests, which limits their CPU time.
 const NEIGHBOUR_PAUSE: Duration = Duration::from_millis(100);
 /// How long the proxy offers the bytes of a closed connection to a client that does not read.
-const LAST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// All servers have the same CAs for their tenants, so that one can start with another's data.
 pub(crate) static TENANT_CA: LazyLock<TestCa> =
@@ -69,13 +69,13 @@ impl Tenancy {
         })
     }
 
-    /// The way to the server with this user's certificate from `ca`.
+    /// The settings to connect with this user's certificate from `ca`.
     fn dial(&self, ca: &TestCa, user: &str, alpn: &str) -> Dial {
         let certificate = ca.issue(&TestLeaf::client(user)).unwrap();
         Dial::tls(self.port, self.site.tls(Some(&certificate), alpn))
     }
 
-    /// The way into the tenant of the test.
+    /// The settings to connect to the tenant of the test.
     fn dial_own(&self, user: &str, alpn: &str) -> Dial {
         match self.is_platform {
             true => self.dial(&self.site.ca, user, alpn),
@@ -118,7 +118,7 @@ impl Tenancy {
             created.join().unwrap();
         });
         let user = if self.has_users { "root" } else { "" };
-        let ways = ["h2", "http/1.1"].map(|alpn| self.dial_own(user, alpn));
+        let dials = ["h2", "http/1.1"].map(|alpn| self.dial_own(user, alpn));
         let neighbour = self.dial(&NEIGHBOUR_CA, "root", "h2");
         let is_idle = self.is_neighbour_idle;
         let (listening, is_listening) = std::sync::mpsc::channel();
@@ -128,8 +128,8 @@ impl Tenancy {
                 let listener = TcpListener::bind(address).await.unwrap();
                 listening.send(()).unwrap();
                 tokio::select! {
-                    () = forward(listener, Arc::new(ways)) => {}
-                    never = disturb(neighbour), if !is_idle => match never {},
+                    () = forward(listener, Arc::new(dials)) => {}
+                    never = run_neighbour(neighbour), if !is_idle => match never {},
                     _ = ended => {}
                 }
             });
@@ -155,7 +155,7 @@ impl Tenancy {
     }
 }
 
-/// Creates the tenants that do not exist yet. Returns whether there were any.
+/// Creates the tenants that do not exist yet. Returns whether it created any.
 pub(crate) async fn create_tenants(admin: &Raw) -> Result<bool, Status> {
     let mut tenants = TenantsClient::new(admin.carrier.clone());
     let small_quota = Some(("bytes".to_owned(), 50_000));
@@ -202,7 +202,7 @@ pub async fn register_ca(admin: &Raw, name: &str, ca: &TestCa) -> Result<Tenant,
 }
 
 /// Uses the neighbouring tenant as long as the tests run.
-async fn disturb(neighbour: Dial) -> Infallible {
+async fn run_neighbour(neighbour: Dial) -> Infallible {
     loop {
         if let Ok(raw) = neighbour.raw().await {
             // An error usually means that the test has stopped the server.
@@ -251,17 +251,18 @@ pub(crate) fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-async fn forward(listener: TcpListener, ways: Arc<[Dial; 2]>) {
+/// Runs the proxy. `dials` has the settings for HTTP/2 and for HTTP/1.1.
+async fn forward(listener: TcpListener, dials: Arc<[Dial; 2]>) {
     while let Ok((client, _)) = listener.accept().await {
-        let ways = ways.clone();
+        let dials = dials.clone();
         tokio::spawn(async move {
             // If the server is down, the client's connection ends.
-            let _ = forward_one(client, &ways).await;
+            let _ = forward_one(client, &dials).await;
         });
     }
 }
 
-async fn forward_one(mut client: TcpStream, ways: &[Dial; 2]) -> Option<()> {
+async fn forward_one(mut client: TcpStream, dials: &[Dial; 2]) -> Option<()> {
     client.set_nodelay(true).ok()?;
     // Every HTTP/2 connection begins with `PRI`.
     let mut first = [0; 3];
@@ -271,15 +272,20 @@ async fn forward_one(mut client: TcpStream, ways: &[Dial; 2]) -> Option<()> {
         }
         tokio::task::yield_now().await;
     }
-    let way = if first == *b"PRI" { &ways[0] } else { &ways[1] };
+    let dial = if first == *b"PRI" {
+        &dials[0]
+    } else {
+        &dials[1]
+    };
     // The server has limits for each source address.
     let IpAddr::V4(source) = client.peer_addr().ok()?.ip() else {
         return None;
     };
-    let mut server = way.clone().from(source.octets()).open().await.ok()?;
+    let mut server = dial.clone().from(source.octets()).open().await.ok()?;
     let ended = copy_bidirectional(&mut client, &mut server).await;
     let _ = server.shutdown().await;
-    // A server that has refused a long request has answered before it closed the connection.
-    let _ = tokio::time::timeout(LAST_ANSWER_TIMEOUT, copy(&mut server, &mut client)).await;
+    // A server that refuses a long request responds and closes the connection while the client
+    // still sends. Pass that response on.
+    let _ = tokio::time::timeout(LAST_RESPONSE_TIMEOUT, copy(&mut server, &mut client)).await;
     ended.ok().map(drop)
 }

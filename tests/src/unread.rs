@@ -14,7 +14,7 @@ use tonic_prost::ProstCodec;
 ///
 /// # Errors
 /// The error from the server, or a timeout without headers.
-pub async fn unread_answer<Q, A>(
+pub async fn unread_response<Q, A>(
     endpoint: &str,
     token: Option<&str>,
     path: &'static str,
@@ -38,8 +38,8 @@ where
     grpc.ready().await.expect("an open connection");
     let path = PathAndQuery::from_static(path);
     let codec = ProstCodec::<Q, A>::default();
-    let answer = grpc.server_streaming(Request::new(request), path, codec);
-    tokio::time::timeout(limit, answer)
+    let response = grpc.server_streaming(Request::new(request), path, codec);
+    tokio::time::timeout(limit, response)
         .await
         .map_err(|_| Status::deadline_exceeded("no answer began in time"))?
         .map(tonic::Response::into_inner)

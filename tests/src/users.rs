@@ -7,7 +7,7 @@ use tonic::Status;
 
 pub use authpb::permission::Type as Kind;
 
-/// The password of `root` on a [`Guarded`] server.
+/// The password of `root` on an [`AuthServer`].
 pub const ROOT_PASSWORD: &str = "root's long password";
 
 /// A permission: type, key and range end.
@@ -161,14 +161,14 @@ impl Raw {
     /// The roles of a user.
     pub async fn user_get(&self, user: &str) -> Result<Vec<String>, Status> {
         let name = user.to_owned();
-        let answer = self.user_get_call(pb::AuthUserGetRequest { name }).await?;
-        Ok(answer.roles)
+        let response = self.user_get_call(pb::AuthUserGetRequest { name }).await?;
+        Ok(response.roles)
     }
 
     /// All users.
     pub async fn user_list(&self) -> Result<Vec<String>, Status> {
-        let answer = self.user_list_call(pb::AuthUserListRequest {}).await?;
-        Ok(answer.users)
+        let response = self.user_list_call(pb::AuthUserListRequest {}).await?;
+        Ok(response.users)
     }
 
     /// Deletes a user.
@@ -227,14 +227,14 @@ impl Raw {
     /// The permissions of a role.
     pub async fn role_get(&self, role: &str) -> Result<Vec<authpb::Permission>, Status> {
         let role = role.to_owned();
-        let answer = self.role_get_call(pb::AuthRoleGetRequest { role }).await?;
-        Ok(answer.perm)
+        let response = self.role_get_call(pb::AuthRoleGetRequest { role }).await?;
+        Ok(response.perm)
     }
 
     /// All roles.
     pub async fn role_list(&self) -> Result<Vec<String>, Status> {
-        let answer = self.role_list_call(pb::AuthRoleListRequest {}).await?;
-        Ok(answer.roles)
+        let response = self.role_list_call(pb::AuthRoleListRequest {}).await?;
+        Ok(response.roles)
     }
 
     /// Deletes a role.
@@ -293,14 +293,14 @@ impl Raw {
 }
 
 /// A server with authentication enabled, and a client authenticated as `root`.
-pub struct Guarded {
+pub struct AuthServer {
     /// The server.
     pub server: Server,
     /// A client authenticated as `root` with a password.
     pub root: Raw,
 }
 
-impl Guarded {
+impl AuthServer {
     /// Starts a server with default options and enables authentication.
     pub async fn start() -> Self {
         let mut options = ServerOptions::new();
@@ -363,7 +363,7 @@ impl Guarded {
         root.user_grant_role(name, name).await.expect("its role");
     }
 
-    /// Logs in as a user of [`Guarded::add_user`], on the same connection.
+    /// Logs in as a user of [`AuthServer::add_user`], on the same connection.
     pub async fn login(&self, name: &str) -> Raw {
         self.root
             .login(name, &password_of(name))
@@ -377,7 +377,7 @@ impl Guarded {
     }
 }
 
-/// The password of a user of [`Guarded::add_user`].
+/// The password of a user of [`AuthServer::add_user`].
 pub fn password_of(user: &str) -> String {
     format!("the password of {user}")
 }

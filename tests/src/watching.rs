@@ -1,6 +1,6 @@
 //! A watch stream that gives access to every request and response.
 
-use crate::{PATIENCE, Raw, reason, soon, turned_away};
+use crate::{PATIENCE, Raw, denied_or_bad_token, reason, soon};
 use holdfast_proto::{etcdserverpb as pb, mvccpb};
 use pb::watch_request::RequestUnion;
 use std::time::Duration;
@@ -27,8 +27,8 @@ impl RawWatch {
         let (requests, receiver) = mpsc::channel(1024);
         let mut client = raw.watch.clone();
         let opening = async move {
-            let answer = client.watch(ReceiverStream::new(receiver)).await?;
-            Ok(answer.into_inner())
+            let response = client.watch(ReceiverStream::new(receiver)).await?;
+            Ok(response.into_inner())
         };
         Self {
             requests,
@@ -53,12 +53,12 @@ impl RawWatch {
     /// Sends a create request and reads the next response, which must be `created`.
     pub async fn create(&mut self, request: pb::WatchCreateRequest) -> pb::WatchResponse {
         self.request(request).await;
-        let answer = self.next().await;
+        let response = self.next().await;
         assert!(
-            answer.created,
-            "the next answer is not `created`: {answer:?}"
+            response.created,
+            "the next answer is not `created`: {response:?}"
         );
-        answer
+        response
     }
 
     /// Sends a cancel request.
@@ -75,7 +75,7 @@ impl RawWatch {
             .await;
     }
 
-    /// Sends a progress request. Fails if the stream has ended or its queue is full.
+    /// Sends a progress request, unless the queue is full. Fails if the stream has ended.
     pub(crate) fn try_progress(&self) -> Result<(), ()> {
         let union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         let request = pb::WatchRequest {
@@ -136,14 +136,17 @@ impl RawWatch {
     /// Waits until the watch or its stream ends for lack of access. No event may come before.
     pub async fn loses_access(&mut self) {
         let status = match soon("the end of a watch", self.message()).await {
-            Ok(answer) => {
-                let answer = answer.expect("a reason");
-                assert!(answer.canceled && answer.events.is_empty(), "{answer:?}");
-                reason(&answer.cancel_reason)
+            Ok(response) => {
+                let response = response.expect("a reason");
+                assert!(
+                    response.canceled && response.events.is_empty(),
+                    "{response:?}"
+                );
+                reason(&response.cancel_reason)
             }
             Err(status) => status,
         };
-        turned_away::<()>(Err(status));
+        denied_or_bad_token::<()>(Err(status));
     }
 
     /// Closes the client's side of the stream.
@@ -155,9 +158,9 @@ impl RawWatch {
     pub async fn events(&mut self, count: usize) -> Vec<mvccpb::Event> {
         let mut events = Vec::new();
         while events.len() < count {
-            let answer = self.next().await;
-            assert!(!answer.canceled, "cancelled: {answer:?}");
-            events.extend(answer.events);
+            let response = self.next().await;
+            assert!(!response.canceled, "cancelled: {response:?}");
+            events.extend(response.events);
         }
         events
     }

@@ -149,7 +149,7 @@ pub fn numbered(prefix: &str, number: usize) -> String {
 
 /// The target of a compare, with the value to compare with.
 #[derive(Clone, Debug)]
-pub enum Against {
+pub enum CompareOperand {
     /// The version.
     Version(i64),
     /// The create revision.
@@ -163,14 +163,14 @@ pub enum Against {
 }
 
 /// A compare of one key.
-pub fn cmp(key: &str, result: compare::CompareResult, against: Against) -> pb::Compare {
+pub fn cmp(key: &str, result: compare::CompareResult, against: CompareOperand) -> pb::Compare {
     use compare::{CompareTarget as Target, TargetUnion as Union};
     let (target, union) = match against {
-        Against::Version(version) => (Target::Version, Union::Version(version)),
-        Against::Create(revision) => (Target::Create, Union::CreateRevision(revision)),
-        Against::Mod(revision) => (Target::Mod, Union::ModRevision(revision)),
-        Against::Value(value) => (Target::Value, Union::Value(value)),
-        Against::Lease(lease) => (Target::Lease, Union::Lease(lease)),
+        CompareOperand::Version(version) => (Target::Version, Union::Version(version)),
+        CompareOperand::Create(revision) => (Target::Create, Union::CreateRevision(revision)),
+        CompareOperand::Mod(revision) => (Target::Mod, Union::ModRevision(revision)),
+        CompareOperand::Value(value) => (Target::Value, Union::Value(value)),
+        CompareOperand::Lease(lease) => (Target::Lease, Union::Lease(lease)),
     };
     pb::Compare {
         result: result.into(),
@@ -183,13 +183,17 @@ pub fn cmp(key: &str, result: compare::CompareResult, against: Against) -> pb::C
 
 /// A compare that succeeds if `key` exists.
 pub fn exists(key: &str) -> pb::Compare {
-    cmp(key, compare::CompareResult::Greater, Against::Version(0))
+    cmp(
+        key,
+        compare::CompareResult::Greater,
+        CompareOperand::Version(0),
+    )
 }
 
 /// The range response at `index` of a transaction response.
 #[track_caller]
-pub fn ranged(answer: &pb::TxnResponse, index: usize) -> &pb::RangeResponse {
-    match &answer.responses[index].response {
+pub fn range_response(response: &pb::TxnResponse, index: usize) -> &pb::RangeResponse {
+    match &response.responses[index].response {
         Some(response_op::Response::ResponseRange(range)) => range,
         other => panic!("no range answer at {index}: {other:?}"),
     }
@@ -197,8 +201,8 @@ pub fn ranged(answer: &pb::TxnResponse, index: usize) -> &pb::RangeResponse {
 
 /// The put response at `index` of a transaction response.
 #[track_caller]
-pub fn was_put(answer: &pb::TxnResponse, index: usize) -> &pb::PutResponse {
-    match &answer.responses[index].response {
+pub fn put_response(response: &pb::TxnResponse, index: usize) -> &pb::PutResponse {
+    match &response.responses[index].response {
         Some(response_op::Response::ResponsePut(put)) => put,
         other => panic!("no put answer at {index}: {other:?}"),
     }
@@ -206,8 +210,8 @@ pub fn was_put(answer: &pb::TxnResponse, index: usize) -> &pb::PutResponse {
 
 /// The delete response at `index` of a transaction response.
 #[track_caller]
-pub fn deleted(answer: &pb::TxnResponse, index: usize) -> &pb::DeleteRangeResponse {
-    match &answer.responses[index].response {
+pub fn deleted(response: &pb::TxnResponse, index: usize) -> &pb::DeleteRangeResponse {
+    match &response.responses[index].response {
         Some(response_op::Response::ResponseDeleteRange(delete)) => delete,
         other => panic!("no delete answer at {index}: {other:?}"),
     }
@@ -215,8 +219,8 @@ pub fn deleted(answer: &pb::TxnResponse, index: usize) -> &pb::DeleteRangeRespon
 
 /// The nested transaction response at `index` of a transaction response.
 #[track_caller]
-pub fn nested(answer: &pb::TxnResponse, index: usize) -> &pb::TxnResponse {
-    match &answer.responses[index].response {
+pub fn nested(response: &pb::TxnResponse, index: usize) -> &pb::TxnResponse {
+    match &response.responses[index].response {
         Some(response_op::Response::ResponseTxn(txn)) => txn,
         other => panic!("no txn answer at {index}: {other:?}"),
     }
@@ -229,8 +233,8 @@ pub fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
 }
 
 /// The keys of a response, as text.
-pub fn keys(answer: &pb::RangeResponse) -> Vec<String> {
-    answer
+pub fn keys(response: &pb::RangeResponse) -> Vec<String> {
+    response
         .kvs
         .iter()
         .map(|kv| String::from_utf8_lossy(&kv.key).into_owned())
@@ -238,8 +242,8 @@ pub fn keys(answer: &pb::RangeResponse) -> Vec<String> {
 }
 
 /// The values of a response, as text.
-pub fn values(answer: &pb::RangeResponse) -> Vec<String> {
-    answer
+pub fn values(response: &pb::RangeResponse) -> Vec<String> {
+    response
         .kvs
         .iter()
         .map(|kv| String::from_utf8_lossy(&kv.value).into_owned())

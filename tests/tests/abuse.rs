@@ -19,7 +19,7 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(200);
 /// A program that cancels hundreds of calls at once looks like a rapid reset attack for a moment.
 /// Its other calls use the same connection, so it must stay open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_that_are_given_up_together_cut_nobody_off() {
+async fn canceling_hundreds_of_calls_at_once_keeps_the_connection_open() {
     const CALLS: u32 = 500;
     holdfast_only!();
     let server = Server::start();
@@ -46,14 +46,14 @@ async fn never_read(path: &str, calls: u32, limit: Cost) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn default_window_never_reader() {
+async fn unread_responses_with_the_default_window_use_bounded_memory() {
     holdfast_only!();
     never_read(RANGE, 2_000, Cost::CALLS).await;
 }
 
 /// Responses that consist only of headers are not subject to flow control.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_paths_never_read() {
+async fn unread_errors_for_long_paths_use_bounded_memory() {
     holdfast_only!();
     let path = format!("/{}", "%".repeat(15_000));
     never_read(&path, 4_000, Cost::mebibytes(96)).await;
@@ -62,7 +62,7 @@ async fn long_paths_never_read() {
 /// Many almost complete requests on one connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: sends hundreds of megabytes"]
-async fn unfinished_requests() {
+async fn unfinished_requests_use_bounded_memory() {
     holdfast_only!();
     let target = Target::start_with(ServerOptions::new()).await;
     let request = grpc(&put("k", &"v".repeat(1_500_000)));
@@ -85,8 +85,8 @@ async fn unfinished_requests() {
     target.withstands(Cost::mebibytes(800), attack).await;
 }
 
-/// A stream's decoder keeps a buffer as long as its longest message, and each operation of a
-/// transaction takes a hundred times its two bytes.
+/// A stream's decoder keeps a buffer as large as its longest message. And an empty operation of a
+/// transaction has two bytes on the wire, but a hundred times that when it is decoded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_for_decoding_is_charged() {
     holdfast_only!();

@@ -5,8 +5,8 @@ use crate::tenants::limits::limit;
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
     Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, peak_rss_bytes, put_delay,
-    soon, unread_answer,
-    wire::{Against, IntoOp, b, cmp, del_range, get, put, txn},
+    soon, unread_response,
+    wire::{CompareOperand, IntoOp, b, cmp, del_range, get, put, txn},
     within,
 };
 use prost::Message;
@@ -17,16 +17,16 @@ const MIB: u64 = 1 << 20;
 const BUDGET_BYTES: u64 = 256 * MIB;
 /// Memory that a server may use in addition to the budget: its store, cache and buffers, and freed
 /// memory that the allocator returns a second later, or more on a busy machine.
-const OTHER_BYTES: u64 = 600 * MIB;
+const OVERHEAD_BYTES: u64 = 600 * MIB;
 /// Number of values of one megabyte.
-const LARGE: usize = 60;
+const LARGE_VALUES: usize = 60;
 /// Memory that a server may use in addition to the budget while clients do not read.
-const UNREAD_OTHER_BYTES: u64 = 150 * MIB;
+const UNREAD_OVERHEAD_BYTES: u64 = 150 * MIB;
 /// Maximum delay of another client's put, in CPU time of a debug build.
-const PUT_MAX: Duration = Duration::from_secs(1);
+const PUT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Timeout for requests that wait for seconds of CPU time at low priority.
-const LONG_PATIENCE: Duration = Duration::from_secs(180);
+const LONG_TIMEOUT: Duration = Duration::from_secs(180);
 
 fn options() -> ServerOptions {
     let budget = format!("--memory-budget-bytes={BUDGET_BYTES}");
@@ -67,7 +67,7 @@ async fn beside_writes(
     };
     let mut kv = server.raw().await.kv;
     let asking = async {
-        within(LONG_PATIENCE, "the transaction", kv.txn(request))
+        within(LONG_TIMEOUT, "the transaction", kv.txn(request))
             .await
             .map(drop)
     };
@@ -91,45 +91,51 @@ async fn reads_in_a_transaction_that_writes_are_bounded() {
     let raw = server.raw().await;
     fill(&raw, "k/", 1_000, "v").await;
     let reads = many_times(&all_below("k/"));
-    let (answer, longest) = beside_writes(&server, reads.clone()).await;
-    assert_eq!(answer.unwrap_err().code(), Code::ResourceExhausted);
-    assert!(longest < PUT_MAX, "a put took {longest:?} beside reads");
+    let (response, longest) = beside_writes(&server, reads.clone()).await;
+    assert_eq!(response.unwrap_err().code(), Code::ResourceExhausted);
+    assert!(
+        longest < PUT_DELAY_MAX,
+        "a put took {longest:?} beside reads"
+    );
     // The same with a write, which makes it a Raft proposal.
     let mut writes = reads;
     writes.success.push(put("mine", "v").op());
-    let (answer, longest) = beside_writes(&server, writes).await;
-    let refusal = answer.unwrap_err();
+    let (response, longest) = beside_writes(&server, writes).await;
+    let refusal = response.unwrap_err();
     assert_eq!(refusal.code(), Code::InvalidArgument, "{refusal}");
-    assert!(longest < PUT_MAX, "a put took {longest:?} beside a write");
+    assert!(
+        longest < PUT_DELAY_MAX,
+        "a put took {longest:?} beside a write"
+    );
     assert!(raw.range(get("mine")).await.unwrap().kvs.is_empty());
     let peak = peak_rss_bytes(server.pid());
-    assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);
+    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_large_value_read_many_times_fills_no_memory() {
+async fn one_large_value_read_many_times_uses_bounded_memory() {
     holdfast_only!();
     let server = start();
     let raw = server.raw().await;
     raw.put(put("large", &"v".repeat(1_400_000))).await.unwrap();
     let mut reads = many_times(&get("large"));
-    let (answer, _) = beside_writes(&server, reads.clone()).await;
-    assert_eq!(answer.unwrap_err().code(), Code::ResourceExhausted);
+    let (response, _) = beside_writes(&server, reads.clone()).await;
+    assert_eq!(response.unwrap_err().code(), Code::ResourceExhausted);
     // Few enough keys for a proposal, but with a response of 10 GB.
     reads.success.push(put("mine", "v").op());
-    let (answer, longest) = beside_writes(&server, reads).await;
-    assert_eq!(answer.unwrap_err().code(), Code::ResourceExhausted);
-    assert!(longest < PUT_MAX, "a put took {longest:?}");
+    let (response, longest) = beside_writes(&server, reads).await;
+    assert_eq!(response.unwrap_err().code(), Code::ResourceExhausted);
+    assert!(longest < PUT_DELAY_MAX, "a put took {longest:?}");
     // The write was executed, and the error message says so.
     assert_eq!(raw.range(get("mine")).await.unwrap().kvs[0].value, b("v"));
     let peak = peak_rss_bytes(server.pid());
-    assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);
+    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
 }
 
 /// The average value size of a tenant says nothing about a single range.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: reads 800 MB"]
-async fn large_values_among_small_ones_count_as_what_they_are() {
+async fn large_values_among_small_ones_are_charged_by_their_real_size() {
     holdfast_only!();
     let server = start();
     let raw = server.raw().await;
@@ -142,23 +148,24 @@ async fn large_values_among_small_ones_count_as_what_they_are() {
     }
     let mut reads = Vec::new();
     for _ in 0..8 {
-        // Without the usual timeout: the budget is for one at a time, so the last waits for all.
+        // No client timeout: the budget suffices for one read at a time, so the last read waits for
+        // all others.
         let mut kv = server.raw().await.kv;
         reads.push(tokio::spawn(
             async move { kv.range(all_below("large/")).await },
         ));
     }
     for read in reads {
-        let read = within(LONG_PATIENCE, "a read", read).await;
+        let read = within(LONG_TIMEOUT, "a read", read).await;
         assert_eq!(read.unwrap().unwrap().get_ref().kvs.len(), 70);
     }
     let peak = peak_rss_bytes(server.pid());
     eprintln!("peak RSS {} MiB", peak / MIB);
-    assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);
+    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_request_deletes_only_so_many_keys() {
+async fn the_number_of_keys_that_one_request_deletes_is_limited() {
     holdfast_only!();
     let server = Server::start_with(ServerOptions::new().flag("--max-deleted-keys=600"));
     deletes_at_most_600_keys(&server).await;
@@ -237,7 +244,7 @@ async fn deletes_at_most_600_keys(server: &Server) {
 
 /// Key names are kept in memory, and deleting a key writes its name again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn names_of_keys_are_only_so_long() {
+async fn the_length_of_written_keys_is_limited() {
     holdfast_only!();
     let server = Server::start();
     let admin = server.admin().await;
@@ -288,13 +295,17 @@ async fn values_that_are_compared_or_kept_count_by_their_length() {
     }
     let greater = pb::Compare {
         range_end: b("large0"),
-        ..cmp("large/", CompareResult::Greater, Against::Value(b("a")))
+        ..cmp(
+            "large/",
+            CompareResult::Greater,
+            CompareOperand::Value(b("a")),
+        )
     };
     let refused = async |txn: pb::TxnRequest| {
-        let (answer, longest) = beside_writes(&server, txn).await;
-        let refusal = answer.unwrap_err();
+        let (response, longest) = beside_writes(&server, txn).await;
+        let refusal = response.unwrap_err();
         assert_eq!(refusal.code(), Code::InvalidArgument, "{refusal}");
-        assert!(longest < PUT_MAX, "a put took {longest:?}");
+        assert!(longest < PUT_DELAY_MAX, "a put took {longest:?}");
     };
     refused(txn(
         vec![greater.clone(); 100],
@@ -309,7 +320,7 @@ async fn values_that_are_compared_or_kept_count_by_their_length() {
     };
     let all = (0..60).map(|index| kept(index).op()).collect();
     refused(txn(vec![], all, vec![])).await;
-    // A transaction may keep 16 MiB.
+    // With `ignore_value`, a transaction may keep 16 MiB of existing values.
     let few = (0..16).map(|index| kept(index).op()).collect();
     raw.txn(txn(vec![], few, vec![])).await.unwrap();
 }
@@ -317,7 +328,7 @@ async fn values_that_are_compared_or_kept_count_by_their_length() {
 /// The size of a write's response is unknown before the write is applied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: reads 1 GB"]
-async fn many_long_answers_to_writes_come_one_after_the_other() {
+async fn large_responses_to_concurrent_writes_take_turns_for_memory() {
     const REQUESTS: usize = 24;
     holdfast_only!();
     let server = start();
@@ -330,26 +341,26 @@ async fn many_long_answers_to_writes_come_one_after_the_other() {
     }
     let both = vec![put("mine", "v").op(), all_below("large/").op()];
     let request = txn(vec![], both, vec![]);
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..REQUESTS {
         let (mut kv, request) = (raw.kv.clone(), request.clone());
         // All requests use one connection, and each response is dropped after reading.
-        answers.push(tokio::spawn(async move {
-            let answer = within(LONG_PATIENCE, "a response", kv.txn(request)).await;
-            answer.unwrap().get_ref().responses.len()
+        responses.push(tokio::spawn(async move {
+            let response = within(LONG_TIMEOUT, "a response", kv.txn(request)).await;
+            response.unwrap().get_ref().responses.len()
         }));
     }
-    for answer in answers {
-        assert_eq!(answer.await.unwrap(), 2);
+    for response in responses {
+        assert_eq!(response.await.unwrap(), 2);
     }
     let peak = peak_rss_bytes(server.pid());
     eprintln!("peak RSS {} MiB", peak / MIB);
-    assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);
+    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
 }
 
 async fn fill_large(raw: &Raw) {
     let value = "v".repeat(1_000_000);
-    for index in 0..LARGE {
+    for index in 0..LARGE_VALUES {
         let key = format!("large/{index:02}");
         raw.put(put(&key, &value)).await.unwrap();
     }
@@ -389,27 +400,27 @@ where
     for _ in 0..UNREAD {
         let (endpoint, request) = (server.endpoint(), request.clone());
         unread.push(tokio::spawn(async move {
-            unread_answer::<Q, A>(&endpoint, None, path, request, LIMIT).await
+            unread_response::<Q, A>(&endpoint, None, path, request, LIMIT).await
         }));
     }
     // Some of the requests have their response, and the others are waiting.
     eventually(LIMIT, "an answer begins", async || {
         unread
             .iter()
-            .any(|answer| answer.is_finished())
+            .any(|response| response.is_finished())
             .then_some(())
     })
     .await;
-    let answer = unread_answer::<Q, A>(&server.endpoint(), None, path, request, LIMIT).await;
-    let read = tokio::time::timeout(LIMIT, answer.unwrap().message()).await;
+    let response = unread_response::<Q, A>(&server.endpoint(), None, path, request, LIMIT).await;
+    let read = tokio::time::timeout(LIMIT, response.unwrap().message()).await;
     read.unwrap().unwrap().unwrap();
-    for answer in unread {
-        answer.await.unwrap().unwrap();
+    for response in unread {
+        response.await.unwrap().unwrap();
     }
     let peak = peak_rss_bytes(server.pid());
     eprintln!("peak RSS {} MiB", peak / MIB);
     assert!(
-        peak < BUDGET_BYTES + UNREAD_OTHER_BYTES,
+        peak < BUDGET_BYTES + UNREAD_OVERHEAD_BYTES,
         "{} MiB",
         peak / MIB
     );
@@ -419,7 +430,7 @@ where
 /// it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits until six clients are disconnected"]
-async fn lists_that_nobody_reads_hold_up_others_for_seconds_only() {
+async fn unread_ranges_delay_other_clients_only_for_seconds() {
     holdfast_only!();
     let server = start();
     fill_large(&server.raw().await).await;
@@ -432,7 +443,7 @@ async fn lists_that_nobody_reads_hold_up_others_for_seconds_only() {
 /// not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits until six clients are disconnected"]
-async fn answers_to_writes_that_nobody_reads_fill_no_memory() {
+async fn unread_responses_to_writes_use_bounded_memory() {
     holdfast_only!();
     let server = start();
     fill_large(&server.raw().await).await;
@@ -445,7 +456,7 @@ async fn answers_to_writes_that_nobody_reads_fill_no_memory() {
 /// The page size adapts to short rows first, so the next pages contain many long rows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: reads 700 MB"]
-async fn pages_of_long_rows_are_as_long_as_others() {
+async fn range_stream_pages_stay_bounded_when_long_rows_follow_short_ones() {
     const STREAMS: usize = 12;
     holdfast_only!();
     let server = start();
@@ -461,18 +472,18 @@ async fn pages_of_long_rows_are_as_long_as_others() {
         }));
     }
     for reading in reading {
-        assert_eq!(reading.await.unwrap(), 200 + LARGE);
+        assert_eq!(reading.await.unwrap(), 200 + LARGE_VALUES);
     }
     let peak = peak_rss_bytes(server.pid());
     eprintln!("peak RSS {} MiB", peak / MIB);
-    assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);
+    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
 }
 
 /// Each response is below the limit. When the clients disconnect, the waiting requests must not all
 /// start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: reads 1 GB"]
-async fn many_writes_that_answer_a_few_long_rows_fill_no_memory() {
+async fn many_writes_that_return_a_few_long_rows_use_bounded_memory() {
     const CONNECTIONS: usize = 5;
     const CALLS: usize = 100;
     holdfast_only!();
@@ -498,5 +509,5 @@ async fn many_writes_that_answer_a_few_long_rows_fill_no_memory() {
     raw.put(put("other", "v")).await.unwrap();
     let peak = peak_rss_bytes(server.pid());
     eprintln!("peak RSS {} MiB", peak / MIB);
-    assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);
+    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
 }

@@ -7,14 +7,14 @@ use holdfast_tests::{
     wire::{self, get, range},
 };
 
-async fn answered<F: Future>(call: F) -> F::Output {
+async fn in_time<F: Future>(call: F) -> F::Output {
     soon("a response", call).await
 }
 
 /// The smallest and largest numbers in every numeric field of a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-async fn numbers_at_the_ends_of_their_range() {
+async fn requests_with_extreme_numbers_get_a_response() {
     use pb::watch_request::RequestUnion;
     const LAST: i64 = 77;
     holdfast_only!();
@@ -53,16 +53,16 @@ async fn numbers_at_the_ends_of_their_range() {
                     keys_only,
                     ..range("k", end)
                 };
-                let _ = answered(kv.range(request.clone())).await;
+                let _ = in_time(kv.range(request.clone())).await;
                 let limit = pb::RangeRequest {
                     limit: number,
                     ..range("k", end)
                 };
-                answered(kv.range(limit.clone())).await.unwrap();
+                in_time(kv.range(limit.clone())).await.unwrap();
                 for request in [request, limit] {
-                    if let Ok(stream) = answered(kv.range_stream(request)).await {
+                    if let Ok(stream) = in_time(kv.range_stream(request)).await {
                         let mut stream = stream.into_inner();
-                        while let Ok(Some(_)) = answered(stream.message()).await {}
+                        while let Ok(Some(_)) = in_time(stream.message()).await {}
                     }
                 }
             }
@@ -72,7 +72,7 @@ async fn numbers_at_the_ends_of_their_range() {
             lease: number,
             ..pb::PutRequest::default()
         };
-        let _ = answered(kv.put(put)).await;
+        let _ = in_time(kv.put(put)).await;
         let txn = pb::TxnRequest {
             compare: vec![pb::Compare {
                 key: b"k".to_vec().into(),
@@ -90,37 +90,37 @@ async fn numbers_at_the_ends_of_their_range() {
             }],
             ..pb::TxnRequest::default()
         };
-        let _ = answered(kv.txn(txn)).await;
+        let _ = in_time(kv.txn(txn)).await;
         for ttl in [number, 0] {
             let grant = pb::LeaseGrantRequest { ttl, id: number };
-            let _ = answered(lease.lease_grant(grant)).await;
+            let _ = in_time(lease.lease_grant(grant)).await;
         }
         let alive = futures::stream::iter([pb::LeaseKeepAliveRequest { id: number }]);
-        let mut alive = answered(lease.lease_keep_alive(alive))
+        let mut alive = in_time(lease.lease_keep_alive(alive))
             .await
             .unwrap()
             .into_inner();
-        let _ = answered(alive.message()).await;
+        let _ = in_time(alive.message()).await;
         let time = pb::LeaseTimeToLiveRequest {
             id: number,
             keys: true,
         };
-        answered(lease.lease_time_to_live(time)).await.unwrap();
-        let _ = answered(lease.lease_revoke(pb::LeaseRevokeRequest { id: number })).await;
+        in_time(lease.lease_time_to_live(time)).await.unwrap();
+        let _ = in_time(lease.lease_revoke(pb::LeaseRevokeRequest { id: number })).await;
         let hash = pb::HashKvRequest { revision: number };
-        let _ = answered(maintenance.hash_kv(hash)).await;
+        let _ = in_time(maintenance.hash_kv(hash)).await;
         let alarm = pb::AlarmRequest {
             action: small,
             member_id: number as u64,
             alarm: small,
         };
-        let _ = answered(maintenance.alarm(alarm)).await;
+        let _ = in_time(maintenance.alarm(alarm)).await;
         let disarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Deactivate as i32,
             member_id: number as u64,
             alarm: small,
         };
-        let _ = answered(maintenance.alarm(disarm)).await;
+        let _ = in_time(maintenance.alarm(disarm)).await;
         let requests = [
             RequestUnion::CreateRequest(pb::WatchCreateRequest {
                 key: b"k".to_vec().into(),
@@ -141,14 +141,14 @@ async fn numbers_at_the_ends_of_their_range() {
         let requests = requests.map(|request| pb::WatchRequest {
             request_union: Some(request),
         });
-        let mut answers = answered(watch.watch(futures::stream::iter(requests)))
+        let mut responses = in_time(watch.watch(futures::stream::iter(requests)))
             .await
             .unwrap()
             .into_inner();
         // The stream continues without requests. The response to the last watch shows that all are
         // handled.
-        while let Some(answer) = answered(answers.message()).await.unwrap() {
-            if answer.watch_id == LAST {
+        while let Some(response) = in_time(responses.message()).await.unwrap() {
+            if response.watch_id == LAST {
                 break;
             }
         }
@@ -158,7 +158,7 @@ async fn numbers_at_the_ends_of_their_range() {
                 revision: number,
                 physical: true,
             };
-            assert!(answered(kv.compact(compact)).await.is_err());
+            assert!(in_time(kv.compact(compact)).await.is_err());
         }
     }
     assert_eq!(good.range(get("k")).await.unwrap().kvs.len(), 1);

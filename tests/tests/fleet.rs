@@ -132,8 +132,9 @@ fn a_wrong_response_fails_a_load() {
     assert_eq!(report["figures"]["requests/s"], 0.0);
 }
 
-/// Runs `few` attacks. Without `flags`, there is one member, and at full size all attacks run. The
-/// shares by weight are not measured, because other tests use the same CPUs.
+/// Runs the attacks named in `few`. Without `flags`, the cluster has one member, and
+/// `HOLDFAST_FULL=1` runs all attacks instead. The attack `weights` is left out, because it
+/// measures shares of CPUs that other tests use, too.
 #[track_caller]
 fn attack(mode: &str, flags: &[&str], few: &[&str]) {
     let mut command = bench();

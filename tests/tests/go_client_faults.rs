@@ -26,6 +26,8 @@ const SLOW_ROUND_TRIP: Duration = Duration::from_millis(200);
 const ALL_FILES: &str = "";
 const STORE: &str = "/store/";
 
+/// A fault of one member. Faults of syncs affect the files whose path contains the given text. A
+/// deaf member receives nothing from its peers.
 enum MemberFault {
     SlowSyncs(&'static str),
     HungSyncs(&'static str),
@@ -42,7 +44,7 @@ impl MemberFault {
         match self {
             Self::SlowSyncs(path) => return Some(disk.inject(&Fault::slow_sync(path, SLOW_SYNC))),
             Self::HungSyncs(path) => return Some(disk.inject(&Fault::hung_sync(path))),
-            Self::SlowLinks => cluster.network().surround(member, slow),
+            Self::SlowLinks => cluster.network().set_all_links(member, slow),
             Self::Deaf => cluster.network().deafen(member),
         }
         None

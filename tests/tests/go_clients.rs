@@ -105,7 +105,7 @@ impl GoClients {
     }
 
     pub(crate) fn wait_connected(&self) {
-        self.wait_says(0, "all clients are connected");
+        self.wait_for_line(0, "all clients are connected");
     }
 
     /// Waits until each client has written, renewed its lease and received events again. Returns
@@ -114,11 +114,11 @@ impl GoClients {
         let mark = self.errors.len();
         let input = self.process.stdin.as_mut().expect("piped");
         input.write_all(b"served?\n").unwrap();
-        let line = self.wait_says(mark, "all clients are served");
+        let line = self.wait_for_line(mark, "all clients are served");
         line.rsplit(' ').next().unwrap().parse().unwrap()
     }
 
-    fn wait_says(&self, mark: usize, text: &str) -> String {
+    fn wait_for_line(&self, mark: usize, text: &str) -> String {
         let line = self.errors.wait_after(mark, text, CLIENTS_TIMEOUT);
         line.unwrap_or_else(|| panic!("{text}: not said\n{}", self.errors.tail(20)))
     }
@@ -243,12 +243,12 @@ async fn catch_up_by_snapshot(cluster: &mut Cluster) {
         assert!(is_cut, "the log is not cut");
     }
     tokio::task::block_in_place(|| cluster.restart(away));
-    let said = match is_reference() {
+    let logged = match is_reference() {
         true => "\"applied snapshot\"",
         false => "\"installed a snapshot\"",
     };
     let log = cluster.member(away).log();
-    let has_one = log.wait_after(mark, said, PATIENCE).is_some();
+    let has_one = log.wait_after(mark, logged, PATIENCE).is_some();
     // etcd may have kept more entries than configured.
     assert!(has_one || is_reference(), "m{away} did not get a snapshot");
 }
@@ -270,7 +270,7 @@ async fn replace_member(cluster: &mut Cluster) {
         root.member_add(&[&url], false).await.ok()
     })
     .await;
-    cluster.tell_members(old);
+    cluster.use_current_members(old);
     tokio::task::block_in_place(|| cluster.restart(old));
 }
 
@@ -297,7 +297,7 @@ fn time_of_day() -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite clients"]
-async fn go_clients_notice_nothing_of_what_operators_do() {
+async fn go_clients_keep_their_watches_and_leases_during_maintenance() {
     let size = Size::wanted();
     let folder = tempfile::tempdir().unwrap();
     go_build("go-clients", &["."], folder.path());
@@ -314,8 +314,8 @@ async fn go_clients_notice_nothing_of_what_operators_do() {
         programs.push(clients);
         role_changes.spawn(change_roles(cluster.clients(tenant, "root"), size.users));
     }
-    let began = Instant::now();
-    while began.elapsed() < size.duration {
+    let started_at = Instant::now();
+    while started_at.elapsed() < size.duration {
         for steps in ROUND {
             for step in steps {
                 eprintln!("{} {step:?}", time_of_day());

@@ -31,7 +31,7 @@ async fn small_target() -> Target {
 
 /// Snapshots that the client does not read block neither threads nor the long requests of others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unread_snapshots_do_not_hold_up_others() {
+async fn unread_snapshots_do_not_delay_other_clients() {
     holdfast_only!();
     let server = Server::start_with(ServerOptions::new().flag("--workers=1"));
     let good = server.raw().await;
@@ -53,7 +53,7 @@ async fn unread_snapshots_do_not_hold_up_others() {
 
 /// A read transaction may contain 128 ranges over all keys, and must not delay other clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_read_transactions_do_not_hold_up_others() {
+async fn long_read_transactions_do_not_delay_other_clients() {
     const KEYS: usize = 6_000;
     holdfast_only!();
     let target = small_target().await;
@@ -81,7 +81,8 @@ async fn long_read_transactions_do_not_hold_up_others() {
 async fn a_transaction_that_reads_its_own_puts_reserves_their_memory() {
     use pb::range_request::SortTarget;
     holdfast_only!();
-    // Only the rows of the first kind are read after the transaction is applied.
+    // The sort target and `keys_only` of the ranges. The server reads the rows of the first kind
+    // after it has applied the transaction, and the other rows while it applies it.
     let kinds = [
         (SortTarget::Key, false),
         (SortTarget::Value, false),
@@ -120,7 +121,7 @@ async fn a_transaction_that_reads_its_own_puts_reserves_their_memory() {
 /// A client creates watches with long keys as fast as possible and does not read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: sends hundreds of megabytes"]
-async fn watch_create_storm() {
+async fn a_flood_of_watch_creations_uses_bounded_memory() {
     use pb::watch_request::RequestUnion;
     holdfast_only!();
     let target = Target::start().await;
@@ -175,7 +176,7 @@ async fn watch_create_storm() {
 
 /// Many watches of one key end at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_end_of_many_watches_holds_up_nobody() {
+async fn ending_many_watches_at_once_does_not_delay_other_clients() {
     use pb::watch_request::RequestUnion;
     const WATCHES: usize = 100_000;
     holdfast_only!();
@@ -209,7 +210,7 @@ async fn the_end_of_many_watches_holds_up_nobody() {
 
 /// A slowly read stream returns a single revision, however old it is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_range_stream_is_of_one_revision() {
+async fn a_slowly_read_range_stream_returns_one_revision() {
     const KEYS: usize = 600;
     holdfast_only!();
     let server = Server::start();
@@ -242,7 +243,7 @@ async fn a_slow_range_stream_is_of_one_revision() {
 /// Endless streams and clients that do not read must not delay shutdown
 /// (docs/internals/etcd-behaviour.md §6.1).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stop_waits_for_nobody() {
+async fn shutdown_does_not_wait_for_clients_that_do_not_read() {
     holdfast_only!();
     let mut server = Server::start();
     let good = server.raw().await;

@@ -9,11 +9,11 @@
 
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_tests::{
-    Guarded, PATIENCE, Proxy, Route, Running, Server, ServerOptions,
+    AuthServer, PATIENCE, Proxy, Route, Running, Server, ServerOptions,
     access::{binding, merging, trusting},
     bad_token, denied, eventually, free_port, go_build, holdfast_only, outcome, reference_etcd,
     require_program,
-    security::{Secured, Site, holdfastctl},
+    security::{Site, TlsServer, holdfastctl},
     wire::put,
 };
 use std::{
@@ -42,7 +42,7 @@ const UNUSED_CREDENTIALS: &str = r#"{
 /// The programs, and the certificates of the API servers and their administrator.
 struct Kubernetes {
     folder: tempfile::TempDir,
-    /// A `kube-apiserver` from elsewhere.
+    /// The real `kube-apiserver` in `KUBE_APISERVER_BIN`, if that is set.
     complete: Option<PathBuf>,
 }
 
@@ -79,7 +79,7 @@ impl Kubernetes {
         let own = match self.complete {
             Some(_) => [
                 "--authorization-mode=RBAC",
-                // It refuses to publish a loopback address.
+                // The API server refuses to publish a loopback address.
                 "--endpoint-reconciler-type=none",
                 "--service-account-issuer=https://kubernetes.default.svc",
                 "--service-account-key-file=server.crt",
@@ -131,7 +131,7 @@ fn succeed(command: &mut Command) -> String {
 }
 
 /// Creates a tenant as the platform's administrator, and returns the directory of its files.
-fn create_tenant(site: &Site, server: &Secured<'_>, name: &str) -> PathBuf {
+fn create_tenant(site: &Site, server: &TlsServer<'_>, name: &str) -> PathBuf {
     site.client("root").write(&site.path(""), "root").unwrap();
     let dir = site.path(name);
     succeed(
@@ -180,15 +180,16 @@ fn kubernetes_api_servers_in_two_tenants_do_not_notice_each_other() {
     let (_second, umbrella_url) = kubernetes.serve(&umbrella, &[]);
     let mut client = kubernetes.client(&[(&acme, &acme_url), (&umbrella, &umbrella_url)]);
 
-    client.wait_says("the store may restart");
+    client.wait_for_line("the store may restart");
     require_program("etcdctl");
     check_etcdctl([&acme, &umbrella]);
     server.server.kill();
     server.server.restart();
     resume(&mut client);
-    client.wait_says("passed");
+    client.wait_for_line("passed");
 }
 
+/// Lets the client continue, which waits for a line of input between its phases.
 fn resume(client: &mut Running) {
     client
         .process
@@ -223,16 +224,16 @@ fn an_api_server_moves_from_etcd_without_a_relist() {
         command
     };
 
-    client.wait_says("the migration may start");
+    client.wait_for_line("the migration may start");
     let running = Running::start(&mut migrate(&["start", "--from", &source.endpoint()]));
     resume(&mut client);
-    running.wait_says("Following the source");
-    client.wait_says("the store may move");
+    running.wait_for_line("Following the source");
+    client.wait_for_line("the store may move");
     resume(&mut client);
     store.set(Route::To(target.port()));
     succeed(&mut migrate(&["finish", "--observe=0s"]));
     source.kill();
-    client.wait_says("passed");
+    client.wait_for_line("passed");
     for text in [
         "will reinitialize",
         "reinitializing",
@@ -294,11 +295,15 @@ async fn the_token_of_a_service_account_has_the_roles_of_its_binding() {
     let options = ServerOptions::new()
         .flag(format!("--oidc-allowed-origins={url}"))
         .flag(format!("--oidc-ca-file={}", site.path("ca.crt").display()));
-    let guarded = Guarded::start_with(options).await;
+    let auth_server = AuthServer::start_with(options).await;
     let mut spec = trusting("kubernetes", &url);
     spec.issuers[0].subjects = vec![binding("system:serviceaccount:default:app", "app")];
-    guarded.root.access_apply(merging(spec)).await.unwrap();
-    let client = |arguments: &str| guarded.root.with_token(kubectl(arguments).unwrap().trim());
+    auth_server.root.access_apply(merging(spec)).await.unwrap();
+    let client = |arguments: &str| {
+        auth_server
+            .root
+            .with_token(kubectl(arguments).unwrap().trim())
+    };
     let app = client("create token app --audience=holdfast");
     app.put(put("a", "1")).await.unwrap();
     denied(app.put(put("b", "1")).await);

@@ -1,4 +1,7 @@
 //! Black-box tests of the real programs. CONTRIBUTING.md, "Build and test", describes the tiers.
+//!
+//! The harness is the crate `holdfast_tests` in `tests/src`. Its documentation introduces the
+//! servers, clients and tenants that all modules use.
 
 #![expect(
     clippy::expect_used,
@@ -19,6 +22,7 @@ mod differential;
 mod disk_faults;
 mod encryption;
 mod errors;
+mod examples;
 mod expensive_requests;
 mod expensive_search;
 mod extremes;

@@ -49,6 +49,18 @@ const CASES: &[&str] = &[
     "Locks and elections: keys of others",
     "Locks and elections: waiters without bounds",
     // Holdfast's own cases
+    "A leaked certificate",
+    "A revoked certificate after a move, rollback or restore",
+    "A thief who fills the list of revocations",
+    "A revoked subject",
+    "A transaction with megabytes of keys",
+    "A write that an audit search misses",
+    "A chain that omits its revoked intermediate CA",
+    "A revoked certificate of `root` after a reset",
+    "Token: odd key sets",
+    "Token: real issuers",
+    "Token: pruned issuer",
+    "Tenants: swapped names",
     "Streams that are never read",
     "HTTP/2: rapid reset",
     "HTTP/2: made you reset",
@@ -122,7 +134,14 @@ const CASES: &[&str] = &[
     "Certificates that only a second verifier would accept",
     "Tenants: equal names, keys, leases and revisions",
     "Tenants: long compactions and deletions",
+    "Tenants: audit records of a reused number or name",
+    "Tenants: a written key is hidden from the audit log",
+    "Tenants: ids of audit records count the calls of others",
+    "Tenants: credentials without a trace",
+    "Tenants: the platform acts unseen",
     "Tenants: floods of the audit log",
+    "Audit: changes without a record",
+    "Audit: a search that only looks complete",
     "Tenants: root of one of them",
     "Tenants: the administrator of the platform as a user of one",
     "Tenants: credentials of another one",
@@ -130,6 +149,11 @@ const CASES: &[&str] = &[
     "Tenants: credentials that outlive theirs",
     "Tenants: a CA key that was computed from a signature",
     "Tenants: an administrator who renames or re-creates them",
+    "Readers that a review of access overlooks",
+    "Code in the quick start's server changes `root.env` or `ca.crt`",
+    "Tenants: `holdfast:maintenance` in `default` raises an alarm",
+    "Tenants: a client certificate expires unnoticed",
+    "Tenants: hostile administrators, in random order",
     "Tenants: CAs with another's subject, or below another's CA",
     "Tenants: an administrator who abuses a recovery",
     "Tenants: owners who lock themselves out",
@@ -199,7 +223,7 @@ fn tests_of(file: &Path) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_case_has_tests_and_every_test_is_there() {
+fn every_case_names_tests_that_exist() {
     let mut wrong = Vec::new();
     let mut seen = BTreeSet::new();
     let mut files = BTreeMap::new();
@@ -236,7 +260,7 @@ fn every_case_has_tests_and_every_test_is_there() {
 }
 
 #[test]
-fn every_case_is_performed_against_the_binary() {
+fn every_case_has_a_black_box_test() {
     // Each case needs a black-box test, because unit tests do not show that the parts work
     // together.
     let missing: Vec<_> = entries()

@@ -9,7 +9,8 @@ use holdfast_storage::{
 use holdfast_tests::encryption_key_flag;
 use std::{fs, path::Path};
 
-/// A copy of the keyring, so its member may be running. `None` if the directory is plain.
+/// Opens a copy of the keyring, so that the member may keep running. `None` if the directory is not
+/// encrypted.
 pub(crate) fn keyring(data: &Path) -> Option<Keyring> {
     let copy = tempfile::tempdir().unwrap();
     for name in KEYRING_FILES {
@@ -27,9 +28,9 @@ pub(crate) fn seed(data: &Path, name: &str) -> [u8; 32] {
     let text = fs::read_to_string(data.join(name)).unwrap();
     let mut seed = hex::decode(text.lines().next_back().unwrap()).unwrap();
     if let Some(keyring) = keyring(data) {
-        let place = format!("seed of {name}");
+        let context = format!("seed of {name}");
         seed = keyring
-            .open(KeyOwner::Member, place.as_bytes(), &seed)
+            .open(KeyOwner::Member, context.as_bytes(), &seed)
             .unwrap();
     }
     seed.try_into().unwrap()

@@ -14,13 +14,13 @@ const MIB: u64 = 1 << 20;
 const BUDGET_BYTES: u64 = 512 * MIB;
 /// Memory in addition to the budget: buffers, and freed memory that the allocator returns a second
 /// later.
-const OTHER_BYTES: u64 = 300 * MIB;
+const OVERHEAD_BYTES: u64 = 300 * MIB;
 const VALUES: usize = 60;
 const VALUE_BYTES: usize = 1_000_000;
 /// Maximum delay of a reading client because of many others that do not read.
-const READ_MAX: Duration = Duration::from_secs(60);
+const READ_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Maximum delay of another client's put, in CPU time of a debug build.
-const PUT_MAX: Duration = Duration::from_secs(1);
+const PUT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 fn start() -> Server {
     let budget = format!("--memory-budget-bytes={BUDGET_BYTES}");
@@ -33,8 +33,8 @@ async fn delete_large_values(raw: &Raw, at_once: bool) -> i64 {
     let value = "v".repeat(VALUE_BYTES);
     let mut last = 0;
     for index in 0..VALUES {
-        let answer = raw.put(put(&format!("large/{index:03}"), &value)).await;
-        last = answer.unwrap().header.unwrap().revision;
+        let response = raw.put(put(&format!("large/{index:03}"), &value)).await;
+        last = response.unwrap().header.unwrap().revision;
     }
     if at_once {
         raw.delete(delete("large/", "large0")).await.unwrap();
@@ -68,9 +68,9 @@ fn with_previous(start_revision: i64) -> pb::WatchCreateRequest {
 async fn read_all(watch: &mut RawWatch) -> usize {
     let (mut events, mut bytes) = (0, 0);
     while events < VALUES {
-        let answer = watch.next_within(READ_MAX).await.unwrap();
+        let response = watch.next_within(READ_DELAY_MAX).await.unwrap();
         let is_delete = |event: &Event| event.r#type() == EventType::Delete;
-        for event in answer.events.into_iter().filter(is_delete) {
+        for event in response.events.into_iter().filter(is_delete) {
             events += 1;
             bytes += event.prev_kv.unwrap().value.len();
         }
@@ -100,19 +100,19 @@ async fn watchers_that_do_not_read(at_once: bool) {
         before / MIB,
         peak / MIB
     );
-    assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);
-    assert!(longest < PUT_MAX, "a put took {longest:?}");
+    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
+    assert!(longest < PUT_DELAY_MAX, "a put took {longest:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits until 14 clients are disconnected"]
-async fn one_large_delete_fills_no_memory_for_watchers_that_do_not_read() {
+async fn one_large_delete_uses_bounded_memory_for_watchers_that_do_not_read() {
     holdfast_only!();
     watchers_that_do_not_read(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_deletes_of_large_values_fill_no_memory_for_watchers_that_do_not_read() {
+async fn many_deletes_of_large_values_use_bounded_memory_for_watchers_that_do_not_read() {
     holdfast_only!();
     watchers_that_do_not_read(false).await;
 }
@@ -134,7 +134,7 @@ async fn many_readers_of_one_large_delete_are_served_one_after_the_other() {
     let mut reading: Vec<_> = watches.into_iter().map(read).collect();
     let work = async {
         delete_large_values(&raw, true).await;
-        // These are behind: they get the last puts and the deletes in one response.
+        // The late watchers are behind: they get the last puts and the deletes in one response.
         reading.extend(late.into_iter().map(read));
         for reading in reading {
             assert_eq!(reading.await.unwrap(), VALUES * VALUE_BYTES);
@@ -143,6 +143,6 @@ async fn many_readers_of_one_large_delete_are_served_one_after_the_other() {
     let ((), longest) = put_delay(server.pid(), &server.raw().await, work).await;
     let peak = peak_rss_bytes(server.pid());
     eprintln!("peak {} MiB; a put took {longest:?} at most", peak / MIB);
-    assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);
-    assert!(longest < PUT_MAX, "a put took {longest:?}");
+    assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
+    assert!(longest < PUT_DELAY_MAX, "a put took {longest:?}");
 }

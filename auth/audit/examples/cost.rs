@@ -48,6 +48,8 @@ fn measure(name: &str, rules: &str, has_keys: bool) {
     let writer = auditor.writer();
     let subject = Subject {
         tenant_id: None,
+        tenant_uid: None,
+        certificate: None,
         tenant: "default",
         principal: Some("client"),
         auth: AuthMethod::Certificate,
@@ -71,6 +73,7 @@ fn measure(name: &str, rules: &str, has_keys: bool) {
                 keys: &keys,
                 object: None,
                 request_bytes: 300,
+                action: None,
             };
             let end = End {
                 outcome: Outcome::Ok,

@@ -14,14 +14,15 @@ use std::{
 };
 
 use crate::{
-    AuditorConfig, Notice, OnTaken, Plan, Record, Rules, SinkConfig, StartError, Stats, Subject,
+    AuditorConfig, Notice, OnRecorded, Plan, Record, Rules, SinkConfig, StartError, Stats, Subject,
     Writer,
-    chain::Identity,
-    collect::Collected,
+    block::Durability,
+    chain::NodeIdentity,
+    collect::Collector,
     line,
     sink::{
-        Disk, FileSink, FileSinkConfig, Handle, Notices, RealDisk, RetainingSink, Sink, StreamSink,
-        SyslogSink,
+        Disk, FileSink, FileSinkConfig, Notices, RealDisk, RetainingSink, Sink, SinkHandle,
+        StreamSink, SyslogSink,
     },
     text,
 };
@@ -29,22 +30,25 @@ use crate::{
 /// The audit log of a node. Clones share one log. Dropping the last clone ends the log without a
 /// stop line.
 #[derive(Clone)]
-pub struct Auditor(Option<Arc<Inner>>);
+pub struct Auditor(Option<Arc<RunningAuditor>>);
 
-struct Inner {
+struct RunningAuditor {
     /// The configuration at startup. Reloaded rules, sinks and deadline are in the fields below.
     config: AuditorConfig,
     /// Fields that every line of this node contains, already rendered.
-    fixed: Vec<u8>,
-    rules: ArcSwap<Installed>,
+    fixed_fields: Vec<u8>,
+    rules: ArcSwap<ActiveRules>,
+    /// See [`Auditor::generation`].
     generation: AtomicU64,
-    collected: Arc<Collected>,
+    collector: Arc<Collector>,
+    /// The collector's thread; `None` after the stop.
     thread: Mutex<Option<JoinHandle<()>>>,
     notices: Notices,
     disk: Arc<dyn Disk>,
 }
 
-struct Installed {
+/// The rules in force. A reload replaces the whole value atomically.
+struct ActiveRules {
     rules: Rules,
     generation: u64,
     /// Without sinks, every plan is empty.
@@ -65,40 +69,44 @@ impl Auditor {
         config: AuditorConfig,
         disk: Arc<dyn Disk>,
     ) -> Result<(Self, Vec<Notice>), StartError> {
-        let collected = Arc::new(Collected::new(
+        let collector = Arc::new(Collector::new(
             config.writer_limit_bytes,
             config.deadline,
             config.fold_interval,
         ));
-        let mut fixed = br#","node":"#.to_vec();
-        text::name(&mut fixed, config.node.as_bytes());
-        let inner = Inner {
-            fixed,
-            rules: ArcSwap::from_pointee(Installed {
+        let mut fixed_fields = br#","node":"#.to_vec();
+        text::name(&mut fixed_fields, config.node.as_bytes());
+        let inner = RunningAuditor {
+            fixed_fields,
+            rules: ArcSwap::from_pointee(ActiveRules {
                 rules: config.rules.clone(),
                 generation: 1,
                 has_sinks: !config.sinks.is_empty(),
             }),
             generation: AtomicU64::new(1),
-            collected: Arc::clone(&collected),
+            collector: Arc::clone(&collector),
             thread: Mutex::new(None),
             notices: Notices::default(),
             disk,
             config,
         };
         let config = &inner.config;
-        check(config)?;
+        validate_sinks(config)?;
         let mut sinks = Vec::new();
         for sink in &config.sinks {
-            sinks.push(inner.open(sink, config.deadline)?);
+            sinks.push(inner.open_sink(sink, config.deadline)?);
         }
-        *collected.sinks.lock() = sinks;
+        *collector.sinks.lock() = sinks;
         let rules = Some((1, config.rules.digest()));
-        let started = line::event("start", &inner.fixed, rules);
-        collected.own.push_line(&started);
+        let mut fields = inner.fixed_fields.clone();
+        if config.has_data {
+            fields.extend_from_slice(br#","has_data":true"#);
+        }
+        let start_line = line::event("start", &fields, rules);
+        collector.event_buffer.push_line(&start_line);
         let thread = thread::Builder::new()
             .name("hf-audit".to_owned())
-            .spawn(move || collected.run())
+            .spawn(move || collector.run())
             .map_err(StartError::Thread)?;
         *inner.thread.lock() = Some(thread);
         let notices = inner.notices.take();
@@ -113,7 +121,7 @@ impl Auditor {
     /// Creates a writer. Each thread that serves requests should have its own.
     pub fn writer(&self) -> Writer {
         let inner = self.0.as_ref();
-        Writer::new(inner.map(|inner| inner.collected.buffer()))
+        Writer::new(inner.map(|inner| inner.collector.add_buffer()))
     }
 
     /// Determines what to record of a caller's requests for one RPC. `rpc` is the last part of the
@@ -129,24 +137,40 @@ impl Auditor {
         Plan::new(
             &installed.rules,
             installed.generation,
-            &inner.fixed,
+            &inner.fixed_fields,
             &inner.config,
             subject,
             rpc,
         )
     }
 
-    /// A key name for [`Record::object`]: its hash with [`AuditorConfig::hash_key`].
-    pub fn key_text(&self, tenant_id: Option<u32>, name: &[u8]) -> String {
+    /// Formats a key name for [`Record::object`]: as a hash if [`AuditorConfig::hash_key`] is set,
+    /// and otherwise as escaped text.
+    pub fn key_text(&self, tenant_uid: Option<u128>, name: &[u8]) -> String {
         match self
             .0
             .as_ref()
             .and_then(|inner| inner.config.hash_key.as_ref())
         {
-            // In a range, these two mean "none" and "all".
-            Some(key) if !matches!(name, [] | [0]) => key.hash(tenant_id, name),
+            // As the end of an etcd range, an empty key means "no range" and `\0` means "all
+            // following keys". Neither is a name, so neither is hashed.
+            Some(key) if !matches!(name, [] | [0]) => key.hash(tenant_uid, name),
             _ => name.escape_ascii().to_string(),
         }
+    }
+
+    /// Every hash under which a key name can appear in this node's records of the tenant with this
+    /// UID and id. A search needs all of them, because the hash key may have been configured later,
+    /// and 0.1.0 derived it differently.
+    pub fn key_hashes(&self, uid: Option<u128>, id: u32, name: &[u8]) -> Vec<String> {
+        let Some(inner) = &self.0 else {
+            return Vec::new();
+        };
+        let mut hashes = vec![crate::hash_key::hash_with(inner.config.key.hashing(), name)];
+        if let Some(key) = &inner.config.hash_key {
+            hashes.extend([key.hash(uid, name), key.hash_by_tenant_id(id, name)]);
+        }
+        hashes
     }
 
     /// Generation of the rules. Each reload changes it, and plans of another generation are stale.
@@ -170,25 +194,28 @@ impl Auditor {
 
     /// Waits until every sink has written or dropped all earlier records. Returns false after the
     /// timeout. Does not wait for a sink whose write hangs.
-    pub fn flush(&self, wait: Duration) -> bool {
+    pub fn flush(&self, timeout: Duration) -> bool {
         let Some(inner) = &self.0 else {
             return true;
         };
-        is_closed(&inner.collected.wake_signal.flush(), Instant::now() + wait)
+        wait_until_closed(
+            &inner.collector.wake_signal.flush(),
+            Instant::now() + timeout,
+        )
     }
 
     /// Records that the node stops, signs a last checkpoint, and ends the threads. Later records
-    /// are lost. A sink that does not finish within `wait` is abandoned.
-    pub fn stop(&self, wait: Duration) {
+    /// are lost. A sink that does not finish within `timeout` is abandoned.
+    pub fn stop(&self, timeout: Duration) {
         if let Some(inner) = &self.0 {
-            inner.stop(wait);
+            inner.stop(timeout);
         }
     }
 
     /// Statistics for metrics.
     pub fn stats(&self) -> Stats {
         let inner = self.0.as_ref();
-        inner.map_or_else(Stats::default, |inner| inner.collected.stats())
+        inner.map_or_else(Stats::default, |inner| inner.collector.stats())
     }
 
     /// New notices for the operator since the last call: sinks that fail, and sinks that recovered.
@@ -198,17 +225,26 @@ impl Auditor {
     }
 
     /// Like [`Writer::begin`], for callers without a writer.
-    pub fn submit_strict(&self, plan: &Plan, record: &Record<'_>, on_taken: OnTaken) {
+    pub fn submit_strict(&self, plan: &Plan, record: &Record<'_>, on_recorded: OnRecorded) {
         match &self.0 {
-            Some(inner) => inner.collected.own.begin(plan, record, on_taken),
-            None => on_taken(Ok(())),
+            Some(inner) => {
+                inner
+                    .collector
+                    .event_buffer
+                    .begin(plan, record, Durability::Write, on_recorded)
+            }
+            None => on_recorded(Ok(())),
         }
     }
 }
 
-impl Inner {
-    fn open(&self, config: &SinkConfig, deadline: Duration) -> Result<Arc<Handle>, StartError> {
-        let failed = |source| StartError::Sink {
+impl RunningAuditor {
+    fn open_sink(
+        &self,
+        config: &SinkConfig,
+        deadline: Duration,
+    ) -> Result<Arc<SinkHandle>, StartError> {
+        let to_start_error = |source| StartError::Sink {
             sink: config.to_string(),
             source,
         };
@@ -216,7 +252,7 @@ impl Inner {
             SinkConfig::File(file) => {
                 let sink = FileSink::open(FileSinkConfig {
                     file: file.clone(),
-                    identity: Identity {
+                    identity: NodeIdentity {
                         version: self.config.version.clone(),
                         node: self.config.node.clone(),
                         cluster: self.config.cluster.clone(),
@@ -229,22 +265,29 @@ impl Inner {
                     disk: Arc::clone(&self.disk),
                     notices: self.notices.clone(),
                 });
-                let sink = sink.map_err(failed)?;
+                let sink = sink.map_err(to_start_error)?;
                 match self.config.retention_period {
-                    Some(period) => Box::new(RetainingSink::open(sink, period).map_err(failed)?),
+                    Some(period) => {
+                        Box::new(RetainingSink::open(sink, period).map_err(to_start_error)?)
+                    }
                     None => Box::new(sink),
                 }
             }
-            SinkConfig::Stdout => Box::new(StreamSink::stdout().map_err(failed)?),
+            SinkConfig::Stdout => Box::new(StreamSink::stdout().map_err(to_start_error)?),
             SinkConfig::Syslog(target) => {
                 Box::new(SyslogSink::new(target.clone(), &self.config.node, deadline))
             }
         };
-        self.run(config.clone(), sink).map_err(failed)
+        self.spawn_sink_thread(config.clone(), sink)
+            .map_err(to_start_error)
     }
 
-    fn run(&self, config: SinkConfig, sink: Box<dyn Sink>) -> io::Result<Arc<Handle>> {
-        Handle::start(
+    fn spawn_sink_thread(
+        &self,
+        config: SinkConfig,
+        sink: Box<dyn Sink>,
+    ) -> io::Result<Arc<SinkHandle>> {
+        SinkHandle::start(
             config,
             sink,
             self.config.sink_limit_bytes,
@@ -254,23 +297,28 @@ impl Inner {
     }
 
     fn reload(&self, config: AuditorConfig) -> Result<Vec<Notice>, StartError> {
-        check(&config)?;
+        validate_sinks(&config)?;
         // Held during the whole reload, so that only one runs at a time.
         let thread = self.thread.lock();
         if thread.is_none() {
             return Err(StartError::Off);
         }
-        let old = self.collected.sinks.lock().clone();
-        let stays = |handle: &Handle, wanted: &SinkConfig| {
+        let old_sinks = self.collector.sinks.lock().clone();
+        let has_destination = |handle: &SinkHandle, sink_config: &SinkConfig| {
             let current = handle.config.lock();
-            current.is_same_place(wanted)
+            current.has_same_destination(sink_config)
         };
+        // Keep each sink whose destination stays, and open the new ones. If one cannot be opened,
+        // close those that this reload has opened.
         let mut sinks = Vec::new();
         let mut opened = Vec::new();
-        for wanted in &config.sinks {
-            match old.iter().find(|handle| stays(handle, wanted)) {
+        for sink_config in &config.sinks {
+            match old_sinks
+                .iter()
+                .find(|handle| has_destination(handle, sink_config))
+            {
                 Some(handle) => sinks.push(Arc::clone(handle)),
-                None => match self.open(wanted, config.deadline) {
+                None => match self.open_sink(sink_config, config.deadline) {
                     Ok(handle) => {
                         opened.push(Arc::clone(&handle));
                         sinks.push(handle);
@@ -285,27 +333,27 @@ impl Inner {
             }
         }
         // No step below can fail.
-        for (handle, wanted) in sinks.iter().zip(&config.sinks) {
-            if *handle.config.lock() != *wanted {
-                handle.configure(wanted.clone());
+        for (handle, sink_config) in sinks.iter().zip(&config.sinks) {
+            if *handle.config.lock() != *sink_config {
+                handle.configure(sink_config.clone());
             }
         }
-        *self.collected.deadline.lock() = config.deadline;
+        *self.collector.deadline.lock() = config.deadline;
         let generation = self.generation.load(Ordering::Acquire) + 1;
         let line = line::event(
             "rules",
-            &self.fixed,
+            &self.fixed_fields,
             Some((generation, config.rules.digest())),
         );
-        self.collected.own.push_line(&line);
-        self.rules.store(Arc::new(Installed {
+        self.collector.event_buffer.push_line(&line);
+        self.rules.store(Arc::new(ActiveRules {
             rules: config.rules,
             generation,
             has_sinks: !sinks.is_empty(),
         }));
-        *self.collected.sinks.lock() = sinks.clone();
+        *self.collector.sinks.lock() = sinks.clone();
         // Close the old sinks only now: the collector may still be handing them a block.
-        for handle in &old {
+        for handle in &old_sinks {
             if !sinks.iter().any(|kept| Arc::ptr_eq(kept, handle)) {
                 drop(handle.close());
             }
@@ -315,18 +363,18 @@ impl Inner {
         Ok(self.notices.take())
     }
 
-    fn stop(&self, wait: Duration) {
+    fn stop(&self, timeout: Duration) {
         let Some(thread) = self.thread.lock().take() else {
             return;
         };
-        let until = Instant::now() + wait;
-        self.collected.close();
-        let line = line::event("stop", &self.fixed, None);
-        self.collected.own.push_line(&line);
-        self.collected.own.close();
+        let deadline = Instant::now() + timeout;
+        self.collector.close();
+        let line = line::event("stop", &self.fixed_fields, None);
+        self.collector.event_buffer.push_line(&line);
+        self.collector.event_buffer.close();
         // Wait until the sinks have released all records, then end the collector.
-        is_closed(&self.collected.wake_signal.flush(), until);
-        self.collected.wake_signal.stop();
+        wait_until_closed(&self.collector.wake_signal.flush(), deadline);
+        self.collector.wake_signal.stop();
         // The collector never blocks, so this join is short.
         if thread.join().is_err() {
             self.notices.push(Notice::Failed {
@@ -334,13 +382,13 @@ impl Inner {
                 error: "the audit thread stopped unexpectedly".to_owned(),
             });
         }
-        let sinks = std::mem::take(&mut *self.collected.sinks.lock());
+        let sinks = std::mem::take(&mut *self.collector.sinks.lock());
         let closed: Vec<_> = sinks.iter().map(|sink| sink.close()).collect();
         for closed in closed {
-            is_closed(&closed, until);
+            wait_until_closed(&closed, deadline);
         }
         // Keep the sinks: metrics can be read after the stop.
-        *self.collected.sinks.lock() = sinks;
+        *self.collector.sinks.lock() = sinks;
     }
 }
 
@@ -349,22 +397,22 @@ impl Auditor {
     /// Adds a sink that cannot be configured, for tests.
     pub(crate) fn add_sink(&self, sink: Box<dyn Sink>) {
         let inner = self.0.as_ref().unwrap();
-        let handle = inner.run(SinkConfig::Stdout, sink).unwrap();
-        inner.collected.sinks.lock().push(handle);
+        let handle = inner.spawn_sink_thread(SinkConfig::Stdout, sink).unwrap();
+        inner.collector.sinks.lock().push(handle);
     }
 }
 
-impl Drop for Inner {
+impl Drop for RunningAuditor {
     fn drop(&mut self) {
-        self.collected.close();
-        self.collected.own.close();
-        self.collected.wake_signal.stop();
+        self.collector.close();
+        self.collector.event_buffer.close();
+        self.collector.wake_signal.stop();
         if let Some(thread) = self.thread.lock().take() {
             // The collector's last round hands over all remaining lines. A panic there has been
             // reported already.
             drop(thread.join());
         }
-        for sink in self.collected.sinks.lock().iter() {
+        for sink in self.collector.sinks.lock().iter() {
             drop(sink.close());
         }
     }
@@ -376,26 +424,26 @@ impl fmt::Debug for Auditor {
     }
 }
 
-fn check(config: &AuditorConfig) -> Result<(), StartError> {
+fn validate_sinks(config: &AuditorConfig) -> Result<(), StartError> {
     if config.sinks.is_empty() && config.rules.has_strict() {
         return Err(StartError::StrictWithoutSink);
     }
     for (index, sink) in config.sinks.iter().enumerate() {
         if config.sinks[..index]
             .iter()
-            .any(|other| other.is_same_place(sink))
+            .any(|other| other.has_same_destination(sink))
         {
-            return Err(StartError::Twice(sink.to_string()));
+            return Err(StartError::DuplicateSink(sink.to_string()));
         }
     }
     Ok(())
 }
 
-/// Waits until the sender is dropped; returns false after `until`.
-fn is_closed(receiver: &mpsc::Receiver<()>, until: Instant) -> bool {
-    let wait = until.saturating_duration_since(Instant::now());
+/// Waits until the sender is dropped; returns false after `deadline`.
+fn wait_until_closed(receiver: &mpsc::Receiver<()>, deadline: Instant) -> bool {
+    let timeout = deadline.saturating_duration_since(Instant::now());
     matches!(
-        receiver.recv_timeout(wait),
+        receiver.recv_timeout(timeout),
         Err(RecvTimeoutError::Disconnected)
     )
 }

@@ -1,4 +1,5 @@
-//! The hash chain over the lines of a file, and the lines that it consists of.
+//! The hash chain that makes an audit file tamper-evident, and the lines that record the chain.
+//! Records are appended in *blocks* of several lines.
 //!
 //! A *seal* ends a block. It has the block's number and `chain`: the SHA-256 of the previous
 //! `chain` and of all bytes since the last seal. A *checkpoint* signs the position of the seal
@@ -62,18 +63,18 @@ impl FromStr for Position {
 #[derive(Clone)]
 pub(crate) struct Chain {
     position: Position,
-    hashed: digest::Context,
+    hasher: digest::Context,
     /// Lines since the last seal.
     lines: u64,
 }
 
 impl Chain {
     pub(crate) fn at(position: Position) -> Self {
-        let mut hashed = digest::Context::new(&digest::SHA256);
-        hashed.update(&position.chain);
+        let mut hasher = digest::Context::new(&digest::SHA256);
+        hasher.update(&position.chain);
         Self {
             position,
-            hashed,
+            hasher,
             lines: 0,
         }
     }
@@ -83,24 +84,24 @@ impl Chain {
     }
 
     /// Lines since the last seal.
-    pub(crate) fn open_lines(&self) -> u64 {
+    pub(crate) fn unsealed_line_count(&self) -> u64 {
         self.lines
     }
 
     /// Adds bytes to the open block: complete lines, or parts of one.
     pub(crate) fn add(&mut self, bytes: &[u8]) {
-        self.hashed.update(bytes);
+        self.hasher.update(bytes);
         self.lines += bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
     }
 
     /// Ends the block and returns the seal line.
     pub(crate) fn seal(&mut self) -> Vec<u8> {
-        let hashed = self.hashed.clone().finish();
+        let hasher = self.hasher.clone().finish();
         let mut position = Position {
             seq: self.position.seq.saturating_add(1),
             chain: [0; 32],
         };
-        position.chain.copy_from_slice(hashed.as_ref());
+        position.chain.copy_from_slice(hasher.as_ref());
         let line = seal_line(position, self.lines);
         *self = Self::at(position);
         line
@@ -140,7 +141,7 @@ const SIGNATURE: &[u8] = br#","signature":""#;
 
 /// The node that writes a file, as named in the header.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Identity {
+pub(crate) struct NodeIdentity {
     pub(crate) version: String,
     pub(crate) node: String,
     pub(crate) cluster: String,
@@ -148,7 +149,7 @@ pub(crate) struct Identity {
 }
 
 /// The first line of a file. It continues the chain at `position`.
-pub(crate) fn header(identity: &Identity, position: Position) -> Vec<u8> {
+pub(crate) fn header(identity: &NodeIdentity, position: Position) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     out.extend_from_slice(br#"{"type":"header","time":"#);
     TimestampFormatter::default().push(&mut out, SystemTime::now());
@@ -192,7 +193,7 @@ pub(crate) fn resumed(was_stopped: bool, unsealed_lines: u64, torn_bytes: u64) -
 
 /// A parsed line, in as much detail as the chain needs.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Parsed {
+pub(crate) enum ParsedLine {
     Header(Header),
     Seal {
         position: Position,
@@ -203,21 +204,23 @@ pub(crate) enum Parsed {
         torn_bytes: u64,
     },
     /// A header, seal, checkpoint or resumed line that is damaged or incomplete.
-    Odd(&'static str),
+    Damaged(&'static str),
     /// Any other line.
     Other,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    pub(crate) identity: Identity,
+    pub(crate) identity: NodeIdentity,
     pub(crate) position: Position,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Checkpoint {
     pub(crate) position: Position,
+    /// The id of the signing key.
     pub(crate) kid: String,
+    /// The part of the line that the signature covers.
     signed: Vec<u8>,
     signature: Vec<u8>,
 }
@@ -229,11 +232,11 @@ impl Checkpoint {
 }
 
 /// Parses a line, including its newline.
-pub(crate) fn parse(line: &[u8]) -> Parsed {
+pub(crate) fn parse(line: &[u8]) -> ParsedLine {
     if !line.starts_with(br#"{"type":""#) || line.starts_with(line::RPC) {
-        return Parsed::Other;
+        return ParsedLine::Other;
     }
-    let (found, what) = if line.starts_with(SEAL) {
+    let (parsed, kind) = if line.starts_with(SEAL) {
         (parse_seal(line), "seal")
     } else if line.starts_with(CHECKPOINT) {
         (parse_checkpoint(line), "checkpoint")
@@ -242,57 +245,57 @@ pub(crate) fn parse(line: &[u8]) -> Parsed {
     } else if line.starts_with(RESUMED) {
         (parse_resumed(line), "resumed")
     } else {
-        return Parsed::Other;
+        return ParsedLine::Other;
     };
-    found.unwrap_or(Parsed::Odd(what))
+    parsed.unwrap_or(ParsedLine::Damaged(kind))
 }
 
 #[derive(Deserialize)]
-struct WrittenSeal<'a> {
+struct RawSeal<'a> {
     seq: u64,
     lines: u64,
     chain: &'a str,
 }
 
-fn parse_seal(line: &[u8]) -> Option<Parsed> {
-    let written: WrittenSeal<'_> = serde_json::from_slice(line).ok()?;
+fn parse_seal(line: &[u8]) -> Option<ParsedLine> {
+    let raw: RawSeal<'_> = serde_json::from_slice(line).ok()?;
     let position = Position {
-        seq: written.seq,
-        chain: hex::parse(written.chain)?,
+        seq: raw.seq,
+        chain: hex::parse(raw.chain)?,
     };
-    (seal_line(position, written.lines) == line).then_some(Parsed::Seal {
+    (seal_line(position, raw.lines) == line).then_some(ParsedLine::Seal {
         position,
-        lines: written.lines,
+        lines: raw.lines,
     })
 }
 
 #[derive(Deserialize)]
-struct WrittenCheckpoint<'a> {
+struct RawCheckpoint<'a> {
     seq: u64,
     chain: &'a str,
     key: &'a str,
     signature: &'a str,
 }
 
-fn parse_checkpoint(line: &[u8]) -> Option<Parsed> {
-    let written: WrittenCheckpoint<'_> = serde_json::from_slice(line).ok()?;
-    let signature: [u8; 64] = hex::parse(written.signature)?;
+fn parse_checkpoint(line: &[u8]) -> Option<ParsedLine> {
+    let raw: RawCheckpoint<'_> = serde_json::from_slice(line).ok()?;
+    let signature: [u8; 64] = hex::parse(raw.signature)?;
     let mut end = SIGNATURE.to_vec();
     hex::push(&mut end, &signature);
     end.extend_from_slice(b"\"}\n");
-    Some(Parsed::Checkpoint(Checkpoint {
+    Some(ParsedLine::Checkpoint(Checkpoint {
         position: Position {
-            seq: written.seq,
-            chain: hex::parse(written.chain)?,
+            seq: raw.seq,
+            chain: hex::parse(raw.chain)?,
         },
-        kid: written.key.to_owned(),
+        kid: raw.key.to_owned(),
         signed: line.strip_suffix(end.as_slice())?.to_vec(),
         signature: signature.to_vec(),
     }))
 }
 
 #[derive(Deserialize)]
-struct WrittenHeader {
+struct RawHeader {
     format: u64,
     version: String,
     node: String,
@@ -302,34 +305,34 @@ struct WrittenHeader {
     public_key: String,
 }
 
-fn parse_header(line: &[u8]) -> Option<Parsed> {
-    let written: WrittenHeader = serde_json::from_slice(line).ok()?;
-    if written.format != FORMAT {
+fn parse_header(line: &[u8]) -> Option<ParsedLine> {
+    let raw: RawHeader = serde_json::from_slice(line).ok()?;
+    if raw.format != FORMAT {
         return None;
     }
-    Some(Parsed::Header(Header {
-        identity: Identity {
-            version: written.version,
-            node: written.node,
-            cluster: written.cluster,
-            public: written.public_key.parse().ok()?,
+    Some(ParsedLine::Header(Header {
+        identity: NodeIdentity {
+            version: raw.version,
+            node: raw.node,
+            cluster: raw.cluster,
+            public: raw.public_key.parse().ok()?,
         },
         position: Position {
-            seq: written.seq,
-            chain: hex::parse(&written.chain)?,
+            seq: raw.seq,
+            chain: hex::parse(&raw.chain)?,
         },
     }))
 }
 
 #[derive(Deserialize)]
-struct WrittenResumed {
+struct RawResumed {
     torn_bytes: u64,
 }
 
-fn parse_resumed(line: &[u8]) -> Option<Parsed> {
-    let written: WrittenResumed = serde_json::from_slice(line).ok()?;
-    Some(Parsed::Resumed {
-        torn_bytes: written.torn_bytes,
+fn parse_resumed(line: &[u8]) -> Option<ParsedLine> {
+    let raw: RawResumed = serde_json::from_slice(line).ok()?;
+    Some(ParsedLine::Resumed {
+        torn_bytes: raw.torn_bytes,
     })
 }
 
@@ -338,16 +341,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_line_of_the_chain_has_one_spelling() {
+    fn a_chain_line_with_a_flipped_bit_is_not_accepted() {
         let key = NodeKey::from_seed([7; 32]).unwrap();
         let mut chain = Chain::at(Position::default());
         chain.add(b"one\ntwo\n");
         let seal = chain.seal();
         let checkpoint = checkpoint(chain.position(), &key);
         assert!(
-            matches!(parse(&seal), Parsed::Seal { position, lines: 2 } if position == chain.position())
+            matches!(parse(&seal), ParsedLine::Seal { position, lines: 2 } if position == chain.position())
         );
-        let Parsed::Checkpoint(read) = parse(&checkpoint) else {
+        let ParsedLine::Checkpoint(read) = parse(&checkpoint) else {
             panic!("{}", String::from_utf8_lossy(&checkpoint));
         };
         assert_eq!(read.position, chain.position());
@@ -358,23 +361,23 @@ mod tests {
                 for bit in 0..8 {
                     let mut bad = line.clone();
                     bad[at] ^= 1 << bit;
-                    let is_taken = match parse(&bad) {
-                        Parsed::Checkpoint(read) => read.is_signed_by(&key.public()),
+                    let is_accepted = match parse(&bad) {
+                        ParsedLine::Checkpoint(read) => read.is_signed_by(&key.public()),
                         // A flipped bit can give another valid number or hash, which then does not
                         // match.
-                        Parsed::Seal { position, lines } => {
+                        ParsedLine::Seal { position, lines } => {
                             position == chain.position() && lines == 2
                         }
                         _ => false,
                     };
-                    assert!(!is_taken, "{}", String::from_utf8_lossy(&bad));
+                    assert!(!is_accepted, "{}", String::from_utf8_lossy(&bad));
                 }
             }
         }
     }
 
     #[test]
-    fn positions_are_text() {
+    fn a_position_round_trips_through_its_text_form() {
         let position = Position {
             seq: 12,
             chain: [0xab; 32],

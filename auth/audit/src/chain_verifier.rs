@@ -1,29 +1,30 @@
-//! Verifies the lines of a file against the hash chain. Both verification and continuing a file use
-//! these rules.
+//! Verifies the lines of an audit file against the hash chain. The module `chain` defines headers,
+//! seals and checkpoints. Used by `read::verify`, and by a file sink before it appends to an
+//! existing file.
 
 use crate::{
     PublicKey,
-    chain::{Chain, Checkpoint, Parsed, Position, parse},
+    chain::{Chain, Checkpoint, ParsedLine, Position, parse},
 };
 
-/// State of the verification.
+/// Recomputes the hash chain line by line, and compares it with each seal and checkpoint.
 pub(crate) struct ChainVerifier {
     /// None before the first header or seal.
     chain: Option<Chain>,
     /// Keys whose signatures are accepted.
     keys: Vec<PublicKey>,
-    /// A damaged chain line, with its kind and length. The next line may explain it as a torn
-    /// write.
+    /// The kind and length of the previous line, if that is a damaged chain line. It is reported,
+    /// unless the next line is a `resumed` line that declares a torn write of the same length.
     suspect_line: Option<(&'static str, u64)>,
     /// Seals since the last checkpoint, or since the start.
     seals_since_checkpoint: u64,
     /// Lines since the last seal, without checkpoints.
-    open_lines: u64,
+    unsealed_line_count: u64,
     last_checkpoint: Option<Position>,
 }
 
 /// The kind of a line.
-pub(crate) enum Step {
+pub(crate) enum LineKind {
     Header,
     Seal,
     Checkpoint,
@@ -31,14 +32,14 @@ pub(crate) enum Step {
 }
 
 impl ChainVerifier {
-    /// Starts at a known position.
+    /// Starts at `position`, or at the first header, seal or checkpoint if it is `None`.
     pub(crate) fn at(position: Option<Position>, keys: Vec<PublicKey>) -> Self {
         Self {
             chain: position.map(Chain::at),
             keys,
             suspect_line: None,
             seals_since_checkpoint: 0,
-            open_lines: 0,
+            unsealed_line_count: 0,
             last_checkpoint: None,
         }
     }
@@ -56,8 +57,8 @@ impl ChainVerifier {
     }
 
     /// Lines after the last seal that are not checkpoints.
-    pub(crate) fn open_lines(&self) -> u64 {
-        self.open_lines
+    pub(crate) fn unsealed_line_count(&self) -> u64 {
+        self.unsealed_line_count
     }
 
     /// Whether the last seal is not covered by a checkpoint.
@@ -74,117 +75,118 @@ impl ChainVerifier {
         let mut chain = Chain::at(position);
         chain.add(line);
         self.chain = Some(chain);
-        self.open_lines = 1;
+        self.unsealed_line_count = 1;
         self.seals_since_checkpoint = 0;
     }
 
-    /// Adds part of a line that is too long to be a valid chain line.
-    pub(crate) fn part(&mut self, bytes: &[u8]) {
+    /// Hashes bytes without parsing them, for example part of a line that is too long.
+    pub(crate) fn add_bytes(&mut self, bytes: &[u8]) {
         if let Some(chain) = &mut self.chain {
             chain.add(bytes);
         }
     }
 
-    /// Verifies the next line, including its newline. Adds problems to `wrong`.
-    pub(crate) fn line(&mut self, line: &[u8], wrong: &mut Vec<String>) -> Step {
+    /// Verifies the next line, including its newline. Adds problems to `problems`.
+    pub(crate) fn verify_line(&mut self, line: &[u8], problems: &mut Vec<String>) -> LineKind {
         let parsed = parse(line);
-        if let Some((what, bytes)) = self.suspect_line.take()
-            && !matches!(parsed, Parsed::Resumed { torn_bytes } if torn_bytes == bytes)
+        if let Some((kind, bytes)) = self.suspect_line.take()
+            && !matches!(parsed, ParsedLine::Resumed { torn_bytes } if torn_bytes == bytes)
         {
-            wrong.push(format!("the {what} line before this one is damaged"));
+            problems.push(format!("the {kind} line before this one is damaged"));
         }
         match parsed {
-            Parsed::Seal { position, lines } => {
-                self.seal(position, lines, wrong);
-                self.open_lines = 0;
+            ParsedLine::Seal { position, lines } => {
+                self.verify_seal(position, lines, problems);
+                self.unsealed_line_count = 0;
                 self.seals_since_checkpoint += 1;
-                return Step::Seal;
+                return LineKind::Seal;
             }
-            Parsed::Checkpoint(checkpoint) => {
-                self.checkpoint(&checkpoint, wrong);
-                self.part(line);
+            ParsedLine::Checkpoint(checkpoint) => {
+                self.verify_checkpoint(&checkpoint, problems);
+                self.add_bytes(line);
                 self.seals_since_checkpoint = 0;
-                return Step::Checkpoint;
+                return LineKind::Checkpoint;
             }
-            Parsed::Header(_) => {
-                self.open_lines += 1;
-                self.part(line);
-                return Step::Header;
+            ParsedLine::Header(_) => {
+                self.unsealed_line_count += 1;
+                self.add_bytes(line);
+                return LineKind::Header;
             }
-            // Without its newline, this may be a write torn by a crash. Then the next line records
-            // that.
-            Parsed::Odd(what) => self.suspect_line = Some((what, line.len() as u64 - 1)),
-            Parsed::Resumed { .. } | Parsed::Other => {}
+            // A crash may have torn this line. The restart has then added the newline, and a
+            // `resumed` line with the torn length.
+            ParsedLine::Damaged(kind) => self.suspect_line = Some((kind, line.len() as u64 - 1)),
+            ParsedLine::Resumed { .. } | ParsedLine::Other => {}
         }
-        self.open_lines += 1;
-        self.part(line);
-        Step::Line
+        self.unsealed_line_count += 1;
+        self.add_bytes(line);
+        LineKind::Line
     }
 
     /// Ends the verification: no line follows.
-    pub(crate) fn end(&mut self, wrong: &mut Vec<String>) {
-        if let Some((what, _)) = self.suspect_line.take() {
-            wrong.push(format!("the {what} line at the end is damaged"));
+    pub(crate) fn finish(&mut self, problems: &mut Vec<String>) {
+        if let Some((kind, _)) = self.suspect_line.take() {
+            problems.push(format!("the {kind} line at the end is damaged"));
         }
     }
 
     /// Verifies a seal. After a wrong seal, the verifier continues from the position in it, so that
     /// one damage is reported once.
-    fn seal(&mut self, found: Position, lines: u64, wrong: &mut Vec<String>) {
+    fn verify_seal(&mut self, stated: Position, lines: u64, problems: &mut Vec<String>) {
         let Some(chain) = self.chain.as_mut() else {
-            self.chain = Some(Chain::at(found));
+            self.chain = Some(Chain::at(stated));
             return;
         };
-        let before = chain.position();
-        let has = chain.open_lines();
+        let previous = chain.position();
+        let actual_lines = chain.unsealed_line_count();
         chain.seal();
         let computed = chain.position();
-        if found == computed && lines == has {
+        if stated == computed && lines == actual_lines {
             return;
         }
-        wrong.push(if found.seq != computed.seq {
+        problems.push(if stated.seq != computed.seq {
             format!(
                 "block {} follows block {}: lines are missing, repeated or out of order",
-                found.seq, before.seq
+                stated.seq, previous.seq
             )
-        } else if lines != has {
+        } else if lines != actual_lines {
             format!(
-                "block {} has {has} lines and was sealed with {lines}: lines were added or removed",
-                found.seq
+                "block {} has {actual_lines} lines and was sealed with {lines}: lines were added or removed",
+                stated.seq
             )
         } else if lines > 0 {
             format!(
                 "block {} was changed: its {lines} lines, or the seal, are not what was written",
-                found.seq
+                stated.seq
             )
         } else {
-            format!("the seal of block {} was changed", found.seq)
+            format!("the seal of block {} was changed", stated.seq)
         });
-        *chain = Chain::at(found);
+        *chain = Chain::at(stated);
     }
 
-    fn checkpoint(&mut self, found: &Checkpoint, wrong: &mut Vec<String>) {
+    fn verify_checkpoint(&mut self, stated: &Checkpoint, problems: &mut Vec<String>) {
         if self.chain.is_none() {
-            self.chain = Some(Chain::at(found.position));
+            self.chain = Some(Chain::at(stated.position));
         }
-        let here = self.chain.as_ref();
-        let is_here =
-            here.is_some_and(|chain| chain.open_lines() == 0 && chain.position() == found.position);
-        let signer = self.keys.iter().find(|key| key.kid() == found.kid);
-        if !is_here {
-            wrong.push(format!(
+        let current = self.chain.as_ref();
+        let follows_its_seal = current.is_some_and(|chain| {
+            chain.unsealed_line_count() == 0 && chain.position() == stated.position
+        });
+        let signer = self.keys.iter().find(|key| key.kid() == stated.kid);
+        if !follows_its_seal {
+            problems.push(format!(
                 "the checkpoint belongs to the end of block {}: lines are missing or added, or the checkpoint is repeated",
-                found.position.seq
+                stated.position.seq
             ));
         } else if signer.is_none() {
-            wrong.push(format!(
+            problems.push(format!(
                 "the checkpoint is signed by the key {}, which is not trusted here",
-                found.kid
+                stated.kid
             ));
-        } else if !signer.is_some_and(|key| found.is_signed_by(key)) {
-            wrong.push("the signature of the checkpoint is wrong".to_owned());
+        } else if !signer.is_some_and(|key| stated.is_signed_by(key)) {
+            problems.push("the signature of the checkpoint is wrong".to_owned());
         } else {
-            self.last_checkpoint = Some(found.position);
+            self.last_checkpoint = Some(stated.position);
         }
     }
 }

@@ -1,5 +1,8 @@
 //! The collector: a thread that moves lines from the writers to the sinks. It does no I/O, so a
 //! slow sink cannot block it.
+//!
+//! In each *round*, the collector drains all writers' buffers into one block, queues the block for
+//! every sink, and enforces the deadlines of queued blocks and waiting requests.
 
 use parking_lot::Mutex;
 use std::{
@@ -11,29 +14,30 @@ use std::{
 };
 
 use crate::{
-    block::{Block, NotTaken, Ticket},
-    sink::Handle,
+    block::{Block, Durability, NotRecorded, RecordWaiter, SYNC_DEADLINE_FACTOR},
+    sink::SinkHandle,
     stats::Stats,
     wake_signal::WakeSignal,
-    writer::Buffer,
+    writer::WriterBuffer,
 };
 
 /// Time between rounds while records arrive or requests wait.
-const BUSY_WAIT: Duration = Duration::from_millis(10);
+const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum time between rounds when idle.
-const IDLE_WAIT: Duration = Duration::from_millis(160);
+const IDLE_INTERVAL_MAX: Duration = Duration::from_millis(160);
 /// Buffers larger than this are freed instead of reused.
-const SPARE_BYTES: usize = 1 << 20;
+const REUSED_BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// State shared between the collector, the writers and the auditor.
 #[derive(Debug)]
-pub(crate) struct Collected {
+pub(crate) struct Collector {
     pub(crate) wake_signal: Arc<WakeSignal>,
-    pub(crate) buffers: Mutex<Vec<Arc<Buffer>>>,
+    pub(crate) buffers: Mutex<Vec<Arc<WriterBuffer>>>,
     /// Lines about the log itself, and strict records of callers without a writer.
-    pub(crate) own: Arc<Buffer>,
-    pub(crate) sinks: Mutex<Vec<Arc<Handle>>>,
+    pub(crate) event_buffer: Arc<WriterBuffer>,
+    pub(crate) sinks: Mutex<Vec<Arc<SinkHandle>>>,
     pub(crate) deadline: Mutex<Duration>,
+    /// The number of requests that were refused because their record was not written.
     pub(crate) refused: Arc<AtomicU64>,
     pub(crate) is_stopped: AtomicBool,
     records: AtomicU64,
@@ -42,7 +46,7 @@ pub(crate) struct Collected {
     fold_interval: Option<Duration>,
 }
 
-impl Collected {
+impl Collector {
     pub(crate) fn new(
         writer_limit_bytes: usize,
         deadline: Duration,
@@ -50,7 +54,7 @@ impl Collected {
     ) -> Self {
         let wake_signal = Arc::new(WakeSignal::default());
         let refused = Arc::new(AtomicU64::new(0));
-        let own = Buffer::new(
+        let event_buffer = WriterBuffer::new(
             writer_limit_bytes,
             Arc::clone(&refused),
             Arc::clone(&wake_signal),
@@ -58,7 +62,7 @@ impl Collected {
         Self {
             wake_signal,
             buffers: Mutex::default(),
-            own: Arc::new(own),
+            event_buffer: Arc::new(event_buffer),
             sinks: Mutex::default(),
             deadline: Mutex::new(deadline),
             refused,
@@ -71,8 +75,8 @@ impl Collected {
     }
 
     /// Creates a buffer for a writer. The collector drains it until the writer is dropped.
-    pub(crate) fn buffer(&self) -> Arc<Buffer> {
-        let buffer = Arc::new(Buffer::new(
+    pub(crate) fn add_buffer(&self) -> Arc<WriterBuffer> {
+        let buffer = Arc::new(WriterBuffer::new(
             self.writer_limit_bytes,
             Arc::clone(&self.refused),
             Arc::clone(&self.wake_signal),
@@ -107,8 +111,8 @@ impl Collected {
             sinks,
         };
         let buffers = self.buffers.lock();
-        for buffer in buffers.iter().chain([&self.own]) {
-            let (bytes, records, lost) = buffer.figures();
+        for buffer in buffers.iter().chain([&self.event_buffer]) {
+            let (bytes, records, lost) = buffer.pending_counts();
             stats.queue_bytes += bytes as u64;
             stats.records += records;
             stats.lost += lost;
@@ -116,19 +120,21 @@ impl Collected {
         stats
     }
 
-    /// Drains all buffers. The start line comes first in the log, and the stop line last.
-    fn gather(&self, spares: &mut Vec<Vec<u8>>, are_folds_due: bool) -> Block {
+    /// Drains all buffers into one block. `spares` are empty allocations for the writers to reuse.
+    /// The event buffer is drained first, but last after the stop, so that the start line begins
+    /// the log and the stop line ends it.
+    fn drain_buffers(&self, spares: &mut Vec<Vec<u8>>, are_folds_due: bool) -> Block {
         let mut block = Block::default();
         let mut buffers = self.buffers.lock();
-        let is_last = self.is_stopped.load(Ordering::Acquire);
-        let first = (!is_last).then_some(&self.own);
-        let last = is_last.then_some(&self.own);
+        let is_final_round = self.is_stopped.load(Ordering::Acquire);
+        let first = (!is_final_round).then_some(&self.event_buffer);
+        let last = is_final_round.then_some(&self.event_buffer);
         for buffer in first.into_iter().chain(buffers.iter()).chain(last) {
-            if are_folds_due || is_last {
+            if are_folds_due || is_final_round {
                 buffer.release_folds();
             }
-            let spare = block.append(buffer.take(spares.pop().unwrap_or_default()));
-            if spare.capacity() <= SPARE_BYTES {
+            let spare = block.append(buffer.drain(spares.pop().unwrap_or_default()));
+            if spare.capacity() <= REUSED_BUFFER_BYTES_MAX {
                 spares.push(spare);
             }
         }
@@ -143,27 +149,30 @@ impl Collected {
     /// Runs until it is stopped and all lines are handed to the sinks.
     pub(crate) fn run(&self) {
         let mut spares = Vec::new();
-        let mut waiting: Vec<(Instant, Weak<Ticket>)> = Vec::new();
-        let mut released_at = Instant::now();
-        let mut wait = BUSY_WAIT;
+        let mut pending_waiters: Vec<(Instant, Weak<RecordWaiter>)> = Vec::new();
+        let mut folds_released_at = Instant::now();
+        let mut wait = BUSY_INTERVAL;
         loop {
-            let rung = self.wake_signal.wait(wait);
+            let wakeup = self.wake_signal.wait(wait);
             let now = Instant::now();
-            let is_over = |interval| now.duration_since(released_at) >= interval;
-            let are_folds_due = !rung.flushes.is_empty() || self.fold_interval.is_some_and(is_over);
+            // Folds (counted repetitions of a record, see the module `folds`) are written once in
+            // each interval, and for a flush.
+            let has_elapsed = |interval| now.duration_since(folds_released_at) >= interval;
+            let are_folds_due =
+                !wakeup.flushes.is_empty() || self.fold_interval.is_some_and(has_elapsed);
             if are_folds_due {
-                released_at = now;
+                folds_released_at = now;
             }
-            let mut block = self.gather(&mut spares, are_folds_due);
-            block.flushed = rung.flushes;
+            let mut block = self.drain_buffers(&mut spares, are_folds_due);
+            block.flushed = wakeup.flushes;
             let is_busy = !block.is_empty();
             if is_busy {
                 let block = Arc::new(block);
-                let since = Instant::now();
-                waiting.extend(
+                let queued_at = Instant::now();
+                pending_waiters.extend(
                     block
-                        .tickets()
-                        .map(|ticket| (since, Arc::downgrade(ticket))),
+                        .waiters()
+                        .map(|waiter| (queued_at, Arc::downgrade(waiter))),
                 );
                 for sink in self.sinks.lock().iter() {
                     sink.push(&block);
@@ -177,20 +186,27 @@ impl Collected {
             for sink in &sinks {
                 is_pending |= sink.expire(deadline);
             }
-            waiting.retain(|(since, ticket)| {
-                let is_over = since.elapsed() >= deadline;
-                if is_over && let Some(ticket) = ticket.upgrade() {
-                    ticket.settle(Err(NotTaken::Deadline));
+            // End the wait of each request whose record has missed its deadline.
+            pending_waiters.retain(|(queued_at, waiter)| {
+                let Some(waiter) = waiter.upgrade() else {
+                    return false;
+                };
+                let has_elapsed = match waiter.durability {
+                    Durability::Write => queued_at.elapsed() >= deadline,
+                    Durability::Sync => queued_at.elapsed() >= deadline * SYNC_DEADLINE_FACTOR,
+                };
+                if has_elapsed {
+                    waiter.complete(Err(NotRecorded::Deadline));
                 }
-                !is_over && ticket.strong_count() > 0
+                !has_elapsed
             });
-            if rung.stop {
+            if wakeup.stop {
                 return;
             }
-            wait = if is_busy || is_pending || !waiting.is_empty() {
-                BUSY_WAIT
+            wait = if is_busy || is_pending || !pending_waiters.is_empty() {
+                BUSY_INTERVAL
             } else {
-                (wait * 2).min(IDLE_WAIT)
+                (wait * 2).min(IDLE_INTERVAL_MAX)
             };
         }
     }

@@ -19,8 +19,12 @@ pub struct AuditorConfig {
     pub version: String,
     /// Key that signs checkpoints and hashes keys.
     pub key: NodeKey,
-    /// Hashes keys instead of `key`, also for rules of level `keys`.
+    /// If set, key names are hashed with this key instead of `key`, and rules of level `keys`
+    /// record hashes too.
     pub hash_key: Option<HashKey>,
+    /// Whether the node starts with existing data. If the audit log is new nevertheless, searches
+    /// report the time before the start as a gap.
+    pub has_data: bool,
     /// Which requests are recorded, and in which detail.
     pub rules: Rules,
     /// Destinations of records. Without any, nothing is recorded.
@@ -31,11 +35,11 @@ pub struct AuditorConfig {
     pub writer_limit_bytes: usize,
     /// Maximum bytes queued for one sink.
     pub sink_limit_bytes: usize,
-    /// How long repetitions of a record are counted before one line is written for them. Without
-    /// it, each has its own line.
+    /// How long repetitions of a record are counted before one line is written for all of them.
+    /// `None` gives each repetition its own line.
     pub fold_interval: Option<Duration>,
-    /// Time in which a retained log grows by at most one file (`docs/operations/audit.md`,
-    /// "Floods"). Without it, there are no retained logs.
+    /// The period in which a retained log, which keeps copies of protected records, may grow by one
+    /// file (`docs/operations/audit.md`, "Floods"). `None` disables the retained logs.
     pub retention_period: Option<Duration>,
     /// Interval between signed checkpoints while a file grows.
     pub checkpoint_every: Duration,
@@ -56,6 +60,7 @@ impl AuditorConfig {
             version: version.to_owned(),
             key,
             hash_key: None,
+            has_data: false,
             rules: Rules::default(),
             sinks: Vec::new(),
             deadline: Duration::from_secs(2),
@@ -83,7 +88,7 @@ pub enum SinkConfig {
 
 impl SinkConfig {
     /// Whether both write to the same destination, even if other settings differ.
-    pub(crate) fn is_same_place(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_destination(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::File(one), Self::File(two)) => one.path == two.path,
             _ => self == other,
@@ -135,7 +140,7 @@ impl FileConfig {
 pub enum SyncPolicy {
     /// Never: left to the operating system.
     None,
-    /// After each checkpoint.
+    /// After each checkpoint, and after the begin record of a change of access.
     Checkpoint,
     /// After each block. A strict record is then on disk before its request is carried out.
     Block,
@@ -242,7 +247,7 @@ pub enum StartError {
     StrictWithoutSink,
     /// Two sinks write to the same destination.
     #[error("audit sink {0} is given twice")]
-    Twice(String),
+    DuplicateSink(String),
     /// A thread cannot be started.
     #[error("cannot start the audit thread: {0}")]
     Thread(#[source] io::Error),

@@ -1,4 +1,10 @@
 //! Folds repetitions of a record into one line with a count.
+//!
+//! A client in a retry loop produces the same record thousands of times a second, which would soon
+//! rotate all other records out of the log. So the first occurrence is written as usual, and
+//! repetitions are only counted. Once in each fold interval, the collector writes one line for
+//! them, with `count` and `last_time`. For example, 1,000 equal requests give two lines, the second
+//! with `"count":999`.
 
 use holdfast_shares::Flow;
 use std::{hash::BuildHasher, ops::Range, time::SystemTime};
@@ -6,25 +12,26 @@ use std::{hash::BuildHasher, ops::Range, time::SystemTime};
 use crate::{
     Plan,
     block::Block,
-    shares::{Class, HASH_KEYS},
+    shares::{ProtectedClass, RANDOM_HASHER},
     text,
     timestamp_formatter::TimestampFormatter,
 };
 
-/// Records that a writer remembers. A collision only means that a repetition gets its own line.
+/// The size of the hash table. A collision only means that a repetition gets its own line.
 const SLOTS: usize = 1_024;
-/// No further repetitions are held back when their lines have this size.
-const HELD_BYTES_MAX: usize = 1 << 20;
+/// No further fold is started while the lines of the pending folds have this total size.
+const PENDING_BYTES_MAX: usize = 1 << 20;
 
-/// The recent records of one writer.
+/// A hash table of one writer's records in the current fold interval.
 #[derive(Debug)]
-pub(crate) struct Folds {
+pub(crate) struct FoldTable {
     slots: Box<[Slot]>,
-    held_bytes: usize,
+    pending_bytes: usize,
 }
 
 #[derive(Debug, Default)]
 struct Slot {
+    /// The hash of the last record that was seen in this slot.
     hash: u64,
     fold: Option<Box<Fold>>,
 }
@@ -34,49 +41,56 @@ struct Slot {
 struct Fold {
     plan: Plan,
     line: Vec<u8>,
+    /// The part of `line` that repetitions share. It excludes time, id and duration.
     compared: Range<usize>,
-    protection: Option<(Class, Flow)>,
+    protection: Option<(ProtectedClass, Flow)>,
     count: u64,
     last_time: SystemTime,
 }
 
-impl Folds {
+impl FoldTable {
     pub(crate) fn new() -> Self {
         Self {
             slots: (0..SLOTS).map(|_| Slot::default()).collect(),
-            held_bytes: 0,
+            pending_bytes: 0,
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.held_bytes == 0
+        self.pending_bytes == 0
     }
 
-    /// Takes a line if it repeats a recent one: in caller, RPC, and the bytes in `compared`.
-    pub(crate) fn absorb(
+    /// Counts `line` as a repetition if a recent line has the same caller, RPC, and bytes in
+    /// `compared`. Returns `false` if it is no repetition or cannot be folded: it must then be
+    /// written.
+    pub(crate) fn try_fold(
         &mut self,
         plan: &Plan,
         line: &[u8],
         compared: Range<usize>,
-        class: Option<Class>,
+        class: Option<ProtectedClass>,
         time: SystemTime,
     ) -> bool {
         let fields = &line[compared.clone()];
-        let hash = plan.fixed_hash() ^ HASH_KEYS.hash_one(fields);
+        let hash = plan.fixed_hash() ^ RANDOM_HASHER.hash_one(fields);
         let slot = &mut self.slots[hash as usize % SLOTS];
+        // The slot is counting repetitions already, of this record or of a colliding one.
         if let Some(fold) = &mut slot.fold {
-            let is_equal =
-                fold.line[fold.compared.clone()] == *fields && fold.plan.fixed() == plan.fixed();
+            let is_equal = fold.line[fold.compared.clone()] == *fields
+                && fold.plan.fixed_fields() == plan.fixed_fields();
             if is_equal {
                 fold.count += 1;
                 fold.last_time = fold.last_time.max(time);
             }
             return is_equal;
         }
-        if std::mem::replace(&mut slot.hash, hash) != hash || self.held_bytes >= HELD_BYTES_MAX {
+        // A first occurrence only leaves its hash in the slot. The second one starts a fold.
+        if std::mem::replace(&mut slot.hash, hash) != hash
+            || self.pending_bytes >= PENDING_BYTES_MAX
+        {
             return false;
         }
-        self.held_bytes += line.len();
+        self.pending_bytes += line.len();
         slot.fold = Some(Box::new(Fold {
             plan: plan.clone(),
             line: line.to_vec(),
@@ -90,7 +104,7 @@ impl Folds {
 
     /// Writes all repetitions into `block`, and forgets all records.
     pub(crate) fn release(&mut self, block: &mut Block) {
-        self.held_bytes = 0;
+        self.pending_bytes = 0;
         let mut formatter = TimestampFormatter::default();
         for fold in self
             .slots

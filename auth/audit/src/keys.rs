@@ -11,9 +11,9 @@ use crate::hex;
 
 /// The node's audit key. `Debug` shows only its ID.
 #[derive(Clone)]
-pub struct NodeKey(Arc<Pair>);
+pub struct NodeKey(Arc<KeyMaterial>);
 
-struct Pair {
+struct KeyMaterial {
     signing: Ed25519KeyPair,
     hashing: hmac::Key,
     public: PublicKey,
@@ -35,7 +35,7 @@ impl NodeKey {
         // A separate derived secret, so that hashed keys reveal nothing about the signing key.
         let seed_key = hmac::Key::new(hmac::HMAC_SHA256, &seed);
         let secret = hmac::sign(&seed_key, b"holdfast audit: hashed keys");
-        Ok(Self(Arc::new(Pair {
+        Ok(Self(Arc::new(KeyMaterial {
             signing,
             hashing: hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref()),
             public: PublicKey(public),

@@ -15,12 +15,20 @@ pub enum Level {
     Keys,
 }
 
+impl Level {
+    pub(crate) fn has_keys(self) -> bool {
+        self >= Self::KeysHashed
+    }
+}
+
 /// What happens to a request if no sink writes its record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Delivery {
     /// The request proceeds. The lost record is counted.
     BestEffort,
+    /// The default: best effort, except for requests that use [`crate::Writer::begin_change`].
+    ChangesFirst,
     /// The request is refused.
     Strict,
 }

@@ -5,7 +5,8 @@
 //!
 //! 1. A [`Plan`] holds what the rules require. It is made once per caller and RPC, and cached.
 //! 2. [`Writer::begin`] is for strict rules only. It reports whether a sink wrote the record; if
-//!    none did, the request is refused.
+//!    none did, the request is refused. [`Writer::begin_change`] does the same for a change of
+//!    access, also without a strict rule, and waits for the file's sync.
 //! 3. [`Writer::end`] formats one line into the worker's buffer. An audit thread collects the
 //!    buffers every few milliseconds and hands them to the sinks.
 //!
@@ -34,6 +35,7 @@ mod plan;
 mod ranges;
 pub mod read;
 mod record;
+pub mod removals;
 mod rules;
 mod shares;
 mod sink;
@@ -46,7 +48,7 @@ mod wake_signal;
 mod writer;
 
 pub use auditor::Auditor;
-pub use block::{NotTaken, OnTaken};
+pub use block::{NotRecorded, OnRecorded};
 pub use chain::{Position, PositionError};
 pub use config::{
     AuditorConfig, FileConfig, Notice, SinkConfig, StartError, SyncPolicy, SyslogTarget,
@@ -56,7 +58,8 @@ pub use keys::{KeyError, NodeKey, PublicKey};
 pub use level::{Delivery, Level};
 pub use plan::Plan;
 pub use ranges::{KeySpan, Keys, ShownKeys};
-pub use record::{AuthMethod, Code, End, Outcome, OutcomeClass, Record, Subject};
+pub use record::{AuthMethod, Code, End, Outcome, OutcomeClass, PlatformAction, Record, Subject};
 pub use rules::{Rules, RulesError};
 pub use stats::{SinkStats, Stats};
+pub use timestamp_formatter::text as time_text;
 pub use writer::Writer;

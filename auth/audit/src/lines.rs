@@ -14,7 +14,7 @@ pub(crate) struct Lines<R> {
     offset: u64,
     number: u64,
     /// The last result was part of a long line.
-    is_inside: bool,
+    is_in_long_line: bool,
     buffer: Vec<u8>,
 }
 
@@ -26,11 +26,12 @@ pub(crate) struct Line<'a> {
     pub(crate) offset: u64,
     /// Line number, starting at 1.
     pub(crate) number: u64,
-    pub(crate) shape: Shape,
+    pub(crate) shape: LineShape,
 }
 
+/// Whether a [`Line`] is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum LineShape {
     Whole,
     /// The file ends before the newline.
     Torn,
@@ -45,7 +46,7 @@ impl<R: Read> Lines<R> {
             source: BufReader::with_capacity(READ_BYTES, source),
             offset,
             number: 0,
-            is_inside: false,
+            is_in_long_line: false,
             buffer: Vec::new(),
         }
     }
@@ -61,7 +62,7 @@ impl<R: Read> Lines<R> {
     {
         self.source.seek(SeekFrom::Start(offset))?;
         self.offset = offset;
-        self.is_inside = false;
+        self.is_in_long_line = false;
         Ok(())
     }
 
@@ -73,24 +74,27 @@ impl<R: Read> Lines<R> {
     pub(crate) fn next(&mut self) -> io::Result<Option<Line<'_>>> {
         self.buffer.clear();
         let limit = MAX_LINE_BYTES as u64;
-        let read = (&mut self.source)
+        let read_bytes = (&mut self.source)
             .take(limit)
             .read_until(b'\n', &mut self.buffer)?;
-        if read == 0 {
+        if read_bytes == 0 {
             return Ok(None);
         }
-        let is_ended = self.buffer.last() == Some(&b'\n');
-        let was_inside = std::mem::replace(&mut self.is_inside, !is_ended && read as u64 == limit);
-        let shape = if was_inside || self.is_inside {
-            Shape::Part
-        } else if is_ended {
-            Shape::Whole
+        let has_newline = self.buffer.last() == Some(&b'\n');
+        let was_in_long_line = std::mem::replace(
+            &mut self.is_in_long_line,
+            !has_newline && read_bytes as u64 == limit,
+        );
+        let shape = if was_in_long_line || self.is_in_long_line {
+            LineShape::Part
+        } else if has_newline {
+            LineShape::Whole
         } else {
-            Shape::Torn
+            LineShape::Torn
         };
         let offset = self.offset;
-        self.offset += read as u64;
-        if !was_inside {
+        self.offset += read_bytes as u64;
+        if !was_in_long_line {
             self.number += 1;
         }
         Ok(Some(Line {
@@ -107,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_have_their_places_and_long_ones_come_in_parts() {
+    fn lines_have_offsets_and_overlong_lines_are_split() {
         let mut text = b"one\n\n".to_vec();
         text.resize(text.len() + MAX_LINE_BYTES + 5, b'x');
         text.extend_from_slice(b"\nlast");
@@ -120,11 +124,11 @@ mod tests {
         assert_eq!(
             found,
             [
-                (1, 100, 4, Shape::Whole),
-                (2, 104, 1, Shape::Whole),
-                (3, 105, MAX_LINE_BYTES, Shape::Part),
-                (3, 105 + long, 6, Shape::Part),
-                (4, 111 + long, 4, Shape::Torn),
+                (1, 100, 4, LineShape::Whole),
+                (2, 104, 1, LineShape::Whole),
+                (3, 105, MAX_LINE_BYTES, LineShape::Part),
+                (3, 105 + long, 6, LineShape::Part),
+                (4, 111 + long, 4, LineShape::Torn),
             ]
         );
     }

@@ -1,18 +1,24 @@
 //! Evaluates the audit rules once per caller and RPC.
+//!
+//! Matching all rules and formatting the caller's fields for each request would be slow. A [`Plan`]
+//! keeps the formatted fields and the few rules that can still match. For a request, only its keys
+//! and its outcome remain to be checked.
 
 use std::{fmt, hash::BuildHasher, sync::Arc};
 
 use aws_lc_rs::hmac;
 use holdfast_shares::Flow;
 
-use crate::ranges::Wanted;
+use crate::ranges::KeyRequirements;
 use crate::record::{OutcomeClass, Subject};
-use crate::rules::{Candidate, Rules};
-use crate::shares::{self, HASH_KEYS};
+use crate::rules::{CandidateRule, Rules};
+use crate::shares::{self, RANDOM_HASHER};
 use crate::{AuditorConfig, Delivery, KeySpan, Keys, Level, ShownKeys, text};
 
 /// Maximum bytes of a principal in a record. Certificates and external tokens can have longer ones.
 const MAX_PRINCIPAL_BYTES: usize = 1_024;
+/// RFC 5280 permits 40 digits, but the CA of a tenant can issue any serial number.
+const MAX_SERIAL_DIGITS: usize = 128;
 
 /// What to record of one caller's requests for one RPC. It can be cached while
 /// [`crate::Auditor::generation`] equals [`Plan::generation`].
@@ -20,82 +26,96 @@ const MAX_PRINCIPAL_BYTES: usize = 1_024;
 pub struct Plan {
     generation: u64,
     /// None if nothing is recorded.
-    planned: Option<Arc<Planned>>,
+    details: Option<Arc<PlanDetails>>,
 }
 
-struct Planned {
+struct PlanDetails {
     /// Fields that are the same in all these records, already rendered.
-    fixed: Box<[u8]>,
+    fixed_fields: Box<[u8]>,
+    /// The hash of `fixed_fields`, for recognising repeated records.
     fixed_hash: u64,
+    /// The account that is charged for the caller's protected records.
     account: Flow,
-    candidates: Box<[Candidate]>,
-    wanted: Wanted,
+    /// The rules that match the caller and the RPC, in order.
+    candidates: Box<[CandidateRule]>,
+    key_requirements: KeyRequirements,
     hash_key: hmac::Key,
 }
 
 impl Plan {
+    /// A plan that records nothing.
     pub(crate) fn silent(generation: u64) -> Self {
         Self {
             generation,
-            planned: None,
+            details: None,
         }
     }
 
-    /// `fixed` are the fields that every record of this node contains.
+    /// `fixed_fields` are the fields that every record of this node contains.
     pub(crate) fn new(
         rules: &Rules,
         generation: u64,
-        fixed: &[u8],
+        fixed_fields: &[u8],
         config: &AuditorConfig,
         subject: &Subject<'_>,
         rpc: &str,
     ) -> Self {
-        let (mut candidates, mut wanted) = rules.candidates(subject, rpc);
+        let (mut candidates, mut key_requirements) = rules.candidates(subject, rpc);
         if candidates.is_empty() {
             return Self::silent(generation);
         }
+        // With `--audit-hash-key-file`, key names are never recorded in plain text.
         let hash_key = match &config.hash_key {
             Some(shared) => {
-                wanted.hashed |= std::mem::take(&mut wanted.plain);
+                key_requirements.hashed |= std::mem::take(&mut key_requirements.plain);
                 for candidate in &mut candidates {
                     candidate.level = candidate.level.min(Level::KeysHashed);
                 }
-                shared.of_tenant(subject.tenant_id)
+                shared.of_tenant(subject.tenant_uid)
             }
             None => config.key.hashing().clone(),
         };
-        let fixed = render(fixed, subject, rpc);
-        let planned = Planned {
-            fixed_hash: HASH_KEYS.hash_one(&fixed),
-            fixed,
+        let fixed_fields = render_fixed_fields(fixed_fields, subject, rpc);
+        let details = PlanDetails {
+            fixed_hash: RANDOM_HASHER.hash_one(&fixed_fields),
+            fixed_fields,
             account: shares::account(subject),
             candidates: candidates.into(),
-            wanted,
+            key_requirements,
             hash_key,
         };
         Self {
             generation,
-            planned: Some(Arc::new(planned)),
+            details: Some(Arc::new(details)),
         }
     }
 
     /// Whether no request under this plan is ever recorded.
     pub fn is_silent(&self) -> bool {
-        self.planned.is_none()
+        self.details.is_none()
     }
 
     /// Whether records need keys. If not, use [`Keys::none`] instead of [`Plan::keys`].
     pub fn wants_keys(&self) -> bool {
-        let planned = self.planned.as_ref();
-        planned.is_some_and(|planned| planned.wanted.is_anything())
+        let details = self.details.as_ref();
+        details.is_some_and(|details| details.key_requirements.needs_keys())
     }
 
     /// Renders a request's keys as the rules require. The result is bounded and does not borrow
     /// from the request.
     pub fn keys<'k>(&self, ranges: impl IntoIterator<Item = KeySpan<'k>>) -> Keys {
-        match &self.planned {
-            Some(planned) if planned.wanted.is_anything() => {
-                Keys::render(&planned.wanted, &planned.hash_key, ranges)
+        self.keys_with_writes([], ranges)
+    }
+
+    /// Like [`Plan::keys`], for a request that may write. The record lists `writes` first.
+    pub fn keys_with_writes<'k>(
+        &self,
+        writes: impl IntoIterator<Item = KeySpan<'k>> + Clone,
+        reads: impl IntoIterator<Item = KeySpan<'k>>,
+    ) -> Keys {
+        match &self.details {
+            Some(details) if details.key_requirements.needs_keys() => {
+                Keys::render(&details.key_requirements, &details.hash_key, writes, reads)
             }
             _ => Keys::none(),
         }
@@ -104,12 +124,12 @@ impl Plan {
     /// Whether a sink must write a record before the request is carried out. See
     /// [`crate::Writer::begin`].
     pub fn is_strict(&self, keys: &Keys) -> bool {
-        self.at_begin(keys).is_some()
+        self.strict_begin_level(keys).is_some()
     }
 
     /// What the record of a request with this outcome shows of its keys.
     pub fn shown_keys(&self, keys: &Keys, class: OutcomeClass) -> Option<ShownKeys> {
-        keys.shown(self.at_end(keys, class)?.0)
+        keys.shown(self.end_level_and_delivery(keys, class)?.0)
     }
 
     /// The generation of the rules that the plan was made from.
@@ -117,39 +137,71 @@ impl Plan {
         self.generation
     }
 
-    pub(crate) fn fixed(&self) -> &[u8] {
-        self.planned.as_ref().map_or(&[], |planned| &planned.fixed)
+    pub(crate) fn fixed_fields(&self) -> &[u8] {
+        self.details
+            .as_ref()
+            .map_or(&[], |details| &details.fixed_fields)
     }
 
     pub(crate) fn fixed_hash(&self) -> u64 {
-        self.planned
+        self.details
             .as_ref()
-            .map_or(0, |planned| planned.fixed_hash)
+            .map_or(0, |details| details.fixed_hash)
     }
 
     pub(crate) fn account(&self) -> Flow {
-        self.planned
+        self.details
             .as_ref()
-            .map_or(Flow::new(0, 0), |planned| planned.account)
+            .map_or(Flow::new(0, 0), |details| details.account)
     }
 
     /// Level of the begin record, if one is required. Skips rules with an outcome, since they
     /// cannot be strict.
-    pub(crate) fn at_begin(&self, keys: &Keys) -> Option<Level> {
-        let candidates = &self.planned.as_ref()?.candidates;
-        let deciding = candidates
-            .iter()
-            .find(|rule| rule.outcome.is_none() && rule.matches_keys(keys))?;
-        (deciding.delivery == Delivery::Strict).then_some(deciding.level)
+    pub(crate) fn strict_begin_level(&self, keys: &Keys) -> Option<Level> {
+        let (level, delivery) = self.decide(keys, None)?;
+        (delivery == Delivery::Strict).then_some(level)
+    }
+
+    /// Level of the begin record of a change of access, unless the rule for its success wants no
+    /// record or only best effort.
+    pub(crate) fn change_begin_level(&self, keys: &Keys) -> Option<Level> {
+        self.strict_begin_level(keys).or_else(|| {
+            let (level, delivery) = self.end_level_and_delivery(keys, OutcomeClass::Ok)?;
+            (delivery != Delivery::BestEffort).then_some(level)
+        })
     }
 
     /// Level and delivery of the end record, if one is required.
-    pub(crate) fn at_end(&self, keys: &Keys, class: OutcomeClass) -> Option<(Level, Delivery)> {
-        let candidates = &self.planned.as_ref()?.candidates;
-        let deciding = candidates.iter().find(|rule| {
-            rule.outcome.is_none_or(|expected| expected == class) && rule.matches_keys(keys)
-        })?;
-        (deciding.level != Level::None).then_some((deciding.level, deciding.delivery))
+    pub(crate) fn end_level_and_delivery(
+        &self,
+        keys: &Keys,
+        class: OutcomeClass,
+    ) -> Option<(Level, Delivery)> {
+        self.decide(keys, Some(class))
+    }
+
+    /// Returns level and delivery for a request, or `None` if it is not recorded. `class` is `None`
+    /// while the outcome is unknown.
+    ///
+    /// The first matching rule decides. But if the request may write outside that rule's key
+    /// prefix, later rules can add keys and strict delivery. Otherwise a client could hide all
+    /// writes of a transaction by adding one compare of a key whose rule has the level `none`.
+    fn decide(&self, keys: &Keys, class: Option<OutcomeClass>) -> Option<(Level, Delivery)> {
+        let candidates = self.details.as_ref()?.candidates.iter();
+        let matching = candidates.filter(|rule| {
+            (rule.outcome.is_none() || rule.outcome == class) && rule.matches_keys(keys)
+        });
+        let (mut level, mut delivery) = (Level::None, Delivery::BestEffort);
+        for rule in matching {
+            if !level.has_keys() {
+                level = level.max(rule.level);
+            }
+            delivery = delivery.max(rule.delivery);
+            if !rule.prefix.is_some_and(|bit| keys.writes_outside(bit)) {
+                break;
+            }
+        }
+        (level != Level::None).then_some((level, delivery))
     }
 }
 
@@ -162,12 +214,15 @@ impl fmt::Debug for Plan {
     }
 }
 
-fn render(fixed: &[u8], subject: &Subject<'_>, rpc: &str) -> Box<[u8]> {
-    let mut out = fixed.to_vec();
+fn render_fixed_fields(fixed_fields: &[u8], subject: &Subject<'_>, rpc: &str) -> Box<[u8]> {
+    let mut out = fixed_fields.to_vec();
     out.extend_from_slice(br#","tenant":"#);
     text::name(&mut out, subject.tenant.as_bytes());
     if let Some(id) = subject.tenant_id {
         out.extend_from_slice(format!(r#","tenant_id":{id}"#).as_bytes());
+    }
+    if let Some(uid) = subject.tenant_uid {
+        out.extend_from_slice(format!(r#","tenant_uid":"{uid:032x}""#).as_bytes());
     }
     out.extend_from_slice(br#","principal":"#);
     match subject.principal {
@@ -180,7 +235,12 @@ fn render(fixed: &[u8], subject: &Subject<'_>, rpc: &str) -> Box<[u8]> {
     }
     out.extend_from_slice(br#","auth":""#);
     out.extend_from_slice(subject.auth.name().as_bytes());
-    out.extend_from_slice(br#"","source":"#);
+    out.push(b'"');
+    if let Some(serial) = subject.certificate {
+        out.extend_from_slice(br#","certificate":"#);
+        text::message(&mut out, serial, MAX_SERIAL_DIGITS);
+    }
+    out.extend_from_slice(br#","source":"#);
     match subject.source {
         Some(source) => {
             out.extend_from_slice(format!("\"{source}\"").as_bytes());

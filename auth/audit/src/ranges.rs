@@ -1,14 +1,24 @@
-//! Renders the keys of a request when it arrives, within fixed limits, for its later record.
+//! Formats the keys of a request as JSON lists for its audit record. This happens when the request
+//! arrives, because the request itself is gone when the end record is written.
+//!
+//! A record has a bounded size, but a client must not be able to hide a write behind many reads. So
+//! the keys that the request may write come first, and can take several lines (*parts*). Keys that
+//! are only read are added to the last line, up to a limit.
+//!
+//! Each `key_prefix` in the rules has one bit of a `u64`, so a set of prefixes is a bit mask.
 
 use aws_lc_rs::hmac;
 
-use crate::{hex, text};
+use crate::{Level, hex, text};
 
-/// Maximum ranges in one record: the default limit of operations in a transaction.
+/// Maximum read-only ranges in a list: the default limit of operations in a transaction.
 const MAX_RANGES: usize = 128;
-/// Maximum bytes of the key list. The last entry may exceed it. A record with two such lists must
+/// Maximum bytes of a key list. The last entry may exceed it. A line with two such lists must
 /// fit into a UDP datagram: otherwise one request could make a syslog sink fail.
 const MAX_LIST_BYTES: usize = 20 << 10;
+/// Maximum lines of a record: enough for [`MAX_RANGES`] of the longest keys. With more, a few
+/// requests would fill the buffers that all tenants share.
+const MAX_PARTS: usize = 8;
 /// Maximum bytes of one key in a record.
 const MAX_KEY_BYTES: usize = 1024;
 /// Bytes of a hashed key: long enough to avoid collisions, short enough to read.
@@ -26,6 +36,17 @@ pub enum KeySpan<'k> {
 }
 
 impl KeySpan<'_> {
+    /// Whether all keys of the span begin with `prefix`.
+    fn is_within(&self, prefix: &[u8]) -> bool {
+        match *self {
+            Self::Point(key) => key.starts_with(prefix),
+            Self::Span(start, end) => {
+                start.starts_with(prefix) && prefix_end(prefix).is_none_or(|max| *end <= *max)
+            }
+            Self::From(_) => false,
+        }
+    }
+
     /// Whether any key of the span begins with `prefix`.
     pub(crate) fn touches(&self, prefix: &[u8]) -> bool {
         match *self {
@@ -40,17 +61,71 @@ impl KeySpan<'_> {
 
 /// The keys of one request, as far as the rules require them.
 #[derive(Clone, Debug, Default)]
-pub struct Keys(Option<Box<Rendered>>);
+pub struct Keys(Option<Box<RenderedKeys>>);
 
 #[derive(Clone, Debug, Default)]
-struct Rendered {
+struct RenderedKeys {
+    /// The lists of all lines but the last.
+    full_lists: Vec<KeyList>,
+    last: KeyList,
+    /// One bit for each key prefix of the rules that the request touches.
+    prefixes: u64,
+    /// One bit for each key prefix outside of which the request may write.
+    written_outside: u64,
+}
+
+/// The keys in one line of a record. The lists lack their brackets.
+#[derive(Clone, Debug, Default)]
+struct KeyList {
     /// The list for records of level `keys`; empty if no rule requires it.
     plain: Vec<u8>,
     /// The list for records of level `keys_hashed`.
     hashed: Vec<u8>,
-    /// One bit for each key prefix of the rules that the request touches.
-    prefixes: u64,
+    /// The number of leading entries that the request may write. The others are only read.
+    writes: u64,
     is_truncated: bool,
+}
+
+impl KeyList {
+    fn bytes(&self) -> usize {
+        self.plain.len().max(self.hashed.len())
+    }
+
+    fn push(&mut self, requirements: &KeyRequirements, hash_key: &hmac::Key, span: KeySpan<'_>) {
+        if requirements.plain {
+            let rounded_end;
+            let span = match span {
+                // Round a long end up. Merely truncating it would drop keys from the range, or make
+                // the range empty.
+                KeySpan::Span(start, end) if end.len() > MAX_KEY_BYTES => {
+                    self.is_truncated = true;
+                    rounded_end = prefix_end(&end[..MAX_KEY_BYTES]);
+                    rounded_end
+                        .as_deref()
+                        .map_or(KeySpan::From(start), |end| KeySpan::Span(start, end))
+                }
+                span => span,
+            };
+            push_span(&mut self.plain, &span, |out, key| {
+                self.is_truncated |= key.len() > MAX_KEY_BYTES;
+                text::name(out, &key[..key.len().min(MAX_KEY_BYTES)]);
+            });
+        }
+        if requirements.hashed {
+            push_span(&mut self.hashed, &span, |out, key| {
+                let tag = hmac::sign(hash_key, key);
+                out.push(b'"');
+                hex::push(out, &tag.as_ref()[..HASH_BYTES]);
+                out.push(b'"');
+            });
+        }
+    }
+}
+
+/// The first key after all that begin with `prefix`, if there is one.
+fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
 /// The list of a request's keys in JSON, as its audit record has it.
@@ -62,18 +137,39 @@ pub enum ShownKeys {
     Hashed(String),
 }
 
-/// What the rules require of keys.
+/// In which forms the rules of a plan record keys, and which key prefixes they match on.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct KeyRequirements {
     pub(crate) plain: bool,
     pub(crate) hashed: bool,
-    /// Bit and bytes of each prefix.
+    /// Bit and bytes of each prefix, in the order of the rules.
     pub(crate) prefixes: Vec<(u64, Box<[u8]>)>,
+    /// The bits of the prefixes whose rules record no keys.
+    pub(crate) keyless_prefixes: u64,
 }
 
-impl Wanted {
-    pub(crate) fn is_anything(&self) -> bool {
+impl KeyRequirements {
+    pub(crate) fn needs_keys(&self) -> bool {
         self.plain || self.hashed || !self.prefixes.is_empty()
+    }
+
+    /// The bits of the prefixes that meet a condition.
+    fn prefix_bits(&self, condition: impl Fn(&[u8]) -> bool) -> u64 {
+        let found = self.prefixes.iter().filter(|(_, prefix)| condition(prefix));
+        found.fold(0, |prefix_bits, (bit, _)| prefix_bits | bit)
+    }
+
+    /// Whether `span` must be left out of the record, because the first rule for it records no
+    /// keys. The request can get a record with keys all the same, for its writes outside that
+    /// rule's prefix, and that record must not reveal `span`.
+    fn must_omit(&self, span: &KeySpan<'_>, written_outside: u64) -> bool {
+        let first = self
+            .prefixes
+            .iter()
+            .find(|(_, prefix)| span.touches(prefix));
+        first.is_some_and(|(bit, prefix)| {
+            bit & self.keyless_prefixes & written_outside != 0 && span.is_within(prefix)
+        })
     }
 }
 
@@ -84,120 +180,149 @@ impl Keys {
     }
 
     pub(crate) fn render<'k>(
-        wanted: &Wanted,
+        requirements: &KeyRequirements,
         hash_key: &hmac::Key,
-        spans: impl IntoIterator<Item = KeySpan<'k>>,
+        writes: impl IntoIterator<Item = KeySpan<'k>> + Clone,
+        reads: impl IntoIterator<Item = KeySpan<'k>>,
     ) -> Self {
-        let mut rendered = Rendered::default();
+        let mut rendered = RenderedKeys::default();
+        let RenderedKeys {
+            full_lists,
+            last,
+            prefixes,
+            written_outside,
+        } = &mut rendered;
         let mut is_empty = true;
-        // Keys with a prefix that a rule names have a separate limit. Otherwise a client could hide
-        // one behind many other keys.
-        let (mut named, mut others) = (Allowance::default(), Allowance::default());
-        for span in spans {
+        // First find out which prefixes the writes touch or leave, because `must_omit` needs that.
+        for span in writes.clone() {
             is_empty = false;
-            let touched = wanted.prefixes.iter();
-            let touched = touched.filter(|(_, prefix)| span.touches(prefix));
-            let touched = touched.fold(0, |bits, (bit, _)| bits | bit);
-            rendered.prefixes |= touched;
-            let allowance = if touched == 0 {
-                &mut others
-            } else {
-                &mut named
-            };
-            if allowance.is_used_up() {
-                rendered.is_truncated = true;
+            *prefixes |= requirements.prefix_bits(|prefix| span.touches(prefix));
+            *written_outside |= requirements.prefix_bits(|prefix| !span.is_within(prefix));
+        }
+        // List the writes, and start a new line whenever the list is full.
+        for span in writes {
+            if requirements.must_omit(&span, *written_outside) {
+                last.is_truncated = true;
                 continue;
             }
-            let before = rendered.plain.len().max(rendered.hashed.len());
-            if wanted.plain {
-                let is_truncated = &mut rendered.is_truncated;
-                push_span(&mut rendered.plain, &span, |out, key| {
-                    *is_truncated |= key.len() > MAX_KEY_BYTES;
-                    text::name(out, &key[..key.len().min(MAX_KEY_BYTES)]);
-                });
+            if last.bytes() >= MAX_LIST_BYTES {
+                if full_lists.len() + 1 == MAX_PARTS {
+                    last.is_truncated = true;
+                    break;
+                }
+                full_lists.push(std::mem::take(last));
             }
-            if wanted.hashed {
-                push_span(&mut rendered.hashed, &span, |out, key| {
-                    let tag = hmac::sign(hash_key, key);
-                    out.push(b'"');
-                    hex::push(out, &tag.as_ref()[..HASH_BYTES]);
-                    out.push(b'"');
-                });
+            last.push(requirements, hash_key, span);
+            last.writes += 1;
+        }
+        // Keys with a prefix that a rule names have a separate limit. Otherwise a client could hide
+        // one behind many other keys.
+        let mut prefixed_budget = ListBudget::default();
+        let mut unprefixed_budget = ListBudget {
+            ranges: 0,
+            bytes: last.bytes(),
+        };
+        for span in reads {
+            is_empty = false;
+            let touched = requirements.prefix_bits(|prefix| span.touches(prefix));
+            *prefixes |= touched;
+            let budget = if touched == 0 {
+                &mut unprefixed_budget
+            } else {
+                &mut prefixed_budget
+            };
+            if budget.is_exhausted() || requirements.must_omit(&span, *written_outside) {
+                last.is_truncated = true;
+                continue;
             }
-            let after = rendered.plain.len().max(rendered.hashed.len());
-            allowance.use_up(after - before);
+            let before = last.bytes();
+            last.push(requirements, hash_key, span);
+            budget.charge(last.bytes() - before);
         }
-        if is_empty {
-            return Self(None);
-        }
-        for list in [&mut rendered.plain, &mut rendered.hashed] {
-            if !list.is_empty() {
-                list.push(b']');
-            }
-        }
-        Self(Some(Box::new(rendered)))
+        Self((!is_empty).then(|| Box::new(rendered)))
     }
 
     pub(crate) fn prefixes(&self) -> u64 {
         self.0.as_ref().map_or(0, |rendered| rendered.prefixes)
     }
 
-    pub(crate) fn shown(&self, level: crate::Level) -> Option<ShownKeys> {
+    /// Whether the request may write a key that lacks the prefix with this bit.
+    pub(crate) fn writes_outside(&self, prefix: u64) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|rendered| rendered.written_outside & prefix != 0)
+    }
+
+    /// The number of lines of a record of this level.
+    pub(crate) fn parts(&self, level: Level) -> usize {
+        let listed = self.0.as_ref().filter(|_| level.has_keys());
+        1 + listed.map_or(0, |rendered| rendered.full_lists.len())
+    }
+
+    fn list(&self, part: usize) -> Option<&KeyList> {
         let rendered = self.0.as_ref()?;
-        let text = |list| String::from_utf8_lossy(list).into_owned();
+        Some(rendered.full_lists.get(part).unwrap_or(&rendered.last))
+    }
+
+    /// The keys of the first line.
+    pub(crate) fn shown(&self, level: Level) -> Option<ShownKeys> {
+        let list = self.list(0)?;
+        let text = |entries| format!("[{}]", String::from_utf8_lossy(entries));
         match level {
-            crate::Level::Keys => Some(ShownKeys::Plain(text(&rendered.plain))),
-            crate::Level::KeysHashed => Some(ShownKeys::Hashed(text(&rendered.hashed))),
-            crate::Level::Metadata | crate::Level::None => None,
+            Level::Keys => Some(ShownKeys::Plain(text(&list.plain))),
+            Level::KeysHashed => Some(ShownKeys::Hashed(text(&list.hashed))),
+            Level::Metadata | Level::None => None,
         }
     }
 
-    /// Writes the fields of a record of level `keys`.
-    pub(crate) fn push_plain(&self, out: &mut Vec<u8>) {
-        if let Some(rendered) = &self.0 {
-            push_field(out, br#","keys":"#, &rendered.plain, rendered.is_truncated);
+    /// Writes the fields for one line of a record that has `parts` of them. The first `part` is 0.
+    pub(crate) fn push_fields(&self, out: &mut Vec<u8>, level: Level, part: usize, parts: usize) {
+        let Some(list) = self.list(part) else { return };
+        let (name, entries) = match level {
+            Level::Keys => (r#","keys":["#, &list.plain),
+            Level::KeysHashed => (r#","keys_hashed":["#, &list.hashed),
+            Level::Metadata | Level::None => return,
+        };
+        if entries.is_empty() {
+            return;
         }
-    }
-
-    /// Writes the fields of a record of level `keys_hashed`.
-    pub(crate) fn push_hashed(&self, out: &mut Vec<u8>) {
-        if let Some(rendered) = &self.0 {
-            let name = br#","keys_hashed":"#;
-            push_field(out, name, &rendered.hashed, rendered.is_truncated);
+        out.extend_from_slice(name.as_bytes());
+        out.extend_from_slice(entries);
+        out.push(b']');
+        if list.writes > 0 {
+            out.extend_from_slice(br#","writes":"#);
+            text::number(out, list.writes);
+        }
+        if list.is_truncated || parts < self.parts(level) {
+            out.extend_from_slice(br#","keys_truncated":true"#);
+        }
+        if parts > 1 {
+            out.extend_from_slice(format!(r#","part":{},"parts":{parts}"#, part + 1).as_bytes());
         }
     }
 }
 
 /// Counts entries and bytes against the limits of a record.
 #[derive(Default)]
-struct Allowance {
+struct ListBudget {
     ranges: usize,
     bytes: usize,
 }
 
-impl Allowance {
-    fn is_used_up(&self) -> bool {
+impl ListBudget {
+    fn is_exhausted(&self) -> bool {
         self.ranges >= MAX_RANGES || self.bytes >= MAX_LIST_BYTES
     }
 
-    fn use_up(&mut self, bytes: usize) {
+    fn charge(&mut self, bytes: usize) {
         self.ranges += 1;
         self.bytes += bytes;
     }
 }
 
-fn push_field(out: &mut Vec<u8>, name: &[u8], list: &[u8], is_truncated: bool) {
-    if !list.is_empty() {
-        out.extend_from_slice(name);
-        out.extend_from_slice(list);
-        if is_truncated {
-            out.extend_from_slice(br#","keys_truncated":true"#);
-        }
-    }
-}
-
+/// Appends `[key]`, `[start,end]` or `[start,null]` to a list. `push` formats one key.
 fn push_span(out: &mut Vec<u8>, span: &KeySpan<'_>, mut push: impl FnMut(&mut Vec<u8>, &[u8])) {
-    out.extend_from_slice(if out.is_empty() { b"[[" } else { b",[" });
+    out.extend_from_slice(if out.is_empty() { b"[" } else { b",[" });
     match *span {
         KeySpan::Point(key) => push(out, key),
         KeySpan::Span(start, end) => {
@@ -222,30 +347,30 @@ mod tests {
         hmac::Key::new(hmac::HMAC_SHA256, &[secret; 32])
     }
 
-    fn fields(wanted: &Wanted, spans: &[KeySpan<'_>]) -> String {
-        let keys = Keys::render(wanted, &key(1), spans.iter().copied());
+    fn fields(requirements: &KeyRequirements, spans: &[KeySpan<'_>]) -> String {
+        let keys = Keys::render(requirements, &key(1), [], spans.iter().copied());
         let mut out = Vec::new();
-        keys.push_plain(&mut out);
-        keys.push_hashed(&mut out);
+        keys.push_fields(&mut out, Level::Keys, 0, 1);
+        keys.push_fields(&mut out, Level::KeysHashed, 0, 1);
         String::from_utf8(out).unwrap()
     }
 
-    fn plain() -> Wanted {
-        Wanted {
+    fn plain() -> KeyRequirements {
+        KeyRequirements {
             plain: true,
-            ..Wanted::default()
+            ..KeyRequirements::default()
         }
     }
 
     #[test]
-    fn spans_are_lists_of_one_or_two() {
+    fn a_key_renders_as_one_element_and_a_range_as_two() {
         let spans = [Point(b"a"), Span(b"a", b"b"), From(b"\0")];
         assert_eq!(
             fields(&plain(), &spans),
             r#","keys":[["a"],["a","b"],[{"b64":"AA=="},null]]"#
         );
         assert_eq!(fields(&plain(), &[]), "");
-        assert_eq!(fields(&Wanted::default(), &spans), "");
+        assert_eq!(fields(&KeyRequirements::default(), &spans), "");
     }
 
     #[test]
@@ -264,15 +389,26 @@ mod tests {
     }
 
     #[test]
+    fn a_range_with_truncated_ends_still_contains_its_keys() {
+        let text = fields(&plain(), &[Span(&[b'x'; 1025], &[b'x'; 1026])]);
+        assert!(
+            text.contains(r#"xx","xx"#) && text.contains(r#"xy"]]"#),
+            "{text}"
+        );
+        let text = fields(&plain(), &[Span(b"a", &[0xff; 1025])]);
+        assert!(text.contains(r#"["a",null]"#), "{text}");
+    }
+
+    #[test]
     fn hashes_depend_on_the_whole_key_and_on_the_nodes_secret() {
-        let wanted = Wanted {
+        let requirements = KeyRequirements {
             hashed: true,
-            ..Wanted::default()
+            ..KeyRequirements::default()
         };
         let of = |secret: u8, bytes: &[u8]| {
-            let keys = Keys::render(&wanted, &key(secret), [Point(bytes)]);
+            let keys = Keys::render(&requirements, &key(secret), [], [Point(bytes)]);
             let mut out = Vec::new();
-            keys.push_hashed(&mut out);
+            keys.push_fields(&mut out, Level::KeysHashed, 0, 1);
             String::from_utf8(out).unwrap()
         };
         let long = vec![b'x'; 2000];
@@ -312,19 +448,25 @@ mod tests {
         ] {
             assert!(!span.touches(prefix), "{span:?}");
         }
-        let wanted = Wanted {
+        let requirements = KeyRequirements {
             prefixes: vec![(4, prefix.as_slice().into())],
-            ..Wanted::default()
+            ..KeyRequirements::default()
         };
         // More ranges in front than a record can hold.
         let mut spans = vec![Point(b"other".as_slice()); 2 * MAX_RANGES];
-        assert_eq!(Keys::render(&wanted, &key(1), spans.clone()).prefixes(), 0);
+        assert_eq!(
+            Keys::render(&requirements, &key(1), [], spans.clone()).prefixes(),
+            0
+        );
         spans.push(Point(b"/s/x"));
-        assert_eq!(Keys::render(&wanted, &key(1), spans.clone()).prefixes(), 4);
+        assert_eq!(
+            Keys::render(&requirements, &key(1), [], spans.clone()).prefixes(),
+            4
+        );
         let shown = fields(
-            &Wanted {
+            &KeyRequirements {
                 plain: true,
-                ..wanted
+                ..requirements
             },
             &spans,
         );

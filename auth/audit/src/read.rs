@@ -1,8 +1,11 @@
 //! Reading audit files: verification, following and search.
 
+mod coverage;
 mod entry;
 mod grep;
+mod key_filter;
 mod opening;
+mod owner;
 mod pages;
 mod tail;
 mod verify;
@@ -13,11 +16,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{shares::Class, sink::names};
+use crate::{shares::ProtectedClass, sink::names};
 
 pub use crate::chain::{Position, PositionError};
+pub use coverage::{Coverage, Gap, GapCause};
 pub use entry::{Entry, Kind, Text};
 pub use grep::{Filter, FilterError, Grep, NamePattern, OutcomeFilter, TimePrefix, grep};
+pub use key_filter::KeyFilter;
+pub use owner::Owner;
 pub use pages::Cursor;
 pub use tail::{Tail, tail};
 pub use verify::{Problem, Report, VerifyOptions, verify};
@@ -41,7 +47,7 @@ pub fn files(current: &Path) -> io::Result<Vec<PathBuf>> {
 /// Their directory exists and cannot be read.
 pub fn retained(current: &Path) -> Result<Vec<(PathBuf, Vec<PathBuf>)>, ReadError> {
     let mut logs = Vec::new();
-    for path in Class::ALL.map(|class| names::retained(current, class)) {
+    for path in ProtectedClass::ALL.map(|class| names::retained(current, class)) {
         let listed = files(&path).map_err(ReadError::at(&path));
         match listed {
             Ok(files) if !files.is_empty() => logs.push((path, files)),

@@ -12,12 +12,16 @@ use std::{
 pub struct Subject<'a> {
     /// Name of the tenant that the request is for.
     pub tenant: &'a str,
-    /// Number of the tenant, if another one can get its name later.
+    /// Number of the tenant; none for `default`. Another tenant can get it after a restore.
     pub tenant_id: Option<u32>,
+    /// Identity of the tenant; none for `default`.
+    pub tenant_uid: Option<u128>,
     /// Authenticated name of the user; none if unauthenticated.
     pub principal: Option<&'a str>,
     /// How the principal was authenticated.
     pub auth: AuthMethod,
+    /// Serial number of the connection's client certificate, even if a token names the principal.
+    pub certificate: Option<&'a str>,
     /// Remote address; none for unix sockets.
     pub source: Option<SocketAddr>,
 }
@@ -51,14 +55,31 @@ impl AuthMethod {
 pub struct Record<'a> {
     /// Time of arrival (begin) or response (end).
     pub time: SystemTime,
-    /// ID of the request, in all its records and in the server's log.
+    /// ID of the request, in all its records. It is random, because a counter would show a tenant
+    /// how many calls other tenants make.
     pub id: u64,
     /// Keys and ranges of the request, from [`crate::Plan::keys`].
     pub keys: &'a crate::Keys,
-    /// What else the request names: a user, a role, a lease or a member. Truncated to 256 bytes.
+    /// What else the request names: a user, a role, a lease or a member. Truncated to 2,048 bytes.
     pub object: Option<&'a str>,
     /// Size of the request message.
     pub request_bytes: u64,
+    /// What an administrator of the platform does to a tenant.
+    pub action: Option<&'a PlatformAction>,
+}
+
+/// The part of a platform administrator's record that the affected tenant may read.
+#[derive(Clone, Debug)]
+pub struct PlatformAction {
+    /// The UID of that tenant; none if all tenants are affected.
+    pub target: Option<u128>,
+    /// What is done. It must say nothing about other tenants.
+    pub text: String,
+}
+
+impl PlatformAction {
+    /// The `target` in a record that affects all tenants.
+    pub(crate) const ALL_TENANTS: &str = "*";
 }
 
 /// How a request ended.

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest;
 
-use crate::ranges::Wanted;
+use crate::ranges::KeyRequirements;
 use crate::record::{OutcomeClass, Subject};
 
 /// Limits on rules, and on patterns in one rule. All are evaluated at a connection's first request
@@ -61,6 +61,15 @@ impl Pattern {
         }
     }
 
+    /// The UID of a tenant, if the pattern is one. It then matches no name, because a tenant can be
+    /// named like the UID of another.
+    pub(crate) fn uid(&self) -> Option<u128> {
+        match self {
+            Self::Exact(text) => crate::hex::parse_uid(text),
+            Self::Prefix(_) => None,
+        }
+    }
+
     pub(crate) fn matches(&self, text: &str) -> bool {
         match self {
             Self::Exact(expected) => **expected == *text,
@@ -70,21 +79,21 @@ impl Pattern {
 }
 
 impl Default for Rules {
-    /// Records the metadata of all requests with best effort. Skips keep-alives and health checks,
+    /// Records the metadata of all requests. Skips keep-alives and health checks,
     /// which clients and monitors send continuously.
     fn default() -> Self {
         // Denied requests are recorded even for these RPCs.
-        let refused = Rule {
+        let denied_rule = Rule {
             outcome: Some(OutcomeClass::Denied),
-            ..built_in(QUIET, Level::Metadata)
+            ..built_in(PERIODIC_RPCS, Level::Metadata)
         };
         let all = built_in(&[], Level::Metadata);
-        Self::built_in(vec![refused, built_in(QUIET, Level::None), all])
+        Self::built_in(vec![denied_rule, built_in(PERIODIC_RPCS, Level::None), all])
     }
 }
 
 /// RPCs that clients and monitors send continuously.
-const QUIET: &[&str] = &["Lease/LeaseKeepAlive", "Health/*"];
+const PERIODIC_RPCS: &[&str] = &["Lease/LeaseKeepAlive", "Health/*"];
 /// RPCs that change keys or permissions.
 const CHANGES: &[&str] = &[
     "KV/Put",
@@ -98,8 +107,8 @@ const CHANGES: &[&str] = &[
     "Import/*",
 ];
 
-/// The RPC whose work `rpc` does, if any. A rule for that one applies, too: otherwise `Lock/Unlock`
-/// could delete any key without the record that a rule for `KV/*` requires.
+/// The RPC with the same effect as `rpc`, if there is one. Its rules apply to `rpc`, too: otherwise
+/// `Lock/Unlock` could delete any key without the record that a rule for `KV/*` requires.
 fn equivalent_of(rpc: &str) -> Option<&'static str> {
     match rpc.split_once('/')? {
         ("Access", "AccessApply") => Some("Auth/UserGrantRole"),
@@ -119,7 +128,7 @@ fn built_in(rpcs: &[&str], level: Level) -> Rule {
         outcome: None,
         prefix: None,
         level,
-        delivery: Delivery::BestEffort,
+        delivery: Delivery::ChangesFirst,
     }
 }
 
@@ -135,13 +144,13 @@ impl Rules {
     /// Like [`Rules::default`], but with keys for all changes and all denied requests. The log then
     /// shows who changed a key, and who tried to.
     pub fn with_keys() -> Self {
-        let refused = Rule {
+        let denied_rule = Rule {
             outcome: Some(OutcomeClass::Denied),
             ..built_in(&[], Level::Keys)
         };
         Self::built_in(vec![
-            refused,
-            built_in(QUIET, Level::None),
+            denied_rule,
+            built_in(PERIODIC_RPCS, Level::None),
             built_in(CHANGES, Level::Keys),
             built_in(&[], Level::Metadata),
         ])
@@ -194,6 +203,13 @@ impl Rules {
             .collect()
     }
 
+    /// The patterns that select tenants by name, and not by UID.
+    pub fn tenant_names(&self) -> impl Iterator<Item = String> {
+        let all = self.rules.iter().flat_map(|rule| &rule.tenants);
+        all.filter(|pattern| pattern.uid().is_none())
+            .map(Pattern::to_string)
+    }
+
     /// Whether any rule has strict delivery.
     pub fn has_strict(&self) -> bool {
         let mut rules = self.rules.iter();
@@ -205,19 +221,27 @@ impl Rules {
     }
 
     /// The rules that can match a call, in order, and what they require of its keys.
-    pub(crate) fn candidates(&self, subject: &Subject<'_>, rpc: &str) -> (Vec<Candidate>, Wanted) {
+    pub(crate) fn candidates(
+        &self,
+        subject: &Subject<'_>,
+        rpc: &str,
+    ) -> (Vec<CandidateRule>, KeyRequirements) {
         // Names are never empty, so the empty pattern can match callers without a name.
         let principal = subject.principal.unwrap_or("");
         let any = |patterns: &[Pattern], text: &str| {
             patterns.is_empty() || patterns.iter().any(|pattern| pattern.matches(text))
         };
+        let is_tenant = |pattern: &Pattern| match pattern.uid() {
+            None => pattern.matches(subject.tenant),
+            uid => uid == subject.tenant_uid,
+        };
         let mut candidates = Vec::new();
-        let mut wanted = Wanted::default();
+        let mut key_requirements = KeyRequirements::default();
         for rule in &self.rules {
             let is_for_equivalent = equivalent_of(rpc).is_some_and(|rpc| any(&rule.rpcs, rpc));
             if !(any(&rule.rpcs, rpc) || is_for_equivalent)
                 || !any(&rule.principals, principal)
-                || !any(&rule.tenants, subject.tenant)
+                || !(rule.tenants.is_empty() || rule.tenants.iter().any(is_tenant))
             {
                 continue;
             }
@@ -225,16 +249,32 @@ impl Rules {
                 let bit = 1_u64.checked_shl(u32::try_from(index).ok()?)?;
                 Some((bit, self.prefixes.get(index)?.clone()))
             });
-            let candidate = Candidate {
+            let candidate = CandidateRule {
                 outcome: rule.outcome,
                 prefix: prefix.as_ref().map(|(bit, _)| *bit),
                 level: rule.level,
                 delivery: rule.delivery,
             };
-            wanted.prefixes.extend(prefix);
-            wanted.plain |= rule.level == Level::Keys;
-            wanted.hashed |= rule.level == Level::KeysHashed;
+            // A prefix is *keyless* if the first rule that applies to its successful requests
+            // records no keys. `KeyRequirements::must_omit` keeps such keys out of other rules'
+            // records.
+            let decides_success = |other: &CandidateRule| {
+                other
+                    .outcome
+                    .is_none_or(|outcome| outcome == OutcomeClass::Ok)
+                    && (other.prefix.is_none() || other.prefix == candidate.prefix)
+            };
+            if !rule.level.has_keys()
+                && decides_success(&candidate)
+                && !candidates.iter().any(decides_success)
+            {
+                key_requirements.keyless_prefixes |= candidate.prefix.unwrap_or(0);
+            }
+            key_requirements.prefixes.extend(prefix);
+            key_requirements.plain |= rule.level == Level::Keys;
+            key_requirements.hashed |= rule.level == Level::KeysHashed;
             candidates.push(candidate);
+            // No request gets past a rule without conditions on keys or outcome.
             if candidate.is_unconditional() {
                 break;
             }
@@ -242,7 +282,7 @@ impl Rules {
         if candidates.iter().all(|found| found.level == Level::None) {
             candidates.clear();
         }
-        (candidates, wanted)
+        (candidates, key_requirements)
     }
 }
 
@@ -284,7 +324,7 @@ pub enum RulesError {
 
 /// A rule that matches the caller and the RPC, with the conditions that depend on the request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Candidate {
+pub(crate) struct CandidateRule {
     pub(crate) outcome: Option<OutcomeClass>,
     /// Bit of the rule's key prefix.
     pub(crate) prefix: Option<u64>,
@@ -292,7 +332,7 @@ pub(crate) struct Candidate {
     pub(crate) delivery: Delivery,
 }
 
-impl Candidate {
+impl CandidateRule {
     pub(crate) fn is_unconditional(&self) -> bool {
         self.outcome.is_none() && self.prefix.is_none()
     }

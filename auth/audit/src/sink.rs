@@ -1,13 +1,17 @@
 //! A sink: a destination for lines, with its own thread, a bounded queue and a deadline.
 //!
 //! The collector never waits for a sink. Blocks that a sink does not write within the deadline are
-//! dropped and counted. While a write hangs, no further blocks are queued. A sink that fails backs
-//! off and then retries. Protected records move to a reserve instead of being dropped for a delay.
+//! dropped and counted, and the sink later writes a `lost` line with the count. While a write
+//! hangs, no further blocks are queued. A sink that fails backs off and then retries.
+//!
+//! Protected records (see the module `shares`) of a late block are not dropped, but move to the
+//! sink's *reserve*, which has no deadline and is written first. After a failed write, only records
+//! of administration move there.
 
 mod file;
 pub(crate) mod private_file;
 mod reserve;
-mod resume;
+pub(crate) mod resume;
 mod stream;
 mod syslog;
 
@@ -27,13 +31,15 @@ pub(crate) use syslog::SyslogSink;
 
 use crate::{
     SinkConfig, SinkStats,
-    block::{Block, Protected},
+    block::{Block, Durability, ProtectedRecord, SYNC_DEADLINE_FACTOR},
     config::Notice,
+    shares::ProtectedClass,
 };
 
-/// Each class of protected records has a reserve of one part in this many of the queue's limit.
-const RESERVE_PARTS: usize = 4;
-/// Records that a request waits for overtake a queue of this size or age.
+/// The reserve holds `limit_bytes / RESERVE_DIVISOR` bytes of each class of protected records.
+const RESERVE_DIVISOR: usize = 4;
+/// A queue of this size or age is a backlog. Records that a request waits for bypass a backlog
+/// through the reserve.
 const BACKLOG_BYTES: usize = 1 << 20;
 const BACKLOG_AGE: Duration = Duration::from_millis(100);
 
@@ -47,11 +53,12 @@ fn is_disk_full(error: &io::Error) -> bool {
 
 /// A destination of lines. Only the sink's thread calls it, so it may block.
 pub(crate) trait Sink: Send {
-    /// Writes all lines of a block, after a line that `lost` records are missing.
-    fn take(&mut self, block: &Block, lost: u64) -> Result<(), Refused>;
+    /// Writes all lines of a block. If `lost` is not 0, first writes a line that reports this many
+    /// missing records.
+    fn write_block(&mut self, block: &Block, lost: u64) -> Result<(), SinkWriteError>;
 
     /// When [`Sink::tick`] is due if no block arrives.
-    fn due(&self) -> Option<Instant> {
+    fn next_tick_at(&self) -> Option<Instant> {
         None
     }
 
@@ -71,24 +78,27 @@ pub(crate) trait Sink: Send {
 
 /// A block was not written, or only in part.
 #[derive(Debug)]
-pub(crate) struct Refused {
+pub(crate) struct SinkWriteError {
     /// Lines that were written before the error.
-    pub(crate) taken: u64,
+    pub(crate) written_lines: u64,
     /// The error, for the server's log.
     pub(crate) error: io::Error,
 }
 
-impl From<io::Error> for Refused {
+impl From<io::Error> for SinkWriteError {
     fn from(error: io::Error) -> Self {
-        Self { taken: 0, error }
+        Self {
+            written_lines: 0,
+            error,
+        }
     }
 }
 
 /// The collector's handle to a sink.
 #[derive(Debug)]
-pub(crate) struct Handle {
+pub(crate) struct SinkHandle {
     pub(crate) config: Mutex<SinkConfig>,
-    queue: Mutex<Queue>,
+    queue: Mutex<SinkQueue>,
     changed: Condvar,
     limit_bytes: usize,
     retry_after: Duration,
@@ -101,10 +111,10 @@ pub(crate) struct Notices(Arc<Mutex<Vec<Notice>>>);
 
 impl Notices {
     pub(crate) fn push(&self, notice: Notice) {
-        // Nobody fetches the notices: keep the oldest, which show the cause.
-        const MAX: usize = 100;
+        // If the notices are not fetched, keep the oldest ones, which show the cause.
+        const NOTICES_MAX: usize = 100;
         let mut all = self.0.lock();
-        if all.len() < MAX {
+        if all.len() < NOTICES_MAX {
             all.push(notice);
         }
     }
@@ -115,15 +125,18 @@ impl Notices {
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct SinkQueue {
+    /// The queued blocks, oldest first, each with the time at which it was queued.
     blocks: VecDeque<(Instant, Arc<Block>)>,
     bytes: usize,
     reserve: Reserve,
-    /// The reserve was written last.
-    was_reserve_last: bool,
     /// Start of the current operation, if the thread is busy.
     busy_since: Option<Instant>,
+    /// The current operation has taken longer than the deadline.
     is_hanging: bool,
+    /// The current write has hung for longer than a change of access may wait, so further changes
+    /// are refused at once.
+    refuses_changes: bool,
     is_closing: bool,
     /// The last operation failed.
     is_failing: bool,
@@ -131,39 +144,48 @@ struct Queue {
     written: u64,
     lost: u64,
     errors: u64,
-    /// Lost records that the log does not state yet.
-    unsaid: u64,
-    /// Dropped, which closes the channels, when the thread ends.
+    /// Lost records that no `lost` line has reported yet.
+    unreported_lost: u64,
+    /// One sender for each caller that waits for the thread's end, which closes the channels.
     closed: Vec<mpsc::Sender<()>>,
 }
 
-impl Queue {
+impl SinkQueue {
     fn has_backlog(&self) -> bool {
         let oldest = self.blocks.front();
         self.bytes >= BACKLOG_BYTES
             || oldest.is_some_and(|(since, _)| since.elapsed() >= BACKLOG_AGE)
     }
 
-    /// The next block to write. The reserve alternates with the queue, but it always precedes a
-    /// flush, and the last block, which may have the stop line.
-    fn next_block(&mut self) -> Option<Arc<Block>> {
-        let may_wait = self.was_reserve_last
-            && self.blocks.len() > 1
-            && self
-                .blocks
-                .iter()
-                .all(|(_, block)| block.flushed.is_empty());
-        self.was_reserve_last = !may_wait && !self.reserve.block.is_empty();
-        if self.was_reserve_last {
-            return Some(Arc::new(std::mem::take(&mut self.reserve).block));
+    /// The next block to write. The reserve comes first, unless the sink backs off and no request
+    /// waits for it.
+    ///
+    /// Group commit: the reserve, or a block that needs a sync, is merged with the blocks queued
+    /// behind it. With one sync for each block, one tenant's changes would delay all records beyond
+    /// their deadline.
+    fn next_block(&mut self, is_backing_off: bool) -> Option<Arc<Block>> {
+        let reserved = &self.reserve.block;
+        let mut group = if reserved.has_waiters() || !(is_backing_off || reserved.is_empty()) {
+            std::mem::take(&mut self.reserve).block
+        } else if self.blocks.front()?.1.needs_sync() {
+            Block::default()
+        } else {
+            return self.pop().map(|(_, block)| block);
+        };
+        let bytes_max = group.lines.len() + BACKLOG_BYTES;
+        while group.lines.len() < bytes_max
+            && let Some((_, block)) = self.pop()
+        {
+            group.append(Arc::unwrap_or_clone(block));
         }
-        self.pop().map(|(_, block)| block)
+        Some(Arc::new(group))
     }
 
+    /// Counts the records of a block as lost.
     fn drop_block(&mut self, block: &Block) {
         let count = block.records + block.lost;
         self.lost += count;
-        self.unsaid += count;
+        self.unreported_lost += count;
     }
 
     fn pop(&mut self) -> Option<(Instant, Arc<Block>)> {
@@ -173,7 +195,7 @@ impl Queue {
     }
 }
 
-impl Handle {
+impl SinkHandle {
     /// Starts the sink's thread.
     pub(crate) fn start(
         config: SinkConfig,
@@ -190,10 +212,10 @@ impl Handle {
             retry_after,
             notices,
         });
-        let own = Arc::clone(&handle);
+        let thread_handle = Arc::clone(&handle);
         thread::Builder::new()
             .name("hf-audit-sink".to_owned())
-            .spawn(move || own.run(sink))?;
+            .spawn(move || thread_handle.run(sink))?;
         Ok(handle)
     }
 
@@ -208,40 +230,49 @@ impl Handle {
         if queue.is_hanging {
             return self.drop_late(&mut queue, block);
         }
-        let mut rest = None;
-        if is_full || (block.is_awaited() && queue.has_backlog()) {
-            rest = queue
+        // Protected records move to the reserve if the block is about to be dropped, or if a
+        // request would wait behind a backlog. `remainder` is the block without them.
+        let mut remainder = None;
+        if is_full || (block.has_waiters() && queue.has_backlog()) {
+            remainder = queue
                 .reserve
-                .extract(block, self.limit_bytes / RESERVE_PARTS, |_| true);
+                .extract(block, self.limit_bytes / RESERVE_DIVISOR, |_| true);
         }
-        let rest = rest.map_or_else(|| Arc::clone(block), Arc::new);
+        let remainder = remainder.map_or_else(|| Arc::clone(block), Arc::new);
         if is_full {
-            queue.drop_block(&rest);
+            queue.drop_block(&remainder);
         } else {
-            queue.bytes += rest.lines.len();
-            queue.blocks.push_back((Instant::now(), rest));
+            queue.bytes += remainder.lines.len();
+            queue.blocks.push_back((Instant::now(), remainder));
         }
         self.changed.notify_one();
     }
 
-    /// Drops a block that cannot be written in time, except for its protected records. Requests
-    /// that wait for it are refused.
-    fn drop_late(&self, queue: &mut Queue, block: &Block) {
-        let is_ended = |record: &Protected| record.ticket.is_none();
-        let rest = queue
+    /// Drops a block that cannot be written in time, and moves its protected records to the
+    /// reserve. A record that a request waits for is dropped too, which refuses the request, unless
+    /// it is a change of access whose longer deadline has not passed.
+    fn drop_late(&self, queue: &mut SinkQueue, block: &Block) {
+        let keeps_changes = !queue.refuses_changes;
+        let is_kept = |record: &ProtectedRecord| {
+            let waiter = record.waiter.as_ref();
+            waiter.is_none_or(|waiter| keeps_changes && waiter.durability == Durability::Sync)
+        };
+        let remainder = queue
             .reserve
-            .extract(block, self.limit_bytes / RESERVE_PARTS, is_ended);
-        queue.drop_block(rest.as_ref().unwrap_or(block));
+            .extract(block, self.limit_bytes / RESERVE_DIVISOR, is_kept);
+        queue.drop_block(remainder.as_ref().unwrap_or(block));
     }
 
     /// Drops blocks that have waited longer than the deadline. Returns whether any work remains.
     pub(crate) fn expire(&self, deadline: Duration) -> bool {
         let mut dropped = Vec::new();
         let mut queue = self.queue.lock();
-        let is_over = |since: Instant| since.elapsed() > deadline;
-        queue.is_hanging = queue.busy_since.is_some_and(is_over);
+        let is_overdue = |since: Instant| since.elapsed() > deadline;
+        queue.is_hanging = queue.busy_since.is_some_and(is_overdue);
+        let busy_for = queue.busy_since.map(|since| since.elapsed());
+        queue.refuses_changes = busy_for > Some(deadline * SYNC_DEADLINE_FACTOR);
         while let Some((since, _)) = queue.blocks.front() {
-            if !queue.is_hanging && !is_over(*since) {
+            if !queue.is_hanging && !is_overdue(*since) {
                 break;
             }
             if let Some((_, block)) = queue.pop() {
@@ -283,57 +314,63 @@ impl Handle {
             errors: queue.errors,
             queue_bytes: (queue.bytes + queue.reserve.block.lines.len()) as u64,
             hanging: queue.is_hanging,
+            is_incomplete: queue.is_failing || queue.unreported_lost > 0,
         }
     }
 
+    /// The main loop of the sink's thread.
     fn run(&self, mut sink: Box<dyn Sink>) {
-        let mut rest_until: Option<Instant> = None;
-        let mut had_no_room = false;
+        let mut backoff_until: Option<Instant> = None;
+        let mut was_disk_full = false;
         loop {
-            let work = self.next(sink.due(), rest_until);
-            if rest_until.is_some_and(|until| until <= Instant::now()) {
-                rest_until = None;
+            let work = self.wait_for_work(sink.next_tick_at(), backoff_until);
+            if backoff_until.is_some_and(|until| until <= Instant::now()) {
+                backoff_until = None;
             }
             let result = match &work {
-                // On a nearly full disk, strict records may still have room when others have none:
-                // try them.
-                Work::Block { block, .. }
-                    if rest_until.is_some() && (!had_no_room || !block.is_awaited()) =>
+                // During the back-off, blocks are not written. The exception is a block that a
+                // request waits for on a nearly full disk, because strict records may use more of
+                // the disk.
+                SinkWork::Block { block, .. }
+                    if backoff_until.is_some() && (!was_disk_full || !block.has_waiters()) =>
                 {
-                    self.refuse(block, 0);
-                    self.done();
+                    self.record_unwritten(block, 0);
+                    self.mark_idle();
                     continue;
                 }
-                Work::Block { block, unsaid } => {
-                    let result = sink.take(block, unsaid + block.lost);
+                SinkWork::Block {
+                    block,
+                    unreported_lost,
+                } => {
+                    let result = sink.write_block(block, unreported_lost + block.lost);
                     match &result {
-                        Ok(()) => self.taken(block, *unsaid),
-                        Err(refused) => self.refuse(block, refused.taken),
+                        Ok(()) => self.record_success(block, *unreported_lost),
+                        Err(failure) => self.record_unwritten(block, failure.written_lines),
                     }
-                    result.map_err(|refused| refused.error)
+                    result.map_err(|failure| failure.error)
                 }
-                Work::Tick => sink.tick(),
-                Work::Configure(config) => {
+                SinkWork::Tick => sink.tick(),
+                SinkWork::Configure(config) => {
                     sink.configure(config);
                     Ok(())
                 }
-                Work::Close => sink.close(),
+                SinkWork::Close => sink.close(),
             };
-            let is_closed = matches!(work, Work::Close);
-            let is_refused = result.is_err() && matches!(work, Work::Block { .. });
+            let is_closed = matches!(work, SinkWork::Close);
+            let has_write_failed = result.is_err() && matches!(work, SinkWork::Block { .. });
             if let Err(error) = result {
-                had_no_room = is_disk_full(&error);
-                self.failed(&error);
+                was_disk_full = is_disk_full(&error);
+                self.record_error(&error);
             }
             // Dropping the last reference to a block runs its callbacks. By now all counters are up
             // to date.
             drop(work);
             // Only a failed block starts the back-off. Periodic work has its own retry time and
             // does not delay blocks.
-            if is_refused {
-                rest_until = Some(Instant::now() + self.retry_after);
+            if has_write_failed {
+                backoff_until = Some(Instant::now() + self.retry_after);
             }
-            self.done();
+            self.mark_idle();
             if is_closed {
                 // Release the file before the end is reported, so that another process can lock it.
                 drop(sink);
@@ -344,28 +381,38 @@ impl Handle {
     }
 
     /// Waits for the next work item.
-    fn next(&self, due: Option<Instant>, rest_until: Option<Instant>) -> Work {
+    fn wait_for_work(&self, tick_at: Option<Instant>, backoff_until: Option<Instant>) -> SinkWork {
         let mut queue = self.queue.lock();
         loop {
             let now = Instant::now();
-            let is_resting = rest_until.is_some_and(|until| now < until);
-            let unsaid = queue.unsaid;
+            let is_backing_off = backoff_until.is_some_and(|until| now < until);
+            let unreported_lost = queue.unreported_lost;
             let work = if let Some(config) = queue.new_config.take() {
-                Work::Configure(config)
-            } else if !is_resting && due.is_some_and(|due| due <= now) {
+                SinkWork::Configure(config)
+            } else if !is_backing_off && tick_at.is_some_and(|tick_at| tick_at <= now) {
                 // Periodic work goes first: under load, there is always another block.
-                Work::Tick
-            } else if let Some(block) = queue.next_block() {
-                Work::Block { block, unsaid }
-            } else if !is_resting && unsaid > 0 {
+                SinkWork::Tick
+            } else if let Some(block) = queue.next_block(is_backing_off) {
+                SinkWork::Block {
+                    block,
+                    unreported_lost,
+                }
+            } else if !is_backing_off && unreported_lost > 0 {
                 // Write the number of lost records even if no request arrives. This also tests
                 // whether the sink works again.
                 let block = Arc::new(Block::default());
-                Work::Block { block, unsaid }
+                SinkWork::Block {
+                    block,
+                    unreported_lost,
+                }
             } else if queue.is_closing {
-                Work::Close
+                SinkWork::Close
             } else {
-                let until = if is_resting { rest_until } else { due };
+                let until = if is_backing_off {
+                    backoff_until
+                } else {
+                    tick_at
+                };
                 match until {
                     Some(until) => drop(self.changed.wait_until(&mut queue, until)),
                     None => self.changed.wait(&mut queue),
@@ -377,31 +424,44 @@ impl Handle {
         }
     }
 
-    fn taken(&self, block: &Block, said: u64) {
+    fn record_success(&self, block: &Block, reported_lost: u64) {
         let mut queue = self.queue.lock();
         queue.written += block.records;
         queue.lost += block.lost;
-        queue.unsaid -= said;
+        queue.unreported_lost -= reported_lost;
         let was_failing = std::mem::take(&mut queue.is_failing);
         drop(queue);
-        block.settle(Ok(()));
+        let is_file = matches!(*self.config.lock(), SinkConfig::File(_));
+        for waiter in block.waiters() {
+            waiter.mark_written(is_file);
+        }
         if was_failing {
             let sink = self.config.lock().to_string();
             self.notices.push(Notice::Recovered { sink });
         }
     }
 
-    fn refuse(&self, block: &Block, taken: u64) {
-        let taken = taken.min(block.records);
-        let count = block.records - taken + block.lost;
+    /// Counts the unwritten records of a block as lost, except those that can be retried.
+    fn record_unwritten(&self, block: &Block, written_lines: u64) {
         let mut queue = self.queue.lock();
-        queue.written += taken;
+        // An administrator can revoke access while the sink fails. Keep such records, to write them
+        // after the recovery.
+        let may_retry = written_lines == 0 && !queue.is_closing;
+        let is_kept =
+            |record: &ProtectedRecord| may_retry && record.class == ProtectedClass::Administration;
+        let remainder = queue
+            .reserve
+            .extract(block, self.limit_bytes / RESERVE_DIVISOR, is_kept);
+        let block = remainder.as_ref().unwrap_or(block);
+        let written_lines = written_lines.min(block.records);
+        let count = block.records - written_lines + block.lost;
+        queue.written += written_lines;
         queue.lost += count;
-        queue.unsaid += count;
+        queue.unreported_lost += count;
     }
 
     /// Counts a failure, and reports it to the operator if the sink worked before.
-    fn failed(&self, error: &io::Error) {
+    fn record_error(&self, error: &io::Error) {
         let sink = self.config.lock().to_string();
         let mut queue = self.queue.lock();
         queue.errors += 1;
@@ -413,15 +473,18 @@ impl Handle {
         }
     }
 
-    fn done(&self) {
+    fn mark_idle(&self) {
         let mut queue = self.queue.lock();
         queue.busy_since = None;
         queue.is_hanging = false;
     }
 }
 
-enum Work {
-    Block { block: Arc<Block>, unsaid: u64 },
+enum SinkWork {
+    Block {
+        block: Arc<Block>,
+        unreported_lost: u64,
+    },
     Tick,
     Configure(SinkConfig),
     Close,

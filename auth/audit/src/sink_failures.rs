@@ -17,30 +17,30 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
-    Auditor, AuditorConfig, AuthMethod, End, FileConfig, Keys, NodeKey, NotTaken, Notice, Outcome,
-    Plan, Record, Rules, SinkConfig, Subject, SyncPolicy, Writer,
+    Auditor, AuditorConfig, AuthMethod, End, FileConfig, Keys, NodeKey, NotRecorded, Notice,
+    Outcome, Plan, Record, Rules, SinkConfig, Subject, SyncPolicy, Writer,
     block::Block,
     read::{self, VerifyOptions},
-    sink::{Disk, Handle, Notices, RealDisk, Refused, Sink, StreamSink},
+    sink::{Disk, Notices, RealDisk, Sink, SinkHandle, SinkWriteError, StreamSink},
     wake_signal::WakeSignal,
-    writer::Buffer,
+    writer::WriterBuffer,
 };
 
 /// Longer than any operation here takes on a busy machine.
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 /// Short, for tests in which the deadline must pass.
 const DEADLINE: Duration = Duration::from_millis(100);
 
 /// A disk with limited space.
 struct SmallDisk {
-    room: AtomicU64,
+    free_bytes: AtomicU64,
     syncs_fail: Mutex<bool>,
 }
 
 impl SmallDisk {
-    fn new(room: u64) -> Arc<Self> {
+    fn new(free_bytes: u64) -> Arc<Self> {
         Arc::new(Self {
-            room: AtomicU64::new(room),
+            free_bytes: AtomicU64::new(free_bytes),
             syncs_fail: Mutex::new(false),
         })
     }
@@ -50,9 +50,9 @@ impl Disk for SmallDisk {
     /// Writes as many bytes as fit, like a real disk.
     fn append(&self, file: &mut File, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
         let bytes: Vec<u8> = parts.iter().flat_map(|part| part.to_vec()).collect();
-        let room = self.room.load(Ordering::SeqCst);
-        let fits = bytes.len().min(room as usize);
-        self.room.fetch_sub(fits as u64, Ordering::SeqCst);
+        let free_bytes = self.free_bytes.load(Ordering::SeqCst);
+        let fits = bytes.len().min(free_bytes as usize);
+        self.free_bytes.fetch_sub(fits as u64, Ordering::SeqCst);
         RealDisk.append(file, &mut [IoSlice::new(&bytes[..fits])])?;
         if fits < bytes.len() {
             return Err(io::ErrorKind::StorageFull.into());
@@ -68,13 +68,13 @@ impl Disk for SmallDisk {
     }
 }
 
-struct Log {
+struct TestLog {
     folder: TempDir,
     path: PathBuf,
     config: AuditorConfig,
 }
 
-fn log(rules: &str) -> Log {
+fn log(rules: &str) -> TestLog {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("audit.log");
     let key = NodeKey::from_seed([7; 32]).unwrap();
@@ -84,11 +84,11 @@ fn log(rules: &str) -> Log {
             sync: SyncPolicy::None,
             ..FileConfig::new(&path)
         })],
-        deadline: LONG,
+        deadline: LONG_TIMEOUT,
         retry_after: Duration::from_millis(10),
         ..AuditorConfig::new("node-1", "cluster-1", "0.1.0", key)
     };
-    Log {
+    TestLog {
         folder,
         path,
         config,
@@ -98,7 +98,7 @@ fn log(rules: &str) -> Log {
 const BEST_EFFORT: &str = "rules: [{level: metadata}]";
 const STRICT: &str = "rules: [{level: metadata, delivery: strict}]";
 
-impl Log {
+impl TestLog {
     #[track_caller]
     fn assert_intact(&self) -> read::Report {
         let options = VerifyOptions {
@@ -116,6 +116,8 @@ impl Log {
 fn plan(auditor: &Auditor) -> Plan {
     let subject = Subject {
         tenant_id: None,
+        tenant_uid: None,
+        certificate: None,
         tenant: "default",
         principal: Some("alice"),
         auth: AuthMethod::Token,
@@ -131,6 +133,7 @@ fn record(keys: &Keys) -> Record<'_> {
         keys,
         object: None,
         request_bytes: 1,
+        action: None,
     }
 }
 
@@ -144,59 +147,65 @@ fn end(writer: &Writer, plan: &Plan) {
 }
 
 /// Submits a strict record. Returns its result and the time that it took.
-fn begin(auditor: &Auditor, plan: &Plan) -> (Result<(), NotTaken>, Duration) {
+fn begin(auditor: &Auditor, plan: &Plan) -> (Result<(), NotRecorded>, Duration) {
     let (sender, receiver) = mpsc::channel();
     let start = Instant::now();
-    let told = move |taken| sender.send(taken).unwrap();
-    auditor.submit_strict(plan, &record(&Keys::none()), Box::new(told));
-    (receiver.recv_timeout(LONG).unwrap(), start.elapsed())
+    let on_recorded = move |result| sender.send(result).unwrap();
+    auditor.submit_strict(plan, &record(&Keys::none()), Box::new(on_recorded));
+    (
+        receiver.recv_timeout(LONG_TIMEOUT).unwrap(),
+        start.elapsed(),
+    )
 }
 
 #[track_caller]
-fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !is_so() {
-        assert!(start.elapsed() < LONG, "not in time: {what}");
+    while !condition() {
+        assert!(start.elapsed() < LONG_TIMEOUT, "not in time: {what}");
         thread::sleep(Duration::from_millis(1));
     }
 }
 
 #[test]
-fn a_full_disk_loses_best_effort_records_says_so_and_recovers() {
+fn a_full_disk_loses_best_effort_records_and_reports_them_after_recovery() {
     // The disk fills up at different places: inside records, inside seals, and between blocks.
-    for room in (1300..4000).step_by(61) {
+    for free_bytes in (1300..4000).step_by(61) {
         let log = log(BEST_EFFORT);
-        let disk = SmallDisk::new(room);
+        let disk = SmallDisk::new(free_bytes);
         let (auditor, mut notices) = Auditor::start_on(log.config.clone(), disk.clone()).unwrap();
         let (writer, plan) = (auditor.writer(), plan(&auditor));
         for _ in 0..20 {
             end(&writer, &plan);
-            assert!(auditor.flush(LONG));
+            assert!(auditor.flush(LONG_TIMEOUT));
         }
         let stats = auditor.stats();
         assert_eq!(stats.records, 20);
         let sink = &stats.sinks[0];
         assert_eq!(sink.written + sink.lost, 20, "{stats:?}");
-        assert!(sink.lost > 0 && sink.errors > 0, "{room}: {stats:?}");
+        assert!(sink.lost > 0 && sink.errors > 0, "{free_bytes}: {stats:?}");
         notices.extend(auditor.notices());
         assert!(
             matches!(notices.first(), Some(Notice::Failed { .. })),
             "{notices:?}"
         );
 
-        disk.room.store(1 << 20, Ordering::SeqCst);
+        disk.free_bytes.store(1 << 20, Ordering::SeqCst);
         // No further request arrives: the sink must retry by itself and record the number of lost
         // records.
-        until("what is missing is said", || {
+        wait_until("the lost records are reported", || {
             std::fs::read_to_string(&log.path)
                 .unwrap()
                 .contains(r#""type":"lost""#)
         });
         end(&writer, &plan);
-        auditor.stop(LONG);
+        auditor.stop(LONG_TIMEOUT);
         let report = log.assert_intact();
         // Lines of a partial write may be in the file although they count as lost.
-        assert!(report.records + report.lost >= 21, "{room}: {report:?}");
+        assert!(
+            report.records + report.lost >= 21,
+            "{free_bytes}: {report:?}"
+        );
         assert!(report.lost == auditor.stats().sinks[0].lost, "{report:?}");
         let notices = auditor.notices();
         assert!(
@@ -209,7 +218,7 @@ fn a_full_disk_loses_best_effort_records_says_so_and_recovers() {
 }
 
 #[test]
-fn the_last_room_on_a_disk_is_not_for_records() {
+fn a_nearly_full_disk_gets_no_best_effort_records() {
     static HAS_ROOM: AtomicBool = AtomicBool::new(true);
     let mut log = log(BEST_EFFORT);
     log.config.has_room = |folder, _| {
@@ -224,32 +233,32 @@ fn the_last_room_on_a_disk_is_not_for_records() {
     let before = length();
     for _ in 0..20 {
         end(&writer, &plan);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
     }
     assert_eq!(length(), before);
     assert_eq!(auditor.stats().sinks[0].lost, 20);
     HAS_ROOM.store(true, Ordering::SeqCst);
-    until("what is missing is said", || length() > before);
-    auditor.stop(LONG);
+    wait_until("the lost records are reported", || length() > before);
+    auditor.stop(LONG_TIMEOUT);
     log.assert_intact();
 }
 
 #[test]
-fn records_without_room_do_not_keep_out_those_that_a_request_waits_for() {
+fn a_strict_record_is_written_during_the_backoff_for_a_nearly_full_disk() {
     let mut log = log(STRICT);
-    log.config.has_room = |_, is_awaited| is_awaited;
+    log.config.has_room = |_, has_waiters| has_waiters;
     // The back-off must end by the event under test, not by time.
-    log.config.retry_after = LONG;
+    log.config.retry_after = LONG_TIMEOUT;
     let disk = SmallDisk::new(1 << 20);
     let (auditor, _) = Auditor::start_on(log.config.clone(), disk.clone()).unwrap();
     let (writer, plan) = (auditor.writer(), plan(&auditor));
     for _ in 0..3 {
         end(&writer, &plan);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
         assert_eq!(begin(&auditor, &plan).0, Ok(()));
     }
     assert!(auditor.stats().sinks[0].lost > 0);
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     log.assert_intact();
 }
 
@@ -260,13 +269,13 @@ fn a_full_disk_does_not_keep_a_node_from_starting() {
     let (auditor, notices) = Auditor::start_on(log.config.clone(), disk.clone()).unwrap();
     assert!(matches!(notices[..], [Notice::Failed { .. }]));
     let (writer, plan) = (auditor.writer(), plan(&auditor));
-    disk.room.store(1 << 20, Ordering::SeqCst);
-    until("records are taken", || {
+    disk.free_bytes.store(1 << 20, Ordering::SeqCst);
+    wait_until("records are written", || {
         end(&writer, &plan);
-        auditor.flush(LONG);
+        auditor.flush(LONG_TIMEOUT);
         auditor.stats().sinks[0].written > 0
     });
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     log.assert_intact();
 }
 
@@ -277,24 +286,24 @@ fn a_full_disk_refuses_strict_requests_at_once() {
     let (auditor, _) = Auditor::start_on(log.config.clone(), disk.clone()).unwrap();
     let plan = plan(&auditor);
     assert_eq!(begin(&auditor, &plan).0, Ok(()));
-    disk.room.store(10, Ordering::SeqCst);
+    disk.free_bytes.store(10, Ordering::SeqCst);
     for count in 1..4 {
-        let (taken, time) = begin(&auditor, &plan);
-        assert_eq!(taken, Err(NotTaken::Failed));
-        assert!(time < LONG / 2, "{time:?}");
+        let (result, time) = begin(&auditor, &plan);
+        assert_eq!(result, Err(NotRecorded::Failed));
+        assert!(time < LONG_TIMEOUT / 2, "{time:?}");
         assert_eq!(auditor.stats().strict_refused, count);
     }
-    disk.room.store(1 << 20, Ordering::SeqCst);
-    until("strict requests pass again", || {
+    disk.free_bytes.store(1 << 20, Ordering::SeqCst);
+    wait_until("strict requests pass again", || {
         begin(&auditor, &plan).0.is_ok()
     });
-    auditor.stop(LONG);
-    assert_eq!(begin(&auditor, &plan).0, Err(NotTaken::Stopped));
+    auditor.stop(LONG_TIMEOUT);
+    assert_eq!(begin(&auditor, &plan).0, Err(NotRecorded::Stopped));
     log.assert_intact();
 }
 
 #[test]
-fn a_strict_record_counts_as_taken_when_it_is_synced_if_so_configured() {
+fn a_failed_sync_refuses_a_strict_request_if_each_block_is_synced() {
     let mut log = log(STRICT);
     log.config.sinks = vec![SinkConfig::File(FileConfig {
         sync: SyncPolicy::Block,
@@ -305,17 +314,17 @@ fn a_strict_record_counts_as_taken_when_it_is_synced_if_so_configured() {
     let plan = plan(&auditor);
     assert_eq!(begin(&auditor, &plan).0, Ok(()));
     *disk.syncs_fail.lock() = true;
-    assert_eq!(begin(&auditor, &plan).0, Err(NotTaken::Failed));
+    assert_eq!(begin(&auditor, &plan).0, Err(NotRecorded::Failed));
     *disk.syncs_fail.lock() = false;
-    until("strict requests pass again", || {
+    wait_until("strict requests pass again", || {
         begin(&auditor, &plan).0.is_ok()
     });
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     log.assert_intact();
 }
 
 /// A full pipe with both ends open and no reader.
-fn full_pipe(log: &Log) -> (File, File) {
+fn full_pipe(log: &TestLog) -> (File, File) {
     let path = log.folder.path().join("pipe");
     mknodat(CWD, &path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
     // Opened for reading and writing, so that opening does not block.
@@ -334,15 +343,15 @@ fn full_pipe(log: &Log) -> (File, File) {
 }
 
 /// Reports the start of its first write.
-struct Telling {
+struct NotifyingWriter {
     file: File,
-    begun: mpsc::Sender<()>,
+    write_started: mpsc::Sender<()>,
 }
 
-impl Write for Telling {
+impl Write for NotifyingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         // The test waits for the first write only.
-        let _ = self.begun.send(());
+        let _ = self.write_started.send(());
         self.file.write(bytes)
     }
 
@@ -352,20 +361,25 @@ impl Write for Telling {
 }
 
 #[test]
-fn a_pipe_that_nobody_reads_holds_up_nobody() {
-    const ENDS: u64 = 30_000;
+fn a_hanging_pipe_refuses_strict_requests_and_blocks_no_writer() {
+    const END_RECORDS: u64 = 30_000;
     let mut log = log(STRICT);
     log.config.sinks.clear();
     log.config.rules = Rules::default();
     let (auditor, _) = Auditor::start(log.config.clone()).unwrap();
     // Write the start line elsewhere: the write that hangs must be a request's.
-    assert!(auditor.flush(LONG));
+    assert!(auditor.flush(LONG_TIMEOUT));
     let (mut reader, file) = full_pipe(&log);
-    let (begun, is_begun) = mpsc::channel();
-    auditor.add_sink(Box::new(StreamSink::new(Telling { file, begun })));
+    let (write_started, write_starts) = mpsc::channel();
+    auditor.add_sink(Box::new(StreamSink::new(NotifyingWriter {
+        file,
+        write_started,
+    })));
     let strict = Rules::parse(STRICT).unwrap();
     let subject = Subject {
         tenant_id: None,
+        tenant_uid: None,
+        certificate: None,
         tenant: "default",
         principal: None,
         auth: AuthMethod::None,
@@ -374,29 +388,31 @@ fn a_pipe_that_nobody_reads_holds_up_nobody() {
     let plan = Plan::new(&strict, 1, b"", &log.config, &subject, "KV/Put");
 
     // The first request waits for the write that hangs; the others are refused at once.
-    let (taken, time) = thread::scope(|scope| {
+    let (result, time) = thread::scope(|scope| {
         let first = scope.spawn(|| begin(&auditor, &plan));
-        is_begun.recv_timeout(LONG).unwrap();
+        write_starts.recv_timeout(LONG_TIMEOUT).unwrap();
         // Set the deadline only now: it could pass before the write begins.
         log.config.deadline = DEADLINE;
         log.config.sinks = vec![SinkConfig::Stdout];
         auditor.reload(log.config.clone()).unwrap();
         first.join().unwrap()
     });
-    assert_eq!(taken, Err(NotTaken::Deadline));
+    assert_eq!(result, Err(NotRecorded::Deadline));
     assert!(time >= DEADLINE, "{time:?}");
     for _ in 0..2 {
-        assert_eq!(begin(&auditor, &plan).0, Err(NotTaken::Failed));
+        assert_eq!(begin(&auditor, &plan).0, Err(NotRecorded::Failed));
     }
     let recorder = auditor.writer();
     // The pipe is still full, so a writer that waited for the sink would never return.
-    for _ in 0..ENDS {
+    for _ in 0..END_RECORDS {
         end(&recorder, &plan);
     }
-    until("its backlog is dropped", || {
+    wait_until("its backlog is dropped", || {
         let stats = auditor.stats();
         // The caller's share of the reserve stays.
-        stats.sinks[0].hanging && stats.sinks[0].lost >= ENDS / 2 && stats.queue_bytes <= 1 << 20
+        stats.sinks[0].hanging
+            && stats.sinks[0].lost >= END_RECORDS / 2
+            && stats.queue_bytes <= 1 << 20
     });
 
     // Read from the pipe again.
@@ -411,12 +427,12 @@ fn a_pipe_that_nobody_reads_holds_up_nobody() {
     });
     let mut text = Vec::new();
     while !String::from_utf8_lossy(&text).contains(r#""type":"lost""#) {
-        text.extend(received.recv_timeout(LONG).unwrap());
+        text.extend(received.recv_timeout(LONG_TIMEOUT).unwrap());
     }
-    until("strict requests pass again", || {
+    wait_until("strict requests pass again", || {
         begin(&auditor, &plan).0.is_ok()
     });
-    until("it does not hang", || !auditor.stats().sinks[0].hanging);
+    wait_until("it does not hang", || !auditor.stats().sinks[0].hanging);
 }
 
 #[test]
@@ -427,12 +443,12 @@ fn one_good_sink_is_enough_for_a_strict_request() {
     auditor.add_sink(Box::new(StreamSink::new(writer)));
     let plan = plan(&auditor);
     for _ in 0..10 {
-        let (taken, _) = begin(&auditor, &plan);
-        assert_eq!(taken, Ok(()));
+        let (result, _) = begin(&auditor, &plan);
+        assert_eq!(result, Ok(()));
     }
     // `stop` does not wait for the sink that hangs.
     auditor.stop(DEADLINE);
-    until("the file is closed", || {
+    wait_until("the file is closed", || {
         let written = auditor.stats().sinks[0].written;
         written == 10
     });
@@ -450,7 +466,7 @@ fn a_full_writer_loses_best_effort_records_and_refuses_strict_ones() {
 
     // A buffer that is never collected.
     let refused = Arc::new(AtomicU64::new(0));
-    let buffer = Arc::new(Buffer::new(
+    let buffer = Arc::new(WriterBuffer::new(
         1000,
         Arc::clone(&refused),
         Arc::new(WakeSignal::default()),
@@ -459,43 +475,43 @@ fn a_full_writer_loses_best_effort_records_and_refuses_strict_ones() {
     for _ in 0..100 {
         end(&writer, &best_effort);
     }
-    let (bytes, records, lost) = buffer.figures();
+    let (bytes, records, lost) = buffer.pending_counts();
     assert!((1000..1500).contains(&bytes), "{bytes}");
     assert_eq!(records + lost, 100);
     assert!(lost > 90, "{lost}");
     let (sender, receiver) = mpsc::channel();
-    let told = move |taken| sender.send(taken).unwrap();
-    writer.begin(&strict, &record(&Keys::none()), Box::new(told));
-    assert_eq!(receiver.try_recv(), Ok(Err(NotTaken::Full)));
+    let on_recorded = move |result| sender.send(result).unwrap();
+    writer.begin(&strict, &record(&Keys::none()), Box::new(on_recorded));
+    assert_eq!(receiver.try_recv(), Ok(Err(NotRecorded::Full)));
     assert_eq!(refused.load(Ordering::Relaxed), 1);
     // There is still room for the end record of a request that a strict rule admitted.
     end(&writer, &strict);
-    assert_eq!(buffer.figures().1, records + 1);
+    assert_eq!(buffer.pending_counts().1, records + 1);
 
     // Collecting frees the room and resets the counter.
-    let taken = buffer.take(Vec::new());
-    assert_eq!((taken.records, taken.lost), (records + 1, lost));
+    let result = buffer.drain(Vec::new());
+    assert_eq!((result.records, result.lost), (records + 1, lost));
     end(&writer, &best_effort);
-    assert_eq!(buffer.figures().1, 1);
-    auditor.stop(LONG);
+    assert_eq!(buffer.pending_counts().1, 1);
+    auditor.stop(LONG_TIMEOUT);
 }
 
 /// Blocks each write until the test permits it.
-struct Gate(mpsc::Receiver<()>);
+struct GatedSink(mpsc::Receiver<()>);
 
-impl Sink for Gate {
-    fn take(&mut self, _: &Block, _: u64) -> Result<(), Refused> {
+impl Sink for GatedSink {
+    fn write_block(&mut self, _: &Block, _: u64) -> Result<(), SinkWriteError> {
         self.0.recv().map_err(io::Error::other)?;
         Ok(())
     }
 }
 
 #[test]
-fn a_queue_is_bounded_and_what_waits_too_long_is_dropped() {
+fn a_sink_drops_blocks_beyond_its_queue_limit_or_deadline() {
     let (open, gate) = mpsc::channel();
-    let handle = Handle::start(
+    let handle = SinkHandle::start(
         SinkConfig::Stdout,
-        Box::new(Gate(gate)),
+        Box::new(GatedSink(gate)),
         100,
         Duration::ZERO,
         Notices::default(),
@@ -509,13 +525,13 @@ fn a_queue_is_bounded_and_what_waits_too_long_is_dropped() {
         })
     };
     handle.push(&block(1));
-    until("it is busy", || handle.stats().queue_bytes == 0);
+    wait_until("it is busy", || handle.stats().queue_bytes == 0);
     // Longer than the limit, but accepted since the queue is empty.
     handle.push(&block(150));
     handle.push(&block(1));
     let stats = handle.stats();
     assert_eq!((stats.queue_bytes, stats.lost), (150, 1));
-    assert!(handle.expire(LONG));
+    assert!(handle.expire(LONG_TIMEOUT));
     assert_eq!(handle.stats().queue_bytes, 150);
     assert!(!handle.stats().hanging);
     thread::sleep(Duration::from_millis(2));
@@ -526,24 +542,71 @@ fn a_queue_is_bounded_and_what_waits_too_long_is_dropped() {
     handle.push(&block(1));
     assert_eq!(handle.stats().lost, 3);
     open.send(()).unwrap();
-    until("it is done", || handle.stats().written == 1);
+    wait_until("it is done", || handle.stats().written == 1);
     // The next write also records the three lost records.
     open.send(()).unwrap();
-    until("it is idle", || !handle.expire(LONG));
+    wait_until("it is idle", || !handle.expire(LONG_TIMEOUT));
     handle.push(&block(1));
     open.send(()).unwrap();
-    until("it works again", || handle.stats().written == 2);
+    wait_until("it works again", || handle.stats().written == 2);
     let closed = handle.close();
-    assert!(closed.recv_timeout(LONG).is_err());
+    assert!(closed.recv_timeout(LONG_TIMEOUT).is_err());
 }
 
 /// Hands each block's text to the test, and blocks until the test takes it.
-struct Handover(mpsc::SyncSender<String>);
+struct ChannelSink(mpsc::SyncSender<String>);
 
-impl Sink for Handover {
-    fn take(&mut self, block: &Block, _: u64) -> Result<(), Refused> {
+impl Sink for ChannelSink {
+    fn write_block(&mut self, block: &Block, _: u64) -> Result<(), SinkWriteError> {
         let text = String::from_utf8_lossy(&block.lines).into_owned();
         Ok(self.0.send(text).map_err(io::Error::other)?)
+    }
+}
+
+#[test]
+fn changes_that_queue_up_during_a_sync_share_the_next_one() {
+    let log = log(BEST_EFFORT);
+    let (auditor, _) = Auditor::start(log.config.clone()).unwrap();
+    let buffer = Arc::new(WriterBuffer::new(1 << 20, Arc::default(), Arc::default()));
+    let (writer, plan) = (Writer::new(Some(Arc::clone(&buffer))), plan(&auditor));
+    let (sender, written) = mpsc::sync_channel(0);
+    let sink = Box::new(ChannelSink(sender));
+    let handle = SinkHandle::start(
+        SinkConfig::Stdout,
+        sink,
+        16 << 20,
+        LONG_TIMEOUT,
+        Notices::default(),
+    )
+    .unwrap();
+    for _ in 0..500 {
+        writer.begin_change(&plan, &record(&Keys::none()), Box::new(|_| {}));
+        end(&writer, &plan);
+        handle.push(&Arc::new(buffer.drain(Vec::new())));
+    }
+    drop(handle.close());
+    let blocks: Vec<String> = written.iter().collect();
+    assert!(blocks.len() <= 2, "{} blocks", blocks.len());
+    assert_eq!(blocks.concat().lines().count(), 1_000);
+}
+
+#[test]
+fn a_change_needs_a_sync_unless_its_rule_says_best_effort() {
+    for (delivery, expected) in [
+        ("", Err(NotRecorded::Failed)),
+        (", delivery: best_effort", Ok(())),
+    ] {
+        let mut log = log(&format!("rules: [{{level: metadata{delivery}}}]"));
+        log.config.sinks = vec![SinkConfig::File(FileConfig::new(&log.path))];
+        let disk = SmallDisk::new(1 << 20);
+        let (auditor, _) = Auditor::start_on(log.config.clone(), disk.clone()).unwrap();
+        *disk.syncs_fail.lock() = true;
+        let (sender, receiver) = mpsc::channel();
+        let on_recorded = Box::new(move |result| sender.send(result).unwrap());
+        auditor
+            .writer()
+            .begin_change(&plan(&auditor), &record(&Keys::none()), on_recorded);
+        assert_eq!(receiver.recv_timeout(LONG_TIMEOUT).unwrap(), expected);
     }
 }
 
@@ -555,6 +618,8 @@ fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
     let plan = |tenant_id, principal, rules| {
         let subject = Subject {
             tenant_id,
+            tenant_uid: None,
+            certificate: None,
             tenant: "t",
             principal: Some(principal),
             auth: AuthMethod::Token,
@@ -569,7 +634,7 @@ fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
             "A/B",
         )
     };
-    let buffer = Arc::new(Buffer::new(LIMIT, Arc::default(), Arc::default()));
+    let buffer = Arc::new(WriterBuffer::new(LIMIT, Arc::default(), Arc::default()));
     let writer = Writer::new(Some(Arc::clone(&buffer)));
     let one_of_each = |tenant, name, times| {
         let (plain, strict) = (plan(tenant, name, BEST_EFFORT), plan(tenant, name, STRICT));
@@ -591,13 +656,20 @@ fn floods_of_every_class_leave_room_in_full_buffers_and_queues() {
         }
     };
     let (sender, written) = mpsc::sync_channel(0);
-    let sink = Box::new(Handover(sender));
-    let handle = Handle::start(SinkConfig::Stdout, sink, LIMIT, LONG, Notices::default()).unwrap();
+    let sink = Box::new(ChannelSink(sender));
+    let handle = SinkHandle::start(
+        SinkConfig::Stdout,
+        sink,
+        LIMIT,
+        LONG_TIMEOUT,
+        Notices::default(),
+    )
+    .unwrap();
     for round in 0..5 {
         one_of_each(None, "mallory", 500);
         one_of_each(Some(2), "root", 500);
         one_of_each(None, "bob", usize::from(round == 4));
-        handle.push(&Arc::new(buffer.take(Vec::new())));
+        handle.push(&Arc::new(buffer.drain(Vec::new())));
     }
     // The reserve has no deadline.
     handle.expire(Duration::ZERO);

@@ -32,4 +32,6 @@ pub struct SinkStats {
     pub queue_bytes: u64,
     /// One write has taken longer than the deadline.
     pub hanging: bool,
+    /// The sink is failing, or has dropped records that no `lost` line reports yet.
+    pub is_incomplete: bool,
 }

@@ -10,7 +10,7 @@ const PLAIN: u8 = 0;
 const ESCAPE: u8 = 1;
 const OTHER: u8 = 2;
 
-const CLASS: [u8; 256] = {
+const BYTE_CLASSES: [u8; 256] = {
     let mut class = [OTHER; 256];
     let mut byte = 0x20;
     while byte < 0x7f {
@@ -24,17 +24,17 @@ const CLASS: [u8; 256] = {
 
 /// Writes a name or key of a client: a string if printable, otherwise `{"b64":"…"}`.
 pub(crate) fn name(out: &mut Vec<u8>, bytes: &[u8]) {
-    let found = bytes
-        .iter()
-        .fold(PLAIN, |found, byte| found | CLASS[usize::from(*byte)]);
-    if found == PLAIN {
+    let classes = bytes.iter().fold(PLAIN, |classes, byte| {
+        classes | BYTE_CLASSES[usize::from(*byte)]
+    });
+    if classes == PLAIN {
         out.push(b'"');
         out.extend_from_slice(bytes);
         out.push(b'"');
         return;
     }
     let printable = || std::str::from_utf8(bytes).is_ok_and(|text| text.chars().all(is_printable));
-    if found == ESCAPE || printable() {
+    if classes == ESCAPE || printable() {
         out.push(b'"');
         for byte in bytes {
             if matches!(byte, b'"' | b'\\') {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_text_if_they_can_be_shown() {
+    fn printable_names_are_strings_and_other_names_are_base64() {
         let shown = |bytes: &[u8]| with(|out| name(out, bytes));
         assert_eq!(shown(b"/a b"), r#""/a b""#);
         assert_eq!(shown(br#"a"\"#), r#""a\"\\""#);

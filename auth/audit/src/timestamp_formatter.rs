@@ -26,17 +26,17 @@ impl TimestampFormatter {
     /// 9999 are clamped.
     pub(crate) fn push(&mut self, out: &mut Vec<u8>, time: SystemTime) {
         // 9999-12-31T23:59:59Z
-        const LAST: u64 = 253_402_300_799;
-        let since = time
+        const SECOND_MAX: u64 = 253_402_300_799;
+        let since_epoch = time
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or(Duration::ZERO);
-        let second = since.as_secs().min(LAST);
+        let second = since_epoch.as_secs().min(SECOND_MAX);
         if second != self.second {
-            self.turn(second);
+            self.cache_second(second);
         }
         let mut text = *b"\"1970-01-01T00:00:00.000000Z\"";
         text[1..21].copy_from_slice(&self.text);
-        let mut micros = since.subsec_micros();
+        let mut micros = since_epoch.subsec_micros();
         for digit in text[21..27].iter_mut().rev() {
             *digit = b'0' + (micros % 10) as u8;
             micros /= 10;
@@ -44,7 +44,7 @@ impl TimestampFormatter {
         out.extend_from_slice(&text);
     }
 
-    fn turn(&mut self, second: u64) {
+    fn cache_second(&mut self, second: u64) {
         let moment = OffsetDateTime::from_unix_timestamp(second as i64)
             .unwrap_or(OffsetDateTime::UNIX_EPOCH);
         let year = moment.year().unsigned_abs();
@@ -65,8 +65,8 @@ impl TimestampFormatter {
     }
 }
 
-/// The time without quotes.
-pub(crate) fn text(time: SystemTime) -> String {
+/// Formats a time as in audit records. The results sort in chronological order.
+pub fn text(time: SystemTime) -> String {
     let mut out = Vec::with_capacity(29);
     TimestampFormatter::default().push(&mut out, time);
     String::from_utf8_lossy(&out[1..out.len() - 1]).into_owned()
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_what_the_calendar_says() {
+    fn times_are_formatted_as_rfc_3339_with_microseconds() {
         let mut timestamp_formatter = TimestampFormatter::default();
         let mut check = |seconds: u64, nanos: u32, expected: &str| {
             let mut out = Vec::new();

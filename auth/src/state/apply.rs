@@ -13,14 +13,14 @@ use crate::{check_name, is_built_in};
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-type Outcome = Result<Applied, AuthError>;
+type ApplyResult = Result<Applied, AuthError>;
 
 impl AuthState {
     /// Applies a change. The same changes in the same order give the same state on every member.
     ///
     /// # Errors
     /// [`AuthError`] if a rule refuses the change. The state is then unchanged.
-    pub fn apply(&mut self, change: &AuthChange) -> Outcome {
+    pub fn apply(&mut self, change: &AuthChange) -> ApplyResult {
         match change {
             AuthChange::Enable => self.enable(),
             AuthChange::Disable => Ok(self.disable()),
@@ -40,10 +40,12 @@ impl AuthState {
             AuthChange::UserSetLimits { name, changes } => self.user_set_limits(name, changes),
             AuthChange::RoleSetLimits { name, changes } => self.role_set_limits(name, changes),
             AuthChange::Batch(changes) => self.apply_batch(changes),
+            AuthChange::Revoke(all) => self.revoke(all),
+            AuthChange::Unrevoke(ids) => Ok(self.unrevoke(ids)),
             AuthChange::RecordWriters => {
                 self.records_writers = true;
                 let (key, value) = record::writers();
-                Ok(self.applied(Affected::Nobody, vec![RecordChange::Put(key, value)]))
+                Ok(self.finish_change(Affected::Nobody, vec![RecordChange::Put(key, value)]))
             }
             AuthChange::UpgradePassword {
                 user,
@@ -53,7 +55,7 @@ impl AuthState {
         }
     }
 
-    fn enable(&mut self) -> Outcome {
+    fn enable(&mut self) -> ApplyResult {
         if self.enabled {
             return Ok(Applied::nothing());
         }
@@ -62,7 +64,7 @@ impl AuthState {
             return Err(AuthError::RootWithoutRootRole);
         }
         self.enabled = true;
-        Ok(self.applied(Affected::Everyone, Vec::new()))
+        Ok(self.finish_change(Affected::Everyone, Vec::new()))
     }
 
     fn disable(&mut self) -> Applied {
@@ -70,11 +72,11 @@ impl AuthState {
             return Applied::nothing();
         }
         self.enabled = false;
-        self.tokens_since = self.advance();
-        self.applied(Affected::Everyone, Vec::new())
+        self.tokens_valid_since = self.bump_revision();
+        self.finish_change(Affected::Everyone, Vec::new())
     }
 
-    fn user_add(&mut self, name: &str, password: &Option<PasswordHash>) -> Outcome {
+    fn user_add(&mut self, name: &str, password: &Option<PasswordHash>) -> ApplyResult {
         if name.is_empty() {
             return Err(AuthError::UserNameEmpty);
         }
@@ -82,21 +84,25 @@ impl AuthState {
             return Err(AuthError::UserExists);
         }
         check_name(name)?;
-        if self.is_of_issuer(name) {
+        if self.has_issuer_prefix(name) {
             return Err(AuthError::NameOfIssuer);
         }
         if self.users.size() >= bounds::USERS {
             return Err(AuthError::TooMany("users"));
         }
-        self.advance();
+        if !self.can_revoke_new_user() {
+            return Err(AuthError::TooManyRevocations);
+        }
+        self.bump_revision();
         let user = self.put_user(self.new_user(name, password.clone()));
         let records = vec![record::put_user(&user)];
-        // Only an external issuer can have authenticated this user before.
+        // A caller of this name may already be connected with a token of the external issuer. From
+        // now on, the new user's roles apply to that caller.
         let affected = match self.enabled {
-            true => Affected::NamedLike(Arc::clone(&user.name)),
+            true => Affected::ExternalCallersNamed(Arc::clone(&user.name)),
             false => Affected::Nobody,
         };
-        Ok(self.applied(affected, records))
+        Ok(self.finish_change(affected, records))
     }
 
     /// A user without roles that is created at the present revision.
@@ -110,19 +116,19 @@ impl AuthState {
             credential: self.revision,
             limits: UserLimits::default(),
             effective_limits: UserLimits::default(),
-            held: Arc::default(),
+            role_records: Arc::default(),
             grants: OnceLock::new(),
         }
     }
 
-    fn user_delete(&mut self, name: &str) -> Outcome {
+    fn user_delete(&mut self, name: &str) -> ApplyResult {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
         let user = self.remove_user(name)?;
-        self.advance();
+        self.bump_revision();
         let records = vec![record::drop_user(name)];
-        Ok(self.applied(of_users(vec![(user.id, None)]), records))
+        Ok(self.finish_change(affected_users(vec![(user.id, None)]), records))
     }
 
     pub(super) fn remove_user(&mut self, name: &str) -> Result<Arc<User>, AuthError> {
@@ -133,17 +139,17 @@ impl AuthState {
         Ok(user)
     }
 
-    fn user_change_password(&mut self, name: &str, password: &Option<PasswordHash>) -> Outcome {
+    fn user_change_password(&mut self, name: &str, password: &Option<PasswordHash>) -> ApplyResult {
         let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
         let mut changed = User::clone(user);
-        let revision = self.advance();
+        let revision = self.bump_revision();
         changed.password = password.clone();
         changed.epoch = revision;
         changed.credential = revision;
-        Ok(self.user_changed(changed))
+        Ok(self.store_changed_user(changed))
     }
 
-    fn user_grant_role(&mut self, name: &str, role: &str) -> Outcome {
+    fn user_grant_role(&mut self, name: &str, role: &str) -> ApplyResult {
         let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
         let role = match self.roles.get_key_value(role) {
             Some((role, _)) => Arc::clone(role),
@@ -159,11 +165,11 @@ impl AuthState {
         let mut roles = BTreeSet::clone(&user.roles);
         roles.insert(role);
         let changed = self.with_roles(user, Arc::new(roles));
-        self.advance();
-        Ok(self.user_changed_now(changed))
+        self.bump_revision();
+        Ok(self.store_user_with_new_epoch(changed))
     }
 
-    fn user_revoke_role(&mut self, name: &str, role: &str) -> Outcome {
+    fn user_revoke_role(&mut self, name: &str, role: &str) -> ApplyResult {
         if self.enabled && name == ROOT && role == ROOT {
             return Err(AuthError::InvalidManagement);
         }
@@ -173,11 +179,11 @@ impl AuthState {
             return Err(AuthError::RoleNotGranted);
         }
         let changed = self.with_roles(user, Arc::new(roles));
-        self.advance();
-        Ok(self.user_changed_now(changed))
+        self.bump_revision();
+        Ok(self.store_user_with_new_epoch(changed))
     }
 
-    fn role_add(&mut self, name: &str) -> Outcome {
+    fn role_add(&mut self, name: &str) -> ApplyResult {
         if name.is_empty() {
             return Err(AuthError::RoleNameEmpty);
         }
@@ -192,12 +198,12 @@ impl AuthState {
         let records = vec![record::put_role(name, &role)];
         self.size_bytes += size::of_role(&role);
         self.roles.insert_mut(Arc::from(name), role);
-        self.advance();
-        // The new role has no permissions yet. Only built-in ones can be held without a record.
-        Ok(self.applied(Affected::Nobody, records))
+        self.bump_revision();
+        // No caller is affected, because the new role has no permissions yet.
+        Ok(self.finish_change(Affected::Nobody, records))
     }
 
-    fn role_delete(&mut self, name: &str) -> Outcome {
+    fn role_delete(&mut self, name: &str) -> ApplyResult {
         if self.enabled && name == ROOT {
             return Err(AuthError::InvalidManagement);
         }
@@ -207,12 +213,13 @@ impl AuthState {
             .map(|(name, role)| (Arc::clone(name), Arc::clone(role)))
             .ok_or(AuthError::RoleNotFound)?;
         self.roles.remove_mut(&name);
-        let revision = self.advance();
+        let revision = self.bump_revision();
         self.size_bytes -= size::of_role(&role);
         let mut records = vec![record::drop_role(&name)];
-        self.unbind(&name, &mut records);
+        self.remove_role_from_bindings(&name, &mut records);
+        // Revoke the role from its users. The new epoch invalidates their tokens.
         let mut users = Vec::new();
-        for holder in self.holders(&name) {
+        for holder in self.users_with_role(&name) {
             let mut roles = BTreeSet::clone(&holder.roles);
             roles.remove(&name);
             let mut changed = self.with_roles(&holder, Arc::new(roles));
@@ -225,51 +232,51 @@ impl AuthState {
             users,
             roles: vec![name],
         };
-        Ok(self.applied(affected, records))
+        Ok(self.finish_change(affected, records))
     }
 
-    fn role_grant(&mut self, name: &str, permission: Option<&Permission>) -> Outcome {
+    fn role_grant(&mut self, name: &str, permission: Option<&Permission>) -> ApplyResult {
         let permission = permission.ok_or(AuthError::PermissionNotGiven)?;
         permission.check()?;
         let role = self.roles.get(name).ok_or(AuthError::RoleNotFound)?;
-        let same = role.kind_of(&permission.keys) == Some(permission.kind);
+        let is_unchanged = role.kind_of(&permission.keys) == Some(permission.kind);
         let changed = role.with(permission)?;
-        self.advance();
-        if same {
+        self.bump_revision();
+        if is_unchanged {
             // etcd increments the revision here, although nothing changes.
-            return Ok(self.applied(Affected::Nobody, Vec::new()));
+            return Ok(self.finish_change(Affected::Nobody, Vec::new()));
         }
-        Ok(self.role_changed(name, changed))
+        Ok(self.store_changed_role(name, changed))
     }
 
-    fn role_revoke(&mut self, name: &str, keys: &KeyRange) -> Outcome {
+    fn role_revoke(&mut self, name: &str, keys: &KeyRange) -> ApplyResult {
         let role = self.roles.get(name).ok_or(AuthError::RoleNotFound)?;
         let changed = role.without(keys).ok_or(AuthError::PermissionNotGranted)?;
-        self.advance();
-        Ok(self.role_changed(name, changed))
+        self.bump_revision();
+        Ok(self.store_changed_role(name, changed))
     }
 
-    fn user_set_limits(&mut self, name: &str, changes: &LimitChanges) -> Outcome {
+    fn user_set_limits(&mut self, name: &str, changes: &LimitChanges) -> ApplyResult {
         let user = self.users.get(name).ok_or(AuthError::UserNotFound)?;
         let mut changed = User::clone(user);
         changed.limits = user.limits.changed(changes)?;
-        self.advance();
+        self.bump_revision();
         Ok(Applied {
             affected: Affected::Nobody,
-            ..self.user_changed(changed)
+            ..self.store_changed_user(changed)
         })
     }
 
-    fn role_set_limits(&mut self, name: &str, changes: &LimitChanges) -> Outcome {
+    fn role_set_limits(&mut self, name: &str, changes: &LimitChanges) -> ApplyResult {
         if is_built_in(name) {
             return Err(AuthError::LimitOfBuiltInRole);
         }
         let role = self.roles.get(name).ok_or(AuthError::RoleNotFound)?;
         let changed = Role::clone(role).with_limits(role.limits().changed(changes)?);
-        self.advance();
+        self.bump_revision();
         Ok(Applied {
             affected: Affected::Nobody,
-            ..self.role_changed(name, changed)
+            ..self.store_changed_role(name, changed)
         })
     }
 
@@ -282,6 +289,7 @@ impl AuthState {
         let Some(user) = self.by_id.get(&id) else {
             return Applied::nothing();
         };
+        // The password was changed or removed after the login, so the new hash is of an old one.
         if user.credential != credential || user.password.is_none() {
             return Applied::nothing();
         }
@@ -294,13 +302,13 @@ impl AuthState {
         }
     }
 
-    pub(super) fn advance(&mut self) -> u64 {
+    pub(super) fn bump_revision(&mut self) -> u64 {
         self.revision += 1;
         self.revision
     }
 
     /// Creates the result of a change. The settings record, which has the revision, comes first.
-    pub(super) fn applied(&self, affected: Affected, others: Vec<RecordChange>) -> Applied {
+    pub(super) fn finish_change(&self, affected: Affected, others: Vec<RecordChange>) -> Applied {
         let mut records = Vec::with_capacity(1 + others.len());
         records.push(record::put_settings(self));
         records.extend(others);
@@ -308,20 +316,20 @@ impl AuthState {
     }
 
     /// Stores a user after a change that invalidates its older tokens.
-    fn user_changed_now(&mut self, mut user: User) -> Applied {
+    fn store_user_with_new_epoch(&mut self, mut user: User) -> Applied {
         user.epoch = self.revision;
-        self.user_changed(user)
+        self.store_changed_user(user)
     }
 
-    fn user_changed(&mut self, user: User) -> Applied {
+    fn store_changed_user(&mut self, user: User) -> Applied {
         let user = self.put_user(user);
         let records = vec![record::put_user(&user)];
-        self.applied(of_users(vec![(user.id, Some(user))]), records)
+        self.finish_change(affected_users(vec![(user.id, Some(user))]), records)
     }
 
     /// Stores a role with changed permissions. They apply to its holders at once; their tokens stay
     /// valid.
-    fn role_changed(&mut self, name: &str, role: Role) -> Applied {
+    fn store_changed_role(&mut self, name: &str, role: Role) -> Applied {
         let records = vec![record::put_role(name, &role)];
         let name = match self.roles.get_key_value(name) {
             Some((name, _)) => Arc::clone(name),
@@ -330,13 +338,14 @@ impl AuthState {
         self.size_bytes += size::of_role(&role);
         self.size_bytes -= self.role(&name).map_or(0, size::of_role);
         self.roles.insert_mut(Arc::clone(&name), Arc::new(role));
-        self.measure_issuers();
+        self.update_issuer_bytes();
         if *name == *ROOT {
             // A user with this role may do everything anyway, and external callers cannot have it.
-            return self.applied(Affected::Nobody, records);
+            return self.finish_change(Affected::Nobody, records);
         }
+        // Each user holds references to its roles' records, which must be replaced too.
         let mut users = Vec::new();
-        for holder in self.holders(&name) {
+        for holder in self.users_with_role(&name) {
             let changed = self.with_roles(&holder, Arc::clone(&holder.roles));
             let user = self.put_user(changed);
             users.push((user.id, Some(user)));
@@ -345,19 +354,19 @@ impl AuthState {
             users,
             roles: vec![name],
         };
-        self.applied(affected, records)
+        self.finish_change(affected, records)
     }
 
-    fn holders(&self, role: &str) -> Vec<Arc<User>> {
-        let holders = self.users.values().filter(|user| user.roles.contains(role));
-        holders.cloned().collect()
+    fn users_with_role(&self, role: &str) -> Vec<Arc<User>> {
+        let users_with_role = self.users.values().filter(|user| user.roles.contains(role));
+        users_with_role.cloned().collect()
     }
 
     /// Returns the user with these roles in their current state. Its grants are computed again when
     /// needed.
     pub(super) fn with_roles(&self, user: &User, roles: Arc<BTreeSet<Arc<str>>>) -> User {
         User {
-            held: self.held(&roles),
+            role_records: self.lookup_roles(&roles),
             roles,
             grants: OnceLock::new(),
             name: Arc::clone(&user.name),
@@ -366,8 +375,8 @@ impl AuthState {
         }
     }
 
-    /// The records of roles. Built-in ones are omitted: they need no record, and it has no effect.
-    pub(super) fn held(&self, roles: &BTreeSet<Arc<str>>) -> Arc<[Arc<Role>]> {
+    /// Looks up roles by name. Built-in roles are omitted, because their rights are fixed in code.
+    pub(super) fn lookup_roles(&self, roles: &BTreeSet<Arc<str>>) -> Arc<[Arc<Role>]> {
         roles
             .iter()
             .filter(|name| !is_built_in(name))
@@ -375,8 +384,11 @@ impl AuthState {
             .collect()
     }
 
+    /// Inserts or replaces a user in memory, and updates its effective limits and the state's size.
     pub(super) fn put_user(&mut self, mut user: User) -> Arc<User> {
-        user.effective_limits = user.limits.or_of_roles(user.held.iter().map(Arc::as_ref));
+        user.effective_limits = user
+            .limits
+            .with_role_defaults(user.role_records.iter().map(Arc::as_ref));
         let user = Arc::new(user);
         self.size_bytes += size::of_user(&user);
         self.size_bytes -= self.by_id.get(&user.id).map_or(0, |old| size::of_user(old));
@@ -387,7 +399,7 @@ impl AuthState {
     }
 }
 
-fn of_users(users: Vec<(UserId, Option<Arc<User>>)>) -> Affected {
+fn affected_users(users: Vec<(UserId, Option<Arc<User>>)>) -> Affected {
     Affected::Some {
         users,
         roles: Vec::new(),

@@ -1,4 +1,4 @@
-//! Applies many changes at once, in one pass over the users.
+//! Applies a batch of changes to roles, users and issuers atomically, in one pass over the users.
 
 use super::{AuthState, record, size};
 use crate::{
@@ -27,7 +27,7 @@ impl AuthState {
         }
     }
 
-    /// Works on a copy, so that an error leaves the state unchanged.
+    /// Applies all changes or none. Works on a copy, so that an error leaves the state unchanged.
     pub(super) fn apply_batch(&mut self, changes: &AccessChanges) -> Result<Applied, AuthError> {
         if changes.revision != self.revision {
             return Err(AuthError::StaleRevision {
@@ -43,9 +43,11 @@ impl AuthState {
             records.push(next.set_user(name, user.as_ref())?);
         }
         for (name, issuer) in &changes.issuers {
-            next.advance();
+            next.bump_revision();
             records.push(next.set_issuer(name, issuer.as_ref()));
         }
+        // Users outside the batch get the new records of their changed roles. If the batch deletes
+        // a role that such a user still has, it is refused.
         for user in self
             .users()
             .filter(|user| !changes.users.contains_key(&user.name))
@@ -60,20 +62,26 @@ impl AuthState {
             }
         }
         next.check_issuers()?;
-        next.measure_issuers();
-        self.check_successor(&next)?;
+        next.update_issuer_bytes();
+        self.validate_next_state(&next)?;
         *self = next;
-        Ok(self.applied(Affected::Everyone, records))
+        Ok(self.finish_change(Affected::Everyone, records))
     }
 
-    pub(super) fn check_successor(&self, next: &AuthState) -> Result<(), AuthError> {
+    /// Checks that `next` may replace this state: `root` keeps its role, no user is named like an
+    /// issuer's subject, and the limits hold.
+    pub(super) fn validate_next_state(&self, next: &AuthState) -> Result<(), AuthError> {
         let has_root = |state: &AuthState| state.user(ROOT).is_some_and(|user| user.is_root());
         if has_root(self) && !has_root(next) {
             Err(AuthError::LocksOut)
-        } else if next.users().any(|user| next.is_of_issuer(&user.name)) {
+        } else if next.users().any(|user| next.has_issuer_prefix(&user.name)) {
             Err(AuthError::NameOfIssuer)
         } else if next.users.size() > bounds::USERS {
             Err(AuthError::TooMany("users"))
+        } else if !self.can_revoke_new_user()
+            && next.users().any(|user| self.user(&user.name).is_none())
+        {
+            Err(AuthError::TooManyRevocations)
         } else if next.roles.size() > bounds::ROLES {
             Err(AuthError::TooMany("roles"))
         } else if next.size_bytes() > bounds::STATE_BYTES.max(self.size_bytes()) {
@@ -107,7 +115,7 @@ impl AuthState {
         } else if is_built_in(name) {
             return Err(AuthError::BuiltInRole);
         }
-        self.advance();
+        self.bump_revision();
         self.size_bytes -= self.role(name).map_or(0, size::of_role);
         let Some(role) = role else {
             self.roles.remove_mut(name);
@@ -123,7 +131,7 @@ impl AuthState {
         if name.is_empty() {
             return Err(AuthError::UserNameEmpty);
         }
-        let revision = self.advance();
+        let revision = self.bump_revision();
         let Some(spec) = spec else {
             self.remove_user(name)?;
             return Ok(record::drop_user(name));
@@ -135,6 +143,7 @@ impl AuthState {
             .unwrap_or_else(|| Arc::new(self.new_user(name, None)));
         let mut user = self.with_roles(&old, Arc::clone(&spec.roles));
         user.limits = spec.limits;
+        // A change of roles invalidates the user's tokens. A change of limits does not.
         if user.roles != old.roles {
             user.epoch = revision;
         }

@@ -29,8 +29,8 @@ pub struct ImportError {
 }
 
 impl AuthState {
-    /// A state with these roles and users, whose names must be distinct. It has the auth revision
-    /// `revision`, if that is possible for so many users.
+    /// Creates a state with these roles and users, whose names must be distinct. Its auth revision
+    /// is at least `revision`. It can be higher, because each role and user takes one revision.
     ///
     /// # Errors
     /// [`ImportError`] for the first one that is invalid or exceeds a limit.
@@ -40,25 +40,25 @@ impl AuthState {
         roles: Vec<(String, Vec<Permission>)>,
         users: Vec<ImportedUser>,
     ) -> Result<AuthState, ImportError> {
-        let failed = |kind, name: &str, source| ImportError {
+        let import_error = |kind, name: &str, source| ImportError {
             kind,
-            // A name can have 32 KiB.
+            // Truncate the name for the message: in etcd, it can have 32 KiB.
             name: name.chars().take(bounds::NAME_BYTES).collect(),
             source,
         };
         let mut state = AuthState::new();
         for (name, permissions) in roles {
             let added = state.import_role(&name, permissions);
-            added.map_err(|error| failed("role", &name, error))?;
+            added.map_err(|error| import_error("role", &name, error))?;
         }
         for user in users {
             let added = state.import_user(&user);
-            added.map_err(|error| failed("user", &user.name, error))?;
+            added.map_err(|error| import_error("user", &user.name, error))?;
         }
         match state.user(ROOT) {
-            None if is_enabled => return Err(failed("user", ROOT, AuthError::NoRootUser)),
+            None if is_enabled => return Err(import_error("user", ROOT, AuthError::NoRootUser)),
             Some(root) if is_enabled && !root.is_root() => {
-                return Err(failed("user", ROOT, AuthError::RootWithoutRootRole));
+                return Err(import_error("user", ROOT, AuthError::RootWithoutRootRole));
             }
             _ => state.enabled = is_enabled,
         }
@@ -94,7 +94,7 @@ impl AuthState {
             id: UserId(self.revision),
             name: user.name.as_str().into(),
             password: user.password.clone(),
-            held: self.held(&roles),
+            role_records: self.lookup_roles(&roles),
             roles: Arc::new(roles),
             epoch: self.revision,
             credential: self.revision,

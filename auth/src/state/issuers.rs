@@ -1,4 +1,7 @@
-//! The tenant's issuers, and the roles of their callers.
+//! The tenant's OpenID Connect issuers, and the roles of their callers.
+//!
+//! Such a caller has no user record. Instead, the issuer has *bindings*, each of which grants roles
+//! to one subject or group. A caller has the roles of its subject and of all its groups.
 
 use super::{AuthState, record, size};
 use crate::{
@@ -13,18 +16,22 @@ const MERGED_BYTES_PER_MICROSECOND: u64 = 4_096;
 /// Why a caller with a valid token has no roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BindingError {
-    /// Since the token was verified.
+    /// The issuer was changed or removed after the token was verified.
     #[error("its issuer was changed or removed")]
     IssuerChanged,
-    /// A public issuer gives a token to everybody, so that alone must grant nothing.
+    /// No binding matches. Any person can get a token from a public issuer, so a valid token alone
+    /// must grant nothing.
     #[error("neither its subject nor one of its groups has a role")]
     Unbound,
+    /// See [`crate::RevocationTarget::Subject`].
+    #[error("its subject is revoked")]
+    Revoked,
     /// See [`bounds::BOUND_ROLE_BYTES`].
     #[error("the roles of its subject and groups have more than about 2,000 permissions")]
     TooLarge,
 }
 
-type Roles<'a> = Result<Vec<(&'a str, &'a Role)>, BindingError>;
+type BoundRoles<'a> = Result<Vec<(&'a str, &'a Role)>, BindingError>;
 
 impl AuthState {
     /// All issuers, ordered by name.
@@ -35,12 +42,24 @@ impl AuthState {
     }
 
     /// Whether a name has the form `<issuer>:<subject>`, which no user may have.
-    pub fn is_of_issuer(&self, name: &str) -> bool {
+    pub fn has_issuer_prefix(&self, name: &str) -> bool {
         name.split_once(':')
             .is_some_and(|(issuer, _)| self.issuers.contains_key(issuer))
     }
 
-    /// The caller for whom the issuer of this name has signed a subject and groups.
+    /// Whether `issuer` may be stored under `name` without [`Issuer::requires_uid`]. That is only
+    /// permitted if the stored issuer lacks the requirement too, and nothing else changes. The
+    /// exemption keeps the issuers of 0.1.0 working.
+    pub fn is_exempt_from_uid(&self, name: &str, issuer: &Issuer) -> bool {
+        self.issuers.get(name).is_some_and(|(_, old)| {
+            !old.requires_uid
+                && old.verifies_like(issuer)
+                && old.subjects == issuer.subjects
+                && old.groups == issuer.groups
+        })
+    }
+
+    /// Creates the caller for a verified token of the issuer named `issuer`.
     ///
     /// # Errors
     /// [`BindingError`]
@@ -77,9 +96,10 @@ impl AuthState {
         (*epoch == caller.epoch).then_some((issuer, subject))
     }
 
-    /// How much longer than for a user a decision for this caller can take, in microseconds.
+    /// Estimates the extra time of one authorization of an OpenID Connect caller, whose roles must
+    /// be merged, in microseconds. 0 for other callers.
     pub fn decision_micros(&self, caller: &Caller) -> u64 {
-        let Caller::Oidc(caller) = caller else {
+        let Caller::Oidc(caller) = caller.principal() else {
             return 0;
         };
         let bytes = self
@@ -90,28 +110,33 @@ impl AuthState {
         bytes / MERGED_BYTES_PER_MICROSECOND + caller.groups.len() as u64
     }
 
-    pub(crate) fn bound_roles(&self, caller: &OidcCaller) -> Roles<'_> {
+    /// The roles that the issuer's bindings give to the caller's subject and groups now.
+    pub(crate) fn bound_roles(&self, caller: &OidcCaller) -> BoundRoles<'_> {
         let (issuer, subject) = self.issuer_of(caller).ok_or(BindingError::IssuerChanged)?;
-        let of_groups = caller
+        if self.is_subject_revoked(&issuer.url, subject) {
+            return Err(BindingError::Revoked);
+        }
+        let group_roles = caller
             .groups
             .iter()
             .filter_map(|group| issuer.groups.get(group));
-        self.roles_named(of_groups.chain(issuer.subjects.get(subject)).flatten())
+        self.roles_named(group_roles.chain(issuer.subjects.get(subject)).flatten())
     }
 
     /// The roles of some bindings, ordered by name.
     pub(crate) fn roles_named<'a>(
         &'a self,
         names: impl Iterator<Item = &'a Arc<str>>,
-    ) -> Roles<'a> {
-        static OF_DUTY: LazyLock<Role> = LazyLock::new(Role::default);
+    ) -> BoundRoles<'a> {
+        static EMPTY_ROLE: LazyLock<Role> = LazyLock::new(Role::default);
         let (mut roles, mut bytes) = (Vec::new(), 0);
         for name in names {
+            // The built-in role of a duty counts only by its name, and grants no keys.
             let role = self
                 .role(name)
                 .filter(|_| Duty::of_role(name).is_none())
-                .unwrap_or(&OF_DUTY);
-            // A repeated role counts again, which limits this loop.
+                .unwrap_or(&EMPTY_ROLE);
+            // Duplicate roles count too, so that the size limit also bounds this loop.
             bytes += size::of_role(role);
             if bytes > bounds::BOUND_ROLE_BYTES {
                 return Err(BindingError::TooLarge);
@@ -127,6 +152,7 @@ impl AuthState {
         }
     }
 
+    /// Validates all issuers: their number, their fields, distinct URLs, and the roles they grant.
     pub(super) fn check_issuers(&self) -> Result<(), AuthError> {
         if self.issuers.size() > bounds::ISSUERS {
             return Err(AuthError::TooMany("issuers"));
@@ -159,11 +185,12 @@ impl AuthState {
             self.issuers.remove_mut(name);
             return record::drop_issuer(name);
         };
-        let same = self
-            .issuers
-            .get(name)
-            .filter(|(_, old)| old.settings() == issuer.settings());
-        let epoch = same.map_or(self.revision, |(epoch, _)| *epoch);
+        // A new epoch ends the access of the issuer's connected callers until their tokens are
+        // verified again. Keep the old epoch if only bindings change.
+        let unchanged = self.issuers.get(name).filter(|(_, old)| {
+            old.verifies_like(issuer) && old.requires_uid == issuer.requires_uid
+        });
+        let epoch = unchanged.map_or(self.revision, |(epoch, _)| *epoch);
         self.issuers
             .insert_mut(Arc::clone(name), (epoch, Arc::clone(issuer)));
         let (key, value) = record::issuer(name, epoch, issuer);
@@ -171,7 +198,11 @@ impl AuthState {
     }
 
     /// Removes a role from all bindings, so that a later role of its name starts without holders.
-    pub(super) fn unbind(&mut self, role: &str, records: &mut Vec<RecordChange>) {
+    pub(super) fn remove_role_from_bindings(
+        &mut self,
+        role: &str,
+        records: &mut Vec<RecordChange>,
+    ) {
         for (name, (_, issuer)) in &self.issuers.clone() {
             if issuer.bindings().any(|(_, roles)| roles.contains(role)) {
                 let mut issuer = Issuer::clone(issuer);
@@ -185,6 +216,6 @@ impl AuthState {
                 records.push(self.set_issuer(name, Some(&Arc::new(issuer))));
             }
         }
-        self.measure_issuers();
+        self.update_issuer_bytes();
     }
 }

@@ -11,15 +11,16 @@ impl AuthState {
         match caller {
             _ if !self.is_enabled() => none,
             Caller::Server | Caller::Anonymous => none,
+            Caller::Certified(certified) => self.limits_of(&certified.principal),
             Caller::User { id, .. } => self
                 .user_by_id(*id)
                 .map_or(none, |user| user.effective_limits),
             Caller::Oidc(caller) => {
                 let roles = self.bound_roles(caller).unwrap_or_default();
-                none.or_of_roles(roles.into_iter().map(|(_, role)| role))
+                none.with_role_defaults(roles.into_iter().map(|(_, role)| role))
             }
             Caller::External { roles, .. } => {
-                none.or_of_roles(roles.iter().filter_map(|name| self.role(name)))
+                none.with_role_defaults(roles.iter().filter_map(|name| self.role(name)))
             }
         }
     }
@@ -27,7 +28,10 @@ impl AuthState {
 
 impl UserLimits {
     /// Fills each limit that is not set with the largest value of these roles.
-    pub(crate) fn or_of_roles<'a>(self, roles: impl Iterator<Item = &'a Role>) -> UserLimits {
+    pub(crate) fn with_role_defaults<'a>(
+        self,
+        roles: impl Iterator<Item = &'a Role>,
+    ) -> UserLimits {
         roles.map(Role::limits).fold(self, |all, role| UserLimits {
             weight: self.weight.or(all.weight.max(role.weight)),
             units_per_second: self

@@ -7,6 +7,7 @@ mod issuers;
 mod limits;
 mod record;
 mod replace;
+mod revocations;
 mod size;
 
 pub use import::{ImportError, ImportedUser};
@@ -14,29 +15,35 @@ pub use issuers::BindingError;
 pub use record::RecordError;
 
 use crate::role::Role;
-use crate::{Issuer, PLATFORM_ADMIN, TokenEpochs, User, UserId, is_built_in};
+use crate::{
+    Issuer, OidcCaller, PLATFORM_ADMIN, Revocation, RevocationId, TokenEpochs, User, UserId,
+    is_built_in,
+};
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use std::sync::Arc;
 
 /// One tenant's users and roles, and whether authentication is enabled. Two states that applied the
 /// same changes are equal.
 ///
-/// Clones share their maps: requests hold the old state while the log waits for a change.
+/// Cloning is cheap, because the maps are persistent. So requests can keep reading the old state
+/// while a change is applied to a clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthState {
     enabled: bool,
     revision: u64,
     /// The auth revision at which authentication was last disabled; 0 if never. Older tokens are
     /// invalid.
-    tokens_since: u64,
+    tokens_valid_since: u64,
     users: PersistentMap<Arc<str>, Arc<User>>,
     /// The same users by ID.
     by_id: PersistentMap<UserId, Arc<User>>,
     roles: PersistentMap<Arc<str>, Arc<Role>>,
-    /// With their epochs: see [`crate::OidcCaller::epoch`].
+    /// The issuers by name, each with its epoch (see [`crate::OidcCaller::epoch`]).
     issuers: PersistentMap<Arc<str>, (u64, Arc<Issuer>)>,
-    /// Of users and roles.
+    revocations: PersistentMap<RevocationId, Revocation>,
+    /// The estimated memory of users and roles.
     size_bytes: u64,
+    /// The estimated memory of the issuers.
     issuer_bytes: u64,
     records_writers: bool,
     /// See [`AuthState::of_platform`]. A property of the tenant, not part of the stored state.
@@ -55,11 +62,12 @@ impl AuthState {
         AuthState {
             enabled: false,
             revision: 1,
-            tokens_since: 0,
+            tokens_valid_since: 0,
             users: PersistentMap::new_sync(),
             by_id: PersistentMap::new_sync(),
             roles: PersistentMap::new_sync(),
             issuers: PersistentMap::new_sync(),
+            revocations: PersistentMap::new_sync(),
             size_bytes: 0,
             issuer_bytes: 0,
             records_writers: false,
@@ -100,12 +108,26 @@ impl AuthState {
         self.by_id.get(&id)
     }
 
+    /// Whether the owner of a lease ([`Caller::owner`](crate::Caller::owner)) exists and is not
+    /// revoked. True for owners that this state does not define, such as the external issuer's.
+    pub fn has_owner(&self, owner: &[u8]) -> bool {
+        match UserId::of_owner(owner) {
+            Some(id) => self.by_id.contains_key(&id),
+            None => OidcCaller::name_of_owner(owner).is_none_or(|name| {
+                let (issuer, subject) = name.split_once(':').unwrap_or_default();
+                self.issuers
+                    .get(issuer)
+                    .is_some_and(|(_, issuer)| !self.is_subject_revoked(&issuer.url, subject))
+            }),
+        }
+    }
+
     /// The epochs for a token that is issued to this user now. Disabling authentication invalidates
     /// all tokens, as in etcd, so epochs are never lower than that revision.
     pub fn epochs(&self, user: &User) -> TokenEpochs {
         TokenEpochs {
-            epoch: user.epoch.max(self.tokens_since),
-            credential: user.credential.max(self.tokens_since),
+            epoch: user.epoch.max(self.tokens_valid_since),
+            credential: user.credential.max(self.tokens_valid_since),
         }
     }
 

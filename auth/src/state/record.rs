@@ -9,12 +9,15 @@
 //!   roles (u16 count, then u16 length and name each, ascending).
 //! * role: permissions (u16 count, then each: kind (u8: 1 read, 2 write, 3 both), key and range end
 //!   (u32 length and bytes), ascending).
-//! * `i` and an issuer's name: epoch (u64), URL, audience and the two claims (u16 length and text each),
-//!   subjects and groups (u16 count, then name and roles each, ascending).
+//! * `i` and an issuer's name: epoch (u64), then the fields in `issuer_fields`.
+//! * `v`: see [`revocation`].
 //! * `w`, if rows name their writers: no fields.
 //!
 //! A user or role with limits has format 2. Its limits precede the other fields: u8 count, then
 //! number (u8) and value (u64) each, ascending.
+
+mod issuer_fields;
+pub(super) mod revocation;
 
 use super::AuthState;
 use crate::bounds;
@@ -26,6 +29,8 @@ use crate::{
 };
 use crate::{check_name, is_built_in};
 use bytes::{BufMut, Bytes};
+use holdfast_codec::{ByteReader, ByteWriter, FormatError};
+use issuer_fields::{decode_issuer, encode_issuer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
@@ -35,6 +40,7 @@ const SETTINGS: u8 = b's';
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
 const ISSUER: u8 = b'i';
+const REVOCATION: u8 = b'v';
 const WRITERS: u8 = b'w';
 
 /// The largest revision: the API sends revisions as signed numbers.
@@ -72,6 +78,17 @@ pub enum RecordError {
     Without(&'static str),
 }
 
+impl From<FormatError> for RecordError {
+    #[inline]
+    fn from(error: FormatError) -> Self {
+        match error {
+            FormatError::Truncated => Self::Truncated,
+            FormatError::Trailing => Self::Trailing,
+            FormatError::Invalid(field) => Self::Field(field),
+        }
+    }
+}
+
 impl AuthState {
     /// All records of this state, ordered by key. They equal the result of writing all earlier
     /// [`Applied::records`](crate::Applied::records).
@@ -93,6 +110,11 @@ impl AuthState {
             .chain(roles)
             .chain([settings])
             .chain(users)
+            .chain(
+                self.revocations
+                    .iter()
+                    .map(|(id, entry)| revocation::encode(*id, entry)),
+            )
             .chain(self.records_writers.then(writers))
     }
 
@@ -106,19 +128,20 @@ impl AuthState {
         AuthState::restore_within(records, u64::MAX)
     }
 
-    /// Stops at the record that takes the memory above `bytes_max`. A record can take 40 times its
-    /// length, so a check of the result would come too late.
+    /// Like [`AuthState::restore`], but fails as soon as the estimated memory exceeds `bytes_max`.
+    /// A decoded record can take 40 times its length, so a check of the result would come too late.
     pub(super) fn restore_within(
         records: impl Iterator<Item = (Bytes, Bytes)>,
         bytes_max: u64,
     ) -> Result<AuthState, RecordError> {
+        // `held_roles` counts the role names in users and bindings, for the memory estimate.
         let (mut settings, mut held_roles) = (None, 0);
         let (mut users, mut roles, mut issuers) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut state = AuthState::new();
         for (key, value) in records {
             let (&kind, name) = key.split_first().ok_or(RecordError::Kind)?;
-            let mut fields = Fields(&value);
+            let mut fields = &value[..];
             let limits = decode_head(kind, &mut fields)?;
             match kind {
                 SETTINGS if name.is_empty() => {
@@ -127,6 +150,13 @@ impl AuthState {
                     }
                 }
                 WRITERS if name.is_empty() => state.records_writers = true,
+                REVOCATION => {
+                    if state.revocations.size() >= bounds::REVOCATIONS + 2 * bounds::USERS {
+                        return Err(RecordError::TooMany("revocations"));
+                    }
+                    let (id, entry) = revocation::decode(name, &mut fields)?;
+                    state.revocations.insert_mut(id, entry);
+                }
                 USER => {
                     let name = decode_name(name)?;
                     let user = decode_user(Arc::clone(&name), limits, &mut fields)?;
@@ -140,7 +170,7 @@ impl AuthState {
                     insert_once(&mut roles, name, role, bounds::ROLES, "roles")?;
                 }
                 ISSUER => {
-                    let epoch = u64::from_le_bytes(fields.number()?);
+                    let epoch = fields.take_u64_le()?;
                     let (name, issuer) = (decode_name(name)?, (epoch, decode_issuer(&mut fields)?));
                     held_roles += issuer
                         .1
@@ -151,16 +181,17 @@ impl AuthState {
                 }
                 _ => return Err(RecordError::Kind),
             }
-            fields.end()?;
+            fields.check_end()?;
             if state.size_bytes + (held_roles * super::size::HELD_ROLE_BYTES) as u64 > bytes_max {
                 return Err(RecordError::TooMany("bytes"));
             }
         }
         state.roles = roles.into_iter().collect();
         state.issuers = issuers.into_iter().collect();
+        // Every change writes the settings, so only a new state lacks them.
         match settings {
             Some(settings) => {
-                (state.enabled, state.revision, state.tokens_since) = settings;
+                (state.enabled, state.revision, state.tokens_valid_since) = settings;
             }
             None if users.is_empty() && state.roles.is_empty() && state.issuers.is_empty() => {
                 return Ok(state);
@@ -170,10 +201,12 @@ impl AuthState {
         state
             .check_issuers()
             .map_err(|_| RecordError::Field("issuer"))?;
-        state.measure_issuers();
+        state.update_issuer_bytes();
         AuthState::with_users(state, users.into_values())
     }
 
+    /// Adds decoded users to a state that has its roles and settings, and checks that the records
+    /// are consistent with each other.
     fn with_users(
         mut state: AuthState,
         users: impl Iterator<Item = User>,
@@ -185,9 +218,9 @@ impl AuthState {
             if state.by_id.contains_key(&user.id) {
                 return Err(RecordError::Twice("user id"));
             }
-            user.held = state.held(&user.roles);
+            user.role_records = state.lookup_roles(&user.roles);
             let built_in = user.roles.iter().filter(|role| is_built_in(role));
-            if user.held.len() + built_in.count() != user.roles.len() {
+            if user.role_records.len() + built_in.count() != user.roles.len() {
                 return Err(RecordError::Without("a role that a user holds"));
             }
             state.put_user(user);
@@ -222,6 +255,7 @@ pub(super) fn put_settings(state: &AuthState) -> RecordChange {
     RecordChange::Put(key(SETTINGS, ""), encode_settings(state))
 }
 
+/// The record which says that rows name their writers.
 pub(super) fn writers() -> (Bytes, Bytes) {
     (key(WRITERS, ""), Bytes::from_static(&[FORMAT]))
 }
@@ -252,25 +286,22 @@ fn key(kind: u8, name: &str) -> Bytes {
 fn encode_settings(state: &AuthState) -> Bytes {
     let mut out = vec![FORMAT, u8::from(state.enabled)];
     out.put_u64_le(state.revision);
-    out.put_u64_le(state.tokens_since);
+    out.put_u64_le(state.tokens_valid_since);
     Bytes::from(out)
 }
 
-fn decode_settings(fields: &mut Fields<'_>) -> Result<(bool, u64, u64), RecordError> {
-    let enabled = match fields.number()? {
-        [0] => false,
-        [1] => true,
-        _ => return Err(RecordError::Field("switch")),
-    };
-    let revision = u64::from_le_bytes(fields.number()?);
+/// Returns whether authentication is enabled, the auth revision, and `tokens_valid_since`.
+fn decode_settings(fields: &mut &[u8]) -> Result<(bool, u64, u64), RecordError> {
+    let enabled = fields.take_bool("switch")?;
+    let revision = fields.take_u64_le()?;
     if !(1..=MAX_REVISION).contains(&revision) {
         return Err(RecordError::Field("revision"));
     }
-    let tokens_since = u64::from_le_bytes(fields.number()?);
-    if tokens_since > revision {
+    let tokens_valid_since = fields.take_u64_le()?;
+    if tokens_valid_since > revision {
         return Err(RecordError::Field("epoch"));
     }
-    Ok((enabled, revision, tokens_since))
+    Ok((enabled, revision, tokens_valid_since))
 }
 
 /// The format byte and the limits.
@@ -286,22 +317,23 @@ fn encode_head(limits: UserLimits) -> Vec<u8> {
     out
 }
 
-fn decode_head(kind: u8, fields: &mut Fields<'_>) -> Result<UserLimits, RecordError> {
-    match fields.number()? {
-        [FORMAT] => return Ok(UserLimits::default()),
-        [FORMAT_WITH_LIMITS] if matches!(kind, USER | ROLE) => {}
-        [format] => return Err(RecordError::Format(format)),
+/// The inverse of [`encode_head`], for a record of this kind.
+fn decode_head(kind: u8, fields: &mut &[u8]) -> Result<UserLimits, RecordError> {
+    match fields.take_u8()? {
+        FORMAT => return Ok(UserLimits::default()),
+        FORMAT_WITH_LIMITS if matches!(kind, USER | ROLE) => {}
+        format => return Err(RecordError::Format(format)),
     }
     let invalid = RecordError::Field("limit");
     let mut set = LimitChanges::new();
-    let [count] = fields.number()?;
+    let count = fields.take_u8()?;
     for _ in 0..count {
-        let [code] = fields.number()?;
+        let code = fields.take_u8()?;
         let limit = UserLimit::from_code(code).ok_or(invalid)?;
         if set.keys().any(|earlier| *earlier >= limit) {
             return Err(invalid);
         }
-        set.insert(limit, Some(u64::from_le_bytes(fields.number()?)));
+        set.insert(limit, Some(fields.take_u64_le()?));
     }
     if set.is_empty() {
         return Err(invalid);
@@ -315,7 +347,7 @@ fn encode_user(user: &User) -> Bytes {
         out.put_u64_le(number);
     }
     let password = user.password.as_ref().map_or("", PasswordHash::as_str);
-    short_text(password, &mut out);
+    out.put_blob_u16(password.as_bytes());
     encode_role_names(&user.roles, &mut out);
     Bytes::from(out)
 }
@@ -324,16 +356,17 @@ fn encode_user(user: &User) -> Bytes {
 fn decode_user(
     name: Arc<str>,
     limits: UserLimits,
-    fields: &mut Fields<'_>,
+    fields: &mut &[u8],
 ) -> Result<User, RecordError> {
-    let id = u64::from_le_bytes(fields.number()?);
-    let epoch = u64::from_le_bytes(fields.number()?);
-    let credential = u64::from_le_bytes(fields.number()?);
-    // The first change has revision 2.
+    let id = fields.take_u64_le()?;
+    let epoch = fields.take_u64_le()?;
+    let credential = fields.take_u64_le()?;
+    // All three are auth revisions: of the user's creation, its last password and its last change.
+    // The first change of a state has revision 2.
     if !(2 <= id && id <= credential && credential <= epoch) {
         return Err(RecordError::Field("epoch"));
     }
-    let password = match std::str::from_utf8(fields.short()?) {
+    let password = match std::str::from_utf8(fields.take_blob_u16()?) {
         Ok("") => None,
         Ok(text) => {
             Some(PasswordHash::parse(text).map_err(|_| RecordError::Field("password hash"))?)
@@ -350,7 +383,7 @@ fn decode_user(
         credential,
         limits,
         effective_limits: limits,
-        held: Arc::default(),
+        role_records: Arc::default(),
         grants: OnceLock::new(),
     })
 }
@@ -358,17 +391,19 @@ fn decode_user(
 fn encode_role_names(roles: &BTreeSet<Arc<str>>, out: &mut Vec<u8>) {
     // At most `bounds::ROLES_PER_USER`, which fits.
     out.put_u16_le(roles.len() as u16);
-    roles.iter().for_each(|role| short_text(role, out));
+    roles
+        .iter()
+        .for_each(|role| out.put_blob_u16(role.as_bytes()));
 }
 
-fn decode_role_names(fields: &mut Fields<'_>) -> Result<BTreeSet<Arc<str>>, RecordError> {
-    let count = usize::from(u16::from_le_bytes(fields.number()?));
+fn decode_role_names(fields: &mut &[u8]) -> Result<BTreeSet<Arc<str>>, RecordError> {
+    let count = usize::from(fields.take_u16_le()?);
     if count > bounds::ROLES_PER_USER {
         return Err(RecordError::TooMany("roles of a user"));
     }
     let mut roles = BTreeSet::new();
     for _ in 0..count {
-        let role = decode_name(fields.short()?)?;
+        let role = decode_name(fields.take_blob_u16()?)?;
         if roles.last().is_some_and(|last| *last >= role) {
             return Err(RecordError::Field("order of roles"));
         }
@@ -388,31 +423,6 @@ pub(super) fn drop_issuer(name: &str) -> RecordChange {
     RecordChange::Drop(key(ISSUER, name))
 }
 
-fn encode_issuer(issuer: &Issuer, out: &mut Vec<u8>) {
-    issuer
-        .settings()
-        .iter()
-        .for_each(|text| short_text(text, out));
-    encode_map(&issuer.subjects, out, encode_role_names);
-    encode_map(&issuer.groups, out, encode_role_names);
-}
-
-fn decode_issuer(fields: &mut Fields<'_>) -> Result<Arc<Issuer>, RecordError> {
-    let mut text = || {
-        let text = std::str::from_utf8(fields.short()?);
-        text.map(Arc::from)
-            .map_err(|_| RecordError::Field("issuer"))
-    };
-    Ok(Arc::new(Issuer {
-        url: text()?,
-        audience: text()?,
-        subject_claim: text()?,
-        groups_claim: text()?,
-        subjects: decode_map(fields, decode_role_names)?,
-        groups: decode_map(fields, decode_role_names)?,
-    }))
-}
-
 fn encode_map<T>(
     map: &BTreeMap<Arc<str>, T>,
     out: &mut Vec<u8>,
@@ -421,18 +431,18 @@ fn encode_map<T>(
     // At most twice `bounds::USERS`, if a batch replaces all of them.
     out.put_u16_le(map.len() as u16);
     for (name, value) in map {
-        short_text(name, out);
+        out.put_blob_u16(name.as_bytes());
         encode(value, out);
     }
 }
 
 fn decode_map<T>(
-    fields: &mut Fields<'_>,
-    decode: impl Fn(&mut Fields<'_>) -> Result<T, RecordError>,
+    fields: &mut &[u8],
+    decode: impl Fn(&mut &[u8]) -> Result<T, RecordError>,
 ) -> Result<BTreeMap<Arc<str>, T>, RecordError> {
     let mut map = BTreeMap::new();
-    for _ in 0..u16::from_le_bytes(fields.number()?) {
-        let name = decode_name(fields.short()?)?;
+    for _ in 0..fields.take_u16_le()? {
+        let name = decode_name(fields.take_blob_u16()?)?;
         if map.last_key_value().is_some_and(|(last, _)| *last >= name) {
             return Err(RecordError::Field("order of names"));
         }
@@ -442,8 +452,9 @@ fn decode_map<T>(
 }
 
 impl AccessChanges {
-    /// Encodes changes that some state accepts: revision (u64), roles, users and issuers. Each list has a
-    /// u16 count, then names with 0 for a deletion, or 1 and the declared fields as in a record.
+    /// Encodes changes that some state accepts: revision (u64), roles, users and issuers. Each list
+    /// has a u16 count, then names with 0 for a deletion, or 1 and the declared fields as in a
+    /// record.
     pub fn encode(&self) -> Vec<u8> {
         fn list<T>(
             map: &BTreeMap<Arc<str>, Option<T>>,
@@ -473,20 +484,19 @@ impl AccessChanges {
     ///
     /// # Errors
     /// [`RecordError`] for any other bytes.
-    pub fn decode(bytes: &[u8]) -> Result<AccessChanges, RecordError> {
+    pub fn decode(mut bytes: &[u8]) -> Result<AccessChanges, RecordError> {
         fn list<T>(
-            fields: &mut Fields<'_>,
-            decode: fn(&mut Fields<'_>) -> Result<T, RecordError>,
+            fields: &mut &[u8],
+            decode: fn(&mut &[u8]) -> Result<T, RecordError>,
         ) -> Result<BTreeMap<Arc<str>, Option<T>>, RecordError> {
-            decode_map(fields, |fields| match fields.number()? {
-                [0] => Ok(None),
-                [1] => decode(fields).map(Some),
-                _ => Err(RecordError::Field("flag")),
+            decode_map(fields, |fields| {
+                let is_present = fields.take_bool("flag")?;
+                is_present.then(|| decode(fields)).transpose()
             })
         }
-        let fields = &mut Fields(bytes);
+        let fields = &mut bytes;
         let changes = AccessChanges {
-            revision: u64::from_le_bytes(fields.number()?),
+            revision: fields.take_u64_le()?,
             roles: list(fields, |fields| {
                 let limits = decode_head(ROLE, fields)?;
                 Ok(Arc::new(decode_role(fields)?.with_limits(limits)))
@@ -499,7 +509,8 @@ impl AccessChanges {
             })?,
             issuers: list(fields, decode_issuer)?,
         };
-        fields.end().map(|()| changes)
+        fields.check_end()?;
+        Ok(changes)
     }
 }
 
@@ -516,28 +527,27 @@ fn encode_role(role: &Role) -> Bytes {
         let (key, end) = permission.keys.to_pair();
         for part in [key, end] {
             // At most `bounds::KEY_BYTES_PER_ROLE`, which fits.
-            out.put_u32_le(part.len() as u32);
-            out.extend_from_slice(&part);
+            out.put_blob_u32(&part);
         }
     }
     Bytes::from(out)
 }
 
-fn decode_role(fields: &mut Fields<'_>) -> Result<Role, RecordError> {
-    let count = usize::from(u16::from_le_bytes(fields.number()?));
+fn decode_role(fields: &mut &[u8]) -> Result<Role, RecordError> {
+    let count = usize::from(fields.take_u16_le()?);
     if count > bounds::PERMISSIONS_PER_ROLE {
         return Err(RecordError::TooMany("permissions in a role"));
     }
     let mut permissions = Vec::new();
     let mut last = None;
     for _ in 0..count {
-        let kind = match fields.number()? {
-            [1] => PermissionKind::Read,
-            [2] => PermissionKind::Write,
-            [3] => PermissionKind::ReadWrite,
+        let kind = match fields.take_u8()? {
+            1 => PermissionKind::Read,
+            2 => PermissionKind::Write,
+            3 => PermissionKind::ReadWrite,
             _ => return Err(RecordError::Field("kind of permission")),
         };
-        let pair = (fields.long()?, fields.long()?);
+        let pair = (fields.take_blob_u32()?, fields.take_blob_u32()?);
         if last.replace(pair).is_some_and(|last| last >= pair) {
             return Err(RecordError::Field("order of permissions"));
         }
@@ -556,48 +566,4 @@ fn decode_name(bytes: &[u8]) -> Result<Arc<str>, RecordError> {
         return Err(RecordError::Name);
     }
     Ok(Arc::from(name))
-}
-
-/// Appends a name or password hash. Both are limited to far less than 64 KiB.
-fn short_text(text: &str, out: &mut Vec<u8>) {
-    out.put_u16_le(text.len() as u16);
-    out.extend_from_slice(text.as_bytes());
-}
-
-/// Reads the fields of a record's value in order.
-struct Fields<'a>(&'a [u8]);
-
-impl<'a> Fields<'a> {
-    fn number<const N: usize>(&mut self) -> Result<[u8; N], RecordError> {
-        let (number, rest) = self.0.split_first_chunk().ok_or(RecordError::Truncated)?;
-        self.0 = rest;
-        Ok(*number)
-    }
-
-    fn bytes(&mut self, length: usize) -> Result<&'a [u8], RecordError> {
-        let (bytes, rest) = self
-            .0
-            .split_at_checked(length)
-            .ok_or(RecordError::Truncated)?;
-        self.0 = rest;
-        Ok(bytes)
-    }
-
-    fn short(&mut self) -> Result<&'a [u8], RecordError> {
-        let length = u16::from_le_bytes(self.number()?);
-        self.bytes(usize::from(length))
-    }
-
-    fn long(&mut self) -> Result<&'a [u8], RecordError> {
-        let length = u32::from_le_bytes(self.number()?);
-        self.bytes(length as usize)
-    }
-
-    fn end(&self) -> Result<(), RecordError> {
-        if self.0.is_empty() {
-            Ok(())
-        } else {
-            Err(RecordError::Trailing)
-        }
-    }
 }

@@ -52,7 +52,7 @@ pub enum AlgorithmError {
 
 /// The type of an algorithm's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Family {
+pub(super) enum KeyFamily {
     Ed25519,
     Ec,
     Rsa,
@@ -108,20 +108,20 @@ impl Algorithm {
 
     /// Whether the same secret signs and verifies.
     pub fn is_symmetric(self) -> bool {
-        self.family() == Family::Hmac
+        self.family() == KeyFamily::Hmac
     }
 
-    pub(super) fn family(self) -> Family {
+    pub(super) fn family(self) -> KeyFamily {
         match self {
-            Algorithm::EdDsa => Family::Ed25519,
-            Algorithm::Es256 | Algorithm::Es384 => Family::Ec,
+            Algorithm::EdDsa => KeyFamily::Ed25519,
+            Algorithm::Es256 | Algorithm::Es384 => KeyFamily::Ec,
             Algorithm::Rs256
             | Algorithm::Rs384
             | Algorithm::Rs512
             | Algorithm::Ps256
             | Algorithm::Ps384
-            | Algorithm::Ps512 => Family::Rsa,
-            Algorithm::Hs256 | Algorithm::Hs384 | Algorithm::Hs512 => Family::Hmac,
+            | Algorithm::Ps512 => KeyFamily::Rsa,
+            Algorithm::Hs256 | Algorithm::Hs384 | Algorithm::Hs512 => KeyFamily::Hmac,
         }
     }
 
@@ -136,7 +136,7 @@ impl Algorithm {
         }
     }
 
-    pub(super) fn library(self) -> jsonwebtoken::Algorithm {
+    pub(super) fn to_jsonwebtoken(self) -> jsonwebtoken::Algorithm {
         match self {
             Algorithm::EdDsa => jsonwebtoken::Algorithm::EdDSA,
             Algorithm::Es256 => jsonwebtoken::Algorithm::ES256,

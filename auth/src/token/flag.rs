@@ -76,13 +76,13 @@ pub enum FlagError {
 
 /// Parses the value. Opens no file.
 ///
-/// `duration` parses a duration in Go's format; the configuration provides that function.
+/// `parse_duration` parses a duration in Go's format; the configuration provides that function.
 ///
 /// # Errors
 /// [`FlagError`] for any invalid text. Never panics.
 pub fn parse_auth_token_flag(
     text: &str,
-    duration: impl Fn(&str) -> Option<Duration>,
+    parse_duration: impl Fn(&str) -> Option<Duration>,
 ) -> Result<TokenOptions, FlagError> {
     if text.len() > MAX_BYTES {
         return Err(FlagError::TooLong);
@@ -95,19 +95,19 @@ pub fn parse_auth_token_flag(
         ("", None) => Ok(TokenOptions::None),
         ("simple", None) => Ok(TokenOptions::Simple),
         ("simple", Some(_)) => Err(FlagError::SimpleOptions),
-        ("jwt", options) => parse_jwt(options.ok_or(FlagError::NoMethod)?, duration),
+        ("jwt", options) => parse_jwt(options.ok_or(FlagError::NoMethod)?, parse_duration),
         _ => Err(FlagError::Type),
     }
 }
 
 fn parse_jwt(
     options: &str,
-    duration: impl Fn(&str) -> Option<Duration>,
+    parse_duration: impl Fn(&str) -> Option<Duration>,
 ) -> Result<TokenOptions, FlagError> {
     let (mut method, mut pub_key, mut priv_key, mut ttl) = (None, None, None, None);
     for option in options.split(',') {
         let (name, value) = option.split_once('=').ok_or(FlagError::Option)?;
-        let (name, place) = match name {
+        let (name, slot) = match name {
             "sign-method" => ("sign-method", &mut method),
             "pub-key" => ("pub-key", &mut pub_key),
             "priv-key" => ("priv-key", &mut priv_key),
@@ -117,7 +117,7 @@ fn parse_jwt(
         if value.is_empty() {
             return Err(FlagError::NoValue(name));
         }
-        if place.replace(value).is_some() {
+        if slot.replace(value).is_some() {
             return Err(FlagError::Twice(name));
         }
     }
@@ -129,7 +129,7 @@ fn parse_jwt(
         _ => {}
     }
     let ttl = match ttl {
-        Some(text) => duration(text).ok_or(FlagError::Ttl)?,
+        Some(text) => parse_duration(text).ok_or(FlagError::Ttl)?,
         None => DEFAULT_TTL,
     };
     let whole_seconds = ttl.subsec_nanos() == 0;

@@ -1,11 +1,9 @@
 //! External issuers: identity providers whose tokens are verified here but never issued.
 
-use super::{TokenError, Verified, jwks::KeySet, object::Object};
+use super::{TokenError, Verified, jwks::KeySet, object::JsonObject};
 use crate::{ROOT, bounds};
 use serde_json::Value;
-
-/// Maximum roles in a token.
-const MAX_ROLES: usize = 64;
+use std::collections::BTreeSet;
 
 /// Maximum audiences in a token.
 const MAX_AUDIENCES: usize = 64;
@@ -57,16 +55,16 @@ impl ExternalIssuer {
     /// Determines the caller from claims whose signature, audience and times have been checked.
     pub(super) fn identify(
         &self,
-        claims: &Object,
+        claims: &JsonObject,
         expires_at: u64,
     ) -> Result<Verified, TokenError> {
         let audiences = claims.get("aud").and_then(Value::as_array);
         if audiences.is_some_and(|all| all.len() > MAX_AUDIENCES) {
             return Err(TokenError::Audience);
         }
-        let user = claims.get(&self.user_claim).and_then(Value::as_str);
+        let user = claims.claim(&self.user_claim).and_then(Value::as_str);
         let user = user
-            .filter(|name| is_name(name))
+            .filter(|name| is_valid_name(name))
             .ok_or(TokenError::Claim("of the user"))?;
         if user == ROOT {
             return Err(TokenError::ExternalRoot);
@@ -74,7 +72,7 @@ impl ExternalIssuer {
         let roles = self
             .roles_claim
             .as_ref()
-            .and_then(|claim| claims.get(claim))
+            .and_then(|claim| claims.claim(claim))
             // Some issuers send `null` for a missing claim.
             .filter(|roles| !roles.is_null());
         Ok(Verified::External {
@@ -95,19 +93,16 @@ fn read_roles(claim: &Value) -> Result<Vec<String>, TokenError> {
         }
         _ => return Err(REFUSED),
     };
-    if names.len() > MAX_ROLES || !names.iter().all(|name| is_name(name)) {
+    if names.len() > bounds::ROLES_PER_USER || !names.iter().all(|name| is_valid_name(name)) {
         return Err(REFUSED);
     }
-    let mut roles: Vec<String> = Vec::new();
-    for name in names {
-        if name != ROOT && roles.iter().all(|role| role != name) {
-            roles.push(name.to_owned());
-        }
-    }
-    Ok(roles)
+    // Drop duplicates, and `root` by treating it as seen already.
+    let mut seen = BTreeSet::from([ROOT]);
+    let roles = names.into_iter().filter(|name| seen.insert(*name));
+    Ok(roles.map(str::to_owned).collect())
 }
 
 /// Whether this is a valid user or role name.
-pub(super) fn is_name(name: &str) -> bool {
+pub(super) fn is_valid_name(name: &str) -> bool {
     (1..=bounds::NAME_BYTES).contains(&name.len()) && !name.chars().any(char::is_control)
 }

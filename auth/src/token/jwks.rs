@@ -1,208 +1,263 @@
-//! Key sets of external issuers (RFC 7517): files with public keys.
+//! Key sets of issuers (RFC 7517).
 //!
-//! Each key is bound to one algorithm. Keys that cannot verify tokens here are skipped and
-//! reported: encryption keys, and unsupported key types or algorithms. The whole file is refused if
-//! it contains a secret, a private key, a weak or damaged key, or a key without a usable ID. The
-//! operator then sees the problem at once, not at the first failed login.
+//! Each key is bound to one algorithm. Entries that cannot verify tokens here are skipped and
+//! reported (section 5). Refusing the whole set would keep the previous one in use, with the keys
+//! that the issuer has withdrawn.
 
-use super::{Algorithm, KeyError, algorithm::Family, key::Key};
+use super::{
+    Algorithm, KeyError, KeyIdentity, TokenError, algorithm::KeyFamily, key::Key,
+    parsed::ParsedToken,
+};
 use jsonwebtoken::{
     DecodingKey, DecodingKeyKind,
-    jwk::{AlgorithmParameters, Jwk, JwkSet, KeyOperations, PublicKeyUse},
+    jwk::{AlgorithmParameters, Jwk, KeyOperations, PublicKeyUse},
 };
-use serde::{Deserialize, de::IgnoredAny};
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use serde::Deserialize;
+use serde_json::Value;
+use std::fmt;
 
-/// Maximum size of a file in bytes.
+/// Maximum size of a set in bytes.
 pub const MAX_BYTES: usize = 256 * 1024;
 
-/// Maximum keys in a file, including skipped ones.
+/// Maximum usable keys of a set, and maximum skipped entries that are reported.
 pub const MAX_KEYS: usize = 64;
 
 /// Maximum length of a key ID in bytes.
 const MAX_KEY_ID_BYTES: usize = 256;
 
-/// The keys of one issuer.
-#[derive(Clone)]
+/// Maximum signature checks for a token whose `kid` is missing or ambiguous. Any client can cause
+/// them. A rotation needs three: the previous, the present and the next key.
+const MAX_TRIED_KEYS: usize = 4;
+
+/// The usable keys of one issuer.
+#[derive(Clone, Default)]
 pub struct KeySet {
-    keys: BTreeMap<Arc<str>, Key>,
+    keys: Vec<Key>,
     ignored: Vec<Ignored>,
 }
 
-/// A key that was skipped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An entry that was skipped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("key {index}: {reason}")]
 pub struct Ignored {
-    /// Index in the file, starting at 0.
+    /// Index in the set, starting at 0.
     pub index: usize,
     /// The reason.
-    pub reason: &'static str,
+    pub reason: EntryError,
 }
 
-/// Why a file was refused. Keys are identified by their index in the file, starting at 0. Contains
-/// no key material.
+/// Why an entry is unusable. Contains no key material.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EntryError {
+    /// With a private or symmetric key, any reader of the set could issue tokens.
+    #[error(
+        "it is private or symmetric, and must be considered compromised: replace it, and list only public keys"
+    )]
+    Secret,
+    /// Not a key as in RFC 7517.
+    #[error("it is not a JSON web key")]
+    Malformed,
+    /// It has another purpose, type or algorithm.
+    #[error("{0}")]
+    Unsupported(&'static str),
+    /// Its `kid` is too long.
+    #[error("its kid has more than {MAX_KEY_ID_BYTES} bytes")]
+    KeyId,
+    /// Its type does not match its `alg`.
+    #[error("it is not of the kind that its alg needs")]
+    Algorithm,
+    /// It is damaged or weak.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// See [`MAX_KEYS`].
+    #[error("only the first {MAX_KEYS} usable keys count")]
+    TooMany,
+}
+
+/// Why a whole set was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwksError {
     /// Larger than [`MAX_BYTES`].
     #[error("the key set is longer than 256 KiB")]
     TooLong,
     /// Not JSON, or not a key set as in RFC 7517.
-    #[error("the file is not a JSON key set (an object with a list \"keys\")")]
+    #[error("expected a JSON key set (an object with a list \"keys\")")]
     Malformed,
-    /// More than [`MAX_KEYS`] keys.
+    /// More than [`MAX_KEYS`] entries.
     #[error("the key set has more than 64 keys")]
     TooManyKeys,
-    /// A symmetric key: with it, any verifier could also issue tokens.
-    #[error("key {0} is symmetric; an issuer's key set has public keys only")]
-    Symmetric(usize),
-    /// A private key.
-    #[error(
-        "key {0} includes its private key, which must be considered compromised: replace the key, and leave only public keys in the file"
-    )]
-    Private(usize),
-    /// A key without a usable `kid`, which no token could refer to.
-    #[error("key {0} has no kid, or one of more than 256 bytes")]
-    KeyId(usize),
-    /// Two keys have the same `kid`.
-    #[error("key {0} has the kid of an earlier one")]
-    DuplicateKeyId(usize),
-    /// The key's type does not match its `alg`.
-    #[error("key {0} is not of the kind that its alg needs")]
-    Algorithm(usize),
-    /// A damaged or weak key.
-    #[error("key {0}: {1}")]
-    Key(usize, KeyError),
-    /// No key can verify tokens.
+    /// An entry is a secret key, or no entry is usable. Has the first such entry.
+    #[error(transparent)]
+    Entry(Ignored),
+    /// It has no entries.
     #[error("the key set has no key to verify tokens with")]
     Empty,
 }
 
-/// Parses a key set.
+/// Parses a key set that an administrator supplies. This is stricter than [`parse_update`], because
+/// the administrator can correct the set at once.
 ///
 /// # Errors
-/// [`JwksError`] for any invalid input. Never panics.
+/// As for [`parse_update`]. Also if the set has a secret, too many entries, or no usable key.
 pub fn parse(bytes: &[u8]) -> Result<KeySet, JwksError> {
+    let entries = entries(bytes)?;
+    if entries.len() > MAX_KEYS {
+        return Err(JwksError::TooManyKeys);
+    }
+    let set = KeySet::of(&entries);
+    match set
+        .ignored
+        .iter()
+        .find(|entry| set.is_empty() || entry.reason == EntryError::Secret)
+    {
+        Some(entry) => Err(JwksError::Entry(*entry)),
+        None if set.is_empty() => Err(JwksError::Empty),
+        None => Ok(set),
+    }
+}
+
+/// Parses a key set that replaces the keys in use. Unusable entries are skipped, so the result may
+/// be empty.
+///
+/// # Errors
+/// [`JwksError::TooLong`], [`JwksError::Malformed`].
+pub fn parse_update(bytes: &[u8]) -> Result<KeySet, JwksError> {
+    Ok(KeySet::of(&entries(bytes)?))
+}
+
+fn entries(bytes: &[u8]) -> Result<Vec<Value>, JwksError> {
+    #[derive(Deserialize)]
+    struct File {
+        keys: Value,
+    }
     if bytes.len() > MAX_BYTES {
         return Err(JwksError::TooLong);
     }
-    let file: File = serde_json::from_slice(bytes).map_err(|_| JwksError::Malformed)?;
-    if file.keys.len() > MAX_KEYS {
-        return Err(JwksError::TooManyKeys);
+    match serde_json::from_slice(bytes).map(|file: File| file.keys) {
+        Ok(Value::Array(entries)) => Ok(entries),
+        // Go writes an empty list this way.
+        Ok(Value::Null) => Ok(Vec::new()),
+        _ => Err(JwksError::Malformed),
     }
-    let parsed: JwkSet = serde_json::from_slice(bytes).map_err(|_| JwksError::Malformed)?;
-    let mut set = KeySet {
-        keys: BTreeMap::new(),
-        ignored: Vec::new(),
-    };
-    for (index, (kind, jwk)) in file.keys.iter().zip(&parsed.keys).enumerate() {
-        match kind.read(jwk, index)? {
-            Ok(key) => {
-                if set.keys.insert(key.id().clone(), key).is_some() {
-                    return Err(JwksError::DuplicateKeyId(index));
-                }
-            }
-            Err(reason) => set.ignored.push(Ignored { index, reason }),
-        }
-    }
-    if set.keys.is_empty() {
-        return Err(JwksError::Empty);
-    }
-    Ok(set)
 }
 
 impl KeySet {
-    /// Number of usable keys, at least one.
-    #[allow(clippy::len_without_is_empty, reason = "an empty set cannot be made")]
+    fn of(entries: &[Value]) -> KeySet {
+        let mut set = KeySet::default();
+        for (index, entry) in entries.iter().enumerate() {
+            let key = match set.len() {
+                MAX_KEYS => Err(EntryError::TooMany),
+                _ => read_entry(entry),
+            };
+            match key {
+                Ok(key) if !set.contains(&key.identity()) => set.keys.push(key),
+                Err(reason) if set.ignored.len() < MAX_KEYS => {
+                    set.ignored.push(Ignored { index, reason })
+                }
+                _ => {}
+            }
+        }
+        set
+    }
+
+    /// Number of usable keys.
     pub fn len(&self) -> usize {
         self.keys.len()
     }
 
-    /// Keys that were skipped, for the server's log.
+    /// Whether no key is usable.
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Entries that were skipped, for the server's log.
     pub fn ignored(&self) -> &[Ignored] {
         &self.ignored
     }
 
-    /// The IDs of the usable keys.
-    pub fn ids(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.keys.keys()
+    /// The usable keys.
+    pub fn identities(&self) -> impl Iterator<Item = KeyIdentity> {
+        self.keys.iter().map(Key::identity)
     }
 
-    /// Whether both sets have one key under this ID.
-    pub fn shares(&self, other: &KeySet, id: &str) -> bool {
-        self.find(id)
-            .zip(other.find(id))
-            .is_some_and(|(own, other)| own.is_same(other))
+    pub(super) fn contains(&self, key: &KeyIdentity) -> bool {
+        self.identities().any(|identity| identity == *key)
     }
 
-    pub(super) fn find(&self, id: &str) -> Option<&Key> {
-        self.keys.get(id)
+    /// Checks a token's signature and audience, and returns the key that has signed it.
+    pub(super) fn check(
+        &self,
+        parsed: &ParsedToken<'_>,
+        audience: &str,
+    ) -> Result<KeyIdentity, TokenError> {
+        let id = parsed.key_id();
+        let candidates = self
+            .keys
+            .iter()
+            .filter(|key| id.is_none_or(|id| **key.id() == *id));
+        let mut refusal = TokenError::UnknownKey;
+        for key in candidates.take(MAX_TRIED_KEYS) {
+            match key.check(parsed, audience) {
+                Err(error @ (TokenError::Signature | TokenError::Algorithm)) => refusal = error,
+                checked => return checked.map(|()| key.identity()),
+            }
+        }
+        // Without a `kid`, a wrong signature only shows that none of the tried keys has signed.
+        Err(id.map_or(TokenError::UnknownKey, |_| refusal))
     }
 }
 
 impl fmt::Debug for KeySet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.keys.keys()).finish()
+        f.debug_set()
+            .entries(self.keys.iter().map(Key::id))
+            .finish()
     }
 }
 
-#[derive(Deserialize)]
-struct File {
-    keys: Vec<KeyKind>,
-}
-
-/// What [`Jwk`] does not show. It drops private parts silently, and takes a damaged key for one of
-/// an unknown type.
-#[derive(Deserialize)]
-struct KeyKind {
-    kty: String,
-    crv: Option<String>,
-    /// The private key, for any key type.
-    d: Option<IgnoredAny>,
-    /// A symmetric key.
-    k: Option<IgnoredAny>,
-}
-
-impl KeyKind {
-    /// Returns the key, or the reason why it is skipped.
-    fn read(&self, jwk: &Jwk, index: usize) -> Result<Result<Key, &'static str>, JwksError> {
-        if self.kty == "oct" || self.k.is_some() {
-            return Err(JwksError::Symmetric(index));
-        }
-        if self.d.is_some() {
-            return Err(JwksError::Private(index));
-        }
-        let purpose = jwk.common.public_key_use.as_ref();
-        if purpose.is_some_and(|purpose| *purpose != PublicKeyUse::Signature) {
-            return Ok(Err("its use is not sig"));
-        }
-        let operations = jwk.common.key_operations.as_ref();
-        if operations.is_some_and(|all| !all.contains(&KeyOperations::Verify)) {
-            return Ok(Err("verify is not among its key_ops"));
-        }
-        let natural = match (self.kty.as_str(), self.crv.as_deref()) {
-            ("RSA", _) => Algorithm::Rs256,
-            ("EC", Some("P-256")) => Algorithm::Es256,
-            ("EC", Some("P-384")) => Algorithm::Es384,
-            ("OKP", Some("Ed25519")) => Algorithm::EdDsa,
-            _ => return Ok(Err("keys of its kty and crv are not supported")),
-        };
-        let name = jwk.common.key_algorithm.map(|name| name.to_string());
-        let algorithm = match name.as_deref().map(Algorithm::from_name) {
-            None => natural,
-            Some(Err(_)) => return Ok(Err("its alg is not supported")),
-            Some(Ok(named)) if named == natural => named,
-            // Only RSA keys can be used with several algorithms.
-            Some(Ok(named)) if natural.family() == Family::Rsa && named.family() == Family::Rsa => {
-                named
-            }
-            Some(Ok(_)) => return Err(JwksError::Algorithm(index)),
-        };
-        let id = jwk.common.key_id.as_deref();
-        let id = id
-            .filter(|id| (1..=MAX_KEY_ID_BYTES).contains(&id.len()))
-            .ok_or(JwksError::KeyId(index))?;
-        let key = public_key(jwk, algorithm, id);
-        key.map(Ok).map_err(|error| JwksError::Key(index, error))
+/// Converts one entry of a key set into a key that is bound to one algorithm.
+fn read_entry(entry: &Value) -> Result<Key, EntryError> {
+    // `Jwk` drops private parts silently, and takes a damaged key for one of an unknown type.
+    if entry["kty"] == "oct" || !entry["k"].is_null() || !entry["d"].is_null() {
+        return Err(EntryError::Secret);
     }
+    let kind = entry["kty"].as_str().ok_or(EntryError::Malformed)?;
+    let jwk = Jwk::deserialize(entry).map_err(|_| EntryError::Malformed)?;
+    let unsupported = |reason| Err(EntryError::Unsupported(reason));
+    let purpose = jwk.common.public_key_use.as_ref();
+    if purpose.is_some_and(|purpose| *purpose != PublicKeyUse::Signature) {
+        return unsupported("its use is not sig");
+    }
+    let operations = jwk.common.key_operations.as_ref();
+    if operations.is_some_and(|all| !all.contains(&KeyOperations::Verify)) {
+        return unsupported("verify is not among its key_ops");
+    }
+    // The key's type implies an algorithm. An explicit `alg` must fit that type.
+    let implied = match (kind, entry["crv"].as_str()) {
+        ("RSA", _) => Algorithm::Rs256,
+        ("EC", Some("P-256")) => Algorithm::Es256,
+        ("EC", Some("P-384")) => Algorithm::Es384,
+        ("OKP", Some("Ed25519")) => Algorithm::EdDsa,
+        _ => return unsupported("keys of its kty and crv are not supported"),
+    };
+    let name = jwk.common.key_algorithm.map(|name| name.to_string());
+    let algorithm = match name.as_deref().map(Algorithm::from_name) {
+        None => implied,
+        Some(Err(_)) => return unsupported("its alg is not supported"),
+        Some(Ok(named)) if named == implied => named,
+        // Only RSA keys can be used with several algorithms.
+        Some(Ok(named))
+            if implied.family() == KeyFamily::Rsa && named.family() == KeyFamily::Rsa =>
+        {
+            named
+        }
+        Some(Ok(_)) => return Err(EntryError::Algorithm),
+    };
+    let id = jwk.common.key_id.as_deref().unwrap_or_default();
+    if id.len() > MAX_KEY_ID_BYTES {
+        return Err(EntryError::KeyId);
+    }
+    Ok(public_key(&jwk, algorithm, id)?)
 }
 
 fn public_key(jwk: &Jwk, algorithm: Algorithm, id: &str) -> Result<Key, KeyError> {

@@ -1,6 +1,6 @@
 //! Keys that verify signatures: public keys, and the secrets of HMAC algorithms.
 
-use super::{Algorithm, AlgorithmError, TokenError, algorithm::Family, frame::Frame};
+use super::{Algorithm, AlgorithmError, TokenError, algorithm::KeyFamily, parsed::ParsedToken};
 use aws_lc_rs::{
     digest,
     encoding::{AsDer, PublicKeyX509Der},
@@ -84,7 +84,23 @@ pub(super) struct Key {
     material: Arc<DecodingKey>,
 }
 
+/// Identifies a key of an issuer, which may use one `kid` for several keys, or none.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct KeyIdentity {
+    id: Arc<str>,
+    algorithm: &'static str,
+    digest: [u8; 32],
+}
+
 impl Key {
+    pub(super) fn identity(&self) -> KeyIdentity {
+        KeyIdentity {
+            id: self.id.clone(),
+            algorithm: self.algorithm.name(),
+            digest: self.digest,
+        }
+    }
+
     pub(super) fn id(&self) -> &Arc<str> {
         &self.id
     }
@@ -115,26 +131,26 @@ impl Key {
         let parsed = ParsedPublicKey::new(verification, bytes).map_err(|_| invalid())?;
         let info: PublicKeyX509Der<'_> = parsed.as_der().map_err(|_| invalid())?;
         let material = match algorithm.family() {
-            Family::Rsa => {
+            KeyFamily::Rsa => {
                 let key = rsa::PublicKey::from_der(bytes).map_err(|_| invalid())?;
                 let modulus = key.modulus().big_endian_without_leading_zero();
-                let spare = modulus.first().map_or(0, |byte| byte.leading_zeros());
-                let bits = modulus.len() * 8 - spare as usize;
+                let unused_bits = modulus.first().map_or(0, |byte| byte.leading_zeros());
+                let bits = modulus.len() * 8 - unused_bits as usize;
                 if !(MIN_RSA_BITS..=MAX_RSA_BITS).contains(&bits) {
                     return Err(KeyError::RsaBits(bits));
                 }
                 DecodingKey::from_rsa_der(key.as_ref())
             }
-            Family::Ec => DecodingKey::from_ec_der(bytes),
+            KeyFamily::Ec => DecodingKey::from_ec_der(bytes),
             // The key is at the end (RFC 8410). The library parses it for every token, and 32 raw
             // bytes take half the time of DER.
-            Family::Ed25519 => {
+            KeyFamily::Ed25519 => {
                 let key = info.as_ref().last_chunk::<32>().ok_or_else(invalid)?;
                 DecodingKey::from_ed_der(key)
             }
-            Family::Hmac => return Err(KeyError::NoPublicKey(algorithm)),
+            KeyFamily::Hmac => return Err(KeyError::NoPublicKey(algorithm)),
         };
-        let digest = fixed(digest::digest(&digest::SHA256, info.as_ref()).as_ref());
+        let digest = digest_array(digest::digest(&digest::SHA256, info.as_ref()).as_ref());
         Ok(Key {
             algorithm,
             id: id.map_or_else(|| key_id(&digest), Arc::from),
@@ -145,6 +161,9 @@ impl Key {
 
     /// Creates an RSA key from modulus and exponent, both big-endian.
     pub(super) fn rsa(algorithm: Algorithm, n: &[u8], e: &[u8], id: &str) -> Result<Key, KeyError> {
+        // Some libraries write the sign byte of a big integer (RFC 7518, 6.3.1.1).
+        let [n, e] =
+            [n, e].map(|number| &number[number.iter().take_while(|byte| **byte == 0).count()..]);
         let info: PublicKeyX509Der<'_> = RsaPublicKeyComponents { n, e }
             .as_der()
             .map_err(|_| KeyError::Invalid(algorithm))?;
@@ -153,15 +172,15 @@ impl Key {
 
     /// Creates a key from the secret of an HMAC algorithm.
     pub(super) fn secret(algorithm: Algorithm, secret: &[u8]) -> Result<Key, KeyError> {
-        let least = algorithm.min_secret_bytes();
+        let min_bytes = algorithm.min_secret_bytes();
         if !algorithm.is_symmetric() {
             return Err(KeyError::Invalid(algorithm));
         }
         if secret.len() > MAX_KEY_FILE_BYTES {
             return Err(KeyError::TooLong);
         }
-        if secret.len() < least {
-            return Err(KeyError::ShortSecret(algorithm, least));
+        if secret.len() < min_bytes {
+            return Err(KeyError::ShortSecret(algorithm, min_bytes));
         }
         // Prevents a known attack that uses a public key as the HMAC secret. An operator could
         // cause it by changing only `sign-method`.
@@ -174,7 +193,7 @@ impl Key {
         }
         // Use a keyed hash: with a plain digest in the key ID, secrets could be guessed offline.
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        let digest = fixed(hmac::sign(&key, b"holdfast token key id").as_ref());
+        let digest = digest_array(hmac::sign(&key, b"holdfast token key id").as_ref());
         Ok(Key {
             algorithm,
             id: key_id(&digest),
@@ -184,18 +203,18 @@ impl Key {
     }
 
     /// Checks the algorithm in the header, the signature, and the audience. Checks no times.
-    pub(super) fn check(&self, frame: &Frame<'_>, audience: &str) -> Result<(), TokenError> {
+    pub(super) fn check(&self, parsed: &ParsedToken<'_>, audience: &str) -> Result<(), TokenError> {
         // The library would report `none` only as invalid JSON.
-        if frame.algorithm()? != self.algorithm.name() {
+        if parsed.algorithm()? != self.algorithm.name() {
             return Err(TokenError::Algorithm);
         }
-        let mut validation = Validation::new(self.algorithm.library());
+        let mut validation = Validation::new(self.algorithm.to_jsonwebtoken());
         validation.set_audience(&[audience]);
         validation.set_required_spec_claims(&["aud"]);
         // The library would read the system's clock.
         validation.validate_exp = false;
         validation.validate_nbf = false;
-        let decoded = jsonwebtoken::decode::<IgnoredAny>(frame.text, &self.material, &validation);
+        let decoded = jsonwebtoken::decode::<IgnoredAny>(parsed.text, &self.material, &validation);
         decoded.map(drop).map_err(|error| match error.kind() {
             ErrorKind::InvalidAudience | ErrorKind::MissingRequiredClaim(_) => TokenError::Audience,
             ErrorKind::Json(_) => TokenError::Malformed,
@@ -205,13 +224,13 @@ impl Key {
 
     /// Whether `signature`, in base64url, is valid.
     pub(super) fn check_signature(&self, message: &[u8], signature: &str) -> bool {
-        let algorithm = self.algorithm.library();
+        let algorithm = self.algorithm.to_jsonwebtoken();
         jsonwebtoken::crypto::verify(signature, message, &self.material, algorithm).unwrap_or(false)
     }
 }
 
 /// The 32 bytes of a SHA-256.
-fn fixed(digest: &[u8]) -> [u8; 32] {
+fn digest_array(digest: &[u8]) -> [u8; 32] {
     let mut bytes = [0; 32];
     bytes
         .iter_mut()
@@ -253,10 +272,10 @@ impl PublicKey {
             return Err(KeyError::NoPublicKey(algorithm));
         }
         let labels: &[&str] = match algorithm.family() {
-            Family::Rsa => &["PUBLIC KEY", "RSA PUBLIC KEY"],
+            KeyFamily::Rsa => &["PUBLIC KEY", "RSA PUBLIC KEY"],
             _ => &["PUBLIC KEY"],
         };
-        let (_, der) = only_block(file, labels, "public key")?;
+        let (_, der) = single_pem_block(file, labels, "public key")?;
         PublicKey::from_der(algorithm, &der)
     }
 
@@ -301,7 +320,7 @@ impl fmt::Debug for PublicKey {
 }
 
 /// Returns label and content of the only PEM block with one of these labels.
-pub(super) fn only_block(
+pub(super) fn single_pem_block(
     file: &[u8],
     labels: &[&str],
     wanted: &'static str,

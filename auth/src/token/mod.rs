@@ -10,26 +10,28 @@
 
 mod algorithm;
 mod flag;
-mod frame;
 mod issuer;
+mod issuer_keys;
 pub mod jwks;
 mod key;
 mod object;
 mod oidc;
+mod parsed;
 mod signer;
 mod verifier;
 
 pub use algorithm::{Algorithm, AlgorithmError};
 pub use flag::{DEFAULT_TTL, FlagError, MAX_TTL, TokenOptions, parse_auth_token_flag};
 pub use issuer::ExternalIssuer;
-pub use key::{KeyError, PublicKey};
+pub use issuer_keys::IssuerKeys;
+pub use key::{KeyError, KeyIdentity, PublicKey};
 pub use oidc::{OidcClaims, OidcToken};
 pub use signer::Signer;
 pub use verifier::{Clock, TokenKey, Verifier};
 
-/// Maximum length of a token in bytes. This cluster's tokens are below 1 KiB, and those of external
-/// issuers with 64 roles below 4 KiB.
-pub const MAX_TOKEN_BYTES: usize = 8 * 1024;
+/// Maximum length of a token in bytes: about 450 group ids. It leaves a quarter of a request's
+/// 32 KiB of headers for the others. This cluster's own tokens are below 1 KiB.
+pub const MAX_TOKEN_BYTES: usize = 24 * 1024;
 
 /// How far `iat` and `nbf` may be in the future, in seconds, to allow for clock skew. `exp` has no
 /// leeway.
@@ -78,7 +80,8 @@ pub enum Verified {
 }
 
 /// Why a token was refused, for the server's log and the audit log. Clients get `invalid auth
-/// token`, and this only for a tenant's issuer. Contains no part of the token.
+/// token`, and learn the reason only for tokens of a tenant's issuer. Contains no part of the
+/// token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// Longer than [`MAX_TOKEN_BYTES`].
@@ -93,7 +96,7 @@ pub enum TokenError {
     /// The header's `alg` is missing, or differs from the key's algorithm.
     #[error("the token's algorithm differs from that of its key")]
     Algorithm,
-    /// The header's `kid` is missing or unknown.
+    /// The header's `kid` is unknown. Without one, no key has signed the token.
     #[error("the token's key is not known")]
     UnknownKey,
     /// The key was retired.

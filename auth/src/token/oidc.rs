@@ -1,13 +1,16 @@
 //! Verifies ID tokens of a tenant's issuers (OpenID Connect Core 1.0, 3.1.3.7).
 
-use super::{TokenError, frame::Frame, issuer::is_name, jwks::KeySet, verifier::check_times};
+use super::{
+    KeyIdentity, TokenError, issuer::is_valid_name, jwks::KeySet, parsed::ParsedToken,
+    verifier::check_times,
+};
 use crate::{AuthState, Issuer};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// A token that names one of a tenant's issuers. It is not verified yet.
 pub struct OidcToken<'a> {
-    frame: Frame<'a>,
+    parsed: ParsedToken<'a>,
     /// The tenant's name for the issuer.
     pub issuer_name: &'a str,
     /// The issuer.
@@ -23,39 +26,43 @@ pub struct OidcClaims {
     pub groups: BTreeSet<String>,
     /// The first second at which the token is expired.
     pub expires_at: u64,
+    /// The key that has signed the token.
+    pub key: KeyIdentity,
 }
 
 impl<'a> OidcToken<'a> {
     /// `None` unless the text is a token whose `iss` is an issuer of `auth`.
     pub fn read(token: &'a str, auth: &'a AuthState) -> Option<OidcToken<'a>> {
-        // Most tenants have none, and need not parse their tokens twice.
+        // Most tenants have no issuer. Return early, so that their tokens are not parsed twice.
         auth.issuers().next()?;
-        let frame = Frame::read(token).ok()?;
-        let url = frame.claims.text("iss").ok()?;
+        let parsed = ParsedToken::read(token).ok()?;
+        let url = parsed.claims.text("iss").ok()?;
         let (issuer_name, issuer) = auth.issuers().find(|(_, issuer)| *issuer.url == *url)?;
         Some(OidcToken {
-            frame,
+            parsed,
             issuer_name,
             issuer,
         })
     }
 
-    /// Whether the text is a token of any OpenID Connect provider, by its own account.
+    /// Whether the text is a token whose `iss` is an HTTPS URL, as with OpenID Connect. Nothing is
+    /// verified.
     pub fn has_https_issuer(token: &str) -> bool {
-        Frame::read(token).is_ok_and(|frame| {
-            frame
+        ParsedToken::read(token).is_ok_and(|parsed| {
+            parsed
                 .claims
                 .text("iss")
                 .is_ok_and(|url| url.starts_with("https://"))
         })
     }
 
-    /// The `kid` of the header.
-    ///
-    /// # Errors
-    /// [`TokenError::UnknownKey`] if it has none.
-    pub fn key_id(&self) -> Result<&str, TokenError> {
-        self.frame.key_id()
+    /// Whether none of these keys has signed the token, so that a newer set might verify it. An
+    /// issuer may also replace a key without changing its `kid`.
+    pub fn needs_other_key(&self, keys: &KeySet) -> bool {
+        matches!(
+            keys.check(&self.parsed, &self.issuer.audience),
+            Err(TokenError::UnknownKey | TokenError::Signature)
+        )
     }
 
     /// Checks signature, audience and times. `now` is in seconds since 1970.
@@ -68,15 +75,15 @@ impl<'a> OidcToken<'a> {
         now: u64,
         max_life_seconds: u64,
     ) -> Result<OidcClaims, TokenError> {
-        let (claims, issuer) = (&self.frame.claims, self.issuer);
-        let key = keys.find(self.key_id()?).ok_or(TokenError::UnknownKey)?;
-        key.check(&self.frame, &issuer.audience)?;
+        let (claims, issuer) = (&self.parsed.claims, self.issuer);
+        let key = keys.check(&self.parsed, &issuer.audience)?;
         let expires_at = check_times(claims, now, max_life_seconds, 0)?;
         let subject = claims
-            .get(&issuer.subject_claim)
+            .claim(&issuer.subject_claim)
             .and_then(Value::as_str)
-            .filter(|name| is_name(name));
-        // Many providers let a user enter any address. Kubernetes has the same rule.
+            .filter(|name| is_valid_name(name));
+        // Many providers let a user enter any email address, so refuse one that is marked as
+        // unverified. Kubernetes has the same rule.
         if *issuer.subject_claim == *"email"
             && claims
                 .get("email_verified")
@@ -84,7 +91,7 @@ impl<'a> OidcToken<'a> {
         {
             return Err(TokenError::Claim("email_verified"));
         }
-        let groups = match claims.get(&issuer.groups_claim) {
+        let groups = match claims.claim(&issuer.groups_claim) {
             None | Some(Value::Null) => &[],
             Some(Value::Array(all)) => &all[..],
             Some(one) => std::slice::from_ref(one),
@@ -99,6 +106,7 @@ impl<'a> OidcToken<'a> {
                 .to_owned(),
             groups: groups.ok_or(TokenError::Claim("of the groups"))?,
             expires_at,
+            key,
         })
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{
     Algorithm, Claims, KeyError, MAX_TOKEN_BYTES, PublicKey,
-    algorithm::Family,
-    key::{Key, only_block},
+    algorithm::KeyFamily,
+    key::{Key, single_pem_block},
 };
 use aws_lc_rs::signature::{EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -83,18 +83,18 @@ impl Signer {
     /// key is too weak.
     pub fn from_pem(algorithm: Algorithm, file: &[u8]) -> Result<Signer, KeyError> {
         let labels: &[&str] = match algorithm.family() {
-            Family::Hmac => {
+            KeyFamily::Hmac => {
                 let key = Key::secret(algorithm, file)?;
                 return Signer::new(key, None, EncodingKey::from_secret(file));
             }
-            Family::Ed25519 => &["PRIVATE KEY"],
-            Family::Ec => &["PRIVATE KEY", "EC PRIVATE KEY"],
-            Family::Rsa => &["PRIVATE KEY", "RSA PRIVATE KEY"],
+            KeyFamily::Ed25519 => &["PRIVATE KEY"],
+            KeyFamily::Ec => &["PRIVATE KEY", "EC PRIVATE KEY"],
+            KeyFamily::Rsa => &["PRIVATE KEY", "RSA PRIVATE KEY"],
         };
-        let (label, der) = only_block(file, labels, "private key")?;
+        let (label, der) = single_pem_block(file, labels, "private key")?;
         let invalid = || KeyError::Invalid(algorithm);
         let (public, private) = match algorithm.family() {
-            Family::Rsa => {
+            KeyFamily::Rsa => {
                 // The library signs only with keys in PKCS#1 form.
                 let pkcs1 = if label == "RSA PRIVATE KEY" {
                     der.as_slice()
@@ -107,7 +107,7 @@ impl Signer {
                     EncodingKey::from_rsa_der(pkcs1),
                 )
             }
-            Family::Ec => {
+            KeyFamily::Ec => {
                 let signing = algorithm.ec_signing().ok_or_else(invalid)?;
                 let pair =
                     EcdsaKeyPair::from_private_key_der(signing, &der).map_err(|_| invalid())?;
@@ -117,7 +117,7 @@ impl Signer {
                     EncodingKey::from_ec_der(pkcs8.as_ref()),
                 )
             }
-            Family::Ed25519 | Family::Hmac => {
+            KeyFamily::Ed25519 | KeyFamily::Hmac => {
                 let pair = Ed25519KeyPair::from_pkcs8(&der).map_err(|_| invalid())?;
                 (
                     PublicKey::from_der(algorithm, pair.public_key().as_ref())?,
@@ -203,7 +203,7 @@ impl Signer {
 
     /// Returns the signature in base64url.
     fn sign(&self, message: &[u8]) -> Result<String, KeyError> {
-        let algorithm = self.algorithm().library();
+        let algorithm = self.algorithm().to_jsonwebtoken();
         jsonwebtoken::crypto::sign(message, &self.private, algorithm).map_err(|_| KeyError::Signing)
     }
 }

@@ -1,8 +1,8 @@
 //! Verifies tokens.
 
 use super::{
-    CLOCK_LEEWAY_SECONDS, Claims, ExternalIssuer, KeyError, PublicKey, Signer, TokenError,
-    Verified, frame::Frame, issuer::is_name, key::Key, object::Object,
+    CLOCK_LEEWAY_SECONDS, Claims, ExternalIssuer, KeyError, KeyIdentity, PublicKey, Signer,
+    TokenError, Verified, issuer::is_valid_name, key::Key, object::JsonObject, parsed::ParsedToken,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 const MAX_KEYS: usize = 1024;
 
 /// Maximum lifetime of this cluster's tokens: the maximum of `--auth-token-ttl`, a year.
-const OWN_LIFE_SECONDS: u64 = 366 * 24 * 3600;
+const OWN_LIFETIME_SECONDS_MAX: u64 = 366 * 24 * 3600;
 
 /// Maximum external issuers.
 const MAX_ISSUERS: usize = 16;
@@ -24,22 +24,23 @@ const MAX_ISSUERS: usize = 16;
 pub struct Verifier {
     issuer: Arc<str>,
     audience: Arc<str>,
-    keys: BTreeMap<Arc<str>, Accepted>,
+    keys: BTreeMap<Arc<str>, AcceptedKey>,
     external: Vec<Arc<ExternalIssuer>>,
-    /// See [`Verifier::with_ended`].
-    ended_seconds: u64,
+    /// See [`Verifier::with_expiry_grace`].
+    expiry_grace_seconds: u64,
 }
 
 /// Identifies the key that signed a token.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct TokenKey {
-    /// The external issuer; `None` for this cluster.
-    issuer: Option<String>,
-    id: String,
+pub enum TokenKey {
+    /// The ID of a key of this cluster.
+    Own(String),
+    /// An external issuer and its key.
+    External(String, KeyIdentity),
 }
 
 #[derive(Clone)]
-struct Accepted {
+struct AcceptedKey {
     key: Key,
     /// The first second at which tokens of this key are refused.
     retires_at: Option<u64>,
@@ -50,7 +51,10 @@ struct Accepted {
 impl TokenKey {
     /// The key's ID, if it is a key of this cluster.
     pub fn own_id(&self) -> Option<&str> {
-        self.issuer.is_none().then_some(self.id.as_str())
+        match self {
+            TokenKey::Own(id) => Some(id),
+            TokenKey::External(..) => None,
+        }
     }
 }
 
@@ -58,7 +62,7 @@ impl TokenKey {
 /// local clock for `None`.
 pub type Clock<'a> = &'a dyn Fn(Option<u64>) -> u64;
 
-impl Accepted {
+impl AcceptedKey {
     fn has_retired(&self, clock: Clock<'_>) -> bool {
         self.retires_at.is_some_and(|at| at <= clock(self.member))
     }
@@ -74,15 +78,15 @@ impl Verifier {
             audience: audience.into(),
             keys: BTreeMap::new(),
             external: Vec::new(),
-            ended_seconds: 0,
+            expiry_grace_seconds: 0,
         }
     }
 
     /// Also accepts this cluster's tokens for this many seconds after they expire. The caller must
     /// then check [`Claims::expires_at`].
     #[must_use]
-    pub fn with_ended(mut self, seconds: u64) -> Verifier {
-        self.ended_seconds = seconds;
+    pub fn with_expiry_grace(mut self, seconds: u64) -> Verifier {
+        self.expiry_grace_seconds = seconds;
         self
     }
 
@@ -92,7 +96,7 @@ impl Verifier {
     /// # Errors
     /// [`KeyError::DuplicateKeyId`] and [`KeyError::TooMany`].
     pub fn with_key(self, key: &PublicKey, retires_at: Option<u64>) -> Result<Verifier, KeyError> {
-        self.accepting(key.key.clone(), retires_at, None)
+        self.add_key(key.key.clone(), retires_at, None)
     }
 
     /// Like [`Verifier::with_key`], for the key of one member. All times are by that member's
@@ -106,7 +110,7 @@ impl Verifier {
         key: &PublicKey,
         retires_at: Option<u64>,
     ) -> Result<Verifier, KeyError> {
-        self.accepting(key.key.clone(), retires_at, Some(member))
+        self.add_key(key.key.clone(), retires_at, Some(member))
     }
 
     /// Accepts tokens issued by `signer`. Needed for HMAC, which has no public key.
@@ -114,10 +118,10 @@ impl Verifier {
     /// # Errors
     /// The same as [`Verifier::with_key`].
     pub fn with_signer(self, signer: &Signer) -> Result<Verifier, KeyError> {
-        self.accepting(signer.verifying().clone(), None, None)
+        self.add_key(signer.verifying().clone(), None, None)
     }
 
-    fn accepting(
+    fn add_key(
         mut self,
         key: Key,
         retires_at: Option<u64>,
@@ -129,7 +133,7 @@ impl Verifier {
             _ => {}
         }
         let id = key.id().clone();
-        let accepted = Accepted {
+        let accepted = AcceptedKey {
             key,
             retires_at,
             member,
@@ -144,17 +148,17 @@ impl Verifier {
     /// [`KeyError::Issuer`] if its name is already used or a setting is empty;
     /// [`KeyError::TooMany`].
     pub fn with_external(mut self, external: ExternalIssuer) -> Result<Verifier, KeyError> {
-        let taken = *external.issuer == *self.issuer
+        let is_name_taken = *external.issuer == *self.issuer
             || self
                 .external
                 .iter()
                 .any(|other| other.issuer == external.issuer);
         let settings = [&external.issuer, &external.audience, &external.user_claim];
-        let empty = settings
+        let has_empty_setting = settings
             .into_iter()
             .chain(&external.roles_claim)
             .any(String::is_empty);
-        if taken || empty {
+        if is_name_taken || has_empty_setting {
             return Err(KeyError::Issuer);
         }
         if self.external.len() >= MAX_ISSUERS {
@@ -164,8 +168,8 @@ impl Verifier {
         Ok(self)
     }
 
-    /// Verifies a token at the time `now`, in seconds since 1970. Costs at most one signature
-    /// check.
+    /// Verifies a token at the time `now`, in seconds since 1970. Costs one signature check,
+    /// or a few if an external issuer's `kid` is ambiguous.
     ///
     /// Before the signature is checked, only `iss` and `kid` are used, to select the key. The key
     /// determines the algorithm.
@@ -182,67 +186,87 @@ impl Verifier {
     /// # Errors
     /// The same as [`Verifier::verify`].
     pub fn verify_by(&self, token: &str, clock: Clock<'_>) -> Result<Verified, TokenError> {
-        let frame = Frame::read(token)?;
-        let issuer = frame.claims.text("iss").map_err(|_| TokenError::Issuer)?;
+        let parsed = ParsedToken::read(token)?;
+        let issuer = parsed.claims.text("iss").map_err(|_| TokenError::Issuer)?;
         if *issuer == *self.issuer {
-            self.verify_ours(&frame, clock).map(Verified::Ours)
+            self.verify_ours(&parsed, clock).map(Verified::Ours)
         } else {
             let external = self.external.iter().find(|other| other.issuer == issuer);
-            verify_external(external.ok_or(TokenError::Issuer)?, &frame, clock(None))
+            verify_external(external.ok_or(TokenError::Issuer)?, &parsed, clock(None))
         }
     }
 
     /// The key that a verified token refers to. `None` if the text is not a token.
     pub fn key_of(&self, token: &str) -> Option<TokenKey> {
-        let frame = Frame::read(token).ok()?;
-        let issuer = frame.claims.text("iss").ok()?;
-        Some(TokenKey {
-            issuer: (*issuer != *self.issuer).then(|| issuer.to_owned()),
-            id: frame.key_id().ok()?.to_owned(),
-        })
+        let parsed = ParsedToken::read(token).ok()?;
+        let issuer = parsed.claims.text("iss").ok()?;
+        if *issuer == *self.issuer {
+            return Some(TokenKey::Own(parsed.key_id()?.to_owned()));
+        }
+        let external = self.external.iter().find(|other| other.issuer == issuer)?;
+        let key = external.keys.check(&parsed, &external.audience).ok()?;
+        Some(TokenKey::External(issuer.to_owned(), key))
     }
 
     /// The member that issued a token of this cluster, according to the token. Nothing is verified.
     pub fn member_of(&self, token: &str) -> Option<u64> {
-        let frame = Frame::read(token).ok()?;
-        let issuer = frame.claims.text("iss").ok()?;
-        let member = frame.claims.optional_number("member").ok()?;
+        let parsed = ParsedToken::read(token).ok()?;
+        let issuer = parsed.claims.text("iss").ok()?;
+        let member = parsed.claims.optional_number("member").ok()?;
         member.filter(|_| *issuer == *self.issuer)
     }
 
     /// Whether tokens of a key are accepted now. For `clock`, see [`Verifier::verify_by`].
     pub fn accepts(&self, key: &TokenKey, clock: Clock<'_>) -> bool {
-        match &key.issuer {
-            None => {
-                let accepted = self.keys.get(key.id.as_str());
+        match key {
+            TokenKey::Own(id) => {
+                let accepted = self.keys.get(id.as_str());
                 accepted.is_some_and(|accepted| !accepted.has_retired(clock))
             }
-            Some(issuer) => {
+            TokenKey::External(issuer, key) => {
                 let mut known = self.external.iter();
-                known.any(|other| other.issuer == *issuer && other.keys.find(&key.id).is_some())
+                known.any(|other| other.issuer == *issuer && other.keys.contains(key))
             }
         }
     }
 
-    fn verify_ours(&self, frame: &Frame<'_>, clock: Clock<'_>) -> Result<Claims, TokenError> {
-        let accepted = self.keys.get(frame.key_id()?);
+    fn verify_ours(
+        &self,
+        parsed: &ParsedToken<'_>,
+        clock: Clock<'_>,
+    ) -> Result<Claims, TokenError> {
+        let accepted = parsed.key_id().and_then(|id| self.keys.get(id));
         let accepted = accepted.ok_or(TokenError::UnknownKey)?;
         if accepted.has_retired(clock) {
             return Err(TokenError::RetiredKey);
         }
-        accepted.key.check(frame, &self.audience)?;
-        let claims = &frame.claims;
+        accepted.key.check(parsed, &self.audience)?;
+        let claims = &parsed.claims;
+        // This cluster never issues times with a fraction.
+        for name in ["iat", "exp", "nbf"] {
+            claims.optional_number(name)?;
+        }
         let issued_at = claims.time("iat")?;
+        // Check the times by the clock of the issuing member: the owner of the key or, if all
+        // members share the key, the member that the token names.
         let member = accepted.member;
         let member =
             member.map_or_else(|| claims.optional_number("member"), |own| Ok(Some(own)))?;
-        let expires_at = check_times(claims, clock(member), OWN_LIFE_SECONDS, self.ended_seconds)?;
+        let expires_at = check_times(
+            claims,
+            clock(member),
+            OWN_LIFETIME_SECONDS_MAX,
+            self.expiry_grace_seconds,
+        )?;
         // This cluster never issues a list of audiences.
         claims.text("aud").map_err(|_| TokenError::Audience)?;
-        let tenant = claims.text("tenant").ok().filter(|name| is_name(name));
+        let tenant = claims
+            .text("tenant")
+            .ok()
+            .filter(|name| is_valid_name(name));
         let tenant = tenant.ok_or(TokenError::Tenant)?;
         let user = claims.text("sub")?;
-        if !is_name(user) {
+        if !is_valid_name(user) {
             return Err(TokenError::Claim("sub"));
         }
         if claims.text("username")? != user {
@@ -264,26 +288,24 @@ impl Verifier {
 
 fn verify_external(
     external: &ExternalIssuer,
-    frame: &Frame<'_>,
+    parsed: &ParsedToken<'_>,
     now: u64,
 ) -> Result<Verified, TokenError> {
-    let key = external.keys.find(frame.key_id()?);
-    key.ok_or(TokenError::UnknownKey)?
-        .check(frame, &external.audience)?;
-    let expires_at = check_times(&frame.claims, now, external.max_life_seconds, 0)?;
-    external.identify(&frame.claims, expires_at)
+    external.keys.check(parsed, &external.audience)?;
+    let expires_at = check_times(&parsed.claims, now, external.max_life_seconds, 0)?;
+    external.identify(&parsed.claims, expires_at)
 }
 
 /// Checks the required claim `exp`, and `iat` and `nbf` if present; returns `exp`. `exp` may be at
-/// most `max_life` seconds ahead, and may have passed by less than `ended` seconds.
+/// most `max_life` seconds ahead, and may have passed by less than `expiry_grace` seconds.
 pub(super) fn check_times(
-    claims: &Object,
+    claims: &JsonObject,
     now: u64,
     max_life: u64,
-    ended: u64,
+    expiry_grace: u64,
 ) -> Result<u64, TokenError> {
     let expires_at = claims.time("exp")?;
-    if expires_at.saturating_add(ended) <= now {
+    if expires_at.saturating_add(expiry_grace) <= now {
         return Err(TokenError::Expired);
     }
     if expires_at.saturating_sub(now) > max_life.saturating_add(CLOCK_LEEWAY_SECONDS) {

@@ -1,7 +1,7 @@
 //! Generates random changes, callers and requests from one seed.
 
-use super::model::{ALPHABET, LONGEST, Model};
-use super::{Request, Stand};
+use super::model::{ALPHABET, KEY_LETTERS_MAX, Model};
+use super::{OwnedRequiredRole, Request};
 use holdfast_auth::{
     AuthChange, Caller, KeyRange, PasswordHash, Permission, PermissionKind, Policy, TokenEpochs,
     UserId, Verb,
@@ -32,6 +32,7 @@ pub(crate) enum Step {
 }
 
 impl Step {
+    /// The change that this step means in the state of `model`.
     pub(crate) fn make(self, model: &Model) -> AuthChange {
         match self {
             Step::Change(change) => change,
@@ -80,7 +81,7 @@ impl Generator {
 
     /// Initial users and roles, so that most later changes refer to existing names. Authentication
     /// is usually enabled.
-    pub(crate) fn opening(&mut self) -> Vec<Step> {
+    pub(crate) fn initial_steps(&mut self) -> Vec<Step> {
         let mut changes = Vec::new();
         for name in USERS {
             changes.push(AuthChange::UserAdd {
@@ -117,7 +118,7 @@ impl Generator {
         changes.into_iter().map(Step::Change).collect()
     }
 
-    pub(crate) fn change_later(&mut self) -> Step {
+    pub(crate) fn random_step(&mut self) -> Step {
         let change = match self.random.random_range(0..100) {
             0..2 => AuthChange::Disable,
             2..20 => AuthChange::Enable,
@@ -154,8 +155,8 @@ impl Generator {
                 keys: self.keys(),
             },
             87..97 => {
-                let mut place = || self.random.random_range(0..1000);
-                return Step::Revoke(place(), place());
+                let mut position = || self.random.random_range(0..1000);
+                return Step::Revoke(position(), position());
             }
             _ => {
                 let user = self.random.random_range(0..USERS.len());
@@ -167,6 +168,7 @@ impl Generator {
         Step::Change(change)
     }
 
+    /// A user name, which is sometimes invalid.
     fn user(&mut self) -> String {
         match self.random.random_range(0..100) {
             0 => String::new(),
@@ -216,7 +218,7 @@ impl Generator {
             0..3 => 0,
             3..45 => 1,
             45..80 => 2,
-            _ => LONGEST,
+            _ => KEY_LETTERS_MAX,
         };
         let mut letter = || ALPHABET[self.random.random_range(0..ALPHABET.len())];
         (0..length).map(|_| letter()).collect()
@@ -270,8 +272,8 @@ impl Generator {
                 }
             }
             _ => {
-                let place = self.random.random_range(0..USERS.len());
-                let known = model.users.values().nth(place);
+                let position = self.random.random_range(0..USERS.len());
+                let known = model.users.values().nth(position);
                 let id = match known {
                     Some(user) if self.chance(97) => user.id,
                     _ => self.random.random_range(0..model.revision + 2),
@@ -289,12 +291,13 @@ impl Generator {
         }
     }
 
+    /// A request at this depth of nested transactions.
     pub(crate) fn request(&mut self, depth: u32) -> Request {
         let required_role =
             (depth == 0 && self.chance(6)).then(|| match self.random.random_range(0..3) {
-                0 => Stand::Admin,
-                1 => Stand::User(self.user()),
-                _ => Stand::Holder(self.role()),
+                0 => OwnedRequiredRole::Admin,
+                1 => OwnedRequiredRole::User(self.user()),
+                _ => OwnedRequiredRole::Holder(self.role()),
             });
         let count = match self.random.random_range(0..100) {
             0..5 => 0,
@@ -303,7 +306,7 @@ impl Generator {
             _ => 3,
         };
         let own = (0..count).map(|_| self.demand()).collect();
-        let arms = if depth < 4 && self.chance(12) {
+        let branches = if depth < 4 && self.chance(12) {
             let count = self.random.random_range(1..3);
             (0..count).map(|_| self.request(depth + 1)).collect()
         } else {
@@ -312,7 +315,7 @@ impl Generator {
         Request {
             required_role,
             own,
-            arms,
+            branches,
         }
     }
 
@@ -341,12 +344,12 @@ impl Generator {
 fn successor(word: &[u8]) -> Vec<u8> {
     let mut next = word.to_vec();
     while let Some(last) = next.pop() {
-        let place = ALPHABET.iter().position(|&letter| letter == last);
-        if let Some(&raised) = place.and_then(|at| ALPHABET.get(at + 1)) {
+        let position = ALPHABET.iter().position(|&letter| letter == last);
+        if let Some(&raised) = position.and_then(|at| ALPHABET.get(at + 1)) {
             next.push(raised);
             return next;
         }
     }
     // No word of that length is greater.
-    vec![0xff; LONGEST]
+    vec![0xff; KEY_LETTERS_MAX]
 }

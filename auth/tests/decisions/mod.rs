@@ -11,7 +11,7 @@ mod records;
 
 use generate::Generator;
 use holdfast_auth::{Affected, AuthState, KeyRange, Policy, RequiredAccess, RequiredRole, Verb};
-use model::{Model, Universe};
+use model::{KeyUniverse, Model};
 use rand::RngExt;
 use std::env;
 
@@ -22,14 +22,14 @@ const DECISIONS_PER_CHANGE: usize = 40;
 /// access.
 #[derive(Debug)]
 pub(crate) struct Request {
-    pub(crate) required_role: Option<Stand>,
+    pub(crate) required_role: Option<OwnedRequiredRole>,
     pub(crate) own: Vec<(Verb, KeyRange)>,
-    pub(crate) arms: Vec<Request>,
+    pub(crate) branches: Vec<Request>,
 }
 
 /// A [`RequiredRole`] that owns its name.
 #[derive(Debug)]
-pub(crate) enum Stand {
+pub(crate) enum OwnedRequiredRole {
     Admin,
     User(String),
     Holder(String),
@@ -39,9 +39,9 @@ impl RequiredAccess for &Request {
     fn required_role(&self) -> RequiredRole<'_> {
         match &self.required_role {
             None => RequiredRole::Any,
-            Some(Stand::Admin) => RequiredRole::Admin,
-            Some(Stand::User(name)) => RequiredRole::AdminOrUser(name),
-            Some(Stand::Holder(role)) => RequiredRole::AuditorOrHolder(role),
+            Some(OwnedRequiredRole::Admin) => RequiredRole::Admin,
+            Some(OwnedRequiredRole::User(name)) => RequiredRole::AdminOrUser(name),
+            Some(OwnedRequiredRole::Holder(role)) => RequiredRole::AuditorOrHolder(role),
         }
     }
 
@@ -49,7 +49,7 @@ impl RequiredAccess for &Request {
         for (verb, keys) in &self.own {
             demand(*verb, keys);
         }
-        for arm in &self.arms {
+        for arm in &self.branches {
             arm.required_access(demand);
         }
     }
@@ -64,9 +64,9 @@ fn seed() -> u64 {
 }
 
 #[derive(Debug, Default)]
-struct Tally {
+struct DecisionCounts {
     decisions: u64,
-    in_force: u64,
+    with_auth_enabled: u64,
     /// Decisions with authentication on, for callers with roles other than `root` and requests that
     /// access keys.
     granted_by_roles: u64,
@@ -76,34 +76,41 @@ struct Tally {
 }
 
 #[test]
-fn every_decision_is_what_asking_key_by_key_gives() {
+fn every_decision_matches_a_model_that_checks_each_key() {
     let seed = seed();
     println!("HOLDFAST_SEED={seed}");
-    let mut universe = Universe::new();
+    let mut universe = KeyUniverse::new();
     let mut generator = Generator::new(seed);
-    let mut tally = Tally::default();
+    let mut counts = DecisionCounts::default();
     let decisions = crate::quick_or_full(120_000, 1_200_000);
-    while tally.decisions < decisions {
-        history(seed, &mut generator, &mut universe, &mut tally);
+    while counts.decisions < decisions {
+        history(seed, &mut generator, &mut universe, &mut counts);
     }
-    println!("{tally:?}");
+    println!("{counts:?}");
     // Check the coverage: each kind of decision must have occurred often.
     // The shares vary more in a short run.
-    let least = decisions / crate::quick_or_full(400, 100);
+    let min_count = decisions / crate::quick_or_full(400, 100);
     for often in [
-        tally.granted_by_roles,
-        tally.refused_by_roles,
-        tally.granted_together,
+        counts.granted_by_roles,
+        counts.refused_by_roles,
+        counts.granted_together,
     ] {
-        assert!(often > least, "HOLDFAST_SEED={seed}: {tally:?}");
+        assert!(often > min_count, "HOLDFAST_SEED={seed}: {counts:?}");
     }
 }
 
-fn history(seed: u64, generator: &mut Generator, universe: &mut Universe, tally: &mut Tally) {
+/// Applies one random history to the state and to the model. After each change, compares the
+/// results, the states, and a number of random decisions.
+fn history(
+    seed: u64,
+    generator: &mut Generator,
+    universe: &mut KeyUniverse,
+    counts: &mut DecisionCounts,
+) {
     let mut state = AuthState::new().of_platform();
     let mut model = Model::new();
-    let mut changes = generator.opening();
-    changes.extend((0..CHANGES_PER_HISTORY).map(|_| generator.change_later()));
+    let mut changes = generator.initial_steps();
+    changes.extend((0..CHANGES_PER_HISTORY).map(|_| generator.random_step()));
     for step in changes {
         let change = step.make(&model);
         let before = model.clone();
@@ -127,16 +134,17 @@ fn history(seed: u64, generator: &mut Generator, universe: &mut Universe, tally:
             4
         };
         for _ in 0..decisions {
-            decision(seed, generator, universe, tally, &state, &model);
+            decision(seed, generator, universe, counts, &state, &model);
         }
     }
 }
 
+/// Compares one random decision, for a request and for a stream, and counts its kind.
 fn decision(
     seed: u64,
     generator: &mut Generator,
-    universe: &mut Universe,
-    tally: &mut Tally,
+    universe: &mut KeyUniverse,
+    counts: &mut DecisionCounts,
     state: &AuthState,
     model: &Model,
 ) {
@@ -153,8 +161,8 @@ fn decision(
     if let Ok(authorized) = decided {
         assert_eq!(*authorized.caller(), caller);
     }
-    tally.decisions += 1;
-    tally.in_force += u64::from(model.enabled);
+    counts.decisions += 1;
+    counts.with_auth_enabled += u64::from(model.enabled);
     let mut required_access = Vec::new();
     (&&request).required_access(&mut |verb, keys| required_access.push((verb, keys.clone())));
     if let Some(roles) = model.plain_roles_of(&caller)
@@ -164,13 +172,13 @@ fn decision(
     {
         match expected {
             Ok(()) => {
-                tally.granted_by_roles += 1;
+                counts.granted_by_roles += 1;
                 let single = |(verb, keys): &(Verb, KeyRange)| {
                     model.one_permission_covers(universe, &roles, *verb, keys)
                 };
-                tally.granted_together += u64::from(!required_access.iter().all(single));
+                counts.granted_together += u64::from(!required_access.iter().all(single));
             }
-            Err(_) => tally.refused_by_roles += 1,
+            Err(_) => counts.refused_by_roles += 1,
         }
     }
     // Streams are judged like requests, except that role changes since the login do not matter.
@@ -185,11 +193,11 @@ fn decision(
 }
 
 /// IDs of affected users, whether they still exist, and affected roles; `None` for everyone.
-type WhoIsAffected = Option<(Vec<(u64, bool)>, Vec<String>)>;
+type AffectedCallers = Option<(Vec<(u64, bool)>, Vec<String>)>;
 
-fn affected_of(affected: &Affected) -> WhoIsAffected {
+fn affected_of(affected: &Affected) -> AffectedCallers {
     match affected {
-        Affected::Nobody | Affected::NamedLike(_) => Some((Vec::new(), Vec::new())),
+        Affected::Nobody | Affected::ExternalCallersNamed(_) => Some((Vec::new(), Vec::new())),
         Affected::Everyone => None,
         Affected::Some { users, roles } => {
             let mut ids: Vec<_> = users

@@ -1,7 +1,7 @@
 //! A simple model of users, roles and decisions. It stores permissions as given, and checks every
 //! key separately.
 
-use super::{Request, Stand, WhoIsAffected};
+use super::{AffectedCallers, OwnedRequiredRole, Request};
 use holdfast_auth::{
     AuthChange, AuthError, AuthState, Caller, Denied, KeyRange, PermissionKind, Policy, Verb,
 };
@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 /// Letters of the keys in ranges, including the smallest and the greatest byte.
 pub(crate) const ALPHABET: [u8; 4] = [0, b'a', b'b', 0xff];
 /// Maximum letters of a key.
-pub(crate) const LONGEST: usize = 3;
+pub(crate) const KEY_LETTERS_MAX: usize = 3;
 
+/// etcd's key and range end.
 type Pair = (Vec<u8>, Vec<u8>);
 type Permissions = BTreeMap<Pair, PermissionKind>;
 
@@ -36,24 +37,25 @@ pub(crate) struct Model {
 /// All keys that are checked: every word, the key right after each, and one key after all words.
 /// Every range starts and ends at one of these. Between two of them all keys are treated alike, so
 /// checking these keys is equivalent to checking all.
-pub(crate) struct Universe {
+pub(crate) struct KeyUniverse {
     keys: Vec<Vec<u8>>,
     /// For each role, its permissions when last seen, and the keys that they let a caller read and
     /// write.
     tables: HashMap<String, (Permissions, Table)>,
 }
 
+/// For each key of the universe, by its index: whether a role may read it, and write it.
 #[derive(Clone)]
 struct Table {
     read: Vec<bool>,
     write: Vec<bool>,
 }
 
-impl Universe {
-    pub(crate) fn new() -> Universe {
+impl KeyUniverse {
+    pub(crate) fn new() -> KeyUniverse {
         let mut words = vec![Vec::new()];
         let mut last = words.clone();
-        for _ in 0..LONGEST {
+        for _ in 0..KEY_LETTERS_MAX {
             last = last
                 .iter()
                 .flat_map(|word: &Vec<u8>| ALPHABET.map(|letter| [&word[..], &[letter]].concat()))
@@ -64,7 +66,7 @@ impl Universe {
         let mut keys: BTreeSet<Vec<u8>> = after.collect();
         keys.extend(words);
         keys.insert(vec![0xff; 12]);
-        Universe {
+        KeyUniverse {
             keys: keys.into_iter().collect(),
             tables: HashMap::new(),
         }
@@ -80,7 +82,7 @@ impl Universe {
                 let grants = |key: &Vec<u8>| {
                     permissions.iter().any(|(pair, kind)| {
                         (*kind == wanted || *kind == PermissionKind::ReadWrite)
-                            && pair_holds(pair, key)
+                            && pair_contains(pair, key)
                     })
                 };
                 self.keys.iter().map(grants).collect()
@@ -111,7 +113,7 @@ impl Universe {
 
 /// Whether a permission's pair contains a key. The pair for all keys also contains the empty key,
 /// which no other range can.
-fn pair_holds((start, end): &Pair, key: &[u8]) -> bool {
+fn pair_contains((start, end): &Pair, key: &[u8]) -> bool {
     match &end[..] {
         [] => key == start,
         [0] => key >= &start[..] || *start == [0],
@@ -125,10 +127,10 @@ fn to_pair(keys: &KeyRange) -> Pair {
 }
 
 /// An authenticated caller.
-enum Who {
+enum ModelCaller {
     Admin,
     User(String, BTreeSet<String>),
-    Stranger(BTreeSet<String>),
+    WithoutUserRecord(BTreeSet<String>),
 }
 
 impl Model {
@@ -142,6 +144,7 @@ impl Model {
         }
     }
 
+    /// Applies a change. The cases that return early do not advance the auth revision.
     #[expect(clippy::too_many_lines, reason = "one case after the other")]
     pub(crate) fn apply(&mut self, change: &AuthChange) -> Result<(), AuthError> {
         let next = self.revision + 1;
@@ -159,10 +162,10 @@ impl Model {
             AuthChange::Disable => (self.enabled, self.disabled_at) = (false, next),
             AuthChange::UserAdd { name, password } => {
                 check_new(name, self.users.contains_key(name)).map_err(|wrong| match wrong {
-                    Wrong::Empty => AuthError::UserNameEmpty,
-                    Wrong::Taken => AuthError::UserExists,
-                    Wrong::Long => AuthError::NameTooLong,
-                    Wrong::Control => AuthError::BadName,
+                    NameError::Empty => AuthError::UserNameEmpty,
+                    NameError::Taken => AuthError::UserExists,
+                    NameError::Long => AuthError::NameTooLong,
+                    NameError::Control => AuthError::BadName,
                 })?;
                 let user = ModelUser {
                     id: next,
@@ -206,10 +209,10 @@ impl Model {
             }
             AuthChange::RoleAdd { name } => {
                 check_new(name, self.roles.contains_key(name)).map_err(|wrong| match wrong {
-                    Wrong::Empty => AuthError::RoleNameEmpty,
-                    Wrong::Taken => AuthError::RoleExists,
-                    Wrong::Long => AuthError::NameTooLong,
-                    Wrong::Control => AuthError::BadName,
+                    NameError::Empty => AuthError::RoleNameEmpty,
+                    NameError::Taken => AuthError::RoleExists,
+                    NameError::Long => AuthError::NameTooLong,
+                    NameError::Control => AuthError::BadName,
                 })?;
                 self.roles.insert(name.clone(), BTreeMap::new());
             }
@@ -241,6 +244,8 @@ impl Model {
             AuthChange::UserSetLimits { .. }
             | AuthChange::RoleSetLimits { .. }
             | AuthChange::Batch(_)
+            | AuthChange::Revoke(_)
+            | AuthChange::Unrevoke(_)
             | AuthChange::RecordWriters => {
                 unreachable!("limits are not generated: they decide no access")
             }
@@ -295,7 +300,7 @@ impl Model {
     }
 
     /// Callers whose permissions or tokens differ in `after`.
-    pub(crate) fn affected_by_becoming(&self, after: &Model) -> WhoIsAffected {
+    pub(crate) fn affected_by_becoming(&self, after: &Model) -> AffectedCallers {
         if self.enabled != after.enabled {
             return None;
         }
@@ -327,7 +332,7 @@ impl Model {
 
     pub(crate) fn decide(
         &self,
-        universe: &mut Universe,
+        universe: &mut KeyUniverse,
         caller: &Caller,
         policy: Option<Policy>,
         request: &Request,
@@ -343,7 +348,7 @@ impl Model {
         }
         let who = self.who(caller, true)?;
         let for_admins = matches!(policy, Policy::TenantAdmin | Policy::PlatformAdmin);
-        if for_admins && !matches!(who, Who::Admin) {
+        if for_admins && !matches!(who, ModelCaller::Admin) {
             return Err(Denied::NotPermitted);
         }
         self.permits(universe, &who, request, &required_access)?;
@@ -362,7 +367,7 @@ impl Model {
 
     pub(crate) fn decide_stream(
         &self,
-        universe: &mut Universe,
+        universe: &mut KeyUniverse,
         caller: &Caller,
         request: &Request,
     ) -> Result<(), Denied> {
@@ -380,10 +385,12 @@ impl Model {
         (user.epoch.max(at_least), user.credential.max(at_least))
     }
 
-    fn who(&self, caller: &Caller, for_a_request: bool) -> Result<Who, Denied> {
+    /// Resolves a caller for a request, or for an open stream if `for_a_request` is false.
+    fn who(&self, caller: &Caller, for_a_request: bool) -> Result<ModelCaller, Denied> {
         match caller {
-            Caller::Server => Ok(Who::Admin),
+            Caller::Server => Ok(ModelCaller::Admin),
             Caller::Oidc(_) => unreachable!("this model has no issuers"),
+            Caller::Certified(_) => unreachable!("this model has no certificates"),
             Caller::Anonymous => Err(Denied::Unidentified),
             Caller::User { id, token } => {
                 let (name, user) = self
@@ -399,9 +406,9 @@ impl Model {
                     }
                 }
                 if user.roles.contains("root") {
-                    return Ok(Who::Admin);
+                    return Ok(ModelCaller::Admin);
                 }
-                Ok(Who::User(name.clone(), user.roles.clone()))
+                Ok(ModelCaller::User(name.clone(), user.roles.clone()))
             }
             Caller::External { subject, .. } if subject.is_empty() => Err(Denied::Unidentified),
             Caller::External { subject, .. }
@@ -412,28 +419,28 @@ impl Model {
             Caller::External { roles, .. } => {
                 let known = roles.iter().map(|role| role.to_string());
                 let known = known.filter(|role| role != "root" && self.roles.contains_key(role));
-                Ok(Who::Stranger(known.collect()))
+                Ok(ModelCaller::WithoutUserRecord(known.collect()))
             }
         }
     }
 
     fn permits(
         &self,
-        universe: &mut Universe,
-        who: &Who,
+        universe: &mut KeyUniverse,
+        who: &ModelCaller,
         request: &Request,
         required_access: &[(Verb, KeyRange)],
     ) -> Result<(), Denied> {
         let (name, roles) = match who {
-            Who::Admin => return Ok(()),
-            Who::User(name, roles) => (Some(name), roles),
-            Who::Stranger(roles) => (None, roles),
+            ModelCaller::Admin => return Ok(()),
+            ModelCaller::User(name, roles) => (Some(name), roles),
+            ModelCaller::WithoutUserRecord(roles) => (None, roles),
         };
-        let stands = match &request.required_role {
+        let has_required_role = match &request.required_role {
             None => true,
-            Some(Stand::Admin) => false,
-            Some(Stand::User(user)) => name == Some(user),
-            Some(Stand::Holder(role)) => roles.contains(role),
+            Some(OwnedRequiredRole::Admin) => false,
+            Some(OwnedRequiredRole::User(user)) => name == Some(user),
+            Some(OwnedRequiredRole::Holder(role)) => roles.contains(role),
         };
         let granted = required_access.iter().all(|(verb, keys)| {
             let mut left = universe.touched(keys);
@@ -449,7 +456,7 @@ impl Model {
             }
             left.is_empty()
         });
-        if stands && granted {
+        if has_required_role && granted {
             Ok(())
         } else {
             Err(Denied::NotPermitted)
@@ -460,14 +467,19 @@ impl Model {
     /// nothing.
     pub(crate) fn plain_roles_of(&self, caller: &Caller) -> Option<BTreeSet<String>> {
         match self.who(caller, true) {
-            Ok(Who::User(_, roles) | Who::Stranger(roles)) if self.enabled => Some(roles),
+            Ok(ModelCaller::User(_, roles) | ModelCaller::WithoutUserRecord(roles))
+                if self.enabled =>
+            {
+                Some(roles)
+            }
             _ => None,
         }
     }
 
+    /// Whether a single permission of these roles grants `verb` on all of `keys`.
     pub(crate) fn one_permission_covers(
         &self,
-        universe: &Universe,
+        universe: &KeyUniverse,
         roles: &BTreeSet<String>,
         verb: Verb,
         keys: &KeyRange,
@@ -481,7 +493,7 @@ impl Model {
         let covers = |pair: &Pair| {
             touched
                 .iter()
-                .all(|&at| pair_holds(pair, &universe.keys[at]))
+                .all(|&at| pair_contains(pair, &universe.keys[at]))
         };
         touched.is_empty()
             || permissions.flatten().any(|(pair, kind)| {
@@ -496,27 +508,27 @@ fn flat(request: &Request) -> Vec<(Verb, KeyRange)> {
     let mut open = vec![request];
     while let Some(next) = open.pop() {
         required_access.extend(next.own.iter().cloned());
-        open.extend(&next.arms);
+        open.extend(&next.branches);
     }
     required_access
 }
 
-enum Wrong {
+enum NameError {
     Empty,
     Taken,
     Long,
     Control,
 }
 
-fn check_new(name: &str, taken: bool) -> Result<(), Wrong> {
+fn check_new(name: &str, taken: bool) -> Result<(), NameError> {
     if name.is_empty() {
-        Err(Wrong::Empty)
+        Err(NameError::Empty)
     } else if taken {
-        Err(Wrong::Taken)
+        Err(NameError::Taken)
     } else if name.len() > 256 {
-        Err(Wrong::Long)
+        Err(NameError::Long)
     } else if name.contains(['\n', '\0', '\u{7f}']) {
-        Err(Wrong::Control)
+        Err(NameError::Control)
     } else {
         Ok(())
     }

@@ -13,8 +13,8 @@ type Records = BTreeMap<Bytes, Bytes>;
 /// Applies a random history. Returns the state and the written records.
 fn written(seed: u64, changes: usize) -> (AuthState, Records) {
     let mut generator = Generator::new(seed);
-    let mut steps = generator.opening();
-    steps.extend((0..changes).map(|_| generator.change_later()));
+    let mut steps = generator.initial_steps();
+    steps.extend((0..changes).map(|_| generator.random_step()));
     steps.truncate(changes);
     let (mut state, mut model, mut records) = (AuthState::new(), Model::new(), Records::new());
     for step in steps {
@@ -41,7 +41,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
 
     #[test]
-    fn what_was_written_is_read_back(seed: u64, changes in 0_usize..160) {
+    fn written_records_restore_the_same_state(seed: u64, changes in 0_usize..160) {
         let (state, records) = written(seed, changes);
         let restored = AuthState::restore(records.clone().into_iter());
         prop_assert_eq!(restored.as_ref(), Ok(&state));
@@ -55,10 +55,10 @@ proptest! {
     }
 
     #[test]
-    fn damaged_records_are_no_panic(
+    fn restoring_damaged_records_never_panics(
         seed: u64,
         which: prop::sample::Index,
-        place: prop::sample::Index,
+        position: prop::sample::Index,
         damage in 0_u8..5,
         byte: u8,
     ) {
@@ -67,16 +67,16 @@ proptest! {
         let at = which.index(list.len());
         let (key, value) = list[at].clone();
         let mut bytes = value.to_vec();
-        let spot = place.index(bytes.len());
+        let offset = position.index(bytes.len());
         match damage {
-            0 => bytes[spot] ^= byte,
-            1 => bytes.truncate(spot),
+            0 => bytes[offset] ^= byte,
+            1 => bytes.truncate(offset),
             2 => bytes.push(byte),
-            3 => bytes.insert(spot, byte),
+            3 => bytes.insert(offset, byte),
             _ => {
                 let mut key = key.to_vec();
-                let spot = place.index(key.len());
-                key[spot] = byte;
+                let offset = position.index(key.len());
+                key[offset] = byte;
                 list[at].0 = key.into();
             }
         }
@@ -95,7 +95,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_no_panic(
+    fn restoring_arbitrary_bytes_never_panics(
         kind in prop::sample::select(&b"surx"[..]),
         name in prop::collection::vec(any::<u8>(), 0..6),
         value in prop::collection::vec(any::<u8>(), 0..80),
@@ -115,6 +115,7 @@ fn refused(records: &[(&'static [u8], Vec<u8>)], expected: RecordError) {
     assert_eq!(AuthState::restore(records), Err(expected));
 }
 
+/// The value of a settings record. The first byte of each value is its format.
 fn settings(enabled: u8, revision: u64) -> Vec<u8> {
     settings_since(enabled, revision, 0)
 }
@@ -128,6 +129,7 @@ fn settings_since(enabled: u8, revision: u64, tokens_since: u64) -> Vec<u8> {
     .concat()
 }
 
+/// The value of the record of a user without a password.
 fn user(id: u64, credential: u64, epoch: u64, roles: &[&str]) -> Vec<u8> {
     let mut record = vec![1];
     for number in [id, epoch, credential] {
@@ -169,6 +171,7 @@ fn records_that_do_not_fit_together_are_refused() {
         &[(b"s", settings_since(0, 5, 6))],
         RecordError::Field("epoch"),
     );
+    // Each case breaks `2 <= id <= credential <= epoch <= revision`.
     for (id, credential, epoch) in [(1, 1, 1), (3, 2, 3), (2, 3, 2), (2, 2, 6)] {
         refused(
             &[
@@ -220,6 +223,7 @@ fn absurd_counts_and_lengths_are_refused() {
         &[(b"rr", vec![1, 0xff, 0xff])],
         RecordError::TooMany("permissions in a role"),
     );
+    // A role with one read permission, whose key claims a length of 4 GiB.
     let mut long = vec![1, 1, 0, 1];
     long.extend(u32::MAX.to_le_bytes());
     long.extend(b"a");

@@ -1,6 +1,7 @@
 //! Batches of changes, and the callers of issuers.
 
 use super::{keys, role_add, role_delete, user_add};
+use holdfast_auth::token::IssuerKeys;
 use holdfast_auth::{
     AccessChanges, AccessSpec, Applied, AuthChange, AuthError, AuthState, BindingError, Caller,
     Denied, Duty, Issuer, Permission, PermissionKind, RecordChange, Role, UserLimits, UserSpec,
@@ -15,6 +16,7 @@ fn names(all: &[&str]) -> BTreeSet<Arc<str>> {
     all.iter().copied().map(Arc::from).collect()
 }
 
+/// A role that may read these keys.
 fn reader(of: impl IntoIterator<Item = String>) -> Arc<Role> {
     let read = |key: String| Permission {
         keys: keys(&key, ""),
@@ -30,6 +32,7 @@ fn user(roles: BTreeSet<Arc<str>>) -> UserSpec {
     }
 }
 
+/// An issuer that binds `roles` to the group `dev`.
 fn issuer(audience: &str, roles: BTreeSet<Arc<str>>) -> Arc<Issuer> {
     Arc::new(Issuer {
         url: "https://idp".into(),
@@ -38,6 +41,9 @@ fn issuer(audience: &str, roles: BTreeSet<Arc<str>>) -> Arc<Issuer> {
         groups_claim: "groups".into(),
         subjects: [].into(),
         groups: [("dev".into(), roles)].into(),
+        // The audience `b` has the format of level 2.
+        keys: IssuerKeys::new("{}").filter(|_| audience == "b"),
+        requires_uid: audience == "b",
     })
 }
 
@@ -94,6 +100,7 @@ proptest! {
             prop_assert_eq!(state.spec().changes_to(&spec, prune, 0).count(), 0);
             prop_assert!(state.records().eq(stored.clone()));
             prop_assert_eq!(&AuthState::restore(state.records()).unwrap(), &state);
+            // A user gets a new epoch exactly if its roles have changed.
             for (old, new) in before.users().filter_map(|old| Some((old, state.user(&old.name)?))) {
                 prop_assert_eq!(old.epoch == new.epoch, old.roles == new.roles);
             }
@@ -101,6 +108,7 @@ proptest! {
     }
 }
 
+/// Creates or replaces the issuer `corp`, with these roles for the group `dev`.
 fn bind(state: &mut AuthState, audience: &str, roles: &[&str]) -> Result<Applied, AuthError> {
     let spec = AccessSpec {
         issuers: [("corp".into(), issuer(audience, names(roles)))].into(),
@@ -110,7 +118,7 @@ fn bind(state: &mut AuthState, audience: &str, roles: &[&str]) -> Result<Applied
 }
 
 /// The group `dev` has the role `r`. The roles `r`, `s` and `t` each read the keys 0 to 999.
-fn with_issuer() -> (AuthState, Caller) {
+pub(super) fn with_issuer() -> (AuthState, Caller) {
     let (mut state, role) = (
         AuthState::new(),
         reader((0..1_000).map(|key| key.to_string())),
@@ -132,8 +140,9 @@ fn with_issuer() -> (AuthState, Caller) {
 }
 
 #[test]
-fn a_caller_has_its_present_bindings_until_the_issuer_is_trusted_differently() {
+fn an_oidc_caller_follows_its_bindings_until_the_issuer_settings_change() {
     let (mut state, caller) = with_issuer();
+    // Whether the caller may read a key, and whether it may make backups.
     let rights = |state: &AuthState| {
         state.stream_access(&caller).map(|access| {
             (
@@ -145,6 +154,7 @@ fn a_caller_has_its_present_bindings_until_the_issuer_is_trusted_differently() {
     assert_eq!(rights(&state), Ok((true, false)));
     bind(&mut state, "a", &["holdfast:backup"]).unwrap();
     assert_eq!(rights(&state), Ok((false, true)));
+    // Another audience invalidates the caller, and going back does not restore it.
     for audience in ["b", "a"] {
         bind(&mut state, audience, &["r"]).unwrap();
         assert_eq!(rights(&state), Err(Denied::InvalidToken));
@@ -162,7 +172,7 @@ fn a_new_role_does_not_inherit_the_bindings_of_a_deleted_one() {
 }
 
 #[test]
-fn an_issuer_grants_no_administration_and_only_so_many_permissions() {
+fn an_issuer_cannot_grant_admin_roles_or_too_many_permissions() {
     let (mut state, _) = with_issuer();
     for role in ["root", "holdfast:platform-admin"] {
         assert!(matches!(
@@ -210,4 +220,17 @@ fn long_keys_count_for_each_user_whose_roles_must_be_merged() {
         apply(&mut AuthState::new(), &spec, false),
         Err(AuthError::TooMany(_))
     ));
+}
+
+#[test]
+fn a_rollback_exempts_no_issuer_from_the_uid_but_an_unchanged_one() {
+    let (state, _) = with_issuer();
+    for (audience, role, requires_uid) in
+        [("a", "r", false), ("a", "s", true), ("forged", "r", true)]
+    {
+        let mut backup = state.clone();
+        bind(&mut backup, audience, &[role]).unwrap();
+        let (next, _) = state.replaced_by(&backup).unwrap();
+        assert_eq!(next.spec().issuers["corp"].requires_uid, requires_uid);
+    }
 }

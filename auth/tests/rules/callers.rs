@@ -10,9 +10,9 @@ use holdfast_auth::{
 };
 use std::sync::Arc;
 
-struct Asks<'a>(RequiredRole<'a>, &'a [(Verb, KeyRange)]);
+struct TestRequest<'a>(RequiredRole<'a>, &'a [(Verb, KeyRange)]);
 
-impl RequiredAccess for Asks<'_> {
+impl RequiredAccess for TestRequest<'_> {
     fn required_role(&self) -> RequiredRole<'_> {
         self.0
     }
@@ -24,10 +24,10 @@ impl RequiredAccess for Asks<'_> {
     }
 }
 
-const NOTHING: Asks<'_> = Asks(RequiredRole::Any, &[]);
+const NOTHING: TestRequest<'_> = TestRequest(RequiredRole::Any, &[]);
 
 /// Authentication is on; `ada` may read `a` through the role `reader`, `bob` has no role.
-fn in_force() -> AuthState {
+fn enabled_state() -> AuthState {
     let mut state = AuthState::new();
     for change in [
         user_add("root"),
@@ -70,13 +70,18 @@ fn external(roles: &[&str]) -> Caller {
     }
 }
 
-fn refusal(state: &AuthState, caller: &Caller, policy: Policy, asks: Asks<'_>) -> Option<Denied> {
-    state.authorize(caller, Some(policy), asks).err()
+fn refusal(
+    state: &AuthState,
+    caller: &Caller,
+    policy: Policy,
+    request: TestRequest<'_>,
+) -> Option<Denied> {
+    state.authorize(caller, Some(policy), request).err()
 }
 
 #[test]
-fn an_rpc_without_a_policy_is_refused_also_while_off() {
-    for state in [AuthState::new(), in_force()] {
+fn an_rpc_without_a_policy_is_refused_even_with_auth_disabled() {
+    for state in [AuthState::new(), enabled_state()] {
         let refused = state.authorize(&Caller::Server, None, NOTHING);
         assert_eq!(refused.err(), Some(Denied::NoPolicy));
     }
@@ -84,8 +89,8 @@ fn an_rpc_without_a_policy_is_refused_also_while_off() {
 
 #[test]
 fn root_of_another_tenant_does_not_administer_the_platform() {
-    let state = in_force();
-    let change_members = Asks(RequiredRole::PlatformAdmin, &[]);
+    let state = enabled_state();
+    let change_members = TestRequest(RequiredRole::PlatformAdmin, &[]);
     let root = by_certificate(&state, "root");
     let denied = Some(Denied::NotPermitted);
     assert_eq!(refusal(&state, &root, Policy::TenantAdmin, NOTHING), None);
@@ -107,16 +112,17 @@ fn root_of_another_tenant_does_not_administer_the_platform() {
 }
 
 #[test]
-fn a_policy_names_who_may_ask() {
-    let state = in_force().of_platform();
+fn each_policy_admits_only_its_kind_of_caller() {
+    let state = enabled_state().of_platform();
     let admin = Some(Denied::NotPermitted);
-    let nobody = Some(Denied::Unidentified);
+    let anonymous = Some(Denied::Unidentified);
+    // Each case: a policy, its refusal of a user without `root`, and that of an anonymous caller.
     for (policy, of_ada, of_nobody) in [
         (Policy::Public, None, None),
-        (Policy::Authenticated, None, nobody),
-        (Policy::KeyScoped, None, nobody),
-        (Policy::TenantAdmin, admin, nobody),
-        (Policy::PlatformAdmin, admin, nobody),
+        (Policy::Authenticated, None, anonymous),
+        (Policy::KeyScoped, None, anonymous),
+        (Policy::TenantAdmin, admin, anonymous),
+        (Policy::PlatformAdmin, admin, anonymous),
     ] {
         let ada = by_token(&state, "ada");
         let root = by_certificate(&state, "root");
@@ -136,28 +142,28 @@ fn a_policy_names_who_may_ask() {
 }
 
 #[test]
-fn a_public_request_that_asks_for_something_is_judged() {
-    let state = in_force();
+fn a_public_request_that_requires_access_is_still_checked() {
+    let state = enabled_state();
     let read = [(Verb::Read, keys("a", ""))];
-    for asks in [
-        Asks(RequiredRole::Any, &read),
-        Asks(RequiredRole::Admin, &[]),
+    for request in [
+        TestRequest(RequiredRole::Any, &read),
+        TestRequest(RequiredRole::Admin, &[]),
     ] {
-        let refused = refusal(&state, &Caller::Anonymous, Policy::Public, asks);
+        let refused = refusal(&state, &Caller::Anonymous, Policy::Public, request);
         assert_eq!(refused, Some(Denied::Unidentified));
     }
 }
 
 #[test]
-fn standing_is_for_oneself_and_for_holders() {
-    let mut state = in_force();
+fn a_required_role_admits_the_named_user_or_holders_of_the_role() {
+    let mut state = enabled_state();
     let ada = by_certificate(&state, "ada");
     let check = |state: &AuthState, caller: &Caller, required_role: RequiredRole<'_>| {
         refusal(
             state,
             caller,
             Policy::Authenticated,
-            Asks(required_role, &[]),
+            TestRequest(required_role, &[]),
         )
         .is_none()
     };
@@ -167,6 +173,7 @@ fn standing_is_for_oneself_and_for_holders() {
     assert!(!check(&state, &ada, RequiredRole::AuditorOrHolder("other")));
     assert!(!check(&state, &ada, RequiredRole::AuditorOrHolder("root")));
     assert!(!check(&state, &ada, RequiredRole::Admin));
+    // An external caller holds only roles that exist, never `root`, and is no named user.
     let guest = external(&["reader", "no such role", "root"]);
     assert!(check(
         &state,
@@ -192,7 +199,7 @@ fn standing_is_for_oneself_and_for_holders() {
 
 #[test]
 fn a_user_may_change_their_own_password_and_nobody_elses() {
-    let state = in_force();
+    let state = enabled_state();
     let ada = by_token(&state, "ada");
     let try_it = |change: AuthChange| state.authorize(&ada, Some(Policy::Authenticated), change);
     assert!(try_it(password("ada")).is_ok());
@@ -223,9 +230,10 @@ fn may_read_a(access: Result<Access<'_>, Denied>) -> Result<bool, Denied> {
 
 /// etcd#13300, #19828: in etcd, any change invalidates every JWT.
 #[test]
-fn a_token_dies_with_a_change_of_its_own_user_only() {
-    let mut state = in_force();
+fn a_token_is_invalidated_only_by_a_change_of_its_own_user() {
+    let mut state = enabled_state();
     let token = by_token(&state, "ada");
+    // Changes of other users, of permissions, and of only the hash leave the token valid.
     for change in [
         user_add("cleo"),
         grant("bob", "reader"),
@@ -242,6 +250,8 @@ fn a_token_dies_with_a_change_of_its_own_user_only() {
         apply(&mut state, change.clone());
         assert_eq!(may_read_a(state.access(&token)), Ok(true), "{change:?}");
     }
+    // Each change of the user invalidates the token for requests. The second value says whether an
+    // open stream may still read `a`.
     for (change, of_streams) in [
         (grant("ada", "other"), Ok(true)),
         (revoke("ada", "other"), Ok(true)),
@@ -263,8 +273,8 @@ fn a_token_dies_with_a_change_of_its_own_user_only() {
 }
 
 #[test]
-fn a_user_made_anew_under_the_same_name_is_somebody_else() {
-    let mut state = in_force();
+fn a_recreated_user_has_a_new_identity() {
+    let mut state = enabled_state();
     let (token, certificate) = (by_token(&state, "ada"), by_certificate(&state, "ada"));
     let old = Arc::clone(state.user("ada").unwrap());
     apply(&mut state, user_delete("ada"));
@@ -290,8 +300,8 @@ fn a_user_made_anew_under_the_same_name_is_somebody_else() {
 }
 
 #[test]
-fn a_better_hash_needs_the_password_that_was_verified() {
-    let mut state = in_force();
+fn a_hash_upgrade_has_no_effect_if_the_password_has_changed() {
+    let mut state = enabled_state();
     let ada = Arc::clone(state.user("ada").unwrap());
     let upgrade = |user: UserId, credential: u64| AuthChange::UpgradePassword {
         user,
@@ -332,7 +342,7 @@ fn names(state: &AuthState, affected: &Affected) -> String {
     match affected {
         Affected::Nobody => "nobody".into(),
         Affected::Everyone => "everyone".into(),
-        Affected::NamedLike(name) => format!("external callers named {name}"),
+        Affected::ExternalCallersNamed(name) => format!("external callers named {name}"),
         Affected::Some { users, roles } => {
             let users = users.iter().map(|(id, user)| match user {
                 Some(user) => {
@@ -348,8 +358,8 @@ fn names(state: &AuthState, affected: &Affected) -> String {
 }
 
 #[test]
-fn a_change_says_whom_it_affects() {
-    let mut state = in_force();
+fn a_change_reports_the_affected_callers() {
+    let mut state = enabled_state();
     let ada = state.user("ada").unwrap().id.0;
     let gone = format!("-{ada}");
     for (change, expected) in [
@@ -381,7 +391,7 @@ fn a_change_says_whom_it_affects() {
 
 #[test]
 fn an_external_caller_has_what_its_roles_grant_together() {
-    let mut state = in_force();
+    let mut state = enabled_state();
     apply(&mut state, role_add("next"));
     apply(&mut state, permit("next", "a\0", "c", READ));
     let read = |state: &AuthState, roles: &[&str], key: &str, end: &str| {
@@ -397,6 +407,7 @@ fn an_external_caller_has_what_its_roles_grant_together() {
     apply(&mut state, forbid("next", "a\0", "c"));
     assert!(!read(&state, &["reader", "next"], "a", "c"));
 
+    // A caller without a name, or with too many roles, is refused.
     let nameless = Caller::External {
         subject: "".into(),
         roles: Arc::new(["reader".into()]),
@@ -413,8 +424,8 @@ fn an_external_caller_has_what_its_roles_grant_together() {
 }
 
 #[test]
-fn nothing_shows_a_hash() {
-    let state = in_force();
+fn debug_output_never_contains_a_password_hash() {
+    let state = enabled_state();
     let change = password("ada");
     let applied = state.clone().apply(&change).unwrap();
     let shown = format!("{state:?} {change:?} {applied:?}");

@@ -1,13 +1,13 @@
 //! Rules and errors of changes.
 
 use super::{
-    READ, WRITE, apply, forbid, grant, keys, password, permit, permit_nothing, revoke, role_add,
-    role_delete, run, user_add, user_delete,
+    READ, WRITE, apply, forbid, grant, grant_without_permission, keys, password, permit, revoke,
+    role_add, role_delete, run, user_add, user_delete,
 };
 use holdfast_auth::{AuthChange, AuthState, KeyRange, Permission, bounds};
 
 #[test]
-fn users_and_roles_while_off() {
+fn user_and_role_changes_match_etcd_with_auth_disabled() {
     let mut state = AuthState::new();
     run(
         &mut state,
@@ -40,13 +40,13 @@ fn users_and_roles_while_off() {
 }
 
 #[test]
-fn permissions_of_a_role() {
+fn granting_and_revoking_permissions_matches_etcd() {
     let mut state = AuthState::new();
     run(
         &mut state,
         &[
             (role_add("r"), "", 2),
-            (permit_nothing("nope"), "permission not given", 2),
+            (grant_without_permission("nope"), "permission not given", 2),
             (permit("nope", "", "", READ), "invalid auth management", 2),
             (permit("nope", "a", "", READ), "role name not found", 2),
             (permit("root", "a", "", READ), "role name not found", 2),
@@ -131,7 +131,7 @@ fn permissions_of_a_role() {
 }
 
 #[test]
-fn switching_on_needs_root_and_protects_it() {
+fn enabling_auth_requires_root_and_then_protects_it() {
     let mut state = AuthState::new();
     run(
         &mut state,
@@ -163,7 +163,7 @@ fn switching_on_needs_root_and_protects_it() {
 }
 
 #[test]
-fn everything_is_bounded() {
+fn changes_beyond_the_limits_are_refused() {
     let mut state = AuthState::new();
     let long = "x".repeat(bounds::NAME_BYTES + 1);
     let too_long = "user or role name is longer than 256 bytes";
@@ -179,6 +179,7 @@ fn everything_is_bounded() {
             (role_add("r"), "", 3),
         ],
     );
+    // The number of permissions of a role. An existing one can still be changed.
     for number in 0..bounds::PERMISSIONS_PER_ROLE {
         apply(&mut state, permit("r", &format!("k{number:04}"), "", READ));
     }
@@ -193,6 +194,7 @@ fn everything_is_bounded() {
     ];
     run(&mut state, &program);
 
+    // The bytes of keys in a role.
     let mut state = AuthState::new();
     apply(&mut state, role_add("r"));
     let large = "k".repeat(bounds::KEY_BYTES_PER_ROLE);
@@ -208,6 +210,7 @@ fn everything_is_bounded() {
     ];
     run(&mut state, &program);
 
+    // The numbers of roles, of one user's roles, and of users.
     let mut state = AuthState::new();
     for number in 0..bounds::ROLES {
         apply(&mut state, role_add(&format!("r{number}")));

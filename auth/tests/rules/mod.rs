@@ -4,6 +4,7 @@
 mod batches;
 mod callers;
 mod changes;
+mod revocations;
 
 use holdfast_auth::{
     Affected, AuthChange, AuthState, KeyRange, PasswordHash, Permission, PermissionKind,
@@ -70,7 +71,7 @@ fn permit(role: &str, key: &str, end: &str, kind: PermissionKind) -> AuthChange 
     }
 }
 
-fn permit_nothing(role: &str) -> AuthChange {
+fn grant_without_permission(role: &str) -> AuthChange {
     AuthChange::RoleGrantPermission {
         role: role.into(),
         permission: None,
@@ -90,7 +91,7 @@ fn forbid(role: &str, key: &str, end: &str) -> AuthChange {
 fn run(state: &mut AuthState, program: &[(AuthChange, &str, u64)]) {
     for (change, refusal, revision) in program {
         let before = state.clone();
-        let answer = match state.apply(change) {
+        let actual = match state.apply(change) {
             Ok(_) => String::new(),
             Err(refused) => {
                 assert_eq!(
@@ -105,7 +106,7 @@ fn run(state: &mut AuthState, program: &[(AuthChange, &str, u64)]) {
             text => format!("etcdserver: {text}"),
         };
         assert_eq!(
-            (answer, state.revision()),
+            (actual, state.revision()),
             (expected, *revision),
             "{change:?}"
         );
@@ -126,6 +127,7 @@ fn a_change_beside_a_reader_does_not_copy_all_users() {
     for number in 0..1_000 {
         state.apply(&user_add(&format!("user-{number}"))).unwrap();
     }
+    // Copying an entry of a map adds a reference to its user, so the sum counts the copies.
     let references = |state: &AuthState| {
         state
             .users()

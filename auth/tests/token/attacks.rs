@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use holdfast_auth::token::{Claims, MAX_TOKEN_BYTES, Signer, TokenError, Verified, Verifier};
 
 #[test]
-fn a_token_of_ours_passes() {
+fn a_valid_token_of_this_cluster_is_accepted() {
     let token = signer().mint(&claims(), ISSUER, AUDIENCE).unwrap();
     assert_eq!(verify(&token), Ok(Verified::Ours(claims())));
     assert!(token.len() < 1024);
@@ -76,7 +76,7 @@ fn hmac_with_the_public_key_as_secret_is_refused() {
         ("EdDSA", hmac::HMAC_SHA512),
     ] {
         let header = format!(r#"{{"alg":"{name}","kid":"{}"}}"#, signer().kid());
-        let because = if name == "EdDSA" {
+        let expected_error = if name == "EdDSA" {
             TokenError::Signature
         } else {
             TokenError::Algorithm
@@ -84,7 +84,7 @@ fn hmac_with_the_public_key_as_secret_is_refused() {
         for secret in &secrets {
             refused(
                 &sign_hmac(algorithm, secret, &header, &claims_json()),
-                because,
+                expected_error,
             );
         }
     }
@@ -159,13 +159,14 @@ fn a_token_that_never_ends_is_refused() {
 }
 
 #[test]
-fn members_clocks_count_for_their_own_tokens() {
+fn token_times_are_checked_by_the_issuing_members_clock() {
     let public = signer().public().unwrap().clone();
     let of_member = |retires_at| {
         let verifier = empty_verifier().with_key_of(7, &public, retires_at);
         verifier.unwrap()
     };
     let token = signer().mint(&claims(), ISSUER, AUDIENCE).unwrap();
+    // Verifies with the local clock at `here`, and the clock of member 7 at `there`.
     let at = |verifier: Verifier, here: u64, there: u64| {
         let clock = move |member| if member == Some(7) { there } else { here };
         verifier.verify_by(&token, &clock).err()
@@ -192,7 +193,7 @@ fn members_clocks_count_for_their_own_tokens() {
 
 #[test]
 fn a_token_from_the_future_is_refused() {
-    for (name, because) in [
+    for (name, expected_error) in [
         ("iat", TokenError::NotYetValid),
         ("nbf", TokenError::NotYetValid),
     ] {
@@ -206,7 +207,7 @@ fn a_token_from_the_future_is_refused() {
             )
         };
         assert!(verify(&token(NOW + 60)).is_ok(), "{name}");
-        refused(&token(NOW + 61), because);
+        refused(&token(NOW + 61), expected_error);
     }
 }
 
@@ -268,7 +269,7 @@ fn a_token_of_1_mib_is_refused() {
 }
 
 #[test]
-fn what_has_not_three_parts_is_refused() {
+fn a_token_without_exactly_three_parts_is_refused() {
     let token = sign(&header_json(), &claims_json());
     let parts: Vec<&str> = token.split('.').collect();
     let (header, claims, signature) = (parts[0], parts[1], parts[2]);
@@ -325,7 +326,7 @@ fn unknown_members_of_any_type_are_ignored() {
 }
 
 #[test]
-fn numbers_of_other_kinds_are_refused() {
+fn numeric_claims_must_be_unsigned_integers() {
     for name in ["exp", "iat", "uid", "epoch", "credential"] {
         for value in [
             "-1",
@@ -343,16 +344,18 @@ fn numbers_of_other_kinds_are_refused() {
             "{}",
         ] {
             let token = sign(&header_json(), &with_claim(name, Some(value)));
-            let because = if value == "1e400" || (name, value) == ("exp", "[1800000300]") {
+            // Two cases already fail when the JSON is parsed.
+            let expected_error = if value == "1e400" || (name, value) == ("exp", "[1800000300]") {
                 TokenError::Malformed
             } else {
                 TokenError::Claim(name)
             };
-            refused(&token, because);
+            refused(&token, expected_error);
         }
         let token = sign(&header_json(), &with_claim(name, None));
         refused(&token, TokenError::Claim(name));
     }
+    // Times after the year 9999.
     for name in ["exp", "iat"] {
         for value in [
             "18446744073709551615",
@@ -381,7 +384,8 @@ fn numbers_of_other_kinds_are_refused() {
 
 #[test]
 fn a_name_that_no_user_can_have_is_refused() {
-    for (name, because) in [("sub", "sub"), ("username", "username")] {
+    // One of the two claims is invalid, or differs from the other.
+    for (name, expected_error) in [("sub", "sub"), ("username", "username")] {
         for value in ["\"root\"", "\"\"", "null", "1", "[\"alice\"]"] {
             let token = sign(&header_json(), &with_claim(name, Some(value)));
             let error = verify(&token).unwrap_err();
@@ -390,11 +394,16 @@ fn a_name_that_no_user_can_have_is_refused() {
                 continue;
             }
             assert!(
-                [TokenError::Claim(because), TokenError::Claim("username")].contains(&error),
+                [
+                    TokenError::Claim(expected_error),
+                    TokenError::Claim("username")
+                ]
+                .contains(&error),
                 "{name} {value}: {error:?}"
             );
         }
     }
+    // Both claims have the same invalid name.
     for name in [r"a\u0000b", r"a\nb", &"x".repeat(257)] {
         let token = sign(&header_json(), &claims_json().replace("alice", name));
         refused(&token, TokenError::Claim("sub"));
@@ -446,27 +455,27 @@ fn keys_in_the_header_are_not_used() {
 }
 
 #[test]
-fn only_one_spelling_of_base64_is_taken() {
+fn only_canonical_base64url_is_accepted() {
     let token = sign(&header_json(), &claims_json());
     let parts: Vec<&str> = token.split('.').collect();
-    for place in 0..3 {
+    for part_index in 0..3 {
         let with = |part: String| {
             let mut changed = parts.clone();
-            changed[place] = &part;
+            changed[part_index] = &part;
             changed.join(".")
         };
         for changed in [
-            format!("{}=", parts[place]),
-            format!("{}==", parts[place]),
-            format!(" {}", parts[place]),
-            format!("{}\n", parts[place]),
-            format!("{}%3D", parts[place]),
-            format!("{}A", parts[place]),
-            format!("{}\0", parts[place]),
+            format!("{}=", parts[part_index]),
+            format!("{}==", parts[part_index]),
+            format!(" {}", parts[part_index]),
+            format!("{}\n", parts[part_index]),
+            format!("{}%3D", parts[part_index]),
+            format!("{}A", parts[part_index]),
+            format!("{}\0", parts[part_index]),
         ] {
             assert!(
                 verify(&with(changed.clone())).is_err(),
-                "{place} {changed:?}"
+                "{part_index} {changed:?}"
             );
         }
     }
@@ -502,7 +511,7 @@ fn a_change_of_any_character_is_noticed() {
 }
 
 #[test]
-fn what_is_not_one_json_object_is_refused() {
+fn a_part_that_is_not_one_json_object_is_refused() {
     let nested = format!("{}{}", "[".repeat(2000), "]".repeat(2000));
     for part in [
         "",
@@ -529,7 +538,7 @@ fn what_is_not_one_json_object_is_refused() {
 }
 
 #[test]
-fn errors_tell_nothing_of_the_token() {
+fn errors_contain_no_part_of_the_token() {
     let secret = "s3cr3t";
     let header = format!(r#"{{"alg":"{secret}","kid":"{secret}","crit":["{secret}"]}}"#);
     for token in [
@@ -539,7 +548,7 @@ fn errors_tell_nothing_of_the_token() {
         sign(&header_json(), &with_claim("exp", Some("\"s3cr3t\""))),
     ] {
         let error = verify(&token).unwrap_err();
-        let told = format!("{error} {error:?}");
-        assert!(!told.contains(secret), "{told}");
+        let error_text = format!("{error} {error:?}");
+        assert!(!error_text.contains(secret), "{error_text}");
     }
 }

@@ -12,7 +12,7 @@ use aws_lc_rs::{
 };
 use holdfast_auth::token::{
     Algorithm, ExternalIssuer, KeyError, Signer, TokenError, Verified, Verifier,
-    jwks::{self, Ignored, JwksError},
+    jwks::{self, EntryError, Ignored, JwksError},
 };
 
 const IDP: &str = "https://idp.example";
@@ -55,6 +55,8 @@ fn both() -> Verifier {
 
 const HEADER: &str = r#"{"alg":"EdDSA","kid":"k1","typ":"at+jwt"}"#;
 
+/// A token of the issuer. `user` and `aud` are JSON values, and `more` has further claims, each
+/// after a comma.
 fn token(user: &str, aud: &str, more: &str) -> String {
     let exp = NOW + 300;
     let claims =
@@ -114,7 +116,42 @@ fn other_claims_can_name_the_user_and_roles_need_a_claim() {
 }
 
 #[test]
-fn an_external_token_makes_nobody_root() {
+fn a_claim_is_found_by_its_exact_name_and_otherwise_by_its_path() {
+    for (claim, members, roles) in [
+        ("realm.roles", r#""realm":{"roles":["a"]}"#, &["a"][..]),
+        (
+            "realm.roles",
+            r#""realm":{"roles":["a"]},"realm.roles":["b"]"#,
+            &["b"],
+        ),
+        ("realm.roles", r#""realm":["a"],"roles":["b"]"#, &[]),
+        (
+            "https://a.test/roles",
+            r#""https://a.test/roles":["a"]"#,
+            &["a"],
+        ),
+        (
+            "k8s.io.my.app.roles",
+            r#""k8s.io":{"my.app":{"roles":"a"}}"#,
+            &["a"],
+        ),
+    ] {
+        let nested = ExternalIssuer {
+            roles_claim: Some(claim.into()),
+            ..issuer()
+        };
+        let verifier = empty_verifier().with_external(nested).unwrap();
+        let text = token(r#""bob""#, r#""holdfast""#, &format!(",{members}"));
+        assert_eq!(
+            verifier.verify(&text, NOW),
+            passes("bob", roles),
+            "{members}"
+        );
+    }
+}
+
+#[test]
+fn an_external_token_grants_neither_the_user_nor_the_role_root() {
     check(
         &token(r#""root""#, r#""holdfast""#, ""),
         Err(TokenError::ExternalRoot),
@@ -174,11 +211,11 @@ fn users_and_roles_are_bounded() {
     };
     let bob = r#""bob""#;
     let with = |roles: &str| token(bob, r#""holdfast""#, &format!(",\"groups\":{roles}"));
-    assert!(both().verify(&with(&many(64)), NOW).is_ok());
+    assert!(both().verify(&with(&many(1_000)), NOW).is_ok());
     // A claim that is `null` counts as missing.
     assert!(both().verify(&with("null"), NOW).is_ok());
     for roles in [
-        &many(65),
+        &many(1_001),
         "1",
         "{}",
         "[1]",
@@ -186,20 +223,28 @@ fn users_and_roles_are_bounded() {
         r#"[["a"]]"#,
         r#"["a\nb"]"#,
         &format!("[{:?}]", "x".repeat(257)),
-        &format!("{:?}", "x ".repeat(65)),
+        &format!("{:?}", "x ".repeat(1_001)),
     ] {
         check(&with(roles), Err(TokenError::Claim("of the roles")));
     }
 }
 
 #[test]
-fn times_are_checked_as_with_our_own() {
+fn times_of_external_tokens_are_checked_like_those_of_cluster_tokens() {
     let with = |times: &str| {
         let claims = format!(r#"{{"iss":"{IDP}","aud":"holdfast","sub":"bob"{times}}}"#);
         both().verify(&sign(HEADER, &claims), NOW).err()
     };
     assert_eq!(with(&format!(r#","exp":{}"#, NOW + 1)), None);
     assert_eq!(with(&format!(r#","exp":{NOW}"#)), Some(TokenError::Expired));
+    assert_eq!(
+        with(&format!(r#","exp":{}.5,"iat":{NOW}.25"#, NOW + 1)),
+        None
+    );
+    assert_eq!(
+        with(&format!(r#","exp":{NOW}.9"#)),
+        Some(TokenError::Expired)
+    );
     assert_eq!(with(""), Some(TokenError::Claim("exp")));
     assert_eq!(with(r#","exp":1e12"#), Some(TokenError::Claim("exp")));
     let day = 24 * 3600;
@@ -214,7 +259,7 @@ fn times_are_checked_as_with_our_own() {
 }
 
 #[test]
-fn issuers_do_not_speak_for_each_other() {
+fn the_key_of_one_issuer_verifies_no_token_of_another() {
     // Both issuers share a private key: only `iss` and `kid` distinguish their tokens.
     let ours = sign(HEADER, &claims_json());
     check(&ours, Err(TokenError::UnknownKey));
@@ -231,7 +276,7 @@ fn issuers_do_not_speak_for_each_other() {
 }
 
 #[test]
-fn issuers_need_names_of_their_own() {
+fn an_issuer_with_a_duplicate_name_is_refused() {
     let with = |change: &dyn Fn(&mut ExternalIssuer)| {
         let mut external = issuer();
         change(&mut external);
@@ -301,19 +346,25 @@ fn keys_of_each_supported_kind_verify() {
     let set = verifier(&[ec_jwk.clone(), rsa_jwk("")]);
     assert_eq!(set.verify(&ec_token, NOW), passes("bob", &[]));
     assert_eq!(set.verify(&rsa_token, NOW), passes("bob", &[]));
+    // A leading zero byte of the modulus is accepted.
+    let padded = rsa_jwk("").replace(&n, &encode([&[0], &public.n[..]].concat()));
+    assert_eq!(
+        verifier(&[padded]).verify(&rsa_token, NOW),
+        passes("bob", &[])
+    );
     // With another `alg`, it is used only with that.
     let pss = verifier(&[ec_jwk, rsa_jwk(r#","alg":"PS256""#)]);
     assert_eq!(pss.verify(&rsa_token, NOW), Err(TokenError::Algorithm));
 }
 
 #[test]
-fn keys_that_verify_nothing_here_are_passed_over_and_told() {
+fn unsupported_keys_are_skipped_and_reported() {
     let good = jwk(
         SEED,
         "k1",
         r#","alg":"EdDSA","use":"sig","key_ops":["verify"],"x5c":["AA"]"#,
     );
-    let passed_over = [
+    let skipped = [
         (jwk(SEED, "k2", r#","use":"enc""#), "its use is not sig"),
         (
             jwk(SEED, "k3", r#","key_ops":["encrypt"]"#),
@@ -336,52 +387,57 @@ fn keys_that_verify_nothing_here_are_passed_over_and_told() {
             "keys of its kty and crv are not supported",
         ),
     ];
-    for (other, reason) in &passed_over {
+    for (other, reason) in &skipped {
         let set = parse(&[good.clone(), other.clone()]).unwrap();
         assert_eq!(set.len(), 1);
+        let reason = EntryError::Unsupported(reason);
         assert_eq!(set.ignored(), [Ignored { index: 1, reason }]);
         assert_eq!(
             parse(std::slice::from_ref(other)).err(),
-            Some(JwksError::Empty)
+            Some(JwksError::Entry(Ignored { index: 0, reason }))
         );
     }
 }
 
 #[test]
-fn key_sets_with_anything_wrong_are_refused() {
+fn an_unusable_entry_is_skipped_and_a_configured_secret_is_refused() {
     let good = jwk(SEED, "k1", "");
-    let check = |other: String, expected: JwksError| {
-        let refused = parse(&[good.clone(), other.clone()]);
-        assert_eq!(refused.err(), Some(expected), "{other}");
+    let check = |other: String, reason: EntryError| {
+        let (keys, ignored) = ([good.clone(), other.clone()], Ignored { index: 1, reason });
+        let update = jwks::parse_update(set(&keys).as_bytes()).unwrap();
+        assert_eq!(
+            (update.len(), update.ignored()),
+            (1, &[ignored][..]),
+            "{other}"
+        );
+        let refusal = (reason == EntryError::Secret).then_some(JwksError::Entry(ignored));
+        assert_eq!(parse(&keys).err(), refusal, "{other}");
     };
-    check(
-        r#"{"kty":"oct","k":"c2VjcmV0","kid":"k2"}"#.into(),
-        JwksError::Symmetric(1),
-    );
-    check(
-        r#"{"kty":"oct","kid":"k2"}"#.into(),
-        JwksError::Symmetric(1),
-    );
-    check(
-        r#"{"kty":"oct","k":"AA","kid":"k2","use":"enc"}"#.into(),
-        JwksError::Symmetric(1),
-    );
-    check(
-        jwk(SEED, "k2", r#","k":null"#).replace("null", "1"),
-        JwksError::Symmetric(1),
-    );
-    check(jwk(SEED, "k2", r#","d":"AA""#), JwksError::Private(1));
-    check(jwk(SEED, "k1", ""), JwksError::DuplicateKeyId(1));
-    check(jwk(SEED, "", ""), JwksError::KeyId(1));
-    check(jwk(SEED, &"k".repeat(257), ""), JwksError::KeyId(1));
-    check(good.replace(r#","kid":"k1""#, ""), JwksError::KeyId(1));
+    for secret in [
+        r#"{"kty":"oct","k":"c2VjcmV0","kid":"k2"}"#,
+        r#"{"kty":"oct","kid":"k2"}"#,
+        r#"{"kty":"oct","k":"AA","kid":"k2","use":"enc"}"#,
+        &jwk(SEED, "k2", r#","k":null"#).replace("null", "1"),
+        &jwk(SEED, "k2", r#","d":"AA""#),
+    ] {
+        check(secret.into(), EntryError::Secret);
+    }
+    check(jwk(SEED, &"k".repeat(257), ""), EntryError::KeyId);
+    for malformed in [
+        "null",
+        "{}",
+        &good.replace(r#""k1""#, "1"),
+        &good.replace(r#""OKP""#, r#"["OKP"]"#),
+    ] {
+        check(malformed.into(), EntryError::Malformed);
+    }
     for alg in ["ES256", "RS256", "HS256"] {
         check(
             jwk(SEED, "k2", &format!(r#","alg":"{alg}""#)),
-            JwksError::Algorithm(1),
+            EntryError::Algorithm,
         );
     }
-    let invalid = |algorithm| JwksError::Key(1, KeyError::Invalid(algorithm));
+    let invalid = |algorithm| EntryError::Key(KeyError::Invalid(algorithm));
     for x in [
         String::new(),
         encode([1; 31]),
@@ -428,16 +484,14 @@ fn key_sets_with_anything_wrong_are_refused() {
             invalid(algorithm),
         );
     }
+    // RSA keys that are too short or too long, and then invalid exponents.
     for bytes in [128, 255, 1025, 2000] {
         let n = encode(vec![0xff; bytes]);
         let key = format!(r#"{{"kty":"RSA","n":"{n}","e":"AQAB","kid":"k2"}}"#);
-        let error = parse(&[good.clone(), key]).err().unwrap();
+        let error = parse(&[good.clone(), key]).unwrap().ignored()[0].reason;
         let named = matches!(
             error,
-            JwksError::Key(
-                1,
-                KeyError::RsaBits(_) | KeyError::Invalid(Algorithm::Rs256)
-            )
+            EntryError::Key(KeyError::RsaBits(_) | KeyError::Invalid(Algorithm::Rs256))
         );
         assert!(named, "{bytes}: {error:?}");
     }
@@ -460,6 +514,9 @@ fn key_sets_are_bounded_and_well_formed() {
     assert_eq!(parse(&keys(64)).unwrap().len(), 64);
     assert_eq!(parse(&keys(65)).err(), Some(JwksError::TooManyKeys));
     assert_eq!(parse(&[]).err(), Some(JwksError::Empty));
+    let usable = |text: &str| jwks::parse_update(text.as_bytes()).unwrap().len();
+    assert_eq!(usable(&set(&keys(65))), 64);
+    assert_eq!(usable(r#"{"keys":null}"#), 0);
     let mut long = set(&keys(1));
     long.push_str(&" ".repeat(jwks::MAX_BYTES));
     assert_eq!(jwks::parse(long.as_bytes()).err(), Some(JwksError::TooLong));
@@ -470,12 +527,7 @@ fn key_sets_are_bounded_and_well_formed() {
         "{}",
         "[]",
         r#"{"keys":{}}"#,
-        r#"{"keys":[null]}"#,
-        r#"{"keys":[{}]}"#,
         r#"{"keys":[],"keys":[]}"#,
-        &good.replace(r#""kid":"k0""#, r#""kid":"k0","kid":"k0""#),
-        &good.replace(r#""kid":"k0""#, r#""kid":1"#),
-        &good.replace(r#""kty":"OKP""#, r#""kty":["OKP"]"#),
         &good[1..],
         &format!("{good}x"),
     ] {
@@ -485,4 +537,37 @@ fn key_sets_are_bounded_and_well_formed() {
             "{text}"
         );
     }
+}
+
+fn verifier_of(keys: &[String]) -> Verifier {
+    let external = ExternalIssuer::new(IDP, "holdfast", parse(keys).unwrap());
+    empty_verifier().with_external(external).unwrap()
+}
+
+#[test]
+fn a_missing_or_ambiguous_key_id_tries_up_to_four_keys() {
+    let claims = format!(
+        r#"{{"iss":"{IDP}","aud":"holdfast","sub":"bob","exp":{}}}"#,
+        NOW + 300
+    );
+    for (header, id, refusal) in [
+        (HEADER, "k1", TokenError::Signature),
+        (r#"{"alg":"EdDSA"}"#, "k1", TokenError::UnknownKey),
+        (r#"{"alg":"EdDSA","kid":""}"#, "", TokenError::UnknownKey),
+    ] {
+        // The right key is found as the fourth one, but not as the fifth.
+        let keys = [[201; 32], [202; 32], [203; 32], [204; 32], SEED].map(|seed| jwk(seed, id, ""));
+        let verify = |keys| verifier_of(keys).verify(&sign(header, &claims), NOW);
+        assert_eq!(verify(&keys[1..]), passes("bob", &[]));
+        assert_eq!(verify(&keys[..]), Err(refusal));
+    }
+}
+
+#[test]
+fn a_key_that_is_replaced_under_its_id_is_no_longer_accepted() {
+    let key = both()
+        .key_of(&token(r#""bob""#, r#""holdfast""#, ""))
+        .unwrap();
+    assert!(both().accepts(&key, &|_| NOW));
+    assert!(!verifier_of(&[jwk([201; 32], "k1", "")]).accepts(&key, &|_| NOW));
 }

@@ -99,6 +99,6 @@ pub(crate) fn verify(token: &str) -> Result<Verified, TokenError> {
 }
 
 #[track_caller]
-pub(crate) fn refused(token: &str, because: TokenError) {
-    assert_eq!(verify(token), Err(because), "{token}");
+pub(crate) fn refused(token: &str, expected_error: TokenError) {
+    assert_eq!(verify(token), Err(expected_error), "{token}");
 }

@@ -153,6 +153,7 @@ fn every_symmetric_algorithm_mints_and_verifies() {
         let forged = forged.mint(&claims(), ISSUER, AUDIENCE).unwrap();
         assert_eq!(verifier.verify(&forged, NOW), Err(TokenError::UnknownKey));
 
+        // A secret that is one byte shorter than the hash: 31 bytes for HS256.
         let short = &secret[..algorithm.name()[2..].parse::<usize>().unwrap() / 8 - 1];
         assert!(matches!(
             Signer::from_pem(algorithm, short),
@@ -166,7 +167,7 @@ fn every_symmetric_algorithm_mints_and_verifies() {
 }
 
 #[test]
-fn a_public_key_is_no_secret() {
+fn a_public_key_is_refused_as_an_hmac_secret() {
     for (label, der) in [
         ("PUBLIC KEY", &RSA.public),
         ("RSA PUBLIC KEY", &RSA.public),
@@ -267,7 +268,7 @@ fn files_of_the_wrong_kind_are_refused() {
 }
 
 #[test]
-fn the_algorithm_that_is_not_offered_says_so() {
+fn es512_is_reported_as_unsupported() {
     let message = Algorithm::from_name("ES512").unwrap_err().to_string();
     assert!(message.contains("ES512"), "{message}");
     for name in ["none", "", "eddsa", "HS1", "RS256 ", "ES256K"] {

@@ -47,7 +47,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::quick_or_full(300, 2000)))]
 
     #[test]
-    fn no_text_passes_or_panics(text in any::<String>(), now in any::<u64>()) {
+    fn arbitrary_text_is_refused_without_a_panic(text in any::<String>(), now in any::<u64>()) {
         prop_assert!(verifier().verify(&text, now).is_err());
     }
 
@@ -76,7 +76,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_minted_is_read_back(
+    fn a_minted_token_verifies_with_the_same_claims(
         user in "[^\\p{Cc}]{1,60}",
         numbers in any::<[u64; 3]>(),
         age in 0u64..1000,

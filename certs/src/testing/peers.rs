@@ -70,7 +70,7 @@ mod tests {
     use crate::{PeerTls, Warning};
 
     #[test]
-    fn the_files_of_a_member_are_its_own() {
+    fn the_certificate_of_a_test_member_names_that_member() {
         let dir = tempfile::tempdir().unwrap();
         let peers = TestPeers::new(dir.path(), &["m1", "m2"]).unwrap();
         let load = |name: &str| PeerTls::load(peers.settings(name)).unwrap();

@@ -1,6 +1,6 @@
 //! What tests of the registration of client CAs need: proofs, renewals and forgeries.
 
-use crate::role::Role;
+use crate::role::HolderRole;
 use std::error::Error;
 use std::time::SystemTime;
 
@@ -15,7 +15,9 @@ use x509_parser::{asn1_rs::Any, num_bigint::BigUint, prelude::FromDer};
 use super::{TestCa, TestLeaf, ca_params, date};
 use crate::key_material::{is_signed_by, parse, unix_time};
 use crate::provider::sha256;
-use crate::{CaCertificate, CertificateIdentity, Consent, Invalid, ServerTls, certificate_pem};
+use crate::{
+    CaCertificate, CertRejection, CertificateIdentity, Consent, ServerTls, certificate_pem,
+};
 
 /// The order of the group of P-256.
 const ORDER: &[u8] = b"ffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551";
@@ -25,16 +27,20 @@ const ORDER: &[u8] = b"ffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2f
 /// # Errors
 ///
 /// The handshake would be refused.
-pub fn verdict_of(
+pub fn verify_client_chain(
     tls: &ServerTls,
     pem: &str,
     now: SystemTime,
-) -> Result<CertificateIdentity, Invalid> {
+) -> Result<CertificateIdentity, CertRejection> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .flatten()
         .collect();
-    let trust = tls.loaded().clients.clone().ok_or(Invalid::NoClientAuth)?;
-    trust.verify(&chain, Role::Client, unix_time(now))
+    let trust = tls
+        .loaded()
+        .clients
+        .clone()
+        .ok_or(CertRejection::NoClientAuth)?;
+    trust.verify(&chain, HolderRole::Client, unix_time(now))
 }
 
 impl TestCa {
@@ -96,11 +102,13 @@ impl TestCa {
         let n = BigUint::parse_bytes(ORDER, 16).ok_or("the order is no number")?;
         let own = PrivateKey::from_private_key_der(&ECDH_P256, self.key.serialized_der())?;
         let own: EcPrivateKeyBin<'_> = own.as_be_bytes()?;
+        // For the private key d, the second one is -(d + 2z/r) mod n, where 1/r is r^(n-2).
         let sum = BigUint::from_bytes_be(own.as_ref()) + z * 2u8 * r.modpow(&(&n - 2u8), &n);
         let mut second = (&n - sum % &n).to_bytes_le();
         second.resize(32, 0);
         second.reverse();
         let second = PrivateKey::from_private_key(&ECDH_P256, &second)?.compute_public_key()?;
+        // Overwrite the public key in the CA's certificate.
         let (mut der, first) = (
             pem::parse(&self.cert_pem)?.into_contents(),
             self.key.public_key_raw(),

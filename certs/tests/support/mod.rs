@@ -12,8 +12,8 @@ use std::{
 };
 
 use holdfast_certs::{
-    CaCertificate, CertificateIdentity, ClientTls, ClientTlsSettings, HandshakeError, Invalid,
-    ServerTls, ServerTlsSettings, accept, connect,
+    CaCertificate, CertRejection, CertificateIdentity, ClientTls, ClientTlsSettings,
+    HandshakeError, ServerTls, ServerTlsSettings, accept, connect,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
@@ -299,7 +299,7 @@ pub(crate) type Accepted = Result<Option<CertificateIdentity>, HandshakeError>;
 
 /// The client's view of a connection.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ClientView {
     pub(crate) kind: HandshakeKind,
     pub(crate) version: ProtocolVersion,
     pub(crate) suite: rustls::CipherSuite,
@@ -331,12 +331,12 @@ pub(crate) async fn handshake(
         let mut stream = connect(client, tcp, "localhost")
             .await
             .map_err(|error| error.to_string())?;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         stream
-            .read_to_end(&mut answer)
+            .read_to_end(&mut response)
             .await
             .map_err(|error| error.to_string())?;
-        assert_eq!(answer, b"ok");
+        assert_eq!(response, b"ok");
         Ok(())
     };
     tokio::time::timeout(DEADLINE, async {
@@ -350,7 +350,7 @@ pub(crate) async fn handshake(
 pub(crate) async fn raw_handshake(
     tls: &ServerTls,
     client: Arc<ClientConfig>,
-) -> (Accepted, Result<Seen, String>) {
+) -> (Accepted, Result<ClientView, String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let dial = async {
@@ -359,14 +359,14 @@ pub(crate) async fn raw_handshake(
             .connect(ServerName::try_from("localhost").unwrap(), tcp)
             .await
             .map_err(|error| error.to_string())?;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         stream
-            .read_to_end(&mut answer)
+            .read_to_end(&mut response)
             .await
             .map_err(|error| error.to_string())?;
-        assert_eq!(answer, b"ok");
+        assert_eq!(response, b"ok");
         let connection = stream.get_ref().1;
-        Ok(Seen {
+        Ok(ClientView {
             kind: connection.handshake_kind().unwrap(),
             version: connection.protocol_version().unwrap(),
             suite: connection.negotiated_cipher_suite().unwrap().suite(),
@@ -391,7 +391,7 @@ pub(crate) async fn identity_of(tls: &ServerTls, client: &ClientTls) -> Certific
 }
 
 /// Performs a handshake that the server has to refuse because of the certificate, on both ends.
-pub(crate) async fn refusal(tls: &ServerTls, client: &ClientTls) -> Invalid {
+pub(crate) async fn refusal(tls: &ServerTls, client: &ClientTls) -> CertRejection {
     let (accepted, seen) = handshake(tls, client).await;
     assert!(seen.is_err(), "the client believes that it is connected");
     match accepted {

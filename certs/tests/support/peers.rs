@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use holdfast_certs::{
-    CertificateIdentity, ConnectError, HandshakeError, Invalid, MemberClaim, PeerTls,
+    CertRejection, CertificateIdentity, ConnectError, HandshakeError, MemberClaim, PeerTls,
     PeerTlsSettings, accept,
 };
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose as Eku, SanType};
@@ -15,22 +15,22 @@ use tokio::{
 
 use super::{Ca, DEADLINE, Leaf, leaf_params, write_private};
 
-pub(crate) const BOTH: [Eku; 2] = [Eku::ServerAuth, Eku::ClientAuth];
+pub(crate) const BOTH_USAGES: [Eku; 2] = [Eku::ServerAuth, Eku::ClientAuth];
 
 /// A directory with the CA of members.
-pub(crate) struct Site {
+pub(crate) struct Fixture {
     pub(crate) dir: TempDir,
     pub(crate) ca: Ca,
 }
 
-impl Site {
+impl Fixture {
     pub(crate) fn new() -> Self {
-        let site = Self {
+        let fixture = Self {
             dir: tempfile::tempdir().unwrap(),
             ca: Ca::new("peer CA"),
         };
-        site.write("peer-ca.crt", &site.ca.pem);
-        site
+        fixture.write("peer-ca.crt", &fixture.ca.pem);
+        fixture
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -46,12 +46,14 @@ impl Site {
         self.write(&format!("{name}.key"), leaf.key.serialize_pem());
     }
 
+    /// Writes a member's files, and returns its settings for profile `strict`.
     pub(crate) fn strict(&self, name: &str, leaf: &Leaf) -> PeerTlsSettings {
         self.write_pair(name, leaf);
         let [cert, key] = ["crt", "key"].map(|end| self.path(&format!("{name}.{end}")));
         PeerTlsSettings::named(cert, key, self.path("peer-ca.crt"), name)
     }
 
+    /// Writes a member's files, and returns its settings for profile `etcd`.
     pub(crate) fn etcd(&self, name: &str, leaf: &Leaf) -> PeerTlsSettings {
         let strict = self.strict(name, leaf);
         PeerTlsSettings::any_of_ca(strict.cert_file, strict.key_file, self.path("peer-ca.crt"))
@@ -63,7 +65,7 @@ impl Site {
         PeerTls::load(self.strict(name, &leaf)).unwrap()
     }
 
-    /// The same of profile `etcd`.
+    /// A member of profile `etcd` with a valid certificate.
     pub(crate) fn lenient(&self, name: &str) -> PeerTls {
         let leaf = self.ca.sign(&member_params(name));
         PeerTls::load(self.etcd(name, &leaf)).unwrap()
@@ -78,11 +80,12 @@ pub(crate) fn with_uri(mut params: CertificateParams, uri: &str) -> CertificateP
 
 pub(crate) fn member_params(name: &str) -> CertificateParams {
     with_uri(
-        leaf_params(name, &BOTH),
+        leaf_params(name, &BOTH_USAGES),
         &format!("spiffe://holdfast/member/{name}"),
     )
 }
 
+/// The identity that one end of a connection sees, or its error.
 pub(crate) type Side = Result<Option<CertificateIdentity>, String>;
 
 /// One connection from `dialler` to `listener`, with the identity that each side sees. The
@@ -95,6 +98,7 @@ pub(crate) async fn connection(dialler: &PeerTls, listener: &PeerTls) -> (Side, 
     )
 }
 
+/// Like [`connection`], but with typed errors, and with the listener's result first.
 pub(crate) async fn raw_connection(
     dialler: &PeerTls,
     listener: &PeerTls,
@@ -116,13 +120,13 @@ pub(crate) async fn raw_connection(
         let tcp = TcpStream::connect(address).await.unwrap();
         let (mut stream, identity) = dialler.connect(tcp, "127.0.0.1").await?;
         // A server that refuses the client's certificate reports it only now.
-        let mut answer = Vec::new();
-        let read = stream.read_to_end(&mut answer).await;
+        let mut response = Vec::new();
+        let read = stream.read_to_end(&mut response).await;
         read.map_err(|source| ConnectError::Io {
             target: "member".to_owned(),
             source,
         })?;
-        assert_eq!(answer, b"ok");
+        assert_eq!(response, b"ok");
         Ok(identity)
     };
     tokio::time::timeout(DEADLINE, async { tokio::join!(serve, dial) })
@@ -131,7 +135,7 @@ pub(crate) async fn raw_connection(
 }
 
 /// The reason for which a listener refuses the dialler's certificate.
-pub(crate) async fn refused_by_listener(dialler: &PeerTls, listener: &PeerTls) -> Invalid {
+pub(crate) async fn refused_by_listener(dialler: &PeerTls, listener: &PeerTls) -> CertRejection {
     let (accepted, dialled) = raw_connection(dialler, listener).await;
     assert!(
         dialled.is_err(),
@@ -144,7 +148,7 @@ pub(crate) async fn refused_by_listener(dialler: &PeerTls, listener: &PeerTls) -
 }
 
 /// The reason for which a dialler refuses the listener's certificate.
-pub(crate) async fn refused_by_dialler(dialler: &PeerTls, listener: &PeerTls) -> Invalid {
+pub(crate) async fn refused_by_dialler(dialler: &PeerTls, listener: &PeerTls) -> CertRejection {
     let (accepted, dialled) = raw_connection(dialler, listener).await;
     assert!(
         accepted.is_err(),

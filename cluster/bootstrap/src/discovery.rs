@@ -7,7 +7,7 @@
 
 use futures::future::{BoxFuture, join_all};
 use holdfast_config::{
-    ClusterState, Config, DiscoverySrv, Host, InitialMember, ListenUrl, Place, Scheme,
+    ClusterState, Config, DiscoverySrv, Host, InitialMember, ListenUrl, Scheme, UrlEndpoint,
 };
 use resolver::{Resolver, Srv};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub enum DiscoveryError {
     Runtime(#[from] io::Error),
     /// Neither service name has records.
     #[error("{0}; {1}")]
-    NoRecords(Unknown, Unknown),
+    NoRecords(SrvLookupFailure, SrvLookupFailure),
     /// A record is not a valid member.
     #[error("a record of {name} {fault}")]
     Record {
@@ -47,18 +47,19 @@ pub enum DiscoveryError {
 /// Why a service name has no usable records.
 #[derive(Debug, thiserror::Error)]
 #[error("{name}: {reason}")]
-pub struct Unknown {
+pub struct SrvLookupFailure {
     name: String,
     reason: String,
     /// Whether a DNS response says that there are no records. Otherwise the lookup failed.
-    is_certain: bool,
+    is_negative_response: bool,
 }
 
 /// Timeout for a lookup, including retries. A working resolver needs far less. Both services are
 /// looked up concurrently, and then, if necessary, all addresses.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Maximum records, as in [`InitialMember::group`]. Further ones are not looked up.
+/// Maximum SRV records: the limit of members in [`InitialMember::group`]. With more, discovery
+/// fails before it looks up any address.
 const RECORDS_MAX: usize = 64;
 
 /// Maximum length of a host name. With the port it must fit into a temporary member name of at most
@@ -66,7 +67,7 @@ const RECORDS_MAX: usize = 64;
 const HOST_BYTES_MAX: usize = 240;
 
 /// Maximum URLs in an error message.
-const SHOWN_MAX: usize = 8;
+const URLS_IN_ERROR_MAX: usize = 8;
 
 /// Looks up the SRV records for both URL schemes. A record that matches one of this member's peer
 /// URLs is this member. The others get `host:port` as a temporary name, until they publish their
@@ -85,7 +86,7 @@ pub(crate) fn members(
     let dns = Dns {
         resolver: Resolver::from_system().map_err(DiscoveryError::Resolver)?,
         host_lookup: Box::new(|host| Box::pin(look_up_host(host))),
-        answer_max: ANSWER_MAX,
+        lookup_timeout: LOOKUP_TIMEOUT,
     };
     let members = runtime.block_on(dns.members(config, discovery));
     // Do not wait for the threads of address lookups that have timed out.
@@ -102,11 +103,12 @@ async fn look_up_host(host: String) -> io::Result<Vec<IpAddr>> {
     Ok(found.map(|address| address.ip()).collect())
 }
 
+/// The resolvers that discovery uses: one for SRV records, and one for the addresses of hosts.
 struct Dns {
     resolver: Resolver,
     /// [`look_up_host`], or a replacement for tests.
     host_lookup: Box<HostLookup>,
-    answer_max: Duration,
+    lookup_timeout: Duration,
 }
 
 impl Dns {
@@ -115,8 +117,8 @@ impl Dns {
         config: &Config,
         discovery: &DiscoverySrv,
     ) -> Result<Vec<InitialMember>, DiscoveryError> {
-        let urls = self.urls(discovery).await?;
-        let own = self.own(config, discovery, &urls).await?;
+        let urls = self.look_up_urls(discovery).await?;
+        let own = self.find_own_urls(config, discovery, &urls).await?;
         let mut named = Vec::with_capacity(urls.len());
         for url in &urls {
             let name = if own.contains(&url) {
@@ -134,8 +136,8 @@ impl Dns {
             named.push((name, url.clone()));
         }
         tracing::info!(
-            members = shown(&urls, RECORDS_MAX),
-            own = shown(own.iter().copied(), RECORDS_MAX),
+            members = format_urls(&urls, RECORDS_MAX),
+            own = format_urls(own.iter().copied(), RECORDS_MAX),
             "found the members by DNS"
         );
         InitialMember::group(named).map_err(DiscoveryError::Records)
@@ -143,17 +145,20 @@ impl Dns {
 
     /// The URLs of all records, without duplicates, in an order that does not depend on the
     /// responses.
-    async fn urls(&self, discovery: &DiscoverySrv) -> Result<BTreeSet<ListenUrl>, DiscoveryError> {
+    async fn look_up_urls(
+        &self,
+        discovery: &DiscoverySrv,
+    ) -> Result<BTreeSet<ListenUrl>, DiscoveryError> {
         let [(https, tls_name), (http, plain_name)] = discovery.records();
         let (tls, plain) = tokio::join!(
-            self.service(https, &tls_name),
-            self.service(http, &plain_name)
+            self.look_up_service(https, &tls_name),
+            self.look_up_service(http, &plain_name)
         );
         let urls = match (tls?, plain?) {
             (Ok(mut tls), Ok(plain)) => {
                 let both = plain
                     .iter()
-                    .find(|url| tls.iter().any(|other| other.place == url.place));
+                    .find(|url| tls.iter().any(|other| other.endpoint == url.endpoint));
                 if let Some(url) = both {
                     return Err(DiscoveryError::Records(format!(
                         "{tls_name} and {plain_name} both name {}: it can be reached with one scheme only, so delete one of the records",
@@ -164,7 +169,7 @@ impl Dns {
                 tls
             }
             (Ok(urls), Err(unknown)) | (Err(unknown), Ok(urls)) => {
-                if !unknown.is_certain {
+                if !unknown.is_negative_response {
                     tracing::warn!(
                         name = unknown.name,
                         reason = unknown.reason,
@@ -184,20 +189,21 @@ impl Dns {
         Ok(urls)
     }
 
-    /// The URLs of one service.
-    async fn service(
+    /// The URLs of one service. After the inner error, a failed lookup, discovery can continue with
+    /// the other service. The outer error, an invalid record, ends it.
+    async fn look_up_service(
         &self,
         scheme: Scheme,
         name: &str,
-    ) -> Result<Result<BTreeSet<ListenUrl>, Unknown>, DiscoveryError> {
-        let unknown = |reason, is_certain| Unknown {
+    ) -> Result<Result<BTreeSet<ListenUrl>, SrvLookupFailure>, DiscoveryError> {
+        let unknown = |reason, is_negative_response| SrvLookupFailure {
             name: name.to_owned(),
             reason,
-            is_certain,
+            is_negative_response,
         };
         let lookup = self.resolver.srv(name);
-        let records = match tokio::time::timeout(self.answer_max, lookup).await {
-            Err(_) => return Ok(Err(unknown(self.silence(), false))),
+        let records = match tokio::time::timeout(self.lookup_timeout, lookup).await {
+            Err(_) => return Ok(Err(unknown(self.timeout_message(), false))),
             Ok(Err(error)) => {
                 let reason = resolver::describe(&error);
                 return Ok(Err(unknown(reason, error.is_no_records_found())));
@@ -222,7 +228,7 @@ impl Dns {
 
     /// Finds the URLs of this member: the advertised ones, or else those with the same scheme, port
     /// and IP address as an advertised one.
-    async fn own<'u>(
+    async fn find_own_urls<'u>(
         &self,
         config: &Config,
         discovery: &DiscoverySrv,
@@ -232,24 +238,24 @@ impl Dns {
         let mut own: Vec<&ListenUrl> = urls.iter().filter(|url| advertised.contains(url)).collect();
         let mut failures = Vec::new();
         if own.is_empty() {
-            (own, failures) = self.own_by_address(advertised, urls).await;
+            (own, failures) = self.find_own_urls_by_address(advertised, urls).await;
         }
         if own.is_empty() {
             let mut text = format!(
                 "no SRV record matches this member's --initial-advertise-peer-urls {}; the records give {}",
-                shown(advertised, SHOWN_MAX),
-                shown(urls, SHOWN_MAX)
+                format_urls(advertised, URLS_IN_ERROR_MAX),
+                format_urls(urls, URLS_IN_ERROR_MAX)
             );
             let other_scheme = urls
                 .iter()
-                .find(|url| advertised.iter().any(|own| own.place == url.place));
+                .find(|url| advertised.iter().any(|own| own.endpoint == url.endpoint));
             if let Some(url) = other_scheme {
                 let [(_, tls), (_, plain)] = discovery.records();
                 text += &format!(
                     "; {url} has the wrong scheme: records of {tls} give https URLs, those of {plain} http URLs"
                 );
             }
-            for failure in failures.iter().take(SHOWN_MAX) {
+            for failure in failures.iter().take(URLS_IN_ERROR_MAX) {
                 text += &format!("; {failure}");
             }
             return Err(DiscoveryError::Records(text));
@@ -258,7 +264,7 @@ impl Dns {
         if own.len() > 1 && config.initial_cluster_state == ClusterState::New {
             return Err(DiscoveryError::Records(format!(
                 "{} all lead to this member, but each record counts as a member: leave one record for each member",
-                shown(own, SHOWN_MAX)
+                format_urls(own, URLS_IN_ERROR_MAX)
             )));
         }
         Ok(own)
@@ -266,18 +272,18 @@ impl Dns {
 
     /// Finds URLs with the same scheme, port and IP address as an advertised one. Also returns the
     /// errors of failed lookups.
-    async fn own_by_address<'u>(
+    async fn find_own_urls_by_address<'u>(
         &self,
         advertised: &[ListenUrl],
         urls: &'u BTreeSet<ListenUrl>,
     ) -> (Vec<&'u ListenUrl>, Vec<String>) {
-        let is_like = |one: &ListenUrl, other: &ListenUrl| {
+        let has_same_scheme_and_port = |one: &ListenUrl, other: &ListenUrl| {
             one.scheme == other.scheme && one.port() == other.port()
         };
         let candidates: Vec<(&ListenUrl, &ListenUrl)> = urls
             .iter()
             .flat_map(|url| advertised.iter().map(move |own| (url, own)))
-            .filter(|(url, own)| is_like(url, own))
+            .filter(|(url, own)| has_same_scheme_and_port(url, own))
             .collect();
         let hosts: BTreeSet<&Host> = candidates
             .iter()
@@ -317,15 +323,15 @@ impl Dns {
             Host::Name(name) => name,
         };
         let lookup = (self.host_lookup)(name.clone());
-        match tokio::time::timeout(self.answer_max, lookup).await {
-            Err(_) => Err(format!("{name}: {}", self.silence())),
+        match tokio::time::timeout(self.lookup_timeout, lookup).await {
+            Err(_) => Err(format!("{name}: {}", self.timeout_message())),
             Ok(Err(error)) => Err(format!("{name}: {error}")),
             Ok(Ok(found)) => Ok(found.iter().map(IpAddr::to_canonical).collect()),
         }
     }
 
-    fn silence(&self) -> String {
-        format!("no answer within {:?}", self.answer_max)
+    fn timeout_message(&self) -> String {
+        format!("no answer within {:?}", self.lookup_timeout)
     }
 }
 
@@ -350,9 +356,9 @@ fn peer_url(scheme: Scheme, srv: &Srv) -> Result<ListenUrl, String> {
 }
 
 fn host(url: &ListenUrl) -> Option<&Host> {
-    match &url.place {
-        Place::Tcp { host, .. } => Some(host),
-        Place::Socket { .. } => None,
+    match &url.endpoint {
+        UrlEndpoint::Tcp { host, .. } => Some(host),
+        UrlEndpoint::Socket { .. } => None,
     }
 }
 
@@ -365,13 +371,13 @@ fn endpoint(url: &ListenUrl) -> String {
     }
 }
 
-/// Formats the first `most` URLs, and the number of further ones.
-fn shown<'u>(urls: impl IntoIterator<Item = &'u ListenUrl>, most: usize) -> String {
+/// Formats the first `max_urls` URLs, and the number of further ones.
+fn format_urls<'u>(urls: impl IntoIterator<Item = &'u ListenUrl>, max_urls: usize) -> String {
     let urls: Vec<String> = urls.into_iter().map(ToString::to_string).collect();
-    let beside = urls.len().saturating_sub(most);
-    let mut text = urls[..urls.len() - beside].join(", ");
-    if beside > 0 {
-        text += &format!(" and {beside} more");
+    let omitted = urls.len().saturating_sub(max_urls);
+    let mut text = urls[..urls.len() - omitted].join(", ");
+    if omitted > 0 {
+        text += &format!(" and {omitted} more");
     }
     text
 }

@@ -5,9 +5,9 @@ mod discovery;
 mod member;
 mod service;
 
-pub use discovery::{DiscoveryError, Unknown};
+pub use discovery::{DiscoveryError, SrvLookupFailure};
 pub use member::{
     Bootstrap, BootstrapError, Identity, alone, contacts, identify, member_id, profile_name,
-    restored, tell_if_founded_otherwise, texts,
+    restored, texts, warn_if_initial_cluster_changed,
 };
 pub use service::ServiceError;

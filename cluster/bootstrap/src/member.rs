@@ -1,4 +1,12 @@
 //! Determines the identity of this member, for a bootstrap, a join or a restart.
+//!
+//! There are three cases. In a *restart*, the data directory has the identity. In a *bootstrap*,
+//! each initial member of a new cluster derives the same IDs from the peer URLs and the cluster
+//! token. In a *join*, the member asks the running cluster under which ID it was added.
+//!
+//! Each data directory also gets a random *instance* number, which the member publishes. If the
+//! cluster knows another instance for a member, that member has lost its data, and is refused: it
+//! could vote twice in a term, or lack entries that it has acknowledged.
 
 use holdfast_config::{ClusterState, Config, ConfigError, InitialMember, ListenUrl, Profile};
 use holdfast_peer::{self, CallError, Description, PeerAddress, Security};
@@ -38,9 +46,9 @@ pub enum BootstrapError {
     #[error(
         "the members in --initial-cluster belong to different clusters, {0:x} and {1:x}: correct its URLs"
     )]
-    /// The members that answer belong to different clusters.
+    /// The members that respond belong to different clusters.
     DifferentClusters(u64, u64),
-    /// No member answers.
+    /// No member responds.
     #[error("cannot get the list of members from any member of the cluster: {0}")]
     Unreachable(CallError),
     #[error(
@@ -96,11 +104,12 @@ pub struct Bootstrap {
 }
 
 /// Timeout for requests to the existing members.
-const ASK_MAX: Duration = Duration::from_secs(10);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same timeout for a member of a new cluster, whose other machines may still be switched off.
-const ASK_AT_FIRST_START_MAX: Duration = Duration::from_secs(2);
+const FIRST_START_DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Determines the identity of this member. A member that has one contacts nobody.
+/// Determines the identity of this member. If the data directory has an identity, no other member
+/// is contacted.
 ///
 /// # Errors
 /// [`BootstrapError`].
@@ -125,30 +134,30 @@ pub fn identify(
         (None, None) => &config.initial_cluster,
     };
     let own = config.check_bootstrap(members)?;
-    let begun = match config.initial_cluster_state {
+    let bootstrap = match config.initial_cluster_state {
         ClusterState::New => {
-            let begun = found(config, members, own);
-            check_never_started(config, members, &begun.identity, security)?;
-            begun
+            let bootstrap = bootstrap_new_cluster(config, members, own);
+            check_never_started(config, members, &bootstrap.identity, security)?;
+            bootstrap
         }
         ClusterState::Existing => join(config, members, own, security)?,
     };
-    let identity = &begun.identity;
+    let identity = &bootstrap.identity;
     tracing::info!(
         cluster = format!("{:x}", identity.cluster),
         member = format!("{:x}", identity.member),
         profile = profile_name(identity.profile),
         members = members.len(),
-        joins = begun.founding.is_empty(),
+        joins = bootstrap.founding.is_empty(),
         "starting a new member"
     );
-    Ok(begun)
+    Ok(bootstrap)
 }
 
 /// Warns if a member without data is started with other cluster settings than its data directory
 /// was created with. The old settings remain in force, so the members in the new ones could never
 /// be reached.
-pub fn tell_if_founded_otherwise(config: &Config, identity: &Identity) {
+pub fn warn_if_initial_cluster_changed(config: &Config, identity: &Identity) {
     let members = &config.initial_cluster;
     if config.initial_cluster_state != ClusterState::New || members.is_empty() {
         return;
@@ -156,7 +165,7 @@ pub fn tell_if_founded_otherwise(config: &Config, identity: &Identity) {
     let Ok(own) = config.check_bootstrap(members) else {
         return;
     };
-    let now = found(config, members, own).identity.cluster;
+    let now = bootstrap_new_cluster(config, members, own).identity.cluster;
     if now != identity.cluster {
         tracing::warn!(
             cluster = format!("{:x}", identity.cluster),
@@ -207,10 +216,14 @@ fn initial_id(config: &Config) -> u64 {
     member_id(urls, config.bootstrap_token(), None)
 }
 
-fn found(config: &Config, members: &[InitialMember], own: &InitialMember) -> Bootstrap {
+fn bootstrap_new_cluster(
+    config: &Config,
+    members: &[InitialMember],
+    own: &InitialMember,
+) -> Bootstrap {
     let token = config.bootstrap_token();
-    let (cluster, founding) = founders(members, token);
-    begin(
+    let (cluster, founding) = initial_members(members, token);
+    new_bootstrap(
         config,
         cluster,
         member_id(&own.peer_urls, token, None),
@@ -219,22 +232,25 @@ fn found(config: &Config, members: &[InitialMember], own: &InitialMember) -> Boo
     )
 }
 
-/// Refuses an initial member whose cluster is running and knows it. The others would refuse it
-/// later, too. But if a majority has lost its data, it would serve an empty cluster until then.
+/// Refuses to bootstrap a member that the running cluster knows as already started: the member has
+/// lost its data. Its peers would refuse it later, too. But if a majority has lost its data, that
+/// majority would serve an empty cluster until then.
 fn check_never_started(
     config: &Config,
     members: &[InitialMember],
     identity: &Identity,
     security: &Security,
 ) -> Result<(), BootstrapError> {
-    let answers = ask(config, members, security, ASK_AT_FIRST_START_MAX).unwrap_or_default();
-    // Each answer counts alone. An initial member that a list lacks was removed or replaced.
-    let has_started = |answer: &Description| {
-        let own = answer.members.iter().find(|m| m.id == identity.member);
-        answer.cluster == identity.cluster
-            && own.map_or(!answer.members.is_empty(), |own| own.instance != 0)
+    let responses = request_descriptions(config, members, security, FIRST_START_DESCRIBE_TIMEOUT)
+        .unwrap_or_default();
+    // A single response is enough. If its member list lacks this initial member, the member was
+    // removed or replaced.
+    let has_started = |response: &Description| {
+        let own = response.members.iter().find(|m| m.id == identity.member);
+        response.cluster == identity.cluster
+            && own.map_or(!response.members.is_empty(), |own| own.instance != 0)
     };
-    match answers.iter().any(has_started) {
+    match responses.iter().any(has_started) {
         true => Err(BootstrapError::Wiped {
             member: identity.member,
         }),
@@ -249,7 +265,7 @@ pub fn restored(
     own: &InitialMember,
     token: &str,
 ) -> (datadir::Identity, Vec<Member>) {
-    let (cluster, founding) = founders(&config.initial_cluster, token);
+    let (cluster, founding) = initial_members(&config.initial_cluster, token);
     let member = member_id(&own.peer_urls, token, None);
     let identity = Identity {
         cluster,
@@ -257,11 +273,11 @@ pub fn restored(
         instance: fresh_instance(),
         profile: config.profile,
     };
-    (stored(config, &identity), founding)
+    (to_stored_identity(config, &identity), founding)
 }
 
 /// Returns the ID and the members of a new cluster.
-fn founders(members: &[InitialMember], token: &str) -> (u64, Vec<Member>) {
+fn initial_members(members: &[InitialMember], token: &str) -> (u64, Vec<Member>) {
     let founding: Vec<Member> = members
         .iter()
         .map(|member| Member {
@@ -278,6 +294,7 @@ fn founders(members: &[InitialMember], token: &str) -> (u64, Vec<Member>) {
     (digest_id(parts.chain([token.as_bytes()])), founding)
 }
 
+/// Asks the running cluster for its ID, and for the ID under which this member was added.
 fn join(
     config: &Config,
     members: &[InitialMember],
@@ -285,7 +302,7 @@ fn join(
     security: &Security,
 ) -> Result<Bootstrap, BootstrapError> {
     let described = describe(config, members, security)?;
-    let member = added(&described, own)?;
+    let member = find_added_id(&described, own)?;
     let theirs = if described.strict {
         Profile::Strict
     } else {
@@ -298,21 +315,21 @@ fn join(
             theirs: profile_name(theirs),
         });
     }
-    let mut begun = begin(
+    let mut bootstrap = new_bootstrap(
         config,
         described.cluster,
         member,
         config.profile,
         Vec::new(),
     );
-    begun.contacts = contacts_of(&described, member);
-    Ok(begun)
+    bootstrap.contacts = contacts_of(&described, member);
+    Ok(bootstrap)
 }
 
 /// Returns the peers of a member that was restarted before it received its first snapshot.
 ///
 /// # Errors
-/// No member answers, or this member did have data: it may have voted, and other members rely on
+/// No member responds, or this member did have data: it may have voted, and other members rely on
 /// the entries that it acknowledged.
 pub fn contacts(
     config: &Config,
@@ -323,7 +340,8 @@ pub fn contacts(
         member: identity.member,
     };
     if initial_id(config) == identity.member {
-        // An initial member stores the others before its identity, so it never starts without data.
+        // An initial member stores the member list before its identity. So it has an identity
+        // without data only if the data was lost.
         return Err(emptied);
     }
     let discovered;
@@ -345,8 +363,8 @@ pub fn contacts(
 
 /// Requests a description of the cluster from all other members. In profile `strict`, each member
 /// must have the name that the setting has for its URL, except with DNS discovery. Otherwise, any
-/// holder of a member certificate could answer for another member.
-fn ask(
+/// holder of a member certificate could respond for another member.
+fn request_descriptions(
     config: &Config,
     members: &[InitialMember],
     security: &Security,
@@ -360,32 +378,32 @@ fn ask(
                 .map(|url| (&*member.name, url))
         })
         .unzip();
-    let answers =
+    let responses =
         holdfast_peer::describe(&urls, security, timeout).map_err(BootstrapError::Unreachable)?;
     let has_names = config.profile == Profile::Strict && config.discovery_srv.is_none();
-    let is_named = |(place, answer): &(usize, Description)| {
-        !has_names || names.get(*place).is_some_and(|name| *name == answer.name)
+    let is_named = |(place, response): &(usize, Description)| {
+        !has_names || names.get(*place).is_some_and(|name| *name == response.name)
     };
-    let named = answers.into_iter().filter(is_named);
-    Ok(named.map(|(_, answer)| answer).collect())
+    let named = responses.into_iter().filter(is_named);
+    Ok(named.map(|(_, response)| response).collect())
 }
 
-/// Combines the answers of the other members, which must be from the same cluster. A member counts
-/// as started if any answer says so.
+/// Combines the responses of the other members, which must be from the same cluster. A member
+/// counts as started if any response says so.
 fn describe(
     config: &Config,
     members: &[InitialMember],
     security: &Security,
 ) -> Result<Description, BootstrapError> {
-    let mut answers = ask(config, members, security, ASK_MAX)?;
-    // Prefer answers of members that know a leader.
-    answers.sort_by_key(|answer| answer.leader == 0);
-    let mut answers = answers.into_iter();
-    let mut first = answers.next().ok_or_else(|| {
+    let mut responses = request_descriptions(config, members, security, DESCRIBE_TIMEOUT)?;
+    // Prefer responses of members that know a leader.
+    responses.sort_by_key(|response| response.leader == 0);
+    let mut responses = responses.into_iter();
+    let mut first = responses.next().ok_or_else(|| {
         let error = "the members that answer have other names than in --initial-cluster".to_owned();
         BootstrapError::Unreachable(CallError::Unreachable(error))
     })?;
-    for other in answers {
+    for other in responses {
         if other.cluster != first.cluster {
             return Err(BootstrapError::DifferentClusters(
                 first.cluster,
@@ -397,8 +415,8 @@ fn describe(
     Ok(first)
 }
 
-/// Adds the instances that only another answer has. A member that lags does not know yet that
-/// another one has started.
+/// Copies the instances that `other` has and `described` lacks. A lagging member may not know yet
+/// that a peer has started.
 fn add_instances(described: &mut Description, other: &Description) {
     for member in described.members.iter_mut().filter(|m| m.instance == 0) {
         let known = other.members.iter().find(|m| m.id == member.id);
@@ -419,7 +437,7 @@ fn contacts_of(described: &Description, me: u64) -> Vec<PeerAddress> {
 }
 
 /// Returns the ID under which this member was added.
-fn added(described: &Description, own: &InitialMember) -> Result<u64, BootstrapError> {
+fn find_added_id(described: &Description, own: &InitialMember) -> Result<u64, BootstrapError> {
     let mut urls = texts(&own.peer_urls);
     urls.sort();
     let known = described.members.iter().find(|member| {
@@ -438,7 +456,7 @@ fn added(described: &Description, own: &InitialMember) -> Result<u64, BootstrapE
     }
 }
 
-fn begin(
+fn new_bootstrap(
     config: &Config,
     cluster: u64,
     member: u64,
@@ -452,7 +470,7 @@ fn begin(
         profile,
     };
     Bootstrap {
-        to_write: Some(stored(config, &identity)),
+        to_write: Some(to_stored_identity(config, &identity)),
         founding,
         identity,
         contacts: Vec::new(),
@@ -460,7 +478,7 @@ fn begin(
 }
 
 /// Converts the identity to its stored form.
-fn stored(config: &Config, identity: &Identity) -> datadir::Identity {
+fn to_stored_identity(config: &Config, identity: &Identity) -> datadir::Identity {
     datadir::Identity {
         cluster_id: identity.cluster,
         member_id: identity.member,
@@ -528,8 +546,8 @@ mod tests {
     use holdfast_peer::DescribedMember;
 
     #[test]
-    fn a_member_has_started_if_any_answer_says_so() {
-        let answer = |instances: [u64; 3]| Description {
+    fn a_member_counts_as_started_if_any_response_says_so() {
+        let response = |instances: [u64; 3]| Description {
             members: (1..)
                 .zip(instances)
                 .map(|(id, instance)| DescribedMember {
@@ -540,8 +558,8 @@ mod tests {
                 .collect(),
             ..Description::default()
         };
-        let mut described = answer([5, 0, 0]);
-        add_instances(&mut described, &answer([5, 6, 0]));
-        assert_eq!(described, answer([5, 6, 0]));
+        let mut described = response([5, 0, 0]);
+        add_instances(&mut described, &response([5, 6, 0]));
+        assert_eq!(described, response([5, 6, 0]));
     }
 }

@@ -22,7 +22,7 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Maximum characters of a text from the service in a message.
-const SHOWN_CHARS_MAX: usize = 200;
+const QUOTED_CHARS_MAX: usize = 200;
 
 /// Why the discovery service does not yield a cluster for this member. No message has the token.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +30,9 @@ pub enum ServiceError {
     /// The settings for the service are unsafe or cannot be used.
     #[error("{0}")]
     Settings(String),
+    /// The TLS files for the service cannot be loaded.
+    #[error("{0}")]
+    Tls(String),
     /// This member or a registered one has unsuitable peer URLs.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -96,7 +99,7 @@ pub(crate) fn members(
             peer_urls: config.initial_advertise_peer_urls.clone(),
         },
         size: None,
-        reported: None,
+        logged_count: None,
         retry_delay: RETRY_DELAY_MIN,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -109,7 +112,7 @@ pub(crate) fn members(
     members
 }
 
-/// The progress of this member, which outlasts connections.
+/// The state of one member's discovery, which is kept across reconnects to the service.
 struct Discovery<'a> {
     config: &'a Config,
     keys: Keys,
@@ -117,7 +120,7 @@ struct Discovery<'a> {
     /// The size in the first response.
     size: Option<usize>,
     /// The number of registrations in the last log line.
-    reported: Option<usize>,
+    logged_count: Option<usize>,
     retry_delay: Duration,
 }
 
@@ -145,6 +148,8 @@ impl Discovery<'_> {
         }
     }
 
+    /// Registers this member if necessary, and polls one endpoint until all members have
+    /// registered.
     async fn wait_for_members(
         &mut self,
         connection: &Connection<'_>,
@@ -165,7 +170,7 @@ impl Discovery<'_> {
             }
             if is_registered {
                 self.retry_delay = RETRY_DELAY_MIN;
-                self.report(found.members.len(), size);
+                self.log_progress(found.members.len(), size);
             } else {
                 // The next read shows whether this took effect.
                 let request = self.keys.register(&self.own, &found);
@@ -191,7 +196,7 @@ impl Discovery<'_> {
     }
 
     /// Returns whether this member is registered. A member with an unsuitable name or URL fails
-    /// here, before it takes a place.
+    /// here, before its registration uses up one of the `size` slots.
     fn check(&self, found: &Registrations, size: usize) -> Result<bool, ServiceError> {
         let is_registered = found.has(&self.own)?;
         if !is_registered {
@@ -209,8 +214,8 @@ impl Discovery<'_> {
         Ok(is_registered)
     }
 
-    fn report(&mut self, registered: usize, size: usize) {
-        if self.reported.replace(registered) != Some(registered) {
+    fn log_progress(&mut self, registered: usize, size: usize) {
+        if self.logged_count.replace(registered) != Some(registered) {
             tracing::info!(
                 registered,
                 size,
@@ -221,7 +226,7 @@ impl Discovery<'_> {
 }
 
 /// Shortens a text from the service, and removes what could forge a log line.
-fn shown(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     let printable = |c: char| if c.is_control() { '?' } else { c };
-    text.chars().take(SHOWN_CHARS_MAX).map(printable).collect()
+    text.chars().take(QUOTED_CHARS_MAX).map(printable).collect()
 }

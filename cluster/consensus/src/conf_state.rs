@@ -1,7 +1,8 @@
-//! The raft configuration as stored in the log's marks: `version u8 | auto_leave u8 | 4 x (count
-//! u16 LE, ids u64 LE)`.
+//! Encodes raft's configuration for the log's *mark*, the record of the last compacted position:
+//! `version u8 | auto_leave u8 | 4 x (count u16 LE, ids u64 LE)`.
 
 use crate::machine::Members;
+use holdfast_codec::ByteReader;
 use raft::eraftpb::ConfState;
 
 const VERSION: u8 = 1;
@@ -51,17 +52,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<ConfState> {
     };
     let mut lists = [const { Vec::new() }; 4];
     for list in &mut lists {
-        let (count, after) = rest.split_first_chunk::<2>()?;
-        rest = after;
-        for _ in 0..u16::from_le_bytes(*count) {
-            let (id, after) = rest.split_first_chunk::<8>()?;
-            list.push(u64::from_le_bytes(*id));
-            rest = after;
+        for _ in 0..rest.take_u16_le().ok()? {
+            list.push(rest.take_u64_le().ok()?);
         }
     }
-    if !rest.is_empty() {
-        return None;
-    }
+    rest.check_end().ok()?;
     let [voters, learners, outgoing, next] = lists;
     let mut state = ConfState::default();
     state.set_voters(voters);
@@ -77,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_configuration_comes_back_and_garbage_does_not() {
+    fn a_configuration_round_trips_and_invalid_bytes_are_rejected() {
         let mut state = ConfState::default();
         state.set_voters(vec![1, u64::MAX]);
         state.set_learners_next(vec![7]);

@@ -5,7 +5,11 @@
 //! can run a whole cluster. A [`Group`] shares a core between the submitting threads and its own
 //! two. Nothing here is a process-wide singleton.
 //!
-//! This crate must not know what a command means, who sent it, or how answers travel.
+//! Terms of this crate: to *drive* a core is to call [`Core::advance`]. A *round* is the handling
+//! of one `Ready` of raft-rs. A [`Ticket`] identifies the client that waits for a command or read.
+//! The log's *mark* is the position of its last compacted entry, and a *cut* is a log compaction.
+//!
+//! This crate must not know what a command means, who sent it, or how responses travel.
 
 mod conf_state;
 mod core;

@@ -3,7 +3,7 @@
 use crate::conf_state;
 use crate::machine::Members;
 use crate::message::{entry_kind, entry_type};
-use crate::snapshots::Wanted;
+use crate::snapshots::SnapshotRequests;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::{Entry, HardState, LogError, RaftLog};
 use raft::eraftpb::{Entry as RaftEntry, HardState as RaftHardState, Snapshot};
@@ -24,7 +24,8 @@ pub(crate) enum AppendReads {
 pub(crate) struct LogStorage<D: Disk> {
     /// The synced entries.
     pub(crate) log: RaftLog<D>,
-    /// Consecutive entries up to the end. They hide those of `log` from their first index on.
+    /// The last entries, which are not synced yet. From their first index on, they take precedence
+    /// over the entries in `log`.
     unsynced: VecDeque<RaftEntry>,
     unsynced_bytes: u64,
     /// The index that the state machine had applied at startup, at least the log's mark.
@@ -32,11 +33,12 @@ pub(crate) struct LogStorage<D: Disk> {
     /// The members at the applied position.
     pub(crate) members: Members,
     pub(crate) append_reads: AppendReads,
-    /// The last entry that could not be read for a follower. For followers, the log begins after it.
+    /// The last entry that could not be read for a follower. For followers, the log begins after
+    /// it.
     pub(crate) unreadable_index: Cell<u64>,
     /// The error of that read, until the core has handled it.
     pub(crate) read_error: Cell<Option<LogError>>,
-    wanted: RefCell<Wanted>,
+    wanted: RefCell<SnapshotRequests>,
 }
 
 impl<D: Disk> LogStorage<D> {
@@ -97,8 +99,8 @@ impl<D: Disk> LogStorage<D> {
         self.unsynced.range(offset(low)..offset(high.max(low)))
     }
 
-    /// Whether the entries behind `after`, up to `last`, have more than `max_bytes`.
-    pub(crate) fn exceed(&self, after: u64, last: u64, max_bytes: u64) -> bool {
+    /// Whether the entries after `after`, up to `last`, have more than `max_bytes`.
+    pub(crate) fn exceeds_bytes(&self, after: u64, last: u64, max_bytes: u64) -> bool {
         let unsynced: u64 = self
             .unsynced_range(after + 1, last + 1)
             .map(memory_bytes)
@@ -106,7 +108,7 @@ impl<D: Disk> LogStorage<D> {
         let synced = last.min(self.synced_index());
         max_bytes.checked_sub(unsynced).is_none_or(|left| {
             self.log
-                .reach_back(synced, synced.saturating_sub(after), left)
+                .cut_index_keeping(synced, synced.saturating_sub(after), left)
                 > after
         })
     }
@@ -115,7 +117,7 @@ impl<D: Disk> LogStorage<D> {
     /// snapshot in place of compacted entries.
     fn hide_unreadable(&self, low: u64, high: u64, max_bytes: u64, error: LogError) -> raft::Error {
         if !matches!(error, LogError::Damaged { .. } | LogError::Io { .. }) {
-            return lower(error);
+            return to_raft_error(error);
         }
         // A binary search for the first entry that makes the read fail.
         let (mut first, mut last) = (low, high - 1);
@@ -132,7 +134,7 @@ impl<D: Disk> LogStorage<D> {
     }
 
     /// Raft's requests for snapshots, and the one offered to it. Must not be held while raft works.
-    pub(crate) fn wanted(&self) -> RefMut<'_, Wanted> {
+    pub(crate) fn snapshot_requests(&self) -> RefMut<'_, SnapshotRequests> {
         self.wanted.borrow_mut()
     }
 }
@@ -174,13 +176,15 @@ impl<D: Disk> Storage for LogStorage<D> {
                 .entries(low, synced_high, max_bytes)
                 .map_err(|error| match context.can_async() {
                     true => self.hide_unreadable(low, synced_high, max_bytes, error),
-                    false => lower(error),
+                    false => to_raft_error(error),
                 })?;
             entries = synced
                 .into_iter()
                 .map(to_raft_entry)
                 .collect::<Result<_, _>>()?;
         }
+        // Continue with unsynced entries, unless the size limit has cut the synced ones short. Raft
+        // needs at least one entry, whatever its size.
         if synced_high < high && low + entries.len() as u64 == synced_high {
             let mut bytes: u64 = entries.iter().map(memory_bytes).sum();
             let fitting = self.unsynced_range(low, high).take_while(|entry| {
@@ -199,7 +203,7 @@ impl<D: Disk> Storage for LogStorage<D> {
         }
         self.log
             .term(index)
-            .map_err(lower)?
+            .map_err(to_raft_error)?
             .ok_or_else(|| StorageError::Unavailable.into())
     }
 
@@ -211,10 +215,10 @@ impl<D: Disk> Storage for LogStorage<D> {
         Ok(self.end_index())
     }
 
-    fn snapshot(&self, least: u64, to: u64) -> raft::Result<Snapshot> {
-        let mut wanted = self.wanted();
+    fn snapshot(&self, min_index: u64, to: u64) -> raft::Result<Snapshot> {
+        let mut wanted = self.snapshot_requests();
         match &wanted.offer {
-            Some((member, position, members)) if *member == to && position.index >= least => {
+            Some((member, position, members)) if *member == to && position.index >= min_index => {
                 let mut snapshot = Snapshot::default();
                 let metadata = snapshot.mut_metadata();
                 metadata.index = position.index;
@@ -242,7 +246,7 @@ fn memory_bytes(entry: &RaftEntry) -> u64 {
     (size_of::<RaftEntry>() + entry.data.len() + entry.context.len()) as u64
 }
 
-fn lower(error: LogError) -> raft::Error {
+fn to_raft_error(error: LogError) -> raft::Error {
     match error {
         LogError::Compacted { .. } => StorageError::Compacted.into(),
         LogError::Unavailable { .. } => StorageError::Unavailable.into(),

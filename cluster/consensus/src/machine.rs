@@ -91,8 +91,8 @@ pub trait StateMachine: Send + 'static {
         true
     }
 
-    /// The first applied entry of which the state has work left. A snapshot carries such work, and only
-    /// a member that has not reached this entry can use it.
+    /// The first applied entry of which the state has work left. A snapshot carries such work, and
+    /// only a member that has not reached this entry can use it.
     fn unfinished_index(&self) -> Option<u64> {
         None
     }
@@ -113,7 +113,7 @@ pub trait StateMachine: Send + 'static {
     fn view(&mut self) -> Result<Self::View, String>;
 
     /// Replaces the whole state, durably. A note says that the log may not have recorded the
-    /// snapshot, until [`StateMachine::recorded`] is called.
+    /// snapshot, until [`StateMachine::mark_snapshot_recorded`] is called.
     ///
     /// # Errors
     /// A text; the member stops.
@@ -123,7 +123,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// A text; the member stops.
-    fn recorded(&mut self) -> Result<(), String>;
+    fn mark_snapshot_recorded(&mut self) -> Result<(), String>;
 
     /// This member has become the leader, and everything committed before is applied.
     fn lead(&mut self);

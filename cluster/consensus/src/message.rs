@@ -21,7 +21,8 @@
 //! and count before it uses it. A decoded message may still be invalid: `validate` checks that.
 
 use crate::conf_state;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use holdfast_codec::{ByteReader, ByteWriter, FormatError};
 use holdfast_storage::LogPosition;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 
@@ -46,10 +47,10 @@ const CONTEXT_BYTES_MAX: usize = u16::MAX as usize;
 pub enum MessageFault {
     /// The message is shorter than its fields.
     #[error("the message is cut off")]
-    Cut,
+    Truncated,
     /// The message is longer than its fields.
     #[error("the message has {0} bytes too many")]
-    Surplus(usize),
+    TrailingBytes(usize),
     /// A field has an unknown value.
     #[error("the message has an unknown {0}")]
     Unknown(&'static str),
@@ -68,9 +69,20 @@ pub enum MessageFault {
     Invalid(&'static str),
 }
 
+impl From<FormatError> for MessageFault {
+    #[inline]
+    fn from(error: FormatError) -> Self {
+        match error {
+            FormatError::Truncated => Self::Truncated,
+            FormatError::Trailing => Self::Invalid("it has trailing bytes"),
+            FormatError::Invalid(field) => Self::Unknown(field),
+        }
+    }
+}
+
 /// A proposal that is forwarded to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Forwarded {
+pub(crate) struct ForwardedProposal {
     pub(crate) sequence: u64,
     pub(crate) data: Bytes,
 }
@@ -81,7 +93,7 @@ pub(crate) enum PeerMessage {
     Forward {
         incarnation: u64,
         term: u64,
-        proposals: Vec<Forwarded>,
+        proposals: Vec<ForwardedProposal>,
     },
     Refused {
         incarnation: u64,
@@ -93,7 +105,7 @@ pub(crate) enum PeerMessage {
         index: u64,
         term: u64,
     },
-    /// The answer to `AskCommitted`.
+    /// The response to `AskCommitted`.
     Committed {
         index: u64,
         term: u64,
@@ -112,13 +124,15 @@ pub(crate) struct StateRequest {
     pub(crate) applied: u64,
 }
 
-/// Announces the snapshot that answers a [`StateRequest`].
+/// Announces the snapshot that is sent for a [`StateRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateOffer {
     pub(crate) position: LogPosition,
     pub(crate) sender_term: u64,
 }
 
+/// The raft messages that members exchange. A type's position in this list is its number on the
+/// wire.
 const TYPES: [MessageType; 12] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
@@ -151,8 +165,7 @@ pub(crate) fn encode(message: &PeerMessage) -> Bytes {
             out.put_u32_le(proposals.len() as u32);
             for proposal in proposals {
                 out.put_u64_le(proposal.sequence);
-                out.put_u32_le(proposal.data.len() as u32);
-                out.put_slice(&proposal.data);
+                out.put_blob_u32(&proposal.data);
             }
         }
         PeerMessage::Refused {
@@ -207,7 +220,7 @@ fn encode_raft(message: &Message, out: &mut BytesMut) {
     out.reserve(128 + message.context.len() + entries);
     let kind = TYPES.iter().position(|kind| *kind == message.msg_type);
     out.put_slice(&[VERSION, RAFT]);
-    // Types that are not in the list are never sent to other members. The number behind the list
+    // Types that are not in the list are never sent to other members. The number after the list
     // makes the receiver refuse the message.
     out.put_u8(kind.unwrap_or(TYPES.len()) as u8);
     out.put_u8(u8::from(message.reject));
@@ -223,8 +236,7 @@ fn encode_raft(message: &Message, out: &mut BytesMut) {
     ] {
         out.put_u64_le(number);
     }
-    out.put_u16_le(message.context.len() as u16);
-    out.put_slice(&message.context);
+    out.put_blob_u16(&message.context);
     let snapshot = message.get_snapshot().get_metadata();
     if snapshot.index == 0 {
         out.put_u8(0);
@@ -233,18 +245,15 @@ fn encode_raft(message: &Message, out: &mut BytesMut) {
         out.put_u64_le(snapshot.index);
         out.put_u64_le(snapshot.term);
         let conf_state = conf_state::encode(snapshot.get_conf_state());
-        out.put_u32_le(conf_state.len() as u32);
-        out.put_slice(&conf_state);
+        out.put_blob_u32(&conf_state);
     }
     out.put_u32_le(message.entries.len() as u32);
     for entry in message.entries.iter() {
         out.put_u8(entry_kind(entry.entry_type));
         out.put_u64_le(entry.term);
         out.put_u64_le(entry.index);
-        out.put_u16_le(entry.context.len() as u16);
-        out.put_slice(&entry.context);
-        out.put_u32_le(entry.data.len() as u32);
-        out.put_slice(&entry.data);
+        out.put_blob_u16(&entry.context);
+        out.put_blob_u32(&entry.data);
     }
 }
 
@@ -269,21 +278,22 @@ pub(crate) fn entry_type(kind: u8) -> Option<EntryType> {
 
 /// Decodes what [`encode`] writes. Data and contexts share the memory of `bytes`.
 pub(crate) fn decode(bytes: Bytes) -> Result<PeerMessage, MessageFault> {
-    let mut reader = Reader { rest: bytes };
-    if reader.byte()? != VERSION {
+    let mut reader = bytes;
+    if reader.take_u8()? != VERSION {
         return Err(MessageFault::Unknown("version"));
     }
-    let message = match reader.byte()? {
+    let message = match reader.take_u8()? {
         RAFT => PeerMessage::Raft(decode_raft(&mut reader)?),
         FORWARD => {
-            let incarnation = reader.number()?;
-            let term = reader.number()?;
-            let count = reader.count(12)?;
+            let incarnation = reader.take_u64_le()?;
+            let term = reader.take_u64_le()?;
+            // A proposal has at least its sequence number and the length of its data: 12 bytes.
+            let count = take_item_count(&mut reader, 12)?;
             let mut proposals = Vec::with_capacity(count);
             for _ in 0..count {
-                let sequence = reader.number()?;
-                let data = reader.long()?;
-                proposals.push(Forwarded { sequence, data });
+                let sequence = reader.take_u64_le()?;
+                let data = reader.take_blob_u32()?;
+                proposals.push(ForwardedProposal { sequence, data });
             }
             PeerMessage::Forward {
                 incarnation,
@@ -292,11 +302,11 @@ pub(crate) fn decode(bytes: Bytes) -> Result<PeerMessage, MessageFault> {
             }
         }
         REFUSED => {
-            let incarnation = reader.number()?;
-            let overloaded = reader.flag("reason of a refusal")?;
-            let count = reader.count(8)?;
+            let incarnation = reader.take_u64_le()?;
+            let overloaded = reader.take_bool("reason of a refusal")?;
+            let count = take_item_count(&mut reader, 8)?;
             let sequences = (0..count)
-                .map(|_| reader.number())
+                .map(|_| reader.take_u64_le())
                 .collect::<Result<_, _>>()?;
             PeerMessage::Refused {
                 incarnation,
@@ -305,57 +315,57 @@ pub(crate) fn decode(bytes: Bytes) -> Result<PeerMessage, MessageFault> {
             }
         }
         ASK_COMMITTED => PeerMessage::AskCommitted {
-            index: reader.number()?,
-            term: reader.number()?,
+            index: reader.take_u64_le()?,
+            term: reader.take_u64_le()?,
         },
         COMMITTED => PeerMessage::Committed {
-            index: reader.number()?,
-            term: reader.number()?,
+            index: reader.take_u64_le()?,
+            term: reader.take_u64_le()?,
         },
         CONDITION => PeerMessage::Condition(Condition {
-            tenant_bytes_max: reader.number()?,
-            write_rate: reader.number()?,
+            tenant_bytes_max: reader.take_u64_le()?,
+            write_rate: reader.take_u64_le()?,
         }),
         STATE_REQUEST => PeerMessage::StateRequest(StateRequest {
-            index_min: reader.number()?,
-            applied: reader.number()?,
+            index_min: reader.take_u64_le()?,
+            applied: reader.take_u64_le()?,
         }),
         STATE_OFFER => PeerMessage::StateOffer(StateOffer {
             position: LogPosition {
-                index: reader.number()?,
-                term: reader.number()?,
+                index: reader.take_u64_le()?,
+                term: reader.take_u64_le()?,
             },
-            sender_term: reader.number()?,
+            sender_term: reader.take_u64_le()?,
         }),
         _ => return Err(MessageFault::Unknown("kind")),
     };
-    match reader.rest.len() {
+    match reader.len() {
         0 => Ok(message),
-        surplus => Err(MessageFault::Surplus(surplus)),
+        surplus => Err(MessageFault::TrailingBytes(surplus)),
     }
 }
 
-fn decode_raft(reader: &mut Reader) -> Result<Message, MessageFault> {
+fn decode_raft(reader: &mut Bytes) -> Result<Message, MessageFault> {
     let mut message = Message::default();
-    let kind = usize::from(reader.byte()?);
+    let kind = usize::from(reader.take_u8()?);
     message.msg_type = *TYPES
         .get(kind)
         .ok_or(MessageFault::Unknown("type of message"))?;
-    message.reject = reader.flag("reject")?;
-    message.to = reader.number()?;
-    message.from = reader.number()?;
-    message.term = reader.number()?;
-    message.log_term = reader.number()?;
-    message.index = reader.number()?;
-    message.commit = reader.number()?;
-    message.commit_term = reader.number()?;
-    message.reject_hint = reader.number()?;
-    message.context = reader.short()?;
-    if reader.flag("snapshot")? {
-        let index = reader.number()?;
-        let term = reader.number()?;
-        let conf_state =
-            conf_state::decode(&reader.long()?).ok_or(MessageFault::Unknown("configuration"))?;
+    message.reject = reader.take_bool("reject")?;
+    message.to = reader.take_u64_le()?;
+    message.from = reader.take_u64_le()?;
+    message.term = reader.take_u64_le()?;
+    message.log_term = reader.take_u64_le()?;
+    message.index = reader.take_u64_le()?;
+    message.commit = reader.take_u64_le()?;
+    message.commit_term = reader.take_u64_le()?;
+    message.reject_hint = reader.take_u64_le()?;
+    message.context = reader.take_blob_u16()?;
+    if reader.take_bool("snapshot")? {
+        let index = reader.take_u64_le()?;
+        let term = reader.take_u64_le()?;
+        let conf_state = conf_state::decode(&reader.take_blob_u32()?)
+            .ok_or(MessageFault::Unknown("configuration"))?;
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
         metadata.index = index;
@@ -363,16 +373,17 @@ fn decode_raft(reader: &mut Reader) -> Result<Message, MessageFault> {
         metadata.set_conf_state(conf_state);
         message.set_snapshot(snapshot);
     }
-    let count = reader.count(23)?;
+    // An entry has at least its kind, term, index and two lengths: 23 bytes.
+    let count = take_item_count(reader, 23)?;
     let mut entries = Vec::with_capacity(count);
     for _ in 0..count {
-        let kind = reader.byte()?;
+        let kind = reader.take_u8()?;
         entries.push(Entry {
             entry_type: entry_type(kind).ok_or(MessageFault::Unknown("kind of entry"))?,
-            term: reader.number()?,
-            index: reader.number()?,
-            context: reader.short()?,
-            data: reader.long()?,
+            term: reader.take_u64_le()?,
+            index: reader.take_u64_le()?,
+            context: reader.take_blob_u16()?,
+            data: reader.take_blob_u32()?,
             ..Entry::default()
         });
     }
@@ -385,55 +396,17 @@ pub(crate) fn context_fits(bytes: usize) -> bool {
     bytes <= CONTEXT_BYTES_MAX
 }
 
-struct Reader {
-    rest: Bytes,
+/// Takes the number of items that follow, each of which has at least `min_item_bytes`.
+fn take_item_count(reader: &mut Bytes, min_item_bytes: usize) -> Result<usize, FormatError> {
+    let count = reader.take_u32_le()? as usize;
+    if count > ITEMS_MAX || count * min_item_bytes > reader.len() {
+        return Err(FormatError::Truncated);
+    }
+    Ok(count)
 }
 
-impl Reader {
-    fn byte(&mut self) -> Result<u8, MessageFault> {
-        self.rest.try_get_u8().map_err(|_| MessageFault::Cut)
-    }
-
-    fn flag(&mut self, what: &'static str) -> Result<bool, MessageFault> {
-        match self.byte()? {
-            0 => Ok(false),
-            1 => Ok(true),
-            _ => Err(MessageFault::Unknown(what)),
-        }
-    }
-
-    fn number(&mut self) -> Result<u64, MessageFault> {
-        self.rest.try_get_u64_le().map_err(|_| MessageFault::Cut)
-    }
-
-    /// Reads the number of items, each of which takes at least `least` bytes.
-    fn count(&mut self, least: usize) -> Result<usize, MessageFault> {
-        let count = self.rest.try_get_u32_le().map_err(|_| MessageFault::Cut)? as usize;
-        if count > ITEMS_MAX || count * least > self.rest.len() {
-            return Err(MessageFault::Cut);
-        }
-        Ok(count)
-    }
-
-    fn short(&mut self) -> Result<Bytes, MessageFault> {
-        let length = self.rest.try_get_u16_le().map_err(|_| MessageFault::Cut)?;
-        self.take(usize::from(length))
-    }
-
-    fn long(&mut self) -> Result<Bytes, MessageFault> {
-        let length = self.rest.try_get_u32_le().map_err(|_| MessageFault::Cut)?;
-        self.take(length as usize)
-    }
-
-    fn take(&mut self, length: usize) -> Result<Bytes, MessageFault> {
-        if length > self.rest.len() {
-            return Err(MessageFault::Cut);
-        }
-        Ok(self.rest.split_to(length))
-    }
-}
-
-/// The condition that a member reports to the others.
+/// The state of a member's resources, which it broadcasts for cluster-wide backpressure
+/// (`core/conditions.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Condition {
     /// Its disks have room only for tenants below this size. 0 if they are nearly full, and
@@ -505,7 +478,7 @@ mod tests {
             PeerMessage::Forward {
                 incarnation: 7,
                 term: 2,
-                proposals: vec![Forwarded {
+                proposals: vec![ForwardedProposal {
                     sequence: 1,
                     data: Bytes::from_static(b"put"),
                 }],
@@ -521,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_back_and_cut_ones_do_not() {
+    fn messages_round_trip_and_truncated_ones_are_rejected() {
         for message in samples() {
             let bytes = encode(&message);
             assert_eq!(decode(bytes.clone()).as_ref(), Ok(&message));
@@ -529,7 +502,7 @@ mod tests {
                 assert!(decode(bytes.slice(..end)).is_err(), "cut at {end}");
             }
             let longer = [&bytes[..], &[0]].concat();
-            assert_eq!(decode(longer.into()), Err(MessageFault::Surplus(1)));
+            assert_eq!(decode(longer.into()), Err(MessageFault::TrailingBytes(1)));
         }
     }
 

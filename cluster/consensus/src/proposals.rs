@@ -1,9 +1,12 @@
 //! Pending proposals: which tickets wait for which entry.
 //!
-//! An entry's context names its proposer: the member, the incarnation of its process, and a
-//! sequence number. A member that applies an entry with its own context has the outcome, so another
-//! member may have appended the proposal. Once an entry of a later term is applied, missing entries
-//! of earlier terms can no longer follow.
+//! A proposal is either *parked* (it waits for a leader) or *in flight* (it is in this member's
+//! log, or was forwarded to the leader).
+//!
+//! Each entry's context names its proposer: the member, the incarnation of its process, and a
+//! sequence number. When a member applies an entry with its own context, it completes the waiting
+//! tickets itself, so the leader need not send a result. Once an entry of a later term is applied,
+//! the proposals of earlier terms that are still in flight can never be committed.
 
 use crate::failure::Failure;
 use crate::submission::Ticket;
@@ -35,7 +38,7 @@ impl Origin {
         out
     }
 
-    /// The origin, and the bytes behind it. Raft's own entries have none.
+    /// The origin, and the bytes after it. Raft's own entries have none.
     pub(crate) fn decode(context: &Bytes) -> Option<(Origin, Bytes)> {
         let number = |at: usize| {
             let bytes = context.get(at..at + 8)?;
@@ -50,7 +53,7 @@ impl Origin {
     }
 }
 
-struct Waiting {
+struct InFlightProposal {
     /// The only term in which the entry can be appended.
     term: u64,
     tickets: Vec<Ticket>,
@@ -62,14 +65,14 @@ struct Waiting {
     forwarded: Option<(u64, Bytes)>,
 }
 
-impl Waiting {
+impl InFlightProposal {
     fn forwarded_bytes(&self) -> usize {
         self.forwarded.as_ref().map_or(0, |(_, data)| data.len())
     }
 }
 
 /// A proposal that waits for a leader.
-pub(crate) struct Parked {
+pub(crate) struct ParkedProposal {
     pub(crate) data: Bytes,
     pub(crate) tickets: Vec<Ticket>,
     /// The tick at which it was submitted.
@@ -79,13 +82,15 @@ pub(crate) struct Parked {
 /// The pending proposals of this process.
 pub(crate) struct Proposals {
     incarnation: u64,
+    /// The last sequence number that was used.
     last: u64,
-    waiting: BTreeMap<u64, Waiting>,
-    parked: VecDeque<Parked>,
+    /// The proposals in flight, by sequence number.
+    waiting: BTreeMap<u64, InFlightProposal>,
+    parked: VecDeque<ParkedProposal>,
     parked_bytes: usize,
     forwarded_bytes: usize,
     /// Whether some proposals must be given up if they get no outcome.
-    some_lost: bool,
+    has_lost_connection: bool,
 }
 
 impl Proposals {
@@ -97,7 +102,7 @@ impl Proposals {
             parked: VecDeque::new(),
             parked_bytes: 0,
             forwarded_bytes: 0,
-            some_lost: false,
+            has_lost_connection: false,
         }
     }
 
@@ -106,14 +111,14 @@ impl Proposals {
     }
 
     /// The next sequence number.
-    pub(crate) fn next(&mut self) -> u64 {
+    pub(crate) fn next_sequence(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
     /// Registers a proposal in this member's own log.
-    pub(crate) fn wait(&mut self, sequence: u64, term: u64, tickets: Vec<Ticket>, now: u64) {
-        let waiting = Waiting {
+    pub(crate) fn add_local(&mut self, sequence: u64, term: u64, tickets: Vec<Ticket>, now: u64) {
+        let waiting = InFlightProposal {
             term,
             tickets,
             since: now,
@@ -129,7 +134,7 @@ impl Proposals {
     }
 
     /// Registers a proposal that was forwarded to `leader`.
-    pub(crate) fn wait_for(
+    pub(crate) fn add_forwarded(
         &mut self,
         sequence: u64,
         term: u64,
@@ -139,7 +144,7 @@ impl Proposals {
         now: u64,
     ) {
         self.forwarded_bytes += data.len();
-        let waiting = Waiting {
+        let waiting = InFlightProposal {
             term,
             tickets,
             since: now,
@@ -158,7 +163,7 @@ impl Proposals {
 
     /// Removes the tickets that wait for an applied entry; `None` if another process proposed it,
     /// or if it was given up.
-    pub(crate) fn applied(&mut self, origin: Origin, member: u64) -> Option<Vec<Ticket>> {
+    pub(crate) fn take_applied(&mut self, origin: Origin, member: u64) -> Option<Vec<Ticket>> {
         let is_ours =
             origin.incarnation == self.incarnation || is_planted(Defect::IncarnationIgnored);
         if origin.member != member || !is_ours {
@@ -167,11 +172,11 @@ impl Proposals {
         Some(self.remove(origin.sequence)?.tickets)
     }
 
-    /// Removes proposals that can no longer be applied, since the log has reached `term`. Those
-    /// that were forwarded to another member wait for the next leader: they were not applied, and
-    /// never will be.
-    pub(crate) fn outlived(&mut self, term: u64) -> Vec<Ticket> {
-        let taken: Vec<Waiting> = self
+    /// Called when an entry of `term` is applied, after which no proposal of an earlier term can be
+    /// committed. Forwarded ones are parked for another attempt. Returns the tickets of those that
+    /// fail.
+    pub(crate) fn take_before_term(&mut self, term: u64) -> Vec<Ticket> {
+        let taken: Vec<InFlightProposal> = self
             .waiting
             .extract_if(.., |_, waiting| waiting.term < term)
             .map(|(_, waiting)| waiting)
@@ -193,26 +198,26 @@ impl Proposals {
 
     /// The connection to a member was lost, and perhaps the proposals sent to it. The next leader's
     /// first entry settles that. If there is none, [`Proposals::take_lost`] gives them up.
-    pub(crate) fn lost(&mut self, member: u64, now: u64) {
+    pub(crate) fn mark_connection_lost(&mut self, member: u64, now: u64) {
         for waiting in self.waiting.values_mut() {
             if matches!(waiting.forwarded, Some((to, _)) if to == member) {
-                self.some_lost = true;
+                self.has_lost_connection = true;
                 waiting.lost.get_or_insert(now);
             }
         }
     }
 
-    /// Removes those whose connection was lost before a tick.
+    /// Removes the proposals whose connection was lost before `tick`.
     pub(crate) fn take_lost(&mut self, tick: u64) -> Vec<Ticket> {
-        if !self.some_lost {
+        if !self.has_lost_connection {
             return Vec::new();
         }
         let tickets = self.take(|waiting| waiting.lost.is_some_and(|lost| lost < tick));
-        self.some_lost = self.waiting.values().any(|waiting| waiting.lost.is_some());
+        self.has_lost_connection = self.waiting.values().any(|waiting| waiting.lost.is_some());
         tickets
     }
 
-    /// Removes all, including those that wait for a leader.
+    /// Removes all proposals, including the parked ones.
     pub(crate) fn take_all(&mut self) -> Vec<Ticket> {
         let mut tickets = self.take(|_| true);
         self.parked_bytes = 0;
@@ -220,15 +225,15 @@ impl Proposals {
         tickets
     }
 
-    /// Removes those in flight. Those that wait for a leader stay.
-    pub(crate) fn take_waiting(&mut self) -> Vec<Ticket> {
+    /// Removes the proposals in flight. Parked ones stay.
+    pub(crate) fn take_in_flight(&mut self) -> Vec<Ticket> {
         self.take(|_| true)
     }
 
-    /// Removes those that were submitted before a tick.
+    /// Removes the proposals that were submitted before `tick`.
     pub(crate) fn take_before(&mut self, tick: u64) -> Vec<Ticket> {
         let mut tickets = Vec::new();
-        // Both are ordered by time.
+        // Both the proposals in flight and the parked ones are ordered by time.
         while let Some((&sequence, waiting)) = self.waiting.first_key_value()
             && waiting.since < tick
         {
@@ -244,25 +249,33 @@ impl Proposals {
         tickets
     }
 
-    fn remove(&mut self, sequence: u64) -> Option<Waiting> {
+    fn remove(&mut self, sequence: u64) -> Option<InFlightProposal> {
         let waiting = self.waiting.remove(&sequence)?;
         self.forwarded_bytes -= waiting.forwarded_bytes();
         Some(waiting)
     }
 
-    fn take(&mut self, which: impl Fn(&Waiting) -> bool) -> Vec<Ticket> {
-        let taken: Vec<Waiting> = self
+    fn take(&mut self, predicate: impl Fn(&InFlightProposal) -> bool) -> Vec<Ticket> {
+        let taken: Vec<InFlightProposal> = self
             .waiting
-            .extract_if(.., |_, waiting| which(waiting))
+            .extract_if(.., |_, waiting| predicate(waiting))
             .map(|(_, waiting)| waiting)
             .collect();
-        self.forwarded_bytes -= taken.iter().map(Waiting::forwarded_bytes).sum::<usize>();
+        self.forwarded_bytes -= taken
+            .iter()
+            .map(InFlightProposal::forwarded_bytes)
+            .sum::<usize>();
         taken.into_iter().flat_map(|w| w.tickets).collect()
     }
 
     /// A leader refused a proposal, so it is certainly not in the log. It waits for the next
     /// leader.
-    pub(crate) fn refused(&mut self, sequence: u64, by: u64, now: u64) -> Result<(), Vec<Ticket>> {
+    pub(crate) fn park_refused(
+        &mut self,
+        sequence: u64,
+        by: u64,
+        now: u64,
+    ) -> Result<(), Vec<Ticket>> {
         let is_theirs = self
             .waiting
             .get(&sequence)
@@ -271,7 +284,7 @@ impl Proposals {
             return Ok(());
         }
         match self.remove(sequence) {
-            Some(Waiting {
+            Some(InFlightProposal {
                 tickets,
                 forwarded: Some((_, data)),
                 ..
@@ -282,8 +295,8 @@ impl Proposals {
         }
     }
 
-    /// Like [`Proposals::refused`], but the proposal fails.
-    pub(crate) fn overloaded(&mut self, sequence: u64, by: u64) -> Vec<Ticket> {
+    /// Like [`Proposals::park_refused`], but the proposal fails.
+    pub(crate) fn take_refused(&mut self, sequence: u64, by: u64) -> Vec<Ticket> {
         let is_theirs = self
             .waiting
             .get(&sequence)
@@ -303,7 +316,7 @@ impl Proposals {
             return Err((tickets, Failure::Overloaded));
         }
         self.parked_bytes += data.len();
-        self.parked.push_back(Parked {
+        self.parked.push_back(ParkedProposal {
             data,
             tickets,
             since: now,
@@ -315,7 +328,7 @@ impl Proposals {
         !self.parked.is_empty()
     }
 
-    pub(crate) fn unpark(&mut self) -> Option<Parked> {
+    pub(crate) fn unpark(&mut self) -> Option<ParkedProposal> {
         let parked = self.parked.pop_front()?;
         self.parked_bytes -= parked.data.len();
         Some(parked)

@@ -1,4 +1,4 @@
-//! What waits for the core of a [`Group`](crate::Group).
+//! The commands, reads and peer messages that wait for the core of a [`Group`](crate::Group).
 
 use crate::machine::{MemberChange, Members};
 use crate::submission::{Submission, Ticket};
@@ -10,30 +10,37 @@ use std::time::{Duration, Instant};
 const ROUND_BYTES: usize = 4 << 20;
 
 /// Commands that waited this long in the queue are checked again: their clients may have given up.
-const LATE: Duration = Duration::from_millis(100);
+const RECHECK_WAITERS_AFTER: Duration = Duration::from_millis(100);
 
 /// Work for the core other than commands.
 pub(crate) enum Task {
     /// The sender, the message, and whether it is late.
     Message(u64, Bytes, bool),
+    /// The receiver of a snapshot, and whether it has installed the snapshot.
     SnapshotSent(u64, bool),
+    /// The connection to this member was lost.
     Unreachable(u64),
+    /// The process of this member has ended.
     Gone(u64),
     /// Postponed entries may be ready to be applied.
     Apply,
+    /// A membership change, the members for which it was validated, its command, and its ticket.
     Change(MemberChange, Members, Vec<u8>, Ticket),
+    /// Commands that may be proposed only by the leader of this term.
     InTerm(u64, Vec<u8>, Vec<Ticket>),
 }
 
 #[derive(Default)]
 pub(crate) struct Queue {
     pub(crate) waiting: Vec<Submission>,
-    /// When the first of them arrived.
+    /// When the oldest submission in `waiting` arrived.
     pub(crate) since: Option<Instant>,
+    /// The bytes of the submissions in `waiting`.
     pub(crate) bytes: usize,
     pub(crate) commands: usize,
     pub(crate) reads: Vec<Ticket>,
     pub(crate) tasks: Vec<Task>,
+    /// The bytes of the messages in `tasks`.
     pub(crate) task_bytes: usize,
     pub(crate) stopped: bool,
     /// Whether the log's thread has work.
@@ -50,7 +57,9 @@ impl Queue {
         self.task_bytes = 0;
         let reads = std::mem::take(&mut self.reads);
         let tasks = std::mem::take(&mut self.tasks);
-        let are_late = self.since.is_some_and(|since| since.elapsed() > LATE);
+        let are_late = self
+            .since
+            .is_some_and(|since| since.elapsed() > RECHECK_WAITERS_AFTER);
         let mut submissions = if self.bytes <= ROUND_BYTES {
             self.bytes = 0;
             self.commands = 0;

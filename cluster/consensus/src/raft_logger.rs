@@ -2,9 +2,9 @@
 
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 
-struct Forward;
+struct TracingDrain;
 
-impl Drain for Forward {
+impl Drain for TracingDrain {
     type Ok = ();
     type Err = Never;
 
@@ -21,5 +21,5 @@ impl Drain for Forward {
 }
 
 pub(crate) fn raft_logger() -> Logger {
-    Logger::root(Forward, slog::o!())
+    Logger::root(TracingDrain, slog::o!())
 }

@@ -4,7 +4,7 @@
 //! because a write may have been acknowledged since that began.
 //!
 //! A round's context is never reused. Raft silently ignores a context that it has already, and a
-//! late answer to an earlier round must not count for this one. If a round is lost, with its
+//! late response to an earlier round must not count for this one. If a round is lost, with its
 //! messages, its leader or its term, a new one begins with a new context. This is correct for the
 //! reads: they only see a later state.
 
@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 /// Rounds in flight. Beyond it, reads wait, and share the next round.
 const ROUNDS_MAX: usize = 8;
 
-struct Round {
+struct ReadIndexRound {
     context: Vec<u8>,
     tickets: Vec<Ticket>,
     /// The tick at which it began.
@@ -28,7 +28,7 @@ struct Round {
 }
 
 /// Reads that are answered once `index` is applied.
-struct Confirmed {
+struct ConfirmedReads {
     index: u64,
     /// The tick at which the oldest of them was submitted.
     oldest: u64,
@@ -38,14 +38,16 @@ struct Confirmed {
 pub(crate) struct Reads {
     member: u64,
     incarnation: u64,
+    /// The number of rounds so far, which makes each context unique.
     rounds: u64,
+    /// The reads that are in no round yet.
     waiting: Vec<Ticket>,
-    /// The tick at which the oldest of them was submitted.
+    /// The tick at which the oldest read in `waiting` was submitted; `u64::MAX` if there is none.
     oldest: u64,
     /// The oldest first.
-    in_flight: VecDeque<Round>,
+    in_flight: VecDeque<ReadIndexRound>,
     /// Reads that wait for entries to be applied, in order.
-    confirmed: VecDeque<Confirmed>,
+    confirmed: VecDeque<ConfirmedReads>,
 }
 
 impl Reads {
@@ -71,7 +73,7 @@ impl Reads {
         self.waiting.extend(tickets);
     }
 
-    /// Removes the reads that wait for a round or for its answer, if the oldest one was submitted
+    /// Removes the reads that wait for a round or for its response, if the oldest one was submitted
     /// before a tick.
     pub(crate) fn take_before(&mut self, tick: u64) -> Vec<Ticket> {
         let mut tickets = Vec::new();
@@ -97,7 +99,7 @@ impl Reads {
         now: u64,
         deadline: u64,
     ) -> Option<Vec<u8>> {
-        let is_lost = |round: &mut Round| {
+        let is_lost = |round: &mut ReadIndexRound| {
             round.term != term || round.leader != leader || round.since < deadline
         };
         while let Some(lost) = self.in_flight.pop_front_if(is_lost) {
@@ -105,7 +107,7 @@ impl Reads {
             self.waiting.extend(lost.tickets);
         }
         if is_planted(Defect::ReadWithoutRound) && !self.waiting.is_empty() {
-            self.confirmed.push_back(Confirmed {
+            self.confirmed.push_back(ConfirmedReads {
                 index: 0,
                 oldest: std::mem::replace(&mut self.oldest, u64::MAX),
                 tickets: std::mem::take(&mut self.waiting),
@@ -121,7 +123,7 @@ impl Reads {
         for number in [self.member, self.incarnation, term, self.rounds] {
             context.put_u64_le(number);
         }
-        self.in_flight.push_back(Round {
+        self.in_flight.push_back(ReadIndexRound {
             context: context.clone(),
             tickets: std::mem::take(&mut self.waiting),
             since: now,
@@ -132,15 +134,18 @@ impl Reads {
         Some(context)
     }
 
-    /// Handles a round's answer: everything up to `index` was committed when the round began.
+    /// Handles a round's response: everything up to `index` was committed when the round began.
     pub(crate) fn confirm(&mut self, context: &[u8], index: u64) {
-        let answered = self
+        let confirmed_round = self
             .in_flight
             .iter()
             .position(|round| round.context == context);
         // The reads of earlier rounds arrived before this one began, too.
-        for round in self.in_flight.drain(..answered.map_or(0, |at| at + 1)) {
-            self.confirmed.push_back(Confirmed {
+        for round in self
+            .in_flight
+            .drain(..confirmed_round.map_or(0, |at| at + 1))
+        {
+            self.confirmed.push_back(ConfirmedReads {
                 index,
                 oldest: round.oldest,
                 tickets: round.tickets,
@@ -149,7 +154,7 @@ impl Reads {
     }
 
     /// Removes the reads for which enough is applied.
-    pub(crate) fn readable(&mut self, applied: u64) -> Vec<Ticket> {
+    pub(crate) fn take_readable(&mut self, applied: u64) -> Vec<Ticket> {
         let mut tickets = Vec::new();
         // A later round's index is not lower: the commit index never decreases.
         while let Some(round) = self
@@ -189,14 +194,14 @@ mod tests {
         reads.add(vec![late], 0);
         let second = reads.begin(1, 1, 0, 0).unwrap();
         reads.confirm(&first, 5);
-        assert_eq!(reads.readable(5), [early]);
+        assert_eq!(reads.take_readable(5), [early]);
         reads.confirm(&second, 6);
-        assert_eq!(reads.readable(5), []);
-        assert_eq!(reads.readable(6), [late]);
+        assert_eq!(reads.take_readable(5), []);
+        assert_eq!(reads.take_readable(6), [late]);
     }
 
     #[test]
-    fn rounds_are_bounded_and_a_later_answer_replaces_lost_ones() {
+    fn rounds_are_bounded_and_a_later_response_confirms_lost_ones() {
         let mut reads = Reads::new(1, 1);
         let contexts = Vec::from_iter((0..2 * ROUNDS_MAX).filter_map(|_| {
             reads.add(vec![Ticket::NOBODY], 0);
@@ -204,6 +209,6 @@ mod tests {
         }));
         assert_eq!(contexts.len(), ROUNDS_MAX);
         reads.confirm(&contexts[1], 5);
-        assert_eq!(reads.readable(5).len(), 2);
+        assert_eq!(reads.take_readable(5).len(), 2);
     }
 }

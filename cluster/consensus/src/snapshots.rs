@@ -7,53 +7,54 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A view that was taken for a member, not yet sent.
-pub(crate) struct Prepared<V> {
+pub(crate) struct PreparedSnapshot<V> {
     pub(crate) to: u64,
     pub(crate) view: V,
     /// The tick at which it was taken.
     pub(crate) since: u64,
 }
 
-/// Requests for snapshots, which raft makes while it works, and the offer, which is made between
-/// rounds.
+/// Raft asks for a snapshot while it handles a message, when no view of the state can be taken. So
+/// the request is recorded here, the core prepares an offer between rounds, and raft's next request
+/// finds it.
 #[derive(Default)]
-pub(crate) struct Wanted {
+pub(crate) struct SnapshotRequests {
     /// The members that need a snapshot.
     pub(crate) by: BTreeSet<u64>,
     /// The snapshot that may be offered, and the member it is for.
     pub(crate) offer: Option<(u64, LogPosition, Members)>,
 }
 
-/// Members that were sent a snapshot, until they have the entries behind it.
+/// Members that were sent a snapshot, until they have the entries after it.
 #[derive(Default)]
-pub(crate) struct Transfers {
-    to: BTreeMap<u64, Transfer>,
+pub(crate) struct SnapshotTransfers {
+    to: BTreeMap<u64, SnapshotTransfer>,
     /// Ticks for which writers were slowed for such members.
-    pub(crate) slowed_ticks: u64,
-    /// The tick at which `slowed_ticks` is reset.
-    pub(crate) renew_at: u64,
+    pub(crate) throttled_ticks: u64,
+    /// The tick at which `throttled_ticks` is reset.
+    pub(crate) throttle_reset_at: u64,
 }
 
-struct Transfer {
-    /// The entry behind which the member needs the log.
-    needs: u64,
+struct SnapshotTransfer {
+    /// The member needs the entries after this index.
+    needs_after: u64,
     /// Whether it has installed the snapshot.
     is_installed: bool,
     /// The tick of its last progress.
     advanced_at: u64,
 }
 
-impl Transfers {
+impl SnapshotTransfers {
     pub(crate) fn begin(&mut self, to: u64, index: u64, now: u64) {
-        let transfer = Transfer {
-            needs: index,
+        let transfer = SnapshotTransfer {
+            needs_after: index,
             is_installed: false,
             advanced_at: now,
         };
         self.to.insert(to, transfer);
     }
 
-    pub(crate) fn installed(&mut self, to: u64, now: u64) {
+    pub(crate) fn mark_installed(&mut self, to: u64, now: u64) {
         if let Some(transfer) = self.to.get_mut(&to) {
             transfer.is_installed = true;
             transfer.advanced_at = now;
@@ -71,7 +72,7 @@ impl Transfers {
     /// Updates the progress of the members. Removes those that have reached entry `target` or left
     /// the group. Also removes those that have installed their snapshot, but made no progress for
     /// `silent` ticks: they are offline, and may need another one when they return.
-    pub(crate) fn follow(
+    pub(crate) fn update_progress(
         &mut self,
         now: u64,
         silent: u64,
@@ -82,18 +83,20 @@ impl Transfers {
             let Some(matched) = matched(*to) else {
                 return false;
             };
-            if matched > transfer.needs {
-                transfer.needs = matched;
+            if matched > transfer.needs_after {
+                transfer.needs_after = matched;
                 transfer.advanced_at = now;
             }
             let is_silent = transfer.is_installed && now > transfer.advanced_at + silent;
-            matched < target.max(transfer.needs) && !is_silent
+            matched < target.max(transfer.needs_after) && !is_silent
         });
     }
 
     /// Removes the members that need entries up to `index`, and returns them.
-    pub(crate) fn give_up_before(&mut self, index: u64) -> Vec<u64> {
-        let lost = self.to.extract_if(.., |_, transfer| transfer.needs < index);
+    pub(crate) fn abandon_before(&mut self, index: u64) -> Vec<u64> {
+        let lost = self
+            .to
+            .extract_if(.., |_, transfer| transfer.needs_after < index);
         lost.map(|(to, _)| to).collect()
     }
 
@@ -101,10 +104,10 @@ impl Transfers {
         self.to.is_empty()
     }
 
-    /// The entry behind which the log must not be cut.
-    pub(crate) fn least(&self) -> u64 {
-        let needs = self.to.values().map(|transfer| transfer.needs);
-        needs.min().unwrap_or(u64::MAX)
+    /// The highest index up to which the log may be cut without stranding one of these members.
+    pub(crate) fn min_needed_index(&self) -> u64 {
+        let needs_after = self.to.values().map(|transfer| transfer.needs_after);
+        needs_after.min().unwrap_or(u64::MAX)
     }
 }
 

@@ -5,7 +5,8 @@ pub const ENTRY_BYTES: usize = 256 << 10;
 /// Maximum length of an entry of another member: a command of the longest request, with its caller.
 pub const ENTRY_BYTES_MAX: usize = (256 << 20) + (512 << 10);
 
-/// Identifies who waits for a command: a mailbox, a slot in it, and the use count of the slot.
+/// Identifies the client that waits for a command. The submitter keeps its waiting clients in the
+/// slots of *mailboxes*; this crate only returns the ticket with the outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket {
     /// Which mailbox.

@@ -22,11 +22,11 @@ const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
 
 /// The result of a validation.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum MessageVerdict {
     /// Raft may process the message.
-    Sound,
+    Valid,
     /// The sender is no longer the leader, or never was: the message is dropped.
-    Late,
+    StaleLeader,
     /// The leader relies on more entries than this member has: it lost data. One leader's message
     /// is enough to stop this member, because a member that forgot what it acknowledged must not
     /// vote.
@@ -35,12 +35,14 @@ pub(crate) enum Verdict {
     ReplacesCommitted { index: u64 },
 }
 
+/// Checks a message that came from member `peer`: first the rules for all messages, then those for
+/// its type.
 #[expect(clippy::too_many_lines, reason = "one rule after the other")]
 pub(crate) fn check<D: Disk>(
     node: &RawNode<LogStorage<D>>,
     peer: u64,
     message: &Message,
-) -> Result<Verdict, MessageFault> {
+) -> Result<MessageVerdict, MessageFault> {
     let raft = &node.raft;
     if message.from != peer || message.to != raft.id || peer == raft.id || peer == 0 {
         return Err(MessageFault::Misdirected {
@@ -88,7 +90,7 @@ pub(crate) fn check<D: Disk>(
             check_leader(raft, message)?;
             check_entries(message)?;
             if let Some(index) = replaced_entry(raft, message).filter(|_| current) {
-                return Ok(Verdict::ReplacesCommitted { index });
+                return Ok(MessageVerdict::ReplacesCommitted { index });
             }
         }
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
@@ -106,7 +108,7 @@ pub(crate) fn check<D: Disk>(
                 ));
             }
             if !is_read && raft.leader_id != peer {
-                return Ok(Verdict::Late);
+                return Ok(MessageVerdict::StaleLeader);
             }
         }
         _ if !message.entries.is_empty() => {
@@ -115,13 +117,14 @@ pub(crate) fn check<D: Disk>(
             ));
         }
         MessageType::MsgTimeoutNow if message.term == raft.term && raft.leader_id != peer => {
-            return Ok(Verdict::Late);
+            return Ok(MessageVerdict::StaleLeader);
         }
         MessageType::MsgHeartbeat => {
             check_leader(raft, message)?;
             let last = raft.raft_log.last_index();
+            // A leader never sends a commit index beyond what this member has acknowledged.
             if current && message.commit > last {
-                return Ok(Verdict::LostData {
+                return Ok(MessageVerdict::LostData {
                     known: message.commit,
                 });
             }
@@ -149,7 +152,7 @@ pub(crate) fn check<D: Disk>(
         }
         _ => {}
     }
-    Ok(Verdict::Sound)
+    Ok(MessageVerdict::Valid)
 }
 
 pub(crate) fn check_offer<D: Disk>(
@@ -229,6 +232,8 @@ fn check_entries(message: &Message) -> Result<(), MessageFault> {
     Ok(())
 }
 
+/// Checks a snapshot's members: sorted, distinct, with a voter, and without a joint configuration,
+/// which this crate never uses.
 pub(crate) fn check_conf_state(state: &ConfState) -> Result<(), MessageFault> {
     let plain = state.voters_outgoing.is_empty() && state.learners_next.is_empty();
     let all: Vec<u64> = state

@@ -1,6 +1,8 @@
-//! Leaves out commands whose client no longer waits. That client may have done something else
-//! since, which a late command would undo. So the command is left out if it was not sent yet, or
-//! was certainly not accepted.
+//! Drops delayed commands whose client no longer waits.
+//!
+//! After a timeout, the client may have sent a newer write, which the delayed command would
+//! overwrite. So the command is dropped if it is certainly not in the log: it was not sent yet, or
+//! the leader has refused it.
 
 use crate::failure::Failure;
 use crate::machine::{Completed, StateMachine};
@@ -32,6 +34,7 @@ impl Waiters {
             return (data, tickets);
         }
         let lengths = M::command_lengths(&data);
+        // An entry that cannot be split into its commands is kept whole.
         if lengths.len() != tickets.len() || lengths.iter().sum::<usize>() != data.len() {
             return (data, tickets);
         }

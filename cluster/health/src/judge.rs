@@ -1,8 +1,16 @@
-//! Compares a member's measurements with the reports of the others.
+//! Decides whether this member is healthy, by comparing its measurements with the reports of its
+//! peers.
+//!
+//! A fixed threshold would declare all members sick when they share a fault or are overloaded, and
+//! no member would take clients. So a member is sick only if a majority of other voters does
+//! better. For example, a member whose syncs took 400 ms in 6 of the last 10 rounds is degraded if
+//! a majority reports delays below 400 / 4 = 100 ms.
 
-use crate::window::Window;
+use crate::window::DelayWindow;
 use crate::{Cause, HealthReport, Sample, Verdict};
-use crate::{QUIET_ROUNDS, RATIO, RECOVERY_ROUNDS, REPORT_ROUNDS, VERDICT_ROUNDS, WINDOW_ROUNDS};
+use crate::{
+    DEGRADED_RATIO, QUIET_ROUNDS, RECOVERY_ROUNDS, REPORT_ROUNDS, VERDICT_ROUNDS, WINDOW_ROUNDS,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -51,7 +59,7 @@ pub struct Round {
     pub voters: Vec<Peer>,
     /// Whether this member votes, too.
     pub is_voter: bool,
-    /// Whether it has begun to serve clients. It gets no verdict before that.
+    /// Whether this member has begun to serve clients. Until then it is never declared sick.
     pub has_started: bool,
     /// The leader's ID; 0 for none.
     pub leader: u64,
@@ -98,54 +106,63 @@ impl Round {
     }
 }
 
-/// Judges one member, round by round.
+/// Keeps the recent measurements of this member, and computes its verdict after each round.
 #[derive(Debug, Default)]
-pub struct Judge {
-    floor: Duration,
+pub struct HealthEvaluator {
+    min_delay: Duration,
     verdict: Verdict,
-    log_disk: Window,
-    store_disk: Window,
-    scheduling: Window,
-    links: BTreeMap<u64, Window>,
+    log_disk: DelayWindow,
+    store_disk: DelayWindow,
+    scheduling: DelayWindow,
+    links: BTreeMap<u64, DelayWindow>,
     applied: u64,
-    /// The number of this round. The following fields are such numbers, too.
+    /// The number of the current round. The following fields are round numbers, too.
     now: u64,
+    /// The last round in which the applied index rose, and the link to the leader had not stalled.
     progressed_at: u64,
+    /// Until this round, the report says that the member has stalled.
     stalled_until: u64,
+    /// The end of the recovery period after the last fault.
     sick_until: u64,
+    /// From this round on, the member is *quiet*: long enough without a fault to get the
+    /// leadership.
     quiet_from: u64,
 }
 
-impl Judge {
-    /// Delays up to `floor` are never a reason for a verdict.
-    pub fn new(floor: Duration) -> Judge {
-        Judge {
-            floor,
-            ..Judge::default()
+impl HealthEvaluator {
+    /// Delays up to `min_delay` never make the member degraded.
+    pub fn new(min_delay: Duration) -> HealthEvaluator {
+        HealthEvaluator {
+            min_delay,
+            ..HealthEvaluator::default()
         }
     }
 
-    /// Returns the verdict after this round, and the report without its fields about leading.
-    pub fn judge(&mut self, round: &Round) -> (Verdict, HealthReport) {
+    /// Returns the verdict after this round, and the report for the peers.
+    /// [`crate::TransferPolicy::count_round`] fills in the report's fields about leadership.
+    pub fn evaluate(&mut self, round: &Round) -> (Verdict, HealthReport) {
         self.record(round);
+        // After a fault, the member stays degraded for a while, but only if a majority can serve
+        // without it.
         let may_be_healthy = |peer: &Peer| peer.report.is_none_or(|it| !it.is_sick);
         let is_recovering = self.now < self.sick_until && round.has_majority(may_be_healthy);
-        self.verdict = match (self.fault(round), self.verdict.cause()) {
+        self.verdict = match (self.current_fault(round), self.verdict.cause()) {
             (Some(verdict), _) => {
-                self.sick_until = self.after(RECOVERY_ROUNDS);
+                self.sick_until = self.round_after(RECOVERY_ROUNDS);
                 verdict
             }
             (None, Some(cause)) if is_recovering => Verdict::Degraded(cause),
             (None, _) => Verdict::Healthy,
         };
-        // A short hang is no verdict, but raft's core gives up the leadership for it.
+        // A short hang of the log does not make the member sick. But raft's core gives up the
+        // leadership for it, so the member must not count as quiet.
         if self.verdict.is_sick() || round.log_disk.stalled_rounds > 0 {
-            self.quiet_from = self.after(QUIET_ROUNDS);
+            self.quiet_from = self.round_after(QUIET_ROUNDS);
         }
         let delays = self.delays(round, REPORT_ROUNDS).map(|(_, delay)| delay);
         let delay = delays
             .into_iter()
-            .fold(self.scheduling.reached_in(REPORT_ROUNDS), Duration::max);
+            .fold(self.scheduling.nth_longest(REPORT_ROUNDS), Duration::max);
         let has_measured = self.now >= u64::from(WINDOW_ROUNDS);
         let report = HealthReport {
             delay_ms: has_measured.then_some(delay.as_millis() as u64),
@@ -157,16 +174,16 @@ impl Judge {
         (self.verdict, report)
     }
 
-    fn after(&self, rounds: u32) -> u64 {
+    fn round_after(&self, rounds: u32) -> u64 {
         self.now + u64::from(rounds)
     }
 
     fn record(&mut self, round: &Round) {
         self.now += 1;
         let leader = round.voters.iter().find(|peer| peer.id == round.leader);
-        let is_heard =
+        let leader_responds =
             leader.is_none_or(|leader| leader.round_trip.stalled_rounds < VERDICT_ROUNDS);
-        if std::mem::replace(&mut self.applied, round.applied) < round.applied && is_heard {
+        if std::mem::replace(&mut self.applied, round.applied) < round.applied && leader_responds {
             self.progressed_at = self.now;
         }
         self.log_disk.push(round.log_disk.longest);
@@ -181,29 +198,32 @@ impl Judge {
                 .push(peer.round_trip.longest);
         }
         if round.longest_stall() >= REPORT_ROUNDS || !round.has_started {
-            self.stalled_until = self.after(WINDOW_ROUNDS);
+            self.stalled_until = self.round_after(WINDOW_ROUNDS);
         }
     }
 
-    /// The delays that this member reached in so many rounds.
+    /// For each cause, the delay that was reached or exceeded in `rounds` rounds of the window.
     fn delays(&self, round: &Round, rounds: u32) -> [(Cause, Duration); 3] {
-        let mut links = Vec::from_iter(self.links.values().map(|link| link.reached_in(rounds)));
+        // The delay of the links is the time to reach the fastest quorum, which may include this
+        // member.
+        let mut links = Vec::from_iter(self.links.values().map(|link| link.nth_longest(rounds)));
         links.extend(round.is_voter.then_some(Duration::ZERO));
         links.sort_unstable();
         let to_majority = links.get(round.quorum() - 1).copied().unwrap_or_default();
         [
-            (Cause::LogDisk, self.log_disk.reached_in(rounds)),
-            (Cause::StoreDisk, self.store_disk.reached_in(rounds)),
+            (Cause::LogDisk, self.log_disk.nth_longest(rounds)),
+            (Cause::StoreDisk, self.store_disk.nth_longest(rounds)),
             (Cause::Links, to_majority),
         ]
     }
 
-    /// The verdict for what is wrong now.
-    fn fault(&self, round: &Round) -> Option<Verdict> {
+    /// The verdict if the member has a fault now; `None` otherwise. Ignores the recovery period.
+    fn current_fault(&self, round: &Round) -> Option<Verdict> {
         if !round.has_started {
             return None;
         }
-        // 0.1.0 answers without a report, and may have the same fault.
+        // A silent peer may serve behind a partition. One that responds without a report runs
+        // 0.1.0, and does not count, because it may have the same fault.
         let may_serve = |peer: &Peer| {
             peer.report
                 .map_or(peer.round_trip.stalled_rounds > 0, |it| !it.has_stalled)
@@ -215,27 +235,30 @@ impl Judge {
         if (cannot_read || round.has_hung_disk()) && round.has_majority(may_serve) {
             return Some(Verdict::Unavailable(round.cause_of_stall()));
         }
-        // A bad link to the leader counts for this member only if the leader's other links are good.
+        // A bad link to the leader counts for this member only if the leader's other links are
+        // good.
         let leader = round.voters.iter().find(|peer| peer.id == round.leader);
         let to_leader = leader.and_then(|leader| {
-            let delay = self.links.get(&leader.id)?.reached_in(VERDICT_ROUNDS);
-            is_far_better(leader, delay).then_some((Cause::Links, delay))
+            let delay = self.links.get(&leader.id)?.nth_longest(VERDICT_ROUNDS);
+            is_much_faster(leader, delay).then_some((Cause::Links, delay))
         });
-        let floor = self
-            .floor
-            .max(RATIO * self.scheduling.reached_in(REPORT_ROUNDS));
+        // Delays that this member's own late timers explain are overload, not a fault.
+        let min_delay = self
+            .min_delay
+            .max(DEGRADED_RATIO * self.scheduling.nth_longest(REPORT_ROUNDS));
         let mut delays = self
             .delays(round, VERDICT_ROUNDS)
             .into_iter()
             .chain(to_leader);
         let (cause, _) = delays.find(|(_, delay)| {
-            *delay > floor && round.has_majority(|peer| is_far_better(peer, *delay))
+            *delay > min_delay && round.has_majority(|peer| is_much_faster(peer, *delay))
         })?;
         Some(Verdict::Degraded(cause))
     }
 }
 
-fn is_far_better(peer: &Peer, delay: Duration) -> bool {
+/// Whether `peer` is healthy, and reports a delay below `delay / DEGRADED_RATIO`.
+fn is_much_faster(peer: &Peer, delay: Duration) -> bool {
     if peer.round_trip.stalled_rounds >= REPORT_ROUNDS {
         // Its report is too old to show a fault that has hit all members.
         return false;
@@ -244,5 +267,5 @@ fn is_far_better(peer: &Peer, delay: Duration) -> bool {
         .report
         .filter(|it| !it.is_sick)
         .and_then(|it| it.delay_ms);
-    reported.is_some_and(|millis| Duration::from_millis(millis) < delay / RATIO)
+    reported.is_some_and(|millis| Duration::from_millis(millis) < delay / DEGRADED_RATIO)
 }

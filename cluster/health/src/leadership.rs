@@ -1,4 +1,8 @@
 //! Decides when a leader transfers the leadership, and to whom.
+//!
+//! A leader hands over if it is sick, or if a *quiet* voter (one without a recent fault) has a
+//! higher `--leader-priority`. Raft accepts no proposals during a transfer, and a fault may follow
+//! the leader. So transfers are rate-limited, or the leadership would circle between the members.
 
 use crate::{HealthReport, Peer, QUIET_ROUNDS, RECOVERY_ROUNDS, Verdict, WINDOW_ROUNDS};
 
@@ -22,22 +26,26 @@ pub enum TransferReason {
     Priority,
 }
 
-/// One member's part in the transfers. The fields other than `priority` count rounds.
+/// Decides and rate-limits this member's leadership transfers. All fields but `priority` count
+/// rounds.
 #[derive(Debug, Default)]
-pub struct Leadership {
+pub struct TransferPolicy {
     priority: u32,
-    led: u32,
+    rounds_as_leader: u32,
+    /// Rounds until a transfer for health may be attempted again.
     until_retry: u32,
+    /// Rounds for which this member still reports that it has handed over for its health.
     until_quiet: u32,
+    /// Rounds until the next transfer for priority.
     until_priority: u32,
 }
 
-impl Leadership {
+impl TransferPolicy {
     /// For a member with this `--leader-priority`.
-    pub fn new(priority: u32) -> Leadership {
-        Leadership {
+    pub fn new(priority: u32) -> TransferPolicy {
+        TransferPolicy {
             priority,
-            ..Leadership::default()
+            ..TransferPolicy::default()
         }
     }
 
@@ -45,31 +53,41 @@ impl Leadership {
     pub fn count_round(&mut self, leads: bool, report: &mut HealthReport) {
         self.until_quiet = self.until_quiet.saturating_sub(1);
         self.until_priority = self.until_priority.saturating_sub(1);
+        // The member no longer leads shortly after an attempt for its health, so the transfer has
+        // worked.
         if !leads && std::mem::take(&mut self.until_retry) > 0 {
             self.until_quiet = QUIET_ROUNDS;
         }
         self.until_retry = self.until_retry.saturating_sub(1);
-        self.led = if leads { self.led.saturating_add(1) } else { 0 };
+        self.rounds_as_leader = if leads {
+            self.rounds_as_leader.saturating_add(1)
+        } else {
+            0
+        };
         report.priority = self.priority;
         report.has_transferred = self.until_quiet > 0;
     }
 
-    /// Whether this member should now transfer the leadership to the one with the report `next`.
+    /// Whether this member should now transfer the leadership to the one with the report
+    /// `candidate`.
     pub fn reason(
         &self,
         verdict: Verdict,
         voters: &[Peer],
-        next: HealthReport,
+        candidate: HealthReport,
     ) -> Option<TransferReason> {
-        if self.led == 0 || self.until_retry > 0 {
+        if self.rounds_as_leader == 0 || self.until_retry > 0 {
             return None;
         }
-        if verdict.is_unavailable() && !next.has_stalled {
+        // An unavailable leader hands over to any member that has not stalled.
+        if verdict.is_unavailable() && !candidate.has_stalled {
             return Some(TransferReason::Health);
         }
+        // Any other transfer needs a healthy candidate, and no recent transfer for health by any
+        // voter.
         let mut reports = voters.iter().filter_map(|peer| peer.report);
-        if next.is_sick
-            || next.has_stalled
+        if candidate.is_sick
+            || candidate.has_stalled
             || self.until_quiet > 0
             || reports.any(|it| it.has_transferred)
         {
@@ -78,13 +96,16 @@ impl Leadership {
         if verdict.is_sick() {
             return Some(TransferReason::Health);
         }
-        // A member that has handed over in order to stop needs time for that.
-        let is_due = next.is_quiet && self.led > RECOVERY_ROUNDS && self.until_priority == 0;
-        (is_due && next.priority > self.priority).then_some(TransferReason::Priority)
+        // A new leader waits: the member with the higher priority may have handed over in order to
+        // shut down.
+        let is_due = candidate.is_quiet
+            && self.rounds_as_leader > RECOVERY_ROUNDS
+            && self.until_priority == 0;
+        (is_due && candidate.priority > self.priority).then_some(TransferReason::Priority)
     }
 
     /// Records an attempt. Raft takes no proposals during one, so the next must wait.
-    pub fn attempted(&mut self, reason: TransferReason) {
+    pub fn record_attempt(&mut self, reason: TransferReason) {
         match reason {
             TransferReason::Health => self.until_retry = WINDOW_ROUNDS,
             TransferReason::Priority => self.until_priority = QUIET_ROUNDS,

@@ -1,4 +1,5 @@
-//! Times an operation that repeats, and that may never end.
+//! Measures a repeated operation, such as a sync. An operation in progress counts too, because one
+//! that hangs would otherwise never be measured.
 
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
@@ -23,7 +24,8 @@ impl Sample {
     }
 }
 
-/// One thread starts and stops it, and another takes its samples.
+/// Times a repeated operation. One thread starts and stops the stopwatch, and another takes a
+/// [`Sample`] in each round.
 #[derive(Debug, Default)]
 pub struct Stopwatch(Mutex<State>);
 
@@ -34,7 +36,8 @@ struct State {
 }
 
 impl Stopwatch {
-    /// Times an operation from `at`, which may be in the future. One in progress goes on instead.
+    /// Times an operation from `at`, which may be in the future. Does nothing if an operation is in
+    /// progress.
     pub fn start(&self, at: Instant) {
         self.0.lock().started_at.get_or_insert(at);
     }

@@ -29,11 +29,12 @@ fn delay_links(me: u64, round: &mut Round, millis: u64, is_hit: impl Fn(u64, u64
 }
 
 struct Cluster {
-    members: Vec<(Judge, Leadership, HealthReport)>,
+    members: Vec<(HealthEvaluator, TransferPolicy, HealthReport)>,
     verdicts: Vec<Verdict>,
     leader: u64,
     transfers: u32,
-    most_sick: usize,
+    /// The highest number of members that were sick in the same round.
+    max_sick: usize,
 }
 
 impl Cluster {
@@ -41,8 +42,8 @@ impl Cluster {
     fn of(priorities: &[u32]) -> Cluster {
         let member = |priority: &u32| {
             (
-                Judge::new(Duration::from_millis(100)),
-                Leadership::new(*priority),
+                HealthEvaluator::new(Duration::from_millis(100)),
+                TransferPolicy::new(*priority),
                 HealthReport::default(),
             )
         };
@@ -51,7 +52,7 @@ impl Cluster {
             verdicts: Vec::new(),
             leader: 1,
             transfers: 0,
-            most_sick: 0,
+            max_sick: 0,
         };
         cluster.run(WINDOW_ROUNDS, |_, _, _| {});
         cluster
@@ -78,7 +79,7 @@ impl Cluster {
                 };
                 fault(me, number, &mut round);
                 let verdict;
-                (verdict, *report) = judge.judge(&round);
+                (verdict, *report) = judge.evaluate(&round);
                 self.verdicts.push(verdict);
                 leadership.count_round(leader == me, report);
                 if let Some(next) = round
@@ -89,12 +90,12 @@ impl Cluster {
                         .report
                         .and_then(|next| leadership.reason(verdict, &round.voters, next))
                 {
-                    leadership.attempted(reason);
+                    leadership.record_attempt(reason);
                     (self.leader, self.transfers) = (next.id, self.transfers + 1);
                 }
             }
-            self.most_sick = self
-                .most_sick
+            self.max_sick = self
+                .max_sick
                 .max(self.verdicts.iter().filter(|it| it.is_sick()).count());
         }
     }
@@ -114,7 +115,7 @@ fn a_slow_leader_hands_over_and_recovers_by_itself() {
             assert_eq!(cluster.verdicts[0], Verdict::Degraded(cause));
             cluster.run(WINDOW_ROUNDS + RECOVERY_ROUNDS, |_, _, _| {});
             assert_eq!(
-                (cluster.verdicts[0], cluster.most_sick, cluster.transfers),
+                (cluster.verdicts[0], cluster.max_sick, cluster.transfers),
                 (HEALTHY, 1, 1)
             );
         }
@@ -127,7 +128,7 @@ fn one_bad_link_counts_only_for_a_follower_that_needs_it() {
     cluster.run(50, |me, _, round| {
         delay_links(me, round, 500, |a, b| (a, b) == (2, 3))
     });
-    assert_eq!(cluster.most_sick, 0);
+    assert_eq!(cluster.max_sick, 0);
     cluster.run(50, |me, _, round| {
         delay_links(me, round, 500, |a, b| (a, b) == (1, 3))
     });
@@ -138,7 +139,10 @@ fn one_bad_link_counts_only_for_a_follower_that_needs_it() {
 }
 
 #[test]
-fn common_faults_overload_and_small_delays_are_no_verdict() {
+fn shared_faults_overload_and_small_delays_make_no_member_sick() {
+    // In order: an overloaded member that still applies entries; hung disks with peers that send no
+    // reports; all disks slow; all disks hung; a slow majority; a delay below the minimum; all
+    // links slow; and slow links that the member's own late timers explain.
     let faults: [fn(u64, u32, &mut Round); 8] = [
         |me, number, round| {
             (round.read, round.applied) = (hung(number * u32::from(me == 2)), number.into())
@@ -168,11 +172,7 @@ fn common_faults_overload_and_small_delays_are_no_verdict() {
                 fault(me, since, round);
             }
         });
-        assert_eq!(
-            (cluster.most_sick, cluster.transfers),
-            (0, 0),
-            "case {case}"
-        );
+        assert_eq!((cluster.max_sick, cluster.transfers), (0, 0), "case {case}");
     }
 }
 
@@ -189,6 +189,7 @@ fn a_stalled_member_is_unavailable_only_if_others_may_serve() {
         cluster.verdicts[0]
     };
     assert_eq!(verdict(3, false), Verdict::Unavailable(Cause::NoLeader));
+    // No majority can serve without this member if its peers have ended, or are too few.
     assert_eq!(
         [verdict(3, true), verdict(2, false), verdict(1, false)],
         [HEALTHY; 3]
@@ -224,7 +225,7 @@ fn a_fault_that_comes_and_goes_or_follows_the_leader_causes_one_transfer_a_minut
                 "{period}: {}",
                 cluster.transfers
             );
-            assert_eq!(cluster.most_sick, 1);
+            assert_eq!(cluster.max_sick, 1);
         }
     }
 }
@@ -234,6 +235,7 @@ fn the_highest_priority_leads_after_its_quiet_time() {
     let mut cluster = Cluster::of(&[0, 2, 1]);
     cluster.run(2 * QUIET_ROUNDS, |_, _, _| {});
     assert_eq!(cluster.leader, 2);
+    // Member 2 becomes slow and hands over. It leads again only after a long time without a fault.
     cluster.run(2 * QUIET_ROUNDS, |me, _, round| {
         round.log_disk = took(if me == 2 { 300 } else { 1 })
     });

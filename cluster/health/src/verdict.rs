@@ -5,7 +5,7 @@ use std::fmt;
 /// The health of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Verdict {
-    /// The others would serve its clients no better.
+    /// The member is not clearly worse than its peers.
     #[default]
     Healthy,
     /// It is several times slower than a healthy majority, or was unavailable a moment ago.

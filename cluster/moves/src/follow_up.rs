@@ -1,5 +1,8 @@
-//! The source's leader goes on asking the target after a move has ended, because either side can
-//! be lost, restored or forced open later.
+//! Monitors a move after it has completed or was aborted.
+//!
+//! Either cluster can later be lost, restored from a backup, or forced to serve the tenant. Then
+//! both clusters may serve it, or neither. So the source's leader keeps polling the target, reports
+//! a [`MoveProblem`], and keeps its old copy until the tenant is safe on the target.
 
 use crate::error::MoveError;
 use crate::leader::{Leader, Link, commit_step, find, serves};
@@ -9,10 +12,11 @@ use holdfast_state::{KEPT_FOR_EVER, Move, MovePhase, MoveStep, TenantRecord, Ten
 use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::planted::{Defect, is_planted};
 
-/// How long a moved copy stays when the target's backup has the tenant. It sends late clients away,
-/// and reports the result.
+/// How long the source keeps its old copy once the target's backup has the tenant. Meanwhile the
+/// source sends late clients away, and can report the result of the move.
 const KEPT_AFTER_BACKUP_SECS: u64 = 3_600;
-/// How long it stays if the target has no backup: the default grace period of a deletion.
+/// How long the source keeps its old copy if the target has no backup: the default grace period of
+/// a deletion.
 pub(crate) const KEPT_WITHOUT_BACKUP_SECS: u64 = 86_400;
 
 /// What a source can find out about a move that has ended.
@@ -27,66 +31,76 @@ pub enum MoveProblem {
 /// What a leader has found out about one move that has ended.
 #[derive(Debug, Default)]
 pub struct FollowUp {
-    /// The result of the last answer.
+    /// The result of the last response.
     pub problem: Option<MoveProblem>,
 }
 
 impl FollowUp {
     /// The move of a tenant, if this cluster was its source and it has ended.
     pub fn ended_move(record: &TenantRecord) -> Option<&Move> {
-        let last = record.last_move.as_deref();
-        last.filter(|last| matches!(last.phase, MovePhase::Aborted | MovePhase::Moved))
+        let last_move = record.last_move.as_deref();
+        last_move
+            .filter(|last_move| matches!(last_move.phase, MovePhase::Aborted | MovePhase::Moved))
     }
 
-    /// Asks the target once, and acts on its answer. After an error, [`FollowUp::problem`] stays.
+    /// Asks the target once, and acts on its response. After an error, [`FollowUp::problem`] stays.
     pub fn check(
         &mut self,
         leader: &dyn Leader,
         link: &dyn Link,
         uid: TenantUid,
-        last: &Move,
+        last_move: &Move,
     ) -> Result<(), MoveError> {
-        let answer = link.send(TransferRequest {
+        let response = link.send(TransferRequest {
             has_seen_second_copy: self.problem == Some(MoveProblem::SecondCopy),
-            ..inquiry(uid, last)
+            ..inquiry(uid, last_move)
         })()?;
-        // The answer says something about this side only if that was the same before and after it.
+        // The response can be compared with this cluster's state only if the move has not changed
+        // here during the call.
         leader.linearize(uid)?;
         self.problem = None;
         let found = find(leader.tenants(), uid);
-        let Some((_, record)) = found.filter(|(_, now)| now.last_move.as_deref() == Some(last))
+        let Some((_, record)) =
+            found.filter(|(_, now)| now.last_move.as_deref() == Some(last_move))
         else {
             return Ok(());
         };
-        let is_open = answer.state() == CopyState::Open;
-        let (MovePhase::Moved, Some(from)) = (last.phase, record.purged_at) else {
-            let is_second = serves(&record)
-                && answer.serves.unwrap_or(is_open)
-                && answer.cluster_id != leader.cluster_id();
-            self.problem = (is_second && !is_planted(Defect::SecondCopyIgnored))
+        let is_open = response.state() == CopyState::Open;
+        // If the move was aborted, the only possible problem is that both clusters serve the
+        // tenant.
+        let (MovePhase::Moved, Some(from)) = (last_move.phase, record.purged_at) else {
+            let both_serve = serves(&record)
+                && response.serves.unwrap_or(is_open)
+                && response.cluster_id != leader.cluster_id();
+            self.problem = (both_serve && !is_planted(Defect::SecondCopyIgnored))
                 .then_some(MoveProblem::SecondCopy);
             return Ok(());
         };
+        // The move was completed: adjust how long the source keeps its old copy.
         let now = leader.unix_now();
-        let until = kept_until(from, now, &answer);
+        let until = kept_until(from, now, &response);
         self.problem = (!is_open).then_some(MoveProblem::LostOnTarget);
-        // A time that has come is an administrator's `--grace 0s`.
+        // A removal time in the past was set by an administrator's `--grace 0s`, and is not
+        // changed.
         if until != from && from > now && leader.tenants().members().level() >= SECOND_LEVEL {
-            commit_step(leader, uid, last.id, MoveStep::Keep { from, until })?;
+            commit_step(leader, uid, last_move.id, MoveStep::Keep { from, until })?;
         }
         Ok(())
     }
 }
 
-/// When a moved copy is removed, which so far is at `planned`. All times are Unix times.
-fn kept_until(planned: u64, now: u64, answer: &TransferResponse) -> u64 {
-    match (answer.state(), answer.backup()) {
+/// The new time for removing the source's old copy, given the `planned` one. All times are Unix
+/// times.
+fn kept_until(planned: u64, now: u64, response: &TransferResponse) -> u64 {
+    match (response.state(), response.backup()) {
         (CopyState::Open, BackupState::Pending) if !is_planted(Defect::MovedCopyErasedEarly) => {
-            planned
+            // An earlier response may have come from a leader without --backup-url.
+            KEPT_FOR_EVER
         }
         (CopyState::Open, BackupState::Off) => planned.min(now + KEPT_WITHOUT_BACKUP_SECS),
         (CopyState::Open, _) => planned.min(now + KEPT_AFTER_BACKUP_SECS),
-        // A deletion there looks like a loss: a cluster that is founded again has its old id.
+        // The target lacks the tenant. A deliberate deletion cannot be told from a loss, because a
+        // cluster that is bootstrapped again has its old id.
         _ => KEPT_FOR_EVER,
     }
 }

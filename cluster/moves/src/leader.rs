@@ -1,6 +1,8 @@
-//! What a move needs from its surroundings.
+//! The interfaces through which a move reaches its own cluster ([`Leader`]) and the other one
+//! ([`Link`]). The server and the simulator implement them.
 
 use crate::error::MoveError;
+use holdfast_auth::RevocationTarget;
 use holdfast_proto::fleet::{BackupState, Offer, Protections, TransferRequest, TransferResponse};
 use holdfast_state::{
     Command, MoveStep, RequestKind, Tenant, TenantChange, TenantRecord, TenantUid, Tenants,
@@ -21,11 +23,19 @@ pub trait Leader {
     fn unix_now(&self) -> u64;
     /// The time since any fixed moment, by a clock that cannot be set.
     fn elapsed(&self) -> Duration;
-    /// What this member's settings give to tenants.
+    /// The protections, such as encryption and audit, that this member's settings give to tenants.
     fn protections(&self) -> Protections;
+    /// The protections and revocations that a tenant gets from this member, and should keep after a
+    /// move.
+    fn departure(&self, _tenant: &Tenant) -> Departure {
+        Departure {
+            protections: self.protections(),
+            revocations: Vec::new(),
+        }
+    }
     /// Whether a restore of the newest backup has the tenant with this move or a later one.
     fn backup(&self, tenant: TenantId, move_id: u128) -> BackupState;
-    /// Waits.
+    /// Sleeps for `time`.
     fn pause(&self, time: Duration) -> Result<(), MoveError>;
     /// Waits until all that was committed is applied, also in the backlog of this tenant.
     fn linearize(&self, tenant: TenantUid) -> Result<(), MoveError>;
@@ -33,8 +43,9 @@ pub trait Leader {
     fn commit(&self, tenant: TenantId, command: Command) -> Result<(), MoveError>;
     /// Checks that all members have the same data of a tenant.
     fn verify(&self, tenant: TenantId) -> Result<(), MoveError>;
-    /// Waits until a further history may be copied. The turn ends when the result is dropped.
-    fn turn_to_copy(&self) -> Result<Box<dyn Any>, MoveError>;
+    /// Waits for a permit to copy a tenant's history, which limits concurrent copies. Dropping the
+    /// result releases the permit.
+    fn acquire_copy_permit(&self) -> Result<Box<dyn Any>, MoveError>;
     /// On the target: checks an offer against this member's settings and disks.
     fn admit(
         &self,
@@ -44,19 +55,30 @@ pub trait Leader {
     ) -> Result<(), MoveError>;
     /// On the target: waits until the store can take these bytes for a copy.
     fn make_room(&self, copy: &Tenant, bytes: u64) -> Result<(), MoveError>;
-    /// Tells the log, the audit log or the health report.
+    /// Reports an event to the server log, the audit log or the health report.
     fn notify(&self, tenant: &Tenant, event: Event<'_>);
 }
 
-/// What a [`Leader`] is told.
+/// What a tenant gets from the settings and files of the member that it leaves.
+pub struct Departure {
+    /// What the target must give, too.
+    pub protections: Protections,
+    /// Entries of `--client-crl-file` that the tenant's own list lacks, and has room for.
+    pub revocations: Vec<RevocationTarget>,
+}
+
+/// An event of a move, for [`Leader::notify`].
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
     /// The source has given up, for this reason.
     Aborted(&'a str),
     /// The source has learned that the target at these URLs has opened.
     Left(&'a [String]),
-    /// The target has opened the copy from this cluster.
+    /// The target has opened a copy that came from the cluster with this id.
     Arrived(u64),
+    /// The target has opened a copy from a backup: the id of the lost cluster, and the time of the
+    /// backup in milliseconds since the epoch.
+    Restored(u64, u64),
     /// The target has learned that the source serves the tenant, too.
     SecondCopy,
 }

@@ -1,4 +1,5 @@
-//! Decides the orders of an administrator, which any member can get.
+//! Checks an administrator's requests to start, confirm or force-abort a move. Any member can
+//! receive these, so nothing here needs the leader.
 
 use crate::error::{MoveError, refused, unavailable};
 use holdfast_proto::fleet::transfer_request::Step;
@@ -7,7 +8,8 @@ use holdfast_state::{Move, MovePhase, MoveStep, Refusal, ServingState, Tenant, T
 use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::planted::{Defect, is_planted};
 
-/// How long the target can confirm an abort again, if the source fails before it has reopened.
+/// How long the target remembers a discarded copy. During this time it can confirm the abort again,
+/// in case the source fails before it has reopened the tenant.
 pub(crate) const DISCARDED_KEPT_SECS: u32 = 7 * 86_400;
 
 /// What an administrator must know after a forced abort.
@@ -45,13 +47,14 @@ pub fn check_movable(tenant: &Tenant, level: u32) -> Result<(), MoveError> {
     }
 }
 
-/// Asks whichever cluster the URLs lead to what it has of a tenant. If the move is given up, that
-/// cluster also discards its copy, so that the answer stays true.
-pub fn inquiry(uid: TenantUid, last: &Move) -> TransferRequest {
+/// Builds the request that asks the target for the state of its copy. Any cluster at the target's
+/// URLs may respond. If the move is aborted, the request also discards the copy, so that it cannot
+/// open after the response.
+pub fn inquiry(uid: TenantUid, last_move: &Move) -> TransferRequest {
     TransferRequest {
         tenant_uid: uid.0.to_be_bytes().to_vec().into(),
-        move_id: last.id.to_be_bytes().to_vec().into(),
-        step: match last.phase {
+        move_id: last_move.id.to_be_bytes().to_vec().into(),
+        step: match last_move.phase {
             MovePhase::Aborting => Some(Step::DiscardSeconds(DISCARDED_KEPT_SECS)),
             MovePhase::Aborted => Some(Step::DiscardSeconds(0)),
             _ => None,
@@ -60,18 +63,19 @@ pub fn inquiry(uid: TenantUid, last: &Move) -> TransferRequest {
     }
 }
 
-/// The step that opens a source in the phase `Aborting` or `Moved`, and whether it needs
-/// [`FORCED_WARNING`]. `answer` is that to the [`inquiry`], if there was one.
+/// For a forced abort: returns the step that lets a source in the phase `Aborting` or `Moved` serve
+/// again, and whether to show [`FORCED_WARNING`]. `response` is the target's response to the
+/// [`inquiry`], if any.
 ///
 /// # Errors
 /// The target has the tenant.
 pub fn forced_step(
-    last: &Move,
+    last_move: &Move,
     level: u32,
-    answer: Option<&TransferResponse>,
+    response: Option<&TransferResponse>,
 ) -> Result<(MoveStep, bool), MoveError> {
-    let is_aborting = last.phase == MovePhase::Aborting;
-    match answer {
+    let is_aborting = last_move.phase == MovePhase::Aborting;
+    match response {
         Some(copy)
             if (copy.serves() || copy.state() == CopyState::Open)
                 && !is_planted(Defect::ForcedOpenIgnoresTarget) =>
@@ -81,21 +85,24 @@ pub fn forced_step(
                  with `holdfastctl tenant delete --force --grace 0s`",
             ))
         }
+        // The target confirms that it has discarded its copy, so the source can reopen safely.
         Some(copy)
             if is_aborting
                 && copy.state() == CopyState::Discarded
-                && copy.cluster_id == last.target_cluster =>
+                && copy.cluster_id == last_move.target_cluster =>
         {
             Ok((MoveStep::Reopen, false))
         }
+        // Without a confirmation, the revision should rise, which format level 1 cannot do.
         _ if is_aborting && level < SECOND_LEVEL => Ok((MoveStep::Reopen, true)),
-        _ => Ok((MoveStep::ForceOpen(last.phase), true)),
+        _ => Ok((MoveStep::ForceOpen(last_move.phase), true)),
     }
 }
 
-/// Checks the answer to the [`inquiry`] of a completed move, before that is reported as done again.
-pub fn confirm_moved(answer: &TransferResponse) -> Result<(), MoveError> {
-    match answer.state() {
+/// Checks the response to the [`inquiry`] of a completed move, before that is reported as done
+/// again.
+pub fn confirm_moved(response: &TransferResponse) -> Result<(), MoveError> {
+    match response.state() {
         CopyState::Open => Ok(()),
         _ => Err(refused(
             "the tenant has moved, but the target no longer has it. If it was deleted there or \

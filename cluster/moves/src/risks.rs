@@ -1,6 +1,11 @@
-//! What stops working when a tenant moves, or is less protected afterwards.
+//! Compares the settings of two clusters before a tenant moves.
+//!
+//! Encryption, audit, backups and trusted CAs are settings of a cluster, and do not move with a
+//! tenant. Each difference that would weaken the tenant's protection, or lock out its clients, is a
+//! [`Risk`]. The move waits until the administrator has accepted each risk with `--accept`.
 
 use crate::error::{MoveError, refused};
+use holdfast_auth::AuthState;
 use holdfast_proto::fleet::{Offer, Protections};
 use holdfast_state::{Tenant, TenantLimit, TenantRecord};
 
@@ -109,11 +114,24 @@ impl Assessment {
         source: &Protections,
         target: Option<&Protections>,
     ) -> Assessment {
+        let mut found = Assessment::without_size(&tenant.auth_copy(), record, source, target);
+        found.offer.bytes = tenant.size_bytes();
+        found.offer.leases = tenant.leases.count() as u64;
+        found
+    }
+
+    /// Like [`Assessment::new`], but the offer lacks the tenant's bytes and leases.
+    pub(crate) fn without_size(
+        auth: &AuthState,
+        record: &TenantRecord,
+        source: &Protections,
+        target: Option<&Protections>,
+    ) -> Assessment {
         let mut risks = match target {
             Some(target) => [
-                of_data(source, target),
-                of_clients(tenant, record, source, target),
-                of_limits(record, source, target),
+                data_risks(source, target),
+                client_risks(auth, record, source, target),
+                limit_risks(record, source, target),
             ]
             .concat(),
             None => vec![(
@@ -123,7 +141,8 @@ impl Assessment {
         };
         let mut sent = record.clone();
         if record.accepts_platform_ca {
-            // The tenant has consented to these keys. The holder of any other would be its root.
+            // The tenant trusts the keys of the source's platform CAs. The holder of any other key
+            // could issue a certificate for the tenant's root.
             let (own, other) = (
                 &source.platform_ca_keys,
                 target.map(|it| &it.platform_ca_keys),
@@ -143,16 +162,21 @@ impl Assessment {
         }
         let offer = Offer {
             record: sent.encode(),
-            bytes: tenant.size_bytes(),
-            leases: tenant.leases.count() as u64,
             is_strict: source.is_strict,
             platform_ca_keys: source.platform_ca_keys.clone(),
+            ..Offer::default()
         };
         Assessment { offer, risks }
     }
 
     /// A message about the risks that are not among the bits `accepted`, if there are any.
     pub fn objection(&self, accepted: u32) -> Option<String> {
+        self.needed(accepted)
+            .map(|needed| format!("the move needs {needed}"))
+    }
+
+    /// The flag that accepts all risks, and those that are not among `accepted`.
+    pub(crate) fn needed(&self, accepted: u32) -> Option<String> {
         let open = self.risks.iter().filter(|(risk, _)| !risk.is_in(accepted));
         let texts = Vec::from_iter(open.map(|(_, text)| &**text)).join("; ");
         let needed = Risk::names(
@@ -160,10 +184,11 @@ impl Assessment {
                 .iter()
                 .fold(accepted, |bits, (risk, _)| bits | risk.bit()),
         );
-        (!texts.is_empty()).then(|| format!("the move needs --accept={needed}: {texts}"))
+        (!texts.is_empty()).then(|| format!("--accept={needed}: {texts}"))
     }
 }
 
+/// Keeps the risks whose condition is true.
 fn present<const N: usize>(all: [(bool, Risk, &str); N]) -> Vec<(Risk, String)> {
     let found = all.into_iter().filter(|(is_present, ..)| *is_present);
     found
@@ -171,7 +196,7 @@ fn present<const N: usize>(all: [(bool, Risk, &str); N]) -> Vec<(Risk, String)> 
         .collect()
 }
 
-fn of_data(source: &Protections, target: &Protections) -> Vec<(Risk, String)> {
+fn data_risks(source: &Protections, target: &Protections) -> Vec<(Risk, String)> {
     let has_plain_backups = |side: &Protections| side.backs_up && !side.encrypts_backups;
     present([
         (
@@ -207,14 +232,14 @@ fn of_data(source: &Protections, target: &Protections) -> Vec<(Risk, String)> {
     ])
 }
 
-fn of_clients(
-    tenant: &Tenant,
+fn client_risks(
+    auth: &AuthState,
     record: &TenantRecord,
     source: &Protections,
     target: &Protections,
 ) -> Vec<(Risk, String)> {
-    let auth = tenant.auth_copy();
     let mut risks = Vec::new();
+    // An issuer without fixed keys works only if the target may fetch its keys.
     for origin in source
         .oidc_origins
         .iter()
@@ -222,7 +247,7 @@ fn of_clients(
     {
         if auth
             .issuers()
-            .any(|(_, issuer)| has_origin(&issuer.url, origin))
+            .any(|(_, issuer)| issuer.keys.is_none() && origin_of(&issuer.url) == *origin)
         {
             risks.push((
                 Risk::SingleSignOn,
@@ -240,6 +265,8 @@ fn of_clients(
         .platform_ca_keys
         .iter()
         .any(|key| target.platform_ca_keys.contains(key));
+    // The platform's revocation lists matter only if its certificates still work for the tenant on
+    // the target.
     let lacks_crl = !is_subset(&source.other_crls, &target.other_crls)
         || (shares_a_ca
             && (record.accepts_platform_ca || may_use_platform_ca)
@@ -281,13 +308,15 @@ fn of_clients(
     risks
 }
 
-/// `origin` is in its canonical form: lower case, and without the default port.
-fn has_origin(url: &str, origin: &str) -> bool {
+/// The origin of a URL in its canonical form: lower case, and without the default port.
+pub(crate) fn origin_of(url: &str) -> String {
     let start = Vec::from_iter(url.split('/').take(3)).join("/");
-    start.trim_end_matches(":443").eq_ignore_ascii_case(origin)
+    start.trim_end_matches(":443").to_ascii_lowercase()
 }
 
-fn of_limits(
+/// The target's limits that are lower than the source's. The tenant's own limits move with it, and
+/// are no risk.
+fn limit_risks(
     record: &TenantRecord,
     source: &Protections,
     target: &Protections,

@@ -1,5 +1,10 @@
 //! The source of a move. Its leader runs [`send`] for each move, and can stop anywhere: the next
 //! leader continues from the replicated state of both clusters.
+//!
+//! The source copies the tenant in *rounds*: each sends the rows that the target's copy lacks, and
+//! compares a checksum. After a short round it commits the *fence*, which stops the tenant here. It
+//! then sends the rest, and asks the target to *open* the copy for clients.
+//! `docs/internals/moves.md` has the phases.
 
 use crate::error::{MoveError, refused, unavailable};
 use crate::follow_up::KEPT_WITHOUT_BACKUP_SECS;
@@ -7,7 +12,7 @@ use crate::leader::{Event, Leader, Link, commit_step, find};
 use crate::level::check_request;
 use crate::orders::{DISCARDED_KEPT_SECS, check_movable, inquiry};
 use crate::risks::{Assessment, Risk};
-use holdfast_auth::Caller;
+use holdfast_auth::{AuthChange, Caller, Revocation, bounds};
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{BackupState, CopyState, Offer, TransferRequest, TransferResponse};
 use holdfast_state::{
@@ -20,12 +25,12 @@ use holdfast_storage::planted::{Defect, is_planted};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a held move sends its changes.
+/// How often new changes are sent while the move waits before its fence.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How long one step is repeated. Afterwards the export is released, so that compaction continues.
 const STEP_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The least time between two messages, each of which is an entry of the log.
+/// Minimum time between two progress messages, because each is an entry of the log.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The fence follows a round that has sent at most this much. The last round is then short, too.
 const FENCE_AFTER_BYTES: u64 = 4 << 20;
@@ -33,10 +38,11 @@ const CATCHING_UP: &str =
     "catching up with new writes; if this lasts, lower the tenant's limit units-per-second";
 const NOT_IN_BACKUP: &str = "waiting until the source's continuous backup has the move; if it \
                              fails, repair it, or repeat the command with --accept=source-backup";
-const UNKNOWN: &str = "the tenant stays fenced, because the target does not know the move and may \
+const TARGET_LACKS_MOVE: &str = "the tenant stays fenced, because the target does not know the move and may \
                        have opened: if another cluster serves it, delete it here; otherwise force \
                        the abort";
-const SERVED_THERE: &str = "the tenant stays fenced, because the target serves it: delete it here";
+const TARGET_SERVES_TENANT: &str =
+    "the tenant stays fenced, because the target serves it: delete it here";
 
 /// Does the source's work for the move `id` of a tenant. Returns when that move has ended or has
 /// another id, or when [`Leader::pause`] fails.
@@ -44,7 +50,7 @@ pub fn send(leader: &dyn Leader, link: &dyn Link, uid: TenantUid, id: u128) {
     let Some((tenant, _)) = find(leader.tenants(), uid) else {
         return;
     };
-    let mut sender = Sender {
+    let mut sender = MoveSender {
         leader,
         link,
         tenant,
@@ -79,7 +85,7 @@ pub fn send(leader: &dyn Leader, link: &dyn Link, uid: TenantUid, id: u128) {
     }
 }
 
-struct Sender<'a> {
+struct MoveSender<'a> {
     leader: &'a dyn Leader,
     link: &'a dyn Link,
     tenant: Arc<Tenant>,
@@ -90,7 +96,7 @@ struct Sender<'a> {
     reported_at: Option<Duration>,
 }
 
-impl Sender<'_> {
+impl MoveSender<'_> {
     /// The tenant's record, and this move in it.
     fn state(&self) -> Result<(Arc<TenantRecord>, Move), MoveError> {
         let record = self
@@ -106,8 +112,8 @@ impl Sender<'_> {
         found.ok_or_else(|| unavailable("the move has changed"))
     }
 
-    /// The phase, as long as the source wants the target to open.
-    fn running(&self) -> Result<Move, MoveError> {
+    /// This move, unless it is being aborted.
+    fn running_move(&self) -> Result<Move, MoveError> {
         let (_, last) = self.state()?;
         match last.phase {
             MovePhase::Copying | MovePhase::Following | MovePhase::Fenced => Ok(last),
@@ -119,15 +125,18 @@ impl Sender<'_> {
         self.leader.tenants().members().level()
     }
 
-    /// Copies, follows, fences, compares and opens. It skips what is done already.
+    /// Runs the move: copies the history, follows new writes, fences the tenant, compares both
+    /// copies, and lets the target open. Phases that are already complete are skipped.
     fn transfer(&mut self) -> Result<(), MoveError> {
         self.leader.linearize(self.uid)?;
-        let last = self.running()?;
+        let last = self.running_move()?;
         let was_fenced = last.phase == MovePhase::Fenced;
         let mut copy = self.call(None)?;
-        // After the fence, a missing copy may have been open. A new one would hide that.
+        // After the fence, no new copy is begun: a missing copy may have served clients before it
+        // was lost.
         if !was_fenced && copy.state() != CopyState::Open {
-            // On the way back, the new copy replaces the one that the target has kept for a loss.
+            // If the tenant moves back, the new copy replaces the old one that the target has kept
+            // in case this cluster is lost.
             if copy.state() == CopyState::Missing
                 && last.arrived_by != 0
                 && self.waits_for_backup(&last, last.arrived_by)
@@ -140,8 +149,8 @@ impl Sender<'_> {
         if copy.state() == CopyState::Open {
             return self.complete();
         }
-        let mut turn = (copy.state() == CopyState::Empty)
-            .then(|| self.leader.turn_to_copy())
+        let mut copy_permit = (copy.state() == CopyState::Empty)
+            .then(|| self.leader.acquire_copy_permit())
             .transpose()?;
         let mut export = self.export()?;
         let mut compared = copy.revision;
@@ -158,9 +167,9 @@ impl Sender<'_> {
         }
         let mut is_final = was_fenced;
         loop {
-            let bytes = self.round(&export, &mut copy, compared)?;
+            let bytes = self.send_round(&export, &mut copy, compared)?;
             compared = export.revision;
-            drop(turn.take());
+            drop(copy_permit.take());
             if is_final {
                 return self.open(&export);
             }
@@ -170,11 +179,12 @@ impl Sender<'_> {
                 self.report(&obstacle);
                 self.leader.pause(POLL_INTERVAL)?;
             }
-            is_final = self.running()?.phase == MovePhase::Fenced;
+            is_final = self.running_move()?.phase == MovePhase::Fenced;
             export = self.export()?;
         }
     }
 
+    /// Whether the move must wait until this cluster's continuous backup has the move `move_id`.
     fn waits_for_backup(&self, last: &Move, move_id: u128) -> bool {
         self.leader.backup(self.tenant.id, move_id) == BackupState::Pending
             && !Risk::SourceBackup.is_in(last.accepted_risks.unwrap_or(0))
@@ -182,10 +192,11 @@ impl Sender<'_> {
 
     /// Commits the next phase after a short round, or returns why the source waits and serves.
     fn advance(&mut self) -> Result<Option<String>, MoveError> {
-        let last = self.running()?;
+        let last = self.running_move()?;
         if last.phase == MovePhase::Copying {
             return self.commit(MoveStep::Follow).map(|()| None);
         } else if last.hold {
+            // The administrator holds the move before the fence, which needs no message.
             return Ok(Some(String::new()));
         }
         // A source that is restored without the move would serve beside the target.
@@ -200,16 +211,39 @@ impl Sender<'_> {
         if self.tenant.alarms.has(AlarmKind::Corrupt) {
             self.leader.verify(self.tenant.id)?;
         }
-        // A target that is down, or has no room for the tenant as it is now, must not stop it.
+        self.adopt_revocations()?;
+        // Repeat the offer, so that the tenant is not fenced for a target that is down or has no
+        // space for it.
         match self.call(Some(Step::Offer(offer)))?.state() {
             CopyState::Following => self.commit(MoveStep::Fence).map(|()| None),
             _ => Err(lost_copy()),
         }
     }
 
+    /// Adds what this member's files revoke to the tenant's own list, which moves with it.
+    fn adopt_revocations(&self) -> Result<(), MoveError> {
+        for part in self
+            .leader
+            .departure(&self.tenant)
+            .revocations
+            .chunks(bounds::REVOCATIONS_PER_CHANGE)
+        {
+            let entries = part.iter().map(|target| Revocation {
+                target: target.clone(),
+                revoked_at: self.leader.unix_now(),
+                revoked_by: Arc::default(),
+            });
+            self.leader.commit(
+                self.tenant.id,
+                Command::Auth(AuthChange::Revoke(entries.collect())),
+            )?;
+        }
+        Ok(())
+    }
+
     /// Sends the rows that the copy lacks, and compares those after the revision `compared`.
     /// Returns the bytes that it has sent.
-    fn round(
+    fn send_round(
         &mut self,
         export: &Export,
         copy: &mut TransferResponse,
@@ -231,31 +265,39 @@ impl Sender<'_> {
         if compared < export.revision {
             self.compare(Step::HashRowsAfter(compared), || export.hash_rows(compared))?;
         }
-        // Only now, because the target would prune rows that are compared.
+        // Compact the copy only after the comparison, because the target would prune the compared
+        // rows.
         if copy.state() == CopyState::Empty || copy.compacted < export.compacted {
             self.import(ImportStep::Follow {
                 compacted: export.compacted,
             })?;
         }
-        *copy = receiving(self.call(None)?)?;
+        *copy = check_receiving(self.call(None)?)?;
         Ok(bytes)
     }
 
+    /// After the fence: sends the state records, compares both copies, and lets the target serve.
     fn open(&mut self, export: &Export) -> Result<(), MoveError> {
         // The tenant may have changed its issuers or CAs just before the fence.
         let offer = self.offer()?.map_err(refused)?;
+        if !self.leader.departure(&self.tenant).revocations.is_empty() {
+            return Err(refused(
+                "--client-crl-file revokes further certificates of the tenant since the fence: start the move again",
+            ));
+        }
         for step in export.final_steps()? {
             self.import(step)?;
         }
         self.compare(Step::HashState(true), || export.hash_state())?;
-        self.running()?;
+        self.running_move()?;
         match self.call(Some(Step::Open(offer)))?.state() {
             CopyState::Open => self.complete(),
             _ => Err(lost_copy()),
         }
     }
 
-    /// [`crate::FollowUp`] decides later how long the copy stays, which level 1 cannot record.
+    /// Marks the tenant as moved. [`crate::FollowUp`] decides later how long the old copy stays,
+    /// except at format level 1, which cannot record that.
     fn complete(&self) -> Result<(), MoveError> {
         let (_, last) = self.state()?;
         self.commit(MoveStep::Complete(match self.level() {
@@ -267,7 +309,8 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// The target's log decides between its opening and the abort.
+    /// Asks the target to discard its copy. The target may have opened it first: the order in the
+    /// target's log decides, and the source follows.
     fn confirm_abort(&mut self) -> Result<(), MoveError> {
         let copy = self.call(Some(Step::DiscardSeconds(DISCARDED_KEPT_SECS)))?;
         match copy.state() {
@@ -275,8 +318,8 @@ impl Sender<'_> {
             CopyState::Discarded => self.commit(MoveStep::Reopen),
             CopyState::Open => self.complete(),
 
-            _ if copy.serves() => Err(unavailable(SERVED_THERE)),
-            _ => Err(unavailable(UNKNOWN)),
+            _ if copy.serves() => Err(unavailable(TARGET_SERVES_TENANT)),
+            _ => Err(unavailable(TARGET_LACKS_MOVE)),
         }
     }
 
@@ -288,17 +331,21 @@ impl Sender<'_> {
             return Err(unavailable("waiting for the end of a rollback"));
         }
         let export = self.leader.tenants().export(&self.tenant)?;
-        // A member that no longer leads may have installed a snapshot, which lacks the pinned rows.
+        // `pause` fails if this member no longer leads. It may then have installed a snapshot,
+        // which lacks the rows that the export needs.
         self.leader.pause(Duration::ZERO).map(|()| export)
     }
 
     /// The offer, or the objection if there are risks that the administrator has not accepted.
     fn offer(&mut self) -> Result<Result<Offer, String>, MoveError> {
-        let target = self.repeat(&TransferRequest {
+        let target = self.call_with_retries(&TransferRequest {
             wants_protections: true,
             ..self.request(None)?
         })?;
-        let ((record, last), own) = (self.state()?, self.leader.protections());
+        let ((record, last), own) = (
+            self.state()?,
+            self.leader.departure(&self.tenant).protections,
+        );
         let found = Assessment::new(&self.tenant, &record, &own, target.protections.as_ref());
         // A target that has the tenant refuses in any case. The abort then leads to its report.
         let accepted = last.accepted_risks.filter(|_| !target.serves());
@@ -315,7 +362,7 @@ impl Sender<'_> {
     ) -> Result<(), MoveError> {
         let response = self.link.send(self.request(Some(step.clone()))?);
         let own = own()?;
-        match receiving(response().or_else(|_| self.call(Some(step)))?)?.hash == own {
+        match check_receiving(response().or_else(|_| self.call(Some(step)))?)?.hash == own {
             true => Ok(()),
             false => Err(refused("the copy differs from the source")),
         }
@@ -326,7 +373,7 @@ impl Sender<'_> {
         let mut encoded = Vec::new();
         Command::Import(step).encode(TenantId::DEFAULT, &Caller::Server, &mut encoded);
         let bytes = encoded.len() as u64;
-        receiving(self.call(Some(Step::Import(encoded.into())))?)?;
+        check_receiving(self.call(Some(Step::Import(encoded.into())))?)?;
         Ok(bytes)
     }
 
@@ -348,10 +395,13 @@ impl Sender<'_> {
             self.call(None)?;
             check_request(&request, self.target_level)?;
         }
-        self.repeat(&request)
+        self.call_with_retries(&request)
     }
 
-    fn repeat(&mut self, request: &TransferRequest) -> Result<TransferResponse, MoveError> {
+    fn call_with_retries(
+        &mut self,
+        request: &TransferRequest,
+    ) -> Result<TransferResponse, MoveError> {
         let deadline = self.leader.elapsed() + STEP_RETRY_TIMEOUT;
         loop {
             match self.link.send(request.clone())() {
@@ -376,7 +426,7 @@ impl Sender<'_> {
                 .is_none_or(|at| now >= at + REPORT_INTERVAL)
         {
             self.reported_at = Some(now);
-            // The move does not depend on it.
+            // The message is only informational, so errors are ignored.
             let _ = self.commit(MoveStep::Report(message.to_owned()));
         }
     }
@@ -387,7 +437,7 @@ impl Sender<'_> {
 }
 
 /// Checks that the copy still takes steps.
-fn receiving(copy: TransferResponse) -> Result<TransferResponse, MoveError> {
+fn check_receiving(copy: TransferResponse) -> Result<TransferResponse, MoveError> {
     match copy.state() {
         CopyState::Missing | CopyState::Discarded => Err(lost_copy()),
         // The next attempt completes the move.

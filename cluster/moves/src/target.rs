@@ -1,4 +1,5 @@
-//! The target of a move. Its leader commits the source's steps, and keeps nothing between them.
+//! The target of a move. Its leader validates and commits each step that the source sends. All
+//! progress is replicated state, so the leader can change between any two steps.
 
 use crate::error::{MoveError, refused, unavailable};
 use crate::leader::{Event, Leader, commit_step, find, serves};
@@ -9,8 +10,8 @@ use bytes::Bytes;
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{BackupState, CopyState, Offer, TransferRequest, TransferResponse};
 use holdfast_state::{
-    Command, CopyPath, ImportStep, MoveStep, Refusal, ServingState, Tenant, TenantRecord,
-    TenantUid, Validator,
+    Command, CopyPath, ImportStep, MovePhase, MoveStep, Refusal, ServingState, Tenant,
+    TenantRecord, TenantUid, Validator,
 };
 use std::sync::Arc;
 
@@ -27,14 +28,15 @@ pub fn receive(
             .map(u128::from_be_bytes)
             .map_err(|_| unreadable())
     };
-    let mut call = Transfer {
+    let mut call = TransferCall {
         leader,
         uid: TenantUid(number(&request.tenant_uid)?),
         id: number(&request.move_id)?,
     };
     call.linearize(request.step.as_ref())?;
     if let Some((CopyState::Open, _)) = call.copy() {
-        // This answer can only close the source, so a restored target gives it, too.
+        // The copy already serves clients, so no step is left. Reporting that can only make the
+        // source give up the tenant, so even a restored target, with another cluster id, does it.
         request.step = None;
     } else if ![0, leader.cluster_id()].contains(&request.cluster_id) {
         return Err(unavailable(
@@ -59,7 +61,12 @@ pub fn receive(
         response.set_state(state);
         (response.revision, response.compacted) = (tenant.revision(), tenant.compacted().max(0));
         response.set_backup(leader.backup(tenant.id, call.id));
-        if tenant.quarantine.is_active() || tenant.serving.is(ServingState::AwaitingRollback) {
+        let backup_lacks_keys =
+            response.backup() == BackupState::Done && tenant.serving.has_unfinished_import();
+        if backup_lacks_keys
+            || tenant.quarantine.is_active()
+            || tenant.serving.is(ServingState::AwaitingRollback)
+        {
             // The source's copy may be the last good one.
             response.set_backup(BackupState::Pending);
         }
@@ -81,16 +88,17 @@ fn unreadable() -> MoveError {
     refused("it cannot read the request; the source may have a newer release")
 }
 
-/// One call.
-struct Transfer<'a> {
+/// One request of the source, for the move `id` of the tenant `uid`.
+struct TransferCall<'a> {
     leader: &'a dyn Leader,
     uid: TenantUid,
     id: u128,
 }
 
-impl Transfer<'_> {
-    /// A tenant in quarantine applies nothing. A fenced source must still be able to abort or
-    /// complete its move, for which the registry suffices.
+impl TransferCall<'_> {
+    /// Waits until all committed commands are applied. A tenant in quarantine applies nothing, so
+    /// only the registry is awaited then. That suffices for a fenced source to abort or complete
+    /// its move, and other steps fail.
     fn linearize(&self, step: Option<&Step>) -> Result<(), MoveError> {
         let found = find(self.leader.tenants(), self.uid);
         let Some(Err(error)) = found.map(|(tenant, _)| check_quarantine(&tenant)) else {
@@ -143,7 +151,8 @@ impl Transfer<'_> {
             }
             (Step::Offer(offer), None) if self.id != 0 => {
                 self.commit(MoveStep::Receive(self.accept(&offer)?))?;
-                // Only a copy has a share of the leases.
+                // Check again: the tenant's share of the cluster's leases is known only once its
+                // copy exists.
                 self.accept(&offer)?;
             }
             (Step::Offer(offer), Some((Empty | Copying | Following, _))) => {
@@ -179,7 +188,11 @@ impl Transfer<'_> {
             .map_or(0, |last| last.source_cluster);
         self.commit(MoveStep::Open(record))?;
         if let Some((CopyState::Open, _)) = self.copy() {
-            self.leader.notify(tenant, Event::Arrived(source));
+            let event = match offer.backup_time_ms {
+                Some(time_ms) => Event::Restored(source, time_ms),
+                None => Event::Arrived(source),
+            };
+            self.leader.notify(tenant, event);
         }
         Ok(())
     }
@@ -203,12 +216,30 @@ impl Transfer<'_> {
         self.leader.commit(tenant.id, Command::Import(step))
     }
 
+    /// Unlike a running source, a backup does not prove that no third cluster has the tenant.
+    fn check_not_moved_on(&self, sent: &TenantRecord) -> Result<(), MoveError> {
+        let source = sent.last_move.as_ref().map(|last| last.source_cluster);
+        match find(self.leader.tenants(), self.uid).and_then(|(_, own)| own.last_move.clone()) {
+            Some(last) if last.phase == MovePhase::Moved && Some(last.target_cluster) != source => {
+                Err(refused(format!(
+                    "the tenant has moved from here to cluster {:x}, which has not written this \
+                     backup: if that is lost, too, first open or delete the moved copy",
+                    last.target_cluster
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks what the registry cannot, and returns the record for this cluster.
     fn accept(&self, offer: &Offer) -> Result<Box<TenantRecord>, MoveError> {
         let mut record = TenantRecord::from_bytes(offer.record.clone()).ok_or_else(unreadable)?;
         (record.uid, record.created_at) = (self.uid, self.leader.unix_now());
         record.last_move.get_or_insert_default().id = self.id;
         VALIDATOR.settings(&record)?;
+        if offer.backup_time_ms.is_some() {
+            self.check_not_moved_on(&record)?;
+        }
         let own = self.leader.protections();
         if offer.is_strict != own.is_strict {
             return Err(refused("it has another profile than the source"));

@@ -19,7 +19,7 @@ pub const HELLO_BYTES_MAX: usize = 4 << 10;
 /// Maximum size of a unary request: a Hello and a command.
 pub const REQUEST_BYTES_MAX: usize = COMMAND_BYTES_MAX + HELLO_BYTES_MAX;
 /// Maximum size of a unary response. Member lists are the longest, with kilobytes per member.
-pub(super) const ANSWER_BYTES_MAX: usize = 4 << 20;
+pub(super) const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum queued messages for a connected member.
 pub(super) const QUEUE_MESSAGES_MAX: usize = 4_096;
@@ -27,7 +27,7 @@ pub(super) const QUEUE_MESSAGES_MAX: usize = 4_096;
 pub(super) const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Maximum queued messages for a member without a stream. Only the newest are kept, since old ones
 /// are useless after a reconnect.
-pub(super) const QUEUE_MESSAGES_DOWN: usize = 64;
+pub(super) const DISCONNECTED_QUEUE_MESSAGES_MAX: usize = 64;
 
 /// Maximum size of a snapshot piece in bytes.
 pub(super) const PIECE_BYTES_MAX: usize = 256 << 10;
@@ -36,11 +36,11 @@ pub const SNAPSHOT_MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// Pieces buffered between the thread that reads or writes a snapshot and the connection.
 pub(super) const PIECES_AHEAD: usize = 4;
 /// Maximum concurrent outgoing snapshots.
-pub(super) const SNAPSHOTS_SENT: usize = 2;
+pub(super) const OUTGOING_SNAPSHOTS_MAX: usize = 2;
 /// A snapshot transfer without progress is aborted after this time.
-pub(super) const SNAPSHOT_STALL: Duration = Duration::from_secs(60);
+pub(super) const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for the result after the last piece, while the receiver verifies and syncs the snapshot.
-pub(super) const SNAPSHOT_RESULT: Duration = Duration::from_secs(600);
+pub(super) const SNAPSHOT_RESULT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Maximum members of a cluster.
 pub const MEMBERS_MAX: usize = 64;
@@ -62,9 +62,10 @@ pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 pub(super) const UNAUTHENTICATED_MAX: usize = 32;
 /// Maximum concurrent calls on an unauthenticated connection. Members wait for the response to
 /// their first call.
-pub(super) const STRANGERS_CALLS: usize = 4;
-/// Maximum connections per member: one for messages and calls, one for a snapshot, one for a repair,
-/// and an old one whose loss this member has not noticed yet. Beyond it, the oldest is closed.
+pub(super) const UNAUTHENTICATED_CALLS_MAX: usize = 4;
+/// Maximum connections per member: one for messages and calls, one for a snapshot, one for a
+/// repair, and an old one whose loss this member has not noticed yet. Beyond it, the oldest is
+/// closed.
 pub(super) const CONNECTIONS_PER_MEMBER: usize = 4;
 /// Time from accepting a connection to a valid Hello.
 pub(super) const HELLO_DEADLINE: Duration = Duration::from_secs(5);
@@ -86,9 +87,9 @@ pub(super) const BUSY_LINK_DELAY: Duration = Duration::from_secs(5);
 /// Interval for checking certificates and stalled connections.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time limit for the answer to a ping on an incoming connection. On a slow link, it waits behind a
-/// whole window of data. A dead member is detected much earlier, because no bytes arrive.
-pub(super) const PING_ANSWER_MAX: Duration = Duration::from_secs(600);
+/// Time limit for the response to a ping on an incoming connection. On a slow link, it waits behind
+/// a whole window of data. A dead member is detected much earlier, because no bytes arrive.
+pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(600);
 /// Flow-control window of a stream in bytes: several batches of messages, or the read-ahead of a
 /// snapshot.
 pub(super) const STREAM_WINDOW: u32 = 4 << 20;
@@ -97,11 +98,11 @@ pub(super) const STREAM_WINDOW: u32 = 4 << 20;
 pub(super) const CONNECTION_WINDOW: u32 = 5 << 20;
 /// Maximum size of an HTTP/2 frame. Smaller frames would split batches, which then have to be
 /// copied.
-pub(super) const HTTP_FRAME: u32 = 2 << 20;
+pub(super) const HTTP_FRAME_BYTES_MAX: u32 = 2 << 20;
 /// Maximum size of HTTP headers in bytes.
 pub(super) const HEADER_LIST_BYTES: u32 = 16 << 10;
 /// Maximum concurrent streams per connection: one for messages, and calls.
 pub(super) const STREAMS_MAX: u32 = 256;
 /// Maximum reset streams that are not processed yet (rapid reset, CVE-2023-44487). All calls of a
 /// member may time out at once.
-pub(super) const PENDING_RESETS: usize = STREAMS_MAX as usize;
+pub(super) const PENDING_RESETS_MAX: usize = STREAMS_MAX as usize;

@@ -2,7 +2,7 @@
 
 use super::bounds::{CONNECTIONS_PER_MEMBER, UNAUTHENTICATED_MAX};
 use crate::metrics::PeerMetrics;
-use holdfast_streams::Source;
+use holdfast_streams::SourceNetwork;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
@@ -24,15 +24,15 @@ struct Shared {
 struct ConnectionSlots {
     next: u64,
     /// Unauthenticated connections by age, with their source.
-    unauthenticated: BTreeMap<u64, (Source, Arc<Notify>)>,
+    unauthenticated: BTreeMap<u64, (SourceNetwork, Arc<Notify>)>,
     /// Connections of each member, by age.
     members: HashMap<u64, BTreeMap<u64, Arc<Notify>>>,
 }
 
 impl ConnectionSlots {
     /// The oldest unauthenticated connection of the source that has the most.
-    fn oldest_of_most(&self) -> Option<u64> {
-        let from = |wanted: &Source| {
+    fn oldest_of_busiest_source(&self) -> Option<u64> {
+        let from = |wanted: &SourceNetwork| {
             let all = self.unauthenticated.values();
             all.filter(|(source, _)| source == wanted).count()
         };
@@ -50,7 +50,7 @@ impl ConnectionSlots {
 pub(super) struct ConnectionSlot {
     shared: Arc<Shared>,
     number: u64,
-    leave: Arc<Notify>,
+    close_signal: Arc<Notify>,
     /// The authenticated member, once it is known.
     member: Mutex<Option<u64>>,
 }
@@ -69,25 +69,25 @@ impl Connections {
     /// one of the source that has the most. A flood from one address therefore does not lock out
     /// members with other addresses.
     pub(super) fn admit(&self, source: IpAddr) -> ConnectionSlot {
-        let leave = Arc::new(Notify::new());
+        let close_signal = Arc::new(Notify::new());
         let mut slots = self.shared.slots.lock();
         let number = slots.next;
         slots.next += 1;
         if slots.unauthenticated.len() >= UNAUTHENTICATED_MAX
-            && let Some(oldest) = slots.oldest_of_most()
+            && let Some(oldest) = slots.oldest_of_busiest_source()
             && let Some((_, gives_way)) = slots.unauthenticated.remove(&oldest)
         {
             gives_way.notify_one();
         }
         slots
             .unauthenticated
-            .insert(number, (Source::of(source), leave.clone()));
+            .insert(number, (SourceNetwork::of(source), close_signal.clone()));
         drop(slots);
         self.shared.metrics.connection_opened();
         ConnectionSlot {
             shared: self.shared.clone(),
             number,
-            leave,
+            close_signal,
             member: Mutex::new(None),
         }
     }
@@ -95,8 +95,8 @@ impl Connections {
     /// Closes all connections of a member.
     pub(super) fn disconnect_member(&self, member: u64) {
         let slots = self.shared.slots.lock();
-        for leave in slots.members.get(&member).into_iter().flatten() {
-            leave.1.notify_one();
+        for close_signal in slots.members.get(&member).into_iter().flatten() {
+            close_signal.1.notify_one();
         }
     }
 }
@@ -118,7 +118,7 @@ impl ConnectionSlot {
         {
             oldest.notify_one();
         }
-        own.insert(self.number, self.leave.clone());
+        own.insert(self.number, self.close_signal.clone());
         true
     }
 
@@ -129,7 +129,7 @@ impl ConnectionSlot {
 
     /// Waits until the connection must be closed.
     pub(super) async fn disconnected(&self) {
-        self.leave.notified().await;
+        self.close_signal.notified().await;
     }
 }
 
@@ -156,26 +156,28 @@ mod tests {
     use futures::FutureExt;
     use std::net::Ipv4Addr;
 
-    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    fn leaves(slot: &ConnectionSlot) -> bool {
+    fn is_closed(slot: &ConnectionSlot) -> bool {
         slot.disconnected().now_or_never().is_some()
     }
 
     #[test]
-    fn the_oldest_give_way() {
+    fn the_oldest_connection_is_closed_beyond_a_limit() {
         let connections = Connections::new(PeerMetrics::detached());
-        let member = connections.admit(HERE);
+        let member = connections.admit(LOCALHOST);
         assert!(member.authenticate(7) && member.authenticate(7) && !member.authenticate(8));
+        // One unauthenticated connection too many closes the oldest unauthenticated one.
         let unauthenticated: Vec<_> = (0..=UNAUTHENTICATED_MAX)
-            .map(|_| connections.admit(HERE))
+            .map(|_| connections.admit(LOCALHOST))
             .collect();
-        assert!(leaves(&unauthenticated[0]));
-        assert!(!unauthenticated[1..].iter().any(leaves) && !leaves(&member));
+        assert!(is_closed(&unauthenticated[0]));
+        assert!(!unauthenticated[1..].iter().any(is_closed) && !is_closed(&member));
+        // One connection too many of a member closes that member's oldest.
         for unauthenticated_one in &unauthenticated[1..=CONNECTIONS_PER_MEMBER] {
             assert!(unauthenticated_one.authenticate(7));
         }
-        assert!(leaves(&member));
+        assert!(is_closed(&member));
         drop(unauthenticated);
         drop(member);
         let slots = connections.shared.slots.lock();
@@ -183,22 +185,22 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_from_one_address_pushes_out_itself() {
+    fn a_flood_from_one_address_evicts_only_its_own_connections() {
         let connections = Connections::new(PeerMetrics::detached());
         let member = connections.admit(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)));
-        let flood: Vec<_> = (0..1_000).map(|_| connections.admit(HERE)).collect();
-        assert!(!leaves(&member));
-        let stayed = flood.iter().filter(|slot| !leaves(slot)).count();
+        let flood: Vec<_> = (0..1_000).map(|_| connections.admit(LOCALHOST)).collect();
+        assert!(!is_closed(&member));
+        let stayed = flood.iter().filter(|slot| !is_closed(slot)).count();
         assert_eq!(stayed, UNAUTHENTICATED_MAX - 1);
-        assert!(!flood.last().is_some_and(leaves));
+        assert!(!flood.last().is_some_and(is_closed));
     }
 
     #[test]
-    fn a_member_can_be_shown_out() {
+    fn disconnecting_a_member_closes_its_connections() {
         let connections = Connections::new(PeerMetrics::detached());
-        let (one, two) = (connections.admit(HERE), connections.admit(HERE));
+        let (one, two) = (connections.admit(LOCALHOST), connections.admit(LOCALHOST));
         assert!(one.authenticate(1) && two.authenticate(2));
         connections.disconnect_member(1);
-        assert!(leaves(&one) && !leaves(&two));
+        assert!(is_closed(&one) && !is_closed(&two));
     }
 }

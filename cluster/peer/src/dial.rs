@@ -1,13 +1,14 @@
 //! Outgoing HTTP/2 connections to other members.
 
 use super::bounds::{
-    ANSWER_BYTES_MAX, CONNECTION_WINDOW, DIAL_DEADLINE, HEADER_LIST_BYTES, HTTP_FRAME,
-    PENDING_RESETS, STREAM_WINDOW,
+    CONNECTION_WINDOW, DIAL_DEADLINE, HEADER_LIST_BYTES, HTTP_FRAME_BYTES_MAX, PENDING_RESETS_MAX,
+    RESPONSE_BYTES_MAX, STREAM_WINDOW,
 };
-use super::frames::{Body, FrameError, Frames, status_in, whole};
+use super::frames::{Body, FrameError, Frames, status_in, unary_body};
 use super::hello::Refusal;
-use super::security::{Holder, SecureError, Security};
+use super::security::{ConnectionIdentity, SecureError, Security};
 use bytes::Bytes;
+use holdfast_diagnostics::with_causes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -26,7 +27,7 @@ pub(super) const SERVICE: &str = "/holdfast.peer.v1.Peer/";
 pub enum CallError {
     /// The member returned an error, which must be passed on to the caller.
     #[error("the member returned an error: {0}")]
-    Answered(Status),
+    Status(Status),
     /// The member refuses this member.
     #[error("the member refused the connection: {0}")]
     Refused(Refusal),
@@ -35,7 +36,7 @@ pub enum CallError {
     Revoked,
     /// The host responds, but no process listens on the port.
     #[error("no process listens at {0}")]
-    NobodyListens(String),
+    ConnectionRefused(String),
     /// The member does not exist or cannot be reached.
     #[error("the member cannot be reached: {0}")]
     Unreachable(String),
@@ -52,7 +53,7 @@ impl CallError {
     pub(super) fn of(status: Status) -> CallError {
         match Refusal::of(&status) {
             Some(refusal) => Self::Refused(refusal),
-            None => Self::Answered(status),
+            None => Self::Status(status),
         }
     }
 }
@@ -88,15 +89,15 @@ impl KeepAlive {
 
 /// A connection to a member. It is closed when this value is dropped.
 pub(super) struct Connection {
-    pub(super) requests: Requests,
-    pub(super) holder: Holder,
-    _driver: Driver,
+    pub(super) requests: RequestSender,
+    pub(super) peer_identity: ConnectionIdentity,
+    _driver: ConnectionTask,
 }
 
 /// The background task of a connection. Dropping it aborts the task.
-struct Driver(JoinHandle<()>);
+struct ConnectionTask(JoinHandle<()>);
 
-impl Drop for Driver {
+impl Drop for ConnectionTask {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -104,7 +105,7 @@ impl Drop for Driver {
 
 /// Sends requests on a connection. Clones use the same connection.
 #[derive(Clone)]
-pub(super) struct Requests {
+pub(super) struct RequestSender {
     sender: SendRequest<Body>,
 }
 
@@ -119,7 +120,7 @@ impl Connection {
             let secured = security.dial(url).await;
             let secured = secured.map_err(|error| match error {
                 SecureError::Io { source, .. } if source.kind() == ErrorKind::ConnectionRefused => {
-                    CallError::NobodyListens(url.to_owned())
+                    CallError::ConnectionRefused(url.to_owned())
                 }
                 error => CallError::Unreachable(error.to_string()),
             })?;
@@ -134,12 +135,16 @@ impl Connection {
                 .timer(TokioTimer::new())
                 .initial_stream_window_size(STREAM_WINDOW)
                 .initial_connection_window_size(CONNECTION_WINDOW)
-                .max_frame_size(HTTP_FRAME)
+                .max_frame_size(HTTP_FRAME_BYTES_MAX)
                 .max_header_list_size(HEADER_LIST_BYTES)
-                .max_pending_accept_reset_streams(PENDING_RESETS)
+                .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
                 .handshake(secured.io)
                 .await
-                .map_err(|error| secured.holder.why(CallError::Unreachable(told(&error))))?;
+                .map_err(|error| {
+                    secured
+                        .peer_identity
+                        .explain_error(CallError::Unreachable(with_causes(&error)))
+                })?;
             let driver = tokio::spawn(async move {
                 // Every stream on the connection also receives the error.
                 if let Err(error) = driver.await {
@@ -147,9 +152,9 @@ impl Connection {
                 }
             });
             Ok(Connection {
-                requests: Requests { sender },
-                holder: secured.holder,
-                _driver: Driver(driver),
+                requests: RequestSender { sender },
+                peer_identity: secured.peer_identity,
+                _driver: ConnectionTask(driver),
             })
         };
         // Box the future: connections are rare and long-lived, and each task would otherwise
@@ -164,13 +169,13 @@ impl Connection {
     }
 }
 
-impl Requests {
+impl RequestSender {
     /// Starts a call. Returns the response body after successful headers.
     pub(super) async fn begin(
         &mut self,
         method: &'static str,
         body: Body,
-        most: usize,
+        max_bytes: usize,
     ) -> Result<Frames<Incoming>, CallError> {
         let mut request = Request::new(body);
         *request.method_mut() = Method::POST;
@@ -186,10 +191,10 @@ impl Requests {
         let grpc = HeaderValue::from_static("application/grpc");
         headers.insert(header::CONTENT_TYPE, grpc);
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        let answer = self.sender.send_request(request).await;
-        answered(
-            answer.map_err(|error| CallError::Unreachable(told(&error)))?,
-            most,
+        let response = self.sender.send_request(request).await;
+        response_frames(
+            response.map_err(|error| CallError::Unreachable(with_causes(&error)))?,
+            max_bytes,
         )
     }
 
@@ -200,36 +205,33 @@ impl Requests {
         message: &impl Message,
         check: impl FnOnce(&Bytes) -> Result<(), FrameError>,
     ) -> Result<T, CallError> {
-        let mut answer = self.begin(method, whole(message), ANSWER_BYTES_MAX).await?;
-        let Some(bytes) = answer.next().await? else {
+        let mut response = self
+            .begin(method, unary_body(message), RESPONSE_BYTES_MAX)
+            .await?;
+        let Some(bytes) = response.next().await? else {
             // An error response may have no body, only a status.
-            return Err(CallError::of(answer.status()));
+            return Err(CallError::of(response.status()));
         };
         check(&bytes)?;
         let message = T::decode(bytes).map_err(FrameError::from)?;
-        match answer.next().await? {
+        match response.next().await? {
             Some(_) => Err(CallError::Malformed("more than one message".to_owned())),
-            None if answer.status().code() == tonic::Code::Ok => Ok(message),
-            None => Err(CallError::of(answer.status())),
+            None if response.status().code() == tonic::Code::Ok => Ok(message),
+            None => Err(CallError::of(response.status())),
         }
     }
 }
 
-fn answered(response: Response<Incoming>, most: usize) -> Result<Frames<Incoming>, CallError> {
+fn response_frames(
+    response: Response<Incoming>,
+    max_bytes: usize,
+) -> Result<Frames<Incoming>, CallError> {
     if response.status() != StatusCode::OK {
         let status = response.status();
         return Err(CallError::Malformed(format!("HTTP status {status}")));
     }
     match status_in(response.headers()) {
         Some(status) if status.code() != tonic::Code::Ok => Err(CallError::of(status)),
-        _ => Ok(Frames::new(response.into_body(), most)),
-    }
-}
-
-/// The text of the underlying error. hyper's own text names only the kind of error.
-fn told(error: &hyper::Error) -> String {
-    match std::error::Error::source(error) {
-        Some(source) => format!("{error}: {source}"),
-        None => error.to_string(),
+        _ => Ok(Frames::new(response.into_body(), max_bytes)),
     }
 }

@@ -17,9 +17,9 @@ use std::io;
 use tonic::Status;
 
 /// Length of the prefix: a compression flag and four bytes for the message's length.
-const PREFIX: usize = 5;
+const PREFIX_BYTES: usize = 5;
 /// Maximum bytes reserved before they arrive, because the announced length is untrusted.
-const ROOM: usize = 64 << 10;
+const RESERVED_BYTES_MAX: usize = 64 << 10;
 
 /// An outgoing body.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -64,13 +64,13 @@ impl From<prost::DecodeError> for FrameError {
 /// Encodes a message with its prefix.
 pub fn frame(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(PREFIX + length);
-    begin(&mut frame, length);
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
+    put_prefix(&mut frame, length);
     message.encode_raw(&mut frame);
     frame.freeze()
 }
 
-fn begin(frame: &mut BytesMut, length: usize) {
+fn put_prefix(frame: &mut BytesMut, length: usize) {
     frame.put_u8(0);
     // No message comes near 4 GiB. The receiver would refuse the saturated length.
     frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
@@ -94,8 +94,8 @@ pub fn frame_batch(messages: &[Bytes], probe: u64, clock_ms: u64) -> Bytes {
     for (tag, number) in numbers() {
         length += prost::encoding::uint64::encoded_len(*tag, number);
     }
-    let mut frame = BytesMut::with_capacity(PREFIX + length);
-    begin(&mut frame, length);
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
+    put_prefix(&mut frame, length);
     for message in messages {
         encode_key(MESSAGES, WireType::LengthDelimited, &mut frame);
         encode_varint(message.len() as u64, &mut frame);
@@ -112,7 +112,7 @@ pub fn frame_batch(messages: &[Bytes], probe: u64, clock_ms: u64) -> Bytes {
 /// # Errors
 /// The batch is malformed, or has too many messages or an empty one.
 pub fn batch(bytes: Bytes) -> Result<pb::MessageBatch, FrameError> {
-    bounded(&bytes, 2, BATCH_MESSAGES_MAX)?;
+    check_repeated_len(&bytes, 2, BATCH_MESSAGES_MAX)?;
     let batch = pb::MessageBatch::decode(bytes)?;
     if batch.messages.iter().any(Bytes::is_empty) {
         return Err(FrameError::Malformed("an empty message".to_owned()));
@@ -124,8 +124,12 @@ pub fn batch(bytes: Bytes) -> Result<pb::MessageBatch, FrameError> {
 /// wire, but dozens in memory.
 ///
 /// # Errors
-/// The field has more than `most` elements, or the message is malformed.
-pub(super) fn bounded(mut bytes: &[u8], field: u32, most: usize) -> Result<(), FrameError> {
+/// The field has more than `max` elements, or the message is malformed.
+pub(super) fn check_repeated_len(
+    mut bytes: &[u8],
+    field: u32,
+    max: usize,
+) -> Result<(), FrameError> {
     let too_short = || FrameError::Malformed("it is truncated".to_owned());
     let mut count = 0;
     while !bytes.is_empty() {
@@ -150,8 +154,8 @@ pub(super) fn bounded(mut bytes: &[u8], field: u32, most: usize) -> Result<(), F
         bytes = bytes.get(skip..).ok_or_else(too_short)?;
         if tag == field {
             count += 1;
-            if count > most {
-                return Err(FrameError::Malformed(format!("more than {most} elements")));
+            if count > max {
+                return Err(FrameError::Malformed(format!("more than {max} elements")));
             }
         }
     }
@@ -163,7 +167,7 @@ pub struct Frames<B> {
     body: B,
     /// Received bytes that have not been returned yet.
     chunk: Bytes,
-    most: usize,
+    max_bytes: usize,
     trailers: Option<HeaderMap>,
 }
 
@@ -172,32 +176,32 @@ where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    /// Reads messages of up to `most` bytes, and at most [`FRAME_BYTES_MAX`].
-    pub fn new(body: B, most: usize) -> Frames<B> {
+    /// Reads messages of up to `max_bytes` bytes, and at most [`FRAME_BYTES_MAX`].
+    pub fn new(body: B, max_bytes: usize) -> Frames<B> {
         Frames {
             body,
             chunk: Bytes::new(),
-            most: most.min(FRAME_BYTES_MAX),
+            max_bytes: max_bytes.min(FRAME_BYTES_MAX),
             trailers: None,
         }
     }
 
-    /// Changes the maximum size of messages to `most` bytes.
-    pub(super) fn permit(&mut self, most: usize) {
-        self.most = most.min(FRAME_BYTES_MAX);
+    /// Changes the maximum size of messages to `max_bytes` bytes.
+    pub(super) fn set_max_bytes(&mut self, max_bytes: usize) {
+        self.max_bytes = max_bytes.min(FRAME_BYTES_MAX);
     }
 
     /// Returns the next message, or `None` at the end of the body. If this future is cancelled, the
     /// reader must not be used again.
     pub async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let Some(mut prefix) = self.take(PREFIX).await? else {
+        let Some(mut prefix) = self.take(PREFIX_BYTES).await? else {
             return Ok(None);
         };
         if prefix.get_u8() != 0 {
             return Err(FrameError::Compressed);
         }
         let length = prefix.get_u32() as usize;
-        if length > self.most {
+        if length > self.max_bytes {
             return Err(FrameError::TooLong(length));
         }
         match self.take(length).await? {
@@ -223,7 +227,7 @@ where
         if self.chunk.len() >= count {
             return Ok(Some(self.chunk.split_to(count)));
         }
-        let mut gathered = BytesMut::with_capacity(count.min(ROOM));
+        let mut gathered = BytesMut::with_capacity(count.min(RESERVED_BYTES_MAX));
         loop {
             let missing = count - gathered.len();
             let piece = self.chunk.split_to(missing.min(self.chunk.len()));
@@ -258,14 +262,14 @@ where
 }
 
 /// The body of a unary request.
-pub(super) fn whole(message: &impl Message) -> Body {
+pub(super) fn unary_body(message: &impl Message) -> Body {
     let body = Full::new(frame(message));
     body.map_err(|never: Infallible| match never {})
         .boxed_unsync()
 }
 
 /// A successful unary response.
-pub(super) fn answer(message: &impl Message) -> http::Response<Body> {
+pub(super) fn unary_response(message: &impl Message) -> http::Response<Body> {
     let frames = [Frame::data(frame(message)), Frame::trailers(success())];
     let body = StreamBody::new(futures::stream::iter(frames.map(Ok)));
     respond(BodyExt::boxed_unsync(body))
@@ -281,7 +285,8 @@ pub(super) fn respond(body: Body) -> http::Response<Body> {
     response
 }
 
-/// The status in headers or trailers, without its details: tonic 0.14 panics if they are not base64.
+/// The status in headers or trailers, without its details: tonic 0.14 panics if they are not
+/// base64.
 pub(super) fn status_in(headers: &HeaderMap) -> Option<Status> {
     if !headers.contains_key(Status::GRPC_STATUS_DETAILS) {
         return Status::from_header_map(headers);
@@ -322,8 +327,8 @@ mod tests {
         )))
     }
 
-    async fn read(pieces: Vec<Bytes>, most: usize) -> Result<Vec<Bytes>, FrameError> {
-        let mut frames = Frames::new(body(pieces), most);
+    async fn read(pieces: Vec<Bytes>, max_bytes: usize) -> Result<Vec<Bytes>, FrameError> {
+        let mut frames = Frames::new(body(pieces), max_bytes);
         let mut read = Vec::new();
         while let Some(message) = frames.next().await? {
             read.push(message);
@@ -351,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_arrive_however_they_are_cut() {
+    async fn messages_are_reassembled_from_chunks_of_any_size() {
         let wire = [frame_batch(&messages(), 3, 5), frame_batch(&[], 9, 0)].concat();
         for size in [1, 4, 5, 6, 1_000, wire.len()] {
             let pieces = wire.chunks(size).map(Bytes::copy_from_slice).collect();
@@ -381,6 +386,7 @@ mod tests {
 
     #[test]
     fn counts_are_bounded_before_anything_is_decoded() {
+        // Each repetition is protobuf field 2 with a message of one byte.
         let many = [0x12, 1, 5].repeat(BATCH_MESSAGES_MAX);
         assert!(batch(Bytes::from(many.clone())).is_ok());
         let more = [many, vec![0x12, 1, 5]].concat();
@@ -390,13 +396,13 @@ mod tests {
 
     /// Arbitrary bytes give a result or an error.
     #[test]
-    fn garbage_is_no_panic() {
+    fn arbitrary_bytes_cause_no_panic() {
         let good = frame_batch(
             &[Bytes::from_static(b"abc"), Bytes::from_static(b"d")],
             77,
             0,
         );
-        let good = good.slice(PREFIX..);
+        let good = good.slice(PREFIX_BYTES..);
         for position in 0..good.len() {
             for value in 0..=255 {
                 let mut bad = good.to_vec();
@@ -408,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_details_of_a_status_are_no_panic() {
+    fn invalid_status_details_cause_no_panic() {
         let mut headers = trailers(&Status::unavailable("no"));
         headers.insert(Status::GRPC_STATUS_DETAILS, HeaderValue::from_static("!"));
         assert_eq!(status_in(&headers).expect("a status").message(), "no");

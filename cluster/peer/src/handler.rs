@@ -3,7 +3,7 @@
 use super::bounds::{
     COMMAND_BYTES_MAX, LEASES_MAX, MEMBERS_MAX, SNAPSHOT_MESSAGE_BYTES_MAX, URL_BYTES_MAX, URLS_MAX,
 };
-use super::hello::{Hello, Known, PROTOCOL_VERSION, PeerVersion, Refusal, is_name};
+use super::hello::{Hello, KnownMember, PROTOCOL_VERSION, PeerVersion, Refusal, is_name};
 use bytes::Bytes;
 use holdfast_proto::peer as pb;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use std::pin::Pin;
 use tonic::Status;
 
 /// The response to another member. Errors are sent unchanged.
-pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
+pub type ResponseFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send + 'a>>;
 
 /// The bytes of a snapshot in order. Read on a thread that may block, as fast as the receiver
 /// accepts them.
@@ -39,43 +39,43 @@ pub trait PeerHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Refusal::UnknownMember`], [`Refusal::Removed`], [`Refusal::Level`] or [`Refusal::Wiped`].
-    fn check(&self, hello: &Hello) -> Result<Known, Refusal>;
+    fn check(&self, hello: &Hello) -> Result<KnownMember, Refusal>;
 
     /// Handles messages of one member, in the order in which they were sent. May block for one sync
     /// of the log. `are_late` means that they were delayed for longer than an election takes.
     fn receive(&self, from: u64, messages: Vec<Bytes>, are_late: bool);
 
     /// Called when a member's key was learned at its own address, before it is in the member list.
-    fn met(&self, member: u64, name: &str);
+    fn on_key_learned(&self, member: u64, name: &str);
 
     /// Called when a client of the peer port was rejected. Repetitions are omitted.
-    fn refused_inbound(&self, refused: &RefusedPeer<'_>);
+    fn on_inbound_refused(&self, refused: &RefusedPeer<'_>);
 
     /// Called when the message stream to a member is established.
-    fn connected(&self, peer: u64);
+    fn on_connected(&self, peer: u64);
 
     /// Called when the message stream to a member broke, or messages were dropped because the queue
     /// was full. Some messages were lost.
-    fn lost(&self, peer: u64);
+    fn on_messages_lost(&self, peer: u64);
 
     /// Called each time a member refuses this member, about once a second. A refusal can be final:
     /// this member was removed or has lost its data. It may also be a mistake of the other member.
-    fn refused(&self, peer: u64, refusal: Refusal);
+    fn on_refused(&self, peer: u64, refusal: Refusal);
 
     /// Called each time a member reports that this member's certificate is revoked, about once a
     /// second.
-    fn revoked(&self, _peer: u64) {}
+    fn on_certificate_revoked(&self, _peer: u64) {}
 
     /// Called when the stream broke and no process listens at the member's address. The process has
     /// ended.
-    fn gone(&self, peer: u64);
+    fn on_process_ended(&self, peer: u64);
 
     /// State of the store. While a snapshot is read, the store can neither delete replaced data nor
     /// be reopened.
     fn store_state(&self) -> StoreState;
 
     /// Called with the result of sending a snapshot.
-    fn snapshot_sent(&self, to: u64, ok: bool);
+    fn on_snapshot_sent(&self, to: u64, ok: bool);
 
     /// Starts to receive a snapshot. Called on a thread that may block.
     ///
@@ -84,25 +84,47 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn begin_snapshot(&self, from: u64, message: Bytes) -> Result<Box<dyn SnapshotSink>, Status>;
 
     /// Renews leases. Returns the remaining seconds of each, or 0 if it does not exist.
-    fn keep_alive(&self, from: u64, request: KeepAlive) -> Reply<'_, Vec<i64>>;
+    fn keep_alive(&self, from: u64, request: KeepAlive) -> ResponseFuture<'_, Vec<i64>>;
 
     /// Returns the remaining time of a lease; `None` if it does not exist.
-    fn time_to_live(&self, from: u64, request: TimeToLive) -> Reply<'_, Option<LeaseTimes>>;
+    fn time_to_live(
+        &self,
+        from: u64,
+        request: TimeToLive,
+    ) -> ResponseFuture<'_, Option<LeaseTimes>>;
 
     /// Proposes a membership change. Returns the log index at which it was applied.
-    fn change_members(&self, from: u64, request: ChangeMembers) -> Reply<'_, u64>;
+    fn change_members(&self, from: u64, request: ChangeMembers) -> ResponseFuture<'_, u64>;
 
     /// Returns hashes of this member's state.
-    fn hash(&self, from: u64, request: HashAt) -> Reply<'_, Hashes>;
+    fn hash(&self, from: u64, request: HashAt) -> ResponseFuture<'_, Hashes>;
 
     /// Runs a step of the verification at a log index. Returns `None` if more steps are needed.
-    fn verify(&self, index: u64) -> Reply<'_, Option<VerifiedTenants>>;
+    fn verify(&self, index: u64) -> ResponseFuture<'_, Option<VerifiedTenants>>;
 
     /// Returns a page of a tenant's audit records.
-    fn audit(&self, _request: pb::AuditRequest) -> Reply<'_, pb::AuditResponse> {
+    fn audit(&self, _request: pb::AuditRequest) -> ResponseFuture<'_, pb::AuditResponse> {
         Box::pin(std::future::ready(Err(Status::unimplemented(
             "no audit log",
         ))))
+    }
+
+    /// Returns a tenant's client certificates in use.
+    fn certificates(
+        &self,
+        _request: pb::CertificatesRequest,
+    ) -> ResponseFuture<'_, pb::CertificatesResponse> {
+        Box::pin(std::future::ready(Err(Status::unimplemented("no clients"))))
+    }
+
+    /// Returns what these tenants use on this member.
+    fn usage(&self, _tenants: Vec<u32>) -> ResponseFuture<'_, pb::UsageResponse> {
+        Box::pin(std::future::ready(Err(Status::unimplemented("no clients"))))
+    }
+
+    /// This member's settings that must be the same on all members.
+    fn settings(&self) -> &[pb::SettingDigest] {
+        &[]
     }
 
     /// The tenants that this member has no usable copy of.
@@ -114,12 +136,17 @@ pub trait PeerHandler: Send + Sync + 'static {
     ///
     /// # Errors
     /// This member will not repair it.
-    fn diverged(&self, _from: u64, _tenant: u32, _majority: Vec<u64>) -> Result<(), Status> {
+    fn repair_diverged(&self, _from: u64, _tenant: u32, _majority: Vec<u64>) -> Result<(), Status> {
         Err(Status::unimplemented("no repairs"))
     }
 
     /// Returns a snapshot of a tenant that has applied the log up to `_min_index`.
-    fn copy_tenant(&self, _from: u64, _tenant: u32, _min_index: u64) -> Reply<'_, SnapshotPieces> {
+    fn copy_tenant(
+        &self,
+        _from: u64,
+        _tenant: u32,
+        _min_index: u64,
+    ) -> ResponseFuture<'_, SnapshotPieces> {
         Box::pin(std::future::ready(Err(Status::unimplemented("no repairs"))))
     }
 
@@ -133,7 +160,7 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// Whether other members report the removal of a member that is still in this member's list.
     /// This member may have been offline.
-    fn was_removed_meanwhile(&self, _member: u64) -> Reply<'_, bool> {
+    fn was_removed_meanwhile(&self, _member: u64) -> ResponseFuture<'_, bool> {
         Box::pin(std::future::ready(Ok(false)))
     }
 }
@@ -297,14 +324,18 @@ pub struct DescribedMember {
 #[error("{0}")]
 pub struct OutOfBounds(&'static str);
 
-fn within(good: bool, what: &'static str) -> Result<(), OutOfBounds> {
-    if good { Ok(()) } else { Err(OutOfBounds(what)) }
+fn require(condition: bool, what: &'static str) -> Result<(), OutOfBounds> {
+    if condition {
+        Ok(())
+    } else {
+        Err(OutOfBounds(what))
+    }
 }
 
 /// Checks the length of a snapshot's raft message.
 pub fn snapshot_message(message: &Bytes) -> Result<(), OutOfBounds> {
     let length = message.len();
-    within(
+    require(
         (1..=SNAPSHOT_MESSAGE_BYTES_MAX).contains(&length),
         "the message of a snapshot is missing or too long",
     )
@@ -316,11 +347,11 @@ impl KeepAlive {
     /// # Errors
     /// [`OutOfBounds`].
     pub fn from_wire(wire: pb::KeepAliveRequest) -> Result<KeepAlive, OutOfBounds> {
-        within(
+        require(
             (1..=LEASES_MAX).contains(&wire.lease_ids.len()),
             "there must be 1 to 1024 leases",
         )?;
-        within(wire.caller.len() <= COMMAND_BYTES_MAX, "caller too long")?;
+        require(wire.caller.len() <= COMMAND_BYTES_MAX, "caller too long")?;
         Ok(KeepAlive {
             tenant: wire.tenant,
             caller: wire.caller,
@@ -335,7 +366,7 @@ impl TimeToLive {
     /// # Errors
     /// [`OutOfBounds`].
     pub fn from_wire(wire: pb::TimeToLiveRequest) -> Result<TimeToLive, OutOfBounds> {
-        within(wire.caller.len() <= COMMAND_BYTES_MAX, "caller too long")?;
+        require(wire.caller.len() <= COMMAND_BYTES_MAX, "caller too long")?;
         Ok(TimeToLive {
             tenant: wire.tenant,
             caller: wire.caller,
@@ -358,8 +389,8 @@ impl ChangeMembers {
                 return Err(OutOfBounds("unknown type of membership change"));
             }
         };
-        within(wire.member != 0, "member ID must not be 0")?;
-        within(wire.command.len() <= COMMAND_BYTES_MAX, "command too long")?;
+        require(wire.member != 0, "member ID must not be 0")?;
+        require(wire.command.len() <= COMMAND_BYTES_MAX, "command too long")?;
         Ok(ChangeMembers {
             change,
             member: wire.member,
@@ -392,7 +423,7 @@ impl HashAt {
     /// # Errors
     /// [`OutOfBounds`].
     pub fn from_wire(wire: &pb::HashRequest) -> Result<HashAt, OutOfBounds> {
-        within(wire.revision >= 0, "revision must not be negative")?;
+        require(wire.revision >= 0, "revision must not be negative")?;
         Ok(HashAt {
             tenant: wire.tenant,
             revision: wire.revision,
@@ -437,17 +468,17 @@ impl Description {
     /// # Errors
     /// [`OutOfBounds`].
     pub fn from_wire(wire: pb::DescribeResponse) -> Result<Description, OutOfBounds> {
-        within(
+        require(
             wire.protocol == PROTOCOL_VERSION,
             "different version of the peer protocol",
         )?;
-        within(
+        require(
             wire.cluster_id != 0 && wire.member_id != 0,
             "cluster ID and member ID must not be 0",
         )?;
-        within(wire.members.len() <= MEMBERS_MAX, "too many members")?;
-        within(is_name(&wire.name), "invalid member name")?;
-        within(is_name(&wire.release), "invalid release")?;
+        require(wire.members.len() <= MEMBERS_MAX, "too many members")?;
+        require(is_name(&wire.name), "invalid member name")?;
+        require(is_name(&wire.release), "invalid release")?;
         let version = PeerVersion::from_wire(wire.version);
         let version = version.ok_or(OutOfBounds("invalid member version"))?;
         let members = wire.members.into_iter().map(DescribedMember::from_wire);
@@ -455,7 +486,7 @@ impl Description {
         let mut ids: Vec<u64> = members.iter().map(|member| member.id).collect();
         ids.sort_unstable();
         ids.dedup();
-        within(ids.len() == members.len(), "duplicate member ID")?;
+        require(ids.len() == members.len(), "duplicate member ID")?;
         Ok(Description {
             cluster: wire.cluster_id,
             member: wire.member_id,
@@ -475,13 +506,13 @@ impl Description {
 
 impl DescribedMember {
     fn from_wire(wire: pb::Member) -> Result<DescribedMember, OutOfBounds> {
-        within(wire.id != 0, "member ID must not be 0")?;
-        within(is_name(&wire.name), "invalid member name")?;
+        require(wire.id != 0, "member ID must not be 0")?;
+        require(is_name(&wire.name), "invalid member name")?;
         for urls in [&wire.peer_urls, &wire.client_urls] {
-            within(urls.len() <= URLS_MAX, "too many URLs")?;
+            require(urls.len() <= URLS_MAX, "too many URLs")?;
             let fits =
                 |url: &String| url.len() <= URL_BYTES_MAX && !url.chars().any(char::is_control);
-            within(urls.iter().all(fits), "invalid member URL")?;
+            require(urls.iter().all(fits), "invalid member URL")?;
         }
         let key = match wire.key.as_ref() {
             [] => None,

@@ -58,11 +58,11 @@ impl Handshakes {
         &self,
         handshake: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        let (mut answer, answered) = oneshot::channel();
+        let (mut response, answered) = oneshot::channel();
         let job = async move {
             tokio::select! {
-                result = handshake => drop(answer.send(result)),
-                () = answer.closed() => {}
+                result = handshake => drop(response.send(result)),
+                () = response.closed() => {}
             }
         };
         let stopped = || io::Error::other("the member is stopping");

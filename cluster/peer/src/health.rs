@@ -3,12 +3,14 @@
 use super::bounds::{CHECK_INTERVAL, ROUND_TRIP_INTERVAL};
 use super::net::{PeerNet, Shared};
 use holdfast_health::{HealthReport, Peer, Sample};
+use holdfast_proto::peer::SettingDigest;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 impl Shared {
-    /// Never returns.
+    /// Sends a probe on each link periodically, and measures how late its own timer fires. Never
+    /// returns.
     pub(super) async fn probe_links(self: Arc<Shared>) {
         loop {
             let is_alone = self.links.read().is_empty();
@@ -47,6 +49,12 @@ impl PeerNet {
     /// A member's last report; `None` without a stream to it, and from 0.1.0.
     pub fn health_of(&self, member: u64) -> Option<HealthReport> {
         *self.shared.link(member)?.report.lock()
+    }
+
+    /// A member's settings that must be the same on all; none without a stream, and from 0.1.0.
+    pub fn settings_of(&self, member: u64) -> Vec<SettingDigest> {
+        let link = self.shared.link(member);
+        link.map_or_else(Vec::new, |link| link.settings.lock().clone())
     }
 
     /// Sets what this member reports.

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 pub(crate) const PROTOCOL_VERSION: u32 = 2;
 
 /// The trailer with the reason of a refusal, in one word.
-const REFUSAL: &str = "holdfast-refusal";
+const REFUSAL_TRAILER: &str = "holdfast-refusal";
 
 /// Version of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct PeerVersion {
 
 /// Identity of this member.
 #[derive(Clone, Debug)]
-pub struct Me {
+pub struct LocalMember {
     /// At the first start, whether the profile is `strict` instead of `etcd`. Later, members may
     /// temporarily differ, while an upgrade of the profile reaches them one after another.
     pub begins_strict: Option<bool>,
@@ -62,7 +62,7 @@ pub struct Hello {
 
 /// What the member list says about a sender, for the check of its certificate and key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct KnownMember {
     /// Name of the member with this ID; `None` if the ID is unknown or no name is published.
     pub name: Option<String>,
     /// Whether another member has the sender's name.
@@ -96,7 +96,7 @@ pub enum Refusal {
     /// The sender has not proven that it has the member's key.
     Key,
     /// The member's key is not known yet. It is learned by connecting to the member's own address.
-    NotMet,
+    KeyNotLearned,
 }
 
 impl Refusal {
@@ -111,7 +111,7 @@ impl Refusal {
         Self::Wiped,
         Self::Certificate,
         Self::Key,
-        Self::NotMet,
+        Self::KeyNotLearned,
     ];
 
     /// One word, for metrics and for the wire protocol.
@@ -127,7 +127,7 @@ impl Refusal {
             Self::Wiped => "wiped",
             Self::Certificate => "certificate",
             Self::Key => "key",
-            Self::NotMet => "not_met",
+            Self::KeyNotLearned => "not_met",
         }
     }
 
@@ -140,13 +140,13 @@ impl Refusal {
         };
         let mut status = Status::new(Code::FailedPrecondition, text);
         let word = tonic::metadata::MetadataValue::from_static(self.label());
-        status.metadata_mut().insert(REFUSAL, word);
+        status.metadata_mut().insert(REFUSAL_TRAILER, word);
         status
     }
 
     /// Extracts the refusal from a status, if it is one.
     pub fn of(status: &Status) -> Option<Refusal> {
-        let word = status.metadata().get(REFUSAL)?;
+        let word = status.metadata().get(REFUSAL_TRAILER)?;
         let word = word.to_str().ok()?;
         Self::ALL.into_iter().find(|one| one.label() == word)
     }
@@ -169,12 +169,12 @@ impl fmt::Display for Refusal {
             Self::Key => {
                 "the member did not prove the key of its data directory (member-key): restore that file, or remove the member and add it again"
             }
-            Self::NotMet => "the member's key is not known yet: it is learned at the first connection to the member's own peer URL",
+            Self::KeyNotLearned => "the member's key is not known yet: it is learned at the first connection to the member's own peer URL",
         })
     }
 }
 
-impl Me {
+impl LocalMember {
     /// The Hello for a member.
     pub fn hello(&self, to: u64) -> pb::Hello {
         pb::Hello {
@@ -189,6 +189,7 @@ impl Me {
         }
     }
 
+    /// The profile on the wire: 1 for `strict`, 2 for `etcd`, and 0 if it is not to be compared.
     fn profile(&self) -> u32 {
         match self.begins_strict {
             None => 0,
@@ -197,7 +198,8 @@ impl Me {
         }
     }
 
-    /// The proof for a member, on a connection that this member opened (`is_dialler`) or accepted.
+    /// Builds this member's *proof* for member `to`: a signature with the data directory's key,
+    /// bound to the connection. `is_dialler` says whether this member has opened the connection.
     pub fn prove(&self, to: u64, channel: ChannelBinding, is_dialler: bool) -> pb::Proof {
         let statement = MemberStatement {
             channel,
@@ -321,8 +323,8 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn me() -> Me {
-        Me {
+    fn me() -> LocalMember {
+        LocalMember {
             begins_strict: Some(true),
             cluster: 7,
             member: 1,
@@ -334,7 +336,7 @@ mod tests {
     }
 
     fn other() -> pb::Hello {
-        let other = Me {
+        let other = LocalMember {
             member: 2,
             instance: 22,
             ..me()
@@ -380,9 +382,9 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_good_at_the_other_end_of_its_connection() {
+    fn a_proof_is_valid_only_at_the_other_end_of_its_connection() {
         let channel = ChannelBinding::PLAINTEXT;
-        let other = Me {
+        let other = LocalMember {
             member: 2,
             instance: 22,
             key: MemberKey::from_seed(&[2; 32]).expect("a key"),

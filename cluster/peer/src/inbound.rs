@@ -5,7 +5,7 @@ use super::clocks::unix_millis;
 use super::frames::{self, Body, Frames, frame, respond, trailers};
 use super::handler::PeerHandler;
 use super::hello::Refusal;
-use super::serve::{Served, first};
+use super::serve::{InboundConnection, read_first_message};
 use bytes::Bytes;
 use holdfast_proto::peer as pb;
 use http::Response;
@@ -23,11 +23,12 @@ use tonic::Status;
 
 /// Maximum unsent acks. Members request one at a time. A member that requests more without reading
 /// them loses some.
-const ACKS_WAITING: usize = 8;
+const UNSENT_ACKS_MAX: usize = 8;
 
 /// The incoming message streams, one per member.
 #[derive(Default)]
 pub(super) struct Streams {
+    /// For each member, the signal that ends its current stream.
     newest: Mutex<HashMap<u64, Arc<Notify>>>,
 }
 
@@ -57,26 +58,27 @@ type Acks = mpsc::Sender<Result<Frame<Bytes>, io::Error>>;
 
 /// Responds to the Hello, and passes the following messages to the handler until the stream ends.
 pub(super) async fn messages(
-    served: Arc<Served>,
+    served: Arc<InboundConnection>,
     mut frames: Frames<Incoming>,
     handler: Arc<dyn PeerHandler>,
 ) -> Result<Response<Body>, Status> {
-    let batch = first(&mut frames).await?;
-    frames.permit(FRAME_BYTES_MAX);
+    let batch = read_first_message(&mut frames).await?;
+    frames.set_max_bytes(FRAME_BYTES_MAX);
     let batch = frames::batch(batch).map_err(|error| error.status())?;
-    let hello = served.introduced(batch.hello).await?;
+    let hello = served.authenticate_hello(batch.hello).await?;
     if !batch.messages.is_empty() {
         return Err(
             Refusal::Malformed.status("unexpected messages together with the hello message")
         );
     }
-    let (acks, answers) = mpsc::channel(ACKS_WAITING);
-    let welcome = pb::Ack {
+    let (acks, responses) = mpsc::channel(UNSENT_ACKS_MAX);
+    let hello_ack = pb::Ack {
         welcome: Some(served.shared.me.hello(hello.from)),
+        settings: handler.settings().to_vec(),
         ..pb::Ack::default()
     };
     // This cannot fail: the channel is still empty.
-    let _ = acks.try_send(Ok(Frame::data(frame(&welcome))));
+    let _ = acks.try_send(Ok(Frame::data(frame(&hello_ack))));
     let end = served.shared.streams.replace(hello.from);
     tokio::spawn(async move {
         let from = hello.from;
@@ -94,13 +96,13 @@ pub(super) async fn messages(
         let _ = acks.try_send(Ok(Frame::trailers(trailers(&status))));
         served.shared.streams.remove(from, &end);
     });
-    let body = StreamBody::new(ReceiverStream::new(answers));
+    let body = StreamBody::new(ReceiverStream::new(responses));
     Ok(respond(BodyExt::boxed_unsync(body)))
 }
 
 /// Reads messages until the stream ends. Returns its final status.
 async fn read(
-    served: &Served,
+    served: &InboundConnection,
     from: u64,
     mut frames: Frames<Incoming>,
     acks: &Acks,
@@ -121,31 +123,31 @@ async fn read(
         };
         if batch.probe != 0 {
             let ack = pb::Ack {
-                welcome: None,
                 probe: batch.probe,
                 clock_ms: unix_millis(),
                 health: *served.shared.report.lock(),
+                ..pb::Ack::default()
             };
             let _ = acks.try_send(Ok(Frame::data(frame(&ack))));
-            // Send the ack before this thread handles the messages, so that only the network delay is
-            // measured.
+            // Send the ack before this thread handles the messages, so that only the network delay
+            // is measured.
             tokio::task::yield_now().await;
         }
         if !batch.messages.is_empty() {
             let shared = &served.shared;
             let age = shared.clocks.age(from, batch.clock_ms);
-            let are_late = age.is_some_and(|age| served.interruptions.made_late(age));
+            let are_late = age.is_some_and(|age| served.interruptions.is_late(age));
             handler.receive(from, batch.messages, are_late);
         }
-        let_others_go().await;
+        yield_without_polling().await;
     }
 }
 
 /// Lets other tasks run, but does not poll the sockets, which would need a system call per batch.
-async fn let_others_go() {
-    let mut gone = false;
+async fn yield_without_polling() {
+    let mut has_yielded = false;
     std::future::poll_fn(|context| {
-        if std::mem::replace(&mut gone, true) {
+        if std::mem::replace(&mut has_yielded, true) {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();

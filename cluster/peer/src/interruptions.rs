@@ -1,5 +1,12 @@
-//! Distinguishes messages delayed by an interruption of the connection from those that only waited
-//! in a queue. A slow link is no reason to send everything again.
+//! Decides whether an incoming message is *late*.
+//!
+//! After a network interruption, TCP delivers old messages. A forwarded proposal among them may
+//! have timed out long ago, and applying it now could overwrite its client's newer write. So the
+//! proposals of a late message are refused, and their sender repeats those that a client still
+//! waits for.
+//!
+//! A message that has only waited in the queue of a slow link is not late before the request
+//! timeout, because resending would load that link even more.
 
 use super::clocks::Age;
 use parking_lot::Mutex;
@@ -9,32 +16,32 @@ use tokio::io::AsyncRead;
 use tokio_util::io::InspectReader;
 
 /// For this time after an interruption, older clock measurements are still considered valid.
-const UNMEASURED_MAX: Duration = Duration::from_secs(30);
+const STALE_CLOCK_GRACE: Duration = Duration::from_secs(30);
 
 /// Interruptions of one connection.
 pub(super) struct Interruptions {
     /// Minimum silence that counts as an interruption. Members send something with each heartbeat.
-    silence: Duration,
+    min_silence: Duration,
     /// Age at which the sender of a request has given up.
-    patience: Duration,
-    heard: Mutex<Heard>,
+    request_timeout: Duration,
+    activity: Mutex<Activity>,
 }
 
-struct Heard {
-    last: Instant,
+struct Activity {
+    last_byte_at: Instant,
     /// End of the latest interruption. The start of a connection counts as one.
-    over: Instant,
+    resumed_at: Instant,
 }
 
 impl Interruptions {
-    pub(super) fn new(silence: Duration, patience: Duration) -> Interruptions {
+    pub(super) fn new(min_silence: Duration, request_timeout: Duration) -> Interruptions {
         let now = Instant::now();
         Interruptions {
-            silence,
-            patience,
-            heard: Mutex::new(Heard {
-                last: now,
-                over: now,
+            min_silence,
+            request_timeout,
+            activity: Mutex::new(Activity {
+                last_byte_at: now,
+                resumed_at: now,
             }),
         }
     }
@@ -45,21 +52,22 @@ impl Interruptions {
         self: Arc<Self>,
         stream: S,
     ) -> InspectReader<S, impl FnMut(&[u8])> {
-        InspectReader::new(stream, move |_: &[u8]| self.heard())
+        InspectReader::new(stream, move |_: &[u8]| self.record_bytes())
     }
 
-    fn heard(&self) {
+    fn record_bytes(&self) {
         let now = Instant::now();
-        let mut heard = self.heard.lock();
-        if now.duration_since(std::mem::replace(&mut heard.last, now)) > self.silence {
-            heard.over = now;
+        let mut activity = self.activity.lock();
+        if now.duration_since(std::mem::replace(&mut activity.last_byte_at, now)) > self.min_silence
+        {
+            activity.resumed_at = now;
         }
     }
 
     /// Waits until no byte has arrived for `limit`.
     pub(super) async fn silent_for(&self, limit: Duration) {
         loop {
-            let deadline = self.heard.lock().last + limit;
+            let deadline = self.activity.lock().last_byte_at + limit;
             if deadline <= Instant::now() {
                 return;
             }
@@ -69,11 +77,11 @@ impl Interruptions {
 
     /// Whether a message of this age was delayed by an interruption, or is so old that its sender
     /// has given up.
-    pub(super) fn made_late(&self, Age { age, is_sure }: Age) -> bool {
-        let since = self.heard.lock().over.elapsed();
-        let was_held_up = age > self.silence && age > since;
+    pub(super) fn is_late(&self, Age { age, is_reliable }: Age) -> bool {
+        let since_resumed = self.activity.lock().resumed_at.elapsed();
+        let was_delayed = age > self.min_silence && age > since_resumed;
         // Clocks are not measured during an interruption, and never on a slow link.
-        let is_known = is_sure || since < UNMEASURED_MAX;
-        is_known && was_held_up || is_sure && age > self.patience
+        let is_known = is_reliable || since_resumed < STALE_CLOCK_GRACE;
+        is_known && was_delayed || is_reliable && age > self.request_timeout
     }
 }

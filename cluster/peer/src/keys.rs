@@ -8,7 +8,7 @@
 use super::bounds::{CHECK_INTERVAL, KEY_DEADLINE};
 use super::dial::{CallError, Connection};
 use super::handler::{Description, PeerHandler};
-use super::hello::{Hello, Known, Refusal};
+use super::hello::{Hello, KnownMember, Refusal};
 use super::net::Shared;
 use holdfast_certs::MemberPublicKey;
 use holdfast_proto::peer as pb;
@@ -39,12 +39,12 @@ impl LearnedKeys {
     pub(super) fn check(
         &self,
         member: u64,
-        known: &Known,
+        known: &KnownMember,
         proven: Option<MemberPublicKey>,
     ) -> Result<(), Refusal> {
         let expected = known.key.or_else(|| self.keys.lock().get(&member).copied());
         match expected {
-            None => Err(Refusal::NotMet),
+            None => Err(Refusal::KeyNotLearned),
             Some(_) if proven == expected => Ok(()),
             Some(_) => Err(Refusal::Key),
         }
@@ -61,12 +61,13 @@ pub(super) async fn check_when_known(
     hello: &Hello,
     proven: MemberPublicKey,
 ) -> Result<(), Refusal> {
-    let begun = tokio::time::Instant::now();
+    let started_at = tokio::time::Instant::now();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let known = handler.check(hello);
         match known.and_then(|known| shared.learned_keys.check(hello.from, &known, Some(proven))) {
-            Err(Refusal::NotMet | Refusal::UnknownMember) if begun.elapsed() < KEY_DEADLINE => {}
+            Err(Refusal::KeyNotLearned | Refusal::UnknownMember)
+                if started_at.elapsed() < KEY_DEADLINE => {}
             checked => return checked,
         }
     }
@@ -101,19 +102,19 @@ pub(super) async fn exchange(
     connection: &mut Connection,
     to: u64,
 ) -> Result<MemberPublicKey, ProofError> {
-    let channel = connection.holder.channel();
+    let channel = connection.peer_identity.channel();
     let proof = shared.me.prove(to, channel, true);
-    let answer = connection.requests.call("Prove", &proof, |_| Ok(())).await;
-    let answer: pb::Proof = match answer {
+    let response = connection.requests.call("Prove", &proof, |_| Ok(())).await;
+    let response: pb::Proof = match response {
         // Ignore these: they would stop this member permanently, but their sender is unproven.
         Err(CallError::Refused(Refusal::Removed | Refusal::Wiped | Refusal::Level)) => {
             let error = "a refusal before the other end has proven its identity".to_owned();
             return Err(CallError::Malformed(error).into());
         }
-        answer => answer?,
+        response => response?,
     };
-    let (hello, key) = shared.me.read_proof(answer, channel, false)?;
-    answered_by(shared, handler, connection, to, &hello, key)?;
+    let (hello, key) = shared.me.read_proof(response, channel, false)?;
+    verify_responder(shared, handler, connection, to, &hello, key)?;
     Ok(key)
 }
 
@@ -121,21 +122,21 @@ pub(super) async fn exchange(
 ///
 /// # Errors
 /// The identity differs from the description, or is not proven.
-pub(super) async fn of_described(
+pub(super) async fn verify_described(
     shared: &Shared,
     connection: &mut Connection,
     described: &Description,
 ) -> Result<MemberPublicKey, CallError> {
-    let channel = connection.holder.channel();
+    let channel = connection.peer_identity.channel();
     let proof = shared.me.prove(described.member, channel, true);
-    let answer = connection
+    let response = connection
         .requests
         .call("Prove", &proof, |_| Ok(()))
         .await?;
-    let proven = shared.me.read_proof(answer, channel, false);
+    let proven = shared.me.read_proof(response, channel, false);
     let (hello, key) = proven.map_err(|(refusal, _)| CallError::Refused(refusal))?;
-    let is_it = hello.from == described.member && hello.name == described.name;
-    is_it
+    let is_same_member = hello.from == described.member && hello.name == described.name;
+    is_same_member
         .then_some(key)
         .ok_or(CallError::Refused(Refusal::OtherMember))
 }
@@ -144,7 +145,7 @@ pub(super) async fn of_described(
 ///
 /// # Errors
 /// It is not that member.
-pub(super) fn answered_by(
+pub(super) fn verify_responder(
     shared: &Shared,
     handler: &dyn PeerHandler,
     connection: &Connection,
@@ -158,17 +159,17 @@ pub(super) fn answered_by(
     let without_detail = |refusal| (refusal, String::new());
     let known = handler.check(hello).map_err(without_detail)?;
     connection
-        .holder
-        .may_speak_for(&hello.name, &known)
+        .peer_identity
+        .check_member_name(&hello.name, &known)
         .map_err(|why| (Refusal::Certificate, why))?;
     if known.key.is_none() && shared.learned_keys.learn(to, proven) {
-        handler.met(to, &hello.name);
+        handler.on_key_learned(to, &hello.name);
     }
     shared
         .learned_keys
         .check(to, &known, Some(proven))
         .map_err(without_detail)?;
-    connection.holder.speaks_for(&hello.name);
+    connection.peer_identity.record_member_name(&hello.name);
     Ok(())
 }
 
@@ -177,18 +178,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_learned_or_published_before_it_counts() {
+    fn a_key_is_accepted_only_after_it_was_learned_or_published() {
         let learned = LearnedKeys::default();
-        let unpublished = Known::default();
-        let published = Known {
+        let unpublished = KnownMember::default();
+        let published = KnownMember {
             key: Some([1; 32]),
-            ..Known::default()
+            ..KnownMember::default()
         };
         let check = |known, proven: Option<u8>| {
             let proven = proven.map(|byte| [byte; 32]);
             learned.check(7, known, proven).err()
         };
-        assert_eq!(check(&unpublished, Some(1)), Some(Refusal::NotMet));
+        assert_eq!(check(&unpublished, Some(1)), Some(Refusal::KeyNotLearned));
         assert_eq!(check(&published, Some(1)), None);
         assert_eq!(check(&published, Some(2)), Some(Refusal::Key));
         assert_eq!(check(&published, None), Some(Refusal::Key));
@@ -198,6 +199,6 @@ mod tests {
         assert_eq!(check(&unpublished, None), Some(Refusal::Key));
         assert_eq!(check(&published, Some(2)), Some(Refusal::Key));
         learned.forget(7);
-        assert_eq!(check(&unpublished, Some(2)), Some(Refusal::NotMet));
+        assert_eq!(check(&unpublished, Some(2)), Some(Refusal::KeyNotLearned));
     }
 }

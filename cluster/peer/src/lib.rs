@@ -12,6 +12,7 @@
 pub mod bounds;
 mod clocks;
 mod connection_limits;
+mod describe;
 mod dial;
 pub mod frames;
 mod handler;
@@ -31,17 +32,19 @@ mod resolve;
 mod security;
 mod serve;
 mod snapshot;
+mod usage;
 
 pub use clocks::MemberClocks;
+pub use describe::describe;
 pub use dial::CallError;
 pub use handler::{
     ChangeMembers, DescribedMember, Description, HashAt, Hashes, KeepAlive, LeaseTimes,
-    MembershipChange, OutOfBounds, PeerHandler, RefusedPeer, Reply, SnapshotPieces, SnapshotSink,
-    StoreState, TimeToLive, VerifiedTenants, snapshot_message,
+    MembershipChange, OutOfBounds, PeerHandler, RefusedPeer, ResponseFuture, SnapshotPieces,
+    SnapshotSink, StoreState, TimeToLive, VerifiedTenants, snapshot_message,
 };
-pub use hello::{Hello, Known, Me, PeerVersion, Refusal};
+pub use hello::{Hello, KnownMember, LocalMember, PeerVersion, Refusal};
 pub use metrics::PeerMetrics;
-pub use net::{PeerAddress, PeerListener, PeerNet, PeerOptions, describe};
+pub use net::{PeerAddress, PeerListener, PeerNet, PeerOptions};
 pub use repair::TenantCopy;
 pub use resolve::Resolver;
 pub use security::Security;

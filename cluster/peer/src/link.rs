@@ -4,7 +4,7 @@
 use super::bounds::{
     BACK_OFF_MAX, BACK_OFF_MIN, CHECK_INTERVAL, HELLO_BYTES_MAX, HELLO_DEADLINE, URLS_MAX,
 };
-use super::dial::{CallError, Connection, Requests};
+use super::dial::{CallError, Connection, RequestSender};
 use super::frames::{Frames, frame};
 use super::handler::PeerHandler;
 use super::hello::Refusal;
@@ -36,12 +36,14 @@ pub(super) struct Link {
     pub(super) snapshot_failures: AtomicU32,
     /// The member's last report on the current stream.
     pub(super) report: Mutex<Option<pb::HealthReport>>,
+    /// The settings that the member has sent on the current stream.
+    pub(super) settings: Mutex<Vec<pb::SettingDigest>>,
     /// Whether no process listened at any of its URLs at the last attempt.
     pub(super) is_gone: AtomicBool,
     urls: Mutex<Vec<String>>,
     series: PeerSeries,
     /// Sends calls, while the stream is up.
-    up: watch::Sender<Option<Requests>>,
+    up: watch::Sender<Option<RequestSender>>,
     /// Why the last attempt to connect failed.
     last_error: Mutex<Option<String>>,
     /// The link's task, which is aborted when the member is removed.
@@ -50,7 +52,7 @@ pub(super) struct Link {
 
 /// Why a stream ended or could not be established.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum StreamError {
     #[error("{0}")]
     Call(#[from] CallError),
     /// This member refuses the other one.
@@ -64,8 +66,8 @@ enum Ended {
     Certificate(String),
 }
 
-impl From<ProofError> for Ended {
-    fn from(error: ProofError) -> Ended {
+impl From<ProofError> for StreamError {
+    fn from(error: ProofError) -> StreamError {
         match error {
             ProofError::Call(error) => Self::Call(error),
             refused => Self::Proof(refused),
@@ -81,6 +83,7 @@ impl Link {
             snapshotting: AtomicBool::new(false),
             snapshot_failures: AtomicU32::new(0),
             report: Mutex::default(),
+            settings: Mutex::default(),
             is_gone: AtomicBool::new(false),
             urls: Mutex::new(urls),
             series,
@@ -109,7 +112,7 @@ impl Link {
     }
 
     /// Waits until the stream is up.
-    pub(super) async fn requests(&self) -> Result<Requests, CallError> {
+    pub(super) async fn requests(&self) -> Result<RequestSender, CallError> {
         let mut up = self.up.subscribe();
         let requests = up.wait_for(Option::is_some).await;
         match requests.as_deref() {
@@ -131,26 +134,26 @@ impl Link {
 
     /// Keeps a stream to the member. Runs until it is aborted.
     pub(super) async fn run(self: Arc<Link>, shared: Arc<Shared>, handler: Arc<dyn PeerHandler>) {
-        let mut dialling = Dialling {
+        let mut dialling = LinkTask {
             link: &self,
             shared: &shared,
             handler: &*handler,
             session: 0,
-            told: HashMap::new(),
-            complained: false,
+            last_refusals: HashMap::new(),
+            failure_logged: false,
             was_up: false,
-            closed: 0,
+            closed_ports: 0,
         };
         let mut back_off = BACK_OFF_MIN;
         loop {
-            let mut was_good = false;
+            let mut was_stable = false;
             let urls = self.urls();
-            dialling.closed = 0;
+            dialling.closed_ports = 0;
             for url in &urls {
-                was_good |= dialling.stream(url).await;
+                was_stable |= dialling.run_stream(url).await;
             }
-            dialling.conclude(urls.len());
-            if was_good {
+            dialling.report_if_process_ended(urls.len());
+            if was_stable {
                 // Reconnect at once, to find out whether the member's process has ended.
                 back_off = BACK_OFF_MIN;
                 continue;
@@ -164,81 +167,89 @@ impl Link {
 }
 
 /// State of the link's task.
-struct Dialling<'a> {
+struct LinkTask<'a> {
     link: &'a Link,
     shared: &'a Arc<Shared>,
     handler: &'a dyn PeerHandler,
+    /// Counts the attempts to open a stream, so that the outbox can tell old streams from the
+    /// current one.
     session: u64,
     /// The last refusal at each URL, and whether the other member sent it. Cleared when the stream
     /// is up.
-    told: HashMap<String, (Refusal, bool)>,
+    last_refusals: HashMap<String, (Refusal, bool)>,
     /// Whether the connection failure has been logged.
-    complained: bool,
+    failure_logged: bool,
     /// Whether the stream was up, and it is not yet known whether the member's process has ended.
     was_up: bool,
     /// Number of URLs at which no process listens, in this round.
-    closed: usize,
+    closed_ports: usize,
 }
 
-impl Dialling<'_> {
+impl LinkTask<'_> {
     /// Reports that the member's process has ended, if the stream broke and no process listens at
     /// any URL.
-    fn conclude(&mut self, urls: usize) {
-        let is_gone = urls > 0 && self.closed == urls;
+    fn report_if_process_ended(&mut self, urls: usize) {
+        let is_gone = urls > 0 && self.closed_ports == urls;
         self.link.is_gone.store(is_gone, Ordering::Relaxed);
         if is_gone && std::mem::take(&mut self.was_up) {
-            self.handler.gone(self.link.id);
+            self.handler.on_process_ended(self.link.id);
         }
     }
 
     /// Runs one stream from its start to its end. Returns whether it was stable.
-    async fn stream(&mut self, url: &str) -> bool {
-        let begun = match self.begin(url).await {
-            Ok(begun) => begun,
+    async fn run_stream(&mut self, url: &str) -> bool {
+        let established = match self.begin(url).await {
+            Ok(established) => established,
             Err(ended) => {
-                self.failed(url, &ended);
+                self.record_failure(url, &ended);
                 return false;
             }
         };
         let link = self.link;
         let since = Instant::now();
-        self.told.clear();
-        self.complained = false;
+        self.last_refusals.clear();
+        self.failure_logged = false;
         self.was_up = true;
         link.series.active.set(1);
         *link.last_error.lock() = None;
         link.up
-            .send_replace(Some(begun.connection.requests.clone()));
+            .send_replace(Some(established.connection.requests.clone()));
         link.outbox.open();
         link.outbox.request_probe();
         link.is_gone.store(false, Ordering::Relaxed);
         link.snapshot_failures.store(0, Ordering::Relaxed);
         tracing::info!("remote-peer-id" = %format_args!("{:x}", link.id), url, "established a stream to a member");
         // Reset the state even if this task is aborted.
-        let down = Down(link);
-        self.handler.connected(link.id);
-        let ended = self.watch(begun).await;
+        let down = StreamDownGuard(link);
+        self.handler.on_connected(link.id);
+        let ended = self.wait_for_end(established).await;
         drop(down);
         link.series.failures.inc();
         link.series.disconnected.inc();
         tracing::warn!("remote-peer-id" = %format_args!("{:x}", link.id), error = %ended, "lost the stream to a member");
-        self.handler.lost(link.id);
+        self.handler.on_messages_lost(link.id);
         since.elapsed() >= STREAM_IS_STABLE_AFTER
     }
 
     /// Connects, and checks the identity of both ends.
-    async fn begin(&mut self, url: &str) -> Result<Begun, Ended> {
+    async fn begin(&mut self, url: &str) -> Result<EstablishedStream, StreamError> {
         let shared = self.shared;
         let mut connection =
             Connection::open(&shared.security, url, Some(shared.keep_alive)).await?;
-        match self.introduce(&mut connection).await {
-            Ok(acks) => Ok(Begun { connection, acks }),
-            Err(Ended::Call(error)) => Err(Ended::Call(connection.holder.why(error))),
+        match self.exchange_hellos(&mut connection).await {
+            Ok(acks) => Ok(EstablishedStream { connection, acks }),
+            Err(StreamError::Call(error)) => Err(StreamError::Call(
+                connection.peer_identity.explain_error(error),
+            )),
             Err(ended) => Err(ended),
         }
     }
 
-    async fn introduce(&mut self, connection: &mut Connection) -> Result<Frames<Incoming>, Ended> {
+    /// Proves the keys of both ends, and opens the message stream. Returns the stream of acks.
+    async fn exchange_hellos(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Result<Frames<Incoming>, StreamError> {
         let (shared, link) = (self.shared, self.link);
         self.session += 1;
         let proving = keys::exchange(shared, self.handler, connection, link.id);
@@ -249,135 +260,158 @@ impl Dialling<'_> {
             ..pb::MessageBatch::default()
         });
         let body = Batches::new(link.outbox.clone(), self.session, hello);
-        let welcoming = async {
+        let first_ack = async {
             let body = body.boxed_unsync();
             let requests = &mut connection.requests;
             let mut acks = requests.begin("Messages", body, HELLO_BYTES_MAX).await?;
             let Some(bytes) = acks.next().await.map_err(CallError::from)? else {
-                return Err(Ended::Call(CallError::of(acks.status())));
+                return Err(StreamError::Call(CallError::of(acks.status())));
             };
             let ack = pb::Ack::decode(bytes);
             let ack = ack.map_err(|error| CallError::Malformed(error.to_string()))?;
             Ok((acks, ack))
         };
-        let welcomed = tokio::time::timeout(HELLO_DEADLINE, Box::pin(welcoming)).await;
-        let (acks, ack) = welcomed.map_err(|_| CallError::Deadline)??;
+        let accepted = tokio::time::timeout(HELLO_DEADLINE, Box::pin(first_ack)).await;
+        let (acks, ack) = accepted.map_err(|_| CallError::Deadline)??;
         // Check that the responding member is the expected one.
         shared
             .me
             .read(ack.welcome)
             .and_then(|hello| {
                 let id = link.id;
-                keys::answered_by(shared, self.handler, connection, id, &hello, proven)
+                keys::verify_responder(shared, self.handler, connection, id, &hello, proven)
             })
             .map_err(ProofError::from)?;
+        self.record_settings(ack.settings);
         Ok(acks)
     }
 
+    fn record_settings(&self, settings: Vec<pb::SettingDigest>) {
+        let differing = self.handler.settings().iter().filter(|own| {
+            settings
+                .iter()
+                .any(|other| other.name == own.name && other.digest != own.digest)
+        });
+        let flags = Vec::from_iter(differing.map(|own| format!("--{}", own.name)));
+        if !flags.is_empty() {
+            tracing::warn!(
+                member = format!("{:x}", self.link.id),
+                settings = flags.join(", "),
+                "another member differs in settings that must be the same on all members"
+            );
+        }
+        *self.link.settings.lock() = settings;
+    }
+
     /// Waits until the established stream ends.
-    async fn watch(&self, mut begun: Begun) -> Ended {
+    async fn wait_for_end(&self, mut established: EstablishedStream) -> StreamError {
         let link = self.link;
-        let ended = begun.connection.holder.clone().ended();
+        let ended = established
+            .connection
+            .peer_identity
+            .clone()
+            .wait_until_invalid();
         tokio::pin!(ended);
         let reading = async {
             loop {
-                match begun.acks.next().await {
+                match established.acks.next().await {
                     Ok(Some(bytes)) => match pb::Ack::decode(bytes) {
                         Ok(ack) if ack.welcome.is_none() => {
                             if let Some(took) = link.outbox.probe_returned(ack.probe) {
                                 *link.report.lock() = ack.health;
                                 link.series.round_trip.observe(took.as_secs_f64());
-                                self.shared.clocks.measured(link.id, ack.clock_ms, took);
+                                self.shared.clocks.record(link.id, ack.clock_ms, took);
                             }
                         }
                         Ok(_) => {
                             let error = "unexpected second hello message".to_owned();
-                            return Ended::Call(CallError::Malformed(error));
+                            return StreamError::Call(CallError::Malformed(error));
                         }
                         Err(error) => {
-                            return Ended::Call(CallError::Malformed(error.to_string()));
+                            return StreamError::Call(CallError::Malformed(error.to_string()));
                         }
                     },
-                    Ok(None) => return Ended::Closed(begun.acks.status()),
-                    Err(error) => return Ended::Call(error.into()),
+                    Ok(None) => return StreamError::Closed(established.acks.status()),
+                    Err(error) => return StreamError::Call(error.into()),
                 }
             }
         };
-        let most = self.shared.write_timeout;
+        let timeout = self.shared.write_timeout;
         let stalling = async {
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
                 let waited = link.outbox.waiting();
-                if waited > most {
-                    return Ended::Stalled(waited);
+                if waited > timeout {
+                    return StreamError::Stalled(waited);
                 }
             }
         };
         tokio::select! {
             ended = reading => ended,
             ended = stalling => ended,
-            reason = &mut ended => Ended::Certificate(reason),
+            reason = &mut ended => StreamError::Certificate(reason),
         }
     }
 
     /// Records why there is no stream. Logs it only if it has changed.
-    fn failed(&mut self, url: &str, ended: &Ended) {
+    fn record_failure(&mut self, url: &str, ended: &StreamError) {
         let id = self.link.id;
         self.link.series.failures.inc();
         *self.link.last_error.lock() = Some(match ended {
-            Ended::Call(CallError::Unreachable(why)) => why.clone(),
+            StreamError::Call(CallError::Unreachable(why)) => why.clone(),
             ended => ended.to_string(),
         });
-        if let Ended::Call(CallError::NobodyListens(_)) = ended {
-            self.closed += 1;
+        if let StreamError::Call(CallError::ConnectionRefused(_)) = ended {
+            self.closed_ports += 1;
         }
-        if let Ended::Call(CallError::Revoked) = ended {
-            self.handler.revoked(id);
+        if let StreamError::Call(CallError::Revoked) = ended {
+            self.handler.on_certificate_revoked(id);
         }
         let refusal = match ended {
-            Ended::Call(CallError::Refused(refusal)) => Some((*refusal, true)),
-            Ended::Proof(ProofError::Refused(refusal, _)) => Some((*refusal, false)),
+            StreamError::Call(CallError::Refused(refusal)) => Some((*refusal, true)),
+            StreamError::Proof(ProofError::Refused(refusal, _)) => Some((*refusal, false)),
             _ => None,
         };
         let Some((refusal, by_them)) = refusal else {
-            if !std::mem::replace(&mut self.complained, true) {
+            if !std::mem::replace(&mut self.failure_logged, true) {
                 tracing::warn!("remote-peer-id" = %format_args!("{id:x}"), url, error = %ended, "cannot connect to a member; retrying");
             }
             return;
         };
         self.shared.metrics.refused(refusal.label());
-        if self.told.len() > URLS_MAX {
+        if self.last_refusals.len() > URLS_MAX {
             // Some of these URLs are no longer in use.
-            self.told.clear();
+            self.last_refusals.clear();
         }
-        let news = (refusal, by_them);
-        let is_news = self.told.insert(url.to_owned(), news) != Some(news);
-        if is_news && refusal == Refusal::NotMet {
+        let latest = (refusal, by_them);
+        let has_changed = self.last_refusals.insert(url.to_owned(), latest) != Some(latest);
+        if has_changed && refusal == Refusal::KeyNotLearned {
             // This is normal at a first start.
             tracing::info!("remote-peer-id" = %format_args!("{id:x}"), url, "waiting until a member has connected to this one's peer URL");
-        } else if is_news {
+        } else if has_changed {
             tracing::warn!("remote-peer-id" = %format_args!("{id:x}"), url, error = %ended, "handshake with a member rejected; retrying");
         }
         if by_them {
-            self.handler.refused(id, refusal);
+            self.handler.on_refused(id, refusal);
         }
     }
 }
 
 /// An accepted stream.
-struct Begun {
+struct EstablishedStream {
     connection: Connection,
     acks: Frames<Incoming>,
 }
 
 /// Marks the stream as down when it is dropped.
-struct Down<'a>(&'a Link);
+struct StreamDownGuard<'a>(&'a Link);
 
-impl Drop for Down<'_> {
+impl Drop for StreamDownGuard<'_> {
     fn drop(&mut self) {
         self.0.up.send_replace(None);
         self.0.outbox.close();
         *self.0.report.lock() = None;
+        self.0.settings.lock().clear();
         self.0.series.active.set(0);
     }
 }

@@ -12,10 +12,10 @@ use std::time::{Duration, SystemTime};
 /// Metrics of the traffic with other members. Clones share the same metrics.
 #[derive(Clone)]
 pub struct PeerMetrics {
-    all: Arc<All>,
+    all: Arc<MetricFamilies>,
 }
 
-struct All {
+struct MetricFamilies {
     sent_bytes: IntCounterVec,
     sent_failures: IntCounterVec,
     received_bytes: IntCounterVec,
@@ -25,11 +25,11 @@ struct All {
     active: IntGaugeVec,
     disconnected: IntCounterVec,
     snapshots_sent: IntCounterVec,
-    snapshots_unsent: IntCounterVec,
+    snapshot_send_failures: IntCounterVec,
     snapshots_sending: IntGaugeVec,
     snapshot_sending: HistogramVec,
     snapshots_received: IntCounterVec,
-    snapshots_unreceived: IntCounterVec,
+    snapshot_receive_failures: IntCounterVec,
     snapshots_receiving: IntGaugeVec,
     snapshot_receiving: HistogramVec,
     dropped: IntCounterVec,
@@ -53,7 +53,7 @@ impl PeerMetrics {
         let from = &["From"];
         let both = &["Local", "Remote"];
         let snapshot = || doubling(0.1, 10);
-        let all = All {
+        let all = MetricFamilies {
             sent_bytes: r.counters(
                 "etcd_network_peer_sent_bytes_total",
                 "Bytes of messages sent to another member.",
@@ -100,7 +100,7 @@ impl PeerMetrics {
                 "Snapshots sent to and accepted by another member.",
                 to,
             ),
-            snapshots_unsent: r.counters(
+            snapshot_send_failures: r.counters(
                 "etcd_network_snapshot_send_failures",
                 "Snapshots that failed to be sent to another member.",
                 to,
@@ -121,7 +121,7 @@ impl PeerMetrics {
                 "Snapshots received completely from another member.",
                 from,
             ),
-            snapshots_unreceived: r.counters(
+            snapshot_receive_failures: r.counters(
                 "etcd_network_snapshot_receive_failures",
                 "Snapshots that were received incompletely or were invalid.",
                 from,
@@ -215,9 +215,9 @@ impl PeerMetrics {
             &all.received_bytes,
             &all.received_failures,
             &all.snapshots_sent,
-            &all.snapshots_unsent,
+            &all.snapshot_send_failures,
             &all.snapshots_received,
-            &all.snapshots_unreceived,
+            &all.snapshot_receive_failures,
             &all.dropped,
         ] {
             let _ = series.remove_label_values(one);
@@ -292,7 +292,7 @@ impl PeerMetrics {
             let seconds = all.snapshot_sending.with_label_values(to);
             seconds.observe(took.as_secs_f64());
         } else {
-            all.snapshots_unsent.with_label_values(to).inc();
+            all.snapshot_send_failures.with_label_values(to).inc();
         }
     }
 
@@ -314,7 +314,7 @@ impl PeerMetrics {
             let seconds = all.snapshot_receiving.with_label_values(from);
             seconds.observe(took.as_secs_f64());
         } else {
-            all.snapshots_unreceived.with_label_values(from).inc();
+            all.snapshot_receive_failures.with_label_values(from).inc();
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Traffic with all other members, and its thread.
 
-use super::bounds::SNAPSHOTS_SENT;
+use super::bounds::OUTGOING_SNAPSHOTS_MAX;
 use super::clocks::MemberClocks;
 use super::connection_limits::Connections;
-use super::dial::{CallError, Connection, KeepAlive as Pings, Requests};
-use super::frames::{FrameError, bounded};
+use super::describe::{ask_for_members, describe_one};
+use super::dial::{CallError, KeepAlive as Pings};
 use super::handler::{
     ChangeMembers, Description, HashAt, Hashes, KeepAlive, LeaseTimes, PeerHandler, SnapshotPieces,
     TimeToLive, VerifiedTenants,
 };
 use super::handshakes::Handshakes;
-use super::hello::{Me, PROTOCOL_VERSION, Refusal};
+use super::hello::{LocalMember, Refusal};
 use super::inbound::Streams;
 use super::keys::{self, LearnedKeys};
 use super::link::Link;
@@ -37,12 +37,12 @@ use tonic::Status;
 /// Threads for blocking work: outgoing snapshots, the incoming one, a hash, and a page of audit
 /// records. One more is needed because the reader of an aborted snapshot ends a little later. DNS
 /// lookups have separate threads (`resolve.rs`).
-const BLOCKING_THREADS: usize = SNAPSHOTS_SENT + 4;
+const BLOCKING_THREADS: usize = OUTGOING_SNAPSHOTS_MAX + 4;
 
 /// Configuration of the peer protocol.
 pub struct PeerOptions {
     /// Identity of this member.
-    pub me: Me,
+    pub me: LocalMember,
     /// TLS settings and name resolution.
     pub security: Security,
     /// Timeout for a connection without any data, including pings (`--raft-read-timeout`).
@@ -52,7 +52,7 @@ pub struct PeerOptions {
     /// Delay after which the sender of a forwarded proposal may have given up.
     pub late_after: Duration,
     /// Maximum duration of a request.
-    pub patience: Duration,
+    pub request_timeout: Duration,
     /// Metrics for the traffic.
     pub metrics: PeerMetrics,
 }
@@ -86,18 +86,18 @@ pub struct PeerNet {
 /// State of the thread `hf-peer`.
 enum Thread {
     Prepared(Box<Runtime>),
-    Runs(JoinHandle<()>),
+    Running(JoinHandle<()>),
     Stopped,
 }
 
 /// State shared by all parts of this crate.
 pub(super) struct Shared {
-    pub(super) me: Me,
+    pub(super) me: LocalMember,
     pub(super) security: Security,
     pub(super) keep_alive: Pings,
     pub(super) write_timeout: Duration,
     pub(super) late_after: Duration,
-    pub(super) patience: Duration,
+    pub(super) request_timeout: Duration,
     pub(super) metrics: PeerMetrics,
     pub(super) connections: Connections,
     pub(super) streams: Streams,
@@ -106,7 +106,9 @@ pub(super) struct Shared {
     pub(super) clocks: MemberClocks,
     /// Host names in the URLs of all members.
     pub(super) hosts: RwLock<Arc<[String]>>,
+    /// Permits for outgoing snapshots.
     pub(super) sending: Arc<Semaphore>,
+    /// The single permit for an incoming snapshot.
     pub(super) receiving: Arc<Semaphore>,
     /// What this member reports about its health.
     pub(super) report: Mutex<Option<pb::HealthReport>>,
@@ -148,7 +150,7 @@ impl Shared {
             }
             for id in overflowed {
                 tracing::warn!("remote-peer-id" = %format_args!("{id:x}"), "send queue full: dropped messages to a member that reads too slowly");
-                handler.lost(id);
+                handler.on_messages_lost(id);
             }
         }
     }
@@ -173,7 +175,7 @@ impl PeerNet {
             keep_alive: Pings::within(options.read_timeout),
             write_timeout: options.write_timeout,
             late_after: options.late_after,
-            patience: options.patience,
+            request_timeout: options.request_timeout,
             connections: Connections::new(options.metrics.clone()),
             metrics: options.metrics,
             streams: Streams::default(),
@@ -181,7 +183,7 @@ impl PeerNet {
             learned_keys: LearnedKeys::default(),
             clocks: MemberClocks::default(),
             hosts: RwLock::new(Arc::from([])),
-            sending: Arc::new(Semaphore::new(SNAPSHOTS_SENT)),
+            sending: Arc::new(Semaphore::new(OUTGOING_SNAPSHOTS_MAX)),
             receiving: Arc::new(Semaphore::new(1)),
             report: Mutex::default(),
             scheduling: holdfast_health::Stopwatch::default(),
@@ -247,7 +249,7 @@ impl PeerNet {
             // Do not wait for snapshots that are still read or written.
             runtime.shutdown_background();
         })?;
-        *thread = Thread::Runs(run);
+        *thread = Thread::Running(run);
         Ok(())
     }
 
@@ -263,7 +265,7 @@ impl PeerNet {
         self.shared.stop.notify_one();
         match thread {
             Thread::Prepared(runtime) => runtime.shutdown_background(),
-            Thread::Runs(thread) => {
+            Thread::Running(thread) => {
                 if thread.join().is_err() {
                     tracing::error!("the thread for peer connections panicked");
                 }
@@ -341,23 +343,23 @@ impl PeerNet {
     /// Queues messages. Never blocks; messages that cannot be queued are dropped and counted. Pass
     /// several messages in one call, so that the thread is woken only once.
     pub fn send(&self, messages: impl IntoIterator<Item = (u64, Bytes)>) {
-        let mut ring = false;
+        let mut should_wake = false;
         let links = self.shared.links.read();
         for (to, message) in messages {
             if let Ok(found) = links.binary_search_by_key(&to, |link| link.id)
                 && let Some(link) = links.get(found)
             {
-                ring |= link.outbox.push(message);
+                should_wake |= link.outbox.push(message);
             }
         }
         drop(links);
-        if ring {
-            self.shared.wake_signal.ring();
+        if should_wake {
+            self.shared.wake_signal.wake();
         }
     }
 
     /// Sends a snapshot. `pieces` is read only as fast as the receiver accepts data.
-    /// [`PeerHandler::snapshot_sent`] is called with the result. At most one snapshot is sent to
+    /// [`PeerHandler::on_snapshot_sent`] is called with the result. At most one snapshot is sent to
     /// each member, and two in total; others wait.
     pub fn send_snapshot(&self, to: u64, message: Bytes, pieces: SnapshotPieces) {
         let Some(handler) = self.shared.handler.get() else {
@@ -392,13 +394,14 @@ impl PeerNet {
             caller: request.caller,
             lease_ids: request.leases,
         };
-        let answer: pb::KeepAliveResponse = self.call(to, "KeepAlive", &message, deadline).await?;
-        if answer.ttl_seconds.len() != wanted {
+        let response: pb::KeepAliveResponse =
+            self.call(to, "KeepAlive", &message, deadline).await?;
+        if response.ttl_seconds.len() != wanted {
             return Err(CallError::Malformed(
                 "the number of leases differs from the request".to_owned(),
             ));
         }
-        Ok(answer.ttl_seconds)
+        Ok(response.ttl_seconds)
     }
 
     /// Asks a member for the remaining time of a lease; `None` if the lease does not exist.
@@ -417,11 +420,11 @@ impl PeerNet {
             caller: request.caller,
             lease_id: request.lease,
         };
-        let answer: pb::TimeToLiveResponse =
+        let response: pb::TimeToLiveResponse =
             self.call(to, "TimeToLive", &message, deadline).await?;
-        Ok(answer.found.then_some(LeaseTimes {
-            granted_secs: answer.granted_seconds,
-            remaining_secs: answer.remaining_seconds,
+        Ok(response.found.then_some(LeaseTimes {
+            granted_secs: response.granted_seconds,
+            remaining_secs: response.remaining_seconds,
         }))
     }
 
@@ -448,10 +451,10 @@ impl PeerNet {
             member: request.member,
             command: request.command,
         };
-        let answer: pb::ChangeMembersResponse = self
+        let response: pb::ChangeMembersResponse = self
             .call_unless(moved, to, "ChangeMembers", &message, deadline)
             .await?;
-        Ok(answer.index)
+        Ok(response.index)
     }
 
     /// Asks a member for hashes of its state.
@@ -471,15 +474,15 @@ impl PeerNet {
             revision: at.revision,
         };
         let waited = tokio::time::sleep(stream_wait);
-        let answer: pb::HashResponse = self
+        let response: pb::HashResponse = self
             .call_unless(waited, to, "Hash", &message, deadline)
             .await?;
         Ok(Hashes {
-            hash: answer.hash,
-            hash_revision: answer.hash_revision,
-            compact_revision: answer.compact_revision,
-            auth_hash: answer.auth_hash,
-            applied_index: answer.applied_index,
+            hash: response.hash,
+            hash_revision: response.hash_revision,
+            compact_revision: response.compact_revision,
+            auth_hash: response.auth_hash,
+            applied_index: response.applied_index,
         })
     }
 
@@ -497,11 +500,14 @@ impl PeerNet {
         let hello = Some(self.shared.me.hello(to));
         let message = pb::VerifyRequest { hello, index };
         let waited = tokio::time::sleep(stream_wait);
-        let answer: pb::VerifyResponse = self
+        let response: pb::VerifyResponse = self
             .call_unless(waited, to, "Verify", &message, deadline)
             .await?;
-        let hashes = answer.tenants.iter().map(|tenant| (tenant.id, tenant.hash));
-        Ok(answer.is_done.then(|| hashes.collect()))
+        let hashes = response
+            .tenants
+            .iter()
+            .map(|tenant| (tenant.id, tenant.hash));
+        Ok(response.is_done.then(|| hashes.collect()))
     }
 
     /// Asks a member for a page of audit records. Adds the Hello to the request.
@@ -521,6 +527,22 @@ impl PeerNet {
             .await
     }
 
+    /// Asks a member for a tenant's client certificates in use. Adds the Hello to the request.
+    ///
+    /// # Errors
+    /// As for [`Self::hash`].
+    pub async fn certificates(
+        &self,
+        to: u64,
+        mut request: pb::CertificatesRequest,
+        deadline: Duration,
+    ) -> Result<pb::CertificatesResponse, CallError> {
+        request.hello = Some(self.shared.me.hello(to));
+        let never = std::future::pending();
+        self.call_unless(never, to, "Certificates", &request, deadline)
+            .await
+    }
+
     /// Asks a member for the member list.
     ///
     /// # Errors
@@ -531,10 +553,10 @@ impl PeerNet {
             CallError::Unreachable("it is not a member of the cluster".to_owned())
         })?;
         let asking = async { ask_for_members(&mut link.requests().await?, 0).await };
-        let answer = tokio::time::timeout(deadline, Box::pin(asking)).await;
-        let answer = answer.unwrap_or(Err(CallError::Deadline))?;
-        self.of_this_cluster(answer)
-            .filter(|answer| answer.member == to)
+        let response = tokio::time::timeout(deadline, Box::pin(asking)).await;
+        let response = response.unwrap_or(Err(CallError::Deadline))?;
+        self.of_this_cluster(response)
+            .filter(|response| response.member == to)
             .ok_or_else(|| {
                 CallError::Malformed("it comes from another member or cluster".to_owned())
             })
@@ -558,7 +580,7 @@ impl PeerNet {
             if described.cluster != own_cluster {
                 return Err(CallError::Refused(Refusal::OtherCluster));
             }
-            let proving = keys::of_described(&shared, &mut connection, &described);
+            let proving = keys::verify_described(&shared, &mut connection, &described);
             let proven = tokio::time::timeout(bounds::HELLO_DEADLINE, Box::pin(proving)).await;
             let key = proven.unwrap_or(Err(CallError::Deadline))?;
             Ok((described, key))
@@ -567,8 +589,8 @@ impl PeerNet {
         asking.await.map_err(stopped)?
     }
 
-    fn of_this_cluster(&self, answer: Description) -> Option<Description> {
-        (answer.cluster == self.shared.me.cluster).then_some(answer)
+    fn of_this_cluster(&self, response: Description) -> Option<Description> {
+        (response.cluster == self.shared.me.cluster).then_some(response)
     }
 
     /// Makes a call on the connection of the message stream. Waits until the stream is up.
@@ -584,8 +606,8 @@ impl PeerNet {
     }
 
     /// Like `call`, but stops waiting for the stream when `moved` completes. Nothing was sent then,
-    /// and the error is [`CallError::NobodyListens`].
-    async fn call_unless<T: Message + Default>(
+    /// and the error is [`CallError::ConnectionRefused`].
+    pub(super) async fn call_unless<T: Message + Default>(
         &self,
         moved: impl Future<Output = ()>,
         to: u64,
@@ -601,80 +623,11 @@ impl PeerNet {
             let mut requests = tokio::select! {
                 biased;
                 requests = link.requests() => requests?,
-                () = moved => return Err(CallError::NobodyListens(format!("member {to:x}"))),
+                () = moved => return Err(CallError::ConnectionRefused(format!("member {to:x}"))),
             };
             requests.call(method, message, |_| Ok(())).await
         };
-        let answer = tokio::time::timeout(deadline, Box::pin(calling)).await;
-        answer.unwrap_or(Err(CallError::Deadline))
+        let response = tokio::time::timeout(deadline, Box::pin(calling)).await;
+        response.unwrap_or(Err(CallError::Deadline))
     }
-}
-
-/// Asks the members at these URLs for a description of their cluster, before the network runs.
-/// Returns each response with the index of its URL. Blocks.
-///
-/// # Errors
-/// No member responds within `deadline`. The error is that of the last one.
-pub fn describe(
-    urls: &[String],
-    security: &Security,
-    deadline: Duration,
-) -> Result<Vec<(usize, Description)>, CallError> {
-    let unreachable = |error: io::Error| CallError::Unreachable(error.to_string());
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(unreachable)?;
-    let ask = async |url: &String| {
-        let asking = Box::pin(describe_one(url, security, 0));
-        let answer = tokio::time::timeout(deadline, asking).await;
-        answer.unwrap_or(Err(CallError::Deadline))
-    };
-    let answers = runtime.block_on(futures::future::join_all(urls.iter().map(ask)));
-    let mut failure = CallError::Unreachable("no URL is given".to_owned());
-    let mut described = Vec::new();
-    for (place, answer) in answers.into_iter().enumerate() {
-        match answer {
-            Ok((description, _)) => described.push((place, description)),
-            Err(error) => failure = error,
-        }
-    }
-    if described.is_empty() {
-        return Err(failure);
-    }
-    Ok(described)
-}
-
-async fn describe_one(
-    url: &str,
-    security: &Security,
-    about: u64,
-) -> Result<(Description, Connection), CallError> {
-    let pings = Pings::within(bounds::HELLO_DEADLINE);
-    let mut connection = Connection::open(security, url, Some(pings)).await?;
-    let asking = ask_for_members(&mut connection.requests, about);
-    let described = tokio::time::timeout(bounds::HELLO_DEADLINE, asking)
-        .await
-        .unwrap_or(Err(CallError::Deadline))?;
-    let known = super::hello::Known {
-        name: Some(described.name.clone()),
-        ..super::hello::Known::default()
-    };
-    let holder = &connection.holder;
-    holder
-        .may_speak_for(&described.name, &known)
-        .map_err(CallError::Unreachable)?;
-    Ok((described, connection))
-}
-
-async fn ask_for_members(requests: &mut Requests, about: u64) -> Result<Description, CallError> {
-    let message = pb::DescribeRequest {
-        protocol: PROTOCOL_VERSION,
-        about,
-    };
-    // Check the length of the member list before it is decoded.
-    let check =
-        |bytes: &Bytes| -> Result<(), FrameError> { bounded(bytes, 8, bounds::MEMBERS_MAX) };
-    let answer: pb::DescribeResponse = requests.call("Describe", &message, check).await?;
-    Description::from_wire(answer).map_err(|error| CallError::Malformed(error.to_string()))
 }

@@ -2,6 +2,7 @@
 //! few lines per second about unauthenticated clients and snapshots.
 
 use super::hello::Refusal;
+use holdfast_diagnostics::LogLimiter;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -18,36 +19,32 @@ const RECORDS_MAX: usize = 128;
 const REMEMBERED_MAX: usize = 128;
 
 /// State of the limits.
-#[derive(Default)]
 pub(super) struct Notices {
     state: Mutex<State>,
+    lines: LogLimiter,
+}
+
+impl Default for Notices {
+    fn default() -> Self {
+        Self {
+            state: Mutex::default(),
+            lines: LogLimiter::per_second(LINES_PER_SECOND),
+        }
+    }
 }
 
 #[derive(Default)]
 struct State {
+    /// The last refusal of each member ID.
     refused: HashMap<u64, Refusal>,
+    /// When each combination of member ID, reason and address was last written to the audit log.
     recorded: HashMap<(u64, &'static str, IpAddr), Instant>,
-    window: Option<Instant>,
-    passed: u32,
-}
-
-impl State {
-    fn pass(&mut self) -> bool {
-        let now = Instant::now();
-        let is_over = |begin: Instant| now.duration_since(begin) >= Duration::from_secs(1);
-        if self.window.is_none_or(is_over) {
-            self.window = Some(now);
-            self.passed = 0;
-        }
-        self.passed = self.passed.saturating_add(1);
-        self.passed <= LINES_PER_SECOND
-    }
 }
 
 impl Notices {
     /// Whether a rate-limited log line may be written now.
     pub(super) fn pass(&self) -> bool {
-        self.state.lock().pass()
+        self.lines.admit(Instant::now()).is_some()
     }
 
     /// Whether to write a refusal to the audit log: the first of its kind in each interval, within
@@ -80,7 +77,7 @@ impl Notices {
             state.refused.clear();
         }
         state.refused.insert(member, refusal);
-        state.pass()
+        self.pass()
     }
 }
 

@@ -1,8 +1,8 @@
 //! The message queue for one member, and the stream body that drains it.
 
 use super::bounds::{
-    BATCH_BYTES, BATCH_MESSAGES_MAX, BUSY_LINK_BYTES, BUSY_LINK_DELAY, QUEUE_BYTES_MAX,
-    QUEUE_MESSAGES_DOWN, QUEUE_MESSAGES_MAX,
+    BATCH_BYTES, BATCH_MESSAGES_MAX, BUSY_LINK_BYTES, BUSY_LINK_DELAY,
+    DISCONNECTED_QUEUE_MESSAGES_MAX, QUEUE_BYTES_MAX, QUEUE_MESSAGES_MAX,
 };
 use super::clocks::unix_millis;
 use super::frames::frame_batch;
@@ -24,13 +24,13 @@ use tokio::sync::Notify;
 /// thread needs a system call.
 #[derive(Default)]
 pub(super) struct WakeSignal {
-    rung: AtomicBool,
+    is_signalled: AtomicBool,
     notify: Notify,
 }
 
 impl WakeSignal {
-    pub(super) fn ring(&self) {
-        if !self.rung.swap(true, Ordering::AcqRel) {
+    pub(super) fn wake(&self) {
+        if !self.is_signalled.swap(true, Ordering::AcqRel) {
             self.notify.notify_one();
         }
     }
@@ -38,7 +38,7 @@ impl WakeSignal {
     /// Waits for the signal. Messages queued before the signal are visible afterwards.
     pub(super) async fn wait(&self) {
         self.notify.notified().await;
-        self.rung.store(false, Ordering::Release);
+        self.is_signalled.store(false, Ordering::Release);
     }
 }
 
@@ -65,7 +65,7 @@ struct State {
     waiting_since: Option<Instant>,
     /// Messages were dropped although the stream is up, and this was not reported yet.
     overflowed: bool,
-    /// The last probe and the time at which it was sent; 0 after its response.
+    /// The number of the probe in flight, which measures the round-trip time; 0 after its response.
     probe: u64,
     probed_at: Option<Instant>,
     /// Whether a probe is to be sent even without messages.
@@ -98,7 +98,7 @@ impl Outbox {
     pub(super) fn push(&self, message: Bytes) -> bool {
         let mut state = self.state.lock();
         if !state.up {
-            while state.queue.len() >= QUEUE_MESSAGES_DOWN
+            while state.queue.len() >= DISCONNECTED_QUEUE_MESSAGES_MAX
                 || state.bytes + message.len() > QUEUE_BYTES_MAX
             {
                 if state.pop().is_none() {
@@ -203,13 +203,14 @@ impl Outbox {
         if state.probe != 0 {
             return;
         }
+        // A probe behind much data measures the load, so its stopwatch starts later.
         let is_busy = state.unprobed_bytes + state.bytes > BUSY_LINK_BYTES;
-        let excused = if is_busy {
+        let tolerated_delay = if is_busy {
             BUSY_LINK_DELAY
         } else {
             Duration::ZERO
         };
-        self.round_trip.start(Instant::now() + excused);
+        self.round_trip.start(Instant::now() + tolerated_delay);
         state.is_probe_due = true;
         let waker = state.waker.take();
         drop(state);
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_drops_and_says_so_once() {
+    fn a_full_queue_drops_new_messages_and_reports_the_overflow_once() {
         let (outbox, series) = outbox();
         let mut batches = stream(&outbox, 1);
         outbox.open();
@@ -391,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_stream_the_newest_wait() {
+    fn without_a_stream_only_the_newest_messages_are_kept() {
         let (outbox, series) = outbox();
         let mut batches = stream(&outbox, 7);
         for number in 0..=255u8 {
@@ -401,7 +402,10 @@ mod tests {
             take(&mut batches).is_pending(),
             "nothing before the welcome"
         );
-        assert_eq!(series.dropped.get(), 256 - QUEUE_MESSAGES_DOWN as u64);
+        assert_eq!(
+            series.dropped.get(),
+            256 - DISCONNECTED_QUEUE_MESSAGES_MAX as u64
+        );
         outbox.open();
         let Poll::Ready(Some(batch)) = take(&mut batches) else {
             panic!("a batch");
@@ -411,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_of_before_takes_nothing() {
+    fn a_replaced_stream_takes_no_messages() {
         let (outbox, _) = outbox();
         let mut old = stream(&outbox, 1);
         outbox.open();

@@ -1,11 +1,12 @@
-//! The calls with which members repair a tenant. A copy has a separate connection, as a snapshot has.
+//! The calls with which members repair a tenant. A copy has a separate connection, as a snapshot
+//! has.
 
 use super::bounds::{HELLO_BYTES_MAX, HELLO_DEADLINE, MEMBERS_MAX, PIECE_BYTES_MAX, PIECES_AHEAD};
 use super::dial::CallError;
-use super::frames::{Body, Frames, answer, respond, whole};
+use super::frames::{Body, Frames, respond, unary_body, unary_response};
 use super::net::{PeerNet, Shared};
-use super::serve::{Served, one};
-use super::snapshot::{self, Ended, Pieces};
+use super::serve::{InboundConnection, read_single_message};
+use super::snapshot::{self, ReadEnd, SnapshotBody};
 use bytes::Bytes;
 use holdfast_proto::peer as pb;
 use http::Response;
@@ -18,42 +19,45 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-/// Answers these calls, and refuses unknown ones.
+/// Serves the calls for repairs, and refuses unknown methods.
 pub(super) async fn serve(
-    served: &Served,
+    served: &InboundConnection,
     method: Option<&str>,
     frames: Frames<Incoming>,
 ) -> Result<Response<Body>, Status> {
     let handler = served.shared.handler()?;
     match method {
         Some("Quarantines") => {
-            let message: pb::QuarantinesRequest = one(frames).await?;
-            served.introduced(message.hello).await?;
+            let message: pb::QuarantinesRequest = read_single_message(frames).await?;
+            served.authenticate_hello(message.hello).await?;
             let tenants = handler.quarantines();
-            Ok(answer(&pb::QuarantinesResponse { tenants }))
+            Ok(unary_response(&pb::QuarantinesResponse { tenants }))
         }
         Some("ReportDivergence") => {
-            let message: pb::DivergenceRequest = one(frames).await?;
-            let from = served.introduced(message.hello).await?.from;
+            let message: pb::DivergenceRequest = read_single_message(frames).await?;
+            let from = served.authenticate_hello(message.hello).await?.from;
             if !(1..=MEMBERS_MAX).contains(&message.majority.len()) {
                 return Err(Status::invalid_argument("invalid number of members"));
             }
-            handler.diverged(from, message.tenant, message.majority)?;
-            Ok(answer(&pb::DivergenceResponse {}))
+            handler.repair_diverged(from, message.tenant, message.majority)?;
+            Ok(unary_response(&pb::DivergenceResponse {}))
         }
         Some("CopyTenant") => {
-            let message: pb::CopyTenantRequest = one(frames).await?;
-            let from = served.introduced(message.hello).await?.from;
+            let message: pb::CopyTenantRequest = read_single_message(frames).await?;
+            let from = served.authenticate_hello(message.hello).await?.from;
             let permit = served.shared.sending.clone().try_acquire_owned();
             let permit =
                 permit.map_err(|_| Status::resource_exhausted("it is sending other snapshots"))?;
             let pieces = handler
                 .copy_tenant(from, message.tenant, message.min_index)
                 .await?;
+            // The closure owns the permit, so that it is released only when the transfer ends.
             let pieces = pieces.inspect(move |_| {
                 let _held_while_read = &permit;
             });
-            Ok(respond(Pieces::read(None, Box::new(pieces)).boxed_unsync()))
+            Ok(respond(
+                SnapshotBody::read(None, Box::new(pieces)).boxed_unsync(),
+            ))
         }
         _ => Err(Status::unimplemented("unknown method")),
     }
@@ -94,20 +98,20 @@ async fn fetch(
         ));
     };
     let mut connection = snapshot::connect_proven(&shared, &**handler, &link).await?;
-    let begun = connection.requests.begin(
+    let call = connection.requests.begin(
         "CopyTenant",
-        whole(&request),
+        unary_body(&request),
         PIECE_BYTES_MAX + HELLO_BYTES_MAX,
     );
-    let mut frames = tokio::time::timeout(HELLO_DEADLINE, begun)
+    let mut frames = tokio::time::timeout(HELLO_DEADLINE, call)
         .await
         .map_err(|_| CallError::Deadline)??;
     tokio::select! {
         read = snapshot::read(&mut frames, &pieces) => match read {
-            Ok(()) | Err(Ended::Refused) => Ok(()),
-            Err(Ended::Broken(status)) => Err(CallError::Answered(status)),
+            Ok(()) | Err(ReadEnd::Refused) => Ok(()),
+            Err(ReadEnd::Broken(status)) => Err(CallError::Status(status)),
         },
-        reason = connection.holder.clone().ended() => {
+        reason = connection.peer_identity.clone().wait_until_invalid() => {
             Err(CallError::Unreachable(format!("certificate: {reason}")))
         }
     }
@@ -120,7 +124,7 @@ impl PeerNet {
     /// No response within `deadline`, or an error response, as from 0.1.0.
     pub async fn quarantines(&self, to: u64, deadline: Duration) -> Result<Vec<u32>, CallError> {
         let hello = Some(self.shared.me.hello(to));
-        let answer: pb::QuarantinesResponse = self
+        let response: pb::QuarantinesResponse = self
             .call(
                 to,
                 "Quarantines",
@@ -128,7 +132,7 @@ impl PeerNet {
                 deadline,
             )
             .await?;
-        Ok(answer.tenants)
+        Ok(response.tenants)
     }
 
     /// Tells a member to repair a tenant from one of the members in `majority`.

@@ -20,22 +20,22 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 const LOOKUPS_MAX: usize = MEMBERS_MAX;
 /// Minimum duration of a slow lookup. Its caller may have timed out, so the result is cached for
 /// the next attempt, which would take as long.
-const SLOW: Duration = Duration::from_secs(1);
+const SLOW_LOOKUP_MIN: Duration = Duration::from_secs(1);
 /// How long the result of a slow lookup is cached: until the next attempt to connect, after other
 /// URLs of the member have timed out.
-const KEPT: Duration = Duration::from_secs(15);
+const SLOW_LOOKUP_CACHE_TIME: Duration = Duration::from_secs(15);
 
 /// The system's resolver, or a replacement for tests. Blocks.
-type LookUp = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
+type LookupFn = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 /// Resolves host names. Clones share their state.
 #[derive(Clone)]
 pub struct Resolver {
-    look_up: Arc<LookUp>,
+    look_up: Arc<LookupFn>,
     /// Running lookups and cached results.
     lookups: Arc<Mutex<HashMap<String, Lookup>>>,
-    of_urls: Arc<Semaphore>,
-    of_certificates: Arc<Semaphore>,
+    url_permits: Arc<Semaphore>,
+    certificate_permits: Arc<Semaphore>,
 }
 
 /// Origin of a host name.
@@ -51,26 +51,26 @@ pub(super) enum Origin {
 /// A lookup, shared by all callers that wait for it.
 #[derive(Clone)]
 struct Lookup {
-    begun: Instant,
-    answer: watch::Receiver<Option<Answer>>,
+    started_at: Instant,
+    response: watch::Receiver<Option<LookupResult>>,
 }
 
 #[derive(Clone)]
-struct Answer {
-    came: Instant,
+struct LookupResult {
+    finished_at: Instant,
     addresses: Result<Vec<SocketAddr>, Arc<io::Error>>,
 }
 
 impl Lookup {
     /// Whether a new caller should use this lookup.
-    fn is_of_use(&self) -> bool {
-        match &*self.answer.borrow() {
+    fn is_reusable(&self) -> bool {
+        match &*self.response.borrow() {
             // False if the thread has ended without a result.
-            None => self.answer.has_changed().is_ok(),
-            Some(answer) => {
-                answer.addresses.is_ok()
-                    && answer.came.duration_since(self.begun) >= SLOW
-                    && answer.came.elapsed() < KEPT
+            None => self.response.has_changed().is_ok(),
+            Some(response) => {
+                response.addresses.is_ok()
+                    && response.finished_at.duration_since(self.started_at) >= SLOW_LOOKUP_MIN
+                    && response.finished_at.elapsed() < SLOW_LOOKUP_CACHE_TIME
             }
         }
     }
@@ -89,8 +89,8 @@ impl Resolver {
         Resolver {
             look_up: Arc::new(look_up),
             lookups: Arc::default(),
-            of_urls: Arc::new(Semaphore::new(LOOKUPS_MAX)),
-            of_certificates: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            url_permits: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            certificate_permits: Arc::new(Semaphore::new(LOOKUPS_MAX)),
         }
     }
 
@@ -102,49 +102,49 @@ impl Resolver {
         if let Ok(address) = host.parse::<IpAddr>() {
             return Ok(vec![SocketAddr::new(address, 0)]);
         }
-        let begun = self.lookups.lock().get(host).cloned();
-        let mut lookup = match begun.filter(Lookup::is_of_use) {
+        let running = self.lookups.lock().get(host).cloned();
+        let mut lookup = match running.filter(Lookup::is_reusable) {
             Some(lookup) => lookup,
             None => {
-                let turns = match origin {
-                    Origin::Url => &self.of_urls,
-                    Origin::Certificate => &self.of_certificates,
+                let permits = match origin {
+                    Origin::Url => &self.url_permits,
+                    Origin::Certificate => &self.certificate_permits,
                 };
-                let turn = turns.clone().acquire_owned().await;
-                self.begin(host, turn.map_err(io::Error::other)?)?
+                let permit = permits.clone().acquire_owned().await;
+                self.begin(host, permit.map_err(io::Error::other)?)?
             }
         };
-        let answer = lookup.answer.wait_for(Option::is_some).await;
-        let answer = answer.map_err(io::Error::other)?.clone();
+        let response = lookup.response.wait_for(Option::is_some).await;
+        let response = response.map_err(io::Error::other)?.clone();
         // Always present after `wait_for`.
-        let Some(Answer { addresses, .. }) = answer else {
+        let Some(LookupResult { addresses, .. }) = response else {
             return Ok(Vec::new());
         };
         addresses.map_err(|error| io::Error::new(error.kind(), error))
     }
 
     /// Starts a lookup, unless another caller has started it meanwhile.
-    fn begin(&self, host: &str, turn: OwnedSemaphorePermit) -> io::Result<Lookup> {
+    fn begin(&self, host: &str, permit: OwnedSemaphorePermit) -> io::Result<Lookup> {
         let mut lookups = self.lookups.lock();
-        lookups.retain(|_, lookup| lookup.is_of_use());
+        lookups.retain(|_, lookup| lookup.is_reusable());
         if let Some(lookup) = lookups.get(host) {
             return Ok(lookup.clone());
         }
-        let (tell, answer) = watch::channel(None);
+        let (tell, response) = watch::channel(None);
         let look_up = self.look_up.clone();
         let name = host.to_owned();
         let thread = std::thread::Builder::new().name("hf-lookup".to_owned());
         thread.spawn(move || {
-            let _turn = turn;
+            let _turn = permit;
             let addresses = look_up(&name).map_err(Arc::new);
-            tell.send_replace(Some(Answer {
-                came: Instant::now(),
+            tell.send_replace(Some(LookupResult {
+                finished_at: Instant::now(),
                 addresses,
             }));
         })?;
         let lookup = Lookup {
-            begun: Instant::now(),
-            answer,
+            started_at: Instant::now(),
+            response,
         };
         lookups.insert(host.to_owned(), lookup.clone());
         Ok(lookup)

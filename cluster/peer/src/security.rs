@@ -2,7 +2,7 @@
 
 use super::bounds::CHECK_INTERVAL;
 use super::dial::CallError;
-use super::hello::Known;
+use super::hello::KnownMember;
 use super::resolve::{Origin, Resolver};
 use holdfast_certs::{
     AlertStream, CertificateIdentity, ChannelBinding, MemberClaim, PeerTls, Revoked, Target, accept,
@@ -36,14 +36,14 @@ pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// A connection after its handshake.
-pub(super) struct Secured {
+pub(super) struct SecuredStream {
     pub(super) io: TokioIo<Box<dyn Io>>,
-    pub(super) holder: Holder,
+    pub(super) peer_identity: ConnectionIdentity,
 }
 
 /// The certificate state of a connection.
 #[derive(Clone)]
-pub(super) struct Holder {
+pub(super) struct ConnectionIdentity {
     /// `None` for a plaintext connection.
     tls: Option<Arc<PeerTls>>,
     /// `None` for a plaintext connection, or if certificates are not verified.
@@ -110,7 +110,7 @@ impl Security {
     }
 
     /// Connects to a member's URL. Has no timeout.
-    pub(super) async fn dial(&self, url: &str) -> Result<Secured, SecureError> {
+    pub(super) async fn dial(&self, url: &str) -> Result<SecuredStream, SecureError> {
         let target = Target::parse(url, false)?;
         let tls = match (target.is_tls(), &self.tls, self.plaintext) {
             (true, Some(tls), _) => Some(tls.clone()),
@@ -134,16 +134,16 @@ impl Security {
         // Messages are small and urgent.
         tcp.set_nodelay(true).map_err(failed)?;
         let Some(tls) = tls else {
-            return Ok(Secured::plain(tcp));
+            return Ok(SecuredStream::plain(tcp));
         };
         let generation = tls.listener().generation();
         let (stream, identity) = tls.connect(tcp, host).await?;
         let channel = ChannelBinding::of_client(&stream).ok_or(SecureError::NoBinding)?;
         let stream = AlertStream::new(stream);
         let revoked = stream.revoked();
-        Ok(Secured {
+        Ok(SecuredStream {
             io: boxed(stream),
-            holder: Holder {
+            peer_identity: ConnectionIdentity {
                 tls: Some(tls),
                 identity: identity.map(Arc::new),
                 generation,
@@ -162,11 +162,11 @@ impl Security {
         remote: SocketAddr,
         is_tls: bool,
         hosts: &[String],
-    ) -> Result<Secured, SecureError> {
+    ) -> Result<SecuredStream, SecureError> {
         let tls = match (is_tls, &self.tls) {
             (true, Some(tls)) => tls.clone(),
             (true, None) => return Err(SecureError::NoTls(remote.to_string())),
-            (false, _) if self.plaintext => return Ok(Secured::plain(tcp)),
+            (false, _) if self.plaintext => return Ok(SecuredStream::plain(tcp)),
             (false, _) => return Err(SecureError::Plaintext(remote.to_string())),
         };
         let generation = tls.listener().generation();
@@ -185,9 +185,9 @@ impl Security {
             };
             tls.check_address(identity, address, hosts, look_up).await?;
         }
-        Ok(Secured {
+        Ok(SecuredStream {
             io: boxed(stream),
-            holder: Holder {
+            peer_identity: ConnectionIdentity {
                 tls: Some(tls),
                 identity: identity.map(Arc::new),
                 generation,
@@ -198,11 +198,11 @@ impl Security {
     }
 }
 
-impl Secured {
-    fn plain(tcp: TcpStream) -> Secured {
-        Secured {
+impl SecuredStream {
+    fn plain(tcp: TcpStream) -> SecuredStream {
+        SecuredStream {
             io: boxed(tcp),
-            holder: Holder {
+            peer_identity: ConnectionIdentity {
                 tls: None,
                 identity: None,
                 generation: 0,
@@ -213,7 +213,7 @@ impl Secured {
     }
 }
 
-impl Holder {
+impl ConnectionIdentity {
     /// The channel binding that both ends sign.
     pub(super) fn channel(&self) -> ChannelBinding {
         self.channel
@@ -230,7 +230,7 @@ impl Holder {
     ///
     /// # Errors
     /// The reason why it does not.
-    pub(super) fn may_speak_for(&self, name: &str, known: &Known) -> Result<(), String> {
+    pub(super) fn check_member_name(&self, name: &str, known: &KnownMember) -> Result<(), String> {
         let Some(tls) = &self.tls else {
             return Ok(());
         };
@@ -245,15 +245,15 @@ impl Holder {
 
     /// Records that the member called `name` uses this certificate and has proven its key. Reloaded
     /// TLS files that would refuse the certificate are then not applied.
-    pub(super) fn speaks_for(&self, name: &str) {
+    pub(super) fn record_member_name(&self, name: &str) {
         if let (Some(tls), Some(identity)) = (&self.tls, &self.identity) {
-            tls.speaks_with(name, identity);
+            tls.register_connected_member(name, identity);
         }
     }
 
     /// Determines why an outgoing connection failed: the other end may have reported a revoked
     /// certificate.
-    pub(super) fn why(&self, error: CallError) -> CallError {
+    pub(super) fn explain_error(&self, error: CallError) -> CallError {
         if self.revoked.is_set() {
             CallError::Revoked
         } else {
@@ -263,7 +263,7 @@ impl Holder {
 
     /// Waits until the certificate expires, or is refused by reloaded TLS files. Never completes
     /// for a connection without a certificate.
-    pub(super) async fn ended(mut self) -> String {
+    pub(super) async fn wait_until_invalid(mut self) -> String {
         let (Some(tls), Some(identity)) = (self.tls.take(), self.identity.take()) else {
             return std::future::pending().await;
         };
@@ -276,6 +276,8 @@ impl Holder {
             }
             let now = SystemTime::now();
             let generation = tls.listener().generation();
+            // Verify again only after a reload, or when a time has passed at which validity can
+            // change.
             let is_as_before =
                 generation == self.generation && next_change.is_none_or(|change| now < change);
             if is_as_before && now < identity.not_after {
@@ -293,7 +295,7 @@ impl Holder {
     }
 }
 
-impl fmt::Debug for Holder {
+impl fmt::Debug for ConnectionIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Holder")
             .field("tls", &self.tls.is_some())

@@ -1,13 +1,13 @@
 //! Incoming connections of other members, and their calls.
 
 use super::bounds::{
-    CONNECTION_WINDOW, HEADER_LIST_BYTES, HELLO_BYTES_MAX, HELLO_DEADLINE, HTTP_FRAME, LEASES_MAX,
-    PENDING_RESETS, PING_ANSWER_MAX, REQUEST_BYTES_MAX, SNAPSHOT_MESSAGE_BYTES_MAX,
-    STRANGERS_CALLS, STREAM_WINDOW, STREAMS_MAX,
+    CONNECTION_WINDOW, HEADER_LIST_BYTES, HELLO_BYTES_MAX, HELLO_DEADLINE, HTTP_FRAME_BYTES_MAX,
+    LEASES_MAX, PENDING_RESETS_MAX, PING_TIMEOUT, REQUEST_BYTES_MAX, SNAPSHOT_MESSAGE_BYTES_MAX,
+    STREAM_WINDOW, STREAMS_MAX, UNAUTHENTICATED_CALLS_MAX,
 };
 use super::connection_limits::ConnectionSlot;
 use super::dial::SERVICE;
-use super::frames::{Body, FrameError, Frames, answer};
+use super::frames::{Body, FrameError, Frames, unary_response};
 use super::handler::{
     ChangeMembers, HashAt, KeepAlive, OutOfBounds, RefusedPeer, TimeToLive, verify_response,
 };
@@ -15,7 +15,7 @@ use super::handshakes::Handshakes;
 use super::hello::{Hello, PROTOCOL_VERSION, Refusal};
 use super::interruptions::Interruptions;
 use super::net::{PeerListener, Shared};
-use super::security::{Holder, SecureError, Secured};
+use super::security::{ConnectionIdentity, SecureError, SecuredStream};
 use super::{inbound, keys, repair, snapshot};
 use bytes::Bytes;
 use holdfast_certs::{HandshakeError, MemberPublicKey};
@@ -36,7 +36,7 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 
 /// Pause after a persistent error of `accept`, such as a lack of file descriptors.
-const BACK_OFF: Duration = Duration::from_millis(100);
+const ACCEPT_BACK_OFF: Duration = Duration::from_millis(100);
 
 /// Accepts connections on one listener. Does not return unless the listener is unusable.
 pub(super) async fn accept(
@@ -50,14 +50,20 @@ pub(super) async fn accept(
         match listener.accept().await {
             Ok((tcp, remote)) => {
                 let handshakes = handshakes.clone();
-                tokio::spawn(connection(shared.clone(), tcp, remote, is_tls, handshakes));
+                tokio::spawn(serve_connection(
+                    shared.clone(),
+                    tcp,
+                    remote,
+                    is_tls,
+                    handshakes,
+                ));
             }
             Err(error) if is_about_one_connection(&error) => {}
             Err(error) => {
                 if shared.notices.pass() {
                     tracing::error!(%error, "cannot accept connections from members");
                 }
-                tokio::time::sleep(BACK_OFF).await;
+                tokio::time::sleep(ACCEPT_BACK_OFF).await;
             }
         }
     }
@@ -79,9 +85,9 @@ enum Rejection {
     #[error(transparent)]
     Secure(#[from] SecureError),
     #[error("no hello message within the time limit")]
-    TooSlow,
+    HelloTimeout,
     #[error("too many connections without a hello message: closed the oldest")]
-    GaveWay,
+    Evicted,
 }
 
 impl Rejection {
@@ -97,13 +103,15 @@ impl Rejection {
             Self::Secure(SecureError::Address(_)) => "address",
             Self::Secure(SecureError::Plaintext(_)) => "plaintext",
             Self::Secure(_) => "connection",
-            Self::TooSlow => "timeout",
-            Self::GaveWay => "gave_way",
+            Self::HelloTimeout => "timeout",
+            Self::Evicted => "gave_way",
         }
     }
 }
 
-async fn connection(
+/// Does the handshake, and serves HTTP/2 on one connection. Closes it if no member authenticates in
+/// time, at the connection limit, when the certificate becomes invalid, or after a silence.
+async fn serve_connection(
     shared: Arc<Shared>,
     tcp: TcpStream,
     remote: SocketAddr,
@@ -130,39 +138,39 @@ async fn connection(
             Ok(secured) => secured.map_err(Rejection::from),
             Err(_) => return,
         },
-        () = &mut late => Err(Rejection::TooSlow),
-        () = slot.disconnected() => Err(Rejection::GaveWay),
+        () = &mut late => Err(Rejection::HelloTimeout),
+        () = slot.disconnected() => Err(Rejection::Evicted),
     };
-    let Secured { io, holder } = match secured {
+    let SecuredStream { io, peer_identity } = match secured {
         Ok(secured) => secured,
         Err(rejection) => return reject(&shared, remote, &rejection),
     };
-    let interruptions = Interruptions::new(shared.late_after, shared.patience);
+    let interruptions = Interruptions::new(shared.late_after, shared.request_timeout);
     let interruptions = Arc::new(interruptions);
     let io = TokioIo::new(interruptions.clone().observe(io.into_inner()));
-    let peers = Peers(Arc::new(Served {
+    let peers = PeerService(Arc::new(InboundConnection {
         shared: shared.clone(),
         slot: slot.clone(),
-        holder: holder.clone(),
+        peer_identity: peer_identity.clone(),
         interruptions: interruptions.clone(),
         proven: OnceLock::new(),
         remote,
-        strangers_calls: Semaphore::new(STRANGERS_CALLS),
+        unauthenticated_calls: Semaphore::new(UNAUTHENTICATED_CALLS_MAX),
     }));
     let keep_alive = shared.keep_alive;
     let serving = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(HTTP_FRAME)
+        .max_frame_size(HTTP_FRAME_BYTES_MAX)
         .max_header_list_size(HEADER_LIST_BYTES)
         .max_concurrent_streams(STREAMS_MAX)
-        .max_pending_accept_reset_streams(PENDING_RESETS)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .keep_alive_interval(keep_alive.interval)
-        .keep_alive_timeout(PING_ANSWER_MAX)
+        .keep_alive_timeout(PING_TIMEOUT)
         .serve_connection(io, peers);
     tokio::pin!(serving);
-    let ended = holder.ended();
+    let ended = peer_identity.wait_until_invalid();
     tokio::pin!(ended);
     let silent = interruptions.silent_for(keep_alive.interval + keep_alive.timeout);
     tokio::pin!(silent);
@@ -173,12 +181,12 @@ async fn connection(
             () = &mut late, if waiting => {
                 waiting = false;
                 if !slot.is_authenticated() {
-                    return reject(&shared, remote, &Rejection::TooSlow);
+                    return reject(&shared, remote, &Rejection::HelloTimeout);
                 }
             }
             () = slot.disconnected() => {
                 if !slot.is_authenticated() {
-                    reject(&shared, remote, &Rejection::GaveWay);
+                    reject(&shared, remote, &Rejection::Evicted);
                 }
                 return;
             }
@@ -197,7 +205,7 @@ async fn connection(
             // Last, so that after a pause of this process what has arrived is read first.
             () = &mut silent => {
                 if !slot.is_authenticated() {
-                    return reject(&shared, remote, &Rejection::TooSlow);
+                    return reject(&shared, remote, &Rejection::HelloTimeout);
                 }
                 tracing::debug!("remote-addr" = %remote, "closing a silent connection of a member");
                 return;
@@ -209,7 +217,8 @@ async fn connection(
 fn reject(shared: &Shared, remote: SocketAddr, rejection: &Rejection) {
     shared.metrics.refused(rejection.label());
     let is_denied = !rejection.is_abandoned();
-    // A failure must not suppress the record of a denial.
+    // Abandoned handshakes are counted apart, so that one cannot suppress the audit record of a
+    // denial.
     let kind = if is_denied {
         rejection.label()
     } else {
@@ -218,7 +227,7 @@ fn reject(shared: &Shared, remote: SocketAddr, rejection: &Rejection) {
     if shared.notices.is_recorded(0, kind, remote.ip())
         && let Ok(handler) = shared.handler()
     {
-        handler.refused_inbound(&RefusedPeer {
+        handler.on_inbound_refused(&RefusedPeer {
             source: remote,
             member: None,
             certificate: None,
@@ -232,28 +241,28 @@ fn reject(shared: &Shared, remote: SocketAddr, rejection: &Rejection) {
 }
 
 /// State of a connection, for its calls.
-pub(super) struct Served {
+pub(super) struct InboundConnection {
     pub(super) shared: Arc<Shared>,
     slot: Arc<ConnectionSlot>,
-    holder: Holder,
+    peer_identity: ConnectionIdentity,
     pub(super) interruptions: Arc<Interruptions>,
     /// The member that has proven its key on this connection, and the key.
     proven: OnceLock<(u64, MemberPublicKey)>,
     remote: SocketAddr,
     /// Limits concurrent calls while the connection is unauthenticated.
-    strangers_calls: Semaphore,
+    unauthenticated_calls: Semaphore,
 }
 
-struct Peers(Arc<Served>);
+struct PeerService(Arc<InboundConnection>);
 
-type Answered = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type HttpResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
-impl hyper::service::Service<Request<Incoming>> for Peers {
+impl hyper::service::Service<Request<Incoming>> for PeerService {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answered;
+    type Future = HttpResponseFuture;
 
-    fn call(&self, request: Request<Incoming>) -> Answered {
+    fn call(&self, request: Request<Incoming>) -> HttpResponseFuture {
         let served = self.0.clone();
         Box::pin(async move {
             let is_grpc = request
@@ -265,18 +274,18 @@ impl hyper::service::Service<Request<Incoming>> for Peers {
                 *response.status_mut() = StatusCode::NOT_FOUND;
                 return Ok(response);
             }
-            let unauthenticated_one = if served.slot.is_authenticated() {
+            let unauthenticated_permit = if served.slot.is_authenticated() {
                 None
             } else {
-                Some(served.strangers_calls.try_acquire())
+                Some(served.unauthenticated_calls.try_acquire())
             };
-            let answer = match unauthenticated_one {
+            let result = match unauthenticated_permit {
                 Some(Err(_)) => Err(Status::resource_exhausted(
                     "too many calls before the hello message",
                 )),
-                _ => served.clone().answer(request).await,
+                _ => served.clone().handle(request).await,
             };
-            Ok(answer.unwrap_or_else(Status::into_http))
+            Ok(result.unwrap_or_else(Status::into_http))
         })
     }
 }
@@ -287,9 +296,9 @@ impl From<OutOfBounds> for Status {
     }
 }
 
-impl Served {
-    async fn answer(
-        self: Arc<Served>,
+impl InboundConnection {
+    async fn handle(
+        self: Arc<InboundConnection>,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Status> {
         let (parts, body) = request.into_parts();
@@ -301,16 +310,16 @@ impl Served {
                 return inbound::messages(self, frames, handler).await;
             }
             Some("InstallSnapshot") => {
-                let most = SNAPSHOT_MESSAGE_BYTES_MAX + HELLO_BYTES_MAX;
-                let frames = Frames::new(body, most);
+                let max_bytes = SNAPSHOT_MESSAGE_BYTES_MAX + HELLO_BYTES_MAX;
+                let frames = Frames::new(body, max_bytes);
                 return snapshot::receive(&self, frames, handler).await;
             }
             _ => {}
         }
-        self.answer_unary(method, body).await
+        self.handle_unary(method, body).await
     }
 
-    async fn answer_unary(
+    async fn handle_unary(
         &self,
         method: Option<&str>,
         body: Incoming,
@@ -319,8 +328,8 @@ impl Served {
         let frames = Frames::new(body, REQUEST_BYTES_MAX);
         match method {
             Some("KeepAlive") => {
-                let message: pb::KeepAliveRequest = one(frames).await?;
-                let from = self.introduced(message.hello.clone()).await?.from;
+                let message: pb::KeepAliveRequest = read_single_message(frames).await?;
+                let from = self.authenticate_hello(message.hello.clone()).await?.from;
                 let wanted = message.lease_ids.len().min(LEASES_MAX);
                 let ttl_seconds = handler
                     .keep_alive(from, KeepAlive::from_wire(message)?)
@@ -330,33 +339,33 @@ impl Served {
                         "the number of renewed leases differs from the request",
                     ));
                 }
-                Ok(answer(&pb::KeepAliveResponse { ttl_seconds }))
+                Ok(unary_response(&pb::KeepAliveResponse { ttl_seconds }))
             }
             Some("TimeToLive") => {
-                let message: pb::TimeToLiveRequest = one(frames).await?;
-                let from = self.introduced(message.hello.clone()).await?.from;
+                let message: pb::TimeToLiveRequest = read_single_message(frames).await?;
+                let from = self.authenticate_hello(message.hello.clone()).await?.from;
                 let times = handler
                     .time_to_live(from, TimeToLive::from_wire(message)?)
                     .await?;
-                Ok(answer(&pb::TimeToLiveResponse {
+                Ok(unary_response(&pb::TimeToLiveResponse {
                     found: times.is_some(),
                     granted_seconds: times.map_or(0, |times| times.granted_secs),
                     remaining_seconds: times.map_or(0, |times| times.remaining_secs),
                 }))
             }
             Some("ChangeMembers") => {
-                let message: pb::ChangeMembersRequest = one(frames).await?;
-                let from = self.introduced(message.hello.clone()).await?.from;
+                let message: pb::ChangeMembersRequest = read_single_message(frames).await?;
+                let from = self.authenticate_hello(message.hello.clone()).await?.from;
                 let index = handler
                     .change_members(from, ChangeMembers::from_wire(message)?)
                     .await?;
-                Ok(answer(&pb::ChangeMembersResponse { index }))
+                Ok(unary_response(&pb::ChangeMembersResponse { index }))
             }
             Some("Hash") => {
-                let message: pb::HashRequest = one(frames).await?;
-                let from = self.introduced(message.hello.clone()).await?.from;
+                let message: pb::HashRequest = read_single_message(frames).await?;
+                let from = self.authenticate_hello(message.hello.clone()).await?.from;
                 let hashes = handler.hash(from, HashAt::from_wire(&message)?).await?;
-                Ok(answer(&pb::HashResponse {
+                Ok(unary_response(&pb::HashResponse {
                     hash: hashes.hash,
                     hash_revision: hashes.hash_revision,
                     compact_revision: hashes.compact_revision,
@@ -365,99 +374,114 @@ impl Served {
                 }))
             }
             Some("Verify") => {
-                let message: pb::VerifyRequest = one(frames).await?;
-                self.introduced(message.hello).await?;
-                Ok(answer(&verify_response(
+                let message: pb::VerifyRequest = read_single_message(frames).await?;
+                self.authenticate_hello(message.hello).await?;
+                Ok(unary_response(&verify_response(
                     handler.verify(message.index).await?,
                 )))
             }
             Some("Audit") => {
-                let message: pb::AuditRequest = one(frames).await?;
-                self.introduced(message.hello.clone()).await?;
-                Ok(answer(&handler.audit(message).await?))
+                let message: pb::AuditRequest = read_single_message(frames).await?;
+                self.authenticate_hello(message.hello.clone()).await?;
+                Ok(unary_response(&handler.audit(message).await?))
+            }
+            Some("Certificates") => {
+                let message: pb::CertificatesRequest = read_single_message(frames).await?;
+                self.authenticate_hello(message.hello.clone()).await?;
+                Ok(unary_response(&handler.certificates(message).await?))
+            }
+            Some("Usage") => {
+                let message: pb::UsageRequest = read_single_message(frames).await?;
+                self.authenticate_hello(message.hello).await?;
+                Ok(unary_response(&handler.usage(message.tenants).await?))
             }
             Some("Prove") => {
-                let proof: pb::Proof = one(frames).await?;
+                let proof: pb::Proof = read_single_message(frames).await?;
                 let from = proof.hello.as_ref().map_or(0, |hello| hello.from_member);
                 let me = &self.shared.me;
-                let channel = self.holder.channel();
+                let channel = self.peer_identity.channel();
                 let read = me.read_proof(proof, channel, true);
                 let (hello, key) = self.refuse(from, read, None)?;
                 // Only the first proof on a connection counts.
                 self.proven.get_or_init(|| (hello.from, key));
-                Ok(answer(&me.prove(hello.from, channel, false)))
+                Ok(unary_response(&me.prove(hello.from, channel, false)))
             }
             Some("Describe") => {
-                let message: pb::DescribeRequest = one(frames).await?;
+                let message: pb::DescribeRequest = read_single_message(frames).await?;
                 if message.protocol != PROTOCOL_VERSION {
                     self.shared.metrics.refused(Refusal::Protocol.label());
                     return Err(Refusal::Protocol.status(&message.protocol.to_string()));
                 }
                 let mut description = handler.describe();
                 description.was_removed = handler.has_removed(message.about);
-                Ok(answer(&description.to_wire()))
+                Ok(unary_response(&description.to_wire()))
             }
             _ => repair::serve(self, method, frames).await,
         }
     }
 
     /// Validates a Hello, and reports refusals.
-    pub(super) async fn introduced(&self, wire: Option<pb::Hello>) -> Result<Hello, Status> {
+    pub(super) async fn authenticate_hello(
+        &self,
+        wire: Option<pb::Hello>,
+    ) -> Result<Hello, Status> {
         let from = wire.as_ref().map_or(0, |hello| hello.from_member);
-        let mut judged = self.judge(wire.clone());
-        let early = match &judged {
-            Err((Refusal::NotMet | Refusal::UnknownMember, _)) => self.shared.me.read(wire).ok(),
+        let mut checked = self.check_hello(wire.clone());
+        let unverified = match &checked {
+            Err((Refusal::KeyNotLearned | Refusal::UnknownMember, _)) => {
+                self.shared.me.read(wire).ok()
+            }
             _ => None,
         };
         // Do not refuse it as removed, which would stop the member permanently: the other members
         // may be wrong.
-        if judged.is_ok() && self.shared.handler()?.was_removed_meanwhile(from).await? {
+        if checked.is_ok() && self.shared.handler()?.was_removed_meanwhile(from).await? {
             let detail = "other members report that it was removed";
-            judged = Err((Refusal::UnknownMember, detail.to_owned()));
+            checked = Err((Refusal::UnknownMember, detail.to_owned()));
         }
-        let hello = self.refuse(from, judged, early)?;
-        self.holder.speaks_for(&hello.name);
+        let hello = self.refuse(from, checked, unverified)?;
+        self.peer_identity.record_member_name(&hello.name);
         Ok(hello)
     }
 
-    /// Counts, logs and audits a refusal. `from` is the claimed member ID. `early` is the Hello, if
-    /// it may be from a new member.
+    /// Counts, logs and audits a refusal. `from` is the claimed member ID. `unverified` is the
+    /// Hello, if it may be from a new member.
     fn refuse<T>(
         &self,
         from: u64,
-        judged: Result<T, (Refusal, String)>,
-        early: Option<Hello>,
+        checked: Result<T, (Refusal, String)>,
+        unverified: Option<Hello>,
     ) -> Result<T, Status> {
         let shared = &self.shared;
-        let refusal = judged.as_ref().err().map(|(refusal, _)| *refusal);
-        let news = shared.notices.changed(from, refusal);
-        judged.map_err(|(refusal, detail)| {
+        let refusal = checked.as_ref().err().map(|(refusal, _)| *refusal);
+        let should_log = shared.notices.changed(from, refusal);
+        checked.map_err(|(refusal, detail)| {
             shared.metrics.refused(refusal.label());
-            if let Some(hello) = early
+            if let Some(hello) = unverified
                 && let Some(&(member, key)) = self.proven.get()
                 && member == from
             {
-                self.audit_early(hello, key, refusal);
+                self.audit_unverified(hello, key, refusal);
             } else if shared
                 .notices
                 .is_recorded(from, refusal.label(), self.remote.ip())
                 && let Ok(handler) = shared.handler()
             {
-                handler.refused_inbound(&RefusedPeer {
+                handler.on_inbound_refused(&RefusedPeer {
                     source: self.remote,
                     member: Some(from),
-                    certificate: self.holder.certificate_name(),
+                    certificate: self.peer_identity.certificate_name(),
                     reason: refusal.status(&detail).message(),
                     is_denied: true,
                 });
             }
-            if news && refusal == Refusal::NotMet {
+            if should_log && refusal == Refusal::KeyNotLearned {
                 tracing::info!(
                     "remote-addr" = %self.remote,
                     "remote-peer-id" = %format_args!("{from:x}"),
                     "a new member has to wait until this one has connected to its peer URL"
                 );
-            } else if news {
+            } else if should_log {
                 tracing::warn!(
                     "remote-addr" = %self.remote,
                     "remote-peer-id" = %format_args!("{from:x}"),
@@ -470,12 +494,13 @@ impl Served {
         })
     }
 
-    /// Audits a client whose key cannot be checked yet, as happens to every new member. That is a
-    /// failure. A denial follows, unless the key turns out to be the member's.
-    fn audit_early(&self, hello: Hello, key: MemberPublicKey, refusal: Refusal) {
+    /// Audits a client whose key cannot be checked yet, as happens to every new member. The first
+    /// audit record says that the connection failed. A second one says that it was denied, unless
+    /// the key turns out to be the member's.
+    fn audit_unverified(&self, hello: Hello, key: MemberPublicKey, refusal: Refusal) {
         let (shared, source) = (self.shared.clone(), self.remote);
-        // The member must not suppress the record of an impostor at the same address. The limit on
-        // records also limits the tasks.
+        // Mix the key into the ID, so that the real member's audit record cannot suppress that of
+        // an impostor at the same address. The limit on records also limits the spawned tasks.
         let client = hello.from
             ^ key
                 .first_chunk::<8>()
@@ -483,13 +508,13 @@ impl Served {
         if !shared.notices.is_recorded(client, "early", source.ip()) {
             return;
         }
-        let certificate = self.holder.certificate_name().map(str::to_owned);
+        let certificate = self.peer_identity.certificate_name().map(str::to_owned);
         tokio::spawn(async move {
             let Ok(handler) = shared.handler() else {
                 return;
             };
             let record = |refusal: Refusal, is_denied: bool| {
-                handler.refused_inbound(&RefusedPeer {
+                handler.on_inbound_refused(&RefusedPeer {
                     source,
                     member: Some(hello.from),
                     certificate: certificate.as_deref(),
@@ -504,14 +529,16 @@ impl Served {
         });
     }
 
-    fn judge(&self, wire: Option<pb::Hello>) -> Result<Hello, (Refusal, String)> {
+    /// Checks a Hello against the member list, the certificate and the key that was proven on this
+    /// connection. Then assigns the connection to that member.
+    fn check_hello(&self, wire: Option<pb::Hello>) -> Result<Hello, (Refusal, String)> {
         let hello = self.shared.me.read(wire)?;
         let without_detail = |refusal| (refusal, String::new());
         let handler = self.shared.handler();
         let handler = handler.map_err(|_| without_detail(Refusal::UnknownMember))?;
         let known = handler.check(&hello).map_err(without_detail)?;
-        self.holder
-            .may_speak_for(&hello.name, &known)
+        self.peer_identity
+            .check_member_name(&hello.name, &known)
             .map_err(|why| (Refusal::Certificate, why))?;
         let proven = self
             .proven
@@ -530,13 +557,15 @@ impl Served {
 }
 
 /// Reads the only message of a request, with a short timeout.
-pub(super) async fn one<T: Message + Default>(mut frames: Frames<Incoming>) -> Result<T, Status> {
-    let bytes = first(&mut frames).await?;
+pub(super) async fn read_single_message<T: Message + Default>(
+    mut frames: Frames<Incoming>,
+) -> Result<T, Status> {
+    let bytes = read_first_message(&mut frames).await?;
     T::decode(bytes).map_err(|error| FrameError::from(error).status())
 }
 
 /// Reads the first message of a request, with a short timeout.
-pub(super) async fn first(frames: &mut Frames<Incoming>) -> Result<Bytes, Status> {
+pub(super) async fn read_first_message(frames: &mut Frames<Incoming>) -> Result<Bytes, Status> {
     match tokio::time::timeout(HELLO_DEADLINE, frames.next()).await {
         Ok(Ok(Some(bytes))) => Ok(bytes),
         Ok(Ok(None)) => Err(Status::invalid_argument("the request is empty")),

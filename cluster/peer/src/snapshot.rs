@@ -2,15 +2,16 @@
 //! that may block.
 
 use super::bounds::{
-    HELLO_BYTES_MAX, HELLO_DEADLINE, PIECE_BYTES_MAX, PIECES_AHEAD, SNAPSHOT_RESULT, SNAPSHOT_STALL,
+    HELLO_BYTES_MAX, HELLO_DEADLINE, PIECE_BYTES_MAX, PIECES_AHEAD, SNAPSHOT_RESULT_TIMEOUT,
+    SNAPSHOT_STALL_TIMEOUT,
 };
 use super::dial::{CallError, Connection};
-use super::frames::{Body, FrameError, Frames, answer, frame};
+use super::frames::{Body, FrameError, Frames, frame, unary_response};
 use super::handler::{PeerHandler, SnapshotPieces, snapshot_message};
 use super::keys::{self, ProofError};
 use super::link::Link;
 use super::net::Shared;
-use super::serve::{Served, first};
+use super::serve::{InboundConnection, read_first_message};
 use bytes::Bytes;
 use holdfast_proto::peer as pb;
 use http::Response;
@@ -31,15 +32,15 @@ use tonic::Status;
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the disk space is checked during a transfer. Clients may write hundreds of megabytes
 /// per second.
-const ROOM_INTERVAL: Duration = Duration::from_millis(100);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Growth of the store since the start of a transfer that is tolerated on a nearly full disk.
-const KEPT_BYTES_MAX: u64 = 32 << 20;
+const STORE_GROWTH_BYTES_MAX: u64 = 32 << 20;
 /// Initial pause after a failed transfer; the receiver may lack disk space. It doubles each time,
 /// until a transfer succeeds or the member reconnects.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Pause before the next attempt after a transfer was aborted for lack of disk space.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
+const LOW_DISK_PAUSE: Duration = Duration::from_secs(5);
 
 /// Sends a snapshot and reports the result to the handler.
 pub(super) async fn send(
@@ -51,33 +52,33 @@ pub(super) async fn send(
     pieces: SnapshotPieces,
 ) {
     let Some(link) = link else {
-        return handler.snapshot_sent(to, false);
+        return handler.on_snapshot_sent(to, false);
     };
-    let Some(_turn) = Turn::take(&link) else {
+    let Some(_turn) = SendingGuard::take(&link) else {
         tracing::warn!("remote-peer-id" = %format_args!("{to:x}"), "not sending a snapshot: this member is already receiving one");
-        return handler.snapshot_sent(to, false);
+        return handler.on_snapshot_sent(to, false);
     };
     let turn = tokio::select! {
         turn = shared.sending.acquire() => turn,
-        () = out_of_room(&*handler) => {
+        () = wait_for_low_disk(&*handler) => {
             drop(pieces);
-            return no_room(&*handler, to).await;
+            return handle_low_disk(&*handler, to).await;
         }
     };
     let Ok(permit) = turn else {
         return;
     };
-    let begun = Instant::now();
+    let started_at = Instant::now();
     shared.metrics.snapshot_send_began(to);
     let result = tokio::select! {
         result = transfer(&shared, &*handler, &link, message, pieces) => Some(result),
-        () = out_of_room(&*handler) => None,
+        () = wait_for_low_disk(&*handler) => None,
     };
-    let took = begun.elapsed();
+    let took = started_at.elapsed();
     let is_sent = matches!(result, Some(Ok(_)));
     shared.metrics.snapshot_send_ended(to, took, is_sent);
     let Some(result) = result else {
-        return no_room(&*handler, to).await;
+        return handle_low_disk(&*handler, to).await;
     };
     match &result {
         Ok(bytes) => {
@@ -104,49 +105,52 @@ pub(super) async fn send(
             tokio::time::sleep(pause).await;
         }
     }
-    handler.snapshot_sent(to, is_sent);
+    handler.on_snapshot_sent(to, is_sent);
 }
 
-/// Waits until the disk space no longer permits a transfer. A nearly full disk alone is no reason:
+/// Completes when the transfer must be aborted: the disk is nearly full, and the store has grown,
+/// because it cannot free space while a snapshot is read. A nearly full disk alone is no reason:
 /// the receiver may be needed for the quorum, without which nothing can be written.
-async fn out_of_room(handler: &dyn PeerHandler) {
-    let begun = handler.store_state().bytes;
+async fn wait_for_low_disk(handler: &dyn PeerHandler) {
+    let initial_bytes = handler.store_state().bytes;
     loop {
         let state = handler.store_state();
-        let kept = state.bytes.saturating_sub(begun);
-        if state.is_disk_low && kept > KEPT_BYTES_MAX {
+        let growth = state.bytes.saturating_sub(initial_bytes);
+        if state.is_disk_low && growth > STORE_GROWTH_BYTES_MAX {
             return;
         }
-        tokio::time::sleep(ROOM_INTERVAL).await;
+        tokio::time::sleep(DISK_CHECK_INTERVAL).await;
     }
 }
 
 /// Handles a transfer that was aborted for lack of disk space.
-async fn no_room(handler: &dyn PeerHandler, to: u64) {
+async fn handle_low_disk(handler: &dyn PeerHandler, to: u64) {
     tracing::warn!(
         "remote-peer-id" = %format_args!("{to:x}"),
         "aborted sending a snapshot: the local disk is nearly full, and the store cannot free space while the snapshot is read"
     );
-    tokio::time::sleep(NO_ROOM_PAUSE).await;
-    handler.snapshot_sent(to, false);
+    tokio::time::sleep(LOW_DISK_PAUSE).await;
+    handler.on_snapshot_sent(to, false);
 }
 
 /// Ensures that only one snapshot at a time is sent to a member.
-struct Turn<'a>(&'a AtomicBool);
+struct SendingGuard<'a>(&'a AtomicBool);
 
-impl Turn<'_> {
-    fn take(link: &Link) -> Option<Turn<'_>> {
+impl SendingGuard<'_> {
+    fn take(link: &Link) -> Option<SendingGuard<'_>> {
         let taken = link.snapshotting.swap(true, Ordering::AcqRel);
-        (!taken).then(|| Turn(&link.snapshotting))
+        (!taken).then(|| SendingGuard(&link.snapshotting))
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for SendingGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
 }
 
+/// Streams a snapshot over a new connection, and waits for the receiver's result. Returns the bytes
+/// sent.
 async fn transfer(
     shared: &Shared,
     handler: &dyn PeerHandler,
@@ -162,7 +166,7 @@ async fn transfer(
         chunk: Bytes::new(),
         last: false,
     });
-    let body = Pieces::read(Some(first), pieces);
+    let body = SnapshotBody::read(Some(first), pieces);
     let progress = body.progress.clone();
     let receiving = async {
         let body = body.boxed_unsync();
@@ -180,13 +184,13 @@ async fn transfer(
     };
     tokio::select! {
         result = receiving => result?,
-        () = stalled(&progress) => return Err(CallError::Deadline),
-        reason = connection.holder.clone().ended() => {
+        () = wait_for_stall(&progress) => return Err(CallError::Deadline),
+        reason = connection.peer_identity.clone().wait_until_invalid() => {
             return Err(CallError::Unreachable(format!("certificate: {reason}")));
         }
     }
     // A response before the end of the snapshot is invalid.
-    if !progress.is_over.load(Ordering::Acquire) {
+    if !progress.is_complete.load(Ordering::Acquire) {
         return Err(CallError::Malformed(
             "it came before the end of the snapshot".to_owned(),
         ));
@@ -213,8 +217,8 @@ pub(super) async fn connect_proven(
 }
 
 /// Opens a separate connection, so that a snapshot does not delay messages. Keep-alive pings are
-/// disabled: on a slow link, their responses would wait behind megabytes of data. [`stalled`]
-/// checks the progress instead.
+/// disabled: on a slow link, their responses would wait behind megabytes of data.
+/// [`wait_for_stall`] checks the progress instead.
 async fn connect(shared: &Shared, link: &Link) -> Result<Connection, CallError> {
     let mut failure = CallError::Unreachable("it has no peer URL".to_owned());
     for url in link.urls() {
@@ -230,48 +234,48 @@ async fn connect(shared: &Shared, link: &Link) -> Result<Connection, CallError> 
 #[derive(Default)]
 struct Progress {
     bytes: AtomicU64,
-    is_over: AtomicBool,
+    is_complete: AtomicBool,
 }
 
 /// Waits until the transfer has made no progress for too long.
-async fn stalled(progress: &Progress) {
+async fn wait_for_stall(progress: &Progress) {
     let mut last = (0, false);
     let mut since = Instant::now();
     loop {
         tokio::time::sleep(PROGRESS_CHECK_INTERVAL).await;
         let now = (
             progress.bytes.load(Ordering::Relaxed),
-            progress.is_over.load(Ordering::Acquire),
+            progress.is_complete.load(Ordering::Acquire),
         );
         if now != last {
             last = now;
             since = Instant::now();
         }
-        let most = if last.1 {
-            SNAPSHOT_RESULT
+        let timeout = if last.1 {
+            SNAPSHOT_RESULT_TIMEOUT
         } else {
-            SNAPSHOT_STALL
+            SNAPSHOT_STALL_TIMEOUT
         };
-        if since.elapsed() > most {
+        if since.elapsed() > timeout {
             return;
         }
     }
 }
 
 /// The body of a snapshot stream.
-pub(super) struct Pieces {
+pub(super) struct SnapshotBody {
     first: Option<Bytes>,
     /// `None` marks the end. If the channel closes without it, the reader failed.
     waiting: mpsc::Receiver<Option<io::Result<Bytes>>>,
     /// The rest of a piece that exceeded the maximum length.
     rest: Bytes,
-    is_over: bool,
+    is_complete: bool,
     progress: Arc<Progress>,
 }
 
-impl Pieces {
+impl SnapshotBody {
     /// Reads on a thread that may block, until the transfer ends or stalls.
-    pub(super) fn read(first: Option<Bytes>, pieces: SnapshotPieces) -> Pieces {
+    pub(super) fn read(first: Option<Bytes>, pieces: SnapshotPieces) -> SnapshotBody {
         let (sender, waiting) = mpsc::channel(PIECES_AHEAD);
         let runtime = tokio::runtime::Handle::current();
         tokio::task::spawn_blocking(move || {
@@ -279,24 +283,24 @@ impl Pieces {
                 let failed = matches!(piece, Some(Err(_)));
                 // The timer runs in a task: outside one, it would panic when the runtime stops.
                 let sender = sender.clone();
-                let sent =
-                    runtime.spawn(async move { sender.send_timeout(piece, SNAPSHOT_STALL).await });
+                let sent = runtime
+                    .spawn(async move { sender.send_timeout(piece, SNAPSHOT_STALL_TIMEOUT).await });
                 if !matches!(runtime.block_on(sent), Ok(Ok(()))) || failed {
                     return;
                 }
             }
         });
-        Pieces {
+        SnapshotBody {
             first,
             waiting,
             rest: Bytes::new(),
-            is_over: false,
+            is_complete: false,
             progress: Arc::default(),
         }
     }
 }
 
-impl http_body::Body for Pieces {
+impl http_body::Body for SnapshotBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -308,7 +312,7 @@ impl http_body::Body for Pieces {
         if let Some(first) = this.first.take() {
             return Poll::Ready(Some(Ok(Frame::data(first))));
         }
-        if this.is_over {
+        if this.is_complete {
             return Poll::Ready(None);
         }
         while this.rest.is_empty() {
@@ -316,8 +320,8 @@ impl http_body::Body for Pieces {
                 Some(Some(Ok(piece))) => this.rest = piece,
                 Some(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
                 Some(None) => {
-                    this.is_over = true;
-                    this.progress.is_over.store(true, Ordering::Release);
+                    this.is_complete = true;
+                    this.progress.is_complete.store(true, Ordering::Release);
                     let last = pb::SnapshotPiece {
                         last: true,
                         ..pb::SnapshotPiece::default()
@@ -343,13 +347,13 @@ impl http_body::Body for Pieces {
 
 /// Receives a snapshot. Only one is received at a time.
 pub(super) async fn receive(
-    served: &Served,
+    served: &InboundConnection,
     mut frames: Frames<Incoming>,
     handler: Arc<dyn PeerHandler>,
 ) -> Result<Response<Body>, Status> {
-    let head = decode(first(&mut frames).await?)?;
-    frames.permit(PIECE_BYTES_MAX + HELLO_BYTES_MAX);
-    let from = served.introduced(head.hello).await?.from;
+    let head = decode(read_first_message(&mut frames).await?)?;
+    frames.set_max_bytes(PIECE_BYTES_MAX + HELLO_BYTES_MAX);
+    let from = served.authenticate_hello(head.hello).await?.from;
     snapshot_message(&head.message)?;
     if !head.chunk.is_empty() || head.last {
         return Err(Status::invalid_argument(
@@ -364,10 +368,10 @@ pub(super) async fn receive(
             "another snapshot is being received",
         ));
     };
-    let receipt = Receipt {
+    let receipt = ReceiveMetricsGuard {
         shared: shared.clone(),
         from,
-        begun: Instant::now(),
+        started_at: Instant::now(),
         ok: false,
     };
     shared.metrics.snapshot_receive_began(from);
@@ -387,8 +391,8 @@ pub(super) async fn receive(
         .map_err(|_| Status::internal("receiving the snapshot failed"))?;
     // If the stream broke, the error of `read` is more precise than that of the thread.
     match (taken, read) {
-        (Ok(()), _) => Ok(answer(&pb::SnapshotResult {})),
-        (Err(_), Err(Ended::Broken(status))) | (Err(status), _) => {
+        (Ok(()), _) => Ok(unary_response(&pb::SnapshotResult {})),
+        (Err(_), Err(ReadEnd::Broken(status))) | (Err(status), _) => {
             // Rate-limit the log line: a client with a stolen key could cause many. The metrics
             // count all.
             if shared.notices.pass() {
@@ -400,17 +404,17 @@ pub(super) async fn receive(
 }
 
 /// Counts a received snapshot when it is dropped, regardless of the result.
-struct Receipt {
+struct ReceiveMetricsGuard {
     shared: Arc<Shared>,
     from: u64,
-    begun: Instant,
+    started_at: Instant,
     ok: bool,
 }
 
-impl Drop for Receipt {
+impl Drop for ReceiveMetricsGuard {
     fn drop(&mut self) {
         let metrics = &self.shared.metrics;
-        metrics.snapshot_receive_ended(self.from, self.begun.elapsed(), self.ok);
+        metrics.snapshot_receive_ended(self.from, self.started_at.elapsed(), self.ok);
     }
 }
 
@@ -419,7 +423,7 @@ fn decode(bytes: Bytes) -> Result<pb::SnapshotPiece, Status> {
 }
 
 /// Why reading ended early.
-pub(super) enum Ended {
+pub(super) enum ReadEnd {
     /// The receiving thread reported an error.
     Refused,
     Broken(Status),
@@ -429,28 +433,29 @@ pub(super) enum Ended {
 pub(super) async fn read(
     frames: &mut Frames<Incoming>,
     pieces: &mpsc::Sender<Option<Bytes>>,
-) -> Result<(), Ended> {
-    let broken = |status| Err(Ended::Broken(status));
+) -> Result<(), ReadEnd> {
+    let broken = |status| Err(ReadEnd::Broken(status));
     loop {
-        let bytes = match tokio::time::timeout(SNAPSHOT_STALL, frames.next()).await {
+        let bytes = match tokio::time::timeout(SNAPSHOT_STALL_TIMEOUT, frames.next()).await {
             Ok(Ok(Some(bytes))) => bytes,
             Ok(Ok(None)) => return broken(Status::aborted("the snapshot stream ended early")),
             Ok(Err(error)) => return broken(error.status()),
             Err(_) => return broken(Status::deadline_exceeded("the snapshot has stalled")),
         };
-        let piece = decode(bytes).map_err(Ended::Broken)?;
+        let piece = decode(bytes).map_err(ReadEnd::Broken)?;
         if piece.hello.is_some() || !piece.message.is_empty() {
             return broken(Status::invalid_argument(
                 "unexpected second header in the snapshot stream",
             ));
         }
+        // Each piece has data, except the last one, which has none.
         if piece.chunk.len() > PIECE_BYTES_MAX || piece.chunk.is_empty() != piece.last {
             return broken(Status::invalid_argument(
                 "invalid chunk in the snapshot stream",
             ));
         }
         let next = (!piece.last).then_some(piece.chunk);
-        pieces.send(next).await.map_err(|_| Ended::Refused)?;
+        pieces.send(next).await.map_err(|_| ReadEnd::Refused)?;
         if piece.last {
             return Ok(());
         }
@@ -460,7 +465,7 @@ pub(super) async fn read(
 /// Passes the pieces to the node. Runs on a thread that may block.
 fn take(
     handler: &dyn PeerHandler,
-    receipt: &Receipt,
+    receipt: &ReceiveMetricsGuard,
     message: Bytes,
     mut pieces: mpsc::Receiver<Option<Bytes>>,
 ) -> Result<(), Status> {

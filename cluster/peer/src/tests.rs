@@ -23,30 +23,33 @@ use tonic::Status;
 
 /// Timeout for everything that must happen. It is generous, because debug builds may share two
 /// cores with other processes.
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// For this tenant, the request for a hash gets no response.
-const NO_ANSWER: u32 = 8;
+const UNRESPONSIVE_TENANT: u32 = 8;
 
 /// An event that a handler received.
 #[derive(Debug, PartialEq)]
-enum Told {
+enum HandlerEvent {
     Received(u64, Vec<Bytes>),
+    /// The key of this member was learned.
     Met(u64),
     RefusedInbound(Option<u64>),
     Connected(u64),
+    /// Messages to this member were lost.
     Lost(u64),
+    /// The process of this member has ended.
     Gone(u64),
     Refused(u64, Refusal),
     SnapshotSent(u64, bool),
 }
 
 type Begin = dyn Fn(u64, Bytes) -> Result<Box<dyn SnapshotSink>, Status> + Send + Sync;
-type Check = dyn Fn(&Hello) -> Result<Known, Refusal> + Send + Sync;
+type Check = dyn Fn(&Hello) -> Result<KnownMember, Refusal> + Send + Sync;
 
 /// Records all events, and responds as the test requires.
 struct Recorder {
-    told: Mutex<Sender<Told>>,
+    events: Mutex<Sender<HandlerEvent>>,
     check: Mutex<Box<Check>>,
     begin: Mutex<Arc<Begin>>,
     /// A test locks it to delay messages.
@@ -54,45 +57,45 @@ struct Recorder {
 }
 
 impl PeerHandler for Recorder {
-    fn check(&self, hello: &Hello) -> Result<Known, Refusal> {
+    fn check(&self, hello: &Hello) -> Result<KnownMember, Refusal> {
         (self.check.lock())(hello)
     }
 
     fn receive(&self, from: u64, messages: Vec<Bytes>, _: bool) {
         drop(self.gate.lock());
-        self.tell(Told::Received(from, messages));
+        self.record(HandlerEvent::Received(from, messages));
     }
 
-    fn met(&self, member: u64, _: &str) {
-        self.tell(Told::Met(member));
+    fn on_key_learned(&self, member: u64, _: &str) {
+        self.record(HandlerEvent::Met(member));
     }
 
-    fn refused_inbound(&self, refused: &RefusedPeer<'_>) {
-        self.tell(Told::RefusedInbound(refused.member));
+    fn on_inbound_refused(&self, refused: &RefusedPeer<'_>) {
+        self.record(HandlerEvent::RefusedInbound(refused.member));
     }
 
-    fn connected(&self, peer: u64) {
-        self.tell(Told::Connected(peer));
+    fn on_connected(&self, peer: u64) {
+        self.record(HandlerEvent::Connected(peer));
     }
 
-    fn lost(&self, peer: u64) {
-        self.tell(Told::Lost(peer));
+    fn on_messages_lost(&self, peer: u64) {
+        self.record(HandlerEvent::Lost(peer));
     }
 
-    fn refused(&self, peer: u64, refusal: Refusal) {
-        self.tell(Told::Refused(peer, refusal));
+    fn on_refused(&self, peer: u64, refusal: Refusal) {
+        self.record(HandlerEvent::Refused(peer, refusal));
     }
 
-    fn gone(&self, peer: u64) {
-        self.tell(Told::Gone(peer));
+    fn on_process_ended(&self, peer: u64) {
+        self.record(HandlerEvent::Gone(peer));
     }
 
     fn store_state(&self) -> StoreState {
         StoreState::default()
     }
 
-    fn snapshot_sent(&self, to: u64, ok: bool) {
-        self.tell(Told::SnapshotSent(to, ok));
+    fn on_snapshot_sent(&self, to: u64, ok: bool) {
+        self.record(HandlerEvent::SnapshotSent(to, ok));
     }
 
     fn begin_snapshot(&self, from: u64, message: Bytes) -> Result<Box<dyn SnapshotSink>, Status> {
@@ -100,7 +103,7 @@ impl PeerHandler for Recorder {
         begin(from, message)
     }
 
-    fn keep_alive(&self, from: u64, request: KeepAlive) -> Reply<'_, Vec<i64>> {
+    fn keep_alive(&self, from: u64, request: KeepAlive) -> ResponseFuture<'_, Vec<i64>> {
         Box::pin(async move {
             if request.tenant == 9 {
                 return Err(Status::permission_denied("etcdserver: permission denied"));
@@ -110,7 +113,7 @@ impl PeerHandler for Recorder {
         })
     }
 
-    fn time_to_live(&self, _: u64, request: TimeToLive) -> Reply<'_, Option<LeaseTimes>> {
+    fn time_to_live(&self, _: u64, request: TimeToLive) -> ResponseFuture<'_, Option<LeaseTimes>> {
         Box::pin(async move {
             Ok((request.lease == 5).then_some(LeaseTimes {
                 granted_secs: 60,
@@ -119,20 +122,20 @@ impl PeerHandler for Recorder {
         })
     }
 
-    fn change_members(&self, _: u64, request: ChangeMembers) -> Reply<'_, u64> {
+    fn change_members(&self, _: u64, request: ChangeMembers) -> ResponseFuture<'_, u64> {
         Box::pin(async move {
             assert_eq!(request.change, MembershipChange::Learner);
             Ok(request.member + request.command.len() as u64)
         })
     }
 
-    fn verify(&self, _: u64) -> Reply<'_, Option<VerifiedTenants>> {
+    fn verify(&self, _: u64) -> ResponseFuture<'_, Option<VerifiedTenants>> {
         Box::pin(async { Ok(None) })
     }
 
-    fn hash(&self, _: u64, at: HashAt) -> Reply<'_, Hashes> {
+    fn hash(&self, _: u64, at: HashAt) -> ResponseFuture<'_, Hashes> {
         Box::pin(async move {
-            if at.tenant == NO_ANSWER {
+            if at.tenant == UNRESPONSIVE_TENANT {
                 std::future::pending::<()>().await;
             }
             Ok(Hashes {
@@ -166,9 +169,9 @@ impl PeerHandler for Recorder {
 }
 
 impl Recorder {
-    fn tell(&self, told: Told) {
+    fn record(&self, event: HandlerEvent) {
         // The test may have ended, so ignore errors.
-        let _ = self.told.lock().send(told);
+        let _ = self.events.lock().send(event);
     }
 }
 
@@ -176,15 +179,15 @@ impl Recorder {
 struct Node {
     net: PeerNet,
     handler: Arc<Recorder>,
-    told: Receiver<Told>,
+    events: Receiver<HandlerEvent>,
     metrics: PeerMetrics,
     address: SocketAddr,
     tls: bool,
     id: u64,
 }
 
-fn me(id: u64) -> Me {
-    Me {
+fn me(id: u64) -> LocalMember {
+    LocalMember {
         begins_strict: None,
         cluster: 7,
         member: id,
@@ -229,32 +232,32 @@ fn strict(peers: &TestPeers, name: &str) -> Security {
     }
 }
 
-fn nobody(_: u64, _: Bytes) -> Result<Box<dyn SnapshotSink>, Status> {
+fn refuse_snapshots(_: u64, _: Bytes) -> Result<Box<dyn SnapshotSink>, Status> {
     Err(Status::unimplemented("no snapshots here"))
 }
 
 impl Node {
     /// Starts a member on any free port.
-    fn new(me: Me, security: Security) -> Node {
+    fn new(me: LocalMember, security: Security) -> Node {
         Node::at("127.0.0.1:0".parse().expect("address"), me, security)
     }
 
-    fn at(address: SocketAddr, me: Me, security: Security) -> Node {
+    fn at(address: SocketAddr, me: LocalMember, security: Security) -> Node {
         let socket = TcpListener::bind(address).expect("a port");
         socket.set_nonblocking(true).expect("not blocking");
         let address = socket.local_addr().expect("address");
         let tls = security.tls.is_some();
-        let (sender, told) = channel();
+        let (sender, events) = channel();
         let handler = Arc::new(Recorder {
-            told: Mutex::new(sender),
+            events: Mutex::new(sender),
             check: Mutex::new(Box::new(|hello| {
-                Ok(Known {
+                Ok(KnownMember {
                     name: Some(name(hello.from).to_owned()),
                     key: Some(key(hello.from).public()),
-                    ..Known::default()
+                    ..KnownMember::default()
                 })
             })),
-            begin: Mutex::new(Arc::new(nobody)),
+            begin: Mutex::new(Arc::new(refuse_snapshots)),
             gate: Mutex::default(),
         });
         let metrics = PeerMetrics::detached();
@@ -265,7 +268,7 @@ impl Node {
             read_timeout: Duration::from_secs(5),
             write_timeout: Duration::from_secs(5),
             late_after: Duration::from_secs(1),
-            patience: Duration::from_secs(7),
+            request_timeout: Duration::from_secs(7),
             metrics: metrics.clone(),
         })
         .expect("a net");
@@ -274,7 +277,7 @@ impl Node {
         Node {
             net,
             handler,
-            told,
+            events,
             metrics,
             address,
             tls,
@@ -295,13 +298,13 @@ impl Node {
     }
 
     /// Waits for an event for which `wanted` returns a value.
-    fn wait<T>(&self, what: &str, mut wanted: impl FnMut(Told) -> Option<T>) -> T {
-        let deadline = Instant::now() + SOON;
+    fn wait<T>(&self, what: &str, mut wanted: impl FnMut(HandlerEvent) -> Option<T>) -> T {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            match self.told.recv_timeout(left) {
-                Ok(told) => {
-                    if let Some(wanted) = wanted(told) {
+            match self.events.recv_timeout(left) {
+                Ok(event) => {
+                    if let Some(wanted) = wanted(event) {
                         return wanted;
                     }
                 }
@@ -312,22 +315,25 @@ impl Node {
         }
     }
 
-    fn wait_for(&self, expected: &Told) {
-        self.wait(&format!("{expected:?}"), |told| {
-            (told == *expected).then_some(())
+    fn wait_for(&self, expected: &HandlerEvent) {
+        self.wait(&format!("{expected:?}"), |event| {
+            (event == *expected).then_some(())
         });
     }
 
     /// Waits for this number of messages from a member.
     fn received(&self, from: u64, count: usize) -> Vec<Bytes> {
         let mut all = Vec::new();
-        self.wait(&format!("{count} messages of {from}"), |told| match told {
-            Told::Received(sender, messages) if sender == from => {
-                all.extend(messages);
-                (all.len() >= count).then_some(())
-            }
-            _ => None,
-        });
+        self.wait(
+            &format!("{count} messages of {from}"),
+            |event| match event {
+                HandlerEvent::Received(sender, messages) if sender == from => {
+                    all.extend(messages);
+                    (all.len() >= count).then_some(())
+                }
+                _ => None,
+            },
+        );
         all
     }
 }
@@ -345,8 +351,8 @@ fn pair(security: [Security; 2]) -> [Node; 2] {
     let two = Node::new(me(2), second);
     one.net.set_members(&[two.peer()]);
     two.net.set_members(&[one.peer()]);
-    one.wait_for(&Told::Connected(2));
-    two.wait_for(&Told::Connected(1));
+    one.wait_for(&HandlerEvent::Connected(2));
+    two.wait_for(&HandlerEvent::Connected(1));
     [one, two]
 }
 
@@ -359,7 +365,7 @@ fn client<T>(client: impl Future<Output = T>) -> T {
         .build()
         .expect("runtime");
     runtime.block_on(async {
-        tokio::time::timeout(SOON, client)
+        tokio::time::timeout(TIMEOUT, client)
             .await
             .expect("the client ends")
     })
@@ -367,12 +373,12 @@ fn client<T>(client: impl Future<Output = T>) -> T {
 
 /// Connects as member 2 and proves its key.
 async fn connect(node: &Node) -> Connection {
-    let mut connection = Connection::open(&plain(), &node.url(), Some(Pings::within(SOON)))
+    let mut connection = Connection::open(&plain(), &node.url(), Some(Pings::within(TIMEOUT)))
         .await
         .expect("a connection");
-    let proof = me(2).prove(node.id, connection.holder.channel(), true);
-    let answer = connection.requests.call("Prove", &proof, |_| Ok(())).await;
-    let answer: pb::Proof = answer.expect("its proof");
-    assert_eq!(answer.key, key(node.id).public()[..]);
+    let proof = me(2).prove(node.id, connection.peer_identity.channel(), true);
+    let response = connection.requests.call("Prove", &proof, |_| Ok(())).await;
+    let response: pb::Proof = response.expect("its proof");
+    assert_eq!(response.key, key(node.id).public()[..]);
     connection
 }

@@ -1,4 +1,8 @@
 //! Validates log entries that other members propose.
+//!
+//! The leader runs these checks before it appends a forwarded proposal. An entry that cannot be
+//! applied would stop every member, and a command without a caller is applied without a check of
+//! permissions.
 
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller};
@@ -59,11 +63,11 @@ impl Admission for LogAdmission {
                     if changes_votes(&command) {
                         return Err("a membership change must be an entry of its own".to_owned());
                     }
-                    // It may be a tenant that was just created or removed. Applying the command finds
-                    // out.
+                    // An unknown tenant is no error here: it may just have been created or removed.
+                    // Applying the command decides that.
                     let tenant = self.tenants.get(tenant);
                     if caller == Caller::Server
-                        && !is_of_member(&command, from)
+                        && !may_member_propose(&command, from)
                         && !self.is_finalization(&command)
                     {
                         return Err("a command that needs a caller has none".to_owned());
@@ -78,6 +82,7 @@ impl Admission for LogAdmission {
                 Err(error) => return Err(error.to_string()),
             }
         }
+        // Report the security changes only now that the whole entry is accepted.
         for (tenant, caller, change) in changes {
             (self.note)(from, &tenant, &caller, &change);
         }
@@ -92,11 +97,13 @@ impl Admission for LogAdmission {
 /// Whether member `from` may propose this command without a client: information about itself, or a
 /// condition that any member may detect first. Only the leader may propose other commands without a
 /// caller.
-fn is_of_member(command: &Command, from: u64) -> bool {
+fn may_member_propose(command: &Command, from: u64) -> bool {
     match command {
         Command::MemberPublish { id, .. } | Command::MemberKey { id, .. } => *id == from,
         Command::PublishTokenKey { key, .. } => key.member == from,
         Command::RaiseAlarm(alarm) => alarm.member == from,
+        // The member that resets a tenant copies its revocations, which grant nothing.
+        Command::Auth(AuthChange::Revoke(_)) => true,
         Command::Compact { .. }
         | Command::Auth(AuthChange::UpgradePassword { .. } | AuthChange::RecordWriters) => true,
         _ => false,
@@ -140,6 +147,8 @@ pub fn security_change(command: &Command) -> Option<String> {
             AuthChange::Batch(changes) => {
                 format!("change {} users, roles and issuers", changes.count())
             }
+            AuthChange::Revoke(all) => format!("add {} revocations", all.len()),
+            AuthChange::Unrevoke(ids) => format!("remove {} revocations", ids.len()),
             AuthChange::RecordWriters => return None,
             AuthChange::UpgradePassword { user, .. } => {
                 format!("replace the password hash of user {}", user.0)

@@ -18,19 +18,20 @@ pub trait Observer: Send + 'static {
     fn now(&self) -> Millis;
 
     /// Called before an entry is applied.
-    fn applying(&mut self, machine: &Machine, position: LogPosition) {
+    fn before_apply(&mut self, machine: &Machine, position: LogPosition) {
         let _ = (machine, position);
     }
 
     /// Whether the outcomes must be complete when they are applied, even if no client waits for
     /// them.
-    fn needs_answers(&self) -> bool {
+    fn needs_responses(&self) -> bool {
         false
     }
 
     /// Called after an entry was applied, with its outcomes. What they return of keys and values is
-    /// left out if no client waits for it, unless the observer [needs](Observer::needs_answers) it.
-    fn applied(
+    /// left out if no client waits for it, unless the observer [needs](Observer::needs_responses)
+    /// it.
+    fn after_apply(
         &mut self,
         machine: &Machine,
         position: LogPosition,
@@ -39,19 +40,19 @@ pub trait Observer: Send + 'static {
     );
 
     /// Called before a snapshot replaces the state.
-    fn installing(&mut self, machine: &Machine) {
+    fn before_install(&mut self, machine: &Machine) {
         let _ = machine;
     }
 
     /// Called after the replacement. `is_done` is false if it failed.
-    fn installed(&mut self, machine: &Machine, position: LogPosition, is_done: bool);
+    fn after_install(&mut self, machine: &Machine, position: LogPosition, is_done: bool);
 
     /// Called when a view of the state is taken for a snapshot.
-    fn viewed(&mut self, machine: &Machine) {
+    fn on_snapshot_view(&mut self, machine: &Machine) {
         let _ = machine;
     }
 
-    /// The argument of [`Machine::queue_after`] for an entry.
+    /// The argument of [`Machine::set_inline_cost_max`] for an entry.
     fn inline_cost_max(&self, _: LogPosition) -> u64 {
         INLINE_COST_MAX
     }
@@ -74,7 +75,7 @@ impl<O: Observer> Applier<O> {
         lease_extension: Millis,
         observer: O,
     ) -> Applier<O> {
-        if !observer.needs_answers() {
+        if !observer.needs_responses() {
             machine.defer_rows_after(APPLIED_ROWS_MAX);
         }
         Applier {
@@ -104,8 +105,8 @@ impl<O: Observer> Applier<O> {
     }
 
     /// Passes the observer and the state to a function.
-    pub fn observe(&self, look: impl FnOnce(&O, &Machine)) {
-        look(&self.observer, &self.machine);
+    pub fn observe(&self, inspect: impl FnOnce(&O, &Machine)) {
+        inspect(&self.observer, &self.machine);
     }
 }
 
@@ -148,13 +149,13 @@ impl<O: Observer> StateMachine for Applier<O> {
             },
             before,
         ) = (self, outcomes.len());
-        observer.applying(machine, position);
-        machine.keep_answers(is_awaited || observer.needs_answers());
-        machine.queue_after(observer.inline_cost_max(position));
+        observer.before_apply(machine, position);
+        machine.keep_responses(is_awaited || observer.needs_responses());
+        machine.set_inline_cost_max(observer.inline_cost_max(position));
         let dispatched = machine.dispatch(position, &data, observer.now(), outcomes);
         dispatched.map_err(|error| error.to_string())?;
         let new = &outcomes[before..];
-        observer.applied(machine, position, &data, new);
+        observer.after_apply(machine, position, &data, new);
         Ok(new
             .iter()
             .map(|one| 1 + one.applied().map_or(0, |applied| applied.cost))
@@ -162,15 +163,15 @@ impl<O: Observer> StateMachine for Applier<O> {
     }
 
     fn describe(incoming: &IncomingState) -> (LogPosition, Members) {
-        (incoming.position(), of_raft(incoming.members()))
+        (incoming.position(), to_raft_members(incoming.members()))
     }
 
     fn members(&self) -> Members {
-        of_raft(&self.machine.tenants().members())
+        to_raft_members(&self.machine.tenants().members())
     }
 
     fn view(&mut self) -> Result<StoreView, String> {
-        self.observer.viewed(&self.machine);
+        self.observer.on_snapshot_view(&self.machine);
         Ok(self.machine.tenants().store().view())
     }
 
@@ -178,18 +179,16 @@ impl<O: Observer> StateMachine for Applier<O> {
         if incoming.position() != position {
             return Err("the snapshot's index or term differs from its message".to_owned());
         }
-        self.observer.installing(&self.machine);
+        self.observer.before_install(&self.machine);
         let installed = self.machine.install_state(incoming, self.observer.now());
         self.observer
-            .installed(&self.machine, position, installed.is_ok());
+            .after_install(&self.machine, position, installed.is_ok());
         installed.map_err(|error| error.to_string())
     }
 
-    fn recorded(&mut self) -> Result<(), String> {
+    fn mark_snapshot_recorded(&mut self) -> Result<(), String> {
         let store = self.machine.tenants().store();
-        store
-            .installed_recorded()
-            .map_err(|error| error.to_string())
+        store.confirm_install().map_err(|error| error.to_string())
     }
 
     fn lead(&mut self) {
@@ -206,7 +205,7 @@ impl<O: Observer> StateMachine for Applier<O> {
 }
 
 /// Converts the member list to Raft's configuration.
-pub fn of_raft(members: &Membership) -> Members {
+pub fn to_raft_members(members: &Membership) -> Members {
     Members {
         voters: members.voters(),
         learners: members.learners(),

@@ -5,9 +5,11 @@
 //! without changes also fill the disk. On a full disk, syncs and truncations still work, and free
 //! space.
 //!
-//! A checkpoint syncs two files for each tenant that wrote. So each one is followed by a *pause* in
-//! proportion to its syncs: 50 s for 1,000 tenants. The pause delays periodic checkpoints and those
-//! that clients ask for, but none that bounds the log, memory or disk space.
+//! A checkpoint syncs two files for each tenant that wrote. With many tenants, frequent checkpoints
+//! would compete with the syncs of the raft log. So each checkpoint is followed by a *pause* of
+//! [`PAUSE_PER_SYNC`] for each sync: 1,000 tenants × 2 × 25 ms = 50 s. The pause delays periodic
+//! checkpoints and those that clients request. It never delays one that is needed to bound the log,
+//! memory or disk space.
 
 use holdfast_consensus::{CoreError, LogAllowance, Status};
 use holdfast_storage::LogPosition;
@@ -99,9 +101,11 @@ pub struct LogCut {
 pub struct Checkpointer {
     options: CheckpointOptions,
     /// The error, while the store's disk is full.
-    full: Option<PersistError>,
+    disk_full_error: Option<PersistError>,
     retry_at: Millis,
+    /// The position up to which rows are written to the store, but perhaps not synced.
     persisted: LogPosition,
+    /// The position up to which the store is synced.
     checkpointed: LogPosition,
     checkpointed_at: Millis,
     /// The pause after the last checkpoint. It begins when the previous pause ends.
@@ -116,7 +120,7 @@ impl Checkpointer {
     pub fn new(options: CheckpointOptions, status: &Status, now: Millis) -> Checkpointer {
         Checkpointer {
             options,
-            full: None,
+            disk_full_error: None,
             retry_at: now,
             persisted: LogPosition::default(),
             checkpointed: LogPosition::default(),
@@ -128,8 +132,8 @@ impl Checkpointer {
     }
 
     /// The error, while the store's disk is full. The rows remain in memory and in the log.
-    pub fn full(&self) -> Option<&PersistError> {
-        self.full.as_ref()
+    pub fn disk_full_error(&self) -> Option<&PersistError> {
+        self.disk_full_error.as_ref()
     }
 
     /// Size of the raft log in bytes at which writers must wait for a truncation.
@@ -147,7 +151,7 @@ impl Checkpointer {
         store: &Store,
         now: Millis,
     ) -> Result<Option<Persisted>, CheckpointError> {
-        if self.full.is_some() {
+        if self.disk_full_error.is_some() {
             if now < self.retry_at {
                 return Ok(None);
             }
@@ -156,33 +160,38 @@ impl Checkpointer {
         match store.persist() {
             Ok(persisted) => {
                 self.persisted = persisted.position;
-                self.full = None;
+                self.disk_full_error = None;
                 Ok(Some(persisted))
             }
-            Err(error) => self.without_room(error, now).map(|()| None),
+            Err(error) => self.handle_full_disk(error, now).map(|()| None),
         }
     }
 
     /// Handles a full disk. Returns all other errors.
-    fn without_room(&mut self, error: PersistError, now: Millis) -> Result<(), CheckpointError> {
+    fn handle_full_disk(
+        &mut self,
+        error: PersistError,
+        now: Millis,
+    ) -> Result<(), CheckpointError> {
         if !matches!(error, PersistError::NoSpace { .. }) {
             return Err(error.into());
         }
         // Failing checkpoints must not postpone the next batch, which may free space.
-        if self.full.is_none() {
-            (self.full, self.retry_at) = (Some(error), now.plus(RETRY_INTERVAL));
+        if self.disk_full_error.is_none() {
+            (self.disk_full_error, self.retry_at) = (Some(error), now.plus(RETRY_INTERVAL));
         }
         Ok(())
     }
 
-    /// Whether a client's request may cause a checkpoint now. It may be one pause ahead, so a single
-    /// request does not wait, and a loop of them does not raise the rate of syncs.
+    /// Whether a client's request may cause a checkpoint now. One checkpoint may run during the
+    /// current pause, and its own pause is appended. So a single request does not wait, and a loop
+    /// of requests does not raise the rate of syncs.
     pub fn accepts_request(&self, now: Millis) -> bool {
         now >= self.pause_from
     }
 
     /// If a checkpoint is due, syncs the store and calls `cut` to truncate the raft log. Also works
-    /// on a full disk, where it frees space. `at_once` forces it.
+    /// on a full disk, where it frees space. `is_forced` forces it.
     ///
     /// # Errors
     /// The same as [`Checkpointer::persist`], and the error of `cut`.
@@ -192,11 +201,11 @@ impl Checkpointer {
         status: &Status,
         room: &dyn DiskRoom,
         now: Millis,
-        at_once: bool,
+        is_forced: bool,
         cut: impl FnOnce(&LogCut) -> Result<(), CoreError>,
     ) -> Result<(), CheckpointError> {
         let entries = self.persisted.index.saturating_sub(self.checkpointed.index);
-        if !(at_once || self.is_due(status, room, now, entries)) {
+        if !(is_forced || self.is_due(status, room, now, entries)) {
             return Ok(());
         }
         self.checkpointed_at = now;
@@ -211,7 +220,7 @@ impl Checkpointer {
                 self.checkpointed = self.persisted;
             }
             Err(error) => {
-                self.without_room(error, now)?;
+                self.handle_full_disk(error, now)?;
                 has_failed = true;
             }
         }
@@ -235,12 +244,16 @@ impl Checkpointer {
     fn is_due(&self, status: &Status, room: &dyn DiskRoom, now: Millis, entries: u64) -> bool {
         let options = &self.options;
         let since = now.since(self.checkpointed_at);
-        let is_short_of_room = self.full.is_some() || status.disk_full() || room.is_low();
+        let is_short_of_room =
+            self.disk_full_error.is_some() || status.disk_full() || room.is_low();
         // The log's disk is full and blocks this member, but stored entries can be truncated.
         (status.disk_full() && entries > 0)
-            // An earlier attempt may have written some of the rows.
+            // Space is short. This needs no new entries: an earlier attempt may have written some
+            // rows.
             || (is_short_of_room && since >= options.interval_min)
+            // The periodic checkpoint, which waits for the end of the pause.
             || (since >= options.interval && now >= self.pause_from.plus(self.pause))
+            // The log has grown by many entries, or by many bytes.
             || (since >= options.interval_min && entries >= options.entries)
             || status.log_bytes() >= self.log_bytes.saturating_add(CHECKPOINT_LOG_BYTES)
     }
@@ -256,15 +269,15 @@ impl Checkpointer {
             let room = without_log.saturating_sub(space.reserve(Purpose::Growth)) / 2;
             room.max(LOW_DISK_LOG_BYTES)
         });
-        let twice = store_bytes
+        let twice_store_bytes = store_bytes
             .saturating_mul(2)
             .max(options.catch_up_bytes_min);
-        let once = store_bytes.max(options.catch_up_bytes_min);
+        let snapshot_bytes = store_bytes.max(options.catch_up_bytes_min);
         LogAllowance {
-            after_snapshot: twice.min(room),
-            behind: once.min(options.behind_bytes_max).min(room),
+            after_snapshot: twice_store_bytes.min(room),
+            behind: snapshot_bytes.min(options.behind_bytes_max).min(room),
             // On a small disk, the store's copies and snapshot transfers need the space more.
-            recent: twice.min((room / 8).max(LOW_DISK_LOG_BYTES)),
+            recent: twice_store_bytes.min((room / 8).max(LOW_DISK_LOG_BYTES)),
         }
     }
 }

@@ -11,27 +11,28 @@ use std::collections::HashSet;
 
 /// The number of leases and of their keys after which an entry is full. Writes of clients wait
 /// while it is applied, for less than a millisecond. The keys of one lease cannot be split.
-const ENTRY_COST: usize = 256;
+const ENTRY_COST_MAX: usize = 256;
 
-/// The owners whose leases the leader of one term must revoke or checkpoint. It serves tenants in
-/// turn, and the owners in each.
+/// The leader's queue of lease owners that have leases to revoke or checkpoint, valid for one term.
+/// Tenants are served fairly, and so are the owners in each, so that one owner's mass expiry does
+/// not delay the leases of others.
 #[derive(Default)]
-pub struct Expiry {
+pub struct LeaseExpiry {
     term: u64,
     queue: FairQueue<(TenantId, OwnerId)>,
     /// The items of `queue`.
     queued: HashSet<(TenantId, OwnerId)>,
 }
 
-impl Expiry {
+impl LeaseExpiry {
     /// Finds the owners of due leases. There are none if this member is not the leader.
-    pub fn look(&mut self, status: &Status, tenants: &Tenants, now: Millis) {
-        // Read the term before the leases.
+    pub fn find_due(&mut self, status: &Status, tenants: &Tenants, now: Millis) {
+        // Read the term before the leases, so that what is found is never proposed in a later term.
         let (term, leads) = (status.term(), status.leads());
         if term != self.term || !leads {
-            *self = Expiry {
+            *self = LeaseExpiry {
                 term,
-                ..Expiry::default()
+                ..LeaseExpiry::default()
             };
         }
         if !leads {
@@ -57,7 +58,7 @@ impl Expiry {
         self.term
     }
 
-    /// Whether nothing is left to do until the next [`Expiry::look`].
+    /// Whether nothing is left to do until the next [`LeaseExpiry::find_due`].
     pub fn is_done(&self) -> bool {
         self.queued.is_empty()
     }
@@ -65,7 +66,7 @@ impl Expiry {
     /// The commands of the next entry. There are none if all examined leases were renewed.
     pub fn next_entry(&mut self, tenants: &Tenants, now: Millis) -> Vec<(TenantId, Command)> {
         let mut commands = Vec::new();
-        let mut cost_left = ENTRY_COST;
+        let mut cost_left = ENTRY_COST_MAX;
         while cost_left > 0
             && let Some((flow, (id, owner))) = self.queue.pop()
         {
@@ -75,6 +76,7 @@ impl Expiry {
             let due = due.unwrap_or_default();
             let cost = due.cost.max(1);
             cost_left = cost_left.saturating_sub(cost);
+            // If the entry is full, this owner may have more due leases, and stays in the queue.
             if cost_left == 0 {
                 self.queue.push(flow, (id, owner));
             } else {
@@ -109,12 +111,14 @@ pub enum RenewalError {
 }
 
 /// A renewal of leases. A ReadIndex round is required before [`Renewal::begin`] and before
-/// [`Renewal::finish`]. The first one ensures that the tenant's committed commands, and thus all lease
-/// grants, are applied. The second one ensures that no other leader took over before the renewal.
+/// [`Renewal::finish`]. The first one ensures that the tenant's committed commands, and thus all
+/// lease grants, are applied. The second one ensures that no other leader took over before the
+/// renewal.
 #[derive(Debug)]
 pub struct Renewal {
     term: u64,
     ttls: Vec<i64>,
+    /// The renewed leases whose checkpoint must be reset, each as `(id, 0)`.
     cleared: Vec<(i64, i64)>,
     expired: Vec<i64>,
 }
@@ -176,7 +180,7 @@ impl Renewal {
     /// A command that resets the checkpoints of the renewed leases. The leader of [`Renewal::term`]
     /// must commit it before the client gets a response. Otherwise the next leader would continue
     /// from the old remaining time.
-    pub fn record(&mut self) -> Option<Command> {
+    pub fn take_checkpoint_reset(&mut self) -> Option<Command> {
         let cleared = std::mem::take(&mut self.cleared);
         (!cleared.is_empty()).then_some(Command::LeaseCheckpoint(cleared))
     }
@@ -192,8 +196,8 @@ impl Renewal {
     /// # Errors
     /// [`RenewalError::NotLeader`].
     pub fn finish(self, status: &Status) -> Result<Vec<i64>, RenewalError> {
-        let led_on = status.leads() && status.term() == self.term;
-        if led_on {
+        let still_leads = status.leads() && status.term() == self.term;
+        if still_leads {
             Ok(self.ttls)
         } else {
             Err(RenewalError::NotLeader)

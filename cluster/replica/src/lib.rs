@@ -15,10 +15,10 @@ mod publication;
 mod replica;
 
 pub use admission::{LogAdmission, NoteForwarded, security_change};
-pub use applier::{Applier, Observer, of_raft};
+pub use applier::{Applier, Observer, to_raft_members};
 pub use checkpointer::{CheckpointError, CheckpointOptions, Checkpointer, DiskRoom, LogCut};
-pub use leases::{Expiry, Renewal, RenewalError};
+pub use leases::{LeaseExpiry, Renewal, RenewalError};
 pub use member_changes::{ChangeValidator, member_change};
 pub use prune::{PRUNE_BATCH_BYTES, Pruned, prune};
-pub use publication::{Publication, Unpublished};
+pub use publication::{Publication, PublicationStatus};
 pub use replica::{Replica, ReplicaHooks, ReplicaOptions};

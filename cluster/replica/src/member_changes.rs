@@ -47,10 +47,13 @@ impl ChangeValidator<'_> {
                 if !is_learner && !members.may_add_voter() {
                     return Err(Refusal::NotEnoughStarted);
                 }
-                // The new voter counts as inactive. (A single member must be able to add others.)
+                // The active voters must be a quorum of the enlarged cluster, in which the new
+                // member counts as inactive. A single voter is exempt, because it could never add
+                // another.
                 let voters = members.voters();
-                let (all, answer) = (voters.len(), voters.into_iter().filter(|id| is_active(*id)));
-                if all > 1 && answer.count() < all.div_ceil(2) + 1 {
+                let (all, responsive) =
+                    (voters.len(), voters.into_iter().filter(|id| is_active(*id)));
+                if all > 1 && responsive.count() < all.div_ceil(2) + 1 {
                     return Err(Refusal::UnhealthyCluster);
                 }
             }

@@ -1,4 +1,5 @@
-//! Removes compacted versions in small batches, between writes.
+//! *Pruning*: physically removes the versions that a compaction has made unreadable. Each member
+//! does this at its own pace, in small batches, so that writes can run in between.
 
 use holdfast_state::{RowBytes, Tenant, Tenants};
 use holdfast_storage::Revision;

@@ -20,11 +20,11 @@ pub struct Publication {
     pub key: [u8; 32],
 }
 
-/// Compares a member's own information with the replicated member list.
+/// The result of comparing a member's own information with the replicated member list.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Unpublished {
+pub enum PublicationStatus {
     /// The list is up to date.
-    Nothing,
+    UpToDate,
     /// The list must be updated with this command.
     Differs(Command),
     /// The member is not in the list yet.
@@ -37,30 +37,30 @@ pub enum Unpublished {
 
 impl Publication {
     /// Compares the information with the given member list.
-    pub fn compare(&self, members: &Membership) -> Unpublished {
+    pub fn compare(&self, members: &Membership) -> PublicationStatus {
         if members.is_removed(self.id) {
-            return Unpublished::Removed;
+            return PublicationStatus::Removed;
         }
         let Some(known) = members.get(self.id) else {
-            return Unpublished::NotYetAdded;
+            return PublicationStatus::NotYetAdded;
         };
         if known.instance != 0 && known.instance != self.instance {
-            return Unpublished::Wiped;
+            return PublicationStatus::Wiped;
         }
         if let Some(command) = self.unpublished_key(members) {
-            return Unpublished::Differs(command);
+            return PublicationStatus::Differs(command);
         }
         if is_planted(Defect::PublicationForgotten) {
-            return Unpublished::Nothing;
+            return PublicationStatus::UpToDate;
         }
         let is_known = known.instance == self.instance
             && known.name == self.name
             && known.client_urls == self.client_urls
             && known.version == self.version;
         if is_known {
-            return Unpublished::Nothing;
+            return PublicationStatus::UpToDate;
         }
-        Unpublished::Differs(Command::MemberPublish {
+        PublicationStatus::Differs(Command::MemberPublish {
             id: self.id,
             name: self.name.clone(),
             client_urls: self.client_urls.clone(),

@@ -19,7 +19,8 @@ impl DiskRoom for EmptyDisk {
     }
 }
 
-/// The seconds in which checkpoints are made, while all tenants write after each.
+/// Returns the seconds of the first `count` checkpoints. Each tenant writes once after each
+/// checkpoint. From second `requests_from` on, a client requests checkpoints continuously.
 fn checkpoint_times(
     tenants: u32,
     entries_per_second: u64,
@@ -65,6 +66,7 @@ fn checkpoint_times(
 
 #[test]
 fn a_thousand_tenants_that_write_lightly_cause_forty_syncs_a_second() {
+    // Two syncs for each of 1,000 tenants, at 25 ms each, delay the next checkpoint by 50 s.
     assert_eq!(checkpoint_times(1_000, 1_000, u64::MAX, 2), [10, 61]);
     assert_eq!(checkpoint_times(10, 1_000, u64::MAX, 2), [10, 20]);
 }

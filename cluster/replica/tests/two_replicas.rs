@@ -21,29 +21,29 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-struct Quiet;
+struct NoHooks;
 
-impl Observer for Quiet {
+impl Observer for NoHooks {
     fn now(&self) -> Millis {
         Millis(0)
     }
 
-    fn applied(&mut self, _: &Machine, _: LogPosition, _: &Bytes, _: &[Dispatched]) {}
+    fn after_apply(&mut self, _: &Machine, _: LogPosition, _: &Bytes, _: &[Dispatched]) {}
 
-    fn installed(&mut self, _: &Machine, _: LogPosition, _: bool) {}
+    fn after_install(&mut self, _: &Machine, _: LogPosition, _: bool) {}
 }
 
-impl holdfast_consensus::Observer for Quiet {
+impl holdfast_consensus::Observer for NoHooks {
     fn synced(&self, _: Duration) {}
 
     fn appended(&self, _: usize) {}
 }
 
-impl Wake for Quiet {
+impl Wake for NoHooks {
     fn wake(&self) {}
 }
 
-impl DiskRoom for Quiet {
+impl DiskRoom for NoHooks {
     fn is_low(&self) -> bool {
         false
     }
@@ -69,7 +69,7 @@ impl WatchSink for Events {
 }
 
 /// Opens a single-member cluster in `dir`.
-fn open(dir: &Path, member: u64) -> Replica<Quiet, RealDisk> {
+fn open(dir: &Path, member: u64) -> Replica<NoHooks, RealDisk> {
     let log_dir = dir.join("log");
     fs::create_dir_all(&log_dir).unwrap();
     let disk = RealDisk::open(&log_dir).unwrap();
@@ -97,7 +97,7 @@ fn open(dir: &Path, member: u64) -> Replica<Quiet, RealDisk> {
             heartbeat_ticks: 1,
             pre_vote: true,
             advance_first_election: false,
-            patience_ticks: 50,
+            request_timeout_ticks: 50,
             keep_entries: 0,
             keep_bytes: 0,
             seed: member,
@@ -113,15 +113,15 @@ fn open(dir: &Path, member: u64) -> Replica<Quiet, RealDisk> {
         hub_epoch: Instant::now(),
     };
     let hooks = ReplicaHooks {
-        log: Arc::new(Quiet),
-        wake: Arc::new(Quiet),
+        log: Arc::new(NoHooks),
+        wake: Arc::new(NoHooks),
         encode_event: |row, _| row.value.clone(),
         note_forwarded: Arc::new(|_, _, _, _| {}),
     };
-    Replica::start(log, machine, &opened, options, Quiet, hooks).unwrap()
+    Replica::start(log, machine, &opened, options, NoHooks, hooks).unwrap()
 }
 
-fn drive(core: &mut Core<Applier<Quiet>, RealDisk>) {
+fn drive(core: &mut Core<Applier<NoHooks>, RealDisk>) {
     let mut done = Vec::new();
     let mut send = |_: &mut Vec<_>| {};
     core.advance_and_write(&mut Io {
@@ -131,7 +131,7 @@ fn drive(core: &mut Core<Applier<Quiet>, RealDisk>) {
     .unwrap();
 }
 
-fn put(replica: &mut Replica<Quiet, RealDisk>, value: &'static str) {
+fn put(replica: &mut Replica<NoHooks, RealDisk>, value: &'static str) {
     let command = Command::Put(Put {
         key: Bytes::from_static(b"k"),
         value: Bytes::from_static(value.as_bytes()),
@@ -147,7 +147,7 @@ fn put(replica: &mut Replica<Quiet, RealDisk>, value: &'static str) {
     drive(&mut replica.core);
 }
 
-fn value(replica: &Replica<Quiet, RealDisk>) -> Bytes {
+fn value(replica: &Replica<NoHooks, RealDisk>) -> Bytes {
     let tenant = replica.tenants.get(TenantId::DEFAULT).unwrap();
     let range = Range {
         keys: KeyRange::All,
@@ -158,8 +158,8 @@ fn value(replica: &Replica<Quiet, RealDisk>) -> Bytes {
         count_only: false,
         filter: RevisionFilter::default(),
     };
-    let answer = replica.tenants.range(&tenant, &range);
-    answer.unwrap().rows[0].value.clone()
+    let response = replica.tenants.range(&tenant, &range);
+    response.unwrap().rows[0].value.clone()
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn two_replicas_in_one_process_serve_their_own_data() {
         };
         replica
             .checkpointer
-            .checkpoint(store, &status, &Quiet, Millis(0), true, cut)
+            .checkpoint(store, &status, &NoHooks, Millis(0), true, cut)
             .unwrap();
     }
     assert_eq!(*sinks[0].0.lock().unwrap(), ["first"]);

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents() {
+    fn yaml_and_json_documents_are_parsed_into_nodes() {
         let word = |text: &str| Node::word(text);
         for (text, expected) in [
             ("", Node::Null),

@@ -2,22 +2,22 @@
 //! additional ones. Names and defaults are etcd's unless a comment says otherwise. The ranges are
 //! our own, and exclude values that make no sense for any server.
 
-use super::Kind::{
-    Anything, Bool, Choice, DialUrls, Int, List, ListenUrls, PeerListenUrls, PeerUrls, Text, Time,
-};
 use super::Section::{
     Audit, Auth, Backup, Clustering, Command, Fleet, Holdfast, Logging, Maintenance, Member,
     Monitoring, Older, Security, Tracing, Unsafe, Users,
 };
-use super::Standing::{Fixed, Gate, Ignored, Refused};
-use super::{Row, Standing};
+use super::Support::{Fixed, Gate, Ignored, Refused};
+use super::ValueKind::{
+    Anything, Bool, Choice, DialUrls, Int, List, ListenUrls, PeerListenUrls, PeerUrls, Text, Time,
+};
+use super::{Row, Support};
 use crate::feature::Feature;
 
 const MAX: i64 = i64::MAX;
 const MIB: i64 = 1 << 20;
 const LOGIN_HASH_BYTES: i64 = 19 * MIB;
 /// The longest duration in Go, in milliseconds.
-const EVER: u64 = i64::MAX as u64 / 1_000_000;
+const DURATION_MAX: u64 = i64::MAX as u64 / 1_000_000;
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
 const NO_V2_DISCOVERY: &str = "the v2 discovery protocol is obsolete, and starting without it would create a \
@@ -28,7 +28,7 @@ const NO_V2: &str = "there is no v2 store; --enable-v2 serves the v2 API from th
 const NO_BBOLT: &str = "the store is not bbolt, and determines the size of its batches itself";
 const ARGON2ID: &str = "passwords are hashed with Argon2id; bcrypt hashes are only imported from etcd, up to cost 14, and \
                         replaced at the next login";
-const LONG_IGNORED: &str = "etcd ignores it too";
+const IGNORED_BY_ETCD: &str = "etcd ignores it too";
 const STORE_SHRINKS: &str = "the store frees disk space automatically";
 
 macro_rules! rows {
@@ -57,10 +57,14 @@ rows! {
     Version = Row::new(Command, "version", Bool, "false",
         "Print the version.");
     PrintConfig = Row { etcd: false, ..Row::new(Command, "print-config", Bool, "false",
-        "Print every value with its origin, and do not start the server.") };
+        "Print every value with its origin, and do not start the server. Without other flags and variables, it \
+         reads /etc/default/holdfast, if that has settings.") };
+    EnvFile = Row { etcd: false, ..Row::new(Command, "env-file", Text, "",
+        "File with variables, read as the systemd unit reads /etc/default/holdfast: the data directory is \
+         /var/lib/holdfast unless it names another. The environment overrides it.") };
     ConfigFile = Row::new(Command, "config-file", Text, "",
         "YAML or JSON file with these settings. Environment variables and flags override it. The variable is \
-         ETCD_CONFIG_FILE.").standing(Standing::Command { variable: true });
+         ETCD_CONFIG_FILE.").support(Support::Command { variable: true });
 
     Profile = Row::new(Holdfast, "profile", Choice(&["strict", "etcd"]), "strict",
         "Profile of a new cluster: 'strict' starts with authentication on, and enforces password length, lease \
@@ -90,7 +94,7 @@ rows! {
     MaxConnectionsPerSource = Row::new(Holdfast, "max-connections-per-source", Int(0, 10_000_000), "0",
         "Maximum open client connections from one IP address that no certificate, password or token has authenticated. Further ones are closed at once. 0 means no limit.")
         .strict("1024");
-    MaxConnectionAge = Row::new(Holdfast, "max-connection-age", Time(0, EVER), "0s",
+    MaxConnectionAge = Row::new(Holdfast, "max-connection-age", Time(0, DURATION_MAX), "0s",
         "Age of an HTTP/2 connection, give or take 10%, at which its client is told to connect again. This evens out connections behind a load balancer. 0 disables it.");
     RefuseClientsWhenDegraded = Row::new(Holdfast, "refuse-clients-when-degraded", Bool, "false",
         "Turn clients away while this member's disks or links are much slower than the others'. Set it if every client can reach all members. Has no effect in profile etcd.");
@@ -99,22 +103,22 @@ rows! {
     AutoRepair = Row::new(Holdfast, "auto-repair", Bool, "true",
         "Replace damaged data by another member's copy. With false, nothing is replaced, and a damaged tenant stays open until one of its commands needs the damaged part.");
     QuarantineTenants = Row::new(Holdfast, "quarantine-tenants", List, "",
-        "Names of tenants that this member neither serves nor repairs. Their commands are stored, but not applied. For a command that ends the process at each start.");
+        "Names or UIDs of tenants that this member neither serves nor repairs. Their commands are stored, but not applied. For a command that ends the process at each start.");
     MaxPendingHandshakes = Row::new(Holdfast, "max-pending-handshakes", Int(1, 1_000_000), "1024",
         "Maximum concurrent TLS handshakes.");
     MaxWatchesPerStream = Row::new(Holdfast, "max-watches-per-stream", Int(1, 10_000_000), "100000",
         "Maximum watches on one watch stream.");
     MaxLeases = Row::new(Holdfast, "max-leases", Int(1, 1_000_000_000), "1000000",
-        "Maximum leases of all tenants together. No tenant or user gets all of them.");
+        "Maximum leases of all tenants together. No tenant or user gets all of them.").shared();
     UserQuotaBytes = Row::new(Holdfast, "user-quota-bytes", Int(0, MAX), "0",
         "Storage quota of each user without the role root, unless the user, its roles or its tenant set another. \
-         Exceeding it raises no alarm. 0 means no quota.").unit("bytes");
+         Exceeding it raises no alarm. 0 means no quota.").unit("bytes").shared();
     MaxDeletedKeys = Row::new(Holdfast, "max-deleted-keys", Int(0, MAX), "0",
         "Maximum keys that one request may delete, and that one lease may have, also in an import. Each takes about 350 \
-         bytes of memory until its deletion is stored. 0 means no limit.").strict("4000000");
+         bytes of memory until its deletion is stored. 0 means no limit.").strict("4000000").shared();
     TotalKeyBytes = Row::new(Holdfast, "total-key-bytes", Int(0, MAX), "0",
         "Maximum total length of the keys of each tenant, unless its limit of this name is set. Keys are in memory, and \
-         deleted ones count until they are compacted. 0 means no limit.").unit("bytes").strict("268435456");
+         deleted ones count until they are compacted. 0 means no limit.").unit("bytes").strict("268435456").shared();
     MemoryBudgetBytes = Row::new(Holdfast, "memory-budget-bytes", Int(16 * MIB, MAX), "1073741824",
         "Maximum memory for requests, responses, streams and watches, of which each tenant and user gets a share.")
         .unit("bytes");
@@ -134,36 +138,39 @@ rows! {
     ClientCertUriTrustDomain = Row::new(Holdfast, "client-cert-uri-trust-domain", Text, "",
         "The only SPIFFE trust domain whose IDs in client certificates identify users. Empty permits all trust \
          domains.")
-        .file(&["client-transport-security/uri-trust-domain"]);
+        .file(&["client-transport-security/uri-trust-domain"]).shared();
     TenantDomain = Row::new(Holdfast, "tenant-domain", Text, "",
-        "Domain of the tenants' host names: with etcd.example.com, clients that connect to acme.etcd.example.com are \
-         in tenant acme. --cert-file must then be valid for *.etcd.example.com. Empty disables it.");
+        "Domain of the tenants' host names: with etcd.example.com, clients that connect to acme.etcd.example.com, \
+         or with its UID in place of acme, are in tenant acme. --cert-file must then be valid for *.etcd.example.com. \
+         Empty disables it.").shared();
 
     InitialAuth = Row::new(Users, "initial-auth", Bool, "false",
         "Create a new cluster with authentication on. The user root has the role root and no password, and \
          authenticates with a client certificate.").strict("true");
     MinPasswordLength = Row::new(Users, "min-password-length", Int(0, 64), "0",
-        "Minimum length of new passwords.").unit("bytes").strict("12");
+        "Minimum length of new passwords.").unit("bytes").strict("12").shared();
     // The minimum is the memory of one new hash (19 MiB).
     LoginMemoryBytes = Row::new(Users, "login-memory-bytes", Int(LOGIN_HASH_BYTES, 1 << 40), "67108864",
         "Maximum memory for password hashing. Each hash needs 19 MiB; further logins wait.").unit("bytes");
     AuthJwksFile = Row::new(Users, "auth-jwks-file", Text, "",
         "File with the public keys (JWKS) of an external token issuer. Its tokens are then accepted, too.");
     AuthJwtIssuer = Row::new(Users, "auth-jwt-issuer", Text, "",
-        "Required 'iss' of the external issuer's tokens.");
+        "Required 'iss' of the external issuer's tokens.").shared();
     AuthJwtAudience = Row::new(Users, "auth-jwt-audience", Text, "",
-        "Required 'aud' of the external issuer's tokens.");
+        "Required 'aud' of the external issuer's tokens.").shared();
     OidcAllowedOrigins = Row::new(Users, "oidc-allowed-origins", List, "",
         "Origins, such as https://idp.example:8443, from which this member may fetch the discovery documents and keys \
          of the tenants' OpenID Connect issuers. Empty permits none.");
     OidcCaFile = Row::new(Users, "oidc-ca-file", Text, "",
         "CAs of those origins, in addition to the system's. Read at startup and on SIGHUP.");
+    OidcKeysMaxAge = Row::new(Users, "oidc-keys-max-age", Time(1_000, 366 * DAY), "24h",
+        "How long the keys of an OpenID Connect issuer stay valid after their last successful fetch.");
     AuthJwtMaxLife = Row::new(Users, "auth-jwt-max-life", Time(1_000, 366 * DAY), "24h",
         "Maximum time until a token of an external or OpenID Connect issuer expires. Tokens that expire later are refused.");
     AuthJwtUserClaim = Row::new(Users, "auth-jwt-user-claim", Text, "sub",
-        "Claim of the external issuer's tokens that has the user name.");
+        "Claim of the external issuer's tokens that has the user name.").shared();
     AuthJwtRolesClaim = Row::new(Users, "auth-jwt-roles-claim", Text, "",
-        "Claim of the external issuer's tokens that has the roles of users without a user record. Empty for none.");
+        "Claim of the external issuer's tokens that has the roles of users without a user record. Empty for none.").shared();
 
     AuditLog = Row::new(Audit, "audit-log", List, "",
         "Destinations of the audit log: file:<path>, stdout, syslog:<socket path>, syslog:<host>:<port>. Empty or \
@@ -171,33 +178,35 @@ rows! {
     AuditRulesFile = Row::new(Audit, "audit-rules-file", Text, "",
         "File with the audit rules. Empty for the built-in rules.");
     AuditHashKeyFile = Row::new(Audit, "audit-hash-key-file", Text, "",
-        "File with 64 hexadecimal digits, the same on all members. Audit records then have keyed hashes instead of key names.");
+        "File with 64 hexadecimal digits. Audit records then have keyed hashes instead of key names.").shared();
     AuditFileMaxBytes = Row::new(Audit, "audit-file-max-bytes", Int(MIB, 1 << 40), "104857600",
         "Size at which an audit file is rotated.").unit("bytes");
     AuditFileMaxCount = Row::new(Audit, "audit-file-max-count", Int(1, 10_000), "10",
         "Number of rotated audit files to keep.");
     AuditSync = Row::new(Audit, "audit-sync", Choice(&["none", "checkpoint", "block"]), "checkpoint",
-        "When audit files are synced to disk: never, after each signed checkpoint, or after each block of records.");
+        "When audit files are synced to disk: never, after each signed checkpoint and before each change of access, or \
+         after each block of records.");
     AuditDeadline = Row::new(Audit, "audit-deadline", Time(10, 60_000), "2s",
-        "Maximum time to write a record to a destination.");
+        "Maximum time to write a record to a destination. A change of access waits three times as long.");
 
     BackupUrl = Row::new(Backup, "backup-url", Text, "",
-        "Where the leader uploads backups of all tenants: file:///path or s3://bucket/prefix. Credentials, region and \
-         endpoint come from the variables AWS_*. Empty disables it.");
+        "Where the leader uploads backups of all tenants: file:///path, s3://bucket/prefix, az://container/prefix or \
+         gs://bucket/prefix. Credentials and endpoint come from the variables AWS_*, AZURE_* or GOOGLE_*. Empty \
+         disables it; a cluster that had one then needs the value off.").shared();
     BackupKeys = Row::new(Backup, "backup-key", List, "",
-        "Sources of backup keys, as for --encryption-key. The first encrypts, and all decrypt. They precede --backup-key-file.");
+        "Sources of backup keys, as for --encryption-key. The first encrypts, and all decrypt. They precede --backup-key-file.").shared();
     BackupKeyFile = Row::new(Backup, "backup-key-file", Text, "",
-        "File with backup keys, each a line of 64 hexadecimal digits. The first encrypts. Must be the same on all members.");
+        "File with backup keys, each a line of 64 hexadecimal digits. The first encrypts.").shared();
     SnapshotDefaultOnly = Row::new(Backup, "snapshot-default-only", Bool, "false",
-        "Leave the other tenants out of a snapshot of the tenant default. It then needs no --backup-key-file.");
+        "Leave the other tenants out of a snapshot of the tenant default. It then needs no --backup-key-file.").shared();
     BackupInterval = Row::new(Backup, "backup-interval", Time(100, DAY), "10s",
-        "Time between two increments of a tenant that changes.");
+        "Time between two increments of a tenant that changes.").shared();
     BackupFullInterval = Row::new(Backup, "backup-full-interval", Time(1_000, 366 * DAY), "24h",
-        "Time between two full backups of a tenant that changes.");
-    BackupRetentionAge = Row::new(Backup, "backup-retention-age", Time(0, EVER), "168h",
-        "How far back every second can be restored. Older backups are deleted.");
+        "Time between two full backups of a tenant. The newest backup needs no object that is more than twice as old.").shared();
+    BackupRetentionAge = Row::new(Backup, "backup-retention-age", Time(0, DURATION_MAX), "168h",
+        "How far back every second can be restored. Older backups are deleted.").shared();
     BackupRetentionCount = Row::new(Backup, "backup-retention-count", Int(1, 1_000_000), "2",
-        "Full backups of each tenant that are kept with their increments, however old they are.");
+        "Full backups of each tenant that are kept with their increments, however old they are.").shared();
 
     ListenFleetUrl = Row::new(Fleet, "listen-fleet-url", PeerListenUrls, "",
         "One https URL at which other clusters send tenants, such as https://0.0.0.0:2382. Source and target of a move \
@@ -235,34 +244,34 @@ rows! {
     ListenClientHttpUrls = Row::new(Member, "listen-client-http-urls", ListenUrls, "",
         "Listen URLs for HTTP only. --listen-client-urls then serve only gRPC.");
     MaxSnapshots = Row::new(Member, "max-snapshots", Int(0, MAX), "5",
-        "Snapshot files to keep.").standing(Ignored("one snapshot is kept, and replaced as a whole"));
+        "Snapshot files to keep.").support(Ignored("one snapshot is kept, and replaced as a whole"));
     MaxWals = Row::new(Member, "max-wals", Int(0, MAX), "5",
         "Log files to keep.")
-        .standing(Ignored("log segments are recycled as soon as a snapshot covers them"));
+        .support(Ignored("log segments are recycled as soon as a snapshot covers them"));
     QuotaBackendBytes = Row::new(Member, "quota-backend-bytes", Int(i64::MIN, MAX), "0",
         "Storage quota per tenant; exceeding it triggers the NOSPACE alarm. 0 means 2 GiB, a negative number no \
          quota.")
-        .unit("bytes");
-    BackendBatchInterval = Row::new(Member, "backend-batch-interval", Time(0, EVER), "",
-        "Longest time before a store transaction is committed.").standing(Ignored(NO_BBOLT));
+        .unit("bytes").shared();
+    BackendBatchInterval = Row::new(Member, "backend-batch-interval", Time(0, DURATION_MAX), "",
+        "Longest time before a store transaction is committed.").support(Ignored(NO_BBOLT));
     BackendBatchLimit = Row::new(Member, "backend-batch-limit", Int(0, MAX), "0",
-        "Most operations before a store transaction is committed.").standing(Ignored(NO_BBOLT));
+        "Most operations before a store transaction is committed.").support(Ignored(NO_BBOLT));
     BackendBboltFreelistType = Row::new(Member, "backend-bbolt-freelist-type", Choice(&["map", "array"]), "map",
         "Kind of the store's free list.")
         .older(&["experimental-backend-bbolt-freelist-type"])
-        .standing(Ignored(NO_BBOLT));
+        .support(Ignored(NO_BBOLT));
     MaxTxnOps = Row::new(Member, "max-txn-ops", Int(1, 1_000_000), "128",
-        "Maximum operations in a transaction. With all nested ones and their compares, it may have 64 times as many.");
+        "Maximum operations in a transaction. With all nested ones and their compares, it may have 64 times as many.").shared();
     MaxRequestBytes = Row::new(Member, "max-request-bytes", Int(1, 256 * MIB), "1572864",
-        "Maximum size of a client request. Must be the same on all members.").unit("bytes");
+        "Maximum size of a client request.").unit("bytes").shared();
     MaxConcurrentStreams = Row::new(Member, "max-concurrent-streams", Int(1, u32::MAX as i64), "4294967295",
         "Maximum concurrent streams per client connection.");
-    GrpcKeepaliveMinTime = Row::new(Member, "grpc-keepalive-min-time", Time(0, EVER), "5s",
+    GrpcKeepaliveMinTime = Row::new(Member, "grpc-keepalive-min-time", Time(0, DURATION_MAX), "5s",
         "Minimum time between two pings of a client.")
-        .standing(Ignored("the cost of answering pings is limited"));
-    GrpcKeepaliveInterval = Row::new(Member, "grpc-keepalive-interval", Time(0, EVER), "2h",
+        .support(Ignored("the cost of answering pings is limited"));
+    GrpcKeepaliveInterval = Row::new(Member, "grpc-keepalive-interval", Time(0, DURATION_MAX), "2h",
         "Idle time after which the server pings a client. 0 disables pings.");
-    GrpcKeepaliveTimeout = Row::new(Member, "grpc-keepalive-timeout", Time(0, EVER), "20s",
+    GrpcKeepaliveTimeout = Row::new(Member, "grpc-keepalive-timeout", Time(0, DURATION_MAX), "20s",
         "Timeout for a client's response to a ping. 0 disables it.");
     SocketReusePort = Row::new(Member, "socket-reuse-port", Bool, "false",
         "Set SO_REUSEPORT on listeners.")
@@ -270,14 +279,14 @@ rows! {
     SocketReuseAddress = Row::new(Member, "socket-reuse-address", Bool, "false",
         "Set SO_REUSEADDR on listeners.")
         .file(&["socket-reuse-address", "socket-options/reuse-address"]);
-    RaftReadTimeout = Row::new(Member, "raft-read-timeout", Time(0, EVER), "5s",
+    RaftReadTimeout = Row::new(Member, "raft-read-timeout", Time(0, DURATION_MAX), "5s",
         "Read timeout for connections to other members. 0 means the default. The minimum is 2 heartbeat intervals.");
-    RaftWriteTimeout = Row::new(Member, "raft-write-timeout", Time(0, EVER), "5s",
+    RaftWriteTimeout = Row::new(Member, "raft-write-timeout", Time(0, DURATION_MAX), "5s",
         "Write timeout for connections to other members. 0 means the default. The minimum is 2 heartbeat intervals.");
     MemoryMlock = Row::new(Member, "memory-mlock", Bool, "false",
         "Keep the store's pages in memory.")
         .older(&["experimental-memory-mlock"])
-        .standing(Fixed(&["false"], "the store's pages are not locked"));
+        .support(Fixed(&["false"], "the store's pages are not locked"));
 
     InitialAdvertisePeerUrls = Row::new(Clustering, "initial-advertise-peer-urls", PeerUrls, "http://localhost:2380",
         "URLs at which other members reach this member: http:// or https://.");
@@ -302,16 +311,16 @@ rows! {
     DiscoveryEndpoints = Row::new(Clustering, "discovery-endpoints", List, "",
         "Client endpoints of the discovery service, which is another cluster of Holdfast or etcd.")
         .file(&["discovery-endpoints", "discovery-config/endpoints", "discovery-config/client/endpoints"]);
-    DiscoveryDialTimeout = Row::new(Clustering, "discovery-dial-timeout", Time(0, EVER), "2s",
+    DiscoveryDialTimeout = Row::new(Clustering, "discovery-dial-timeout", Time(0, DURATION_MAX), "2s",
         "Timeout for a connection to the discovery service.")
         .file(&["discovery-dial-timeout", "discovery-config/client/dial-timeout"]);
-    DiscoveryRequestTimeout = Row::new(Clustering, "discovery-request-timeout", Time(0, EVER), "5s",
+    DiscoveryRequestTimeout = Row::new(Clustering, "discovery-request-timeout", Time(0, DURATION_MAX), "5s",
         "Timeout for a request to the discovery service.")
         .file(&["discovery-request-timeout", "discovery-config/client/request-timeout"]);
-    DiscoveryKeepaliveTime = Row::new(Clustering, "discovery-keepalive-time", Time(0, EVER), "2s",
+    DiscoveryKeepaliveTime = Row::new(Clustering, "discovery-keepalive-time", Time(0, DURATION_MAX), "2s",
         "Time without a response before the discovery service is pinged. 0 disables pings.")
         .file(&["discovery-keepalive-time", "discovery-config/client/keepalive-time"]);
-    DiscoveryKeepaliveTimeout = Row::new(Clustering, "discovery-keepalive-timeout", Time(0, EVER), "6s",
+    DiscoveryKeepaliveTimeout = Row::new(Clustering, "discovery-keepalive-timeout", Time(0, DURATION_MAX), "6s",
         "Timeout for a ping of the discovery service.")
         .file(&["discovery-keepalive-timeout", "discovery-config/client/keepalive-timeout"]);
     DiscoveryInsecureTransport = Row::new(Clustering, "discovery-insecure-transport", Bool, "true",
@@ -337,19 +346,19 @@ rows! {
         "Password of --discovery-user. Prefer the variable or the file: other processes can read flags.")
         .file(&["discovery-password", "discovery-config/client/auth/password"]);
     DiscoveryFallback = Row::new(Clustering, "discovery-fallback", Choice(&["exit", "proxy"]), "exit",
-        "What to do when discovery fails.").standing(Fixed(&["exit", "proxy"], OF_V2_DISCOVERY));
+        "What to do when discovery fails.").support(Fixed(&["exit", "proxy"], OF_V2_DISCOVERY));
     StrictReconfigCheck = Row::new(Clustering, "strict-reconfig-check", Bool, "true",
         "Refuse member changes that would lose the quorum.");
     PreVote = Row::new(Clustering, "pre-vote", Bool, "true",
         "Use the pre-vote phase, so that a member that rejoins does not disrupt the leader.");
     MaxLearners = Row::new(Clustering, "max-learners", Int(0, 1000), "1",
-        "Maximum learners in the cluster.");
+        "Maximum learners in the cluster.").older(&["experimental-max-learners"]);
     AutoCompactionRetention = Row::new(Clustering, "auto-compaction-retention", Text, "0",
         "History to keep: a duration (a plain number means hours) or a number of revisions, by \
          --auto-compaction-mode. A tenant's limit auto-compaction-seconds takes precedence. With 0, \
-         only tenants near their quota are compacted, and none in profile etcd.");
+         only tenants near their quota are compacted, and none in profile etcd.").shared();
     AutoCompactionMode = Row::new(Clustering, "auto-compaction-mode", Choice(&["periodic", "revision"]), "periodic",
-        "Meaning of --auto-compaction-retention: time or revisions.");
+        "Meaning of --auto-compaction-retention: time or revisions.").shared();
 
     CertFile = Row::new(Security, "cert-file", Text, "",
         "Server certificate for clients (PEM).").file(&["client-transport-security/cert-file"]);
@@ -358,11 +367,11 @@ rows! {
     ClientCertFile = Row::new(Security, "client-cert-file", Text, "",
         "Certificate for the server's connection to itself.")
         .file(&["client-transport-security/client-cert-file"])
-        .standing(Ignored("the JSON gateway does not connect to the server"));
+        .support(Ignored("the JSON gateway does not connect to the server"));
     ClientKeyFile = Row::new(Security, "client-key-file", Text, "",
         "Key of --client-cert-file.")
         .file(&["client-transport-security/client-key-file"])
-        .standing(Ignored("the JSON gateway does not connect to the server"));
+        .support(Ignored("the JSON gateway does not connect to the server"));
     ClientCertAuth = Row::new(Security, "client-cert-auth", Bool, "false",
         "Require client certificates. The common name is the user name.")
         .file(&["client-transport-security/client-cert-auth"]);
@@ -378,7 +387,7 @@ rows! {
     ClientSkipSan = Row::new(Security, "client-skip-client-san-verification", Bool, "false",
         "Do not compare a client certificate's host names with its address.")
         .file(&["client-transport-security/skip-client-san-verification"])
-        .standing(Fixed(&["true", "false"], "client addresses are never compared with certificates"));
+        .support(Fixed(&["true", "false"], "client addresses are never compared with certificates"));
     AutoTls = Row::new(Security, "auto-tls", Bool, "false",
         "Create a self-signed server certificate for clients at startup.").file(&["client-transport-security/auto-tls"]);
     PeerCertFile = Row::new(Security, "peer-cert-file", Text, "",
@@ -433,18 +442,18 @@ rows! {
     AuthTokenTtl = Row::new(Auth, "auth-token-ttl", Int(0, 31_536_000), "300",
         "Lifetime of simple tokens. 0 means the default.").unit("seconds");
     BcryptCost = Row::new(Auth, "bcrypt-cost", Int(4, 31), "10",
-        "Cost of password hashing.").standing(Ignored(ARGON2ID));
+        "Cost of password hashing.").support(Ignored(ARGON2ID));
 
     EnablePprof = Row::new(Monitoring, "enable-pprof", Bool, "false",
         "Serve profiles at /debug/pprof/.")
-        .standing(Ignored("use perf to record profiles"));
+        .support(Ignored("use perf to record profiles"));
     Metrics = Row::new(Monitoring, "metrics", Choice(&["basic", "extensive"]), "basic",
         "Level of detail of metrics. 'extensive' adds latency histograms for every RPC.");
     ListenMetricsUrls = Row::new(Monitoring, "listen-metrics-urls", ListenUrls, "",
         "Additional listen URLs for /metrics and health checks. https:// uses --cert-file.");
 
     Logger = Row::new(Logging, "logger", Choice(&["zap", "capnslog"]), "zap",
-        "Log library.").standing(Fixed(&["zap", "capnslog"], ""));
+        "Log library.").support(Fixed(&["zap", "capnslog"], ""));
     LogOutputs = Row::new(Logging, "log-outputs", List, "default",
         "Destinations of the log: default or stderr, stdout, systemd/journal, or file paths.")
         .older(&["log-output"]);
@@ -454,14 +463,14 @@ rows! {
         "Format of log lines. In profile strict, a terminal gets short, wrapped lines by default.");
     // In etcd, this is a key in the file but not a flag.
     DisableLogSampling = Row::new(Logging, "disable-log-sampling", Bool, "true",
-        "Write every log line.").standing(Fixed(&["true", "false"], "log lines are never sampled"));
+        "Write every log line.").support(Fixed(&["true", "false"], "log lines are never sampled"));
     EnableLogRotation = Row::new(Logging, "enable-log-rotation", Bool, "false",
         "Rotate the log file in --log-outputs.");
     LogRotationConfigJson = Row::new(Logging, "log-rotation-config-json", Text, r#"{"maxsize":100,"maxage":0,"maxbackups":0,"localtime":false,"compress":false}"#,
         "Log rotation: maxsize in MB, maxage in days, maxbackups in files (0 for no limit).");
-    WarningApplyDuration = Row::new(Logging, "warning-apply-duration", Time(0, EVER), "100ms",
+    WarningApplyDuration = Row::new(Logging, "warning-apply-duration", Time(0, DURATION_MAX), "100ms",
         "Log a warning if applying an entry takes longer.").older(&["experimental-warning-apply-duration"]);
-    WarningUnaryRequestDuration = Row::new(Logging, "warning-unary-request-duration", Time(0, EVER), "300ms",
+    WarningUnaryRequestDuration = Row::new(Logging, "warning-unary-request-duration", Time(0, DURATION_MAX), "300ms",
         "Log a request that takes longer, with where its time went.").older(&["experimental-warning-unary-request-duration"]);
 
     EnableDistributedTracing = Row::new(Tracing, "enable-distributed-tracing", Bool, "false",
@@ -486,11 +495,11 @@ rows! {
     FeatureGates = Row::new(Maintenance, "feature-gates", Text, "",
         "Feature gates: Name=true,Name=false. AllAlpha and AllBeta set all gates of a stage. Only \
          InitialCorruptCheck, CompactHashCheck and SetMemberLocalAddr have an effect.");
-    CorruptCheckTime = Row::new(Maintenance, "corrupt-check-time", Time(0, EVER), "0s",
+    CorruptCheckTime = Row::new(Maintenance, "corrupt-check-time", Time(0, DURATION_MAX), "0s",
         "Interval between verifications, in which the members read and compare all tenants. 0 disables them.")
         .strict("6h")
-        .older(&["experimental-corrupt-check-time"]);
-    CompactHashCheckTime = Row::new(Maintenance, "compact-hash-check-time", Time(1, EVER), "1m",
+        .older(&["experimental-corrupt-check-time"]).shared();
+    CompactHashCheckTime = Row::new(Maintenance, "compact-hash-check-time", Time(1, DURATION_MAX), "1m",
         "Interval between comparisons of compaction hashes, if the feature gate CompactHashCheck is on.")
         .older(&["experimental-compact-hash-check-time"]);
     CompactionBatchLimit = Row::new(Maintenance, "compaction-batch-limit", Int(0, 1_000_000), "1000",
@@ -499,18 +508,18 @@ rows! {
     CompactionSleepInterval = Row::new(Maintenance, "compaction-sleep-interval", Time(0, HOUR), "10ms",
         "Pause between two batches of a compaction. 0 means the default.")
         .older(&["experimental-compaction-sleep-interval"]);
-    WatchProgressNotifyInterval = Row::new(Maintenance, "watch-progress-notify-interval", Time(0, EVER), "10m",
+    WatchProgressNotifyInterval = Row::new(Maintenance, "watch-progress-notify-interval", Time(0, DURATION_MAX), "10m",
         "Idle time before a progress notification is sent to watches that requested it. 0 means the default.")
         .older(&["experimental-watch-progress-notify-interval"]);
     DowngradeCheckTime = Row::new(Maintenance, "downgrade-check-time", Time(0, DAY), "5s",
         "Time between checks of a downgrade.")
         .older(&["experimental-downgrade-check-time"])
-        .standing(Ignored("versions are not changed on a timer"));
+        .support(Ignored("versions are not changed on a timer"));
     BootstrapDefragThresholdMegabytes = Row::new(Maintenance, "bootstrap-defrag-threshold-megabytes", Int(0, MAX), "0",
         "Space that a defragmentation at start must gain.")
         .unit("megabytes")
         .older(&["experimental-bootstrap-defrag-threshold-megabytes"])
-        .standing(Fixed(&["0"], STORE_SHRINKS));
+        .support(Fixed(&["0"], STORE_SHRINKS));
     EnableGrpcGateway = Row::new(Maintenance, "enable-grpc-gateway", Bool, "true",
         "Serve the JSON gateway at /v3/.");
 
@@ -520,68 +529,74 @@ rows! {
         "Do not sync the raft log to disk. A power failure loses acknowledged writes.");
 
     InitialCorruptCheck = Row::new(Older, "experimental-initial-corrupt-check", Bool, "false",
-        "Now the feature gate InitialCorruptCheck.").standing(Gate(Feature::InitialCorruptCheck));
+        "Now the feature gate InitialCorruptCheck.").support(Gate(Feature::InitialCorruptCheck));
     CompactHashCheckEnabled = Row::new(Older, "experimental-compact-hash-check-enabled", Bool, "false",
-        "Now the feature gate CompactHashCheck.").standing(Gate(Feature::CompactHashCheck));
+        "Now the feature gate CompactHashCheck.").support(Gate(Feature::CompactHashCheck));
     EnableLeaseCheckpoint = Row::new(Older, "experimental-enable-lease-checkpoint", Bool, "false",
-        "Now the feature gate LeaseCheckpoint.").standing(Gate(Feature::LeaseCheckpoint));
+        "Now the feature gate LeaseCheckpoint.").support(Gate(Feature::LeaseCheckpoint));
     EnableLeaseCheckpointPersist = Row::new(Older, "experimental-enable-lease-checkpoint-persist", Bool, "false",
-        "Now the feature gate LeaseCheckpointPersist.").standing(Gate(Feature::LeaseCheckpointPersist));
+        "Now the feature gate LeaseCheckpointPersist.").support(Gate(Feature::LeaseCheckpointPersist));
     StopGrpcServiceOnDefrag = Row::new(Older, "experimental-stop-grpc-service-on-defrag", Bool, "false",
-        "Now the feature gate StopGRPCServiceOnDefrag.").standing(Gate(Feature::StopGrpcServiceOnDefrag));
+        "Now the feature gate StopGRPCServiceOnDefrag.").support(Gate(Feature::StopGrpcServiceOnDefrag));
     TxnModeWriteWithSharedBuffer = Row::new(Older, "experimental-txn-mode-write-with-shared-buffer", Bool, "true",
         "Now the feature gate TxnModeWriteWithSharedBuffer.")
-        .standing(Gate(Feature::TxnModeWriteWithSharedBuffer));
+        .support(Gate(Feature::TxnModeWriteWithSharedBuffer));
+    SetMemberLocalAddr = Row::new(Older, "experimental-set-member-localaddr", Bool, "false",
+        "Now the feature gate SetMemberLocalAddr.").support(Gate(Feature::SetMemberLocalAddr));
+    NextClusterVersionCompatible = Row::new(Older, "next-cluster-version-compatible", Bool, "false",
+        "Permit a downgrade from etcd 3.5 (3.4).").support(Ignored("an upgrade can be undone until it is finalized"));
+    MemberNamePrefix = Row::new(Older, "member-name-prefix", Text, "",
+        "A key that Gardener writes for its sidecar.").support(Ignored(IGNORED_BY_ETCD));
     EnableV2V3 = Row::new(Older, "experimental-enable-v2v3", Text, "",
-        "Like --enable-v2, with this prefix of the v3 keys instead of /v2/keys.");
+        "Like --enable-v2, with this prefix of the v3 keys instead of /v2/keys.").shared();
     EnableV2 = Row::new(Older, "enable-v2", Bool, "false",
         "Serve the v2 API at /v2/keys. Its nodes are v3 keys with the prefix /v2/keys.");
     V2Deprecation = Row::new(Older, "v2-deprecation", Text, "write-only",
-        "Phase of the v2 store's removal.").standing(Ignored(NO_V2));
+        "Phase of the v2 store's removal.").support(Ignored(NO_V2));
     Discovery = Row::new(Older, "discovery", Text, "",
-        "URL of the v2 discovery service.").standing(Refused(&[""], NO_V2_DISCOVERY));
+        "URL of the v2 discovery service.").support(Refused(&[""], NO_V2_DISCOVERY));
     DiscoveryProxy = Row::new(Older, "discovery-proxy", Text, "",
-        "HTTP proxy to the discovery service.").standing(Fixed(&[""], OF_V2_DISCOVERY));
+        "HTTP proxy to the discovery service.").support(Fixed(&[""], OF_V2_DISCOVERY));
     Proxy = Row::new(Older, "proxy", Choice(&["off", "readonly", "on", "false"]), "off",
-        "v2 proxy.").standing(Refused(&["off", "false"], NO_PROXY));
+        "v2 proxy.").support(Refused(&["off", "false"], NO_PROXY));
     ProxyFailureWait = Row::new(Older, "proxy-failure-wait", Int(0, MAX), "5000",
-        "v2 proxy.").unit("milliseconds").standing(Ignored(NO_PROXY));
+        "v2 proxy.").unit("milliseconds").support(Ignored(NO_PROXY));
     ProxyRefreshInterval = Row::new(Older, "proxy-refresh-interval", Int(0, MAX), "30000",
-        "v2 proxy.").unit("milliseconds").standing(Ignored(NO_PROXY));
+        "v2 proxy.").unit("milliseconds").support(Ignored(NO_PROXY));
     ProxyDialTimeout = Row::new(Older, "proxy-dial-timeout", Int(0, MAX), "1000",
-        "v2 proxy.").unit("milliseconds").standing(Ignored(NO_PROXY));
+        "v2 proxy.").unit("milliseconds").support(Ignored(NO_PROXY));
     ProxyWriteTimeout = Row::new(Older, "proxy-write-timeout", Int(0, MAX), "5000",
-        "v2 proxy.").unit("milliseconds").standing(Ignored(NO_PROXY));
+        "v2 proxy.").unit("milliseconds").support(Ignored(NO_PROXY));
     ProxyReadTimeout = Row::new(Older, "proxy-read-timeout", Int(0, MAX), "0",
-        "v2 proxy.").unit("milliseconds").standing(Ignored(NO_PROXY));
+        "v2 proxy.").unit("milliseconds").support(Ignored(NO_PROXY));
     Debug = Row::new(Older, "debug", Bool, "false",
-        "Debug log (3.4).").standing(Fixed(&["false"], "use --log-level=debug"));
+        "Debug log (3.4).").support(Fixed(&["false"], "use --log-level=debug"));
     LogPackageLevels = Row::new(Older, "log-package-levels", Text, "",
-        "Log level by package (3.4).").standing(Fixed(&[""], "use --log-level"));
+        "Log level by package (3.4).").support(Fixed(&[""], "use --log-level"));
     ClusterActiveSize = Row::new(Older, "cluster-active-size", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     ClusterRemoveDelay = Row::new(Older, "cluster-remove-delay", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     ClusterSyncInterval = Row::new(Older, "cluster-sync-interval", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     ConfigOld = Row::new(Older, "config", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     Force = Row::new(Older, "force", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     MaxResultBuffer = Row::new(Older, "max-result-buffer", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     MaxRetryAttempts = Row::new(Older, "max-retry-attempts", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     PeerHeartbeatInterval = Row::new(Older, "peer-heartbeat-interval", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     PeerElectionTimeout = Row::new(Older, "peer-election-timeout", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     RetryInterval = Row::new(Older, "retry-interval", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     Snapshot = Row::new(Older, "snapshot", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     VerboseOld = Row::new(Older, "v", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
     VeryVerboseOld = Row::new(Older, "vv", Anything, "",
-        "Of etcd 0.4.").standing(Ignored(LONG_IGNORED));
+        "Of etcd 0.4.").support(Ignored(IGNORED_BY_ETCD));
 }

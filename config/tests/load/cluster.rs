@@ -35,6 +35,7 @@ fn bootstrap(given: &str) -> String {
     }
 }
 
+/// `expected` is the member's URLs if it begins with `http`, and otherwise a part of the error.
 #[track_caller]
 fn check_bootstrap(given: &str, expected: &str) {
     let text = bootstrap(given);
@@ -119,8 +120,8 @@ fn settings_of_a_cluster_apply() {
 }
 
 #[test]
-fn connections_outlive_a_late_heartbeat() {
-    for (given, expected_ms, is_told) in [
+fn raft_timeouts_are_at_least_two_heartbeat_intervals() {
+    for (given, expected_ms, has_notice) in [
         ("--name a", 5000, false),
         ("--raft-read-timeout=0", 5000, false),
         ("--raft-read-timeout=100ms", 200, true),
@@ -131,17 +132,21 @@ fn connections_outlive_a_late_heartbeat() {
         ),
     ] {
         let config = args(given);
-        let told = |notice: &String| notice.contains("is raised to 2 heartbeat intervals");
+        let is_raise_notice =
+            |notice: &String| notice.contains("is raised to 2 heartbeat intervals");
         assert_eq!(
-            (config.raft_read_timeout, config.notices.iter().any(told)),
-            (Duration::from_millis(expected_ms), is_told),
+            (
+                config.raft_read_timeout,
+                config.notices.iter().any(is_raise_notice)
+            ),
+            (Duration::from_millis(expected_ms), has_notice),
             "{given}"
         );
     }
 }
 
 #[test]
-fn peer_listeners_are_opened_when_they_are_meant() {
+fn the_default_peer_listener_depends_on_the_profile() {
     for (given, expected) in [
         ("holdfast", &[] as &[&str]),
         ("holdfast --workers=2", &[]),
@@ -170,6 +175,7 @@ fn peer_listeners_are_opened_when_they_are_meant() {
         "holdfast",
         &["\nlisten-peer-urls \"\" # default of profile strict\n"],
     );
+    // Invalid peer URLs.
     for (given, expected) in [
         ("--listen-peer-urls=unix:///x", "http:// or https:// only"),
         (
@@ -199,7 +205,7 @@ fn peer_listeners_are_opened_when_they_are_meant() {
 }
 
 #[test]
-fn members_are_named_and_bounded() {
+fn initial_members_need_valid_names_and_are_limited_in_number() {
     let config = args("--initial-cluster=b=http://H1.:1,a=http://h2:1,b=http://h3:1");
     let members: Vec<_> = config
         .initial_cluster
@@ -254,7 +260,7 @@ fn members_are_named_and_bounded() {
 }
 
 #[test]
-fn dns_names_the_members_instead() {
+fn dns_discovery_replaces_the_initial_cluster() {
     let config = args("--name a --discovery-srv=Example.com. --discovery-srv-name=prod");
     assert!(config.initial_cluster.is_empty() && config.notices.is_empty());
     let discovery = config.discovery_srv.clone().expect("given");
@@ -307,6 +313,7 @@ fn dns_names_the_members_instead() {
         "{error}"
     );
 
+    // Conflicting, invalid and ineffective settings.
     for (given, expected) in [
         (
             "--discovery-srv=example.com --initial-cluster=a=http://h:1",
@@ -336,7 +343,7 @@ fn dns_names_the_members_instead() {
 }
 
 #[test]
-fn the_two_lists_of_own_urls_agree() {
+fn advertised_peer_urls_must_match_the_initial_cluster() {
     let local = "--name a --listen-peer-urls=http://127.0.0.1:7 --initial-cluster";
     for (given, expected) in [
         ("", "http://localhost:2380"),
@@ -408,8 +415,9 @@ fn the_two_lists_of_own_urls_agree() {
 }
 
 #[test]
-fn members_prove_who_they_are() {
+fn peer_urls_must_meet_the_tls_requirements_of_the_profile() {
     let https = format!("--name a {THREE} {URLS_OF_A}");
+    // The URL of member b is incomplete: each case appends its rest.
     let http = "--name a --initial-advertise-peer-urls=http://127.0.0.1:7 --listen-peer-urls=http://127.0.0.1:7 \
                 --initial-cluster=a=http://127.0.0.1:7,b=http";
     let files = "give --peer-cert-file, --peer-key-file, --peer-client-cert-auth and --peer-trusted-ca-file";

@@ -15,7 +15,7 @@ const FULL: &str = include_str!("../data/full.conf.yml");
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn a_full_file() {
+fn a_complete_configuration_file_is_loaded() {
     let config = config(Input {
         args: "--config-file=/etc/etcd.yml",
         file: FULL,
@@ -195,7 +195,8 @@ fn a_full_file() {
         (&Allowed::Any, &Allowed::Any)
     );
 
-    for told in [
+    // Each setting without effect gets one notice, and the settings below get none.
+    for expected_notice in [
         "--max-wals",
         "--max-snapshots",
         "--backend-batch-limit",
@@ -206,10 +207,10 @@ fn a_full_file() {
             config
                 .notices
                 .iter()
-                .filter(|notice| notice.contains(told))
+                .filter(|notice| notice.contains(expected_notice))
                 .count(),
             1,
-            "{told}: {:#?}",
+            "{expected_notice}: {:#?}",
             config.notices
         );
     }
@@ -236,7 +237,7 @@ fn a_full_file() {
 }
 
 #[test]
-fn kubeadm_manifests() {
+fn the_flags_of_kubeadm_manifests_are_accepted() {
     let common = "--advertise-client-urls=https://10.0.0.1:2379 --cert-file=/etc/kubernetes/pki/etcd/server.crt --client-cert-auth=true \
         --data-dir=/var/lib/etcd --initial-advertise-peer-urls=https://10.0.0.1:2380 --initial-cluster=cp=https://10.0.0.1:2380 \
         --key-file=/etc/kubernetes/pki/etcd/server.key --listen-client-urls=https://127.0.0.1:2379,https://10.0.0.1:2379 \
@@ -249,6 +250,7 @@ fn kubeadm_manifests() {
     let new = format!(
         "{common} --feature-gates=InitialCorruptCheck=true --watch-progress-notify-interval=5s"
     );
+    // Older manifests get a notice for each of their two experimental flags.
     for (args, notices) in [(&old, 2), (&new, 0)] {
         let args = args.split_whitespace().collect::<Vec<_>>().join(" ");
         let config = config(Input {
@@ -381,4 +383,23 @@ fn zero_means_the_default_or_off_as_in_etcd() {
         (None, None, None::<NonZeroUsize>)
     );
     assert_eq!(config.auto_compaction, AutoCompaction::Off);
+}
+
+#[test]
+fn shared_settings_are_compared_by_their_effect() {
+    let shared = |args| {
+        config(Input {
+            args,
+            ..Input::default()
+        })
+        .shared_settings(Profile::Strict, "", "")
+    };
+    let plain = shared("--backup-url=s3://a --auto-compaction-retention=1");
+    let respelled = "--backup-url=s3://a/ --auto-compaction-retention=60m --backup-interval=10000ms \
+        --quota-backend-bytes=2147483648 --min-password-length=12 --backup-key-file=/k --name=other";
+    assert_eq!(plain, shared(respelled));
+    assert_ne!(
+        plain,
+        shared("--backup-url=s3://b --auto-compaction-retention=1")
+    );
 }

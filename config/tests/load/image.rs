@@ -60,7 +60,7 @@ fn a_written_http_url_permits_plaintext_only_in_the_image_and_only_as_etcd() {
 }
 
 #[test]
-fn the_image_refuses_to_start_until_somebody_says_who_may_use_it() {
+fn the_image_refuses_to_start_without_a_choice_of_authentication() {
     expect("", &[IMAGE], &[UNDECIDED]);
     expect("", &[IMAGE, ADVERTISE, "ETCD_ROOT_PASSWORD="], &[UNDECIDED]);
     for empty in ["ETCD_ROOT_PASSWORD=", "ETCD_ROOT_PASSWORD_FILE="] {
@@ -68,6 +68,7 @@ fn the_image_refuses_to_start_until_somebody_says_who_may_use_it() {
     }
     let no = "ALLOW_NONE_AUTHENTICATION=no";
     expect("", &[IMAGE, LISTEN, ADVERTISE, no], &[UNDECIDED]);
+    // Bitnami's data directory exists, but no variable selects it.
     let lost = with_file(&[IMAGE, LISTEN, ADVERTISE], "/bitnami/etcd/data", "");
     assert!(lost.starts_with(UNDECIDED), "{lost}");
 }

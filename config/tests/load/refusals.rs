@@ -3,7 +3,7 @@
 use crate::{Input, check, check_args, check_file};
 
 #[test]
-fn unknown_names_are_told_the_nearest_known_one() {
+fn an_unknown_name_is_reported_with_the_nearest_known_one() {
     check_args(
         "--listen-client-url=http://127.0.0.1:1",
         &[

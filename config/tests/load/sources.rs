@@ -10,7 +10,7 @@ use crate::{Input, check, check_args, check_file, config};
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn quick_start_is_what_nothing_means() {
+fn a_start_without_settings_is_the_quick_start() {
     let quick = config(Input {
         args: "holdfast",
         env: &[
@@ -216,6 +216,7 @@ fn flags_win_over_environment_over_file_over_defaults() {
         "!config-file",
     ];
     check(input, &expected);
+    // A variable can name the file too, but the flag wins over it.
     let env: Vec<_> = input
         .env
         .iter()
@@ -278,7 +279,7 @@ fn an_older_spelling_gives_way_to_the_current_one() {
         ),
     ] {
         let env: Vec<_> = env.into_iter().collect();
-        let told = if value.starts_with('7') {
+        let expected_notice = if value.starts_with('7') {
             "is ignored: --watch-progress-notify-interval is given too"
         } else {
             older
@@ -289,9 +290,13 @@ fn an_older_spelling_gives_way_to_the_current_one() {
                 env: &env,
                 file: "",
             },
-            &[&format!("\nwatch-progress-notify-interval {value}"), told],
+            &[
+                &format!("\nwatch-progress-notify-interval {value}"),
+                expected_notice,
+            ],
         );
     }
+    // The same for a flag that has become a feature gate.
     for (args, env, on) in [
         ("--experimental-initial-corrupt-check=true", None, true),
         (
@@ -328,7 +333,7 @@ fn an_older_spelling_gives_way_to_the_current_one() {
 }
 
 #[test]
-fn files() {
+fn configuration_files_are_read_or_refused_with_the_reason() {
     for (file, expected) in [
         ("", "\nname default # default"),
         ("# nothing\n", "\nprofile etcd # started as etcd"),
@@ -459,7 +464,7 @@ fn variables_that_are_not_utf8() {
 }
 
 #[test]
-fn passwords_and_forged_lines_stay_out_of_sight() {
+fn printed_configuration_hides_passwords_and_escapes_newlines() {
     let input = Input {
         args: "--discovery-password=hunter2 --discovery-user root:hunter2",
         ..Input::default()

@@ -85,7 +85,7 @@ fn each_profile_has_its_defaults() {
 }
 
 #[test]
-fn what_is_given_counts_in_every_profile() {
+fn explicit_settings_apply_in_every_profile() {
     let config = args(
         "--profile strict --initial-auth=false --max-connections-per-source=0 --min-password-length=8 --max-deleted-keys=7 --cors=* --host-whitelist=* --audit-log=none \
          --total-key-bytes=9 --corrupt-check-time=0 --listen-peer-urls=http://[::1]:7",
@@ -112,7 +112,7 @@ fn what_is_given_counts_in_every_profile() {
 }
 
 #[test]
-fn our_settings_leave_the_quick_start_as_it_is() {
+fn holdfasts_own_settings_do_not_disable_the_quick_start() {
     let config = config(Input {
         args: "holdfast --min-password-length=20",
         env: &["HOLDFAST_AUDIT_LOG=stdout", "HOLDFAST_INITIAL_AUTH=true"],
@@ -126,7 +126,7 @@ fn our_settings_leave_the_quick_start_as_it_is() {
 }
 
 #[test]
-fn nobody_is_locked_out_of_a_new_cluster() {
+fn a_new_cluster_is_refused_if_root_could_not_authenticate() {
     let tls = "--cert-file /c --key-file /k --trusted-ca-file /ca --advertise-client-urls https://a:1 --listen-client-urls";
     let listener = "--listen-client-urls=https://… with --cert-file and --key-file";
     let user = "--client-cert-auth";
@@ -166,7 +166,7 @@ fn nobody_is_locked_out_of_a_new_cluster() {
 }
 
 #[test]
-fn what_contradicts_a_profile_is_known_when_the_profile_is() {
+fn check_profile_refuses_settings_that_contradict_the_profile() {
     let config = args("holdfast --data-dir=a --peer-skip-client-san-verification");
     assert!(config.check_profile(Profile::Etcd).is_ok());
     let refusal = config
@@ -251,7 +251,7 @@ fn check_sinks(text: &str, expected: &[AuditSink]) -> holdfast_config::Config {
 }
 
 #[test]
-fn audit_settings_that_cannot_be_meant_are_refused() {
+fn invalid_audit_settings_are_refused() {
     let nine: Vec<_> = (0..9).map(|n| format!("file:/a{n}")).collect();
     for (given, expected) in [
         (
@@ -317,7 +317,7 @@ fn audit_settings_that_cannot_be_meant_are_refused() {
 }
 
 #[test]
-fn an_external_issuer_is_given_whole() {
+fn an_external_issuer_needs_all_required_settings() {
     let all = "--auth-jwks-file=/j.json --auth-jwt-issuer=https://issuer.example/ --auth-jwt-audience=holdfast";
     let expected = ExternalIssuerConfig {
         jwks_file: "/j.json".into(),
@@ -434,7 +434,7 @@ fn a_tenant_domain_is_checked() {
 }
 
 #[test]
-fn tokens_apply_and_bcrypt_is_told_of_once() {
+fn token_settings_apply_and_bcrypt_cost_gets_one_notice() {
     for given in ["simple", "", "jwt,sign-method=EdDSA,priv-key=/k"] {
         let config = args(&format!("--auth-token={given} --auth-token-ttl=60"));
         assert_eq!(config.auth_token, given);

@@ -1,12 +1,14 @@
-//! Searches the audit records of all members. The member that is asked collects them.
+//! Searches the audit records of all members. The member that receives the request collects the
+//! records from its peers.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use holdfast_proto::admin::TenantAuditRequest;
+use holdfast_client::ErrorKind;
+use holdfast_proto::admin::{AuditGap, TenantAuditRequest};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tonic::{Code, Status};
@@ -16,17 +18,20 @@ use crate::{
     cluster::{Problem, read},
     format,
     names::{self, MAX_LINK_KEY_BYTES},
-    sources::Sources,
-    span::Span,
+    sources::SourceAddresses,
+    span::KeySpan,
 };
 
 /// A member reads all its audit files for a search, about half a million lines per second.
-const SEARCH_TIME: Duration = Duration::from_secs(10);
-/// More warnings than a cluster has members.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum warnings about missing records. This is enough for one warning per member.
 const MAX_GAPS: usize = 32;
+/// Bounds the `begin` records that wait for their `end` records.
+const MAX_PENDING_BYTES: usize = 16 << 20;
 /// Longer lines are not from Holdfast, whose records have at most 56 KiB.
 const MAX_RECORD_BYTES: usize = 64 << 10;
-/// The overview shows this many records of this period, and reuses them for some time.
+/// The overview shows `ACTIVITY_ROWS` records of the last `ACTIVITY_SECONDS`, and caches them for
+/// `ACTIVITY_MAX_AGE`.
 const ACTIVITY_ROWS: usize = 5;
 const ACTIVITY_SECONDS: f64 = 900.0;
 const ACTIVITY_MAX_AGE: Duration = Duration::from_secs(15);
@@ -53,8 +58,9 @@ const STATUS_RPCS: [&str; 4] = [
 ];
 
 /// The console's other calls that cannot change anything.
-const READING_RPCS: [&str; 14] = [
+const READING_RPCS: [&str; 15] = [
     "Access/AccessExport",
+    "Access/ListRevocations",
     "Access/CanI",
     "Access/WhoAmI",
     "Access/WhoCan",
@@ -73,12 +79,12 @@ const READING_RPCS: [&str; 14] = [
 /// A name or a key in a record.
 #[derive(Clone, Deserialize)]
 #[serde(untagged)]
-pub(crate) enum Text {
+pub(crate) enum RecordText {
     Plain(String),
     Encoded { b64: String },
 }
 
-impl Text {
+impl RecordText {
     pub(crate) fn bytes(&self) -> Vec<u8> {
         match self {
             Self::Plain(text) => text.clone().into_bytes(),
@@ -92,12 +98,15 @@ impl Text {
 #[serde(default)]
 pub(crate) struct Record {
     pub(crate) time: String,
-    pub(crate) principal: Option<Text>,
+    pub(crate) principal: Option<RecordText>,
+    platform_user: Option<RecordText>,
     pub(crate) source: Option<String>,
     pub(crate) rpc: String,
+    id: String,
     stage: String,
-    keys: Vec<Vec<Option<Text>>>,
+    keys: Vec<Vec<Option<RecordText>>>,
     keys_truncated: bool,
+    writes: Option<u64>,
     pub(crate) object: Option<String>,
     pub(crate) outcome: String,
     pub(crate) class: String,
@@ -107,26 +116,31 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    pub(crate) fn spans(&self) -> impl Iterator<Item = Span> {
+    pub(crate) fn spans(&self) -> impl Iterator<Item = KeySpan> {
         self.keys.iter().filter_map(|range| match &range[..] {
-            [Some(key)] => Some(Span::key(&key.bytes())),
-            [Some(start), end] => Some(Span {
+            [Some(key)] => Some(KeySpan::key(&key.bytes())),
+            [Some(start), end] => Some(KeySpan {
                 start: start.bytes(),
-                end: end.as_ref().map(Text::bytes),
+                end: end.as_ref().map(RecordText::bytes),
             }),
             _ => None,
         })
     }
 
-    /// Whether it names this key. Records have only the beginning of a long key.
-    pub(crate) fn names(&self, key: &[u8]) -> bool {
+    /// Whether the record names this key. Records have only the beginning of a long key.
+    pub(crate) fn names_key(&self, key: &[u8]) -> bool {
         let start = &key[..key.len().min(MAX_LINK_KEY_BYTES)];
         self.spans().any(|s| s.contains(key) || s.contains(start))
     }
 
-    /// Whether the call may have changed keys that the record omits. A put has only one key.
+    /// Whether the call may have changed keys that the record omits. A put has only one key, and
+    /// a record with `writes` has all that the rules permit.
     pub(crate) fn omits_keys(&self) -> bool {
-        self.keys_truncated && self.is_write() && !self.is_put() && self.class != "denied"
+        self.keys_truncated
+            && self.writes.is_none()
+            && self.is_write()
+            && !self.is_put()
+            && self.class != "denied"
     }
 
     /// Whether the call can have stored the value that `key` has had since `revision`.
@@ -135,15 +149,16 @@ impl Record {
             self.rpc.as_str(),
             "KV/Put" | "KV/Txn" | "Lock/Lock" | "Election/Campaign" | "Election/Proclaim"
         );
-        let may_name = self.keys.is_empty() || self.keys_truncated || self.names(key);
+        let may_name = self.keys.is_empty() || self.keys_truncated || self.names_key(key);
         can_store && may_name && self.class == "ok" && self.revision == Some(revision)
     }
 
-    /// Whether it is a successful status check, or a successful read of this console as `user`.
-    pub(crate) fn is_routine(&self, user: Option<&str>, sources: &Sources) -> bool {
+    /// Whether the call is a successful status check, or a successful read of this console as
+    /// `user`.
+    pub(crate) fn is_routine(&self, user: Option<&str>, sources: &SourceAddresses) -> bool {
         let rpc = self.rpc.as_str();
         let is_own = || {
-            let principal = self.principal.as_ref().map(Text::bytes);
+            let principal = self.principal.as_ref().map(RecordText::bytes);
             principal.as_deref() == user.map(str::as_bytes)
                 && sources.contains(self.source.as_deref().unwrap_or_default(), &self.time)
         };
@@ -166,22 +181,22 @@ impl Record {
     }
 }
 
-/// Keeps the records with the highest rank, in bounded memory.
+/// Keeps the `limit` newest or slowest records of a search, in bounded memory.
 #[derive(Clone)]
-pub(crate) struct Best {
+pub(crate) struct TopRecords {
     records: Vec<Record>,
     limit: usize,
     is_by_duration: bool,
-    pub(crate) seen: u64,
+    pub(crate) match_count: u64,
 }
 
-impl Best {
+impl TopRecords {
     pub(crate) fn newest(limit: usize) -> Self {
         Self {
             records: Vec::new(),
             limit,
             is_by_duration: false,
-            seen: 0,
+            match_count: 0,
         }
     }
 
@@ -193,7 +208,7 @@ impl Best {
     }
 
     pub(crate) fn add(&mut self, record: Record) {
-        self.seen += 1;
+        self.match_count += 1;
         self.records.push(record);
         if self.records.len() >= 2 * self.limit {
             self.sorted();
@@ -228,22 +243,22 @@ pub(crate) async fn search(
             "Only users with the role root or holdfast:auditor may read the audit log.".into(),
         );
     }
-    let _turn = app.audit_turn.lock().await;
+    let _turn = app.audit_search_lock.lock().await;
     let mut gaps = BTreeSet::new();
-    let reading = read_records(app, request, found, &mut gaps);
-    let outcome = tokio::time::timeout(SEARCH_TIME, reading).await;
+    let search_future = read_records(app, request, found, &mut gaps);
+    let outcome = tokio::time::timeout(SEARCH_TIMEOUT, search_future).await;
     let mut gaps = Vec::from_iter(gaps);
     match outcome {
-        Ok(outcome) => outcome.map_err(explain)?,
+        Ok(outcome) => outcome.map_err(explain_error)?,
         Err(_) => gaps.push("The search ended after 10 seconds, before the newest records.".into()),
     }
     Ok(gaps)
 }
 
-fn explain(status: Status) -> Problem {
+fn explain_error(status: Status) -> Problem {
     match status.code() {
         Code::Unimplemented => "Only Holdfast keeps an audit log; this server has none.".into(),
-        Code::FailedPrecondition if status.message().contains("no audit files") => {
+        Code::FailedPrecondition if ErrorKind::of(&status) == ErrorKind::NoAuditFiles => {
             "The server writes no audit files. Start it with --audit-log file:PATH.".into()
         }
         _ => status.into(),
@@ -257,7 +272,9 @@ async fn read_records(
     gaps: &mut BTreeSet<String>,
 ) -> Result<(), Status> {
     request.allow_partial = true;
+    // A call can have a `begin` and an `end` record. A `begin` waits until its `end` replaces it.
     let mut stream = read!(app.cluster, tenants.tenant_audit, request).await?;
+    let (mut pending_calls, mut begun_bytes) = (BTreeMap::new(), 0);
     while let Some(page) = stream.message().await? {
         for member in page.unanswered.iter().take(MAX_GAPS - gaps.len()) {
             let name = match member.name.is_empty() {
@@ -267,20 +284,55 @@ async fn read_records(
             let reason = names::message(&member.reason);
             gaps.insert(format!("Records of {name} are missing: {reason}."));
         }
-        let lines = page.records.iter().filter(|l| l.len() <= MAX_RECORD_BYTES);
-        let records = lines.filter_map(|line| serde_json::from_str::<Record>(line).ok());
-        (records.filter(|record| record.stage == "end")).for_each(&mut found);
+        let newest_first = page.coverage.iter().flat_map(|it| it.gaps.iter().rev());
+        gaps.extend(newest_first.take(MAX_GAPS - gaps.len()).map(gap_text));
+        for line in page.records.iter().filter(|l| l.len() <= MAX_RECORD_BYTES) {
+            let Ok(record) = serde_json::from_str::<Record>(line) else {
+                continue;
+            };
+            let call = (record.time.clone(), record.id.clone());
+            begun_bytes -= pending_calls.remove(&call).map_or(0, |(_, bytes)| bytes);
+            if record.stage == "end" {
+                found(record);
+            } else if begun_bytes < MAX_PENDING_BYTES {
+                begun_bytes += line.len();
+                pending_calls.insert(call, (record, line.len()));
+            }
+        }
         // A quick server must not keep the other pages, and the timeout, from running.
         tokio::task::yield_now().await;
+    }
+    // After a crash, a change may have only its `begin` record.
+    for (record, _) in pending_calls.into_values() {
+        found(Record {
+            outcome: "Not recorded".to_owned(),
+            ..record
+        });
     }
     Ok(())
 }
 
-/// What was denied lately, and what was slow.
+fn gap_text(gap: &AuditGap) -> String {
+    let part = |word, text: &str| match text {
+        "" => String::new(),
+        text => format!(" {word} {}", names::shown(text)),
+    };
+    let (member, from, to) = (
+        part("of", &gap.member),
+        part("from", &gap.from),
+        part("until", &gap.to),
+    );
+    format!(
+        "Records{member} may be missing{from}{to}: {}.",
+        names::message(&gap.reason)
+    )
+}
+
+/// The recently denied requests and the slowest requests, for the overview.
 #[derive(Clone)]
 pub(crate) struct Activity {
-    pub(crate) denied: Best,
-    pub(crate) slowest: Best,
+    pub(crate) denied: TopRecords,
+    pub(crate) slowest: TopRecords,
     pub(crate) gaps: Vec<String>,
 }
 
@@ -289,11 +341,14 @@ pub(crate) struct Activity {
 pub(crate) struct ActivityCache(Mutex<Option<(Instant, Activity)>>);
 
 pub(crate) async fn activity(app: &App) -> Result<Activity, Problem> {
-    let known = app.activity.0.lock().clone();
-    if let Some((_, activity)) = known.filter(|(at, _)| at.elapsed() < ACTIVITY_MAX_AGE) {
+    let cached = app.activity.0.lock().clone();
+    if let Some((_, activity)) = cached.filter(|(at, _)| at.elapsed() < ACTIVITY_MAX_AGE) {
         return Ok(activity);
     }
-    let (mut denied, mut slowest) = (Best::newest(ACTIVITY_ROWS), Best::slowest(ACTIVITY_ROWS));
+    let (mut denied, mut slowest) = (
+        TopRecords::newest(ACTIVITY_ROWS),
+        TopRecords::slowest(ACTIVITY_ROWS),
+    );
     let request = TenantAuditRequest {
         since: since(ACTIVITY_SECONDS),
         ..Default::default()
@@ -315,8 +370,11 @@ pub(crate) async fn activity(app: &App) -> Result<Activity, Problem> {
     Ok(activity)
 }
 
-/// The user of a record, for reading.
+/// The user of a record, as text for a page.
 pub(crate) fn user_of(record: &Record) -> String {
+    if let Some(name) = &record.platform_user {
+        return format!("(platform: {})", names::shown(name.bytes()));
+    }
     let name = record.principal.as_ref();
     name.map_or("(no user)".to_owned(), |name| names::shown(name.bytes()))
 }
@@ -327,7 +385,7 @@ mod tests {
 
     #[test]
     fn only_successful_reads_of_the_own_user_and_connection_are_routine() {
-        let sources = Sources::default();
+        let sources = SourceAddresses::default();
         sources.add("10.0.0.7:4000".parse().unwrap());
         for (field, value, expected) in [
             ("rpc", "KV/Range", true),

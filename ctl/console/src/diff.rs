@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// After this time, the differences are correct but not minimal.
-const DEADLINE: Duration = Duration::from_millis(30);
+const DIFF_TIMEOUT: Duration = Duration::from_millis(30);
 /// Lines of each value that are compared, from the first difference on.
 const MAX_COMPARED_LINES: usize = 2_000;
 const MAX_SHOWN_LINES: usize = 200;
@@ -38,6 +38,7 @@ pub(crate) fn show(old: &[u8], new: &[u8]) -> Markup {
     compare(lines(old), lines(new), |_, line| visible(line))
 }
 
+/// The lines of a text, in pieces of at most [`MAX_LINE_BYTES`].
 fn lines(text: &str) -> impl Iterator<Item = &[u8]> + Clone {
     text.split('\n').flat_map(|line| {
         let mut rest = Some(line);
@@ -50,6 +51,7 @@ fn lines(text: &str) -> impl Iterator<Item = &[u8]> + Clone {
     })
 }
 
+/// Renders a diff of two sequences of lines. `show_line` gets each line with its number.
 fn compare<'a>(
     old: impl Iterator<Item = &'a [u8]> + Clone,
     new: impl Iterator<Item = &'a [u8]> + Clone,
@@ -61,8 +63,8 @@ fn compare<'a>(
     let (mut old_rest, mut new_rest) = (old.skip(skipped), new.skip(skipped));
     let old: Vec<_> = old_rest.by_ref().take(MAX_COMPARED_LINES).collect();
     let new: Vec<_> = new_rest.by_ref().take(MAX_COMPARED_LINES).collect();
-    let mut is_cut = !old_rest.eq(new_rest);
-    let deadline = Some(Instant::now() + DEADLINE);
+    let mut is_truncated = !old_rest.eq(new_rest);
+    let deadline = Some(Instant::now() + DIFF_TIMEOUT);
     let operations = capture_diff_slices_deadline(Algorithm::Myers, &old, &new, deadline);
     let mut shown = Vec::new();
     for group in group_diff_ops(operations, CONTEXT_LINES) {
@@ -71,7 +73,7 @@ fn compare<'a>(
         }
         for change in group.iter().flat_map(|op| op.iter_changes(&old, &new)) {
             if shown.len() >= MAX_SHOWN_LINES {
-                is_cut = true;
+                is_truncated = true;
                 break;
             }
             let number = change.new_index().or(change.old_index()).unwrap_or(0);
@@ -88,7 +90,7 @@ fn compare<'a>(
         pre.diff tabindex="0" role="region" aria-label="Differences" {
             @for line in &shown { (line) }
         }
-        @if is_cut {
+        @if is_truncated {
             (note("Only the first differences are shown. Download both values to compare them."))
         }
     }

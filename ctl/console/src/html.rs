@@ -2,7 +2,7 @@
 
 use maud::{DOCTYPE, Markup, html};
 
-use crate::{cluster::Cluster, names::shown, rights::Rights, span::Span};
+use crate::{cluster::Cluster, names::shown, rights::Rights, span::KeySpan};
 
 /// The parts of the navigation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub(crate) fn layout(
                             "in tenant " b { (shown(tenant)) } " "
                         }
                         "at "
-                        (cluster.endpoints[cluster.preferred()].target.to_string())
+                        (cluster.client.endpoints()[cluster.client.current_endpoint()].to_string())
                     }
                 }
                 main #content tabindex="-1" { (content) }
@@ -87,7 +87,7 @@ pub(crate) fn layout(
     }
 }
 
-/// A document that leads to `url` at once.
+/// A document that redirects the browser to `url` at once.
 pub(crate) fn forward(url: &str) -> Markup {
     html! {
         (DOCTYPE)
@@ -102,7 +102,7 @@ pub(crate) fn forward(url: &str) -> Markup {
     }
 }
 
-/// A sentence in the place of something that is not there.
+/// A remark on a page, such as the reason why a list is empty.
 pub(crate) fn note(text: &str) -> Markup {
     html! { p.note { (text) } }
 }
@@ -111,7 +111,7 @@ pub(crate) fn card(title: &str, content: &Markup) -> Markup {
     html! { section.card { h2 { (title) } (content) } }
 }
 
-/// A table. A heading that begins with `#` is that of a column of numbers.
+/// A table. A heading that begins with `#` marks a column of numbers.
 pub(crate) fn table(label: &str, headings: &[&str], rows: &Markup) -> Markup {
     html! {
         div.scroll {
@@ -146,7 +146,7 @@ pub(crate) fn choice(label: &str, name: &str, options: &[(&str, &str)], chosen: 
 }
 
 /// A range in words.
-pub(crate) fn span(span: &Span) -> Markup {
+pub(crate) fn span(span: &KeySpan) -> Markup {
     let start = html! { code { (shown(&span.start)) } };
     html! {
         @match &span.end {
@@ -159,8 +159,8 @@ pub(crate) fn span(span: &Span) -> Markup {
     }
 }
 
-/// The first of some ranges, in words.
-pub(crate) fn spans(spans: &[Span], limit: usize) -> Markup {
+/// Describes the first `limit` ranges in words.
+pub(crate) fn spans(spans: &[KeySpan], limit: usize) -> Markup {
     html! {
         @for (index, one) in spans.iter().take(limit).enumerate() {
             @if index > 0 { ", " }
@@ -173,15 +173,15 @@ pub(crate) fn spans(spans: &[Span], limit: usize) -> Markup {
 
 /// A bar for the used share of a limit, between 0 and 1. The text beside it has the numbers.
 pub(crate) fn bar(share: f64) -> Markup {
-    filled(share, share > 0.8)
+    filled_bar(share, share > 0.8)
 }
 
-/// A bar for the share that is left of something.
-pub(crate) fn bar_of_rest(share: f64) -> Markup {
-    filled(share, false)
+/// A bar for a remaining share between 0 and 1, such as that of a lease's TTL.
+pub(crate) fn remaining_bar(share: f64) -> Markup {
+    filled_bar(share, false)
 }
 
-fn filled(share: f64, is_alarming: bool) -> Markup {
+fn filled_bar(share: f64, is_alarming: bool) -> Markup {
     let width = format!("{:.1}%", (share * 100.0).clamp(0.5, 100.0));
     html! {
         svg.bar.high[is_alarming] aria-hidden="true" {
@@ -196,14 +196,14 @@ pub(crate) fn sparkline(label: &str, points: &[(f64, f64)]) -> Markup {
     let (Some((start, _)), Some((end, _))) = (points.first(), points.last()) else {
         return html! {};
     };
-    let top = points.iter().map(|p| p.1).fold(f64::MIN_POSITIVE, f64::max);
-    let place = |(at, value): &(f64, f64)| {
+    let max_value = points.iter().map(|p| p.1).fold(f64::MIN_POSITIVE, f64::max);
+    let to_coordinates = |(at, value): &(f64, f64)| {
         let x = 300.0 * (at - start) / (end - start).max(0.001);
-        format!("{x:.1},{:.1} ", 46.0 - 42.0 * value / top)
+        format!("{x:.1},{:.1} ", 46.0 - 42.0 * value / max_value)
     };
     let line = match points {
-        [only] => place(only) + &place(&(start + 0.001, only.1)),
-        _ => points.iter().map(place).collect(),
+        [only] => to_coordinates(only) + &to_coordinates(&(start + 0.001, only.1)),
+        _ => points.iter().map(to_coordinates).collect(),
     };
     html! {
         svg.sparkline viewBox="0 0 300 48" preserveAspectRatio="none"

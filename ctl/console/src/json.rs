@@ -16,8 +16,8 @@ pub(crate) enum Style {
     Literal,
 }
 
-/// Text in pieces.
-pub(crate) type Styled = Vec<(Style, String)>;
+/// Text as a sequence of pieces, each with its colour.
+pub(crate) type StyledText = Vec<(Style, String)>;
 
 /// The tokens of valid JSON, without commas and colons.
 struct Tokens<'a>(&'a str);
@@ -26,8 +26,8 @@ impl<'a> Iterator for Tokens<'a> {
     type Item = &'a str;
 
     fn next(&mut self) -> Option<&'a str> {
-        let is_gap = |c: char| c.is_ascii_whitespace() || matches!(c, ',' | ':');
-        let text = self.0.trim_start_matches(is_gap);
+        let is_separator = |c: char| c.is_ascii_whitespace() || matches!(c, ',' | ':');
+        let text = self.0.trim_start_matches(is_separator);
         let length = match text.as_bytes().first()? {
             b'{' | b'}' | b'[' | b']' => 1,
             b'"' => {
@@ -39,7 +39,7 @@ impl<'a> Iterator for Tokens<'a> {
                 };
                 text.bytes().skip(1).position(closes)? + 2
             }
-            _ => (text.find(|c| is_gap(c) || matches!(c, '}' | ']'))).unwrap_or(text.len()),
+            _ => (text.find(|c| is_separator(c) || matches!(c, '}' | ']'))).unwrap_or(text.len()),
         };
         let (token, rest) = text.split_at_checked(length)?;
         self.0 = rest;
@@ -47,26 +47,27 @@ impl<'a> Iterator for Tokens<'a> {
     }
 }
 
+/// Formats tokens. Its methods return `None` when the size or the depth exceeds its limit.
 struct Printer<'a> {
     tokens: Peekable<Tokens<'a>>,
-    output: Styled,
+    output: StyledText,
     /// Bytes that may still be written. Indentation can multiply the size of a document.
-    room: usize,
+    remaining_bytes: usize,
 }
 
 impl<'a> Printer<'a> {
-    fn new(bytes: &'a [u8], room: usize) -> Option<Self> {
+    fn new(bytes: &'a [u8], remaining_bytes: usize) -> Option<Self> {
         let text = std::str::from_utf8(bytes).ok()?;
         serde_json::from_str::<IgnoredAny>(text).ok()?;
         Some(Self {
             tokens: Tokens(text).peekable(),
             output: Vec::new(),
-            room,
+            remaining_bytes,
         })
     }
 
     fn write(&mut self, style: Style, text: &str) -> Option<()> {
-        self.room = self.room.checked_sub(text.len())?;
+        self.remaining_bytes = self.remaining_bytes.checked_sub(text.len())?;
         match self.output.last_mut() {
             Some((last, piece)) if *last == style => piece.push_str(text),
             _ => self.output.push((style, text.to_owned())),
@@ -79,17 +80,17 @@ impl<'a> Printer<'a> {
         self.write(Style::Plain, &format!("\n{}", "  ".repeat(depth)))
     }
 
-    fn scalar(&mut self, token: &str) -> Option<()> {
+    fn write_scalar(&mut self, token: &str) -> Option<()> {
         match token.starts_with('"') {
             true => self.write(Style::Plain, token),
             false => self.write(Style::Literal, token),
         }
     }
 
-    fn json(&mut self, depth: usize) -> Option<()> {
+    fn write_json(&mut self, depth: usize) -> Option<()> {
         let token = self.tokens.next()?;
-        let Some(close) = closing(token) else {
-            return self.scalar(token);
+        let Some(close) = closing_bracket(token) else {
+            return self.write_scalar(token);
         };
         self.write(Style::Plain, token)?;
         let mut is_empty = true;
@@ -102,7 +103,7 @@ impl<'a> Printer<'a> {
                 self.write(Style::Name, name)?;
                 self.write(Style::Plain, ": ")?;
             }
-            self.json(depth + 1)?;
+            self.write_json(depth + 1)?;
         }
         if !is_empty {
             self.new_line(depth)?;
@@ -111,19 +112,19 @@ impl<'a> Printer<'a> {
     }
 
     /// After a name, a collection begins on the next line. After a dash, it begins on the same.
-    fn yaml(&mut self, depth: usize, is_after_name: bool) -> Option<()> {
+    fn write_yaml(&mut self, depth: usize, is_after_name: bool) -> Option<()> {
         (depth <= MAX_DEPTH).then_some(())?;
         let token = self.tokens.next()?;
-        let gap = if is_after_name { " " } else { "" };
-        let Some(close) = closing(token) else {
-            self.write(Style::Plain, gap)?;
+        let separator = if is_after_name { " " } else { "" };
+        let Some(close) = closing_bracket(token) else {
+            self.write(Style::Plain, separator)?;
             return match unquoted(token) {
                 Some(text) => self.write(Style::Plain, text),
-                None => self.scalar(token),
+                None => self.write_scalar(token),
             };
         };
         if self.tokens.next_if_eq(&close).is_some() {
-            return self.write(Style::Plain, &format!("{gap}{token}{close}"));
+            return self.write(Style::Plain, &format!("{separator}{token}{close}"));
         }
         let mut needs_line = is_after_name;
         while self.tokens.next_if_eq(&close).is_none() {
@@ -135,13 +136,13 @@ impl<'a> Printer<'a> {
                 self.write(Style::Name, unquoted(name).unwrap_or(name))?;
             }
             self.write(Style::Plain, if token == "{" { ":" } else { "- " })?;
-            self.yaml(depth + 1, token == "{")?;
+            self.write_yaml(depth + 1, token == "{")?;
         }
         Some(())
     }
 }
 
-fn closing(token: &str) -> Option<&'static str> {
+fn closing_bracket(token: &str) -> Option<&'static str> {
     match token {
         "{" => Some("}"),
         "[" => Some("]"),
@@ -151,30 +152,32 @@ fn closing(token: &str) -> Option<&'static str> {
 
 /// A string without its quotes, if YAML reads that as the same string.
 fn unquoted(token: &str) -> Option<&str> {
-    const WORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
+    const RESERVED_WORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
     let text = token.strip_prefix('"')?.strip_suffix('"')?;
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
         && (text.chars()).all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
-        && !WORDS.iter().any(|word| word.eq_ignore_ascii_case(text));
+        && !RESERVED_WORDS
+            .iter()
+            .any(|word| word.eq_ignore_ascii_case(text));
     is_plain.then_some(text)
 }
 
-/// Indented JSON. `None` if the value is not JSON, is too deep, or takes more than `room` bytes.
-pub(crate) fn indented(bytes: &[u8], room: usize) -> Option<Styled> {
-    let mut printer = Printer::new(bytes, room)?;
-    printer.json(0)?;
+/// Indented JSON. `None` if the value is not JSON, is too deep, or exceeds `remaining_bytes`.
+pub(crate) fn indented(bytes: &[u8], remaining_bytes: usize) -> Option<StyledText> {
+    let mut printer = Printer::new(bytes, remaining_bytes)?;
+    printer.write_json(0)?;
     Some(printer.output)
 }
 
-/// The same as YAML.
-pub(crate) fn as_yaml(bytes: &[u8], room: usize) -> Option<Styled> {
-    let mut printer = Printer::new(bytes, room)?;
-    printer.yaml(0, false)?;
+/// Like [`indented`], but converts the JSON to YAML.
+pub(crate) fn as_yaml(bytes: &[u8], remaining_bytes: usize) -> Option<StyledText> {
+    let mut printer = Printer::new(bytes, remaining_bytes)?;
+    printer.write_yaml(0, false)?;
     Some(printer.output)
 }
 
 /// The text without its styles.
-pub(crate) fn plain(styled: Styled) -> String {
+pub(crate) fn plain(styled: StyledText) -> String {
     styled.into_iter().map(|(_, piece)| piece).collect()
 }
 

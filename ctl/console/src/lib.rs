@@ -15,47 +15,34 @@
 mod audit;
 mod cluster;
 mod diff;
-mod format;
-mod health;
 mod html;
-mod http_client;
 mod json;
 mod listing;
-mod metrics;
 mod names;
 mod pages;
 mod request;
 mod rights;
-mod sampler;
 mod session;
 mod sources;
 mod span;
-mod status;
 mod value;
-
-pub use health::{Severity, describe};
-pub use http_client::http_get;
-pub use status::ClusterStatus;
 
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use holdfast_certs::{ClientTls, Target};
+use holdfast_client::Client;
+use holdfast_status::{Certificate, format, health, sampler};
 use hyper::server::conn::http1;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use tokio::{
-    net::TcpListener,
-    sync::{Semaphore, mpsc},
-};
-use tonic::{Status, metadata::AsciiMetadataValue};
+use tokio::{net::TcpListener, sync::Semaphore};
 
 /// Maximum open connections. A browser uses six.
 const MAX_CONNECTIONS: usize = 256;
@@ -63,36 +50,6 @@ const MAX_CONNECTIONS: usize = 256;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a failed accept, for example without free file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// The token of a login, as it is sent to the cluster.
-pub type Token = AsciiMetadataValue;
-
-/// How the console reaches the cluster, and as whom.
-pub struct Settings {
-    /// The endpoints that the user gave; at least one.
-    pub endpoints: Vec<Target>,
-    /// The CA and the user's certificate.
-    pub tls: Option<ClientTls>,
-    /// The user's name, if the credentials tell it. It is needed for etcd, which has no WhoAmI.
-    pub user: Option<String>,
-    /// The token of the first login.
-    pub token: Option<Token>,
-    /// The certificates in the user's own files.
-    pub certificates: Vec<Certificate>,
-    /// Timeout for a connection.
-    pub dial_timeout: Duration,
-    /// Timeout for a request.
-    pub request_timeout: Duration,
-}
-
-/// A certificate whose expiry the overview shows.
-#[derive(Debug, Clone)]
-pub struct Certificate {
-    /// What it is, such as "your client certificate".
-    pub name: String,
-    /// The end of its validity.
-    pub not_after: SystemTime,
-}
 
 /// The user that a JSON Web Token names. Nothing is verified: that is the server's task.
 pub fn user_of_token(token: &str) -> Option<String> {
@@ -102,17 +59,18 @@ pub fn user_of_token(token: &str) -> Option<String> {
     name.as_str().map(str::to_owned)
 }
 
-/// What all requests share.
+/// The state that all HTTP requests share.
 struct App {
     session: session::Session,
     cluster: cluster::Cluster,
     rights: rights::RightsCache,
     samples: sampler::Samples,
     long_keys: names::LongKeys,
-    hints: listing::Hints,
+    hints: listing::WindowHints,
     activity: audit::ActivityCache,
-    /// The server ends an audit search when the next one begins, so searches take turns.
-    audit_turn: tokio::sync::Mutex<()>,
+    /// The server cancels an audit search when the next one begins, so only one may run at a time.
+    audit_search_lock: tokio::sync::Mutex<()>,
+    /// One permit for each watch that the browser may open.
     watches: Arc<Semaphore>,
     certificates: Vec<Certificate>,
 }
@@ -122,42 +80,42 @@ pub struct Console {
     listener: TcpListener,
     address: SocketAddr,
     app: Arc<App>,
-    logins: mpsc::Receiver<cluster::LoginRequest>,
 }
 
 impl Console {
-    /// Listens on a random loopback address and a free port.
+    /// Listens on a random loopback address and a free port. `client` must have logged in, `user`
+    /// is its user's name if the credentials tell it, and `certificates` are those of its files.
     ///
-    /// Whoever has served an origin before can leave a service worker in the browser, which would
-    /// see the token. So each run has a new origin. Ports alone are few enough to prepare them all.
+    /// A program that has served the same origin earlier can leave a service worker in the browser,
+    /// which would see the token. So each run has a new origin. A random port is not enough,
+    /// because an attacker could install a worker for every port.
     ///
     /// # Errors
     ///
-    /// The address cannot be used, or there is no endpoint.
-    pub async fn bind(settings: Settings) -> io::Result<Self> {
-        if settings.endpoints.is_empty() {
-            return Err(io::Error::other("there is no endpoint"));
-        }
+    /// The address cannot be used.
+    pub async fn bind(
+        client: &Client,
+        user: Option<String>,
+        certificates: Vec<Certificate>,
+    ) -> io::Result<Self> {
         let listener = TcpListener::bind((loopback_address(), 0)).await?;
         let address = listener.local_addr()?;
-        let (sender, logins) = mpsc::channel(1);
         let app = Arc::new(App {
             session: session::Session::new(address),
-            certificates: settings.certificates.clone(),
-            cluster: cluster::Cluster::new(settings, sender),
+            certificates,
+            cluster: cluster::Cluster::new(client, user),
             rights: rights::RightsCache::default(),
             samples: sampler::Samples::default(),
             long_keys: names::LongKeys::default(),
-            hints: listing::Hints::default(),
+            hints: listing::WindowHints::default(),
             activity: audit::ActivityCache::default(),
-            audit_turn: tokio::sync::Mutex::default(),
+            audit_search_lock: tokio::sync::Mutex::default(),
             watches: Arc::new(Semaphore::new(pages::MAX_WATCHES)),
         });
         Ok(Self {
             listener,
             address,
             app,
-            logins,
         })
     }
 
@@ -166,7 +124,7 @@ impl Console {
         self.address
     }
 
-    /// The link with the one-time token. Whoever opens it first gets the session.
+    /// The link with the one-time token. The first browser that opens it gets the session.
     pub fn link(&self) -> String {
         self.app.session.link()
     }
@@ -177,22 +135,15 @@ impl Console {
         html::forward(&self.link()).into_string()
     }
 
-    /// Serves until the future is dropped. `log_in` is called when the cluster refuses the token,
-    /// and returns a new one.
-    pub async fn serve(self, log_in: impl AsyncFn() -> Result<Option<Token>, Status>) {
-        let mut logins = self.logins;
-        let answer_logins = async {
-            while let Some(reply) = logins.recv().await {
-                // The request that asked may have been cancelled.
-                let _ = reply.send(log_in().await);
-            }
-        };
+    /// Serves until the future is dropped.
+    pub async fn serve(self) {
+        let app = &self.app;
+        let is_operator = || app.rights.last().is_some_and(|rights| rights.is_operator());
         // The first page needs the rights. If they cannot be read now, that page says why.
         let read_rights = async { drop(self.app.rights.get(&self.app.cluster).await) };
         tokio::join!(
-            answer_logins,
             accept(self.listener, self.app.clone()),
-            Box::pin(sampler::run(&self.app)),
+            Box::pin(sampler::run(&app.cluster.client, &app.samples, is_operator)),
             Box::pin(read_rights),
         );
     }
@@ -209,8 +160,8 @@ fn loopback_address() -> Ipv4Addr {
 
 async fn accept(listener: TcpListener, app: Arc<App>) {
     let service = TowerToHyperService::new(pages::router(app));
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    while let Ok(slot) = slots.clone().acquire_owned().await {
+    let connection_permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    while let Ok(permit) = connection_permits.clone().acquire_owned().await {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
@@ -224,7 +175,7 @@ async fn accept(listener: TcpListener, app: Arc<App>) {
         tokio::spawn(async move {
             // Browsers close connections at any time.
             let _ = connection.await;
-            drop(slot);
+            drop(permit);
         });
     }
 }

@@ -1,8 +1,13 @@
-//! One page of a folder of keys, with bounded work.
+//! Lists one page of a folder, with bounded work. A folder is a key prefix that ends in a slash.
 //!
-//! etcd visits every key of a range to count it, also if the request has a limit. So a scan skips
-//! the contents of subfolders. Where it has met many keys, it asks for narrow *windows* instead of
-//! the rest of the folder. Windows change only the cost: the scan always continues where one ends.
+//! etcd visits every key of a range to count it, even if the request has a limit. A scan skips the
+//! contents of each subfolder with a new request. If each request covered the whole remainder of
+//! the folder, etcd would count the same keys hundreds of times.
+//!
+//! So once a response counts more than [`COSTLY_KEYS`], the scan requests a *window*: only the keys
+//! that have the common prefix of the latest entries. After `/pods/web-1/` and `/pods/web-2/`, the
+//! window ends after the keys with the prefix `/pods/web-`. Windows change only the cost, because
+//! the scan always continues at the end of a window.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,15 +21,15 @@ use tonic::{Code, Status};
 use crate::{
     cluster::{Cluster, read},
     names::MAX_LINK_KEY_BYTES,
-    span::{Span, common_prefix, prefix_end, successor},
+    span::{KeySpan, common_prefix, prefix_end, successor},
 };
 
 const PAGE_ENTRIES: usize = 100;
 /// A page ends early after this many bytes of keys, this many requests, or this time.
 const PAGE_BYTES: usize = 8 << 20;
 const PAGE_REQUESTS: usize = 300;
-const PAGE_TIME: Duration = Duration::from_millis(600);
-/// Keys in one response, and the same if the keys are too long for that.
+const PAGE_TIME_LIMIT: Duration = Duration::from_millis(600);
+/// The limit of keys in one response, and the lower limit that is used for very long keys.
 const BATCH_KEYS: i64 = 128;
 const BATCH_LONG_KEYS: i64 = 4;
 /// etcd takes about a millisecond to count this many keys.
@@ -35,9 +40,9 @@ const MAX_HINTS: usize = 4_096;
 
 /// Remembers, for the start of a costly request, a window end that yields the same keys.
 #[derive(Default)]
-pub(crate) struct Hints(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>);
+pub(crate) struct WindowHints(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>);
 
-impl Hints {
+impl WindowHints {
     /// The end of a known window that contains `start`. So a folder's hint also serves its first
     /// subfolder.
     fn end_for(&self, start: &[u8]) -> Option<Vec<u8>> {
@@ -66,29 +71,35 @@ pub(crate) struct Entry {
 }
 
 /// Chooses the ranges to request, and collects the entries.
-pub(crate) struct Scan<'a> {
-    hints: &'a Hints,
+pub(crate) struct FolderScan<'a> {
+    hints: &'a WindowHints,
     prefix_length: usize,
     is_flat: bool,
-    /// What is still to be read, in order.
-    spans: VecDeque<Span>,
+    /// The ranges that are still to be read, in order.
+    spans: VecDeque<KeySpan>,
     /// If set, the next window ends after the keys with this prefix.
-    stem: Option<Vec<u8>>,
+    window_prefix: Option<Vec<u8>>,
     empty_windows: usize,
+    /// Whether a response has counted more than [`COSTLY_KEYS`].
     is_dense: bool,
     bytes: usize,
     pub(crate) entries: Vec<Entry>,
 }
 
-impl<'a> Scan<'a> {
+impl<'a> FolderScan<'a> {
     /// `spans` are sorted, and within the prefix. A flat scan lists keys instead of subfolders.
-    pub(crate) fn new(hints: &'a Hints, prefix: &[u8], is_flat: bool, spans: Vec<Span>) -> Self {
+    pub(crate) fn new(
+        hints: &'a WindowHints,
+        prefix: &[u8],
+        is_flat: bool,
+        spans: Vec<KeySpan>,
+    ) -> Self {
         Self {
             hints,
             prefix_length: prefix.len(),
             is_flat,
             spans: spans.into(),
-            stem: None,
+            window_prefix: None,
             empty_windows: 0,
             is_dense: false,
             bytes: 0,
@@ -105,13 +116,14 @@ impl<'a> Scan<'a> {
         self.entries.len() >= PAGE_ENTRIES || self.bytes >= PAGE_BYTES
     }
 
-    fn window(&self) -> Option<Span> {
+    /// The start of the unread keys, up to the nearest end that a hint or `window_prefix` gives.
+    fn window(&self) -> Option<KeySpan> {
         let span = self.spans.front()?;
         let hint = self.hints.end_for(&span.start);
-        let stem_end = self.stem.as_deref().and_then(prefix_end);
-        let narrow = Span {
+        let window_prefix_end = self.window_prefix.as_deref().and_then(prefix_end);
+        let narrow = KeySpan {
             start: span.start.clone(),
-            end: hint.into_iter().chain(stem_end).min(),
+            end: hint.into_iter().chain(window_prefix_end).min(),
         };
         Some(span.intersect(&narrow).unwrap_or_else(|| span.clone()))
     }
@@ -130,6 +142,7 @@ impl<'a> Scan<'a> {
         }
     }
 
+    /// Adds a key, or the subfolder that contains it, and moves the scan past that entry.
     fn add(&mut self, found: &KeyValue) {
         let rest = found.key.get(self.prefix_length..).unwrap_or_default();
         let slash = rest.iter().position(|byte| *byte == b'/');
@@ -151,14 +164,16 @@ impl<'a> Scan<'a> {
         self.entries.push(entry);
     }
 
-    fn accept(&mut self, window: &Span, response: &pb::RangeResponse) {
-        let known = self.entries.len();
+    /// Adds the entries of the response for `window`, and adjusts the next window.
+    fn add_response(&mut self, window: &KeySpan, response: &pb::RangeResponse) {
+        let previous_count = self.entries.len();
         if let Some(last) = response.kvs.last().filter(|_| response.count > COSTLY_KEYS) {
             self.is_dense = true;
             self.hints.add(&window.start, successor(&last.key));
         }
         let mut is_all_used = true;
         for found in &response.kvs {
+            // Skip the further keys of a subfolder that was just added.
             if !self.spans.front().is_some_and(|s| s.contains(&found.key)) {
                 continue;
             }
@@ -168,38 +183,39 @@ impl<'a> Scan<'a> {
             }
             self.add(found);
         }
-        if self.entries.len() > known {
+        if self.entries.len() > previous_count {
             self.empty_windows = 0;
-            self.narrow(known);
+            self.narrow_window(previous_count);
         } else {
             self.empty_windows += 1;
         }
         if is_all_used && !response.more {
             self.skip_to(window.end.clone());
-            self.widen();
+            self.widen_window();
         }
     }
 
-    /// The next entries probably share what the latest ones share.
-    fn narrow(&mut self, first_new: usize) {
+    /// Limits the next window to the common prefix of the latest entries, which the next entries
+    /// probably share.
+    fn narrow_window(&mut self, first_new: usize) {
         let from = first_new.min(self.entries.len().saturating_sub(2));
         if let (Some(first), Some(last)) = (self.entries.get(from), self.entries.last())
             && self.is_dense
         {
-            self.stem = Some(common_prefix(&first.name, &last.name).to_vec());
+            self.window_prefix = Some(common_prefix(&first.name, &last.name).to_vec());
         }
     }
 
-    /// Shortens the stem until its window contains something that is still to be read.
-    fn widen(&mut self) {
+    /// Shortens `window_prefix` until the window contains the next unread key.
+    fn widen_window(&mut self) {
         let start = self.next_start().unwrap_or_default();
-        self.stem = (self.stem.as_ref())
+        self.window_prefix = (self.window_prefix.as_ref())
             .filter(|_| self.empty_windows < MAX_EMPTY_WINDOWS)
-            .map(|stem| common_prefix(stem, start).to_vec());
+            .map(|window_prefix| common_prefix(window_prefix, start).to_vec());
     }
 
     /// Lets the next page begin with a window, too.
-    fn finish(&mut self) {
+    fn hint_next_page(&mut self) {
         if let (Some(start), [first, .., last]) = (self.next_start(), &self.entries[..])
             && self.is_dense
             && self.hints.end_for(start).is_none()
@@ -211,20 +227,20 @@ impl<'a> Scan<'a> {
     }
 
     /// The next range to request, unless the page is complete.
-    fn next_request(&mut self) -> Option<Span> {
+    fn next_request(&mut self) -> Option<KeySpan> {
         if self.is_full() {
             return None;
         }
         let start = self.next_start()?;
         let has_hint = self.hints.end_for(start).is_some();
         self.is_dense |= has_hint;
-        self.widen();
+        self.widen_window();
         self.window()
     }
 
     /// Reads one page.
     pub(crate) async fn run(&mut self, cluster: &Cluster) -> Result<(), Status> {
-        let started = Instant::now();
+        let started_at = Instant::now();
         let mut limit = BATCH_KEYS;
         for _ in 0..PAGE_REQUESTS {
             let Some(window) = self.next_request() else {
@@ -239,18 +255,20 @@ impl<'a> Scan<'a> {
                 ..Default::default()
             };
             match read!(cluster, kv.range, request).await {
-                Ok(response) => self.accept(&window, &response),
+                Ok(response) => self.add_response(&window, &response),
+                // The response was too large, so ask for fewer keys.
                 Err(status) if status.code() == Code::OutOfRange && limit == BATCH_KEYS => {
                     limit = BATCH_LONG_KEYS;
                 }
                 Err(status) => return Err(status),
             }
             // The first costly request must not end a page that has hardly begun.
-            if started.elapsed() > PAGE_TIME * if self.entries.len() < 10 { 4 } else { 1 } {
+            if started_at.elapsed() > PAGE_TIME_LIMIT * if self.entries.len() < 10 { 4 } else { 1 }
+            {
                 break;
             }
         }
-        self.finish();
+        self.hint_next_page();
         Ok(())
     }
 }
@@ -262,14 +280,14 @@ mod tests {
     /// Lists a page as etcd would answer. Returns the names, the next start, and the keys counted.
     fn page(
         keys: &[Vec<u8>],
-        hints: &Hints,
+        hints: &WindowHints,
         from: &[u8],
     ) -> (Vec<Vec<u8>>, Option<Vec<u8>>, usize) {
-        let span = Span {
+        let span = KeySpan {
             start: from.to_vec(),
             end: prefix_end(b"/"),
         };
-        let mut scan = Scan::new(hints, b"/", false, vec![span]);
+        let mut scan = FolderScan::new(hints, b"/", false, vec![span]);
         let mut counted = 0;
         while let Some(window) = scan.next_request() {
             let rank = |bound: &Vec<u8>| keys.partition_point(|key| key < bound);
@@ -285,9 +303,9 @@ mod tests {
                 count: found.len() as i64,
                 header: None,
             };
-            scan.accept(&window, &response);
+            scan.add_response(&window, &response);
         }
-        scan.finish();
+        scan.hint_next_page();
         let next = scan.next_start().map(<[u8]>::to_vec);
         let names = scan.entries.into_iter().map(|entry| entry.name);
         (names.collect(), next, counted)
@@ -311,7 +329,7 @@ mod tests {
             };
             let mut expected: Vec<_> = keys.iter().map(entry).collect();
             expected.dedup();
-            let hints = Hints::default();
+            let hints = WindowHints::default();
             let (mut all, mut next, mut counted) = (Vec::new(), Some(b"/".to_vec()), 0);
             while let Some(from) = next {
                 let (names, following, cost) = page(&keys, &hints, &from);

@@ -76,8 +76,9 @@ impl Context {
 
     /// A parameter that is a key or a prefix.
     pub(crate) fn key(&self, name: &str) -> Result<Vec<u8>, Problem> {
-        let forgotten = "This link to a very long key has expired. Open the key from its folder.";
-        (self.app.long_keys.key(self.text(name))).ok_or_else(|| forgotten.into())
+        let expired_message =
+            "This link to a very long key has expired. Open the key from its folder.";
+        (self.app.long_keys.key(self.text(name))).ok_or_else(|| expired_message.into())
     }
 
     /// A parameter that is the name of a user, a role or a tenant.

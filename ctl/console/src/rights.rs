@@ -1,7 +1,8 @@
-//! What the console's user may do, as far as the server tells him.
+//! The rights of the console's user, as far as the server reports them.
 //!
-//! Pages use this to ask only for what they will get. Probing would fill the audit log with
-//! denials, and raise alerts. Holdfast answers WhoAmI and CanI. For etcd, the roles are read.
+//! Pages use the rights to send only requests that will be permitted. Probing would fill the audit
+//! log with denials, and raise alerts. Holdfast has the RPCs WhoAmI and CanI. For etcd, the rights
+//! are derived from the user's roles.
 
 use std::{
     sync::Arc,
@@ -9,17 +10,19 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
+use holdfast_client::ErrorKind;
 use holdfast_proto::{
     admin::{CanIRequest, WhoAmIRequest, WhoAmIResponse},
     authpb::{Permission, permission::Type},
     etcdserverpb as pb,
 };
+use holdfast_status::is_member_failure;
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use crate::{
-    cluster::{Cluster, Problem, is_stale, is_unanswered, read},
-    span::{Span, merge},
+    cluster::{Cluster, Problem, read},
+    span::{KeySpan, merge},
 };
 
 pub(crate) const ROOT_ROLE: &str = "root";
@@ -47,18 +50,18 @@ pub(crate) struct Rights {
     /// The user has the role `root`, or authentication is off.
     pub(crate) is_admin: bool,
     pub(crate) is_auth_off: bool,
-    /// The server does not tell the roles. Then pages try everything.
+    /// The server does not report the user's roles. Pages then send their requests regardless.
     pub(crate) is_unknown: bool,
     pub(crate) roles: Vec<String>,
-    pub(crate) readable: Vec<Span>,
-    pub(crate) writable: Vec<Span>,
+    pub(crate) readable: Vec<KeySpan>,
+    pub(crate) writable: Vec<KeySpan>,
 }
 
 impl Rights {
     fn unlimited() -> Self {
         Self {
-            readable: vec![Span::prefix(b"")],
-            writable: vec![Span::prefix(b"")],
+            readable: vec![KeySpan::prefix(b"")],
+            writable: vec![KeySpan::prefix(b"")],
             ..Self::default()
         }
     }
@@ -82,8 +85,8 @@ impl Rights {
                 ..Self::admin()
             });
         }
-        let readable = permitted(cluster, user, Type::Read).await?;
-        let writable = permitted(cluster, user, Type::Write).await?;
+        let readable = permitted_spans(cluster, user, Type::Read).await?;
+        let writable = permitted_spans(cluster, user, Type::Write).await?;
         Ok(Self {
             roles,
             readable,
@@ -107,12 +110,12 @@ impl Rights {
             });
         }
         let mut rights = Self::default();
-        let mut answers = stream::iter(roles.clone())
+        let mut responses = stream::iter(roles.clone())
             .map(|role| permissions(cluster, role))
             .buffered(CONCURRENT_REQUESTS);
-        while let Some(permissions) = answers.try_next().await? {
+        while let Some(permissions) = responses.try_next().await? {
             for permission in permissions.iter().take(MAX_RANGES) {
-                let span = Span::from_wire(&permission.key, &permission.range_end);
+                let span = KeySpan::from_wire(&permission.key, &permission.range_end);
                 let (may_read, may_write) = verbs(permission);
                 rights.readable.extend(may_read.then(|| span.clone()));
                 rights.writable.extend(may_write.then_some(span));
@@ -137,7 +140,7 @@ impl Rights {
     }
 
     /// The readable parts of a range.
-    pub(crate) fn readable_in(&self, range: &Span) -> Vec<Span> {
+    pub(crate) fn readable_in(&self, range: &KeySpan) -> Vec<KeySpan> {
         let spans = self.readable.iter();
         spans.filter_map(|span| span.intersect(range)).collect()
     }
@@ -151,7 +154,7 @@ impl Rights {
     pub(crate) fn user<'a>(&'a self, cluster: &'a Cluster) -> Option<&'a str> {
         match &self.identity {
             Some(identity) => Some(identity.user.as_str()).filter(|user| !user.is_empty()),
-            None => cluster.settings.user.as_deref(),
+            None => cluster.user.as_deref(),
         }
     }
 
@@ -171,7 +174,11 @@ impl Rights {
 }
 
 /// The ranges that a user may read or write: all keys but those that CanI reports as uncovered.
-async fn permitted(cluster: &Cluster, user: &str, kind: Type) -> Result<Vec<Span>, Status> {
+async fn permitted_spans(
+    cluster: &Cluster,
+    user: &str,
+    kind: Type,
+) -> Result<Vec<KeySpan>, Status> {
     let mut spans = Vec::new();
     // No key is empty, so this is the first one.
     let mut start = vec![0_u8];
@@ -184,10 +191,11 @@ async fn permitted(cluster: &Cluster, user: &str, kind: Type) -> Result<Vec<Span
             }),
             user: user.to_owned(),
         };
-        let answer = read!(cluster, access.can_i, request).await?;
-        for part in answer.uncovered.iter().take(RANGES_PER_RESPONSE) {
-            let uncovered = Span::from_wire(&part.key, &part.range_end);
-            spans.push(Span {
+        let response = read!(cluster, access.can_i, request).await?;
+        // The gaps between the uncovered ranges are permitted.
+        for part in response.uncovered.iter().take(RANGES_PER_RESPONSE) {
+            let uncovered = KeySpan::from_wire(&part.key, &part.range_end);
+            spans.push(KeySpan {
                 start,
                 end: Some(uncovered.start),
             });
@@ -196,8 +204,8 @@ async fn permitted(cluster: &Cluster, user: &str, kind: Type) -> Result<Vec<Span
                 None => return Ok(merge(spans)),
             }
         }
-        if !answer.more {
-            spans.push(Span::from_wire(&start, &[0]));
+        if !response.more {
+            spans.push(KeySpan::from_wire(&start, &[0]));
             break;
         }
     }
@@ -219,7 +227,7 @@ pub(crate) async fn permissions(
 ) -> Result<Vec<Permission>, Status> {
     match read!(cluster, auth.role_get, pb::AuthRoleGetRequest { role }).await {
         Ok(role) => Ok(role.perm),
-        Err(status) if status.message().ends_with("role name not found") => Ok(Vec::new()),
+        Err(status) if ErrorKind::of(&status) == ErrorKind::RoleNotFound => Ok(Vec::new()),
         Err(status) => Err(status),
     }
 }
@@ -227,7 +235,7 @@ pub(crate) async fn permissions(
 async fn own_rights(cluster: &Cluster) -> Result<Rights, Status> {
     let identity = match read!(cluster, access.who_am_i, WhoAmIRequest {}).await {
         Err(status) if status.code() == Code::Unimplemented => None,
-        answer => Some(answer?),
+        response => Some(response?),
     };
     let rights = match &identity {
         None => Box::pin(own_rights_on_etcd(cluster)).await?,
@@ -241,7 +249,8 @@ async fn own_rights(cluster: &Cluster) -> Result<Rights, Status> {
 }
 
 async fn own_rights_on_etcd(cluster: &Cluster) -> Result<Rights, Status> {
-    // etcd 3.4 lacks AuthStatus, and 3.5 permits it only to root.
+    // So a refusal means that authentication is on. etcd 3.4 lacks AuthStatus, and 3.5 permits it
+    // only to root.
     let is_auth_on = match read!(cluster, auth.auth_status, pb::AuthStatusRequest {}).await {
         Ok(status) if !status.enabled => {
             return Ok(Rights {
@@ -249,29 +258,31 @@ async fn own_rights_on_etcd(cluster: &Cluster) -> Result<Rights, Status> {
                 ..Rights::admin()
             });
         }
-        Err(status) if is_unanswered(&status) => return Err(status),
+        Err(status) if is_member_failure(&status) => return Err(status),
         Err(status) => status.code() != Code::Unimplemented,
         Ok(_) => true,
     };
-    let named = match &cluster.settings.user {
+    // The user's roles decide, unless authentication may be off.
+    let named = match &cluster.user {
         Some(user) => match Rights::of(cluster, user).await {
             Ok(rights) if is_auth_on || rights.is_admin => return Ok(rights),
-            Err(status) if is_unanswered(&status) => return Err(status),
+            Err(status) if is_member_failure(&status) => return Err(status),
             outcome => outcome.ok(),
         },
         None => None,
     };
+    // Otherwise try a call that only administrators may make.
     match read!(cluster, auth.user_list, pb::AuthUserListRequest {}).await {
         Ok(_) => Ok(Rights {
             // etcd 3.4 lists its users for a caller who is not root only without authentication.
-            is_auth_off: !is_auth_on && cluster.token().await.is_none(),
+            is_auth_off: !is_auth_on && cluster.client.token().is_none(),
             ..Rights::admin()
         }),
         Err(status) if status.code() == Code::PermissionDenied => Ok(named.unwrap_or(Rights {
             is_unknown: true,
             ..Rights::unlimited()
         })),
-        Err(status) if is_stale(status.message()) => Err(status),
+        Err(status) if ErrorKind::of(&status).needs_login() => Err(status),
         Err(status) => named.ok_or(status),
     }
 }
@@ -279,24 +290,27 @@ async fn own_rights_on_etcd(cluster: &Cluster) -> Result<Rights, Status> {
 /// The rights of the console's user, read at most every [`MAX_AGE`].
 #[derive(Default)]
 pub(crate) struct RightsCache {
-    known: Mutex<Option<(Instant, Arc<Rights>)>>,
-    reading: tokio::sync::Mutex<()>,
+    cached: Mutex<Option<(Instant, Arc<Rights>)>>,
+    refresh_lock: tokio::sync::Mutex<()>,
 }
 
 impl RightsCache {
     pub(crate) async fn get(&self, cluster: &Cluster) -> Result<Arc<Rights>, Problem> {
-        let _turn = self.reading.lock().await;
-        let known = self.known.lock().clone();
-        if let Some((_, rights)) = known.filter(|(at, _)| at.elapsed() < MAX_AGE) {
+        let _turn = self.refresh_lock.lock().await;
+        let cached = self.cached.lock().clone();
+        if let Some((_, rights)) = cached.filter(|(at, _)| at.elapsed() < MAX_AGE) {
             return Ok(rights);
         }
         let rights = Arc::new(own_rights(cluster).await?);
-        *self.known.lock() = Some((Instant::now(), rights.clone()));
+        *self.cached.lock() = Some((Instant::now(), rights.clone()));
         Ok(rights)
     }
 
     /// The rights that were read last, for pages that must not wait for a quorum.
     pub(crate) fn last(&self) -> Option<Arc<Rights>> {
-        self.known.lock().as_ref().map(|(_, rights)| rights.clone())
+        self.cached
+            .lock()
+            .as_ref()
+            .map(|(_, rights)| rights.clone())
     }
 }

@@ -53,7 +53,7 @@ impl Secret {
         Self(URL_SAFE_NO_PAD.encode(rand::random::<[u8; 24]>()))
     }
 
-    fn is(&self, text: &str) -> bool {
+    fn matches(&self, text: &str) -> bool {
         self.0.as_bytes().ct_eq(text.as_bytes()).into()
     }
 }
@@ -64,7 +64,7 @@ pub(crate) struct Session {
     host: String,
     token: Secret,
     is_token_used: AtomicBool,
-    started: Instant,
+    started_at: Instant,
     path: Secret,
     cookie: Secret,
     form_token: Secret,
@@ -77,7 +77,7 @@ impl Session {
             host: address.to_string(),
             token: Secret::new(),
             is_token_used: AtomicBool::new(false),
-            started: Instant::now(),
+            started_at: Instant::now(),
             path: Secret::new(),
             cookie: Secret::new(),
             form_token: Secret::new(),
@@ -106,7 +106,7 @@ impl Session {
     }
 
     pub(crate) fn is_form_token(&self, text: &str) -> bool {
-        self.form_token.is(text)
+        self.form_token.matches(text)
     }
 
     /// Exchanges the token for the session.
@@ -118,8 +118,8 @@ impl Session {
             && !headers.contains_key("sec-purpose")
             && matches!(text(headers, "sec-fetch-dest"), None | Some("document"));
         let is_valid = is_visit
-            && self.token.is(query.trim_start_matches("token="))
-            && self.started.elapsed() < TOKEN_LIFETIME
+            && self.token.matches(query.trim_start_matches("token="))
+            && self.started_at.elapsed() < TOKEN_LIFETIME
             && !self.is_token_used.swap(true, Ordering::SeqCst);
         if !is_valid {
             return refuse(
@@ -145,12 +145,12 @@ impl Session {
             String::from_utf8_lossy(header.as_bytes())
                 .split(';')
                 .filter_map(|cookie| cookie.trim().split_once('='))
-                .any(|(name, value)| name == COOKIE && self.cookie.is(value))
+                .any(|(name, value)| name == COOKIE && self.cookie.matches(value))
         });
-        self.path.is(path) && has_cookie
+        self.path.matches(path) && has_cookie
     }
 
-    /// Whether the request comes from a page of the console, or from the user himself.
+    /// Whether the request comes from a page of the console, or from the browser's address bar.
     fn is_own_origin(&self, request: &Request) -> bool {
         let site = text(request.headers(), "sec-fetch-site");
         let is_own_site = match site {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 /// The keys from `start` up to, but without, `end`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Span {
+pub(crate) struct KeySpan {
     pub(crate) start: Vec<u8>,
     /// `None`: no upper bound.
     pub(crate) end: Option<Vec<u8>>,
@@ -23,12 +23,12 @@ pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// The longest prefix of both.
+/// The longest common prefix of two keys.
 pub(crate) fn common_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
     &one[..one.iter().zip(other).take_while(|(a, b)| a == b).count()]
 }
 
-impl Span {
+impl KeySpan {
     pub(crate) fn prefix(prefix: &[u8]) -> Self {
         Self {
             start: prefix.to_vec(),
@@ -80,7 +80,7 @@ impl Span {
         self.start.as_slice() <= key && self.end.as_deref().is_none_or(|end| key < end)
     }
 
-    /// The keys that are in both, if there are any.
+    /// The keys that are in both ranges, if there are any.
     pub(crate) fn intersect(&self, other: &Self) -> Option<Self> {
         let both = Self {
             start: (&self.start).max(&other.start).clone(),
@@ -89,7 +89,7 @@ impl Span {
         both.contains(&both.start).then_some(both)
     }
 
-    /// A prefix that all its keys have.
+    /// A prefix that all keys of the range share.
     pub(crate) fn stem(&self) -> &[u8] {
         match &self.end {
             _ if self.is_prefix() => &self.start,
@@ -100,10 +100,11 @@ impl Span {
 }
 
 /// The same keys as sorted ranges that do not touch each other.
-pub(crate) fn merge(mut spans: Vec<Span>) -> Vec<Span> {
+pub(crate) fn merge(mut spans: Vec<KeySpan>) -> Vec<KeySpan> {
+    // Drop empty ranges.
     spans.retain(|span| span.contains(&span.start));
     spans.sort_by(|a, b| a.start.cmp(&b.start));
-    let mut merged: Vec<Span> = Vec::new();
+    let mut merged: Vec<KeySpan> = Vec::new();
     for span in spans {
         match merged.last_mut() {
             Some(last) if last.end.as_ref().is_none_or(|end| span.start <= *end) => {

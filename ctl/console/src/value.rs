@@ -6,7 +6,7 @@ use prost::Message;
 use crate::{
     format,
     html::note,
-    json::{self, Style, Styled},
+    json::{self, Style, StyledText},
     names::{self, visible},
 };
 
@@ -109,7 +109,7 @@ fn text(value: &[u8]) -> Markup {
     }
 }
 
-fn styled(pieces: &Styled) -> Markup {
+fn styled(pieces: &StyledText) -> Markup {
     block(&html! {
         @for (style, piece) in pieces {
             @let piece = readable(piece.as_bytes());
@@ -124,7 +124,7 @@ fn styled(pieces: &Styled) -> Markup {
 
 /// YAML as it is written, with the names that begin its lines marked. Nothing is parsed, so a
 /// "billion laughs" costs no more than its text.
-fn yaml(text: &str) -> Option<Styled> {
+fn yaml(text: &str) -> Option<StyledText> {
     (text.len() <= MAX_TEXT_BYTES).then_some(())?;
     let mut pieces = Vec::new();
     let mut plain = String::new();
@@ -221,21 +221,21 @@ struct Label {
     value: String,
 }
 
-struct Kubernetes {
+struct KubernetesObject {
     kind: TypeMeta,
     metadata: ObjectMeta,
 }
 
-fn kubernetes(value: &[u8]) -> Option<Kubernetes> {
+fn kubernetes(value: &[u8]) -> Option<KubernetesObject> {
     let envelope = Envelope::decode(value.strip_prefix(KUBERNETES_MAGIC)?).ok()?;
     let object = Object::decode(envelope.object.as_slice()).ok();
-    Some(Kubernetes {
+    Some(KubernetesObject {
         kind: envelope.kind?,
         metadata: object.and_then(|o| o.metadata).unwrap_or_default(),
     })
 }
 
-impl Kubernetes {
+impl KubernetesObject {
     fn show(&self) -> Markup {
         let fields = [
             ("Kind", &self.kind.kind),

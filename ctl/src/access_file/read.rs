@@ -15,22 +15,22 @@ use crate::{
     go_syntax::{parse_size, quote},
 };
 
-pub(super) struct Invalid {
+pub(super) struct InvalidNode {
     /// The number of the node.
     pub(super) node: usize,
     pub(super) reason: String,
 }
 
-type Parsed<T> = Result<T, Invalid>;
+type ParseResult<T> = Result<T, InvalidNode>;
 
-fn invalid<T>(node: &Node, reason: impl Into<String>) -> Parsed<T> {
-    Err(Invalid {
+fn invalid<T>(node: &Node, reason: impl Into<String>) -> ParseResult<T> {
+    Err(InvalidNode {
         node: node.number,
         reason: reason.into(),
     })
 }
 
-pub(super) fn spec(root: &Node) -> Parsed<AccessSpec> {
+pub(super) fn spec(root: &Node) -> ParseResult<AccessSpec> {
     // A failed command in a pipe must not make --prune delete everything.
     if matches!(root.value, Value::Null) {
         return invalid(root, "the file is empty: expected roles, users or issuers");
@@ -43,7 +43,7 @@ pub(super) fn spec(root: &Node) -> Parsed<AccessSpec> {
     })
 }
 
-fn role(node: &Node) -> Parsed<RoleSpec> {
+fn role(node: &Node) -> ParseResult<RoleSpec> {
     check_fields(node, &["permissions", "limits"])?;
     Ok(RoleSpec {
         name: node.name.clone(),
@@ -52,7 +52,7 @@ fn role(node: &Node) -> Parsed<RoleSpec> {
     })
 }
 
-fn user(node: &Node) -> Parsed<UserSpec> {
+fn user(node: &Node) -> ParseResult<UserSpec> {
     if let Some(password) = node.field("password") {
         let reason = "this file holds no passwords: first create the user with \
                       `holdfastctl user add`; apply keeps its password";
@@ -66,7 +66,7 @@ fn user(node: &Node) -> Parsed<UserSpec> {
     })
 }
 
-fn issuer(node: &Node) -> Parsed<IssuerSpec> {
+fn issuer(node: &Node) -> ParseResult<IssuerSpec> {
     let fields = [
         "url",
         "audience",
@@ -74,28 +74,32 @@ fn issuer(node: &Node) -> Parsed<IssuerSpec> {
         "groups-claim",
         "subjects",
         "groups",
+        "keys",
+        "require-uid",
     ];
     check_fields(node, &fields)?;
-    let claim = |name: &str| node.field(name).map_or(Ok(String::new()), text);
+    let optional = |name: &str| node.field(name).map_or(Ok(String::new()), text);
     Ok(IssuerSpec {
         name: node.name.clone(),
         url: text(required(node, "url")?)?,
         audience: text(required(node, "audience")?)?,
-        subject_claim: claim("subject-claim")?,
-        groups_claim: claim("groups-claim")?,
+        subject_claim: optional("subject-claim")?,
+        groups_claim: optional("groups-claim")?,
         subjects: map(node.field("subjects"), binding)?,
         groups: map(node.field("groups"), binding)?,
+        keys: optional("keys")?,
+        require_uid: node.field("require-uid").map(boolean).transpose()?,
     })
 }
 
-fn binding(node: &Node) -> Parsed<RoleBinding> {
+fn binding(node: &Node) -> ParseResult<RoleBinding> {
     Ok(RoleBinding {
         name: node.name.clone(),
         roles: list(Some(node), text)?,
     })
 }
 
-fn limits(owner: &Node) -> Parsed<HashMap<String, i64>> {
+fn limits(owner: &Node) -> ParseResult<HashMap<String, i64>> {
     let limits = map(owner.field("limits"), |node| {
         let value = match &node.value {
             Value::Integer(value) => Some(*value),
@@ -110,7 +114,7 @@ fn limits(owner: &Node) -> Parsed<HashMap<String, i64>> {
     Ok(limits.into_iter().collect())
 }
 
-fn permission(node: &Node) -> Parsed<Permission> {
+fn permission(node: &Node) -> ParseResult<Permission> {
     check_fields(node, &["access", "key", "prefix", "from", "to"])?;
     let access = required(node, "access")?;
     let kind = match text(access)?.as_str() {
@@ -145,7 +149,8 @@ fn permission(node: &Node) -> Parsed<Permission> {
     })
 }
 
-fn bytes(node: &Node) -> Parsed<Bytes> {
+/// A key, written as text or as `{base64: ...}`. Only a prefix may be empty.
+fn bytes(node: &Node) -> ParseResult<Bytes> {
     let bytes = if matches!(node.value, Value::Map(_)) {
         check_fields(node, &["base64"])?;
         let decoded = STANDARD.decode(text(required(node, "base64")?)?);
@@ -162,7 +167,7 @@ fn bytes(node: &Node) -> Parsed<Bytes> {
     Ok(bytes.into())
 }
 
-fn text(node: &Node) -> Parsed<String> {
+fn text(node: &Node) -> ParseResult<String> {
     match &node.value {
         Value::Text(text) => Ok(text.clone()),
         Value::Null => invalid(node, "the value is missing"),
@@ -170,14 +175,22 @@ fn text(node: &Node) -> Parsed<String> {
     }
 }
 
-fn required<'a>(node: &'a Node, name: &str) -> Parsed<&'a Node> {
+fn boolean(node: &Node) -> ParseResult<bool> {
+    match node.value {
+        Value::Boolean(value) => Ok(value),
+        _ => invalid(node, "expected true or false"),
+    }
+}
+
+fn required<'a>(node: &'a Node, name: &str) -> ParseResult<&'a Node> {
     match node.field(name) {
         Some(field) => Ok(field),
         None => invalid(node, format!("the field {name} is missing")),
     }
 }
 
-fn check_fields(node: &Node, known: &[&str]) -> Parsed<()> {
+/// Fails if `node` is no map, or has a field that is not `known`.
+fn check_fields(node: &Node, known: &[&str]) -> ParseResult<()> {
     let checked = map(Some(node), |field| {
         if known.contains(&field.name.as_str()) {
             return Ok(());
@@ -188,7 +201,7 @@ fn check_fields(node: &Node, known: &[&str]) -> Parsed<()> {
     checked.map(drop)
 }
 
-fn map<T>(node: Option<&Node>, convert: impl Fn(&Node) -> Parsed<T>) -> Parsed<Vec<T>> {
+fn map<T>(node: Option<&Node>, convert: impl Fn(&Node) -> ParseResult<T>) -> ParseResult<Vec<T>> {
     let Some(node) = node else {
         return Ok(Vec::new());
     };
@@ -198,7 +211,7 @@ fn map<T>(node: Option<&Node>, convert: impl Fn(&Node) -> Parsed<T>) -> Parsed<V
     }
 }
 
-fn list<T>(node: Option<&Node>, convert: impl Fn(&Node) -> Parsed<T>) -> Parsed<Vec<T>> {
+fn list<T>(node: Option<&Node>, convert: impl Fn(&Node) -> ParseResult<T>) -> ParseResult<Vec<T>> {
     let Some(node) = node else {
         return Ok(Vec::new());
     };

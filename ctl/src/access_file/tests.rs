@@ -10,7 +10,7 @@ use proptest::{collection::vec, prelude::*, sample::select};
 use super::{AccessFile, write};
 use crate::commands::kv::prefix_range;
 
-const NORMAL: &str = r#"roles:
+const NORMAL_FORM: &str = r#"roles:
   empty: {}
   shop:
     permissions:
@@ -94,6 +94,8 @@ proptest! {
             groups_claim: String::new(),
             subjects: bindings.clone(),
             groups: bindings,
+            keys: name.clone(),
+            require_uid: Some(false),
         };
         let users = vec![UserSpec { name, roles, limits: role.limits.clone() }];
         let spec = AccessSpec { roles: vec![role], users, issuers: vec![issuer] };
@@ -106,13 +108,17 @@ proptest! {
 
 #[test]
 fn the_normal_form_is_stable_and_omits_defaults() {
-    let verbose = NORMAL
+    let verbose = NORMAL_FORM
         .replace("empty: {}", "empty: {permissions: [], limits: {}}")
         .replace("prefix: /shop/", "from: /shop/, to: /shop0")
         .replace("2Gi", "2147483648")
         .replace("\"1\"", "1")
         + "    groups-claim: groups\n";
-    for (text, normal) in [(NORMAL, NORMAL), (verbose.as_str(), NORMAL), ("{}", "{}\n")] {
+    for (text, normal) in [
+        (NORMAL_FORM, NORMAL_FORM),
+        (verbose.as_str(), NORMAL_FORM),
+        ("{}", "{}\n"),
+    ] {
         let file = AccessFile::parse("f", text).unwrap();
         assert_eq!(write::file(&file.spec), normal);
     }
@@ -132,6 +138,7 @@ fn check_error(text: &str, line: usize, reason: &str) {
 fn a_mistake_is_reported_with_its_line() {
     check_error("", 1, "the file is empty");
     check_error("users: {}\n---\nroles: {}\n", 3, "one YAML document");
+    // Each case replaces `old` with `new` in the valid file.
     for (old, new, line, reason) in [
         ("users:", "user:", 9, "unknown field \"user\""),
         ("empty: {}", "shop: {}", 3, "\"shop\" is given twice"),
@@ -150,7 +157,7 @@ fn a_mistake_is_reported_with_its_line() {
         ("email", "a: b", 19, "not allowed"),
         ("[shop]", "shop", 22, "expected a list"),
     ] {
-        check_error(&NORMAL.replace(old, new), line, reason);
+        check_error(&NORMAL_FORM.replace(old, new), line, reason);
     }
 }
 
@@ -175,7 +182,7 @@ fn a_forgotten_value_never_widens_a_permission() {
 
 #[test]
 fn a_path_from_the_server_leads_to_its_line() {
-    let file = AccessFile::parse("f", NORMAL).unwrap();
+    let file = AccessFile::parse("f", NORMAL_FORM).unwrap();
     for (path, line) in [
         ("roles[1]", 3),
         ("roles[1].name", 3),

@@ -13,7 +13,7 @@ use crate::{Exit, Failure, commands::kv::prefix_range, go_syntax::quote};
 /// YAML limits a key to 1,024 characters, unless it follows `?`.
 const MAX_IMPLICIT_KEY_BYTES: usize = 1000;
 /// Words that some parsers do not read as text.
-const RESERVED: [&str; 9] = ["null", "true", "false", "yes", "no", "on", "off", "y", "n"];
+const RESERVED_WORDS: [&str; 9] = ["null", "true", "false", "yes", "no", "on", "off", "y", "n"];
 
 /// The YAML of each role, user or issuer by its name.
 type Entries<'a> = BTreeMap<&'a str, String>;
@@ -66,14 +66,20 @@ fn issuer(issuer: &IssuerSpec) -> (&str, String) {
         format!("url: {}", scalar(&issuer.url)),
         format!("audience: {}", scalar(&issuer.audience)),
     ];
-    for (field, claim, default) in [
+    for (field, text, default) in [
         ("subject-claim", issuer.subject_claim.as_str(), "sub"),
         ("groups-claim", issuer.groups_claim.as_str(), "groups"),
+        ("keys", issuer.keys.as_str(), ""),
     ] {
-        if !claim.is_empty() && claim != default {
-            fields.push(format!("{field}: {}", scalar(claim)));
+        if !text.is_empty() && text != default {
+            fields.push(format!("{field}: {}", scalar(text)));
         }
     }
+    fields.extend(
+        issuer
+            .require_uid
+            .map(|value| format!("require-uid: {value}")),
+    );
     let binding = |one: &RoleBinding| format!("{} {}", key(&one.name), list(&one.roles));
     fields.push(block("subjects", issuer.subjects.iter().map(binding)));
     fields.push(block("groups", issuer.groups.iter().map(binding)));
@@ -95,6 +101,7 @@ pub(crate) fn permission(permission: &Permission) -> String {
 fn limits(limits: &HashMap<String, i64>) -> String {
     let sorted: BTreeMap<&String, &i64> = limits.iter().collect();
     let lines = sorted.into_iter().map(|(name, &value)| {
+        // A size gets the largest binary unit that divides it.
         let is_size = name.ends_with("bytes") && value > 0;
         let mut units = [(40_u32, "Ti"), (30, "Gi"), (20, "Mi"), (10, "Ki")].into_iter();
         let exact = units.find(|(bits, _)| is_size && value.trailing_zeros() >= *bits);
@@ -149,7 +156,9 @@ pub(crate) fn scalar(text: &str) -> String {
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || "/_-.@:".contains(c))
         && !text.ends_with(':')
-        && !RESERVED.iter().any(|word| text.eq_ignore_ascii_case(word));
+        && !RESERVED_WORDS
+            .iter()
+            .any(|word| text.eq_ignore_ascii_case(word));
     match is_plain {
         true => text.to_owned(),
         false => quote(text.as_bytes()),

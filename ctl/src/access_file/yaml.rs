@@ -21,7 +21,8 @@ pub(super) enum Value {
     Null,
     Integer(i64),
     Text(String),
-    /// A boolean, a fraction, or an integer that is too large.
+    Boolean(bool),
+    /// A fraction, or an integer that is too large.
     Other,
     List(Vec<Node>),
     Map(Vec<Node>),
@@ -74,6 +75,7 @@ fn read(
     })
 }
 
+/// Builds nodes and numbers them in the order of the text. It fails at the number `stop_at`.
 struct Reader {
     count: Cell<usize>,
     stop_at: Option<usize>,
@@ -117,8 +119,8 @@ impl<'de> Visitor<'de> for &Reader {
         self.node(Value::Null)
     }
 
-    fn visit_bool<E: Error>(self, _: bool) -> Result<Node, E> {
-        self.node(Value::Other)
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Node, E> {
+        self.node(Value::Boolean(value))
     }
 
     fn visit_f64<E: Error>(self, _: f64) -> Result<Node, E> {

@@ -6,7 +6,7 @@ use clap::{Command, CommandFactory, Error, error::ErrorKind};
 
 use super::{
     command::{AboutCommand, Cli},
-    pflag::Line,
+    pflag::CommandLine,
 };
 use crate::{Exit, Failure, output};
 
@@ -33,7 +33,7 @@ fn with_short_labels(command: Command) -> Command {
 }
 
 /// The text to print, if `error` is a request for help or for the version.
-pub(super) fn requested(line: &Line<'_>, error: &Error) -> Option<String> {
+pub(super) fn requested(line: &CommandLine<'_>, error: &Error) -> Option<String> {
     match error.kind() {
         ErrorKind::DisplayVersion => Some(version()),
         // As in etcdctl, a missing command is no error.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
 
 #[derive(Subcommand)]
 pub(crate) enum AuditCommand {
@@ -42,6 +42,27 @@ pub(crate) struct AuditFilter {
 }
 
 #[derive(Args)]
+pub(crate) struct TenantAuditArgs {
+    #[command(flatten)]
+    pub(crate) filter: AuditFilter,
+    /// Only requests that may concern this key, also as part of a range.
+    #[arg(long, value_name = "KEY", conflicts_with = "key_prefix")]
+    pub(crate) key_name: Option<String>,
+    /// Only requests that may concern keys with this prefix.
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) key_prefix: Option<String>,
+    /// Only requests with the client certificate that has this serial number, in hexadecimal.
+    #[arg(long, value_name = "SERIAL", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) certificate: Option<String>,
+    /// Only requests that may have changed something; with --outcome denied, attempts to do so.
+    #[arg(long)]
+    pub(crate) changes: bool,
+    /// Only warn about gaps, and about members that do not answer.
+    #[arg(long)]
+    pub(crate) allow_partial: bool,
+}
+
+#[derive(Args)]
 pub(crate) struct AuditGrepArgs {
     /// Files or directories.
     #[arg(required = true)]
@@ -55,7 +76,7 @@ pub(crate) struct AuditGrepArgs {
     /// The members' --audit-hash-key-file.
     #[arg(long, value_name = "FILE")]
     pub(crate) hash_key_file: Option<PathBuf>,
-    /// Only requests to this tenant.
+    /// Only requests to this tenant, by name or UID.
     #[arg(long)]
     pub(crate) tenant: Option<String>,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Commands that create and show certificates.
+//! Commands that create, show and revoke certificates.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -11,7 +11,7 @@ pub(crate) enum CertCommand {
     /// Create the CAs of a cluster, its backup and encryption keys, and root's certificate.
     ///
     /// There is one CA for the client listeners, one for clients and one for members. Existing
-    /// files are never replaced. No `cert` command needs a server.
+    /// files are never replaced. No `create` command needs a server.
     ///
     /// With --tenant, create another client CA for that tenant instead, and a certificate of its
     /// root. `tenant set-client-ca` then replaces the old CA.
@@ -43,11 +43,31 @@ pub(crate) enum CertCommand {
     /// Create certificates for users.
     ///
     /// The files are `client-<user>.crt` and `client-<user>.key`. With --tenant and --out, it signs
-    /// with the CA that `tenant create --out` has written.
+    /// with the CA that `tenant create --out` has written. If your own certificate (--cert) is of
+    /// such a CA, the defaults are its tenant and its directory.
     ///
     /// If there is no client-ca.crt, it signs with the ca.crt of the quick start or of
     /// `dev-cluster`. Without --ca-dir, it also looks for that in holdfast-keys.
     CreateClient(CreateClientArgs),
+    /// List the client certificates that your tenant uses, on all members.
+    ///
+    /// It shows those with an open connection, and the latest others since each member's start.
+    /// It needs the role root or holdfast:monitoring. If a member does not answer, it prints the
+    /// rest and fails.
+    List {
+        /// Only the certificates of this user.
+        #[arg(value_name = "USER")]
+        name: Option<String>,
+    },
+    /// Refuse certificates, or a subject of an issuer, in your tenant.
+    ///
+    /// All members then refuse their requests, and end their streams. Passwords stay valid. The
+    /// list belongs to the tenant, and is part of its backups and moves.
+    Revoke(RevokeArgs),
+    /// Take a revocation back, or remove those of expired certificates from a full list.
+    Unrevoke(RevocationArgs),
+    /// List the revocations of your tenant.
+    ListRevoked,
     /// Show whom certificates identify, and when they end.
     ///
     /// It reads the files, and does not verify who has signed them.
@@ -55,6 +75,40 @@ pub(crate) enum CertCommand {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
+}
+
+#[derive(Args)]
+pub(crate) struct RevokeArgs {
+    #[command(flatten)]
+    pub(crate) target: RevocationArgs,
+    /// With --all-of: only those issued before this time, such as 2027-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["file", "serial", "crl", "subject"])]
+    pub(crate) issued_before: Option<String>,
+    /// Also if it revokes the certificate of this command.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Also if the tenant does not know the CA or the user, as for an intermediate CA.
+    #[arg(long)]
+    pub(crate) allow_unknown: bool,
+}
+
+#[derive(Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct RevocationArgs {
+    /// The first certificate in this file: a client's, or an intermediate CA.
+    pub(crate) file: Option<PathBuf>,
+    /// The client certificate with this serial number, of any CA.
+    #[arg(long, value_name = "HEX")]
+    pub(crate) serial: Option<String>,
+    /// All certificates that were issued to this user so far.
+    #[arg(long, value_name = "USER")]
+    pub(crate) all_of: Option<String>,
+    /// The entries of the revocation lists in this file, in PEM or DER.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) crl: Option<PathBuf>,
+    /// All tokens for this subject of an issuer.
+    #[arg(long, value_name = "ISSUER:SUBJECT")]
+    pub(crate) subject: Option<String>,
 }
 
 #[derive(Args)]

@@ -153,6 +153,12 @@ pub(crate) struct DevClusterArgs {
     /// Directory of the cluster, created if it does not exist.
     #[arg(long, default_value = "./holdfast-dev")]
     pub(crate) dir: String,
+    /// Add the tenants shop and blog, with a directory each, and clients that keep using them.
+    #[arg(long)]
+    pub(crate) samples: bool,
+    /// Only write the directory, for scripts that start and stop the members themselves.
+    #[arg(long, conflicts_with = "samples")]
+    pub(crate) no_start: bool,
     #[command(flatten)]
     pub(crate) server: ServerProgram,
 }

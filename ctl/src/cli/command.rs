@@ -148,7 +148,8 @@ pub(crate) enum Command {
     /// member. All ports require TLS 1.3 and client certificates. Authentication is enabled, with
     /// profile strict. Member i (from 0) listens on 127.0.0.1, on port `base+10*i` for clients and
     /// `base+10*i+1` for peers. Once the cluster is ready, prints the variables for etcdctl and
-    /// holdfastctl.
+    /// holdfastctl. They are also in root.env. The scripts start-m1, start-m2 and so on run one
+    /// member, such as one that you have killed, and take further flags.
     ///
     /// Ctrl-C (SIGINT), SIGTERM or SIGHUP stops all members; a second signal kills them. Run the
     /// command with the same directory to start the same cluster again. Fails if a member exits
@@ -172,7 +173,9 @@ pub(crate) enum Command {
     ///
     /// The exit code is 0 for yes, and 10 for no.
     CanI(access::CanIArgs),
-    /// List who may read or write a key or all of a range (Holdfast only).
+    /// List who may read or write a key, or any key of a range (Holdfast only).
+    ///
+    /// The role holdfast:backup counts as reading all keys, because a snapshot contains them.
     WhoCan(access::PermissionArgs),
     /// Manage authentication.
     ///
@@ -208,7 +211,7 @@ pub(crate) enum Command {
     Snapshot(backup::SnapshotCommand),
     /// List, check and restore the backups that a server uploads to --backup-url.
     ///
-    /// No server needs to run. Credentials for S3 come from the variables AWS_*.
+    /// No server needs to run. Credentials come from the variables AWS_*, AZURE_* or GOOGLE_*.
     Backup(backup::BackupArgs),
     /// Move a running etcd, or a tenant, into a new tenant or cluster, with the same revisions.
     ///

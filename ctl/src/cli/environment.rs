@@ -7,7 +7,7 @@ use std::{error::Error, ffi::OsString};
 
 use clap::{Arg, ArgMatches, Args, Command, parser::ValueSource};
 
-use super::{global_args::GlobalArgs, pflag::Line};
+use super::{global_args::GlobalArgs, pflag::CommandLine};
 use crate::{Exit, Failure, go_syntax::quote};
 
 /// Returns `--flag=value` for each variable whose flag is not in `given`.
@@ -24,7 +24,7 @@ pub(super) fn flags(
             continue;
         }
         let flag = format!("--{name}={value}");
-        if let Err(error) = Line::new(&globals, [&flag]).matches() {
+        if let Err(error) = CommandLine::new(&globals, [&flag]).matches() {
             let (value, reason) = (quote(value.as_bytes()), error.source().unwrap_or(&error));
             let text = format!("invalid value {value} for {variable}: {reason}");
             return Err(Failure::new(Exit::BadArguments, text));
@@ -55,8 +55,8 @@ fn globals() -> Command {
     GlobalArgs::augment_args(Command::new("holdfastctl").disable_help_flag(true))
 }
 
-/// The ids and names of the flags that have a variable. One that `command` replaces has none, such
-/// as `--user` of `cert create-client`.
+/// The ids and names of the global flags that have a variable. A flag that `command` redefines has
+/// no variable, such as `--user` of `cert create-client`.
 fn with_variable<'a>(globals: &'a Command, command: &Command) -> Vec<(&'a str, &'a str)> {
     let is_replaced = |flag: &Arg| {
         command

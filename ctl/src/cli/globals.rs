@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{global_args::GlobalArgs, migrate::MirrorArgs};
 use crate::{Exit, Failure};
+use holdfast_client::{ClientTlsSettings, Credentials};
 
 /// How to connect to the cluster and how to print responses.
 #[derive(Debug)]
@@ -11,6 +12,7 @@ pub struct Globals {
     pub(crate) endpoints: Vec<String>,
     pub(crate) dial_timeout: Duration,
     pub(crate) command_timeout: Duration,
+    /// Whether the user has set the timeout. Only then does it apply to `snapshot save`.
     pub(crate) command_timeout_given: bool,
     pub(crate) keepalive_time: Duration,
     pub(crate) keepalive_timeout: Duration,
@@ -24,7 +26,7 @@ pub struct Globals {
 }
 
 /// The TLS flags.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct TlsFiles {
     pub(crate) ca: Option<String>,
     pub(crate) cert: Option<String>,
@@ -32,33 +34,7 @@ pub struct TlsFiles {
     pub(crate) insecure_transport: bool,
     pub(crate) insecure_skip_verify: bool,
     /// Whether the files come from flags of a command, such as `--from-cert`.
-    pub(crate) is_of_other_cluster: bool,
-}
-
-/// How to authenticate.
-pub enum Credentials {
-    /// A token given by the user.
-    Token(String),
-    /// The path of a file with a token, which another program may replace.
-    TokenFile(String),
-    /// A user name and a password, which are exchanged for a token. Without a password, the user is
-    /// prompted for it.
-    Password {
-        /// The user's name.
-        name: String,
-        /// The password, if it was given.
-        password: Option<String>,
-    },
-}
-
-impl std::fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Credentials::Token(_) => f.write_str("Token(..)"),
-            Credentials::TokenFile(path) => write!(f, "TokenFile({path:?})"),
-            Credentials::Password { name, .. } => write!(f, "Password({name:?}, ..)"),
-        }
-    }
+    pub(crate) is_for_other_cluster: bool,
 }
 
 /// 2 MiB, as in etcd's client: the server's limit of 1.5 MiB and some reserve.
@@ -110,7 +86,7 @@ impl Globals {
                 key: Some(key),
                 insecure_transport: false,
                 insecure_skip_verify: false,
-                is_of_other_cluster: false,
+                is_for_other_cluster: false,
             },
             credentials: None,
             write_out: "simple".to_owned(),
@@ -121,8 +97,9 @@ impl Globals {
 }
 
 impl Globals {
-    /// The same timeouts for other endpoints, with their own files and user. Those may be empty.
-    pub(crate) fn of_other_cluster(
+    /// The same timeouts for other endpoints. `files` are the paths of CA, certificate and key. An
+    /// empty path or user means none.
+    pub(crate) fn for_other_cluster(
         &self,
         endpoints: &str,
         files: [&str; 3],
@@ -140,9 +117,9 @@ impl Globals {
                 key,
                 insecure_transport: true,
                 insecure_skip_verify: false,
-                is_of_other_cluster: true,
+                is_for_other_cluster: true,
             },
-            credentials: with_password(user, ""),
+            credentials: Credentials::of_user(user, ""),
             write_out: self.write_out.clone(),
             discovery_domain: String::new(),
             ..*self
@@ -150,11 +127,11 @@ impl Globals {
     }
 
     /// The settings for the destination of `make-mirror`.
-    pub(crate) fn of_mirror(&self, args: &MirrorArgs) -> Result<Globals, Failure> {
+    pub(crate) fn for_mirror(&self, args: &MirrorArgs) -> Result<Globals, Failure> {
         let files = [&*args.dest_cacert, &args.dest_cert, &args.dest_key];
-        let mut globals = self.of_other_cluster(&args.destination, files, "");
+        let mut globals = self.for_other_cluster(&args.destination, files, "");
         globals.tls.insecure_transport = args.dest_insecure_transport;
-        globals.credentials = with_password(&args.dest_user, &args.dest_password);
+        globals.credentials = Credentials::of_user(&args.dest_user, &args.dest_password);
         // The usual prompt would not say for which of the two clusters it is.
         if let Some(Credentials::Password { password, .. }) = &mut globals.credentials
             && password.is_none()
@@ -195,13 +172,24 @@ impl TlsFiles {
             key,
             insecure_transport: args.insecure_transport,
             insecure_skip_verify: args.insecure_skip_tls_verify,
-            is_of_other_cluster: false,
+            is_for_other_cluster: false,
         })
     }
 
     /// Whether endpoints without a scheme use TLS.
     pub(crate) fn is_default(&self) -> bool {
         self.ca.is_some() || self.cert.is_some() || !self.insecure_transport
+    }
+
+    /// The settings from which a TLS configuration is loaded.
+    pub(crate) fn settings(&self) -> ClientTlsSettings {
+        ClientTlsSettings {
+            ca_file: self.ca.as_ref().map(Into::into),
+            cert_file: self.cert.as_ref().map(Into::into),
+            key_file: self.key.as_ref().map(Into::into),
+            insecure_skip_verify: self.insecure_skip_verify,
+            ..ClientTlsSettings::default()
+        }
     }
 }
 
@@ -219,26 +207,7 @@ fn credentials(args: &GlobalArgs) -> Option<Credentials> {
     if let Some(path) = &args.token_file {
         return Some(Credentials::TokenFile(path.clone()));
     }
-    with_password(args.user.as_deref()?, &args.password)
-}
-
-fn with_password(user: &str, password: &str) -> Option<Credentials> {
-    if user.is_empty() {
-        return None;
-    }
-    // With a separate --password, the user name can contain colons.
-    let (name, password) = if password.is_empty() {
-        match user.split_once(':') {
-            Some((name, password)) => (name, Some(password)),
-            None => (user, None),
-        }
-    } else {
-        (user, Some(password))
-    };
-    Some(Credentials::Password {
-        name: name.to_owned(),
-        password: password.map(str::to_owned),
-    })
+    Credentials::of_user(args.user.as_deref()?, &args.password)
 }
 
 fn bad_arguments(text: impl Into<String>) -> Failure {

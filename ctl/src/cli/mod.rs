@@ -27,7 +27,7 @@ use clap::{FromArgMatches, parser::ValueSource};
 
 use self::{
     command::{Cli, TopLevel},
-    pflag::Line,
+    pflag::CommandLine,
 };
 use crate::Failure;
 
@@ -35,7 +35,8 @@ pub(crate) use self::{
     access::*, audit::*, backup::*, cert::*, cluster::*, command::Command, keys::*, migrate::*,
     pflag::parse_words, tenant::*,
 };
-pub use globals::{Credentials, Globals, TlsFiles};
+pub use globals::{Globals, TlsFiles};
+pub use holdfast_client::Credentials;
 pub use reference::reference_page;
 
 /// The result of parsing a command line.
@@ -60,7 +61,7 @@ pub(crate) fn parse(
     environment: impl Fn(&str) -> Option<String>,
 ) -> Result<Parsed, Failure> {
     let root = about::root();
-    let mut line = Line::new(&root, arguments);
+    let mut line = CommandLine::new(&root, arguments);
     let given = match line.matches() {
         Ok(given) => given,
         Err(error) => {
@@ -73,6 +74,8 @@ pub(crate) fn parse(
         TopLevel::About(command) => return about::run(&command).map(Parsed::Help),
         TopLevel::Run(command) => command,
     };
+    // The first parse has shown which flags are given. Add the variables of the others, and parse
+    // again.
     let variables = environment::flags(line.command(), &given, environment)?;
     line.rest.splice(..0, variables);
     let all = line.matches().map_err(|error| line.failure(error))?;
@@ -94,7 +97,7 @@ pub(crate) fn parse(
 #[cfg(test)]
 pub(crate) fn args_of<T: clap::Args>(words: &[&str]) -> Result<T, Failure> {
     let root = T::augment_args(clap::Command::new("test"));
-    let line = Line::new(&root, words);
+    let line = CommandLine::new(&root, words);
     let parsed = line.matches().and_then(|found| T::from_arg_matches(&found));
     parsed.map_err(|error| line.failure(error))
 }
@@ -158,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_two_dashes_is_no_flag() {
+    fn words_after_two_dashes_are_not_parsed_as_flags() {
         let invocation = run(&["watch", "a", "--", "sh", "-c", "--"], &[]).unwrap();
         let Command::Watch(watch) = invocation.command else {
             panic!("no watch")
@@ -174,8 +177,8 @@ mod tests {
         let Command::Snapshot(SnapshotCommand::Restore(args)) = command else {
             panic!("no restore")
         };
-        assert_eq!(args.member.data_dir.unwrap(), "get");
-        assert_eq!(args.snapshot.file, "F");
+        assert_eq!(args.restore.member.data_dir.unwrap(), "get");
+        assert_eq!(args.restore.snapshot.file.as_os_str(), "F");
         let invocation = run(&["endpoint", "--cluster", "health"], &[]).unwrap();
         assert!(matches!(
             invocation.command,
@@ -292,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_command_lines_get_a_specific_error() {
         for (line, exit, text) in [
             (
                 &["get", "--bogus"][..],

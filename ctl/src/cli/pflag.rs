@@ -10,7 +10,7 @@ use clap::{
 
 use crate::{Exit, Failure, go_syntax::parse_bool};
 
-/// For the commands of etcdctl that do not count their arguments.
+/// A hidden argument that accepts surplus words, for the commands where etcdctl ignores them.
 pub(super) fn ignored_arguments() -> Arg {
     Arg::new("ignored")
         .action(ArgAction::Append)
@@ -22,7 +22,7 @@ pub(super) fn ignored_arguments() -> Arg {
 ///
 /// cobra finds the command first, and gives it all flags: `--data-dir D snapshot restore F`. clap
 /// does the same once the names of the command are moved to the front.
-pub(super) struct Line<'a> {
+pub(super) struct CommandLine<'a> {
     root: &'a Command,
     /// The command and its parents, without the root.
     path: Vec<&'a Command>,
@@ -30,13 +30,14 @@ pub(super) struct Line<'a> {
     pub(super) rest: Vec<OsString>,
 }
 
-impl<'a> Line<'a> {
+impl<'a> CommandLine<'a> {
     pub(super) fn new(root: &'a Command, words: impl IntoIterator<Item: Into<OsString>>) -> Self {
-        let mut line = Line {
+        let mut line = CommandLine {
             root,
             path: Vec::new(),
             rest: words.into_iter().map(Into::into).collect(),
         };
+        // Move the names of subcommands from `rest` to `path`, skipping flags and their values.
         let mut at = 0;
         while let Some(word) = line.rest.get(at).filter(|word| *word != "--") {
             let word = word.to_string_lossy();
@@ -62,6 +63,7 @@ impl<'a> Line<'a> {
         names.chain(self.rest.iter().cloned()).collect()
     }
 
+    /// Parses the line with clap, and rejects two mistakes that clap would accept.
     pub(super) fn matches(&self) -> Result<ArgMatches, Error> {
         let dashes = self.rest.iter().position(|word| word == "--");
         if self.flags().any(Arg::is_last_set) && dashes.is_some_and(|at| at + 1 == self.rest.len())
@@ -71,7 +73,7 @@ impl<'a> Line<'a> {
         }
         let matches = with_pflag_syntax(self.root.clone()).try_get_matches_from(self.words());
         // clap stops at the `h` of `put key -hello`, so the command would succeed without running.
-        let has_cluster = self
+        let has_short_flag_group = self
             .rest
             .iter()
             .any(|word| matches!(word.as_encoded_bytes(), [b'-', first, _, ..] if *first != b'-'));
@@ -81,7 +83,9 @@ impl<'a> Line<'a> {
                 .any(|flag| word == flag)
         });
         match matches {
-            Err(error) if error.kind() == ErrorKind::DisplayHelp && has_cluster && !asks => {
+            Err(error)
+                if error.kind() == ErrorKind::DisplayHelp && has_short_flag_group && !asks =>
+            {
                 let text = "unknown shorthand flag; put -- before arguments that begin with a dash";
                 Err(Error::raw(ErrorKind::InvalidValue, text))
             }
@@ -91,10 +95,11 @@ impl<'a> Line<'a> {
 
     /// Adds etcdctl's exit code: 128 for wrong arguments, and 1 for a wrong flag or command.
     pub(super) fn failure(&self, mut error: Error) -> Failure {
-        let culprit = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+        let invalid_argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
         let mut after_dashes = self.rest.iter().skip_while(|word| *word != "--");
-        let is_flag = culprit.is_some_and(|culprit| {
-            culprit.starts_with('-') && !after_dashes.any(|word| word.to_string_lossy() == culprit)
+        let is_flag = invalid_argument.is_some_and(|invalid_argument| {
+            invalid_argument.starts_with('-')
+                && !after_dashes.any(|word| word.to_string_lossy() == invalid_argument)
         });
         let exit = match error.kind() {
             // clap would print the argument, which may be a password: `user add NAME PASSWORD`.
@@ -108,10 +113,10 @@ impl<'a> Line<'a> {
             | ErrorKind::InvalidUtf8 => Exit::BadArguments,
             _ => Exit::Error,
         };
-        if let Some((kind, meant)) = self.suggestion(&error)
+        if let Some((kind, suggested)) = self.suggestion(&error)
             && error.get(kind).is_none()
         {
-            error.insert(kind, ContextValue::String(meant));
+            error.insert(kind, ContextValue::String(suggested));
         }
         let text = error.to_string();
         Failure::new(exit, text.trim_start_matches("error: ").trim_end())
@@ -122,13 +127,14 @@ impl<'a> Line<'a> {
         if error.kind() == ErrorKind::InvalidSubcommand {
             let given = error.get(ContextKind::InvalidSubcommand)?.to_string();
             let names = self.command().get_subcommands().map(Command::get_name);
-            let meant = holdfast_terminal::nearest(&given, names);
-            return Some((ContextKind::SuggestedSubcommand, meant.to_owned()));
+            let suggested = holdfast_terminal::nearest(&given, names);
+            return Some((ContextKind::SuggestedSubcommand, suggested.to_owned()));
         }
         let words = self.rest.iter().filter_map(|word| word.to_str());
         let mut names = words.filter_map(|word| word.strip_prefix('-')?.split('=').next());
-        let meant = names.find(|name| self.flags().any(|flag| flag.get_long() == Some(name)))?;
-        Some((ContextKind::SuggestedArg, format!("--{meant}")))
+        let suggested =
+            names.find(|name| self.flags().any(|flag| flag.get_long() == Some(name)))?;
+        Some((ContextKind::SuggestedArg, format!("--{suggested}")))
     }
 
     /// As in cobra, a flag that is not known yet is assumed to have a value.
@@ -159,7 +165,7 @@ pub(crate) fn parse_words<T: Parser>(
     words: impl IntoIterator<Item: Into<OsString>>,
 ) -> Result<T, Failure> {
     let root = T::command().name(name).disable_help_flag(true);
-    let line = Line::new(&root, words);
+    let line = CommandLine::new(&root, words);
     let parsed = line.matches().and_then(|found| T::from_arg_matches(&found));
     parsed.map_err(|error| line.failure(error))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-use super::{audit::AuditFilter, backup::RollbackArgs};
+use super::{audit::TenantAuditArgs, backup::RollbackArgs};
 use crate::go_syntax::{parse_duration, parse_duration_nanos};
 
 #[derive(Subcommand)]
@@ -14,14 +14,11 @@ pub(crate) enum TenantCommand {
     /// Each line is a JSON document, whose field `node` names the member. If members do not answer,
     /// prints the records of the others, names the missing members, and fails.
     ///
+    /// Standard error gets the period that is covered, and each gap in which records may be missing.
+    /// With --since or --until, a gap is an error.
+    ///
     /// Only the tenant's administrators can do this.
-    Audit {
-        #[command(flatten)]
-        filter: AuditFilter,
-        /// Only warn about members that do not answer.
-        #[arg(long)]
-        allow_partial: bool,
-    },
+    Audit(TenantAuditArgs),
     /// Show what the owner of a CA consents to if the CAs in the file are registered.
     ///
     /// This needs no server. `tenant get` shows the challenge. The proof of consent is a client
@@ -70,7 +67,7 @@ pub(crate) enum TenantCommand {
     Delete(TenantDeleteArgs),
     /// Show a tenant, by default your own: its UID, state, limits, CAs and usage.
     ///
-    /// -w json has the CAs in PEM.
+    /// -w json has the CAs in PEM. The traffic is that of one member: see `tenant usage`.
     Get {
         #[arg(value_parser = tenant_name)]
         name: Option<String>,
@@ -150,9 +147,14 @@ pub(crate) enum TenantCommand {
     ///
     /// The name default-limits stands for all tenants that have no limits of their own.
     Update(TenantUpdateArgs),
-    /// Show what one tenant or all tenants use, on the member that answers.
+    /// Show what one tenant or all tenants use, on all members.
     ///
-    /// The last four columns count from the start of the member on. Within a tenant, give no name.
+    /// Rates are those of the last second. The quota is the one in effect, and the last backup is
+    /// that of --backup-url. A dash is a value that no member reports. -w json adds the totals since
+    /// the members' starts. Within a tenant, give no name.
+    ///
+    /// If a member does not respond, or none has a sound copy of a tenant, it prints the rest and
+    /// fails.
     Usage { name: Option<String> },
 }
 

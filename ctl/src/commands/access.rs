@@ -7,24 +7,23 @@ use std::{
     num::NonZeroU64,
 };
 
+use holdfast_client::Error;
 use holdfast_proto::{
     FIELD_HEADER,
     admin::{AccessApplyRequest, AccessApplyResponse, AccessExportRequest, AccessSpec},
 };
 use serde_json::{Value, json};
 use similar::TextDiff;
-use tonic::Response;
 
 use super::{Context, bad_arguments};
 use crate::{
     Exit, Failure,
     access_file::{AccessFile, write},
     cli::{AccessCommand, AccessFileArgs},
-    connect::{Link, Retry},
     output::{self, Format},
 };
 
-/// Far more than fits into a request.
+/// The maximum size of an access file, far above that of a request.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 
 pub(super) async fn run(context: &Context<'_>, command: &AccessCommand) -> Result<(), Failure> {
@@ -46,6 +45,9 @@ pub(super) async fn run(context: &Context<'_>, command: &AccessCommand) -> Resul
         auth_revision,
     };
     let response = apply(context, &file, &request).await?;
+    for warning in &response.warnings {
+        output::write_stderr(format!("Warning: {}\n", output::printable(warning)).as_bytes());
+    }
     let (tenant, revision) = (response.tenant, response.auth_revision);
     let before = response.before.unwrap_or_default();
     let after = response.after.unwrap_or_default();
@@ -77,9 +79,10 @@ pub(super) async fn run(context: &Context<'_>, command: &AccessCommand) -> Resul
 }
 
 async fn export(context: &Context<'_>) -> Result<(), Failure> {
-    let call =
-        |link: Link| async move { link.access().access_export(AccessExportRequest {}).await };
-    let response = context.client.call(Retry::Safe, call).await?;
+    let response = context
+        .client
+        .access_export(&AccessExportRequest {})
+        .await?;
     let mut text = write::file(&response.spec.unwrap_or_default());
     if context.style.format == Format::Json {
         let json = json!({
@@ -117,27 +120,15 @@ async fn apply(
     file: &AccessFile<'_>,
     request: &AccessApplyRequest,
 ) -> Result<AccessApplyResponse, Failure> {
-    let call = |link: Link| async move {
-        // Members accept more than for other requests, and name their limit.
-        let mut client = link.access().max_encoding_message_size(usize::MAX);
-        let status = match client.access_apply(request.clone()).await {
-            Ok(response) => return Ok(response.map(Ok)),
-            Err(status) => status,
-        };
-        let Some(path) = status.metadata().get(FIELD_HEADER) else {
-            return Err(status);
-        };
-        let place = file.locate(path.to_str().unwrap_or_default());
-        let text = format!("{place}: {}", status.message());
-        Ok(Response::new(Err(Failure::new(Exit::InvalidInput, text))))
-    };
-    // A repeated apply would report that nothing changed, or undo another client's change.
-    let retry = if request.dry_run {
-        Retry::Safe
-    } else {
-        Retry::Unsafe
-    };
-    context.client.call(retry, call).await?
+    let result = context.client.access_apply(request).await;
+    if let Err(Error::Request(status)) = &result
+        && let Some(path) = status.metadata().get(FIELD_HEADER)
+    {
+        let location = file.locate(path.to_str().unwrap_or_default());
+        let text = format!("{location}: {}", status.message());
+        return Err(Failure::new(Exit::InvalidInput, text));
+    }
+    Ok(result?)
 }
 
 /// A role, user or issuer with its old and new YAML, which is empty if it does not exist.

@@ -8,13 +8,11 @@ use crate::{
     Exit, Failure,
     access_file::write::{self, list, scalar},
     cli::{CanIArgs, PermissionArgs},
-    connect::{Link, Retry},
     output::{self, Format},
 };
 
 pub(super) async fn whoami(context: &Context<'_>) -> Result<(), Failure> {
-    let call = |link: Link| async move { link.access().who_am_i(WhoAmIRequest {}).await };
-    let caller = context.client.call(Retry::Safe, call).await?;
+    let caller = context.client.who_am_i(&WhoAmIRequest {}).await?;
     let mut lines = vec![
         format!("Tenant: {}", caller.tenant),
         format!("User: {}", scalar(&caller.user)),
@@ -45,32 +43,31 @@ pub(super) async fn can_i(context: &Context<'_>, args: &CanIArgs) -> Result<(), 
         permission: Some(role::permission(&args.permission)?),
         user: args.as_user.clone().unwrap_or_default(),
     };
-    let call = |link: Link| async move { link.access().can_i(request.clone()).await };
-    let answer = context.client.call(Retry::Safe, call).await?;
-    let (verdict, granted) = match answer.allowed {
+    let response = context.client.can_i(request).await?;
+    let (verdict, granted) = match response.allowed {
         true => ("yes", "Granted"),
         false => ("no", "Partly granted"),
     };
     let mut lines = vec![verdict.to_owned()];
-    if !answer.roles.is_empty() {
-        lines.push(format!("{granted} by: {}", list(&answer.roles)));
+    if !response.roles.is_empty() {
+        lines.push(format!("{granted} by: {}", list(&response.roles)));
     }
     let mut uncovered = Vec::new();
-    for part in answer.uncovered.iter().map(write::permission) {
+    for part in response.uncovered.iter().map(write::permission) {
         lines.push(format!("Missing: {part}"));
         uncovered.push(write::to_json(&part)?);
     }
-    if answer.more {
+    if response.more {
         lines.push("Further parts are missing".to_owned());
     }
     let json = json!({
-        "allowed": answer.allowed,
-        "roles": answer.roles,
+        "allowed": response.allowed,
+        "roles": response.roles,
         "uncovered": uncovered,
-        "more": answer.more,
+        "more": response.more,
     });
-    show(context, lines, json, answer.auth_enabled)?;
-    match answer.allowed {
+    show(context, lines, json, response.auth_enabled)?;
+    match response.allowed {
         true => Ok(()),
         false => Err(Failure::reported(Exit::NotAllowed)),
     }
@@ -80,23 +77,24 @@ pub(super) async fn who_can(context: &Context<'_>, args: &PermissionArgs) -> Res
     let request = &WhoCanRequest {
         permission: Some(role::permission(args)?),
     };
-    let call = |link: Link| async move { link.access().who_can(request.clone()).await };
-    let answer = context.client.call(Retry::Safe, call).await?;
+    let response = context.client.who_can(request).await?;
     let (mut lines, mut grantees) = (Vec::new(), Vec::new());
-    for grantee in &answer.grantees {
+    for grantee in &response.grantees {
         let (kind, name, roles) = (&grantee.kind, &grantee.name, &grantee.roles);
+        let partly = if grantee.partial { "partly " } else { "" };
         lines.push(format!(
-            "{kind} {}, granted by {}",
+            "{kind} {}, {partly}granted by {}",
             scalar(name),
             list(roles)
         ));
-        grantees.push(json!({"kind": kind, "name": name, "roles": roles}));
+        grantees
+            .push(json!({"kind": kind, "name": name, "roles": roles, "partial": grantee.partial}));
     }
     show(
         context,
         lines,
         json!({"grantees": grantees}),
-        answer.auth_enabled,
+        response.auth_enabled,
     )
 }
 

@@ -20,7 +20,7 @@ use crate::{
     Exit, Failure,
     cli::{AuditCommand, AuditGrepArgs, AuditTailArgs, AuditVerifyArgs},
     go_syntax::quote,
-    output::{self, Answer, Style, Verified},
+    output::{self, CommandOutput, Style, Verified},
 };
 
 /// Maximum size of a public key file; far more than one cluster needs.
@@ -37,8 +37,8 @@ pub(super) fn run(command: &AuditCommand, style: Style) -> Result<(), Failure> {
 }
 
 fn verify(args: &AuditVerifyArgs, style: Style) -> Result<(), Failure> {
-    let logs = logs("audit verify", &args.paths)?;
-    let expect = parsed("expect", &args.expect)?;
+    let logs = find_logs("audit verify", &args.paths)?;
+    let expect = parse_flag("expect", &args.expect)?;
     if expect.is_some() && logs.len() > 1 {
         return bad_arguments("--expect needs exactly one log");
     }
@@ -48,8 +48,8 @@ fn verify(args: &AuditVerifyArgs, style: Style) -> Result<(), Failure> {
         expect,
     };
     let mut verified = Vec::with_capacity(logs.len());
-    // The expected position is one of the named log.
-    let of_retained = VerifyOptions {
+    // `--expect` refers to the named log, not to its retained logs.
+    let retained_options = VerifyOptions {
         expect: None,
         ..options.clone()
     };
@@ -61,11 +61,11 @@ fn verify(args: &AuditVerifyArgs, style: Style) -> Result<(), Failure> {
             report,
         });
         for (log, files) in retained {
-            let report = read::verify(&files, &of_retained).map_err(unreadable)?;
+            let report = read::verify(&files, &retained_options).map_err(unreadable)?;
             verified.push(Verified { log, report });
         }
     }
-    output::show(style, Answer::Verified(&verified))?;
+    output::show(style, CommandOutput::Verified(&verified))?;
     if verified.iter().all(Verified::is_proven) {
         Ok(())
     } else if verified.iter().all(Verified::is_proven_so_far) {
@@ -83,7 +83,7 @@ fn tail(args: &AuditTailArgs) -> Result<(), Failure> {
     let Ok(count) = usize::try_from(args.lines) else {
         return bad_arguments("--lines must not be negative");
     };
-    let logs = logs("audit tail", &args.paths)?;
+    let logs = find_logs("audit tail", &args.paths)?;
     let [log] = logs.as_slice() else {
         let names: Vec<_> = logs.iter().map(|log| log.path.to_string_lossy()).collect();
         return bad_arguments(format!(
@@ -109,16 +109,15 @@ fn grep(args: &AuditGrepArgs) -> Result<(), Failure> {
     };
     let mut found = false;
     let mut show = |entry: &read::Entry| {
-        let hash = hashed
-            .as_ref()
-            .map(|(key, name)| key.hash(entry.tenant_id, name));
+        let hash = hashed.as_ref().map(|(key, name)| entry.hash_of(key, name));
         if hash.is_some_and(|hash| !entry.line.contains(&hash)) {
             return Ok(());
         }
         found = true;
         print(&entry.line)
     };
-    for log in logs("audit grep", &args.paths)? {
+    for log in find_logs("audit grep", &args.paths)? {
+        // Single rotated files are read directly. A whole log is read in pages, through a cursor.
         if !log.is_whole() {
             for entry in read::grep(&log.files, filter.clone()) {
                 show(&entry.map_err(unreadable)?)?;
@@ -149,16 +148,17 @@ fn filter(args: &AuditGrepArgs) -> Result<Filter, Failure> {
         principal: args.filter.principal.as_deref().map(Into::into),
         rpc: args.filter.rpc.as_deref().map(Into::into),
         tenant: args.tenant.as_deref().map(Into::into),
-        tenant_id: None,
-        outcome: parsed("outcome", &args.filter.outcome)?,
+        owner: None,
+        outcome: parse_flag("outcome", &args.filter.outcome)?,
         key_prefix: args.key_prefix.clone().map(String::into_bytes),
-        since: parsed("since", &args.filter.since)?,
-        until: parsed("until", &args.filter.until)?,
+        since: parse_flag("since", &args.filter.since)?,
+        until: parse_flag("until", &args.filter.until)?,
+        ..Filter::default()
     })
 }
 
 /// The parsed value of a flag; `None` if it is not set.
-fn parsed<T: FromStr<Err: Display>>(
+fn parse_flag<T: FromStr<Err: Display>>(
     name: &str,
     text: &Option<String>,
 ) -> Result<Option<T>, Failure> {
@@ -194,14 +194,14 @@ fn public_keys(files: &[String]) -> Result<Vec<PublicKey>, Failure> {
 }
 
 /// The audit log of one node: its current file and its rotated files.
-struct Log {
+struct AuditLog {
     /// The current file.
     path: PathBuf,
     /// The selected files, oldest first.
     files: Vec<PathBuf>,
 }
 
-impl Log {
+impl AuditLog {
     /// Whether the log itself was selected, and not only rotated files of it.
     fn is_whole(&self) -> bool {
         self.files.last() == Some(&self.path)
@@ -218,7 +218,7 @@ impl Log {
 
 /// Resolves files and directories to logs. Files of the same log, such as from the shell pattern
 /// `audit.log*`, are grouped.
-fn logs(command: &str, arguments: &[PathBuf]) -> Result<Vec<Log>, Failure> {
+fn find_logs(command: &str, arguments: &[PathBuf]) -> Result<Vec<AuditLog>, Failure> {
     let mut logs: BTreeMap<PathBuf, Vec<PathBuf>> = BTreeMap::new();
     for path in arguments {
         let failed = |error: io::Error| {
@@ -228,30 +228,35 @@ fn logs(command: &str, arguments: &[PathBuf]) -> Result<Vec<Log>, Failure> {
         if path.is_dir() {
             for current in logs_in(path).map_err(failed)? {
                 let files = read::files(&current).map_err(failed)?;
-                logs.entry(plain(&current)).or_default().extend(files);
+                logs.entry(normalize_path(&current))
+                    .or_default()
+                    .extend(files);
             }
             continue;
         }
-        let (current, files) = match base_of(path) {
+        // A rotated file selects only itself. The current file selects its whole log.
+        let (current, files) = match current_file_of(path) {
             Some(current) if path.exists() => (current, vec![path.to_owned()]),
             _ => (path.to_owned(), read::files(path).map_err(failed)?),
         };
         if files.is_empty() {
             return Err(failed(io::ErrorKind::NotFound.into()));
         }
-        logs.entry(plain(&current)).or_default().extend(files);
+        logs.entry(normalize_path(&current))
+            .or_default()
+            .extend(files);
     }
     if logs.is_empty() {
         return bad_arguments(format!("{command}: no audit log found"));
     }
     let in_order = logs.into_iter().map(|(path, files)| {
-        let mut files: Vec<PathBuf> = files.iter().map(|file| plain(file)).collect();
+        let mut files: Vec<PathBuf> = files.iter().map(|file| normalize_path(file)).collect();
         // Rotated files first, by number, then the current file.
         files.sort_by_key(|file| (*file == path, file.clone()));
         files.dedup();
-        Log { path, files }
+        AuditLog { path, files }
     });
-    let mut logs: Vec<Log> = in_order.collect();
+    let mut logs: Vec<AuditLog> = in_order.collect();
     // The pattern `audit.log*` also matches the directory of the retained logs.
     let mut included = Vec::new();
     for log in &logs {
@@ -266,7 +271,7 @@ fn logs_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in directory.read_dir()? {
         let path = entry?.path();
-        let current = base_of(&path).unwrap_or(path);
+        let current = current_file_of(&path).unwrap_or(path);
         if current.extension() == Some(OsStr::new("log")) {
             found.push(current);
         }
@@ -277,7 +282,7 @@ fn logs_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// The current file for a rotated file; `None` if the name is not that of a rotated file.
-fn base_of(path: &Path) -> Option<PathBuf> {
+fn current_file_of(path: &Path) -> Option<PathBuf> {
     let (base, rest) = path.file_name()?.to_str()?.rsplit_once('.')?;
     // After damage, two files can have the same number. The second one then has an additional
     // suffix `-<n>`.
@@ -290,7 +295,7 @@ fn base_of(path: &Path) -> Option<PathBuf> {
 }
 
 /// Removes a leading `./`, so that each file has one name.
-fn plain(path: &Path) -> PathBuf {
+fn normalize_path(path: &Path) -> PathBuf {
     path.strip_prefix(".").unwrap_or(path).to_owned()
 }
 
@@ -303,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_a_log_come_together() {
+    fn rotated_files_are_grouped_with_their_log() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let old = "audit.log.00000000000000000041";
@@ -312,7 +317,7 @@ mod tests {
             File::create(path(name)).unwrap();
         }
         let found = |arguments: &[PathBuf]| -> Vec<(PathBuf, Vec<PathBuf>)> {
-            let logs = logs("audit verify", arguments).unwrap();
+            let logs = find_logs("audit verify", arguments).unwrap();
             logs.into_iter().map(|log| (log.path, log.files)).collect()
         };
         let all = vec![path(older), path(old), path("audit.log")];
@@ -324,10 +329,10 @@ mod tests {
         let other = (path("other.log"), vec![path("other.log")]);
         assert_eq!(found(&[path("")]), [whole.to_vec(), vec![other]].concat());
 
-        assert!(logs("audit verify", &[]).is_err());
-        assert!(logs("audit verify", &[path("nothing")]).is_err());
+        assert!(find_logs("audit verify", &[]).is_err());
+        assert!(find_logs("audit verify", &[path("nothing")]).is_err());
         let empty = tempfile::tempdir().unwrap();
         let empty = empty.path().to_owned();
-        assert!(logs("audit verify", &[empty]).is_err());
+        assert!(find_logs("audit verify", &[empty]).is_err());
     }
 }

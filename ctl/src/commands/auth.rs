@@ -1,5 +1,6 @@
 //! auth enable, disable and status.
 
+use holdfast_client::ErrorKind;
 use holdfast_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
     AuthUserGrantRoleRequest,
@@ -9,8 +10,7 @@ use super::Context;
 use crate::{
     Failure,
     cli::AuthCommand,
-    connect::Retry,
-    output::{self, Answer},
+    output::{self, CommandOutput},
 };
 
 /// The user and the role with full access.
@@ -25,73 +25,40 @@ pub(super) async fn run(context: &Context<'_>, command: &AuthCommand) -> Result<
 }
 
 async fn enable(context: &Context<'_>) -> Result<(), Failure> {
-    match switch_on(context).await {
-        Err(failure) if failure.text() == Some("etcdserver: root user does not have root role") => {
-            make_root(context).await?;
-            switch_on(context).await?;
+    match context.client.auth_enable(&AuthEnableRequest {}).await {
+        Err(error) if error.kind() == ErrorKind::RootLacksRole => {
+            grant_root_role(context).await?;
+            context.client.auth_enable(&AuthEnableRequest {}).await?;
         }
-        result => result?,
+        result => _ = result?,
     }
     output::write_stdout(b"Authentication Enabled\n")
 }
 
-async fn switch_on(context: &Context<'_>) -> Result<(), Failure> {
-    context
-        .client
-        .call(Retry::Unsafe, |link| async move {
-            link.auth().auth_enable(AuthEnableRequest {}).await
-        })
-        .await
-        .map(drop)
-}
-
 /// Grants the role root to the user root. Creates the role first, because etcd needs it to exist
 /// for `role get`.
-async fn make_root(context: &Context<'_>) -> Result<(), Failure> {
-    let added = context
-        .client
-        .call(Retry::Unsafe, |link| async move {
-            let request = AuthRoleAddRequest {
-                name: ROOT.to_owned(),
-            };
-            link.auth().role_add(request).await
-        })
-        .await;
-    match added {
-        Err(failure) if failure.text() != Some("etcdserver: role name already exists") => {
-            return Err(failure);
-        }
+async fn grant_root_role(context: &Context<'_>) -> Result<(), Failure> {
+    let request = AuthRoleAddRequest {
+        name: ROOT.to_owned(),
+    };
+    match context.client.role_add(&request).await {
+        Err(error) if error.kind() != ErrorKind::RoleExists => return Err(error.into()),
         _ => {}
     }
-    context
-        .client
-        .call(Retry::Unsafe, |link| async move {
-            let request = AuthUserGrantRoleRequest {
-                user: ROOT.to_owned(),
-                role: ROOT.to_owned(),
-            };
-            link.auth().user_grant_role(request).await
-        })
-        .await
-        .map(drop)
+    let request = AuthUserGrantRoleRequest {
+        user: ROOT.to_owned(),
+        role: ROOT.to_owned(),
+    };
+    context.client.user_grant_role(&request).await?;
+    Ok(())
 }
 
 async fn disable(context: &Context<'_>) -> Result<(), Failure> {
-    context
-        .client
-        .call(Retry::Unsafe, |link| async move {
-            link.auth().auth_disable(AuthDisableRequest {}).await
-        })
-        .await?;
+    context.client.auth_disable(&AuthDisableRequest {}).await?;
     output::write_stdout(b"Authentication Disabled\n")
 }
 
 async fn status(context: &Context<'_>) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Safe, |link| async move {
-            link.auth().auth_status(AuthStatusRequest {}).await
-        })
-        .await?;
-    context.show(Answer::AuthStatus(&response))
+    let response = context.client.auth_status(&AuthStatusRequest {}).await?;
+    context.show(CommandOutput::AuthStatus(&response))
 }

@@ -1,56 +1,46 @@
-//! snapshot status, verify and restore, and backup. They run the server binary, which can write a
-//! data directory.
+//! snapshot status, verify and restore, and backup. All but the first run the server binary, which
+//! can read an archive and write a data directory.
 
-use std::ffi::OsStr;
+use std::{
+    env,
+    path::{Path, PathBuf},
+};
+
+use holdfast_offline::{OfflineCommand, SnapshotAction, SnapshotArgs};
+use holdfast_terminal::escape_controls;
 
 use super::bad_arguments;
 use crate::{
     Exit, Failure,
-    cli::{
-        BackupArgs, BackupCommand, Globals, NewMember, RestorePoint, RevisionBump, ServerProgram,
-        SnapshotArgs, SnapshotRestoreArgs,
-    },
+    cli::{BackupArgs, Globals, ServerProgram, SnapshotRestoreArgs},
     import,
-    output::{self, Answer, Backup, Format, Style},
-    server_program::{self, flag},
+    output::{self, CommandOutput, Format, SnapshotSummary, Style},
+    server_program,
 };
 
-/// Flags for the server binary; `None` for each that is not given.
-type Flags = Vec<Option<String>>;
-
-pub(super) async fn status(
-    file: &OsStr,
-    server: &ServerProgram,
-    style: Style,
-) -> Result<(), Failure> {
-    let said = run(server, "status", file, Vec::new()).await?;
-    let Some(backup) = parse(&said) else {
-        return Err(Failure::new(
-            Exit::Error,
-            format!(
-                "unexpected output of the server's program, which may have another version: {said}"
-            ),
-        ));
-    };
-    output::show(style, Answer::Backup(&backup))?;
+pub(super) fn status(file: &Path, style: Style) -> Result<(), Failure> {
+    let mut summary = SnapshotSummary::read(file)
+        .map_err(|error| Failure::new(Exit::Error, format!("{}: {error}", file.display())))?;
+    // The file is untrusted input.
+    summary.version = output::printable(&summary.version);
+    output::show(style, CommandOutput::Backup(&summary))?;
     // Scripts for etcd parse the standard output.
     if style.format != Format::Json {
-        for line in said.lines().skip_while(|line| !line.contains("tenants: ")) {
-            output::write_stderr(format!("{line}\n").as_bytes());
-        }
+        output::write_stderr(escape_controls(summary.tenant_lines().as_bytes()).as_bytes());
     }
     Ok(())
 }
 
-pub(super) async fn verify(args: &SnapshotArgs) -> Result<(), Failure> {
-    let said = run(&args.server, "verify", &args.file, snapshot_flags(args)).await?;
-    output::write_stdout(said.as_bytes())
+pub(super) async fn verify(args: &SnapshotArgs, server: &ServerProgram) -> Result<(), Failure> {
+    let command = OfflineCommand::Snapshot(SnapshotAction::Verify(args.clone()));
+    server_program::run(server, &command, None).await
 }
 
 pub(super) async fn restore(globals: &Globals, args: &SnapshotRestoreArgs) -> Result<(), Failure> {
-    let (snapshot, mut flags) = (&args.snapshot, member_flags(&args.member));
+    let mut restore = args.restore.clone();
     if let Some(tenant) = &args.to_tenant {
-        if let Some((name, _)) = flags.iter().flatten().find_map(|flag| flag.split_once('=')) {
+        let settings = restore.member.settings(&restore.settings);
+        if let Some((name, _)) = settings.iter().find_map(|flag| flag.split_once('=')) {
             return bad_arguments(format!(
                 "{name} is for a data directory, not for --to-tenant"
             ));
@@ -60,127 +50,19 @@ pub(super) async fn restore(globals: &Globals, args: &SnapshotRestoreArgs) -> Re
         }
         return Box::pin(import::restore(globals, args, tenant)).await;
     }
-    flags.extend(snapshot_flags(snapshot));
-    flags.extend(bump_flags(&args.bump));
-    flags.push(flag("output", &args.output));
-    let said = run(&snapshot.server, "restore", &snapshot.file, flags).await?;
-    output::write_stdout(said.as_bytes())
+    // Scripts for etcd give no time, and expect the revisions of the snapshot.
+    let program = PathBuf::from(env::args_os().next().unwrap_or_default());
+    restore.ignore_other_restores |= program.ends_with("etcdutl") || program.ends_with("etcdctl");
+    let command = OfflineCommand::Snapshot(SnapshotAction::Restore(restore));
+    server_program::run(&args.server, &command, None).await
 }
 
-/// backup list, verify and restore.
-pub(super) async fn of_archive(args: &BackupArgs, style: Style) -> Result<(), Failure> {
-    let (what, mut flags) = match &args.command {
-        BackupCommand::List => ("list", Vec::new()),
-        BackupCommand::Verify(point) => ("verify", point_flags(point)),
-        BackupCommand::Restore {
-            point,
-            output,
-            member,
-            bump,
-            ignore_other_restores,
-        } => {
-            let mut flags = [point_flags(point), member_flags(member), bump_flags(bump)].concat();
-            flags.push(flag("output", output));
-            flags.push(switch("ignore-other-restores", *ignore_other_restores));
-            ("restore", flags)
-        }
+/// backup list, verify, restore and restore-into.
+pub(super) async fn run_archive_command(args: &BackupArgs, style: Style) -> Result<(), Failure> {
+    let command = OfflineCommand::Backup {
+        archive: args.archive.clone(),
+        json: style.format == Format::Json,
+        command: args.command.clone(),
     };
-    flags.extend([
-        flag("backup-url", &args.backup_url),
-        flag("backup-key", &args.backup_key),
-        flag("backup-key-file", &args.backup_key_file),
-        flag("timeline", &args.timeline),
-        flag("tenant", &args.tenant),
-        switch("json", style.format == Format::Json),
-    ]);
-    let mut arguments = vec!["backup".into(), what.into()];
-    arguments.extend(flags.into_iter().flatten().map(Into::into));
-    let said = server_program::run(&args.server.holdfast, arguments).await?;
-    output::write_stdout(said.as_bytes())
-}
-
-fn snapshot_flags(args: &SnapshotArgs) -> Flags {
-    vec![
-        flag("backup-key", &args.backup_key),
-        flag("backup-key-file", &args.backup_key_file),
-        flag("tenant", &args.tenant),
-        exclude_flag(&args.exclude),
-        switch("skip-hash-check", args.skip_hash_check),
-    ]
-}
-
-fn point_flags(point: &RestorePoint) -> Flags {
-    vec![
-        flag("revision", &point.revision),
-        flag("at", &point.at),
-        exclude_flag(&point.exclude),
-    ]
-}
-
-fn member_flags(member: &NewMember) -> Flags {
-    vec![
-        flag("data-dir", &member.data_dir),
-        flag("wal-dir", &member.wal_dir),
-        flag("name", &member.name),
-        flag("initial-cluster", &member.initial_cluster),
-        flag("initial-cluster-token", &member.initial_cluster_token),
-        flag(
-            "initial-advertise-peer-urls",
-            &member.initial_advertise_peer_urls,
-        ),
-        flag("profile", &member.profile),
-        flag("encryption-key", &member.encryption_key),
-        flag(
-            "encryption-recovery-key-file",
-            &member.encryption_recovery_key_file,
-        ),
-    ]
-}
-
-fn bump_flags(bump: &RevisionBump) -> Flags {
-    let amount = Some(bump.bump_revision).filter(|amount| *amount != 0);
-    vec![
-        flag("bump-revision", &amount),
-        switch("mark-compacted", bump.mark_compacted),
-    ]
-}
-
-fn exclude_flag(tenants: &[String]) -> Option<String> {
-    (!tenants.is_empty()).then(|| format!("--exclude={}", tenants.join(",")))
-}
-
-fn switch(name: &str, is_set: bool) -> Option<String> {
-    is_set.then(|| format!("--{name}"))
-}
-
-async fn run(
-    server: &ServerProgram,
-    what: &str,
-    file: &OsStr,
-    flags: Flags,
-) -> Result<String, Failure> {
-    let mut arguments = vec!["snapshot".into(), what.into(), file.into()];
-    arguments.extend(flags.into_iter().flatten().map(Into::into));
-    server_program::run(&server.holdfast, arguments).await
-}
-
-fn parse(said: &str) -> Option<Backup> {
-    let value = |name: &str| {
-        let mut lines = said.lines().filter_map(|line| line.split_once(": "));
-        lines.find(|(found, _)| *found == name).map(|(_, v)| v)
-    };
-    let names = |name| {
-        let list = value(name).unwrap_or_default().split_whitespace();
-        list.map(str::to_owned).collect()
-    };
-    Some(Backup {
-        hash: u32::from_str_radix(value("hash")?, 16).ok()?,
-        revision: value("revision")?.parse().ok()?,
-        keys: value("keys")?.parse().ok()?,
-        bytes: value("bytes")?.parse().ok()?,
-        version: value("version")?.to_owned(),
-        tenants: names("tenants"),
-        backup_key: value("backup key").unwrap_or_default().to_owned(),
-        missing_tenants: names("missing tenants"),
-    })
+    server_program::run(&args.server, &command, None).await
 }

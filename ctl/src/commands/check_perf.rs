@@ -32,7 +32,8 @@ const KEY_BYTES: usize = 256;
 static VALUE: [u8; 1024] = [0; 1024];
 /// Clients share this many connections, to stay below the limits of descriptors and connections.
 const MAX_CONNECTIONS: usize = 50;
-/// Writes that are late by at most this are made up for, since timers are less exact than the rate.
+/// A write that is late by at most this time is still sent, because timers are coarser than the
+/// interval between writes.
 const MAX_BURST: Duration = Duration::from_millis(20);
 const MAX_ERROR_KINDS: usize = 16;
 /// Keys in one delete, well below the default of `--max-deleted-keys`.
@@ -101,7 +102,7 @@ pub(super) async fn run(context: &Context<'_>, args: &CheckPerfArgs) -> Result<(
     (has_passed.then_some(())).ok_or_else(|| Failure::reported(Exit::Error))
 }
 
-/// Never returns.
+/// Prints the elapsed time periodically. Never returns.
 async fn show_progress(start: Instant, duration: Duration) {
     loop {
         if io::stderr().is_terminal() {
@@ -113,6 +114,7 @@ async fn show_progress(start: Instant, duration: Duration) {
     }
 }
 
+/// The schedule and the results that all writing clients share.
 struct Writers<'a> {
     context: &'a Context<'a>,
     prefix: String,
@@ -120,7 +122,7 @@ struct Writers<'a> {
     /// When the next write is due.
     next: Cell<Instant>,
     end: Cell<Instant>,
-    results: RefCell<Results>,
+    results: RefCell<WriteStatistics>,
 }
 
 impl Writers<'_> {
@@ -164,7 +166,7 @@ impl Writers<'_> {
 
 /// The latencies of successful writes, in seconds, and the errors.
 #[derive(Default)]
-struct Results {
+struct WriteStatistics {
     count: f64,
     sum: f64,
     sum_of_squares: f64,
@@ -172,7 +174,7 @@ struct Results {
     errors: BTreeMap<String, u64>,
 }
 
-impl Results {
+impl WriteStatistics {
     fn add(&mut self, outcome: Result<Duration, Status>) {
         match outcome {
             Ok(took) => {
@@ -234,11 +236,7 @@ async fn first_keys(
         keys_only: true,
         ..RangeRequest::default()
     };
-    let read = |link: Link| {
-        let request = request.clone();
-        async move { link.kv().range(request).await }
-    };
-    context.client.call(Retry::Safe, read).await
+    Ok(context.client.range(&request).await?)
 }
 
 async fn clean_up(
@@ -247,34 +245,34 @@ async fn clean_up(
     prefix: &str,
 ) -> Result<(), Failure> {
     let revision = delete_keys(context, prefix).await.map_err(|failure| {
-        failure.wrapped(|text| format!("cannot delete the keys that begin with {prefix}: {text}"))
+        failure.map_text(|text| format!("cannot delete the keys that begin with {prefix}: {text}"))
     })?;
-    let say = |text: String| output::write_stdout(format!("{text}\n").as_bytes());
+    let print_line = |text: String| output::write_stdout(format!("{text}\n").as_bytes());
     if args.auto_compact {
-        say(format!("Compacting with revision {revision}"))?;
+        print_line(format!("Compacting with revision {revision}"))?;
         let request = CompactionRequest {
             revision,
             physical: true,
         };
         let compact = |link: Link| async move { link.kv().compact(request).await };
-        maintain(context, context.client.any_link().await?, compact).await?;
-        say(format!("Compacted with revision {revision}"))?;
+        send_maintenance(context, context.client.connect_any().await?, compact).await?;
+        print_line(format!("Compacted with revision {revision}"))?;
     }
     if args.auto_defrag {
         for endpoint in &context.client.globals().endpoints {
-            say(format!("Defragmenting {}", quote(endpoint.as_bytes())))?;
+            print_line(format!("Defragmenting {}", quote(endpoint.as_bytes())))?;
             let request = DefragmentRequest {};
             let defragment =
                 |link: Link| async move { link.maintenance().defragment(request).await };
-            maintain(context, context.client.link(endpoint).await?, defragment).await?;
-            say(format!("Defragmented {}", quote(endpoint.as_bytes())))?;
+            send_maintenance(context, context.client.link(endpoint).await?, defragment).await?;
+            print_line(format!("Defragmented {}", quote(endpoint.as_bytes())))?;
         }
     }
     Ok(())
 }
 
 /// Sends a request that may take longer than the command timeout.
-async fn maintain<T, R>(
+async fn send_maintenance<T, R>(
     context: &Context<'_>,
     link: Link,
     request: impl Fn(Link) -> R,
@@ -283,9 +281,9 @@ where
     R: Future<Output = Result<T, Status>>,
 {
     let limit = MAINTENANCE_TIMEOUT.max(context.client.globals().command_timeout);
-    match timeout(limit, context.client.with_token(link, request)).await {
+    match timeout(limit, context.client.send_without_timeout(link, request)).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(status)) => Err(Failure::rpc(Exit::Error, &status)),
+        Ok(Err(error)) => Err(error.into()),
         Err(_) => Err(Failure::new(Exit::Error, DEADLINE)),
     }
 }
@@ -314,8 +312,10 @@ async fn delete_keys(context: &Context<'_>, prefix: &str) -> Result<i64, Failure
 mod tests {
     use super::*;
 
+    /// The verdict for one second at a rate of 100. `writes` has counts and latencies in
+    /// milliseconds.
     fn verdict(writes: &[(usize, u64)], error: Option<Status>) -> (String, bool) {
-        let mut results = Results::default();
+        let mut results = WriteStatistics::default();
         for (count, millis) in writes {
             (0..*count).for_each(|_| results.add(Ok(Duration::from_millis(*millis))));
         }

@@ -1,24 +1,19 @@
 //! console: logs in, and hands the connection to the web console.
 
 use std::{
-    error::Error,
     io::{self, Write},
-    path::Path,
     process::Stdio,
 };
 
-use holdfast_certs::{CertificateSummary, Target};
-use holdfast_console::{Certificate, Console, Settings};
-use holdfast_proto::etcdserverpb::StatusRequest;
+use holdfast_console::Console;
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
-use tonic::{Code, Response, Status};
 
-use super::Context;
+use super::{Context, status};
 use crate::{
     Exit, Failure,
     cli::Credentials,
-    connect::{Client, Link, Retry},
+    connect::{Client, Retry},
     output,
 };
 
@@ -31,8 +26,9 @@ const OPENER: &str = if cfg!(target_os = "macos") {
 
 pub(super) async fn run(context: &Context<'_>, opens_browser: bool) -> Result<(), Failure> {
     let client = &context.client;
-    let link = client.call(Retry::Safe, probe).await?;
-    let console = Console::bind(settings(client, &link)).await;
+    client.call(Retry::Safe, status::probe).await?;
+    let certificates = status::own_certificates(&client.globals().tls);
+    let console = Console::bind(client, user_name(client), certificates).await;
     let console = console.map_err(|error| {
         let text = format!("cannot listen on the loopback interface: {error}");
         Failure::new(Exit::Error, text)
@@ -56,85 +52,23 @@ pub(super) async fn run(context: &Context<'_>, opens_browser: bool) -> Result<()
         })
     });
     tokio::select! {
-        () = console.serve(async || log_in(client).await) => {}
+        () = console.serve() => {}
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
     }
     Ok(())
 }
 
-/// Fails at the terminal if no server answers. What a server refuses, the pages say.
-pub(super) async fn probe(link: Link) -> Result<Response<Link>, Status> {
-    match link.maintenance().status(StatusRequest {}).await {
-        Err(status) if status.source().is_some() || status.code() == Code::Unimplemented => {
-            Err(status)
-        }
-        _ => Ok(Response::new(link)),
-    }
-}
-
-async fn log_in(client: &Client<'_>) -> Result<Option<holdfast_console::Token>, Status> {
-    if !client.can_renew() {
-        return Err(Status::unauthenticated(
-            "authentication failed: there is no user, or the token has expired",
-        ));
-    }
-    let link = client.any_link().await.map_err(|failure| {
-        let text = failure.text().unwrap_or_default();
-        // The console does not repeat a login that failed with this code.
-        match text.contains("authentication failed") {
-            true => Status::invalid_argument(text),
-            false => Status::unavailable(text),
-        }
-    })?;
-    Ok(client.renewed(&link).await?.token())
-}
-
-pub(super) fn settings(client: &Client<'_>, link: &Link) -> Settings {
+/// The name of the user, if the credentials contain it.
+fn user_name(client: &Client<'_>) -> Option<String> {
     let globals = client.globals();
-    let files = &globals.tls;
-    let read = |path: &Option<String>| {
-        let found = path
-            .as_ref()
-            .map(|path| CertificateSummary::read(Path::new(path)));
-        found.and_then(Result::ok).unwrap_or_default()
-    };
-    let (own, authorities) = (read(&files.cert), read(&files.ca));
-    // A bundle often keeps old CAs that nothing needs any more.
-    let ends = [
-        (
-            "your client certificate",
-            own.iter().map(|c| c.not_after).min(),
-        ),
-        (
-            "the CA in --cacert",
-            authorities.iter().map(|c| c.not_after).max(),
-        ),
-    ];
-    let certificates = ends.into_iter().filter_map(|(name, not_after)| {
-        Some(Certificate {
-            name: name.to_owned(),
-            not_after: not_after?,
-        })
-    });
-    let user = match &globals.credentials {
+    match &globals.credentials {
         Some(Credentials::Password { name, .. }) => Some(name.clone()),
-        Some(Credentials::Token(token)) => holdfast_console::user_of_token(token),
-        Some(Credentials::TokenFile(_)) => {
-            (link.token()).and_then(|token| holdfast_console::user_of_token(token.to_str().ok()?))
+        Some(_) => holdfast_console::user_of_token(client.token()?.to_str().ok()?),
+        None => {
+            let chain = status::read_certificates(globals.tls.cert.as_deref());
+            Some(chain.into_iter().next()?.user.ok()??.user)
         }
-        None => (own.into_iter().next()).and_then(|leaf| Some(leaf.user.ok()??.user)),
-    };
-    // `Client::new` has checked the endpoints.
-    let parse = |endpoint: &String| Target::parse(endpoint, files.is_default()).ok();
-    Settings {
-        endpoints: globals.endpoints.iter().filter_map(parse).collect(),
-        tls: client.tls().cloned(),
-        user,
-        token: link.token(),
-        certificates: certificates.collect(),
-        dial_timeout: globals.dial_timeout,
-        request_timeout: globals.command_timeout,
     }
 }
 

@@ -4,9 +4,9 @@ use holdfast_certs::Target;
 use holdfast_proto::etcdserverpb::PutRequest;
 
 use super::{Context, bad_arguments};
-use crate::{Failure, cli::Globals, connect::Retry, output::Answer};
+use crate::{Failure, cli::Globals, connect::Retry, output::CommandOutput};
 
-/// The most members that a cluster can have.
+/// The maximum number of members of a cluster.
 const SIZE_MAX: i64 = 64;
 
 pub(super) async fn create(context: &Context<'_>, size: i64) -> Result<(), Failure> {
@@ -15,7 +15,7 @@ pub(super) async fn create(context: &Context<'_>, size: i64) -> Result<(), Failu
             "--size must be the number of members, from 1 to {SIZE_MAX}"
         ));
     }
-    // Whoever knows the token can register a member, so it must not be guessable.
+    // The token is enough to register a member, so it must not be guessable.
     let token = format!("{:032x}", rand::random::<u128>());
     let flags = member_flags(context.client.globals(), &token)?;
     let request = &PutRequest {
@@ -29,7 +29,7 @@ pub(super) async fn create(context: &Context<'_>, size: i64) -> Result<(), Failu
             link.kv().put(request.clone()).await
         })
         .await?;
-    context.show(Answer::Discovery {
+    context.show(CommandOutput::Discovery {
         token: &token,
         flags: &flags,
     })

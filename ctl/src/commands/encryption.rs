@@ -12,7 +12,7 @@ use crate::{
     Exit, Failure,
     connect::Link,
     failure::status_text,
-    output::{self, encryption::Answers},
+    output::{self, encryption::MemberResponses},
 };
 
 pub(super) async fn status(context: &Context<'_>) -> Result<(), Failure> {
@@ -21,15 +21,24 @@ pub(super) async fn status(context: &Context<'_>) -> Result<(), Failure> {
             .encryption_status(EncryptionStatusRequest {})
             .await
     };
-    let answers = ask_all(context, ask, |one: &EncryptionStatusResponse| one.member_id).await?;
-    output::write_stdout(&output::encryption::status(context.style.format, &answers))?;
-    check(&answers.failures, "the status of these members is unknown")?;
-    let failed = answers
+    let collected = call_all_members(context, ask, |response: &EncryptionStatusResponse| {
+        response.member_id
+    })
+    .await?;
+    output::write_stdout(&output::encryption::status(
+        context.style.format,
+        &collected,
+    ))?;
+    check(
+        &collected.failures,
+        "the status of these members is unknown",
+    )?;
+    let failed = collected
         .responses
         .iter()
-        .filter(|(_, one)| !one.probe_error.is_empty());
+        .filter(|(_, response)| !response.probe_error.is_empty());
     let failed: Vec<_> = failed
-        .map(|(name, one)| format!("{name}: {}", one.probe_error))
+        .map(|(name, response)| format!("{name}: {}", response.probe_error))
         .collect();
     check(
         &failed,
@@ -40,13 +49,16 @@ pub(super) async fn status(context: &Context<'_>) -> Result<(), Failure> {
 pub(super) async fn rotate(context: &Context<'_>) -> Result<(), Failure> {
     let ask =
         |link: Link| async move { link.admin().rotate_root_key(RotateRootKeyRequest {}).await };
-    let answers = ask_all(context, ask, |one: &RotateRootKeyResponse| one.member_id).await?;
+    let collected = call_all_members(context, ask, |response: &RotateRootKeyResponse| {
+        response.member_id
+    })
+    .await?;
     output::write_stdout(&output::encryption::rotation(
         context.style.format,
-        &answers,
+        &collected,
     ))?;
     check(
-        &answers.failures,
+        &collected.failures,
         "keep the old root key and repeat this, because these members have not confirmed the rotation",
     )
 }
@@ -61,11 +73,12 @@ fn check(failures: &[String], summary: &str) -> Result<(), Failure> {
     }
 }
 
-async fn ask_all<T, R>(
+/// Sends a request to all members at once. `member_of` reads the responder's id from a response.
+async fn call_all_members<T, R>(
     context: &Context<'_>,
     ask: impl Fn(Link) -> R,
     member_of: fn(&T) -> u64,
-) -> Result<Answers<T>, Failure>
+) -> Result<MemberResponses<T>, Failure>
 where
     R: Future<Output = Result<Response<T>, Status>>,
 {
@@ -74,7 +87,7 @@ where
     all.sort_by(|a, b| a.name.cmp(&b.name));
     let results = join_all(
         all.iter()
-            .map(|member| ask_member(context, member, &ask, member_of)),
+            .map(|member| call_member(context, member, &ask, member_of)),
     )
     .await;
     let (mut responses, mut failures) = (Vec::new(), Vec::new());
@@ -88,13 +101,14 @@ where
             Err(error) => failures.push(format!("{name}: {error}")),
         }
     }
-    Ok(Answers {
+    Ok(MemberResponses {
         responses,
         failures,
     })
 }
 
-async fn ask_member<T, R>(
+/// Tries a member's client URLs until that member itself responds.
+async fn call_member<T, R>(
     context: &Context<'_>,
     member: &Member,
     ask: impl Fn(Link) -> R,

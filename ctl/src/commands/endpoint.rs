@@ -15,7 +15,7 @@ use crate::{
     connect::Link,
     failure::status_text,
     go_syntax::format_duration,
-    output::{self, Answer, EndpointAnswer, EndpointHealth, alarm_name},
+    output::{self, CommandOutput, EndpointHealth, EndpointResponse, alarm_name},
 };
 
 /// The endpoints of `--endpoints`, or those of all members with `--cluster`.
@@ -27,7 +27,7 @@ pub(super) async fn endpoints(
         return Ok(context.client.globals().endpoints.clone());
     }
     let members = members(context, true).await.map_err(|failure| {
-        failure.wrapped(|text| {
+        failure.map_text(|text| {
             format!("failed to fetch endpoints from etcd cluster member list: {text}")
         })
     })?;
@@ -35,7 +35,7 @@ pub(super) async fn endpoints(
         .members
         .iter()
         .flat_map(|member| &member.client_ur_ls);
-    // They are printed, and no valid URL has a control character.
+    // The URLs are escaped because they are printed. No valid URL has a control character.
     Ok(urls.map(|url| output::printable(url)).collect())
 }
 
@@ -55,7 +55,7 @@ async fn health(context: &Context<'_>, cluster: bool) -> Result<(), Failure> {
     let endpoints = endpoints(context, cluster).await?;
     let checks = endpoints.iter().map(|endpoint| check(context, endpoint));
     let results = join_all(checks).await;
-    context.show(Answer::Health(&results))?;
+    context.show(CommandOutput::Health(&results))?;
     if results.iter().any(|health| health.error.is_some()) {
         return Err(Failure::new(Exit::Error, "unhealthy cluster"));
     }
@@ -114,10 +114,10 @@ async fn check(context: &Context<'_>, endpoint: &str) -> EndpointHealth {
 
 async fn status(context: &Context<'_>, cluster: bool) -> Result<(), Failure> {
     let ask = |link: Link| async move { link.maintenance().status(StatusRequest {}).await };
-    let (answers, failed) = ask_each(context, cluster, "status", ask).await?;
-    context.show(Answer::Status(&answers))?;
-    if let Some(answered) = answers.first() {
-        warn_of_missing_authentication(context, &answered.endpoint).await;
+    let (responses, failed) = call_each_endpoint(context, cluster, "status", ask).await?;
+    context.show(CommandOutput::Status(&responses))?;
+    if let Some(responding) = responses.first() {
+        warn_of_missing_authentication(context, &responding.endpoint).await;
     }
     match failed {
         Some(_) => Err(Failure::reported(Exit::Error)),
@@ -144,8 +144,8 @@ async fn warn_of_missing_authentication(context: &Context<'_>, endpoint: &str) {
 async fn hash_kv(context: &Context<'_>, cluster: bool, revision: i64) -> Result<(), Failure> {
     let ask =
         |link: Link| async move { link.maintenance().hash_kv(HashKvRequest { revision }).await };
-    let (answers, failed) = ask_each(context, cluster, "hash", ask).await?;
-    context.show(Answer::HashKv(&answers))?;
+    let (responses, failed) = call_each_endpoint(context, cluster, "hash", ask).await?;
+    context.show(CommandOutput::HashKv(&responses))?;
     failed.map_or(Ok(()), Err)?;
     super::status::check_other_tenants(
         context,
@@ -155,19 +155,19 @@ async fn hash_kv(context: &Context<'_>, cluster: bool, revision: i64) -> Result<
 }
 
 /// Queries the endpoints in turn, prints the errors, and returns the responses and the last error.
-pub(super) async fn ask_each<T, R>(
+pub(super) async fn call_each_endpoint<T, R>(
     context: &Context<'_>,
     cluster: bool,
     what: &str,
     ask: impl Fn(Link) -> R,
-) -> Result<(Vec<EndpointAnswer<T>>, Option<Failure>), Failure>
+) -> Result<(Vec<EndpointResponse<T>>, Option<Failure>), Failure>
 where
     R: Future<Output = Result<Response<T>, Status>>,
 {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let mut failed = None;
     for endpoint in endpoints(context, cluster).await? {
-        let answer = match context.client.link(&endpoint).await {
+        let result = match context.client.link(&endpoint).await {
             Ok(link) => context
                 .client
                 .send(link, &ask)
@@ -175,8 +175,8 @@ where
                 .map_err(|status| Failure::rpc(Exit::Error, &status)),
             Err(error) => Err(error.into()),
         };
-        match answer {
-            Ok(response) => answers.push(EndpointAnswer { endpoint, response }),
+        match result {
+            Ok(response) => responses.push(EndpointResponse { endpoint, response }),
             Err(failure) => {
                 let line = format!(
                     "Failed to get the {what} of endpoint {endpoint} ({failure})\n{}",
@@ -187,5 +187,5 @@ where
             }
         }
     }
-    Ok((answers, failed))
+    Ok((responses, failed))
 }

@@ -29,7 +29,7 @@ fn has_fields(command: &Command) -> bool {
         | Command::WhoCan(_)
         | Command::Audit(_)
         | Command::DevCluster(_)
-        | Command::Snapshot(SnapshotCommand::Verify(_) | SnapshotCommand::Restore(_))
+        | Command::Snapshot(SnapshotCommand::Verify { .. } | SnapshotCommand::Restore(_))
         | Command::Recover(_)
         | Command::Backup(_)
         | Command::Migrate(_)
@@ -61,6 +61,7 @@ fn has_table(command: &Command) -> bool {
         | Command::User(UserCommand::Limit(_))
         | Command::Role(RoleCommand::Limit(_))
         | Command::Top(_)
+        | Command::Cert(CertCommand::List { .. })
         | Command::Console { .. }
         | Command::Upgrade(_)
         | Command::Status

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use holdfast_client::Outcome;
 use holdfast_proto::{
     admin::{AccessApplyRequest, AccessSpec, RoleSpec, UserSpec, WhoAmIRequest},
     authpb::{Permission, permission::Type},
@@ -14,7 +15,7 @@ use super::kv::{FIRST_KEY, OPEN_END};
 use crate::{
     Exit, Failure,
     cli::Globals,
-    connect::{Client, Link, Retry, is_refusal},
+    connect::{Client, Link, Retry},
 };
 
 /// The name of the user and of its role.
@@ -31,9 +32,10 @@ pub(super) async fn create(as_root: &Globals, tenant: &str) -> Result<(), Failur
     let client = Client::new(as_root)?;
     let start = Instant::now();
     loop {
+        // A refusal is passed through as a response, so that only other errors are retried.
         let attempt = client.call(Retry::Safe, |link| async move {
             match apply(&link, tenant).await {
-                Err(status) if !is_refusal(&status) => Err(status),
+                Err(status) if Outcome::of(&status) != Outcome::Refused => Err(status),
                 answer => Ok(Response::new(answer)),
             }
         });

@@ -16,7 +16,7 @@ use crate::{
     cli::{DelArgs, GetArgs, KeyRange, PutArgs},
     connect::Retry,
     go_syntax::{parse_int, quote},
-    output::{self, Answer, Format, Style},
+    output::{self, CommandOutput, Format, Style},
 };
 
 /// The `range_end` of a range without an upper bound.
@@ -54,7 +54,7 @@ pub(super) async fn get(context: &Context<'_>, args: &GetArgs) -> Result<(), Fai
         value_only,
         ..context.style
     };
-    output::show(style, Answer::Get(&response))
+    output::show(style, CommandOutput::Get(&response))
 }
 
 /// Merges the chunks of a streamed range: all pairs, and the last header and count.
@@ -78,26 +78,14 @@ async fn collect(
 
 pub(super) async fn put(context: &Context<'_>, args: &PutArgs) -> Result<(), Failure> {
     let request = put_request(args, io::stdin())?;
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.kv().put(request).await }
-        })
-        .await?;
-    context.show(Answer::Put(&response))
+    let response = context.client.put(&request).await?;
+    context.show(CommandOutput::Put(&response))
 }
 
 pub(super) async fn delete(context: &Context<'_>, args: &DelArgs) -> Result<(), Failure> {
     let request = delete_request(args)?;
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.kv().delete_range(request).await }
-        })
-        .await?;
-    context.show(Answer::Delete(&response))
+    let response = context.client.delete_range(&request).await?;
+    context.show(CommandOutput::Delete(&response))
 }
 
 pub(super) async fn compaction(
@@ -106,13 +94,8 @@ pub(super) async fn compaction(
     physical: bool,
 ) -> Result<(), Failure> {
     let revision = parse_int(revision, 10).map_err(|reason| Failure::new(Exit::Error, reason))?;
-    context
-        .client
-        .call(Retry::Unsafe, |link| async move {
-            let request = CompactionRequest { revision, physical };
-            link.kv().compact(request).await
-        })
-        .await?;
+    let request = CompactionRequest { revision, physical };
+    context.client.compact(&request).await?;
     output::write_stdout(format!("compacted revision {revision}\n").as_bytes())
 }
 

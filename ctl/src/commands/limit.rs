@@ -10,7 +10,7 @@ use crate::{
     cli::LimitArgs,
     connect::Retry,
     go_syntax::{parse_int, parse_size, quote},
-    output::Answer,
+    output::CommandOutput,
 };
 
 /// Whose limits a command shows or changes.
@@ -46,7 +46,7 @@ pub(super) async fn run(
             }
         }
     });
-    context.show(Answer::Limits(&response.await?.limits))
+    context.show(CommandOutput::Limits(&response.await?.limits))
 }
 
 /// Parses limits as `name=value`, which errors call `what`. The server checks the names.

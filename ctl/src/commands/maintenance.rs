@@ -9,13 +9,12 @@ use holdfast_proto::etcdserverpb::{
 use super::{Context, endpoint::endpoints};
 use crate::{
     Exit, Failure,
-    connect::Retry,
     go_syntax::format_duration,
-    output::{self, Answer},
+    output::{self, CommandOutput},
 };
 
 pub(super) async fn alarm_list(context: &Context<'_>) -> Result<(), Failure> {
-    context.show(Answer::Alarms(&alarms(context).await?))?;
+    context.show(CommandOutput::Alarms(&alarms(context).await?))?;
     super::status::check_other_tenants(context, &["corrupt", "no_space"]).await
 }
 
@@ -24,31 +23,20 @@ pub(super) async fn alarm_list(context: &Context<'_>) -> Result<(), Failure> {
 pub(super) async fn alarm_disarm(context: &Context<'_>) -> Result<(), Failure> {
     let mut disarmed = AlarmResponse::default();
     for AlarmMember { member_id, alarm } in alarms(context).await?.alarms {
-        let response = context
-            .client
-            // Disarming an alarm is idempotent.
-            .call(Retry::Safe, |link| async move {
-                let request = AlarmRequest {
-                    action: AlarmAction::Deactivate.into(),
-                    member_id,
-                    alarm,
-                };
-                link.maintenance().alarm(request).await
-            })
-            .await?;
+        let request = AlarmRequest {
+            action: AlarmAction::Deactivate.into(),
+            member_id,
+            alarm,
+        };
+        let response = context.client.alarm(&request).await?;
         disarmed.alarms.extend(response.alarms);
     }
-    context.show(Answer::Alarms(&disarmed))
+    context.show(CommandOutput::Alarms(&disarmed))
 }
 
 async fn alarms(context: &Context<'_>) -> Result<AlarmResponse, Failure> {
-    context
-        .client
-        .call(Retry::Safe, |link| async move {
-            // The default request gets the alarms of all members.
-            link.maintenance().alarm(AlarmRequest::default()).await
-        })
-        .await
+    // The default request gets the alarms of all members.
+    Ok(context.client.alarm(&AlarmRequest::default()).await?)
 }
 
 pub(super) async fn defrag(context: &Context<'_>, cluster: bool) -> Result<(), Failure> {

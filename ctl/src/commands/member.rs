@@ -13,7 +13,7 @@ use crate::{
     cli::{MemberAddArgs, MemberCommand},
     connect::{Link, Retry},
     go_syntax::quote,
-    output::{self, Answer, Format, MemberChange},
+    output::{self, CommandOutput, Format, MemberChange},
     shell,
 };
 
@@ -25,7 +25,9 @@ pub(super) async fn run(context: &Context<'_>, command: &MemberCommand) -> Resul
         MemberCommand::Add(args) => add(context, args).await,
         MemberCommand::List { consistency } => {
             let linearizable = consistency.is_empty() || !is_serializable(consistency)?;
-            context.show(Answer::Members(&members(context, linearizable).await?))
+            context.show(CommandOutput::Members(
+                &members(context, linearizable).await?,
+            ))
         }
         MemberCommand::Promote { member } => promote(context, member).await,
         MemberCommand::Remove { member, force } => remove(context, member, *force).await,
@@ -43,11 +45,7 @@ async fn add(context: &Context<'_>, args: &MemberAddArgs) -> Result<(), Failure>
         peer_ur_ls: peer_urls(&args.peer_urls)?,
         is_learner: args.learner,
     };
-    let send = |link: Link| {
-        let request = request.clone();
-        async move { link.cluster().member_add(request).await }
-    };
-    let response = context.client.call(Retry::Unsafe, send).await?;
+    let response = context.client.member_add(&request).await?;
     let added = response.member.unwrap_or_default();
     let verb = match added.is_learner {
         true => "added as learner to",
@@ -59,24 +57,24 @@ async fn add(context: &Context<'_>, args: &MemberAddArgs) -> Result<(), Failure>
         let name = if is_new { &args.name } else { &member.name };
         entries.extend(member.peer_ur_ls.iter().map(|url| format!("{name}={url}")));
     }
-    let said = format!(
+    let message = format!(
         "{}\n\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"",
-        sentence(added.id, verb, response.header),
-        setting(&args.name),
-        setting(&entries.join(",")),
-        setting(&args.peer_urls),
+        change_message(added.id, verb, response.header),
+        quote_setting(&args.name),
+        quote_setting(&entries.join(",")),
+        quote_setting(&args.peer_urls),
     );
-    context.show(Answer::MemberChange(MemberChange {
+    context.show(CommandOutput::MemberChange(MemberChange {
         header: response.header.as_ref(),
         added: Some(&added),
         members: &response.members,
-        said: &said,
+        message: &message,
     }))
 }
 
 /// A value for a file that shells read. etcdctl's double quotes would let a shell run a part of it.
-fn setting(value: &str) -> String {
+fn quote_setting(value: &str) -> String {
     let quoted = quote(value.as_bytes());
     match quoted.contains(['$', '`', '\\', '!']) {
         // A line break would let `grep ^ETCD_` remove one of the quotes.
@@ -110,11 +108,7 @@ async fn update(context: &Context<'_>, member: &str, urls: &str) -> Result<(), F
     let peer_ur_ls = peer_urls(urls)?;
     let id = member_id(context, member).await?;
     let request = MemberUpdateRequest { id, peer_ur_ls };
-    let send = |link: Link| {
-        let request = request.clone();
-        async move { link.cluster().member_update(request).await }
-    };
-    let response = context.client.call(Retry::Safe, send).await?;
+    let response = context.client.member_update(&request).await?;
     show(
         context,
         id,
@@ -127,8 +121,7 @@ async fn update(context: &Context<'_>, member: &str, urls: &str) -> Result<(), F
 async fn promote(context: &Context<'_>, member: &str) -> Result<(), Failure> {
     let id = member_id(context, member).await?;
     let request = MemberPromoteRequest { id };
-    let send = |link: Link| async move { link.cluster().member_promote(request).await };
-    let response = context.client.call(Retry::Unsafe, send).await?;
+    let response = context.client.member_promote(&request).await?;
     show(
         context,
         id,
@@ -145,10 +138,10 @@ pub(super) async fn move_leader(context: &Context<'_>, target: &str) -> Result<(
     let send = |link: Link| async move { link.maintenance().move_leader(request).await };
     let sent = context.client.send(link, send).await;
     let response = sent.map_err(|status| Failure::rpc(Exit::Error, &status))?;
-    let said = format!("Leadership transferred from {leader:x} to {target_id:x}");
+    let message = format!("Leadership transferred from {leader:x} to {target_id:x}");
     match context.style.format {
-        Format::Simple => output::write_stdout(format!("{said}\n").as_bytes()),
-        _ => super::changed(context, response.header, said),
+        Format::Simple => output::write_stdout(format!("{message}\n").as_bytes()),
+        _ => super::changed(context, response.header, message),
     }
 }
 
@@ -157,7 +150,7 @@ async fn find_leader(context: &Context<'_>) -> Result<(Link, u64), Failure> {
     let given = &context.client.globals().endpoints;
     let mut reported = None;
     for endpoint in given {
-        match ask_for_leader(context, endpoint).await {
+        match query_leader(context, endpoint).await {
             Ok((Some(link), leader)) => return Ok((link, leader)),
             Ok((None, leader)) => reported = Some(leader).filter(|id| *id != 0).or(reported),
             Err(_) => {}
@@ -168,7 +161,7 @@ async fn find_leader(context: &Context<'_>) -> Result<(Link, u64), Failure> {
     let leader = members.iter().find(|member| Some(member.id) == reported);
     let mut reason = "the cluster has no leader".to_owned();
     for url in leader.iter().flat_map(|leader| &leader.client_ur_ls) {
-        reason = match ask_for_leader(context, url).await {
+        reason = match query_leader(context, url).await {
             Ok((Some(link), leader)) => return Ok((link, leader)),
             Ok((None, _)) => format!("the member at {url} is not the leader"),
             Err(failure) => format!("the leader is at {url}: {failure}"),
@@ -179,7 +172,7 @@ async fn find_leader(context: &Context<'_>) -> Result<(Link, u64), Failure> {
 }
 
 /// The leader that an endpoint knows, with the connection if it is the leader itself.
-async fn ask_for_leader(
+async fn query_leader(
     context: &Context<'_>,
     endpoint: &str,
 ) -> Result<(Option<Link>, u64), Failure> {
@@ -225,11 +218,12 @@ async fn member_id(context: &Context<'_>, name: &str) -> Result<u64, Failure> {
 }
 
 async fn list(context: &Context<'_>) -> Result<Vec<Member>, Failure> {
-    // A member that is behind could know a name by the id of its predecessor.
+    // The list is linearizable, because a lagging member could map a name to a replaced member's
+    // id.
     Ok(members(context, true).await?.members)
 }
 
-fn sentence(id: u64, verb: &str, header: Option<ResponseHeader>) -> String {
+fn change_message(id: u64, verb: &str, header: Option<ResponseHeader>) -> String {
     let cluster = header.unwrap_or_default().cluster_id;
     format!("Member {id:16x} {verb} cluster {cluster:16x}")
 }
@@ -241,10 +235,10 @@ fn show(
     header: Option<ResponseHeader>,
     members: &[Member],
 ) -> Result<(), Failure> {
-    context.show(Answer::MemberChange(MemberChange {
+    context.show(CommandOutput::MemberChange(MemberChange {
         header: header.as_ref(),
         added: None,
         members,
-        said: &sentence(id, verb, header),
+        message: &change_message(id, verb, header),
     }))
 }

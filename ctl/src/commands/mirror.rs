@@ -49,7 +49,7 @@ pub(super) async fn run(context: &Context<'_>, args: &MirrorArgs) -> Result<(), 
     if args.dest_cert.is_empty() != args.dest_key.is_empty() {
         return bad_arguments("--dest-cert and --dest-key must be given together");
     }
-    let globals = context.client.globals().of_mirror(args)?;
+    let globals = context.client.globals().for_mirror(args)?;
     let client = Client::new(&globals)?;
     let total = Cell::new(0);
     let mut mirror = Mirror {
@@ -84,25 +84,26 @@ async fn report(total: &Cell<usize>) -> Result<(), Failure> {
 }
 
 fn at_destination(failure: Failure) -> Failure {
-    failure.wrapped(|text| format!("destination: {text}"))
+    failure.map_text(|text| format!("destination: {text}"))
 }
 
 /// The header of a linearizable read. An empty transaction needs no permission for any key.
-async fn header(side: &mut Failover<'_>) -> Result<ResponseHeader, Failure> {
+async fn header(side: &mut Failover) -> Result<ResponseHeader, Failure> {
     let read = |link: Link| async move { link.kv().txn(TxnRequest::default()).await };
     let response = side.repeat(read).await?.into_inner();
     Ok(response.header.unwrap_or_default())
 }
 
 struct Mirror<'a> {
-    source: Failover<'a>,
-    destination: Failover<'a>,
+    source: Failover,
+    destination: Failover,
     prefix: &'a [u8],
     new_prefix: &'a [u8],
     max_changes: usize,
     /// The next transaction: keys with their values, or with `None` if they are deleted.
     changes: Vec<(Bytes, Option<Bytes>)>,
     bytes: usize,
+    /// The number of changes written so far.
     total: &'a Cell<usize>,
 }
 
@@ -119,6 +120,8 @@ impl Mirror<'_> {
             && (before.revision..=after.revision).contains(&other.revision))
     }
 
+    /// Follows the changes from `first_revision` on. Without such a revision, it first copies all
+    /// keys.
     async fn run(&mut self, first_revision: i64) -> Result<(), Failure> {
         let mut next = match first_revision {
             ..=1 => self.copy().await?.saturating_add(1),
@@ -140,7 +143,7 @@ impl Mirror<'_> {
                 let revision_of = |event: &Event| event.kv.as_ref().map(|pair| pair.mod_revision);
                 for events in (response.events).chunk_by(|a, b| revision_of(a) == revision_of(b)) {
                     self.apply(events).await.map_err(|failure| {
-                        failure.wrapped(|text| format!("{text}; continue with --rev {next}"))
+                        failure.map_text(|text| format!("{text}; continue with --rev {next}"))
                     })?;
                     let applied = events.first().and_then(revision_of);
                     next = applied.map_or(next, |revision| revision.saturating_add(1));
@@ -193,6 +196,7 @@ impl Mirror<'_> {
         self.commit().await
     }
 
+    /// Adds a change to the next transaction. If it does not fit, that transaction is sent first.
     async fn add(&mut self, pair: &KeyValue, is_put: bool) -> Result<(), Failure> {
         // A source must not be able to write outside of the prefix.
         let Some(rest) = pair.key.strip_prefix(self.prefix) else {
@@ -230,7 +234,7 @@ impl Mirror<'_> {
         // A write with an unknown outcome may still be executed, and then undo later ones.
         let written = self.destination.at_most_once(|link| write(link, &requests));
         written.await.map_err(|failure| {
-            failure.wrapped(|text| format!("cannot write {keys} to the destination: {text}"))
+            failure.map_text(|text| format!("cannot write {keys} to the destination: {text}"))
         })?;
         self.total.set(self.total.get() + requests.len());
         Ok(())

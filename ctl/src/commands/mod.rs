@@ -27,6 +27,7 @@ mod snapshot;
 mod status;
 mod support_bundle;
 mod tenant;
+mod tenant_audit;
 mod tenant_cas;
 mod tenant_files;
 mod tenant_lookup;
@@ -42,7 +43,7 @@ mod watch_order;
 use holdfast_proto::etcdserverpb::{MemberListRequest, MemberListResponse, ResponseHeader};
 
 pub(crate) use self::lock::{START_WHEN_ARMED, start_when_armed, watchdog};
-pub(crate) use self::support_bundle::{RUN_AS, http::Pages, run_as};
+pub(crate) use self::support_bundle::{RUN_AS, http::HttpClient, run_as};
 use crate::{
     Exit, Failure,
     cli::{
@@ -50,11 +51,11 @@ use crate::{
         Globals, Invocation, MigrateArgs, MigrateCommand, ProfileCommand, RecoverCommand,
         SnapshotCommand, TenantCommand, TokenKeyCommand,
     },
-    connect::{Client, Retry},
+    connect::Client,
     dev_cluster,
     go_syntax::quote,
     import,
-    output::{self, Answer, Format, Style},
+    output::{self, CommandOutput, Format, Style},
 };
 
 /// The context of a running command.
@@ -64,8 +65,8 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn show(&self, answer: Answer<'_>) -> Result<(), Failure> {
-        output::show(self.style, answer)
+    fn show(&self, command_output: CommandOutput<'_>) -> Result<(), Failure> {
+        output::show(self.style, command_output)
     }
 }
 
@@ -84,10 +85,18 @@ pub(crate) async fn run(invocation: &Invocation) -> Result<(), Failure> {
     Box::pin(dispatch(command, globals, style)).await
 }
 
-/// The members' pods set the variable. A tenant whose only keys vanish with a pod is locked out.
+/// Refuses to create private keys where `HOLDFASTCTL_EPHEMERAL` is set, as in the members' pods. A
+/// tenant whose only keys vanish with a pod is locked out.
 fn refuse_ephemeral_keys(command: &Command) -> Result<(), Failure> {
     let writes_keys = match command {
-        Command::Cert(command) => !matches!(command, CertCommand::Show { .. }),
+        Command::Cert(command) => !matches!(
+            command,
+            CertCommand::Show { .. }
+                | CertCommand::List { .. }
+                | CertCommand::Revoke(_)
+                | CertCommand::Unrevoke(_)
+                | CertCommand::ListRevoked
+        ),
         Command::Tenant(TenantCommand::Create(args)) => args.out.is_some(),
         Command::DevCluster(_) => true,
         _ => false,
@@ -141,7 +150,7 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
         Command::CanI(args) => access_query::can_i(&context()?, args).await,
         Command::WhoCan(args) => access_query::who_can(&context()?, args).await,
         Command::Auth(command) => auth::run(&context()?, command).await,
-        Command::Cert(command) => cert::run(command, style),
+        Command::Cert(command) => cert::run(command, globals, style, context).await,
         Command::Tenant(command) => tenant::run(&context()?, command).await,
         Command::Audit(command) => audit::run(command, style),
         Command::TokenKey(TokenKeyCommand::List) => token_key::list(&context()?).await,
@@ -159,11 +168,11 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
                 file,
                 exclude_damaged,
             } => snapshot::save(&context()?, file.as_ref(), exclude_damaged.as_deref()).await,
-            SnapshotCommand::Status { file, server } => backup::status(file, server, style).await,
-            SnapshotCommand::Verify(args) => backup::verify(args).await,
+            SnapshotCommand::Status { file, .. } => backup::status(file.as_ref(), style),
+            SnapshotCommand::Verify { snapshot, server } => backup::verify(snapshot, server).await,
             SnapshotCommand::Restore(args) => backup::restore(globals, args).await,
         },
-        Command::Backup(args) => backup::of_archive(args, style).await,
+        Command::Backup(args) => backup::run_archive_command(args, style).await,
         Command::Migrate(args) => Box::pin(migrate(globals, args, style)).await,
         Command::MakeMirror(args) => Box::pin(mirror::run(&context()?, args)).await,
         Command::Recover(RecoverCommand::Root { data_dir }) => recover::root(data_dir).await,
@@ -173,7 +182,7 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
     }
 }
 
-/// These connect to their two sides themselves.
+/// Runs a `migrate` command. These commands create their own clients for source and target.
 async fn migrate(globals: &Globals, args: &MigrateArgs, style: Style) -> Result<(), Failure> {
     match &args.command {
         MigrateCommand::Start(start) => import::start(globals, args, start).await,
@@ -186,13 +195,8 @@ async fn migrate(globals: &Globals, args: &MigrateArgs, style: Style) -> Result<
 }
 
 async fn members(context: &Context<'_>, linearizable: bool) -> Result<MemberListResponse, Failure> {
-    context
-        .client
-        .call(Retry::Safe, |link| async move {
-            let request = MemberListRequest { linearizable };
-            link.cluster().member_list(request).await
-        })
-        .await
+    let request = MemberListRequest { linearizable };
+    Ok(context.client.member_list(&request).await?)
 }
 
 fn is_serializable(consistency: &str) -> Result<bool, Failure> {
@@ -206,16 +210,16 @@ fn is_serializable(consistency: &str) -> Result<bool, Failure> {
     }
 }
 
-/// Prints the result of a change: the text `said`, or the response header in the machine-readable
+/// Prints the result of a change: `message`, or the response header in the machine-readable
 /// formats.
 fn changed(
     context: &Context<'_>,
     header: Option<ResponseHeader>,
-    said: impl AsRef<[u8]>,
+    message: impl AsRef<[u8]>,
 ) -> Result<(), Failure> {
-    context.show(Answer::Changed {
+    context.show(CommandOutput::Changed {
         header: header.as_ref(),
-        said: said.as_ref(),
+        message: message.as_ref(),
     })
 }
 

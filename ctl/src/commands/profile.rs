@@ -3,8 +3,8 @@
 use holdfast_proto::admin::{UpgradeProfileRequest, UpgradeProfileResponse};
 use std::fmt::Write;
 
-use super::{Context, endpoint::ask_each, members};
-use crate::{Exit, Failure, connect::Link, connect::Retry, output::Answer};
+use super::{Context, endpoint::call_each_endpoint, members};
+use crate::{Exit, Failure, connect::Link, connect::Retry, output::CommandOutput};
 
 /// Asks every endpoint for unmet preconditions. If there are none and `--check` is not set,
 /// upgrades the profile.
@@ -13,32 +13,39 @@ pub(super) async fn upgrade(context: &Context<'_>, is_check: bool) -> Result<(),
         let request = UpgradeProfileRequest { check_only: true };
         link.admin().upgrade_profile(request).await
     };
-    let (answers, failed) = ask_each(context, false, "profile", check).await?;
+    let (responses, failed) = call_each_endpoint(context, false, "profile", check).await?;
     if let Some(failure) = failed {
         return Err(failure);
     }
-    let mut said = String::new();
-    for answer in &answers {
-        for obstacle in &answer.response.obstacles {
-            said.push_str(&format!("{}: {obstacle}\n", answer.endpoint));
+    let mut message = String::new();
+    for checked in &responses {
+        for obstacle in &checked.response.obstacles {
+            message.push_str(&format!("{}: {obstacle}\n", checked.endpoint));
         }
     }
     // All members must be checked: one that does not support the profile would fail at its next
     // start.
-    let asked = |id| answers.iter().any(|answer| answer.response.member_id == id);
+    let was_checked = |id| {
+        responses
+            .iter()
+            .any(|checked| checked.response.member_id == id)
+    };
     let members = members(context, true).await?.members;
-    for member in members.iter().filter(|member| !asked(member.id)) {
+    for member in members.iter().filter(|member| !was_checked(member.id)) {
         let name = format!("{:?}, id {:x}", member.name, member.id);
-        said.push_str(&format!(
+        message.push_str(&format!(
             "member {name} was not checked: add its endpoint\n"
         ));
     }
-    if !said.is_empty() {
-        let text = format!("profile strict is not possible yet:\n{}", said.trim_end());
+    if !message.is_empty() {
+        let text = format!(
+            "profile strict is not possible yet:\n{}",
+            message.trim_end()
+        );
         return Err(Failure::new(Exit::Error, text));
     }
     let response = if is_check {
-        answers.into_iter().next().map(|answer| answer.response)
+        responses.into_iter().next().map(|checked| checked.response)
     } else {
         let upgrade = |link: Link| async move {
             let request = UpgradeProfileRequest { check_only: false };
@@ -47,15 +54,15 @@ pub(super) async fn upgrade(context: &Context<'_>, is_check: bool) -> Result<(),
         Some(context.client.call(Retry::Unsafe, upgrade).await?)
     };
     let response = response.unwrap_or_default();
-    let said = told(&response, is_check);
-    context.show(Answer::Changed {
+    let message = describe_upgrade(&response, is_check);
+    context.show(CommandOutput::Changed {
         header: None,
-        said: said.as_bytes(),
+        message: message.as_bytes(),
     })
 }
 
-fn told(response: &UpgradeProfileResponse, is_check: bool) -> String {
-    let mut said = String::new();
+fn describe_upgrade(response: &UpgradeProfileResponse, is_check: bool) -> String {
+    let mut message = String::new();
     let first = match (response.is_strict, is_check) {
         (true, _) => {
             "The cluster has profile strict. Restart the members one after the other, unless they were restarted since. What changes:"
@@ -64,9 +71,9 @@ fn told(response: &UpgradeProfileResponse, is_check: bool) -> String {
         (false, false) => "The cluster's profile was not changed.",
     };
     // Writing to a String cannot fail.
-    let _ = writeln!(said, "{first}");
+    let _ = writeln!(message, "{first}");
     for change in &response.changes {
-        let _ = writeln!(said, "* {change}");
+        let _ = writeln!(message, "* {change}");
     }
-    said
+    message
 }

@@ -8,13 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_offline::{OfflineCommand, RecoverAction};
 use tokio::{net::UnixStream, time::sleep};
 
 use super::bad_arguments;
 use crate::{Exit, Failure, cli::ServerProgram, output, server_program};
 
 /// Timeout for the server to open the socket. It looks for requests every second.
-const TAKEN_WITHIN: Duration = Duration::from_secs(10);
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 const SOCKET_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The request file that the server looks for, and the socket that it then opens.
 const REQUEST_FILE: &str = "open-root-socket";
@@ -22,6 +23,8 @@ const SOCKET_FILE: &str = "root.sock";
 /// Maximum length of a unix socket path, without the terminating zero byte.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
+/// Asks the running server, by a file in its data directory, to open a socket whose clients are
+/// root.
 pub(super) async fn root(folder: &str) -> Result<(), Failure> {
     if folder.is_empty() {
         return bad_arguments("recover root needs --data-dir");
@@ -43,11 +46,11 @@ pub(super) async fn root(folder: &str) -> Result<(), Failure> {
             socket.display()
         )));
     }
-    let request = Request::make(folder.join(REQUEST_FILE))
+    let request = SocketRequest::create_file(folder.join(REQUEST_FILE))
         .map_err(|error| failed(format!("cannot write to {}: {error}", folder.display())))?;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while request.0.exists() || UnixStream::connect(&socket).await.is_err() {
-        if begun.elapsed() > TAKEN_WITHIN {
+        if started_at.elapsed() > SOCKET_TIMEOUT {
             return Err(failed(format!(
                 "the server did not open {}: check that it runs on this data directory, and read its log",
                 socket.display()
@@ -55,7 +58,7 @@ pub(super) async fn root(folder: &str) -> Result<(), Failure> {
         }
         sleep(SOCKET_POLL_INTERVAL).await;
     }
-    output::write_stdout(said(&socket).as_bytes())
+    output::write_stdout(socket_instructions(&socket).as_bytes())
 }
 
 /// Prints the identity of a stopped member and the end of its log.
@@ -63,12 +66,13 @@ pub(super) async fn status(folder: &str, server: &ServerProgram) -> Result<(), F
     if folder.is_empty() {
         return bad_arguments("recover status needs --data-dir");
     }
-    let arguments = ["recover", "status", folder].map(Into::into);
-    let said = server_program::run(&server.holdfast, arguments).await?;
-    output::write_stdout(said.as_bytes())
+    let status = RecoverAction::Status {
+        data_dir: folder.into(),
+    };
+    server_program::run(server, &OfflineCommand::Recover(status), None).await
 }
 
-fn said(socket: &Path) -> String {
+fn socket_instructions(socket: &Path) -> String {
     let socket = socket.display();
     format!(
         "For 10 minutes, anyone who can open {socket} is root:\n\n  \
@@ -79,20 +83,20 @@ fn said(socket: &Path) -> String {
 }
 
 /// The file that requests the socket. Removed on drop, in case no server has accepted the request.
-struct Request(PathBuf);
+struct SocketRequest(PathBuf);
 
-impl Request {
-    fn make(path: PathBuf) -> std::io::Result<Request> {
+impl SocketRequest {
+    fn create_file(path: PathBuf) -> std::io::Result<SocketRequest> {
         let mut options = OpenOptions::new();
         match options.write(true).create_new(true).mode(0o600).open(&path) {
-            Ok(_) => Ok(Request(path)),
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Request(path)),
+            Ok(_) => Ok(SocketRequest(path)),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(SocketRequest(path)),
             Err(error) => Err(error),
         }
     }
 }
 
-impl Drop for Request {
+impl Drop for SocketRequest {
     fn drop(&mut self) {
         // Usually the server has already removed the file.
         let _ = fs::remove_file(&self.0);

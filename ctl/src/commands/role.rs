@@ -3,6 +3,7 @@
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
+use holdfast_client::ErrorKind;
 use holdfast_proto::{
     authpb::{Permission, permission::Type},
     etcdserverpb::{
@@ -19,12 +20,11 @@ use super::{
 use crate::{
     Failure,
     cli::{GrantArgs, KeyRange, PermissionArgs, RoleCommand},
-    connect::Retry,
-    output::Answer,
+    output::CommandOutput,
 };
 
 /// Scripts for etcd begin with `role add root`.
-const BUILT_IN: &str =
+const BUILT_IN_ADVICE: &str =
     "Leave this step out: the role is built in. Grant it with `holdfastctl user grant-role`.\n";
 
 pub(super) async fn run(context: &Context<'_>, command: &RoleCommand) -> Result<(), Failure> {
@@ -42,76 +42,50 @@ pub(super) async fn run(context: &Context<'_>, command: &RoleCommand) -> Result<
 }
 
 async fn add(context: &Context<'_>, name: &str) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = AuthRoleAddRequest {
-                name: name.to_owned(),
-            };
-            async move { link.auth().role_add(request).await }
-        })
-        .await
-        .map_err(|failure| {
-            let exists = failure.text() == Some("etcdserver: role name already exists");
-            match exists && (name == "root" || name.starts_with("holdfast:")) {
-                true => failure.with_advice(BUILT_IN),
-                false => failure,
-            }
-        })?;
+    let request = AuthRoleAddRequest {
+        name: name.to_owned(),
+    };
+    let result = context.client.role_add(&request).await;
+    let response = result.map_err(|error| {
+        let exists = error.kind() == ErrorKind::RoleExists;
+        match exists && (name == "root" || name.starts_with("holdfast:")) {
+            true => Failure::from(error).with_advice(BUILT_IN_ADVICE),
+            false => error.into(),
+        }
+    })?;
     changed(context, response.header, format!("Role {name} created\n"))
 }
 
 async fn delete(context: &Context<'_>, name: &str) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = AuthRoleDeleteRequest {
-                role: name.to_owned(),
-            };
-            async move { link.auth().role_delete(request).await }
-        })
-        .await?;
+    let request = AuthRoleDeleteRequest {
+        role: name.to_owned(),
+    };
+    let response = context.client.role_delete(&request).await?;
     changed(context, response.header, format!("Role {name} deleted\n"))
 }
 
 /// Fetches and prints a role.
 pub(super) async fn show(context: &Context<'_>, name: &str) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Safe, |link| {
-            let request = AuthRoleGetRequest {
-                role: name.to_owned(),
-            };
-            async move { link.auth().role_get(request).await }
-        })
-        .await?;
-    context.show(Answer::Role {
+    let request = AuthRoleGetRequest {
+        role: name.to_owned(),
+    };
+    let response = context.client.role_get(&request).await?;
+    context.show(CommandOutput::Role {
         name,
         response: &response,
     })
 }
 
 async fn list(context: &Context<'_>) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Safe, |link| async move {
-            link.auth().role_list(AuthRoleListRequest {}).await
-        })
-        .await?;
-    context.show(Answer::Roles(&response))
+    let response = context.client.role_list(&AuthRoleListRequest {}).await?;
+    context.show(CommandOutput::Roles(&response))
 }
 
 async fn grant_permission(context: &Context<'_>, args: &GrantArgs) -> Result<(), Failure> {
     let request = grant_request(args)?;
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.auth().role_grant_permission(request).await }
-        })
-        .await?;
-    let said = format!("Role {} updated\n", request.name);
-    changed(context, response.header, said)
+    let response = context.client.role_grant_permission(&request).await?;
+    let message = format!("Role {} updated\n", request.name);
+    changed(context, response.header, message)
 }
 
 fn grant_request(args: &GrantArgs) -> Result<AuthRoleGrantPermissionRequest, Failure> {
@@ -147,23 +121,17 @@ async fn revoke_permission(
         key,
         range_end,
     };
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.auth().role_revoke_permission(request).await }
-        })
-        .await?;
+    let response = context.client.role_revoke_permission(&request).await?;
     // Show the key as the user wrote it; it can be empty, which means the first key.
     let key = keys.key.as_bytes();
     changed(
         context,
         response.header,
-        revoked(&request.role, key, &request.range_end),
+        revoked_message(&request.role, key, &request.range_end),
     )
 }
 
-fn revoked(role: &str, key: &[u8], end: &[u8]) -> Vec<u8> {
+fn revoked_message(role: &str, key: &[u8], end: &[u8]) -> Vec<u8> {
     let from_role = format!(" is revoked from role {role}\n");
     let parts: &[&[u8]] = match end {
         b"" => &[b"Permission of key ", key],
@@ -205,7 +173,7 @@ mod tests {
     use crate::cli::args_of;
 
     #[test]
-    fn permissions() {
+    fn grant_arguments_are_parsed_into_a_permission() {
         for (arguments, kind, key, end) in [
             (&["r", "read", "k"][..], Type::Read, "k", ""),
             (&["r", "WRITE", "k", ""], Type::Write, "k", ""),
@@ -262,16 +230,16 @@ mod tests {
     }
 
     #[test]
-    fn what_was_revoked_is_said_as_it_was_asked_for() {
-        for (key, end, said) in [
+    fn the_revoke_message_shows_the_range_as_it_was_given() {
+        for (key, end, message) in [
             (&b"k"[..], &b""[..], &b"key k"[..]),
             (b"", b"", b"key "),
             (b"a", b"b", b"range [a, b)"),
             (b"f", b"\0", b"range [f, <open ended>"),
             (b"\xff\xfe", b"\xff\xff", b"range [\xff\xfe, \xff\xff)"),
         ] {
-            let expected = [b"Permission of ", said, b" is revoked from role r\n"].concat();
-            assert_eq!(revoked("r", key, end), expected);
+            let expected = [b"Permission of ", message, b" is revoked from role r\n"].concat();
+            assert_eq!(revoked_message("r", key, end), expected);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! snapshot save
+//! `snapshot save`: streams a member's snapshot into a file.
 
 use std::{os::unix::ffi::OsStrExt, path::Path};
 
@@ -49,14 +49,14 @@ async fn save_file(
     };
     part.finish(path)?;
 
-    let mut said = b"Snapshot saved at ".to_vec();
-    said.extend_from_slice(path.as_os_str().as_bytes());
-    said.push(b'\n');
+    let mut message = b"Snapshot saved at ".to_vec();
+    message.extend_from_slice(path.as_os_str().as_bytes());
+    message.push(b'\n');
     // Servers before 3.6 send no version.
     if !version.is_empty() {
-        said.extend_from_slice(format!("Server version {version}\n").as_bytes());
+        message.extend_from_slice(format!("Server version {version}\n").as_bytes());
     }
-    output::write_stdout(&said)
+    output::write_stdout(&message)
 }
 
 /// Writes the stream to the file and returns the storage version of the server.
@@ -74,12 +74,12 @@ async fn receive(
             "--exclude-damaged takes names of tenants",
         )
     })?;
-    let link = context.client.any_link().await?;
+    let link = context.client.connect_any().await?;
     let opened = context
         .client
-        .with_token(link, |link| open(link, excluded.clone()))
+        .send_without_timeout(link, |link| open(link, excluded.clone()))
         .await;
-    let (mut first, mut stream) = opened.map_err(|status| refused(&status))?;
+    let (mut first, mut stream) = opened.map_err(|error| refused(&error.into()))?;
     let mut version = String::new();
     let mut missing = None;
     while let Some(chunk) = match first.take() {

@@ -2,41 +2,45 @@
 
 use std::collections::HashMap;
 
+use holdfast_client::{ErrorKind, Outcome};
 use holdfast_proto::admin::{
-    Tenant, TenantAuditRequest, TenantCreateRequest, TenantDeleteRequest, TenantListRequest,
-    TenantMode, TenantRenameRequest, TenantResetRequest, TenantSetModeRequest,
-    TenantUndeleteRequest, TenantUpdateRequest,
+    Tenant, TenantCreateRequest, TenantDeleteRequest, TenantListRequest, TenantMode,
+    TenantRenameRequest, TenantResetRequest, TenantSetModeRequest, TenantUndeleteRequest,
+    TenantUpdateRequest,
 };
+use holdfast_status::UsageGaps;
 use tonic::{Code, Response};
 
 use super::{
-    Context, bad_arguments, items, kubernetes_user,
-    tenant_cas::{self, GivenCas},
+    Context, bad_arguments, items, kubernetes_user, tenant_audit,
+    tenant_cas::{self, ClientCas},
     tenant_files::{CA_KEY, TenantFiles, certificates_pem},
-    tenant_lookup::{all, one, own, show},
+    tenant_lookup::{UsageScope, all, get_by_name, get_by_name_with, get_own, get_own_with, show},
     tenant_move,
 };
 use crate::{
     Exit, Failure,
-    cli::{
-        AuditFilter, TenantCommand, TenantCreateArgs, TenantDeleteArgs, TenantLimits,
-        TenantUpdateArgs,
-    },
-    connect::{Link, Retry, is_refusal},
+    cli::{TenantCommand, TenantCreateArgs, TenantDeleteArgs, TenantLimits, TenantUpdateArgs},
+    connect::{Link, Retry},
     go_syntax::quote,
     import,
-    output::{self, Answer, utc_text},
+    output::{self, CommandOutput, utc_text},
     shell,
 };
 
+const NO_CREDENTIALS_HINT: &str = "\
+No credentials were written. Its clients need certificates of the platform's CA
+that name the tenant: see docs/operations/tenant-cas.md. To get a directory with
+credentials instead, delete it with --grace 0s, and create it with --out DIR.
+";
+
 pub(super) async fn run(context: &Context<'_>, command: &TenantCommand) -> Result<(), Failure> {
     match command {
-        TenantCommand::Audit {
-            filter,
-            allow_partial,
-        } => audit(context, filter, *allow_partial).await,
+        TenantCommand::Audit(args) => tenant_audit::run(context, args).await,
         TenantCommand::Create(args) => create(context, args).await,
-        TenantCommand::List => context.show(Answer::Tenants(&all(context).await?)),
+        TenantCommand::List => context.show(CommandOutput::Tenants(
+            &all(context, UsageScope::OneMember).await?,
+        )),
         TenantCommand::Get { name } => get(context, name.as_deref()).await,
         TenantCommand::Usage { name } => usage(context, name.as_deref()).await,
         TenantCommand::Update(args) => update(context, args).await,
@@ -44,8 +48,8 @@ pub(super) async fn run(context: &Context<'_>, command: &TenantCommand) -> Resul
         TenantCommand::Rename { name, new_name } => rename(context, name, new_name).await,
         TenantCommand::Suspend { name, mode } => suspend(context, name, mode).await,
         TenantCommand::Resume { name } => {
-            let said = format!("Tenant {name} resumed\n");
-            set_mode(context, name, TenantMode::Active, said).await
+            let message = format!("Tenant {name} resumed\n");
+            set_mode(context, name, TenantMode::Active, message).await
         }
         TenantCommand::Rollback(args) => {
             Box::pin(import::rollback(context.client.globals(), args)).await
@@ -84,10 +88,10 @@ async fn create(context: &Context<'_>, args: &TenantCreateArgs) -> Result<(), Fa
         },
         name: args.name.clone(),
     };
-    GivenCas::new(&args.consent, request.client_ca_pem.clone()).check_keys()?;
+    ClientCas::new(&args.consent, request.client_ca_pem.clone()).check_keys()?;
     let name = request.name.clone();
     let mut files = args.out.as_deref().map(TenantFiles::begin).transpose()?;
-    let link = answering_link(context, &name).await?;
+    let link = verified_link(context, &name).await?;
     if let Some(files) = &mut files {
         request.client_ca_pem = files.write(&name, context.client.globals())?;
     }
@@ -101,12 +105,14 @@ async fn create(context: &Context<'_>, args: &TenantCreateArgs) -> Result<(), Fa
                 let text = format!("Warning: {}\n", response.warning.escape_debug());
                 output::write_stderr(holdfast_terminal::wrap(&text, output::width()).as_bytes());
             }
-            let cas = GivenCas::new(&args.consent, request.client_ca_pem);
+            let cas = ClientCas::new(&args.consent, request.client_ca_pem);
             let tenant = response.tenant.unwrap_or_default();
             finish_creation(context, args, tenant, cas, files).await
         }
-        // The files are removed here.
-        Err(status) if is_refusal(&status) => Err(Failure::rpc(Exit::Error, &status)),
+        // The tenant was not created, so dropping `files` removes them.
+        Err(status) if !Outcome::of(&status).may_have_executed() => {
+            Err(Failure::rpc(Exit::Error, &status))
+        }
         Err(status) => {
             let mut hint = format!(
                 "It is not known whether the tenant was created: `holdfastctl tenant get {name}` tells."
@@ -118,7 +124,7 @@ async fn create(context: &Context<'_>, args: &TenantCreateArgs) -> Result<(), Fa
                 ));
                 files.keep();
             }
-            Err(Failure::rpc(Exit::Error, &status).wrapped(|text| format!("{text}\n{hint}")))
+            Err(Failure::rpc(Exit::Error, &status).map_text(|text| format!("{text}\n{hint}")))
         }
     }
 }
@@ -128,30 +134,33 @@ async fn finish_creation(
     context: &Context<'_>,
     args: &TenantCreateArgs,
     tenant: Tenant,
-    mut cas: GivenCas,
+    mut cas: ClientCas,
     files: Option<TenantFiles>,
 ) -> Result<(), Failure> {
     let name = &args.name;
-    let mut said = format!("Tenant {name} created\n");
+    let mut message = format!("Tenant {name} created\n");
     let globals = context.client.globals();
     let as_root = files.as_ref().map(|files| files.root_globals(globals));
     if let Some(files) = files {
         cas.key_files.push(format!("{}/{CA_KEY}", files.dir()));
         let (files_said, notes) = files.keep();
-        said.push_str(&files_said);
+        message.push_str(&files_said);
         output::write_stderr(notes.as_bytes());
     }
     if cas.key_files.is_empty() {
         if let Some(file) = &args.client_ca {
-            said += &cas.next_steps(&tenant, &shell::word(file))?;
+            message += &cas.next_steps(&tenant, &shell::word(file))?;
+        } else {
+            message += NO_CREDENTIALS_HINT;
         }
-        return show(context, Some(tenant), &said);
+        return show(context, Some(tenant), &message);
     }
     let hint = format!(
         "The tenant was created. If `holdfastctl tenant get {name}` shows no client CA, run `holdfastctl tenant register-client-ca`."
     );
     let registered = cas.register(context, &tenant).await;
-    let tenant = registered.map_err(|failure| failure.wrapped(|text| format!("{text}\n{hint}")))?;
+    let tenant =
+        registered.map_err(|failure| failure.map_text(|text| format!("{text}\n{hint}")))?;
     // All other clients can use the tenant without this user.
     if let Some(as_root) = &as_root
         && let Err(failure) = Box::pin(kubernetes_user::create(as_root, name)).await
@@ -162,15 +171,15 @@ async fn finish_creation(
         );
         output::write_stderr(text.as_bytes());
     }
-    show(context, tenant, &said)
+    show(context, tenant, &message)
 }
 
-/// A connection on which the server has already answered this client.
+/// A connection on which the server has already responded to this client.
 ///
 /// With TLS 1.3, a client learns only from the first response that its certificate is refused. For
 /// the request that creates a tenant, this would look like a connection that was lost, with an
 /// unknown outcome.
-async fn answering_link(context: &Context<'_>, name: &str) -> Result<Link, Failure> {
+async fn verified_link(context: &Context<'_>, name: &str) -> Result<Link, Failure> {
     context
         .client
         .call(Retry::Safe, |link| {
@@ -190,27 +199,35 @@ async fn answering_link(context: &Context<'_>, name: &str) -> Result<Link, Failu
 
 async fn get(context: &Context<'_>, name: Option<&str>) -> Result<(), Failure> {
     let tenant = match name {
-        None => own(context).await?,
-        Some(name) => one(context, name).await?,
+        None => get_own(context).await?,
+        Some(name) => get_by_name(context, name).await?,
     };
-    context.show(Answer::Tenant {
+    context.show(CommandOutput::Tenant {
         tenant: &tenant,
-        said: None,
+        message: None,
     })
 }
 
 async fn usage(context: &Context<'_>, name: Option<&str>) -> Result<(), Failure> {
     let tenants = match name {
-        None => match all(context).await {
+        None => match all(context, UsageScope::AllMembers).await {
             // Only the platform's users may list tenants.
-            Err(failure) if failure.text() == Some("etcdserver: permission denied") => {
-                vec![own(context).await?]
+            Err(failure) if failure.kind == ErrorKind::PermissionDenied => {
+                vec![get_own_with(context, UsageScope::AllMembers).await?]
             }
             listed => listed?,
         },
-        Some(name) => vec![one(context, name).await?],
+        Some(name) => vec![get_by_name_with(context, name, UsageScope::AllMembers).await?],
     };
-    context.show(Answer::TenantUsage(&tenants))
+    context.show(CommandOutput::TenantUsage(&tenants))?;
+    let gaps = UsageGaps::of(&tenants);
+    for note in &gaps.notes {
+        output::write_stderr(format!("Warning: {}\n", output::printable(note)).as_bytes());
+    }
+    match gaps.is_incomplete {
+        true => Err(Failure::new(Exit::Error, "the usage is incomplete")),
+        false => Ok(()),
+    }
 }
 
 async fn update(context: &Context<'_>, args: &TenantUpdateArgs) -> Result<(), Failure> {
@@ -224,52 +241,9 @@ async fn update(context: &Context<'_>, args: &TenantUpdateArgs) -> Result<(), Fa
     {
         return bad_arguments("tenant update needs --limit, --reset-limit or --client-url");
     }
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.tenants().tenant_update(request).await }
-        })
-        .await?;
-    let said = format!("Tenant {} updated\n", request.name);
-    show(context, response.tenant, &said)
-}
-
-async fn audit(
-    context: &Context<'_>,
-    filter: &AuditFilter,
-    allow_partial: bool,
-) -> Result<(), Failure> {
-    // An empty name is also a condition: it matches unauthenticated requests.
-    let request = TenantAuditRequest {
-        since: filter.since.clone().unwrap_or_default(),
-        until: filter.until.clone().unwrap_or_default(),
-        principal: filter.principal.clone(),
-        rpc: filter.rpc.clone(),
-        outcome: filter.outcome.clone().unwrap_or_default(),
-        allow_partial,
-    };
-    let mut pages = context
-        .client
-        .call(Retry::Safe, |link| {
-            let request = request.clone();
-            async move { link.tenants().tenant_audit(request).await }
-        })
-        .await?;
-    let failed = |status| Failure::rpc(Exit::Error, &status);
-    while let Some(page) = pages.message().await.map_err(failed)? {
-        for record in page.records {
-            output::write_stdout(format!("{record}\n").as_bytes())?;
-        }
-        for member in page.unanswered {
-            let warning = output::printable(&format!(
-                "audit records are missing from member {:x} \"{}\": {}",
-                member.member_id, member.name, member.reason
-            ));
-            output::write_stderr(format!("Warning: {warning}\n").as_bytes());
-        }
-    }
-    Ok(())
+    let response = context.client.tenant_update(&request).await?;
+    let message = format!("Tenant {} updated\n", request.name);
+    show(context, response.tenant, &message)
 }
 
 async fn rename(context: &Context<'_>, name: &str, new_name: &str) -> Result<(), Failure> {
@@ -277,19 +251,13 @@ async fn rename(context: &Context<'_>, name: &str, new_name: &str) -> Result<(),
         name: name.to_owned(),
         new_name: new_name.to_owned(),
     };
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.tenants().tenant_rename(request).await }
-        })
-        .await?;
-    let said = format!("Tenant {} renamed to {}\n", request.name, request.new_name);
-    show(context, response.tenant, &said)
+    let response = context.client.tenant_rename(&request).await?;
+    let message = format!("Tenant {} renamed to {}\n", request.name, request.new_name);
+    show(context, response.tenant, &message)
 }
 
 async fn suspend(context: &Context<'_>, name: &str, mode: &str) -> Result<(), Failure> {
-    let said = format!("Tenant {name} is now {mode}\n");
+    let message = format!("Tenant {name} is now {mode}\n");
     let mode = match mode {
         "frozen" => TenantMode::Frozen,
         "read-only" => TenantMode::ReadOnly,
@@ -298,26 +266,21 @@ async fn suspend(context: &Context<'_>, name: &str, mode: &str) -> Result<(), Fa
             return bad_arguments(format!("--mode {other}: expected frozen or read-only"));
         }
     };
-    set_mode(context, name, mode, said).await
+    set_mode(context, name, mode, message).await
 }
 
 async fn set_mode(
     context: &Context<'_>,
     name: &str,
     mode: TenantMode,
-    said: String,
+    message: String,
 ) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = TenantSetModeRequest {
-                name: name.to_owned(),
-                mode: mode.into(),
-            };
-            async move { link.tenants().tenant_set_mode(request).await }
-        })
-        .await?;
-    show(context, response.tenant, &said)
+    let request = TenantSetModeRequest {
+        name: name.to_owned(),
+        mode: mode.into(),
+    };
+    let response = context.client.tenant_set_mode(&request).await?;
+    show(context, response.tenant, &message)
 }
 
 async fn delete(context: &Context<'_>, args: &TenantDeleteArgs) -> Result<(), Failure> {
@@ -326,23 +289,17 @@ async fn delete(context: &Context<'_>, args: &TenantDeleteArgs) -> Result<(), Fa
         grace_seconds: grace_seconds(args)?,
         name: args.name.clone(),
     };
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.tenants().tenant_delete(request).await }
-        })
-        .await?;
-    let mut said = format!("Tenant {} deleted\n", request.name);
+    let response = context.client.tenant_delete(&request).await?;
+    let mut message = format!("Tenant {} deleted\n", request.name);
     let purged_at_unix = response.tenant.as_ref().map_or(0, |it| it.purged_at_unix);
     if purged_at_unix != 0 && request.grace_seconds != Some(0) {
-        said.push_str(&format!(
+        message.push_str(&format!(
             "Until {}, `holdfastctl tenant undelete {}` restores it\n",
             utc_text(purged_at_unix),
             request.name
         ));
     }
-    show(context, response.tenant, &said)
+    show(context, response.tenant, &message)
 }
 
 /// The value of --grace; `None` for the server's default.
@@ -358,31 +315,23 @@ fn grace_seconds(args: &TenantDeleteArgs) -> Result<Option<i64>, Failure> {
 }
 
 async fn reset(context: &Context<'_>, name: &str, revision: Option<u64>) -> Result<(), Failure> {
-    let send = |link: Link| {
-        let request = TenantResetRequest {
-            name: name.to_owned(),
-            last_revision: revision.unwrap_or(0),
-        };
-        async move { link.tenants().tenant_reset(request).await }
+    let request = TenantResetRequest {
+        name: name.to_owned(),
+        last_revision: revision.unwrap_or(0),
     };
-    let response = context.client.call(Retry::Safe, send).await?;
-    let said = format!(
+    let response = context.client.tenant_reset(&request).await?;
+    let message = format!(
         "Tenant {name} reset\nIt serves again when its root has run `holdfastctl tenant rollback \
          {name} --with-users` with a backup\n"
     );
-    show(context, response.tenant, &said)
+    show(context, response.tenant, &message)
 }
 
 async fn undelete(context: &Context<'_>, name: &str) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = TenantUndeleteRequest {
-                name: name.to_owned(),
-            };
-            async move { link.tenants().tenant_undelete(request).await }
-        })
-        .await?;
+    let request = TenantUndeleteRequest {
+        name: name.to_owned(),
+    };
+    let response = context.client.tenant_undelete(&request).await?;
     show(
         context,
         response.tenant,
@@ -399,7 +348,6 @@ fn limits(given: &TenantLimits) -> Result<HashMap<String, i64>, Failure> {
 mod tests {
     use super::*;
     use crate::cli::args_of;
-    use tonic::Status;
 
     #[test]
     fn limits_can_be_repeated_and_joined() {
@@ -442,25 +390,5 @@ mod tests {
         for wrong in ["--grace=-1h", "--grace=1ms", "--grace=1.5s"] {
             assert_eq!(parsed(&[wrong]), None, "{wrong}");
         }
-    }
-
-    #[test]
-    fn only_an_answer_of_the_server_is_a_refusal() {
-        assert!(is_refusal(&Status::already_exists("")));
-        assert!(is_refusal(&Status::permission_denied("")));
-        for unknown in [
-            Status::unavailable("etcdserver: request timed out"),
-            Status::deadline_exceeded(""),
-            Status::cancelled(""),
-            Status::unknown(""),
-            Status::internal(""),
-            // The response was larger than --max-recv-bytes.
-            Status::out_of_range(""),
-        ] {
-            assert!(!is_refusal(&unknown), "{unknown}");
-        }
-        let mut lost = Status::permission_denied("");
-        lost.set_source(std::sync::Arc::new(std::io::Error::other("reset")));
-        assert!(!is_refusal(&lost));
     }
 }

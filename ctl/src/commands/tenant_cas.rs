@@ -1,4 +1,6 @@
-//! The commands that register the client CAs of a tenant, with the proofs of their owners' consent.
+//! The commands that register the client CAs of a tenant. The owner of each CA must consent with a
+//! proof: a certificate that the CA issues for the tenant's challenge, which is a text from the
+//! cluster that identifies the tenant and this registration.
 
 use std::{fmt::Display, time::SystemTime};
 
@@ -8,27 +10,26 @@ use holdfast_proto::admin::{Tenant, TenantRegisterClientCasRequest, TenantSetCli
 use super::{
     Context, bad_arguments, items,
     tenant_files::certificates_pem,
-    tenant_lookup::{one, own, show},
+    tenant_lookup::{get_by_name, get_own, show},
 };
 use crate::{
     Exit, Failure,
     cli::{ClientCaArgs, ConsentArgs},
-    connect::Retry,
     output,
 };
 
 /// The CAs of a command line, with what proves the consent of their owners.
-pub(super) struct GivenCas {
+pub(super) struct ClientCas {
     pem: String,
     pub(super) key_files: Vec<String>,
     accepts_platform_ca: bool,
     proof_pem: String,
 }
 
-impl GivenCas {
+impl ClientCas {
     /// These CAs in PEM, with the values of --ca-key and --accept-platform-ca.
-    pub(super) fn new(args: &ConsentArgs, pem: String) -> GivenCas {
-        GivenCas {
+    pub(super) fn new(args: &ConsentArgs, pem: String) -> ClientCas {
+        ClientCas {
             pem,
             key_files: items(&args.ca_key).map(str::to_owned).collect(),
             accepts_platform_ca: args.accept_platform_ca,
@@ -36,8 +37,8 @@ impl GivenCas {
         }
     }
 
-    fn read(args: &ClientCaArgs) -> Result<GivenCas, Failure> {
-        let mut cas = GivenCas::new(&args.consent, certificates_pem(&args.pem_file)?);
+    fn read(args: &ClientCaArgs) -> Result<ClientCas, Failure> {
+        let mut cas = ClientCas::new(&args.consent, certificates_pem(&args.pem_file)?);
         cas.proof_pem = items(&args.proof)
             .map(certificates_pem)
             .collect::<Result<_, _>>()?;
@@ -88,10 +89,7 @@ impl GivenCas {
             accepts_platform_ca: self.accepts_platform_ca,
             proof_pem: self.proofs(&tenant.challenge)?,
         };
-        let response = context.client.call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.tenants().tenant_register_client_cas(request).await }
-        });
+        let response = context.client.tenant_register_client_cas(&request);
         Ok(response.await?.tenant)
     }
 
@@ -119,7 +117,7 @@ pub(super) fn consent(
     args: &ConsentArgs,
     uid: Option<&str>,
 ) -> Result<(), Failure> {
-    let cas = GivenCas::new(args, certificates_pem(file)?);
+    let cas = ClientCas::new(args, certificates_pem(file)?);
     let consent = cas.consent(challenge)?;
     check_uid(uid, &consent.challenge)?;
     if cas.key_files.is_empty() {
@@ -130,9 +128,11 @@ pub(super) fn consent(
     output::write_stdout(cas.proofs(challenge)?.as_bytes())
 }
 
-/// The platform's administrator can give the name of the owner's tenant to one that he controls.
+/// Checks that the challenge is for the tenant with the expected UID. The name proves nothing: a
+/// platform administrator could give it to another tenant under their own control.
 fn check_uid(uid: Option<&str>, challenge: &Challenge) -> Result<(), Failure> {
     match uid {
+        // Generation 0 means that no CAs were registered yet.
         None if challenge.generation == 0 => Ok(()),
         None | Some("") => bad_arguments(
             "a tenant that is in use needs --uid: take its UID from your own records, not from the challenge or its sender",
@@ -149,8 +149,8 @@ pub(super) async fn register(
     name: &str,
     args: &ClientCaArgs,
 ) -> Result<(), Failure> {
-    let cas = GivenCas::read(args)?;
-    let tenant = one(context, name).await?;
+    let cas = ClientCas::read(args)?;
+    let tenant = get_by_name(context, name).await?;
     let tenant = cas.register(context, &tenant).await?;
     show(context, tenant, "Client CAs registered\n")
 }
@@ -160,20 +160,17 @@ pub(super) async fn set(
     args: &ClientCaArgs,
     force: bool,
 ) -> Result<(), Failure> {
-    let cas = GivenCas::read(args)?;
+    let cas = ClientCas::read(args)?;
     let request = TenantSetClientCasRequest {
         proof_pem: match cas.key_files.is_empty() {
             true => cas.proof_pem,
-            false => cas.proofs(&own(context).await?.challenge)?,
+            false => cas.proofs(&get_own(context).await?.challenge)?,
         },
         client_ca_pem: cas.pem,
         accepts_platform_ca: cas.accepts_platform_ca,
         force,
     };
-    let response = context.client.call(Retry::Unsafe, |link| {
-        let request = request.clone();
-        async move { link.tenants().tenant_set_client_cas(request).await }
-    });
+    let response = context.client.tenant_set_client_cas(&request);
     show(context, response.await?.tenant, "Client CAs replaced\n")
 }
 

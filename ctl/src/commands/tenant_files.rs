@@ -19,7 +19,7 @@ pub(super) const CA_KEY: &str = "client-ca.key";
 pub(super) const ROOT_CERT: &str = "client.crt";
 pub(super) const ROOT_KEY: &str = "client.key";
 const SERVER_CA: &str = "server-ca.crt";
-const VARIABLES: &str = "etcdctl.env";
+const VARIABLES_FILE: &str = "etcdctl.env";
 /// The names that `cert create-client` uses, so that it can renew these files.
 const KUBERNETES_CERT: &str = "client-kube-apiserver.crt";
 const KUBERNETES_KEY: &str = "client-kube-apiserver.key";
@@ -46,7 +46,7 @@ impl TenantFiles {
             ROOT_CERT,
             ROOT_KEY,
             SERVER_CA,
-            VARIABLES,
+            VARIABLES_FILE,
             KUBERNETES_CERT,
             KUBERNETES_KEY,
             KUBERNETES_FLAGS,
@@ -69,9 +69,9 @@ impl TenantFiles {
         let [cert, key] = [ROOT_CERT, ROOT_KEY].map(|name| format!("{}/{name}", self.dir));
         let ca = globals.tls.ca.as_deref().unwrap_or_default();
         let mut root =
-            globals.of_other_cluster(&globals.endpoints.join(","), [ca, &cert, &key], "");
+            globals.for_other_cluster(&globals.endpoints.join(","), [ca, &cert, &key], "");
         root.tls.insecure_skip_verify = globals.tls.insecure_skip_verify;
-        root.tls.is_of_other_cluster = false;
+        root.tls.is_for_other_cluster = false;
         root.endpoints.retain(|endpoint| {
             Target::parse(endpoint, globals.tls.is_default()).is_ok_and(|target| target.is_tls())
         });
@@ -105,8 +105,9 @@ impl TenantFiles {
             }
         };
         let endpoints = self.urls(globals);
-        let variables = variables(&endpoints, &self.dir, has_server_ca);
-        self.files.add(VARIABLES, &variables, Access::Everyone)?;
+        let variables = variables(&endpoints, &self.dir, &own.serial_hex, has_server_ca);
+        self.files
+            .add(VARIABLES_FILE, &variables, Access::Everyone)?;
         let flags = kubernetes_flags(&endpoints, &self.dir, has_server_ca);
         self.files.add(KUBERNETES_FLAGS, &flags, Access::Everyone)?;
         Ok(own.cert_pem)
@@ -115,12 +116,12 @@ impl TenantFiles {
     /// Keeps the files. Returns what to print on standard output and on standard error.
     pub(super) fn keep(self) -> (String, String) {
         self.files.keep();
-        let variables = shell::word(&format!("{}/{VARIABLES}", self.dir));
-        let said = format!(
+        let variables = shell::word(&format!("{}/{VARIABLES_FILE}", self.dir));
+        let message = format!(
             "Its files are in {}. To be its user root in this shell:\n\n  . {variables}\n",
             self.dir
         );
-        (said, self.notes)
+        (message, self.notes)
     }
 
     /// The endpoints with a scheme, which a Kubernetes API server requires.
@@ -130,7 +131,7 @@ impl TenantFiles {
             let target = Target::parse(endpoint, globals.tls.is_default());
             if !target.as_ref().is_ok_and(Target::is_tls) {
                 self.note(&format!(
-                    "{endpoint} does not use TLS, so clients cannot log in there with a certificate: write other endpoints into {VARIABLES} and {KUBERNETES_FLAGS}"
+                    "{endpoint} does not use TLS, so clients cannot log in there with a certificate: write other endpoints into {VARIABLES_FILE} and {KUBERNETES_FLAGS}"
                 ));
             }
             urls.push(match &target {
@@ -196,23 +197,38 @@ fn failed(error: IssueError) -> Failure {
 }
 
 /// A script that sets the variables of etcdctl, which holdfastctl uses, too.
-fn variables(endpoints: &str, dir: &str, has_server_ca: bool) -> String {
-    // A user name and a password of the shell's owner would be sent, too, and are not the tenant's.
-    let mut text = "unset ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_TOKEN_FILE\n".to_owned();
-    if !has_server_ca {
-        text.push_str("unset ETCDCTL_CACERT\n");
-    }
-    let mut set = |name: &str, value: &str| {
-        let _ = writeln!(text, "export ETCDCTL_{name}={}", shell::word(value));
+///
+/// The directory may be moved, so the script looks for it. bash and zsh know the path of a script
+/// that they read; other shells try `dir`, and then the working directory if the user owns it. The
+/// script recognises itself by the unique text `marker` and resolves a symbolic link, so that it
+/// does not take the files of another tenant.
+/// If it finds none, it sets invalid paths, so that no earlier credentials stay in use.
+fn variables(endpoints: &str, dir: &str, marker: &str, has_server_ca: bool) -> String {
+    let (endpoints, dir) = (shell::word(endpoints), shell::word(dir));
+    let server_ca = match has_server_ca {
+        true => format!("export ETCDCTL_CACERT=\"$holdfast_dir/{SERVER_CA}\""),
+        false => "unset ETCDCTL_CACERT".to_owned(),
     };
-    set("API", "3");
-    set("ENDPOINTS", endpoints);
-    if has_server_ca {
-        set("CACERT", &format!("{dir}/{SERVER_CA}"));
-    }
-    set("CERT", &format!("{dir}/{ROOT_CERT}"));
-    set("KEY", &format!("{dir}/{ROOT_KEY}"));
-    text
+    // A user name and a password of the shell's owner would be sent, too, and are not the tenant's.
+    format!(
+        r#"# This directory can be moved. Then shells other than bash and zsh must be in it to read this file.
+for holdfast_file in "${{BASH_SOURCE:-${{ZSH_VERSION:+$0}}}}" {dir}/{VARIABLES_FILE} "$([ ! -O . ] || echo {VARIABLES_FILE})"; do
+    [ ! -L "$holdfast_file" ] || holdfast_file=$(readlink -f -- "$holdfast_file")
+    holdfast_dir=$(dirname -- "$holdfast_file")
+    if grep -qs -- {marker} "$holdfast_file"; then break; fi
+    holdfast_dir=/nonexistent
+done
+[ "$holdfast_dir" != /nonexistent ] || echo 'The directory of {VARIABLES_FILE} has moved. Read the file from within it.' >&2
+case $holdfast_dir in /*) ;; *) holdfast_dir=$PWD/$holdfast_dir ;; esac
+unset ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_TOKEN_FILE
+export ETCDCTL_API=3
+export ETCDCTL_ENDPOINTS={endpoints}
+{server_ca}
+export ETCDCTL_CERT="$holdfast_dir/{ROOT_CERT}"
+export ETCDCTL_KEY="$holdfast_dir/{ROOT_KEY}"
+unset holdfast_dir holdfast_file
+"#
+    )
 }
 
 /// One flag in each line, not quoted.

@@ -3,20 +3,43 @@
 use holdfast_proto::admin::{Tenant, TenantGetOwnRequest, TenantListRequest};
 
 use super::Context;
-use crate::{Exit, Failure, connect::Retry, go_syntax::quote, output::Answer};
+use crate::{Exit, Failure, go_syntax::quote, output::CommandOutput};
 
 /// Tenants in one response, the maximum of the API.
 const PAGE_TENANTS: i64 = 1000;
 
-pub(super) async fn own(context: &Context<'_>) -> Result<Tenant, Failure> {
-    let response = context.client.call(Retry::Safe, |link| async move {
-        link.tenants().tenant_get_own(TenantGetOwnRequest {}).await
-    });
+/// Whose traffic the usage in a record covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum UsageScope {
+    OneMember,
+    AllMembers,
+}
+
+pub(super) async fn get_own(context: &Context<'_>) -> Result<Tenant, Failure> {
+    get_own_with(context, UsageScope::OneMember).await
+}
+
+pub(super) async fn get_own_with(
+    context: &Context<'_>,
+    usage: UsageScope,
+) -> Result<Tenant, Failure> {
+    let request = TenantGetOwnRequest {
+        all_members: usage == UsageScope::AllMembers,
+    };
+    let response = context.client.tenant_get_own(&request);
     Ok(response.await?.tenant.unwrap_or_default())
 }
 
-pub(super) async fn one(context: &Context<'_>, name: &str) -> Result<Tenant, Failure> {
-    let (tenants, _) = page(context, name, "").await?;
+pub(super) async fn get_by_name(context: &Context<'_>, name: &str) -> Result<Tenant, Failure> {
+    get_by_name_with(context, name, UsageScope::OneMember).await
+}
+
+pub(super) async fn get_by_name_with(
+    context: &Context<'_>,
+    name: &str,
+    usage: UsageScope,
+) -> Result<Tenant, Failure> {
+    let (tenants, _) = page(context, name, "", usage).await?;
     let found = tenants.into_iter().find(|tenant| tenant.name == name);
     found.ok_or_else(|| {
         let name = quote(name.as_bytes());
@@ -24,12 +47,12 @@ pub(super) async fn one(context: &Context<'_>, name: &str) -> Result<Tenant, Fai
     })
 }
 
-pub(super) async fn all(context: &Context<'_>) -> Result<Vec<Tenant>, Failure> {
+pub(super) async fn all(context: &Context<'_>, usage: UsageScope) -> Result<Vec<Tenant>, Failure> {
     let mut tenants: Vec<Tenant> = Vec::new();
     loop {
         let last = tenants.last().map(|tenant| tenant.name.clone());
         let after = last.unwrap_or_default();
-        let (next, more) = page(context, "", &after).await?;
+        let (next, more) = page(context, "", &after, usage).await?;
         tenants.extend(next);
         if !more {
             return Ok(tenants);
@@ -50,28 +73,25 @@ async fn page(
     context: &Context<'_>,
     name: &str,
     after: &str,
+    usage: UsageScope,
 ) -> Result<(Vec<Tenant>, bool), Failure> {
-    let response = context
-        .client
-        .call(Retry::Safe, |link| {
-            let request = TenantListRequest {
-                name: name.to_owned(),
-                after: after.to_owned(),
-                limit: PAGE_TENANTS,
-            };
-            async move { link.tenants().tenant_list(request).await }
-        })
-        .await?;
+    let request = TenantListRequest {
+        name: name.to_owned(),
+        after: after.to_owned(),
+        limit: PAGE_TENANTS,
+        all_members: usage == UsageScope::AllMembers,
+    };
+    let response = context.client.tenant_list(&request).await?;
     Ok((response.tenants, response.more))
 }
 
 pub(super) fn show(
     context: &Context<'_>,
     tenant: Option<Tenant>,
-    said: &str,
+    message: &str,
 ) -> Result<(), Failure> {
-    context.show(Answer::Tenant {
+    context.show(CommandOutput::Tenant {
         tenant: &tenant.unwrap_or_default(),
-        said: Some(said),
+        message: Some(message),
     })
 }

@@ -1,4 +1,4 @@
-//! `tenant move`: gives an order to the source, and waits for its result.
+//! `tenant move`: sends the request to the source cluster, and waits for the move's result.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -9,13 +9,13 @@ use tokio::time::sleep;
 
 use super::{
     Context, bad_arguments, items,
-    tenant_lookup::{one, show},
+    tenant_lookup::{get_by_name, show},
 };
 use crate::{
     Exit, Failure,
     cli::TenantMoveArgs,
     connect::Link,
-    failover::{AttemptError, Failover, RETRY_DELAY},
+    failover::{Failover, RETRY_DELAY},
     output::{self, move_text},
 };
 
@@ -23,6 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader change and a wrong target both give UNAVAILABLE, so a start is not repeated for ever.
 const START_ATTEMPTS: u32 = 3;
 
+/// Starts, finishes or aborts a move, and waits for the phase that this leads to.
 pub(super) async fn run(context: &Context<'_>, args: &TenantMoveArgs) -> Result<(), Failure> {
     let name = &args.name;
     let (action, wanted) = match (args.abort, args.finish) {
@@ -35,7 +36,10 @@ pub(super) async fn run(context: &Context<'_>, args: &TenantMoveArgs) -> Result<
     };
     let mut source = Failover::connect(&context.client).await?;
     // Unlike a poll, this read fails if the endpoint or the credentials are wrong.
-    let last = one(context, name).await?.last_move.unwrap_or_default();
+    let last = get_by_name(context, name)
+        .await?
+        .last_move
+        .unwrap_or_default();
     let mut request = TenantMoveRequest {
         name: name.clone(),
         action: action.into(),
@@ -55,14 +59,14 @@ pub(super) async fn run(context: &Context<'_>, args: &TenantMoveArgs) -> Result<
         start(&mut source, &request).await?;
     }
     let tenant = wait(&mut source, &request, wanted).await?;
-    let said = match wanted {
+    let message = match wanted {
         MovePhase::Following => format!(
             "The target follows tenant {name}. Next:\n  holdfastctl tenant move {name} --finish\n"
         ),
         MovePhase::Aborted => format!("Move of tenant {name} aborted\n"),
         _ => format!("Tenant {name} moved\n"),
     };
-    show(context, Some(tenant), &said)
+    show(context, Some(tenant), &message)
 }
 
 /// Whether an earlier command has started the move that `request` asks for.
@@ -84,7 +88,7 @@ async fn send(link: Link, request: TenantMoveRequest) -> Result<(), tonic::Statu
 }
 
 /// Lists the risks, and fails if the move would be refused.
-async fn dry_run(source: &mut Failover<'_>, mut request: TenantMoveRequest) -> Result<(), Failure> {
+async fn dry_run(source: &mut Failover, mut request: TenantMoveRequest) -> Result<(), Failure> {
     request.set_action(MoveAction::DryRun);
     let request = &request;
     let checked =
@@ -107,13 +111,14 @@ async fn dry_run(source: &mut Failover<'_>, mut request: TenantMoveRequest) -> R
     ))
 }
 
-async fn start(source: &mut Failover<'_>, request: &TenantMoveRequest) -> Result<(), Failure> {
+/// Starts a move. After a temporary error, it checks whether the move has begun before it retries.
+async fn start(source: &mut Failover, request: &TenantMoveRequest) -> Result<(), Failure> {
     let mut attempts = 0;
     loop {
         attempts += 1;
         match source.attempt(|link| send(link, request.clone())).await {
             Ok(()) => return Ok(()),
-            Err(AttemptError::Final(failure)) => return Err(failure),
+            Err(error) if !error.outcome().is_temporary() => return Err(error.into()),
             Err(error) => {
                 sleep(RETRY_DELAY).await;
                 // The request may have been executed. This read also waits for a leader.
@@ -129,7 +134,7 @@ async fn start(source: &mut Failover<'_>, request: &TenantMoveRequest) -> Result
     }
 }
 
-async fn poll(source: &mut Failover<'_>, name: &str) -> Result<Tenant, Failure> {
+async fn poll(source: &mut Failover, name: &str) -> Result<Tenant, Failure> {
     let listed = source.repeat(|link| {
         let request = TenantListRequest {
             name: name.to_owned(),
@@ -142,7 +147,7 @@ async fn poll(source: &mut Failover<'_>, name: &str) -> Result<Tenant, Failure> 
 
 /// Prints each change until the move is in the phase `wanted`, or has ended in another.
 async fn wait(
-    source: &mut Failover<'_>,
+    source: &mut Failover,
     request: &TenantMoveRequest,
     wanted: MovePhase,
 ) -> Result<Tenant, Failure> {

@@ -1,4 +1,4 @@
-//! top: who uses what on one member.
+//! `top`: the resource usage on one member, by tenant and by user.
 
 use std::io::{self, IsTerminal};
 

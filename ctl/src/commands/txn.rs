@@ -1,9 +1,9 @@
-//! txn
+//! `txn`: reads a transaction from standard input, and sends it.
 
 use std::io;
 
 use super::Context;
-use crate::{Failure, connect::Retry, output, output::Answer, txn::read_transaction};
+use crate::{Failure, output, output::CommandOutput, txn::read_transaction};
 
 pub(super) async fn run(context: &Context<'_>, interactive: bool) -> Result<(), Failure> {
     let request = read_transaction(io::stdin().lock(), |text| {
@@ -12,12 +12,6 @@ pub(super) async fn run(context: &Context<'_>, interactive: bool) -> Result<(), 
         }
         Ok(())
     })?;
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.kv().txn(request).await }
-        })
-        .await?;
-    context.show(Answer::Txn(&response))
+    let response = context.client.txn(&request).await?;
+    context.show(CommandOutput::Txn(&response))
 }

@@ -5,6 +5,7 @@ use std::{
     io::{self, Read},
 };
 
+use holdfast_client::ErrorKind;
 use holdfast_proto::{
     authpb::UserAddOptions,
     etcdserverpb::{
@@ -22,8 +23,7 @@ use super::{
 use crate::{
     Failure,
     cli::{UserAddArgs, UserCommand},
-    connect::Retry,
-    output::{self, Answer},
+    output::{self, CommandOutput},
     terminal,
 };
 
@@ -32,7 +32,7 @@ use crate::{
 const MAX_HASH_BYTES: usize = 1024;
 
 /// Scripts for etcd begin with `user add root`.
-const ROOT_EXISTS: &str = "Leave this step out: tenants and strict clusters begin with the user root.\n\
+const ROOT_EXISTS_ADVICE: &str = "Leave this step out: tenants and strict clusters begin with the user root.\n\
     To give it a password, run `holdfastctl user passwd root`.\n";
 
 pub(super) async fn run(context: &Context<'_>, command: &UserCommand) -> Result<(), Failure> {
@@ -50,21 +50,13 @@ pub(super) async fn run(context: &Context<'_>, command: &UserCommand) -> Result<
 
 async fn add(context: &Context<'_>, args: &UserAddArgs) -> Result<(), Failure> {
     let request = add_request(args)?;
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.auth().user_add(request).await }
-        })
-        .await
-        .map_err(|failure| match (request.name.as_str(), failure.text()) {
-            ("root", Some("etcdserver: user name already exists")) => {
-                failure.with_advice(ROOT_EXISTS)
-            }
-            _ => failure,
-        })?;
-    let said = format!("User {} created\n", request.name);
-    changed(context, response.header, said)
+    let result = context.client.user_add(&request).await;
+    let response = result.map_err(|error| match (request.name.as_str(), error.kind()) {
+        ("root", ErrorKind::UserExists) => Failure::from(error).with_advice(ROOT_EXISTS_ADVICE),
+        _ => error.into(),
+    })?;
+    let message = format!("User {} created\n", request.name);
+    changed(context, response.header, message)
 }
 
 fn add_request(args: &UserAddArgs) -> Result<AuthUserAddRequest, Failure> {
@@ -81,7 +73,7 @@ fn add_request(args: &UserAddArgs) -> Result<AuthUserAddRequest, Failure> {
             );
         }
         request.name = name;
-        request.hashed_password = hash_of(hash_file)?;
+        request.hashed_password = read_password_hash(hash_file)?;
     } else if args.no_password {
         request.name = name;
         request.options = Some(UserAddOptions { no_password: true });
@@ -103,7 +95,7 @@ fn add_request(args: &UserAddArgs) -> Result<AuthUserAddRequest, Failure> {
 
 /// Reads an existing password hash from a file. The server validates the hash; this only detects a
 /// wrong file.
-fn hash_of(path: &str) -> Result<String, Failure> {
+fn read_password_hash(path: &str) -> Result<String, Failure> {
     let mut hash = String::new();
     let read = File::open(path).and_then(|file| {
         // The limit also protects against endless files such as devices.
@@ -129,24 +121,24 @@ fn hash_of(path: &str) -> Result<String, Failure> {
 
 /// Prompts twice for the new password of a user, or reads it from a line of standard input.
 fn new_password(interactive: bool, user: &str) -> Result<String, Failure> {
-    let nothing = || bad_arguments("empty password");
+    let empty_password_error = || bad_arguments("empty password");
     if !interactive {
         return match terminal::line(&mut io::stdin().lock())? {
             // etcdctl accepts end of input as an empty password; here it is an error, because a
             // pipe may have failed.
-            None => nothing(),
+            None => empty_password_error(),
             Some(password) => Ok(password),
         };
     }
     // Remove control characters before the name is printed on the terminal. No server accepts such
     // names.
     let shown: String = user.chars().filter(|c| !c.is_control()).collect();
-    let first = match terminal::ask_input(&format!("Password of {shown}: "))? {
+    let first = match terminal::ask_stdin(&format!("Password of {shown}: "))? {
         Some(password) if !password.is_empty() => password,
-        _ => return nothing(),
+        _ => return empty_password_error(),
     };
     let again = format!("Type password of {shown} again for confirmation: ");
-    match terminal::ask_input(&again)? {
+    match terminal::ask_stdin(&again)? {
         Some(second) if second == first => Ok(first),
         _ => bad_arguments("given passwords are different"),
     }
@@ -158,41 +150,25 @@ async fn passwd(context: &Context<'_>, name: &str, interactive: bool) -> Result<
         name: name.to_owned(),
         ..AuthUserChangePasswordRequest::default()
     };
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = request.clone();
-            async move { link.auth().user_change_password(request).await }
-        })
-        .await?;
+    let response = context.client.user_change_password(&request).await?;
     changed(context, response.header, "Password updated\n")
 }
 
 async fn delete(context: &Context<'_>, name: &str) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let request = AuthUserDeleteRequest {
-                name: name.to_owned(),
-            };
-            async move { link.auth().user_delete(request).await }
-        })
-        .await?;
+    let request = AuthUserDeleteRequest {
+        name: name.to_owned(),
+    };
+    let response = context.client.user_delete(&request).await?;
     changed(context, response.header, format!("User {name} deleted\n"))
 }
 
 async fn get(context: &Context<'_>, name: &str, detail: bool) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Safe, |link| {
-            let request = AuthUserGetRequest {
-                name: name.to_owned(),
-            };
-            async move { link.auth().user_get(request).await }
-        })
-        .await?;
+    let request = AuthUserGetRequest {
+        name: name.to_owned(),
+    };
+    let response = context.client.user_get(&request).await?;
     if !detail {
-        return context.show(Answer::User {
+        return context.show(CommandOutput::User {
             name,
             response: &response,
         });
@@ -206,39 +182,28 @@ async fn get(context: &Context<'_>, name: &str, detail: bool) -> Result<(), Fail
 }
 
 async fn list(context: &Context<'_>) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Safe, |link| async move {
-            link.auth().user_list(AuthUserListRequest {}).await
-        })
-        .await?;
-    context.show(Answer::Users(&response))
+    let response = context.client.user_list(&AuthUserListRequest {}).await?;
+    context.show(CommandOutput::Users(&response))
 }
 
 async fn grant_role(context: &Context<'_>, user: &str, role: &str) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let (user, role) = (user.to_owned(), role.to_owned());
-            let request = AuthUserGrantRoleRequest { user, role };
-            async move { link.auth().user_grant_role(request).await }
-        })
-        .await?;
-    let said = format!("Role {role} is granted to user {user}\n");
-    changed(context, response.header, said)
+    let request = AuthUserGrantRoleRequest {
+        user: user.to_owned(),
+        role: role.to_owned(),
+    };
+    let response = context.client.user_grant_role(&request).await?;
+    let message = format!("Role {role} is granted to user {user}\n");
+    changed(context, response.header, message)
 }
 
 async fn revoke_role(context: &Context<'_>, user: &str, role: &str) -> Result<(), Failure> {
-    let response = context
-        .client
-        .call(Retry::Unsafe, |link| {
-            let (name, role) = (user.to_owned(), role.to_owned());
-            let request = AuthUserRevokeRoleRequest { name, role };
-            async move { link.auth().user_revoke_role(request).await }
-        })
-        .await?;
-    let said = format!("Role {role} is revoked from user {user}\n");
-    changed(context, response.header, said)
+    let request = AuthUserRevokeRoleRequest {
+        name: user.to_owned(),
+        role: role.to_owned(),
+    };
+    let response = context.client.user_revoke_role(&request).await?;
+    let message = format!("Role {role} is revoked from user {user}\n");
+    changed(context, response.header, message)
 }
 
 #[cfg(test)]
@@ -254,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_of_user_add() {
+    fn each_form_of_user_add_builds_its_request() {
         for (arguments, name, password, no_password) in [
             (&["a:pw"][..], "a", "pw", false),
             (&["a:p:w"], "a", "p:w", false),

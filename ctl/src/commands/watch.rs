@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use holdfast_client::{ErrorKind, Outcome, status_of_cancel_reason};
 use holdfast_proto::{
     etcdserverpb::{
         ResponseHeader, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -22,52 +23,51 @@ use tonic::{Code, Request, Status, Streaming, metadata::MetadataValue};
 
 use super::{
     Context,
-    watch_order::{Preset, WatchOrder},
+    watch_order::{EnvironmentRange, WatchSpec},
 };
 use crate::{
     Exit, Failure,
     cli::{WatchArgs, parse_words},
     connect::Link,
-    failure::{is_misconfigured, status_text},
+    failure::{is_local, status_text},
     go_syntax::{quote, split_arguments},
-    login::{is_stale, is_stale_reason},
-    output::{self, Answer},
+    output::{self, CommandOutput},
     refusal,
 };
 
 /// Delay before a broken stream is reopened.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// The watch id of responses that concern the whole stream.
 const ALL_WATCHES: i64 = -1;
 
 pub(super) async fn run(context: &Context<'_>, args: &WatchArgs) -> Result<(), Failure> {
-    let preset = Preset::from_environment()?;
+    let env_range = EnvironmentRange::from_environment()?;
     let interactive = args.interactive;
-    let mut session = Session {
+    let mut session = WatchSession {
         context,
-        preset,
+        env_range,
         watches: BTreeMap::new(),
         last_id: 0,
         unconfirmed: VecDeque::new(),
-        answered: false,
-        renewed: false,
+        has_response: false,
+        is_token_new: false,
         refused: false,
         requests: None,
     };
     if !interactive {
-        let order = WatchOrder::new(args, &session.preset)?;
-        session.add(order);
+        let spec = WatchSpec::new(args, &session.env_range)?;
+        session.add(spec);
     }
     // Connect first: the password prompt must read standard input before the watch lines are read
     // from it.
-    let mut link = context.client.any_link().await?;
+    let mut link = context.client.connect_any().await?;
     let mut lines = interactive.then(standard_input);
     loop {
         // Open a stream only when there is a watch: servers send nothing before the first create
         // request.
         while session.watches.is_empty() {
             match &mut lines {
-                Some(lines) => session.line(lines.recv().await)?,
+                Some(lines) => session.handle_line(lines.recv().await)?,
                 None => {
                     return Err(Failure::new(
                         Exit::Interrupted,
@@ -79,24 +79,26 @@ pub(super) async fn run(context: &Context<'_>, args: &WatchArgs) -> Result<(), F
         let ended = match session.open(&link).await {
             Ok(stream) => session.follow(stream, &mut lines).await?,
             Err(status) => match context.client.explain(&link, status).await {
-                status if is_misconfigured(&status) => {
+                status if is_local(&status) => {
                     return Err(Failure::rpc(Exit::BadConnection, &status));
                 }
                 status => Some(status),
             },
         };
-        let refused = ended.as_ref().is_some_and(is_stale) && session.may_renew();
+        // If the token was rejected, for the stream or for one watch, log in again.
+        let kind = ended.as_ref().map(ErrorKind::of);
+        let refused = kind.is_some_and(ErrorKind::needs_login) && session.may_renew();
         if refused || std::mem::take(&mut session.refused) {
-            match context.client.renewed(&link).await {
+            match context.client.renew_token(&link).await {
                 Ok(again) => {
                     link = again;
-                    session.renewed = true;
+                    session.is_token_new = true;
                     // Delay the retry, so that a server that keeps rejecting tokens is not flooded
                     // with logins.
-                    sleep(RECONNECT_PAUSE).await;
+                    sleep(RECONNECT_DELAY).await;
                     continue;
                 }
-                Err(status) if crate::connect::is_outage(status.code()) => {}
+                Err(status) if Outcome::of(&status).is_temporary() => {}
                 Err(status) => return Err(Failure::rpc(Exit::BadConnection, &status)),
             }
         }
@@ -115,9 +117,10 @@ pub(super) async fn run(context: &Context<'_>, args: &WatchArgs) -> Result<(), F
         if session.watches.is_empty() {
             continue;
         }
+        // Reconnect, for as long as no endpoint can be reached.
         loop {
-            sleep(RECONNECT_PAUSE).await;
-            match context.client.any_link().await {
+            sleep(RECONNECT_DELAY).await;
+            match context.client.connect_any().await.map_err(Failure::from) {
                 Ok(again) => {
                     link = again;
                     break;
@@ -149,51 +152,48 @@ fn standard_input() -> mpsc::Receiver<Vec<u8>> {
     receiver
 }
 
-struct Session<'a> {
+struct WatchSession<'a> {
     context: &'a Context<'a>,
-    preset: Preset,
+    env_range: EnvironmentRange,
     /// By watch id. The client chooses the ids, so that it can match events before a watch is
     /// confirmed.
-    watches: BTreeMap<i64, WatchOrder>,
+    watches: BTreeMap<i64, WatchSpec>,
     last_id: i64,
     /// Watches of this stream without a response yet, in order. A refusal does not contain the
     /// watch id.
     unconfirmed: VecDeque<i64>,
     /// Whether the server has sent at least one response.
-    answered: bool,
+    has_response: bool,
     /// Whether the token was renewed and has not been accepted since.
-    renewed: bool,
+    is_token_new: bool,
     /// Whether the server cancelled a watch because of its token. All watches are then recreated
     /// with a new one.
     refused: bool,
     requests: Option<mpsc::UnboundedSender<WatchRequest>>,
 }
 
-impl Session<'_> {
+impl WatchSession<'_> {
     /// Whether a new stream would fail with the same error. If the connection has never worked, a
     /// retry is useless: a rejected client certificate shows only here.
     fn is_final(&self, status: &Status) -> bool {
-        match status.code() {
-            Code::Unavailable => false,
-            Code::Internal | Code::Unknown | Code::Cancelled => !self.answered,
-            _ => true,
-        }
+        let has_broken = self.has_response && Outcome::of(status) == Outcome::Unknown;
+        status.code() != Code::Unavailable && !has_broken
     }
 
     /// Whether to try a new token. If the last token was new and rejected, another one will not
     /// help.
     fn may_renew(&self) -> bool {
-        !self.renewed && self.context.client.can_renew()
+        !self.is_token_new && self.context.client.can_renew()
     }
 
-    fn add(&mut self, mut order: WatchOrder) {
+    fn add(&mut self, mut spec: WatchSpec) {
         self.last_id += 1;
-        order.create.watch_id = self.last_id;
+        spec.create.watch_id = self.last_id;
         if self.requests.is_some() {
             self.unconfirmed.push_back(self.last_id);
         }
-        self.send(RequestUnion::CreateRequest(order.create.clone()));
-        self.watches.insert(self.last_id, order);
+        self.send(RequestUnion::CreateRequest(spec.create.clone()));
+        self.watches.insert(self.last_id, spec);
     }
 
     /// Sends a request if there is a stream. Otherwise, watches are created when the next stream
@@ -213,8 +213,8 @@ impl Session<'_> {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.requests = Some(sender);
         self.unconfirmed = self.watches.keys().copied().collect();
-        for order in self.watches.values() {
-            self.send(RequestUnion::CreateRequest(order.create.clone()));
+        for spec in self.watches.values() {
+            self.send(RequestUnion::CreateRequest(spec.create.clone()));
         }
         let mut request = Request::new(UnboundedReceiverStream::new(receiver));
         // Makes a member that has lost its leader cancel the watch instead of staying silent.
@@ -240,14 +240,14 @@ impl Session<'_> {
                 Some(lines) => tokio::select! {
                     message = stream.message() => message,
                     line = lines.recv() => {
-                        self.line(line)?;
+                        self.handle_line(line)?;
                         continue;
                     }
                 },
             };
             match message {
                 Ok(Some(response)) => {
-                    self.respond(response).await?;
+                    self.handle_response(response).await?;
                     if self.refused {
                         return Ok(None);
                     }
@@ -259,8 +259,8 @@ impl Session<'_> {
         Ok(None)
     }
 
-    async fn respond(&mut self, response: WatchResponse) -> Result<(), Failure> {
-        self.answered = true;
+    async fn handle_response(&mut self, response: WatchResponse) -> Result<(), Failure> {
+        self.has_response = true;
         let mut id = response.watch_id;
         let revision = response.header.unwrap_or_default().revision;
         if response.created {
@@ -270,44 +270,47 @@ impl Session<'_> {
             }
         }
         if response.canceled {
-            if is_stale_reason(&response.cancel_reason) && self.may_renew() {
+            if ErrorKind::of(&status_of_cancel_reason(&response.cancel_reason)).needs_login()
+                && self.may_renew()
+            {
                 self.refused = true;
                 return Ok(());
             }
             self.watches.remove(&id);
             return self.show_cancelled(response);
         }
-        self.renewed = false;
+        self.is_token_new = false;
         if response.created {
             // Resume from this revision after a reconnect, so that no event is missed.
-            if let Some(order) = self.watches.get_mut(&id)
-                && order.create.start_revision == 0
+            if let Some(spec) = self.watches.get_mut(&id)
+                && spec.create.start_revision == 0
             {
-                order.create.start_revision = revision + 1;
+                spec.create.start_revision = revision + 1;
             }
             return Ok(());
         }
+        // A response without events is a progress notification.
         if response.events.is_empty() && revision != 0 {
-            for order in self.watches.values_mut() {
-                if id == order.create.watch_id || id == ALL_WATCHES {
+            for spec in self.watches.values_mut() {
+                if id == spec.create.watch_id || id == ALL_WATCHES {
                     output::write_stdout(format!("progress notify: {revision}\n").as_bytes())?;
-                    output::show(self.context.style, Answer::Watch(&response))?;
-                    let start = &mut order.create.start_revision;
+                    output::show(self.context.style, CommandOutput::Watch(&response))?;
+                    let start = &mut spec.create.start_revision;
                     *start = (*start).max(revision + 1);
                 }
             }
             return Ok(());
         }
-        let Some(order) = self.watches.get_mut(&id) else {
+        let Some(spec) = self.watches.get_mut(&id) else {
             return Ok(());
         };
         if let Some(kv) = response.events.last().and_then(|event| event.kv.as_ref()) {
-            order.create.start_revision = kv.mod_revision + 1;
+            spec.create.start_revision = kv.mod_revision + 1;
         }
-        self.context.show(Answer::Watch(&response))?;
-        if !order.exec.is_empty() {
+        self.context.show(CommandOutput::Watch(&response))?;
+        if !spec.exec.is_empty() {
             for event in &response.events {
-                execute(&order.exec, event, revision).await?;
+                execute(&spec.exec, event, revision).await?;
             }
         }
         Ok(())
@@ -322,7 +325,7 @@ impl Session<'_> {
             &response.cancel_reason
         };
         let reason = output::printable(reason);
-        let step = refusal::next_step(&reason);
+        let step = refusal::advice(&status_of_cancel_reason(&reason));
         output::write_stderr(format!("watch was canceled ({reason})\n{step}").as_bytes());
         // As in etcd's client, only a compaction error includes the header and all other fields.
         if response.compact_revision == 0 {
@@ -333,11 +336,11 @@ impl Session<'_> {
             };
         }
         response.created = false;
-        self.context.show(Answer::Watch(&response))
+        self.context.show(CommandOutput::Watch(&response))
     }
 
     /// Executes a line of standard input; `None` means end of input.
-    fn line(&mut self, line: Option<Vec<u8>>) -> Result<(), Failure> {
+    fn handle_line(&mut self, line: Option<Vec<u8>>) -> Result<(), Failure> {
         let Some(line) = line else {
             return Err(Failure::new(
                 Exit::InvalidInput,
@@ -345,18 +348,18 @@ impl Session<'_> {
             ));
         };
         let shown = String::from_utf8_lossy(&line);
-        let complain = |text: String| output::write_stderr(text.as_bytes());
+        let print_error = |text: String| output::write_stderr(text.as_bytes());
         let arguments = split_arguments(&line).map_err(|argument| {
             let argument = String::from_utf8_lossy(&argument).into_owned();
             Failure::new(Exit::InvalidInput, format!("bad quoting: {argument}"))
         })?;
         match arguments.split_first() {
-            None => complain(format!(
+            None => print_error(format!(
                 "Invalid command: {shown} (watch and progress supported)\n"
             )),
             Some((name, rest)) if name == b"watch" => {
-                if rest.is_empty() && self.preset.key.is_empty() {
-                    complain(format!(
+                if rest.is_empty() && self.env_range.key.is_empty() {
+                    print_error(format!(
                         "Invalid command {shown} (command type or key is not provided)\n"
                     ));
                     return Ok(());
@@ -364,13 +367,13 @@ impl Session<'_> {
                 let words = rest.iter().map(|word| OsStr::from_bytes(word));
                 let args = parse_words("watch", words)
                     .map_err(|failure| failure.with_exit(Exit::BadArguments))?;
-                let order = WatchOrder::new(&args, &self.preset)?;
-                self.add(order);
+                let spec = WatchSpec::new(&args, &self.env_range)?;
+                self.add(spec);
             }
             Some((name, _)) if name == b"progress" => {
                 self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
             }
-            Some(_) => complain(format!("Invalid command {shown} (only support watch)\n")),
+            Some(_) => print_error(format!("Invalid command {shown} (only support watch)\n")),
         }
         Ok(())
     }

@@ -10,45 +10,48 @@ use crate::{Failure, cli::WatchArgs, go_syntax::quote};
 
 /// A watch request, and the command to run for each event; empty for no command.
 #[derive(Debug)]
-pub(super) struct WatchOrder {
+pub(super) struct WatchSpec {
     pub(super) create: WatchCreateRequest,
     pub(super) exec: Vec<OsString>,
 }
 
 /// Key and range end from the environment; empty if not set.
 #[derive(Debug, Default)]
-pub(super) struct Preset {
+pub(super) struct EnvironmentRange {
     pub(super) key: Vec<u8>,
     pub(super) range_end: Vec<u8>,
 }
 
-impl Preset {
-    pub(super) fn from_environment() -> Result<Preset, Failure> {
+impl EnvironmentRange {
+    pub(super) fn from_environment() -> Result<EnvironmentRange, Failure> {
         let variable = |name| std::env::var_os(name).unwrap_or_default().into_vec();
-        let preset = Preset {
+        let env_range = EnvironmentRange {
             key: variable("ETCDCTL_WATCH_KEY"),
             range_end: variable("ETCDCTL_WATCH_RANGE_END"),
         };
-        if preset.key.is_empty() && !preset.range_end.is_empty() {
+        if env_range.key.is_empty() && !env_range.range_end.is_empty() {
             return bad_arguments(format!(
                 "ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}",
-                quote(&preset.range_end)
+                quote(&env_range.range_end)
             ));
         }
-        Ok(preset)
+        Ok(env_range)
     }
 }
 
-impl WatchOrder {
-    pub(super) fn new(args: &WatchArgs, preset: &Preset) -> Result<WatchOrder, Failure> {
+impl WatchSpec {
+    pub(super) fn new(
+        args: &WatchArgs,
+        env_range: &EnvironmentRange,
+    ) -> Result<WatchSpec, Failure> {
         let arguments = args.key.iter().chain(&args.range_end).cloned();
         let arguments: Vec<_> = arguments.map(OsString::into_vec).collect();
         let (key, range_end) = match arguments.as_slice() {
-            [] if !preset.key.is_empty() => {
-                let end = Some(&preset.range_end).filter(|end| !end.is_empty());
-                (&preset.key, end)
+            [] if !env_range.key.is_empty() => {
+                let end = Some(&env_range.range_end).filter(|end| !end.is_empty());
+                (&env_range.key, end)
             }
-            [_, ..] if !preset.key.is_empty() => {
+            [_, ..] if !env_range.key.is_empty() => {
                 return bad_arguments(
                     "bad number of arguments (found conflicting environment key)",
                 );
@@ -67,7 +70,7 @@ impl WatchOrder {
                 end.cloned().unwrap_or_default().into(),
             ),
         };
-        Ok(WatchOrder {
+        Ok(WatchSpec {
             create: WatchCreateRequest {
                 key,
                 range_end,
@@ -86,33 +89,33 @@ mod tests {
     use super::*;
     use crate::cli::args_of;
 
-    fn order(arguments: &[&str], preset: &Preset) -> Result<WatchOrder, String> {
-        let order = args_of(arguments).and_then(|args| WatchOrder::new(&args, preset));
-        order.map_err(|failure| failure.to_string().lines().take(1).collect())
+    fn spec(arguments: &[&str], env_range: &EnvironmentRange) -> Result<WatchSpec, String> {
+        let spec = args_of(arguments).and_then(|args| WatchSpec::new(&args, env_range));
+        spec.map_err(|failure| failure.to_string().lines().take(1).collect())
     }
 
     #[test]
-    fn key_range_and_command() {
-        let none = Preset::default();
-        let preset = Preset {
+    fn arguments_are_parsed_into_a_key_range_and_a_command() {
+        let none = EnvironmentRange::default();
+        let env_range = EnvironmentRange {
             key: b"e".to_vec(),
             range_end: b"f".to_vec(),
         };
-        for (arguments, preset, key, end, exec) in [
+        for (arguments, env_range, key, end, exec) in [
             (&["a"][..], &none, "a", "", &[][..]),
             (&["a", "b", "--rev", "1"], &none, "a", "b", &[]),
             (&["--prefix", "a"], &none, "a", "b", &[]),
             (&["--prefix", ""], &none, "\0", "\0", &[]),
             (&["a", "--", "sh", "-c"], &none, "a", "", &["sh", "-c"]),
-            (&[], &preset, "e", "f", &[]),
-            (&["--rev", "1", "--", "a"], &preset, "e", "f", &["a"]),
+            (&[], &env_range, "e", "f", &[]),
+            (&["--rev", "1", "--", "a"], &env_range, "e", "f", &["a"]),
         ] {
-            let order = order(arguments, preset).unwrap();
-            assert_eq!(order.create.key, key, "{arguments:?}");
-            assert_eq!(order.create.range_end, end, "{arguments:?}");
-            assert_eq!(order.exec, exec);
+            let spec = spec(arguments, env_range).unwrap();
+            assert_eq!(spec.create.key, key, "{arguments:?}");
+            assert_eq!(spec.create.range_end, end, "{arguments:?}");
+            assert_eq!(spec.exec, exec);
         }
-        for (arguments, preset, error) in [
+        for (arguments, env_range, error) in [
             (&[][..], &none, "bad number of arguments"),
             (&["a", "b", "c"], &none, "too many arguments"),
             (
@@ -122,7 +125,7 @@ mod tests {
             ),
             (
                 &["a"],
-                &preset,
+                &env_range,
                 "bad number of arguments (found conflicting environment key)",
             ),
             (
@@ -132,7 +135,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                order(arguments, preset).unwrap_err(),
+                spec(arguments, env_range).unwrap_err(),
                 error,
                 "{arguments:?}"
             );

@@ -6,22 +6,34 @@ use holdfast_terminal::{shell, wrap};
 
 /// The client certificate of the user root, and the CA of the servers.
 #[derive(Debug)]
-pub(super) struct Access {
+pub(super) struct ClientFiles {
     pub(super) ca: PathBuf,
     pub(super) cert: PathBuf,
     pub(super) key: PathBuf,
 }
 
+impl ClientFiles {
+    /// The variables with which etcdctl and holdfastctl use these files.
+    pub(super) fn variables(&self, endpoints: &str) -> [(&'static str, String); 4] {
+        [
+            ("ETCDCTL_ENDPOINTS", endpoints.to_owned()),
+            ("ETCDCTL_CACERT", self.ca.display().to_string()),
+            ("ETCDCTL_CERT", self.cert.display().to_string()),
+            ("ETCDCTL_KEY", self.key.display().to_string()),
+        ]
+    }
+}
+
 /// One member in the table.
 #[derive(Debug)]
-pub(super) struct Served {
+pub(super) struct RunningMember {
     pub(super) name: String,
     pub(super) url: String,
     pub(super) pid: Option<u32>,
     pub(super) log: PathBuf,
 }
 
-pub(super) fn banner(members: &[Served], access: &Access, width: usize) -> String {
+pub(super) fn banner(members: &[RunningMember], access: &ClientFiles, width: usize) -> String {
     let title = format!(
         "\nA Holdfast cluster of {} serves, with TLS 1.3, client certificates and authentication on:\n",
         members.len()
@@ -29,7 +41,7 @@ pub(super) fn banner(members: &[Served], access: &Access, width: usize) -> Strin
     let mut text = wrap(&title, width);
     // Writing to a String cannot fail; the same holds below.
     for member in members {
-        let Served {
+        let RunningMember {
             name,
             url,
             pid,
@@ -40,22 +52,17 @@ pub(super) fn banner(members: &[Served], access: &Access, width: usize) -> Strin
     }
     let urls: Vec<_> = members.iter().map(|member| member.url.as_str()).collect();
     text.push_str("\nYou are root by certificate. In another terminal:\n\n");
-    text.push_str(&shell::export("ETCDCTL_ENDPOINTS", &urls.join(","), width));
-    for (variable, path) in [
-        ("CACERT", &access.ca),
-        ("CERT", &access.cert),
-        ("KEY", &access.key),
-    ] {
-        let name = format!("ETCDCTL_{variable}");
-        text.push_str(&shell::export(&name, &path.to_string_lossy(), width));
+    for (name, value) in access.variables(&urls.join(",")) {
+        text.push_str(&shell::export(name, &value, width));
     }
     text.push_str(
         "  etcdctl put greeting hello\n  etcdctl get greeting\n  etcdctl endpoint status -w table\n\n\
-         holdfastctl takes the same commands and variables.\n",
+         holdfastctl takes the same commands and variables. root.env has them, too.\n",
     );
     // A cluster of two members does not survive the loss of one.
     if members.len() > 2 {
         text.push_str("The others go on when one member is killed: kill -9 and its pid.\n");
+        text.push_str("The script beside its log, such as start-m1, starts it again.\n");
     }
     text.push_str(
         "The data is encrypted with encryption.key, which is beside the certificates.\n\
@@ -72,13 +79,13 @@ mod tests {
 
     #[test]
     fn a_shell_takes_the_variables_as_they_are() {
-        let member = |name: &str, port: u16| Served {
+        let member = |name: &str, port: u16| RunningMember {
             name: name.to_owned(),
             url: format!("https://127.0.0.1:{port}"),
             pid: Some(17),
             log: format!("/d/{name}.log").into(),
         };
-        let access = Access {
+        let access = ClientFiles {
             ca: "/dev's dir/$HOME/ca.crt".into(),
             cert: "/d/client-root.crt".into(),
             key: "/d/client-root.key".into(),

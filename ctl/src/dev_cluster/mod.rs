@@ -7,8 +7,10 @@
 mod banner;
 mod plan;
 mod process;
+mod samples;
 
 use std::{
+    ffi::OsString,
     fmt::Display,
     fs::{self, DirBuilder, File, OpenOptions},
     io::{Read as _, Write as _},
@@ -26,28 +28,28 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Code;
 
 use self::{
-    banner::{Access, Served},
-    plan::{Certificates, Member, Shape, flags},
-    process::{Process, next_end},
+    banner::{ClientFiles, RunningMember},
+    plan::{Certificates, ClusterLayout, Member, flags},
+    process::{Process, wait_for_next_exit},
 };
 use crate::{
     Exit, Failure,
     cli::{DevClusterArgs, Globals},
     connect::Client,
-    output, server_program,
+    output, server_program, shell,
     signals::Signals,
 };
 
 pub(crate) use process::{BECOME_MEMBER, become_member};
 
 /// The file that records the cluster's settings. It is locked while the cluster is running.
-const RECORD: &str = "cluster";
-/// Maximum size of the record; far more than [`Shape::record`] writes.
+const RECORD_FILE: &str = "cluster";
+/// Maximum size of the record; far more than [`ClusterLayout::record`] writes.
 const MAX_RECORD_BYTES: u64 = 1024;
 /// Timeout until all members are ready. A healthy cluster needs about a second.
-const START_DEADLINE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a clean shutdown, after which the members are killed.
-const STOP_DEADLINE: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks whether a member is ready.
 const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -55,24 +57,44 @@ const MEMBERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn run(args: &DevClusterArgs) -> Result<(), Failure> {
     let program = server_program::find(&args.server.holdfast)?;
     let mut signals = Signals::new()?;
-    let site = Site::open(args)?;
-    let (access, mut processes) = site.start(&program)?;
-    let globals = globals(&site.members, &access)?;
+    let files = ClusterDirectory::open(args)?;
+    let (access, flags) = files.prepare()?;
+    let globals = globals(&files.members, &access)?;
+    files.write_scripts(&program, &flags, &access)?;
+    if args.no_start {
+        return Ok(());
+    }
+    let mut processes = files.start(&program, &flags)?;
     let client = Client::new(&globals)?;
+    let set_up = Box::pin(async {
+        wait_until_ready(&client, &files.members, Instant::now() + START_TIMEOUT).await?;
+        if args.samples {
+            samples::create_tenants(&files.dir, &files.members, &access).await?;
+            print_line(&format!(
+                "The files of the sample tenants shop and blog are in {}.",
+                files.dir.display()
+            ));
+        }
+        Ok(())
+    });
+    // `None` means that the cluster is ready. Anything else ends the command.
     let outcome = tokio::select! {
-        ready = ready(&client, &site.members, Instant::now() + START_DEADLINE) => match ready {
+        ready = set_up => match ready {
             Ok(()) => None,
             Err(failure) => Some(Err(failure)),
         },
-        end = next_end(&mut processes) => Some(Err(died(&processes, end))),
+        end = wait_for_next_exit(&mut processes) => Some(Err(early_exit_error(&processes, end))),
         _ = signals.next() => Some(Ok(())),
     };
     let outcome = match outcome {
         Some(outcome) => outcome,
         None => {
             // Ignore a closed standard output; the cluster is running.
-            let _ = output::write_stdout(site.banner(&processes, &access).as_bytes());
-            serve(&mut processes, &mut signals).await
+            let _ = output::write_stdout(files.banner(&processes, &access).as_bytes());
+            tokio::select! {
+                outcome = serve(&mut processes, &mut signals) => outcome,
+                () = samples::run_clients(&files.dir, &files.members), if args.samples => Ok(()),
+            }
         }
     };
     let stopped = stop(&mut processes, &mut signals).await;
@@ -85,11 +107,15 @@ async fn serve(processes: &mut [Process], signals: &mut Signals) -> Result<(), F
     loop {
         let end = tokio::select! {
             _ = signals.next() => return Ok(()),
-            end = next_end(processes) => end,
+            end = wait_for_next_exit(processes) => end,
         };
         match end.and_then(|index| processes.get(index)) {
             None => return Err(Failure::new(Exit::Error, "all members have ended")),
-            Some(process) => say(&format!("member {} ended: {}", process.name, how(process))),
+            Some(process) => print_line(&format!(
+                "member {} ended: {}",
+                process.name,
+                exit_description(process)
+            )),
         }
     }
 }
@@ -99,19 +125,19 @@ async fn stop(processes: &mut [Process], signals: &mut Signals) -> Result<(), Fa
     for process in processes.iter() {
         process.signal(Signal::TERM);
     }
-    let deadline = Instant::now() + STOP_DEADLINE;
-    let mut impatient = false;
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    let mut is_killing = false;
     let mut failed = Vec::new();
     loop {
         let end = tokio::select! {
-            end = next_end(processes) => end,
-            _ = signals.next(), if !impatient => {
-                impatient = true;
+            end = wait_for_next_exit(processes) => end,
+            _ = signals.next(), if !is_killing => {
+                is_killing = true;
                 kill(processes);
                 continue;
             }
-            () = sleep_until(deadline), if !impatient => {
-                impatient = true;
+            () = sleep_until(deadline), if !is_killing => {
+                is_killing = true;
                 kill(processes);
                 continue;
             }
@@ -119,8 +145,12 @@ async fn stop(processes: &mut [Process], signals: &mut Signals) -> Result<(), Fa
         let Some(process) = end.and_then(|index| processes.get(index)) else {
             break;
         };
-        if !process.ended().is_some_and(|status| status.success()) {
-            failed.push(format!("member {}: {}", process.name, how(process)));
+        if !process.exit_status().is_some_and(|status| status.success()) {
+            failed.push(format!(
+                "member {}: {}",
+                process.name,
+                exit_description(process)
+            ));
         }
     }
     if failed.is_empty() {
@@ -139,7 +169,7 @@ fn kill(processes: &[Process]) {
 }
 
 /// The error if a member exits before the cluster is ready.
-fn died(processes: &[Process], end: Option<usize>) -> Failure {
+fn early_exit_error(processes: &[Process], end: Option<usize>) -> Failure {
     let Some(process) = end.and_then(|index| processes.get(index)) else {
         return Failure::new(Exit::Error, "no member was started");
     };
@@ -148,26 +178,30 @@ fn died(processes: &[Process], end: Option<usize>) -> Failure {
         format!(
             "member {} ended before the cluster was ready: {}; the end of {}:\n{}",
             process.name,
-            how(process),
+            exit_description(process),
             process.log.display(),
-            process.last_words().trim_end()
+            process.log_tail().trim_end()
         ),
     )
 }
 
-fn how(process: &Process) -> String {
+fn exit_description(process: &Process) -> String {
     process
-        .ended()
+        .exit_status()
         .map_or_else(String::new, |status| status.to_string())
 }
 
 /// Waits until every member has answered a linearizable read.
-async fn ready(client: &Client<'_>, members: &[Member], deadline: Instant) -> Result<(), Failure> {
+async fn wait_until_ready(
+    client: &Client<'_>,
+    members: &[Member],
+    deadline: Instant,
+) -> Result<(), Failure> {
     for member in members {
         let url = member.client_url();
         let mut last = String::new();
         loop {
-            match timeout_at(deadline, serves(client, &url)).await {
+            match timeout_at(deadline, check_ready(client, &url)).await {
                 Ok(Ok(())) => break,
                 Ok(Err(reason)) => last = reason,
                 Err(_) => {
@@ -176,7 +210,7 @@ async fn ready(client: &Client<'_>, members: &[Member], deadline: Instant) -> Re
                         format!(
                             "member {} is not ready after {} s: {last}",
                             member.name,
-                            START_DEADLINE.as_secs()
+                            START_TIMEOUT.as_secs()
                         ),
                     ));
                 }
@@ -187,7 +221,7 @@ async fn ready(client: &Client<'_>, members: &[Member], deadline: Instant) -> Re
     Ok(())
 }
 
-async fn serves(client: &Client<'_>, url: &str) -> Result<(), String> {
+async fn check_ready(client: &Client<'_>, url: &str) -> Result<(), String> {
     let link = client.link(url).await;
     let link = link.map_err(|error| Failure::from(error).to_string())?;
     let request = RangeRequest {
@@ -200,26 +234,26 @@ async fn serves(client: &Client<'_>, url: &str) -> Result<(), String> {
     });
     match read.await {
         Ok(_) => Ok(()),
-        // This error also needs a linearizable read.
+        // A denial proves a quorum, too, because the permission check needs a linearizable read.
         Err(status) if status.code() == Code::PermissionDenied => Ok(()),
         Err(status) => Err(crate::failure::status_text(&status)),
     }
 }
 
 /// The directory of a cluster, locked until this value is dropped.
-struct Site {
+struct ClusterDirectory {
     /// The absolute path.
     dir: PathBuf,
     members: Vec<Member>,
     _lock: File,
 }
 
-impl Site {
-    fn open(args: &DevClusterArgs) -> Result<Site, Failure> {
+impl ClusterDirectory {
+    fn open(args: &DevClusterArgs) -> Result<ClusterDirectory, Failure> {
         let members = match &args.members {
             None => None,
             Some(count) => Some(number(count).ok_or_else(|| {
-                bad(format!(
+                bad_arguments(format!(
                     "the number of members must be 1 to {}",
                     plan::MAX_MEMBERS
                 ))
@@ -229,7 +263,7 @@ impl Site {
             None => None,
             Some(port) => match u16::try_from(port) {
                 Ok(port) => Some(port),
-                Err(_) => return Err(bad("--base-port must be a port number")),
+                Err(_) => return Err(bad_arguments("--base-port must be a port number")),
             },
         };
         let dir = Path::new(&args.dir);
@@ -237,9 +271,9 @@ impl Site {
             .recursive(true)
             .mode(0o700)
             .create(dir)
-            .map_err(|error| cannot("make", dir, error))?;
-        let dir = fs::canonicalize(dir).map_err(|error| cannot("find", dir, error))?;
-        let path = dir.join(RECORD);
+            .map_err(|error| file_error("make", dir, error))?;
+        let dir = fs::canonicalize(dir).map_err(|error| file_error("find", dir, error))?;
+        let path = dir.join(RECORD_FILE);
         let mut record = OpenOptions::new()
             .read(true)
             .write(true)
@@ -247,39 +281,43 @@ impl Site {
             .truncate(false)
             .mode(0o600)
             .open(&path)
-            .map_err(|error| cannot("open", &path, error))?;
+            .map_err(|error| file_error("open", &path, error))?;
         record.try_lock().map_err(|error| {
-            cannot("lock (does a cluster run in this directory?)", &path, error)
+            file_error("lock (does a cluster run in this directory?)", &path, error)
         })?;
         let mut text = String::new();
         (&record)
             .take(MAX_RECORD_BYTES)
             .read_to_string(&mut text)
-            .map_err(|error| cannot("read", &path, error))?;
+            .map_err(|error| file_error("read", &path, error))?;
         // The record is empty if it was just created, or if an earlier run ended before it started
         // any member.
         let recorded = match text.as_str() {
             "" => None,
-            text => Some(Shape::parse(text).ok_or_else(|| cannot("read", &path, "it is damaged"))?),
+            text => Some(
+                ClusterLayout::parse(text)
+                    .ok_or_else(|| file_error("read", &path, "it is damaged"))?,
+            ),
         };
-        let shape = Shape::settle(members, base_port, recorded)?;
+        let layout = ClusterLayout::resolve(members, base_port, recorded)?;
         if recorded.is_none() {
             record
-                .write_all(shape.record().as_bytes())
+                .write_all(layout.record().as_bytes())
                 .and_then(|()| record.sync_all())
-                .map_err(|error| cannot("write", &path, error))?;
+                .map_err(|error| file_error("write", &path, error))?;
         }
-        Ok(Site {
+        Ok(ClusterDirectory {
             dir,
-            members: shape.members(),
+            members: layout.members(),
             _lock: record,
         })
     }
 
-    /// Creates missing certificates and starts the members.
-    fn start(&self, program: &Path) -> Result<(Access, Vec<Process>), Failure> {
+    /// Creates missing certificates. Returns those of root, and the flags of each member.
+    fn prepare(&self) -> Result<(ClientFiles, Vec<Vec<OsString>>), Failure> {
         let certs = self.dir.join("certs");
         let failed = |error: holdfast_certs::IssueError| bad_state(error.to_string());
+        // Once a member has data, missing CAs and keys are an error, and are not created again.
         let has_keyring = |member: &Member| self.dir.join(&member.name).join("keyring").exists();
         let data = self
             .members
@@ -292,7 +330,7 @@ impl Site {
         let clients = DevCa::open_or_create(&certs).map_err(failed)?;
         let peers = DevPeerCa::open_or_create(&certs).map_err(failed)?;
         for warning in clients.warnings().iter().chain(peers.warnings()) {
-            say(&format!("warning: {warning}"));
+            print_line(&format!("warning: {warning}"));
         }
         let DevCaFiles {
             ca_cert,
@@ -316,46 +354,80 @@ impl Site {
                 backup_key: key_in(&certs, BACKUP_KEY_FILE, data).map_err(failed)?,
                 encryption_key: encryption_key.clone(),
             };
-            plans.push((
-                member,
-                flags(member, &self.members, &self.dir, &certificates),
-            ));
+            plans.push(flags(member, &self.members, &self.dir, &certificates));
         }
-        // If one member fails to start, those already started are killed on drop.
-        let processes = plans
-            .iter()
-            .map(|(member, flags)| {
-                Process::start(&member.name, program, flags, member.log_file(&self.dir))
-            })
-            .collect::<Result<_, _>>()?;
-        let access = Access {
+        let access = ClientFiles {
             ca: ca_cert,
             cert: client_cert,
             key: client_key,
         };
-        Ok((access, processes))
+        Ok((access, plans))
     }
 
-    fn banner(&self, processes: &[Process], access: &Access) -> String {
-        let served: Vec<_> = self
+    /// Writes `root.env`, and for each member a script that starts it.
+    fn write_scripts(
+        &self,
+        program: &Path,
+        flags: &[Vec<OsString>],
+        root: &ClientFiles,
+    ) -> Result<(), Failure> {
+        let write = |name: &str, text: String, mode| {
+            let path = self.dir.join(name);
+            holdfast_files::replace(&path, &path.with_extension("tmp"), text.as_bytes(), mode)
+                .map_err(|error| file_error("write", &path, error))
+        };
+        for (member, flags) in self.members.iter().zip(flags) {
+            let mut script = format!(
+                "#!/bin/sh\nexec {}",
+                shell::word(&program.to_string_lossy())
+            );
+            for flag in flags {
+                script += &format!(" \\\n    {}", shell::word(&flag.to_string_lossy()));
+            }
+            write(
+                &format!("start-{}", member.name),
+                script + " \"$@\"\n",
+                0o700,
+            )?;
+        }
+        let urls = Vec::from_iter(self.members.iter().map(Member::client_url));
+        let mut variables = "unset ETCDCTL_USER ETCDCTL_PASSWORD ETCDCTL_TOKEN_FILE\n".to_owned();
+        for (name, value) in root.variables(&urls.join(",")) {
+            variables += &format!("export {name}={}\n", shell::word(&value));
+        }
+        write("root.env", variables, 0o600)
+    }
+
+    /// If one member fails to start, those already started are killed on drop.
+    fn start(&self, program: &Path, flags: &[Vec<OsString>]) -> Result<Vec<Process>, Failure> {
+        let members = self.members.iter().zip(flags);
+        members
+            .map(|(member, flags)| {
+                Process::start(&member.name, program, flags, member.log_file(&self.dir))
+            })
+            .collect()
+    }
+
+    fn banner(&self, processes: &[Process], access: &ClientFiles) -> String {
+        let running: Vec<_> = self
             .members
             .iter()
             .zip(processes)
-            .map(|(member, process)| Served {
+            .map(|(member, process)| RunningMember {
                 name: member.name.clone(),
                 url: member.client_url(),
                 pid: process.pid(),
                 log: process.log.clone(),
             })
             .collect();
-        banner::banner(&served, access, output::width())
+        banner::banner(&running, access, output::width())
     }
 }
 
-fn globals(members: &[Member], access: &Access) -> Result<Globals, Failure> {
+fn globals(members: &[Member], access: &ClientFiles) -> Result<Globals, Failure> {
     let text = |path: &PathBuf| match path.to_str() {
         Some(text) => Ok(text.to_owned()),
-        None => Err(bad("the path of --dir must be UTF-8")),
+        None => Err(bad_arguments("the path of --dir must be UTF-8")),
     };
     Ok(Globals::with_certificate(
         members.iter().map(Member::client_url).collect(),
@@ -370,11 +442,11 @@ fn number(text: &str) -> Option<u8> {
     plain.then(|| text.parse().ok()).flatten()
 }
 
-fn say(text: &str) {
+fn print_line(text: &str) {
     output::write_stderr(format!("{text}\n").as_bytes());
 }
 
-fn bad(text: impl Into<String>) -> Failure {
+fn bad_arguments(text: impl Into<String>) -> Failure {
     Failure::new(Exit::BadArguments, text)
 }
 
@@ -382,6 +454,6 @@ fn bad_state(text: impl Into<String>) -> Failure {
     Failure::new(Exit::Error, text)
 }
 
-fn cannot(what: &str, path: &Path, error: impl Display) -> Failure {
+fn file_error(what: &str, path: &Path, error: impl Display) -> Failure {
     bad_state(format!("cannot {what} {}: {error}", path.display()))
 }

@@ -18,19 +18,19 @@ const PORT_STEP: u16 = 10;
 /// Number of members and first port. Fixed once the directory holds a cluster, because members know
 /// each other by their ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Shape {
+pub(super) struct ClusterLayout {
     pub(super) members: u8,
     pub(super) base_port: u16,
 }
 
-impl Shape {
+impl ClusterLayout {
     /// Combines the given values with the recorded ones or the defaults.
-    pub(super) fn settle(
+    pub(super) fn resolve(
         members: Option<u8>,
         base_port: Option<u16>,
-        recorded: Option<Shape>,
-    ) -> Result<Shape, Failure> {
-        let wanted = Shape {
+        recorded: Option<ClusterLayout>,
+    ) -> Result<ClusterLayout, Failure> {
+        let wanted = ClusterLayout {
             members: members.unwrap_or(recorded.map_or(DEFAULT_MEMBERS, |found| found.members)),
             base_port: base_port
                 .unwrap_or(recorded.map_or(DEFAULT_BASE_PORT, |found| found.base_port)),
@@ -71,19 +71,19 @@ impl Shape {
 
     /// The contents of the record file.
     pub(super) fn record(self) -> String {
-        let Shape { members, base_port } = self;
+        let ClusterLayout { members, base_port } = self;
         format!("members={members}\nbase-port={base_port}\n")
     }
 
     /// Parses the output of [`Self::record`].
-    pub(super) fn parse(text: &str) -> Option<Shape> {
+    pub(super) fn parse(text: &str) -> Option<ClusterLayout> {
         let (members, base_port) = text.strip_suffix('\n')?.split_once('\n')?;
-        let shape = Shape {
+        let layout = ClusterLayout {
             members: members.strip_prefix("members=")?.parse().ok()?,
             base_port: base_port.strip_prefix("base-port=")?.parse().ok()?,
         };
-        shape.check().ok()?;
-        Some(shape)
+        layout.check().ok()?;
+        Some(layout)
     }
 
     pub(super) fn members(self) -> Vec<Member> {
@@ -185,20 +185,20 @@ pub(super) fn flags(
 mod tests {
     use super::*;
 
-    fn shape(members: u8, base_port: u16) -> Shape {
-        Shape { members, base_port }
+    fn layout(members: u8, base_port: u16) -> ClusterLayout {
+        ClusterLayout { members, base_port }
     }
 
     #[test]
-    fn what_is_not_said_is_as_recorded_or_the_default() {
+    fn omitted_settings_come_from_the_record_or_the_defaults() {
         let settled = |members, base_port, recorded| {
-            Shape::settle(members, base_port, recorded).map_err(|failure| failure.exit())
+            ClusterLayout::resolve(members, base_port, recorded).map_err(|failure| failure.exit())
         };
-        assert_eq!(settled(None, None, None), Ok(shape(3, 2379)));
-        assert_eq!(settled(Some(5), Some(4000), None), Ok(shape(5, 4000)));
-        let recorded = Some(shape(5, 4000));
-        assert_eq!(settled(None, None, recorded), Ok(shape(5, 4000)));
-        assert_eq!(settled(Some(5), Some(4000), recorded), Ok(shape(5, 4000)));
+        assert_eq!(settled(None, None, None), Ok(layout(3, 2379)));
+        assert_eq!(settled(Some(5), Some(4000), None), Ok(layout(5, 4000)));
+        let recorded = Some(layout(5, 4000));
+        assert_eq!(settled(None, None, recorded), Ok(layout(5, 4000)));
+        assert_eq!(settled(Some(5), Some(4000), recorded), Ok(layout(5, 4000)));
         for (members, base_port) in [(Some(3), None), (None, Some(2379))] {
             assert_eq!(
                 settled(members, base_port, recorded),
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn every_port_has_to_exist() {
+    fn a_layout_with_a_port_out_of_range_is_rejected() {
         for (members, base_port, good) in [
             (1, 1, true),
             (1, 65534, true),
@@ -220,17 +220,17 @@ mod tests {
             (8, 2379, false),
             (255, 2379, false),
         ] {
-            let settled = Shape::settle(Some(members), Some(base_port), None);
+            let settled = ClusterLayout::resolve(Some(members), Some(base_port), None);
             assert_eq!(settled.is_ok(), good, "{members} {base_port}");
         }
-        let last = shape(7, 65474).members().pop().unwrap();
+        let last = layout(7, 65474).members().pop().unwrap();
         assert_eq!((last.client_port, last.peer_port), (65534, 65535));
     }
 
     #[test]
-    fn a_record_reads_back_and_nothing_else_does() {
-        for shape in [shape(1, 1), shape(7, 2379)] {
-            assert_eq!(Shape::parse(&shape.record()), Some(shape));
+    fn a_record_round_trips_and_other_text_is_rejected() {
+        for layout in [layout(1, 1), layout(7, 2379)] {
+            assert_eq!(ClusterLayout::parse(&layout.record()), Some(layout));
         }
         for text in [
             "",
@@ -242,13 +242,13 @@ mod tests {
             "members=3\nbase-port=70000\n",
             "base-port=2379\nmembers=3\n",
         ] {
-            assert_eq!(Shape::parse(text), None, "{text:?}");
+            assert_eq!(ClusterLayout::parse(text), None, "{text:?}");
         }
     }
 
     #[test]
     fn each_member_gets_its_own_ports_and_knows_all_others() {
-        let members = shape(3, 2379).members();
+        let members = layout(3, 2379).members();
         let certificates = Certificates {
             client_ca: "/d/certs/ca.crt".into(),
             server_cert: "/d/certs/server.crt".into(),

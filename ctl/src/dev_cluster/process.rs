@@ -35,7 +35,7 @@ pub(super) struct Process {
     pub(super) log: PathBuf,
     child: Child,
     /// The exit status, once the process has exited.
-    ended: Option<ExitStatus>,
+    exit_status: Option<ExitStatus>,
 }
 
 impl Process {
@@ -76,7 +76,7 @@ impl Process {
             name: name.to_owned(),
             log,
             child,
-            ended: None,
+            exit_status: None,
         })
     }
 
@@ -85,8 +85,8 @@ impl Process {
         self.child.id()
     }
 
-    pub(super) fn ended(&self) -> Option<ExitStatus> {
-        self.ended
+    pub(super) fn exit_status(&self) -> Option<ExitStatus> {
+        self.exit_status
     }
 
     pub(super) fn signal(&self, signal: Signal) {
@@ -99,24 +99,24 @@ impl Process {
     }
 
     /// The last lines of the log.
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn log_tail(&self) -> String {
         tail(&self.log).unwrap_or_default()
     }
 }
 
 /// Waits until another process exits and returns its index; `None` if none is left.
 /// Cancellation-safe.
-pub(super) async fn next_end(processes: &mut [Process]) -> Option<usize> {
+pub(super) async fn wait_for_next_exit(processes: &mut [Process]) -> Option<usize> {
     let waits: Vec<_> = processes
         .iter_mut()
         .enumerate()
-        .filter(|(_, process)| process.ended.is_none())
+        .filter(|(_, process)| process.exit_status.is_none())
         .map(|(index, process)| {
             Box::pin(async move {
                 // Waiting for a child cannot fail while this process is its parent. Treat an error
                 // as an exit.
                 let status = process.child.wait().await;
-                process.ended = Some(status.unwrap_or_default());
+                process.exit_status = Some(status.unwrap_or_default());
                 index
             })
         })
@@ -135,7 +135,7 @@ pub(crate) fn become_member(arguments: &[Vec<u8>]) -> Failure {
             "this command is only for dev-cluster itself",
         );
     };
-    if let Err(failure) = die_with(parent) {
+    if let Err(failure) = exit_with_parent(parent) {
         return failure;
     }
     let text = |bytes: &Vec<u8>| OsString::from_vec(bytes.clone());
@@ -150,14 +150,14 @@ pub(crate) fn become_member(arguments: &[Vec<u8>]) -> Failure {
 }
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
-fn die_with(parent: &[u8]) -> Result<(), Failure> {
+fn exit_with_parent(parent: &[u8]) -> Result<(), Failure> {
     use rustix::process::{getppid, set_parent_process_death_signal};
     let parent = std::str::from_utf8(parent).ok();
     let parent = parent.and_then(|parent| parent.parse::<i32>().ok());
     let is_child = || parent.is_some() && getppid().map(|own| own.as_raw_nonzero().get()) == parent;
-    let gone = || Failure::new(Exit::Error, "the parent process has ended");
+    let parent_exited = || Failure::new(Exit::Error, "the parent process has ended");
     if !is_child() {
-        return Err(gone());
+        return Err(parent_exited());
     }
     // SIGKILL, because a hanging member would ignore SIGTERM, and a member must survive being
     // killed anyway.
@@ -168,12 +168,16 @@ fn die_with(parent: &[u8]) -> Result<(), Failure> {
         )
     })?;
     // The parent may have exited before the request.
-    if is_child() { Ok(()) } else { Err(gone()) }
+    if is_child() {
+        Ok(())
+    } else {
+        Err(parent_exited())
+    }
 }
 
 /// Other systems have no such request. If the parent is killed there, its members keep running.
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
-fn die_with(_parent: &[u8]) -> Result<(), Failure> {
+fn exit_with_parent(_parent: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_becomes_a_member_of_another_parent() {
+    fn become_member_fails_if_the_parent_id_is_wrong() {
         let arguments = |parent: &str| [parent, "/bin/true"].map(|a| a.as_bytes().to_vec());
         // None of these is the parent of the test process.
         let own = std::process::id().to_string();

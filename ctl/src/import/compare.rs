@@ -9,33 +9,34 @@ use tonic::Code;
 use super::{
     failed,
     keys::KeyMap,
-    must_begin_again,
-    side::{Side, of_migration},
+    side::{ImportClient, migration_request},
+    unrecoverable_error,
 };
 use crate::{Failure, go_syntax::quote};
 
-/// The intended size of a page. etcd counts all later keys for each, so small pages are slow.
+/// The intended size of a page. etcd counts all remaining keys of the range for each page, so small
+/// pages are slow.
 const PAGE_BYTES: usize = 8 << 20;
 const FIRST_PAGE_KEYS: i64 = 32;
 const PAGE_KEYS_MAX: i64 = 16_384;
 
 #[derive(Default)]
-pub(super) struct Compared {
+pub(super) struct Comparison {
     pub(super) keys: usize,
-    /// The keys of the target that have a lease.
+    /// The id of the lease of each key in the target that has one.
     pub(super) leases: HashMap<Bytes, i64>,
 }
 
 /// Fails unless both sides have the same keys at `revision`, with equal values, revisions, versions
 /// and leases.
 pub(super) async fn compare(
-    (source, target): (&Side<'_>, &Side<'_>),
+    (source, target): (&ImportClient<'_>, &ImportClient<'_>),
     map: &KeyMap,
     revision: i64,
-) -> Result<Compared, Failure> {
+) -> Result<Comparison, Failure> {
     let (mut source_start, source_end) = map.source_range();
     let (mut target_start, target_end) = KeyMap::default().source_range();
-    let (mut compared, mut limit) = (Compared::default(), FIRST_PAGE_KEYS);
+    let (mut compared, mut limit) = (Comparison::default(), FIRST_PAGE_KEYS);
     loop {
         let pages = tokio::try_join!(
             page(source, (&source_start, &source_end), revision, limit),
@@ -52,19 +53,20 @@ pub(super) async fn compare(
         let after = |last: &KeyValue| Bytes::from([&last.key[..], &[0]].concat());
         (source_start, target_start) = (after(source_last), after(target_last));
         compared.keys += found.len();
-        // Copies, which do not keep the page in memory.
+        // The keys are copied, because a slice would keep the whole page in memory.
         let leased = found.iter().filter(|kv| kv.lease != 0);
         let leased = leased.map(|kv| (Bytes::copy_from_slice(&kv.key), kv.lease));
         compared.leases.extend(leased);
+        // Size the next page for `PAGE_BYTES`, but let it grow at most fourfold.
         let bytes: usize = found.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         let fitting = (PAGE_BYTES * found.len() / bytes.max(1)) as i64;
         limit = fitting.clamp(1, PAGE_KEYS_MAX.min(4 * limit));
     }
 }
 
-/// `None` if the page is too large.
+/// Reads up to `limit` keys at `revision`. Returns `None` if the response would be too large.
 async fn page(
-    side: &Side<'_>,
+    side: &ImportClient<'_>,
     (key, range_end): (&Bytes, &Bytes),
     revision: i64,
     limit: i64,
@@ -77,8 +79,8 @@ async fn page(
         ..RangeRequest::default()
     };
     let request = &request;
-    let read =
-        side.try_call(|link| async move { link.kv().range(of_migration(request.clone())).await });
+    let read = side
+        .try_call(|link| async move { link.kv().range(migration_request(request.clone())).await });
     match read.await? {
         Ok(response) => Ok(Some(response.kvs)),
         Err(status) if status.code() == Code::ResourceExhausted && limit > 1 => Ok(None),
@@ -104,7 +106,7 @@ fn check_equal(
         if expected.as_ref() != found.get(at) {
             let keys = expected.iter().chain(found.get(at)).map(|kv| &kv.key[..]);
             let key = quote(keys.min().unwrap_or_default());
-            return Err(must_begin_again(&format!(
+            return Err(unrecoverable_error(&format!(
                 "source and target differ at revision {revision}, first in key {key}"
             )));
         }

@@ -3,12 +3,13 @@
 use std::{path::Path, sync::Arc};
 
 use holdfast_backup_file::{Backup, BackupError, HashCheck, Progress, with_progress};
+use holdfast_client::ErrorKind;
 use holdfast_proto::admin::{
     ImportBeginRequest, ImportFollowRequest, ImportPhase, ImportRow, ImportStatusResponse,
 };
 use tokio::{sync::mpsc, task::spawn_blocking};
 
-use super::{failed, keys::KeyMap, must_begin_again, rows::RowSender, side::Side};
+use super::{failed, keys::KeyMap, rows::RowSender, side::ImportClient, unrecoverable_error};
 use crate::Failure;
 
 /// Bytes of rows that the reading thread passes on at once.
@@ -47,7 +48,11 @@ pub(super) fn check_target(status: &ImportStatusResponse, source: &str) -> Resul
 }
 
 /// Begins the import, unless it has begun.
-pub(super) async fn begin(target: &Side<'_>, source: &str, backup: &Backup) -> Result<(), Failure> {
+pub(super) async fn begin(
+    target: &ImportClient<'_>,
+    source: &str,
+    backup: &Backup,
+) -> Result<(), Failure> {
     let (_, compacted) = backup.contents.revisions();
     let begin = ImportBeginRequest {
         source: source.to_owned(),
@@ -60,17 +65,19 @@ pub(super) async fn begin(target: &Side<'_>, source: &str, backup: &Backup) -> R
     Ok(())
 }
 
-/// Sends all rows that the target lacks. With `keeps_writers`, it must have their users already.
+/// Sends all rows that the target lacks. With `keeps_writers`, each row names the user who wrote
+/// it, so the target must already have those users.
 pub(super) async fn copy(
-    target: &Side<'_>,
+    target: &ImportClient<'_>,
     backup: &Arc<Backup>,
     map: &KeyMap,
     keeps_writers: bool,
 ) -> Result<(), Failure> {
     let (revision, compacted) = backup.contents.revisions();
     let status = target.status().await?;
+    // A copy cannot continue from a newer snapshot that has compacted the next revisions.
     if compacted != status.source_compacted && compacted > status.revision && status.revision > 1 {
-        return Err(must_begin_again(&format!(
+        return Err(unrecoverable_error(&format!(
             "the copy was interrupted at revision {}, and the source has since compacted at {compacted}",
             status.revision
         )));
@@ -95,17 +102,18 @@ pub(super) async fn copy(
 }
 
 /// Lets the target's clients read, and compacts it.
-pub(super) async fn follow(target: &Side<'_>, compacted: i64) -> Result<(), Failure> {
+pub(super) async fn follow(target: &ImportClient<'_>, compacted: i64) -> Result<(), Failure> {
     let request = ImportFollowRequest { compacted };
     let sent = target.try_call(|link| async move { link.import().import_follow(request).await });
     match sent.await? {
-        Err(status) if status.message() != super::rows::NOT_IMPORTING => {
+        Err(status) if ErrorKind::of(&status) != ErrorKind::NotImporting => {
             Err(target.refused(&status))
         }
         _ => Ok(()),
     }
 }
 
+/// Reads the snapshot's imported rows above revision `after`, and sends them to `chunks`.
 fn read(
     backup: &Backup,
     progress: &Progress,

@@ -8,13 +8,13 @@ use holdfast_proto::{
     etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
 };
 
-use super::{failed, migrate::Migration, say, side::Side};
+use super::{failed, migrate::Migration, print_line, side::ImportClient};
 use crate::{
     Failure,
     cli::{Globals, MigrateArgs},
 };
 
-/// The member id of the alarm, which tells it from a real one.
+/// The member id in the fence's alarm, which distinguishes the fence from real corruption.
 const ALARM_MEMBER: u64 = u64::from_be_bytes(*b"holdfast");
 
 /// Returns when the source has committed the fence.
@@ -28,12 +28,12 @@ pub(super) async fn fence(
                 "the source has not confirmed the alarm CORRUPT, so it may accept writes. Stop its clients, then give --no-fence",
             ));
         }
-        return say("The source is fenced with the alarm CORRUPT. Its data is not damaged.");
+        return print_line("The source is fenced with the alarm CORRUPT. Its data is not damaged.");
     }
     let cluster = migration.target.header().await?.cluster_id;
     let target = format!("cluster {cluster:x}, tenant {}", target.uid);
     send(&migration.source, target, false).await?;
-    say("The source is fenced.")
+    print_line("The source is fenced.")
 }
 
 /// Lifts the fence of the store that the global flags name.
@@ -47,7 +47,8 @@ pub(crate) async fn unfence(
             "`migrate unfence` takes no --from: name the source with --endpoints and the credentials of its root",
         ));
     }
-    let source = Side::connect("source", globals, &args.retry).await?;
+    let source = ImportClient::connect("source", globals, &args.retry).await?;
+    // A Holdfast source names the target for which it is fenced. An etcd has only the alarm.
     let target = source
         .status_if_holdfast()
         .await?
@@ -71,17 +72,18 @@ pub(crate) async fn unfence(
         Some(target) => send(&source, target, true).await?,
         None => _ = alarm(&source, AlarmAction::Deactivate).await?,
     }
-    say("The fence is lifted.")
+    print_line("The fence is lifted.")
 }
 
-async fn send(source: &Side<'_>, target: String, lift: bool) -> Result<(), Failure> {
+/// Sets or lifts the fence of a Holdfast source.
+async fn send(source: &ImportClient<'_>, target: String, lift: bool) -> Result<(), Failure> {
     let request = &ImportFenceRequest { target, lift };
     let sent = source.call(|link| async move { link.import().import_fence(request.clone()).await });
     sent.await.map(drop)
 }
 
-/// Returns whether the response has the alarm.
-async fn alarm(source: &Side<'_>, action: AlarmAction) -> Result<bool, Failure> {
+/// Reads, raises or disarms the alarm that fences an etcd. Returns whether the response lists it.
+async fn alarm(source: &ImportClient<'_>, action: AlarmAction) -> Result<bool, Failure> {
     let request = AlarmRequest {
         action: action.into(),
         member_id: ALARM_MEMBER,

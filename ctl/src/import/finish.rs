@@ -1,4 +1,4 @@
-//! migrate finish
+//! `migrate finish`: moves the writes from the source to the target.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -14,8 +14,9 @@ use holdfast_proto::{
 use tokio::time::Instant;
 
 use super::{
-    compare::compare, copy, failed, fence::fence, follow::Follower, leases, migrate::Migration,
-    rows::RowSender, say, side::Side, state::State, users,
+    compare::compare, copy, failed, fence::fence, follow::ChangeFollower, leases,
+    migrate::Migration, print_line, rows::RowSender, side::ImportClient, state::MigrationState,
+    users,
 };
 use crate::{
     Failure,
@@ -30,21 +31,21 @@ const STAYS_FENCED: &str =
 
 /// Sends the last changes of the source.
 struct LastChanges<'a> {
-    source: &'a Side<'a>,
-    follower: Follower<'a>,
+    source: &'a ImportClient<'a>,
+    follower: ChangeFollower<'a>,
     sender: RowSender<'a>,
-    /// The keys that have a lease.
+    /// The id of the lease of each imported key that has one.
     leased: HashMap<Bytes, i64>,
     /// The revision of the last change of an imported key, and when it arrived.
     last_change: (i64, Instant),
 }
 
 impl LastChanges<'_> {
-    /// Returns when the target has all that the source had at the call.
+    /// Returns when the target has every revision that the source had at the start of this call.
     async fn catch_up(&mut self) -> Result<(), Failure> {
         let revision = self.source.header().await?.revision;
         if revision < self.follower.revision {
-            return Err(super::must_begin_again(&format!(
+            return Err(super::unrecoverable_error(&format!(
                 "the source has gone back to revision {revision}, behind the target"
             )));
         }
@@ -70,19 +71,20 @@ impl LastChanges<'_> {
         migration: &Migration<'_>,
         args: &FinishArgs,
     ) -> Result<Vec<LeaseTimes>, Failure> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             self.catch_up().await?;
             let (revision, at) = self.last_change;
             if !args.no_fence || at.elapsed() >= args.quiet_period {
                 let used = self.leased.values().copied().collect();
                 let leases = leases::read(self.source, &migration.map, &used).await?;
+                // The leases match the keys only if no key has changed while they were read.
                 self.catch_up().await?;
                 if self.last_change.0 == revision {
                     return Ok(leases);
                 }
             }
-            if self.last_change.1.duration_since(begun) >= args.wait {
+            if self.last_change.1.duration_since(started_at) >= args.wait {
                 return Err(failed(format!(
                     "the source is still being written, last at revision {}. Stop its clients, or point them to the target, and run this command again",
                     self.last_change.0
@@ -100,31 +102,32 @@ impl LastChanges<'_> {
         observe: Duration,
     ) -> Result<(), Failure> {
         let used: BTreeSet<i64> = self.leased.values().copied().collect();
-        let (mut renewals, begun) = (leases::Renewals::default(), Instant::now());
-        say("Looking for clients that renew leases at the source.")?;
+        let (mut renewals, started_at) = (leases::RenewalDetector::default(), Instant::now());
+        print_line("Looking for clients that renew leases at the source.")?;
         let mut leases = loop {
-            let asked_at = Instant::now();
+            let requested_at = Instant::now();
             let mut leases = leases::read(self.source, &migration.map, &used).await?;
             leases.retain(|lease| used.contains(&lease.id));
-            if let Some(id) = renewals.find(&leases, asked_at.into_std()) {
+            if let Some(id) = renewals.find(&leases, requested_at.into_std()) {
                 return Err(failed(format!(
                     "a client still renews lease {id:x} at the source, so a lock could get two holders. The target stays closed. See the keys with `lease timetolive {id:x} --keys` on the source. Stop that client, or point it to the target, and run this command again"
                 )));
             }
             if leases
                 .iter()
-                .all(|lease| asked_at - begun >= leases::observation_time(lease, observe))
+                .all(|lease| requested_at - started_at >= leases::observation_time(lease, observe))
             {
                 break leases;
             }
             tokio::time::sleep(LATE_POLL_INTERVAL).await;
         };
+        // No renewal was seen, but long leases were not observed until theirs was due.
         leases.retain(leases::may_have_holder);
         let expiries = leases
             .iter()
             .map(|lease| lease.remaining_seconds.min(lease.ttl_seconds));
         match expiries.min() {
-            Some(seconds) => say(format!(
+            Some(seconds) => print_line(format!(
                 "Warning: {} leases may have clients that renew less often than --observe. Point all clients to the target within {seconds} s, or a lock can get two holders.",
                 leases.len()
             )),
@@ -137,29 +140,31 @@ impl LastChanges<'_> {
         &mut self,
         migration: &Migration<'_>,
         status: &ImportStatusResponse,
-        state: &mut State,
+        state: &mut MigrationState,
         args: &FinishArgs,
     ) -> Result<i64, Failure> {
         match args.no_fence {
-            true => say("Waiting until nobody writes to the source.")?,
+            true => print_line("Waiting until nobody writes to the source.")?,
             false => fence(migration, status).await?,
         }
         let mut leases = self.wait_for_quiet(migration, args).await?;
+        // Only Holdfast's fence stops renewals. This step and the next take time, so the last
+        // changes and the leases are read again after each.
         let can_renew = args.no_fence || migration.is_from_etcd;
         if can_renew && !self.leased.is_empty() && !args.observe.is_zero() {
             self.check_renewals(migration, args.observe).await?;
             leases = self.wait_for_quiet(migration, args).await?;
         }
         if !migration.map.is_partial() && have_users_changed(migration, state).await? {
-            say("Saving another snapshot, because users or roles may have changed.")?;
+            print_line("Saving another snapshot, because users or roles may have changed.")?;
             let backup = migration.download(state).await?;
-            users::check_protection(&migration.target, backup.contents.users().is_enabled).await?;
+            users::check_target_auth(&migration.target, backup.contents.users().is_enabled).await?;
             migration.copy_users(&backup, state).await?;
             leases = self.wait_for_quiet(migration, args).await?;
         }
         let revision = leases::finish_with(&migration.target, &leases).await?;
         let revision = revision.unwrap_or(self.follower.revision);
-        say(format!(
+        print_line(format!(
             "Tenant {:?} is open for writes, at revision {revision} with {} leases.",
             status.tenant,
             leases.len()
@@ -174,7 +179,7 @@ pub(crate) async fn finish(
     sides: &MigrateArgs,
     args: &FinishArgs,
 ) -> Result<(), Failure> {
-    let target = Side::connect("target", globals, &sides.retry).await?;
+    let target = ImportClient::connect("target", globals, &sides.retry).await?;
     let status = target.checked_status(&sides.to_tenant).await?;
     match status.phase() {
         ImportPhase::Following => {}
@@ -190,7 +195,7 @@ pub(crate) async fn finish(
             )));
         }
     }
-    let mut state = State::load(sides, &status)?;
+    let mut state = MigrationState::load(sides, &status)?;
     let source = state.source(globals);
     let migration = Migration::connect(target, &source, &state, sides).await?;
     copy::check_target(&status, &migration.source_id)?;
@@ -210,7 +215,7 @@ pub(crate) async fn finish(
 
     let mut changes = LastChanges {
         source,
-        follower: Follower::after(source, map, status.revision),
+        follower: ChangeFollower::after(source, map, status.revision),
         sender: RowSender::new(target, &status, status.revision),
         leased: HashMap::new(),
         last_change: (0, Instant::now()),
@@ -218,7 +223,7 @@ pub(crate) async fn finish(
     changes.catch_up().await?;
     let revision = changes.follower.revision;
     let compared = compare((source, target), map, revision).await?;
-    say(format!(
+    print_line(format!(
         "All {} keys are equal at revision {revision}.",
         compared.keys
     ))?;
@@ -228,12 +233,13 @@ pub(crate) async fn finish(
         .await
     {
         Err(failure) if is_fenced => {
-            return Err(failure.wrapped(|text| format!("{text}\n{STAYS_FENCED}")));
+            return Err(failure.map_text(|text| format!("{text}\n{STAYS_FENCED}")));
         }
         opened => opened?,
     };
     let auth_revision = state.auth_revision;
     state.remove()?;
+    // Clients can still use a source without a fence, or a fenced etcd. So those are observed.
     if is_fenced && !migration.is_from_etcd {
         return Ok(());
     }
@@ -242,20 +248,25 @@ pub(crate) async fn finish(
 }
 
 /// `None` for etcd 3.4, which lacks this call.
-async fn auth_status(source: &Side<'_>) -> Result<Option<AuthStatusResponse>, Failure> {
+async fn auth_status(source: &ImportClient<'_>) -> Result<Option<AuthStatusResponse>, Failure> {
     let status =
         source.try_call(|link| async move { link.auth().auth_status(AuthStatusRequest {}).await });
     Ok(status.await?.ok())
 }
 
-/// Changes of users and roles have no events. etcd 3.4 does not tell their revision either.
-async fn have_users_changed(migration: &Migration<'_>, state: &State) -> Result<bool, Failure> {
+/// Whether users or roles may have changed since they were copied. Such changes cause no watch
+/// events, and etcd 3.4 does not report its auth revision.
+async fn have_users_changed(
+    migration: &Migration<'_>,
+    state: &MigrationState,
+) -> Result<bool, Failure> {
     let source = &migration.source;
     if let Some(status) = auth_status(source).await? {
-        // Enabling authentication does not count as a change.
-        users::check_protection(&migration.target, status.enabled).await?;
+        // Enabling authentication does not raise the auth revision, so it is checked separately.
+        users::check_target_auth(&migration.target, status.enabled).await?;
         return Ok(status.auth_revision != state.auth_revision);
     }
+    // Without an auth revision, assume a change if there are or were any users or roles.
     let all = [&users::names(source).await?, &state.imported];
     Ok(all
         .iter()
@@ -270,7 +281,7 @@ async fn report_late_changes(
     used: &BTreeSet<i64>,
     args: &FinishArgs,
 ) -> Result<(), Failure> {
-    say(match args.no_fence {
+    print_line(match args.no_fence {
         true => {
             "The source is not fenced, and the target lacks all its later writes. Make sure that no client uses it."
         }
@@ -278,10 +289,10 @@ async fn report_late_changes(
             "etcd still serves old values, renews leases and changes users. Stop all its members when this command has ended."
         }
     })?;
-    let (mut follower, begun) = (Follower::after(source, map, revision), Instant::now());
-    let mut renewals = leases::Renewals::default();
+    let (mut follower, started_at) = (ChangeFollower::after(source, map, revision), Instant::now());
+    let mut renewals = leases::RenewalDetector::default();
     loop {
-        let is_last = begun.elapsed() >= args.observe;
+        let is_last = started_at.elapsed() >= args.observe;
         let now = source.header().await?.revision;
         while follower.revision < now {
             if let Some(row) = follower.next(POLL_INTERVAL).await?.first() {
@@ -291,8 +302,8 @@ async fn report_late_changes(
                 )));
             }
         }
-        let asked_at = Instant::now().into_std();
-        if let Some(id) = renewals.find(&leases::read(source, map, used).await?, asked_at) {
+        let requested_at = Instant::now().into_std();
+        if let Some(id) = renewals.find(&leases::read(source, map, used).await?, requested_at) {
             return Err(failed(format!(
                 "a client still renews lease {id:x} at the source. It expires in the target, so a lock can get two holders. Stop the source, or move that client, now"
             )));

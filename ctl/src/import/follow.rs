@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
+use holdfast_client::{ErrorKind, Outcome, status_of_cancel_reason};
 use holdfast_proto::{
     admin::ImportRow,
     etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
@@ -17,30 +18,35 @@ use tonic::{Code, Response, Status, Streaming, metadata::MetadataValue};
 use super::{
     failed,
     keys::KeyMap,
-    must_begin_again,
-    side::{Retries, Side, count_at, is_temporary, of_migration},
+    side::{ImportClient, RetryState, count_at, migration_request},
+    unrecoverable_error,
 };
-use crate::{Failure, connect::Link, failure::status_text, login::is_stale_reason};
+use crate::{Failure, connect::Link, failure::status_text};
 
-/// Responses that have arrived are taken together, up to this many.
-const RESPONSES_AT_ONCE: usize = 1_000;
+/// The maximum number of already received responses that are combined into one batch.
+const MAX_BATCH_RESPONSES: usize = 1_000;
 
-pub(super) struct Follower<'a> {
-    source: &'a Side<'a>,
+/// Turns the source's watch events into rows for the target, and reopens a broken watch.
+pub(super) struct ChangeFollower<'a> {
+    source: &'a ImportClient<'a>,
     map: &'a KeyMap,
     stream: Option<Streaming<WatchResponse>>,
-    retries: Retries,
+    retries: RetryState,
     /// The last revision that was returned.
     pub(super) revision: i64,
 }
 
-impl<'a> Follower<'a> {
-    pub(super) fn after(source: &'a Side<'a>, map: &'a KeyMap, revision: i64) -> Follower<'a> {
-        Follower {
+impl<'a> ChangeFollower<'a> {
+    pub(super) fn after(
+        source: &'a ImportClient<'a>,
+        map: &'a KeyMap,
+        revision: i64,
+    ) -> ChangeFollower<'a> {
+        ChangeFollower {
             source,
             map,
             stream: None,
-            retries: Retries::default(),
+            retries: RetryState::default(),
             revision,
         }
     }
@@ -58,22 +64,22 @@ impl<'a> Follower<'a> {
         let mut next = timeout(wait, stream.message()).await.ok();
         let mut count = 0;
         while let Some(message) = next {
-            if let Some(reason) = self.take(message, &mut rows)? {
+            if let Some(reason) = self.add_response(message, &mut rows)? {
                 self.source.retry(&mut self.retries, &reason).await?;
                 return Ok(rows);
             }
             count += 1;
-            next = (count < RESPONSES_AT_ONCE)
+            next = (count < MAX_BATCH_RESPONSES)
                 .then(|| stream.message().now_or_never())
                 .flatten();
         }
-        self.retries = Retries::default();
+        self.retries = RetryState::default();
         self.stream = Some(stream);
         Ok(rows)
     }
 
     /// Adds the rows of a response. Returns a reason if the watch must be opened again.
-    fn take(
+    fn add_response(
         &mut self,
         message: Result<Option<WatchResponse>, Status>,
         rows: &mut Vec<ImportRow>,
@@ -81,7 +87,9 @@ impl<'a> Follower<'a> {
         let response = match message {
             Ok(Some(response)) => response,
             Ok(None) => return Ok(Some("the watch has ended".to_owned())),
-            Err(status) if is_temporary(&status) => return Ok(Some(status_text(&status))),
+            Err(status) if Outcome::of(&status).is_temporary() => {
+                return Ok(Some(status_text(&status)));
+            }
             Err(status) => return Err(self.source.refused(&status)),
         };
         if response.compact_revision != 0 {
@@ -110,6 +118,7 @@ impl<'a> Follower<'a> {
         Ok(None)
     }
 
+    /// The row for an event, if its key is imported. `sub` is the event's index in its revision.
     fn row(&self, sub: u32, event: &Event) -> Option<ImportRow> {
         let kv = event.kv.as_ref()?;
         let deletion = ImportRow {
@@ -133,7 +142,7 @@ impl<'a> Follower<'a> {
     }
 
     fn lost_revisions(&self) -> Failure {
-        must_begin_again(&format!(
+        unrecoverable_error(&format!(
             "the source has compacted revision {}, which the target still needs",
             self.revision + 1
         ))
@@ -142,16 +151,18 @@ impl<'a> Follower<'a> {
 
 /// The compacted revision of the source, if it is above `known`.
 pub(super) async fn compaction_after(
-    source: &Side<'_>,
+    source: &ImportClient<'_>,
     known: i64,
 ) -> Result<Option<i64>, Failure> {
-    // The read is cheap. A watch of a revision that still exists would read all later rows.
+    // First check with a cheap read whether `known` is compacted. A watch from a revision that
+    // still exists would read all later rows.
     let known = known.max(1);
     let read = source.try_call(|link| async move { link.kv().range(count_at(known)).await });
     match read.await? {
         Err(status) if status.code() == Code::OutOfRange => {}
         _ => return Ok(None),
     }
+    // Only a watch reports the compacted revision, in the response after that to its creation.
     let compacted = source.call(|link| async move {
         let mut stream = watch(link, &[], known).await?.into_inner();
         let second = timeout(Duration::from_secs(1), stream.message()).await;
@@ -177,14 +188,16 @@ async fn watch(
     };
     let request_union = Some(RequestUnion::CreateRequest(create));
     let requests = stream::iter([WatchRequest { request_union }]).chain(stream::pending());
-    let mut request = of_migration(requests);
+    let mut request = migration_request(requests);
     // Otherwise a member that is cut off from the others would just be silent.
     let required = MetadataValue::from_static("true");
     request.metadata_mut().insert("hasleader", required);
     let mut stream = link.watch().watch(request).await?.into_inner();
     match stream.message().await? {
         Some(created) if !created.canceled => Ok(Response::new(stream)),
-        Some(refused) if is_stale_reason(&refused.cancel_reason) => {
+        Some(refused)
+            if ErrorKind::of(&status_of_cancel_reason(&refused.cancel_reason)).needs_login() =>
+        {
             Err(Status::unauthenticated("etcdserver: invalid auth token"))
         }
         Some(refused) => Err(Status::permission_denied(refused.cancel_reason)),

@@ -6,12 +6,13 @@ use bytes::Bytes;
 pub(super) struct KeyMap {
     /// Only keys with this prefix are imported.
     pub(super) source_prefix: String,
-    /// It is replaced by this one.
+    /// Replaces `source_prefix` in the target.
     pub(super) target_prefix: String,
 }
 
 impl KeyMap {
-    /// Whether the source has other keys, too, and so probably users and leases of others.
+    /// Whether only one prefix is imported. The source's users and leases then probably belong to
+    /// other applications, too.
     pub(super) fn is_partial(&self) -> bool {
         !self.source_prefix.is_empty()
     }
@@ -35,6 +36,7 @@ impl KeyMap {
             Some(last) => *last += 1,
             None => end.push(0),
         }
+        // Skip the key that equals the prefix, if it would be empty on either side.
         if start.is_empty() || self.target_prefix.is_empty() {
             start.push(0);
         }

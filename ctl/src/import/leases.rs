@@ -7,18 +7,20 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_backup_file::LeaseTimes;
+use holdfast_client::ErrorKind;
 use holdfast_proto::{
     admin::{ImportFinishRequest, ImportLeasesRequest},
     etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest},
 };
 
-use super::{keys::KeyMap, rows::NOT_IMPORTING, side::Side};
+use super::{keys::KeyMap, side::ImportClient};
 use crate::Failure;
 
 const REQUESTS_IN_FLIGHT: usize = 64;
 /// A lease takes 24 bytes of a request.
 const LEASES_IN_REQUEST: usize = 512;
-/// Seconds that are added to the remaining time, up to the TTL. Its holder must reconnect first.
+/// Seconds that are added to a lease's remaining time, up to its TTL, so that its holder has time
+/// to reconnect to the target.
 const GRACE_SECONDS: i64 = 10;
 /// Leases up to this TTL are observed until their renewal is overdue, however long that pauses
 /// writes. It is twice the default TTL of the locks of etcd's clients.
@@ -28,7 +30,7 @@ const DETECTION_SECONDS: u64 = 3;
 
 /// The source's leases with the ids `used`. If all keys are imported, also those without keys.
 pub(super) async fn read(
-    source: &Side<'_>,
+    source: &ImportClient<'_>,
     map: &KeyMap,
     used: &BTreeSet<i64>,
 ) -> Result<Vec<LeaseTimes>, Failure> {
@@ -40,16 +42,16 @@ pub(super) async fn read(
     }
     let read = |id| async move {
         let request = LeaseTimeToLiveRequest { id, keys: false };
-        let life =
+        let time_to_live =
             source.call(|link| async move { link.lease().lease_time_to_live(request).await });
-        let life = life.await?;
-        Ok::<_, Failure>(match life.granted_ttl {
+        let time_to_live = time_to_live.await?;
+        Ok::<_, Failure>(match time_to_live.granted_ttl {
             // A key whose lease does not exist never expires in etcd.
             0 => used.contains(&id).then(|| LeaseTimes::endless(id)),
             ttl_seconds => Some(LeaseTimes {
                 id,
                 ttl_seconds,
-                remaining_seconds: life.ttl.max(0).saturating_add(GRACE_SECONDS),
+                remaining_seconds: time_to_live.ttl.max(0).saturating_add(GRACE_SECONDS),
             }),
         })
     };
@@ -58,20 +60,26 @@ pub(super) async fn read(
     Ok(all.into_iter().flatten().collect())
 }
 
-/// Finds renewals, which have no events. It has the first remaining time of each lease.
+/// Detects lease renewals, which cause no watch events. It stores the first observed remaining time
+/// of each lease, and when that was observed.
 #[derive(Default)]
-pub(super) struct Renewals(HashMap<i64, (i64, Instant)>);
+pub(super) struct RenewalDetector(HashMap<i64, (i64, Instant)>);
 
-impl Renewals {
-    /// A lease that has more time left than an earlier call predicts.
-    /// The source was asked for `leases` after `asked_at`.
-    pub(super) fn find(&mut self, leases: &[LeaseTimes], asked_at: Instant) -> Option<i64> {
+impl RenewalDetector {
+    /// Returns a lease that has more time left than its first observation predicts. For example, a
+    /// lease that had 50 s left 20 s ago, and has 45 s now, was renewed. `leases` were requested
+    /// from the source after `requested_at`.
+    pub(super) fn find(&mut self, leases: &[LeaseTimes], requested_at: Instant) -> Option<i64> {
         let renewed = leases.iter().find(|lease| {
-            let left = lease.remaining_seconds;
-            let (first, at) = *self.0.entry(lease.id).or_insert((left, Instant::now()));
-            let passed = asked_at.saturating_duration_since(at).as_secs();
+            let remaining = lease.remaining_seconds;
+            let (first, at) = *self
+                .0
+                .entry(lease.id)
+                .or_insert((remaining, Instant::now()));
+            let elapsed_seconds = requested_at.saturating_duration_since(at).as_secs();
             // One second is for the rounding.
-            left > GRACE_SECONDS && left - 1 > first.saturating_sub_unsigned(passed)
+            remaining > GRACE_SECONDS
+                && remaining - 1 > first.saturating_sub_unsigned(elapsed_seconds)
         });
         renewed.map(|lease| lease.id)
     }
@@ -96,7 +104,7 @@ pub(super) fn observation_time(lease: &LeaseTimes, observe: Duration) -> Duratio
 /// Creates the leases, and opens the target for writes. Returns its last imported revision, unless
 /// an earlier attempt had ended the import.
 pub(super) async fn finish_with(
-    target: &Side<'_>,
+    target: &ImportClient<'_>,
     leases: &[LeaseTimes],
 ) -> Result<Option<i64>, Failure> {
     for some in leases.chunks(LEASES_IN_REQUEST) {
@@ -109,7 +117,7 @@ pub(super) async fn finish_with(
     let finish = target.try_call(|link| async move { link.import().import_finish(request).await });
     match finish.await? {
         Ok(response) => Ok(Some(response.revision)),
-        Err(status) if status.message() == NOT_IMPORTING => Ok(None),
+        Err(status) if ErrorKind::of(&status) == ErrorKind::NotImporting => Ok(None),
         Err(status) => Err(target.refused(&status)),
     }
 }
@@ -128,7 +136,8 @@ mod tests {
 
     #[test]
     fn a_short_lease_is_observed_until_its_renewal_is_overdue() {
-        for (ttl_seconds, left, expected) in [
+        // Each case has the TTL, the remaining time and the time of observation, in seconds.
+        for (ttl_seconds, remaining, expected) in [
             (60, 59, 33),
             (60, 39, 33),
             (60, 20, 0),
@@ -138,7 +147,7 @@ mod tests {
             let lease = LeaseTimes {
                 id: 1,
                 ttl_seconds,
-                remaining_seconds: left + GRACE_SECONDS,
+                remaining_seconds: remaining + GRACE_SECONDS,
             };
             let time = observation_time(&lease, Duration::from_secs(10));
             assert_eq!(time.as_secs(), expected, "{lease:?}");

@@ -1,8 +1,9 @@
-//! migrate start
+//! `migrate start`: copies the source's history, and then follows its changes.
 
 use std::{sync::Arc, time::Duration};
 
 use holdfast_backup_file::{Backup, HashCheck};
+use holdfast_client::Outcome;
 use holdfast_proto::{
     admin::{ImportPhase, ImportStatusResponse},
     etcdserverpb::SnapshotRequest,
@@ -11,13 +12,12 @@ use tokio::time::Instant;
 
 use super::{
     copy, failed,
-    follow::{Follower, compaction_after},
+    follow::{ChangeFollower, compaction_after},
     keys::KeyMap,
-    preflight,
+    preflight, print_line,
     rows::RowSender,
-    say,
-    side::{Retries, Side, is_temporary},
-    state::State,
+    side::{ImportClient, RetryState},
+    state::MigrationState,
     users,
 };
 use crate::{
@@ -32,8 +32,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Both sides of a migration.
 pub(super) struct Migration<'a> {
-    pub(super) source: Side<'a>,
-    pub(super) target: Side<'a>,
+    pub(super) source: ImportClient<'a>,
+    pub(super) target: ImportClient<'a>,
     pub(super) map: KeyMap,
     /// How the target identifies the source.
     pub(super) source_id: String,
@@ -42,13 +42,13 @@ pub(super) struct Migration<'a> {
 
 impl<'a> Migration<'a> {
     pub(super) async fn connect(
-        target: Side<'a>,
+        target: ImportClient<'a>,
         source: &'a Globals,
-        state: &State,
+        state: &MigrationState,
         args: &MigrateArgs,
     ) -> Result<Migration<'a>, Failure> {
         let (source, map) = (
-            Side::connect("source", source, &args.retry).await?,
+            ImportClient::connect("source", source, &args.retry).await?,
             state.key_map(),
         );
         let mut source_id = format!("cluster {:x}", source.header().await?.cluster_id);
@@ -71,11 +71,12 @@ impl<'a> Migration<'a> {
         })
     }
 
-    /// Saves the state. If it is new, nothing says which users of the target an earlier run copied.
+    /// Binds the local state to this source, and saves it. Fails if the state of a running import
+    /// is lost and the target has users or roles: only the state tells which of them were copied.
     pub(super) async fn adopt(
         &self,
         status: &ImportStatusResponse,
-        state: &mut State,
+        state: &mut MigrationState,
     ) -> Result<(), Failure> {
         if state.source_id.is_empty() {
             if status.phase() != ImportPhase::None
@@ -95,9 +96,9 @@ impl<'a> Migration<'a> {
     }
 
     /// Saves a new snapshot of the source, and verifies it.
-    pub(super) async fn download(&self, state: &State) -> Result<Backup, Failure> {
+    pub(super) async fn download(&self, state: &MigrationState) -> Result<Backup, Failure> {
         state.remove_snapshot()?;
-        let (path, mut retries) = (state.snapshot_path(), Retries::default());
+        let (path, mut retries) = (state.snapshot_path(), RetryState::default());
         loop {
             let mut part = PartFile::create(&path)?;
             let opened = self.source.call(|link| async move {
@@ -106,7 +107,7 @@ impl<'a> Migration<'a> {
                     .snapshot(SnapshotRequest {})
                     .await?
                     .into_inner();
-                // Only now is the token checked.
+                // The server checks the token only when the first message is read.
                 Ok(tonic::Response::new((stream.message().await?, stream)))
             });
             let (first, mut stream) = opened.await?;
@@ -118,7 +119,7 @@ impl<'a> Migration<'a> {
             }
             match next {
                 Ok(_) => break part.finish(&path)?,
-                Err(status) if is_temporary(&status) => {
+                Err(status) if Outcome::of(&status).is_temporary() => {
                     self.source
                         .retry(&mut retries, &status_text(&status))
                         .await?;
@@ -129,30 +130,35 @@ impl<'a> Migration<'a> {
         copy::open(&path, HashCheck::Required).await
     }
 
-    /// Makes users and roles those of a snapshot. Those of a shared etcd are not the tenant's.
+    /// Copies the users and roles of a snapshot. This is skipped if only one prefix is imported,
+    /// because the users of a shared etcd do not belong to the tenant.
     pub(super) async fn copy_users(
         &self,
         backup: &Backup,
-        state: &mut State,
+        state: &mut MigrationState,
     ) -> Result<(), Failure> {
         if self.map.is_partial() {
-            return say("Note: With --strip-prefix, users and roles are not copied.");
+            return print_line(
+                "Note: With --strip-prefix, users, roles and revocations are not copied.",
+            );
         }
         let source = backup.contents.users();
         for note in &source.notes {
-            say(format!("Note: {note}"))?;
+            print_line(format!("Note: {note}"))?;
         }
         state
             .imported
             .extend(&source, &users::names(&self.target).await?)?;
-        // Recorded first, so that they do not count as somebody else's after an interruption.
+        // The names are saved first. After an interruption, the copied users would otherwise look
+        // like users that an administrator created in the target.
         state.auth_revision = 0;
         state.save()?;
         users::prune(&self.target, &source, &state.imported).await?;
         users::copy(&self.target, &source, &state.imported).await?;
+        users::copy_revocations(&self.target, &source).await?;
         users::copy_issuers(&self.target, &source).await?;
         if !source.issuers.is_empty() {
-            say(
+            print_line(
                 "Note: An issuer that you remove from the source from now on stays in the target.",
             )?;
         }
@@ -160,10 +166,11 @@ impl<'a> Migration<'a> {
         state.save()
     }
 
+    /// Copies the history and the users from a snapshot, and puts the target in phase `Following`.
     async fn copy(
         &self,
         status: &ImportStatusResponse,
-        state: &mut State,
+        state: &mut MigrationState,
         start: &StartArgs,
     ) -> Result<(), Failure> {
         let path = state.snapshot_path();
@@ -171,31 +178,34 @@ impl<'a> Migration<'a> {
         let backup = if status.phase() == ImportPhase::Copying && path.exists() {
             copy::open(&path, HashCheck::Required).await?
         } else {
-            say(format!(
+            print_line(format!(
                 "Saving a snapshot of the source to {}.",
                 path.display()
             ))?;
             self.download(state).await?
         };
-        users::check_protection(&self.target, backup.contents.users().is_enabled).await?;
+        users::check_target_auth(&self.target, backup.contents.users().is_enabled).await?;
         if status.phase() == ImportPhase::None {
             let etcd = self.is_from_etcd.then(|| self.source.globals());
             preflight::check(&self.target, status, &backup, &self.map, etcd, start).await?;
         }
-        let (backup, begun) = (Arc::new(backup), Instant::now());
+        let (backup, started_at) = (Arc::new(backup), Instant::now());
         let (revision, compacted) = backup.contents.revisions();
-        say(format!("Copying the history up to revision {revision}."))?;
+        print_line(format!("Copying the history up to revision {revision}."))?;
         copy::begin(&self.target, &self.source_id, &backup).await?;
         copy::copy(&self.target, &backup, &self.map, false).await?;
         self.copy_users(&backup, state).await?;
         copy::follow(&self.target, compacted).await?;
-        say(format!("Copied in {:.1} s.", begun.elapsed().as_secs_f64()))
+        print_line(format!(
+            "Copied in {:.1} s.",
+            started_at.elapsed().as_secs_f64()
+        ))
     }
 
     /// Sends the changes of the source, until another process has finished the import.
     async fn follow(&self) -> Result<(), Failure> {
         let mut status = self.target.status().await?;
-        let mut follower = Follower::after(&self.source, &self.map, status.revision);
+        let mut follower = ChangeFollower::after(&self.source, &self.map, status.revision);
         let mut sender = RowSender::new(&self.target, &status, status.revision);
         let mut checked_at = Instant::now();
         while !sender.has_ended() && status.phase() != ImportPhase::None {
@@ -206,7 +216,8 @@ impl<'a> Migration<'a> {
             sender.flush().await?;
             if checked_at.elapsed() >= CHECK_INTERVAL {
                 status = self.target.status().await?;
-                // Otherwise the target's history would grow until its quota is used up.
+                // Repeat the source's compactions. Otherwise the target's history would grow until
+                // its quota is used up.
                 if let Some(compacted) = compaction_after(&self.source, status.compacted).await? {
                     copy::follow(&self.target, compacted.min(status.revision)).await?;
                 }
@@ -223,9 +234,9 @@ pub(crate) async fn start(
     args: &MigrateArgs,
     start: &StartArgs,
 ) -> Result<(), Failure> {
-    let target = Side::connect("target", globals, &args.retry).await?;
+    let target = ImportClient::connect("target", globals, &args.retry).await?;
     let status = target.checked_status(&args.to_tenant).await?;
-    let mut state = State::load(args, &status)?;
+    let mut state = MigrationState::load(args, &status)?;
     let source = state.source(globals);
     let migration = Migration::connect(target, &source, &state, args).await?;
     copy::check_target(&status, &migration.source_id)?;
@@ -234,11 +245,11 @@ pub(crate) async fn start(
         migration.copy(&status, &mut state, start).await?;
     }
     state.remove_snapshot()?;
-    say(format!(
+    print_line(format!(
         "Following the source. Tenant {:?} serves only watches and serializable reads.\n\
          Leave this running. See `holdfastctl migrate status`, and end it with `holdfastctl migrate finish`.",
         status.tenant
     ))?;
     migration.follow().await?;
-    say("The migration is finished.")
+    print_line("The migration is finished.")
 }

@@ -1,8 +1,12 @@
 //! Fills a new tenant with the keys of an etcd or of a snapshot, with their revisions: the commands
 //! `migrate` and `snapshot restore --to-tenant` (`docs/operations/migrate-from-etcd.md`).
 //!
-//! The target knows how far it is, and skips what it has. So every step can be repeated after an
-//! interruption, and several processes can feed the same import.
+//! A migration copies the history from a snapshot (`copy`), and then follows the source's changes
+//! with a watch (`follow`). To finish, it compares both sides (`compare`), stops the source's
+//! writes (`fence`), copies the leases, and opens the target for writes (`finish`).
+//!
+//! The target records its last imported revision, and skips the rows that it already has. So every
+//! step can be repeated after an interruption, and several processes can feed the same import.
 
 mod compare;
 mod copy;
@@ -31,7 +35,7 @@ pub(crate) use status::status;
 use crate::{Exit, Failure, output};
 
 /// Prints a line of progress.
-fn say(line: impl AsRef<str>) -> Result<(), Failure> {
+fn print_line(line: impl AsRef<str>) -> Result<(), Failure> {
     output::write_stdout(format!("{}\n", line.as_ref()).as_bytes())
 }
 
@@ -40,7 +44,7 @@ fn failed(text: impl Into<String>) -> Failure {
 }
 
 /// The error for an import that can never be completed.
-fn must_begin_again(reason: &str) -> Failure {
+fn unrecoverable_error(reason: &str) -> Failure {
     failed(format!(
         "{reason}. The source has all its keys. Delete the target tenant, or the data of a new cluster, and begin again"
     ))

@@ -5,29 +5,31 @@ use std::collections::{BTreeMap, HashMap};
 use holdfast_backup_file::{
     Backup, BackupError, HELD_BYTES_MAX, ROW_OVERHEAD_BYTES, with_progress,
 };
+use holdfast_client::http::Page;
 use holdfast_proto::admin::ImportStatusResponse;
 use serde_json::Value;
 
-use super::{failed, keys::KeyMap, rows::BATCH_ROWS, say, side::Side, users};
+use super::{failed, keys::KeyMap, print_line, rows::BATCH_ROWS, side::ImportClient, users};
 use crate::{
     Failure,
     cli::{Globals, StartArgs},
-    commands::Pages,
+    commands::HttpClient,
 };
 
 /// The lowest value of each limit that permits the data, by the names in the target's status.
+/// A name that begins with `--` is a flag of the server; the others are limits of the tenant.
 #[derive(Default)]
-pub(super) struct Needs(BTreeMap<&'static str, u64>);
+pub(super) struct RequiredLimits(BTreeMap<&'static str, u64>);
 
-impl Needs {
-    pub(super) fn at_least(&mut self, limit: &'static str, value: usize) {
+impl RequiredLimits {
+    pub(super) fn require(&mut self, limit: &'static str, value: usize) {
         let needed = self.0.entry(limit).or_default();
         *needed = (value as u64).max(*needed);
     }
 
     /// Counts a row, and returns its size.
     pub(super) fn add_row(&mut self, key_bytes: usize, value_bytes: usize) -> u64 {
-        self.at_least("--max-request-bytes", key_bytes + value_bytes);
+        self.require("--max-request-bytes", key_bytes + value_bytes);
         let bytes = (key_bytes + value_bytes) as u64 + ROW_OVERHEAD_BYTES;
         // The size must stay below the quota.
         *self.0.entry("bytes").or_insert(1) += bytes;
@@ -40,17 +42,20 @@ impl Needs {
         for lease in of_keys.filter(|lease| *lease != 0) {
             *keys.entry(lease).or_default() += 1;
         }
-        self.at_least("leases", keys.len());
-        self.at_least("--max-leases", keys.len());
-        self.at_least("--max-deleted-keys", keys.into_values().max().unwrap_or(0));
+        self.require("leases", keys.len());
+        self.require("--max-leases", keys.len());
+        self.require("--max-deleted-keys", keys.into_values().max().unwrap_or(0));
     }
 
     /// A sentence for each limit that is too low.
     pub(super) fn unmet(&self, target: &ImportStatusResponse) -> Vec<String> {
         let unmet = self.0.iter().filter_map(|(name, needed)| {
-            let most = target.limits.get(*name).filter(|most| *most < needed)?;
+            let limit_value = target
+                .limits
+                .get(*name)
+                .filter(|limit_value| *limit_value < needed)?;
             Some(format!(
-                "The limit {name} is {most}, but the data needs {needed}. Raise it."
+                "The limit {name} is {limit_value}, but the data needs {needed}. Raise it."
             ))
         });
         unmet.collect()
@@ -71,7 +76,7 @@ pub(super) fn report(problems: &[String]) -> Result<(), Failure> {
 /// Checks a migration that has not begun. `backup` is a snapshot of its source, and `etcd` is that
 /// source unless it is a Holdfast.
 pub(super) async fn check(
-    target: &Side<'_>,
+    target: &ImportClient<'_>,
     status: &ImportStatusResponse,
     backup: &Backup,
     map: &KeyMap,
@@ -81,6 +86,7 @@ pub(super) async fn check(
     let (is_whole, source_users) = (!map.is_partial(), backup.contents.users());
     let (mut needs, too_large) = measure(backup, map)
         .map_err(|error| failed(format!("cannot read the snapshot again: {error}")))?;
+    // Users, roles and leases without keys are copied only if all keys are.
     if is_whole {
         let mut names = users::names(target).await?;
         names
@@ -89,10 +95,10 @@ pub(super) async fn check(
         names
             .roles
             .extend(source_users.roles.into_iter().map(|role| role.name));
-        needs.at_least("users", names.users.len());
-        needs.at_least("roles", names.roles.len());
+        needs.require("users", names.users.len());
+        needs.require("roles", names.roles.len());
         for limit in ["leases", "--max-leases"] {
-            needs.at_least(limit, backup.contents.records.leases.len());
+            needs.require(limit, backup.contents.records.leases.len());
         }
     }
     let mut problems = needs.unmet(status);
@@ -100,7 +106,7 @@ pub(super) async fn check(
         format!("Revision {revision} changes more than {HELD_BYTES_MAX} bytes. Compact the source above it.")
     }));
     let brings_users = is_whole && source_users.is_enabled;
-    if !brings_users && !args.accept_missing_users && users::is_protected(target).await? {
+    if !brings_users && !args.accept_missing_users && users::is_auth_enabled(target).await? {
         problems.push(
             "Authentication is on in the target, but the clients bring no users from the source. They will get `permission denied`. \
              Create a user with a role for the common name of each client certificate, then give --accept-missing-users."
@@ -118,9 +124,10 @@ pub(super) async fn check(
     report(&problems)
 }
 
-/// What the history needs, and the last revision that no limit permits.
-fn measure(backup: &Backup, map: &KeyMap) -> Result<(Needs, Option<i64>), BackupError> {
-    let (mut needs, mut leases, mut too_large) = (Needs::default(), HashMap::new(), None);
+/// The limits that the history requires, and the last revision that is too large for any limit.
+fn measure(backup: &Backup, map: &KeyMap) -> Result<(RequiredLimits, Option<i64>), BackupError> {
+    let (mut needs, mut leases, mut too_large) = (RequiredLimits::default(), HashMap::new(), None);
+    // The current revision, and the number and size of its rows so far.
     let (mut revision, mut rows, mut bytes) = (0, 0, 0);
     let (mut live_keys, mut key_bytes) = (0, 0);
     with_progress("checking", |progress| {
@@ -135,41 +142,46 @@ fn measure(backup: &Backup, map: &KeyMap) -> Result<(Needs, Option<i64>), Backup
             bytes += needs.add_row(key.len(), row.value.len());
             // The limit applies only to transactions that take several requests.
             if rows > BATCH_ROWS {
-                needs.at_least("--max-deleted-keys", rows);
+                needs.require("--max-deleted-keys", rows);
             }
             if bytes > HELD_BYTES_MAX {
                 too_large = Some(revision);
             }
-            // A deleted key keeps its entry, as in the target's index.
+            // `leases` has every key so far, with `None` for a deleted one. A deleted key still
+            // counts towards `total-key-bytes`, because it stays in the target's index.
             let before = leases.insert(key.to_vec(), (!row.tombstone).then_some(row.lease));
             key_bytes += before.map_or(key.len(), |_| 0);
             live_keys += usize::from(!row.tombstone);
             live_keys -= usize::from(before.flatten().is_some());
-            needs.at_least("keys", live_keys);
+            needs.require("keys", live_keys);
             Ok::<_, BackupError>(())
         })
     })?;
-    needs.at_least("total-key-bytes", key_bytes);
+    needs.require("total-key-bytes", key_bytes);
     needs.add_leases(leases.into_values().flatten());
     Ok((needs, too_large))
 }
 
-/// etcd's v2 store is in no snapshot, so only its API shows whether it has keys.
+/// Describes the problem if the source has v2 keys, or cannot be checked. etcd's v2 store is in no
+/// snapshot, so only its API shows whether it has keys.
 async fn v2_problem(source: &Globals) -> Result<Option<String>, Failure> {
-    let (pages, mut reason) = (Pages::new(source), String::new());
+    let (pages, mut reason) = (HttpClient::new(source), String::new());
     for endpoint in &source.endpoints {
-        let page = pages.get(endpoint, "/v2/keys/", None).await;
+        let page = pages.fetch(endpoint, "/v2/keys/", None).await;
+        if page.as_ref().is_ok_and(|page| page.status == 404) {
+            print_line(
+                "Note: The source serves no v2 API. If it once did, those keys stay behind.",
+            )?;
+            return Ok(None);
+        }
+        let page = page.and_then(Page::into_text);
         match page.map(|text| serde_json::from_str::<Value>(&text).unwrap_or_default()) {
             Ok(root) if root["node"].is_object() => {
                 let first = root["node"]["nodes"][0]["key"].as_str();
                 return Ok(first.map(|key| format!("The source has v2 keys, such as {key:?}")));
             }
             Ok(_) => "its response is no directory".clone_into(&mut reason),
-            Err(error) if error.starts_with("HTTP 404") => {
-                say("Note: The source serves no v2 API. If it once did, those keys stay behind.")?;
-                return Ok(None);
-            }
-            Err(error) => reason = error,
+            Err(error) => reason = error.to_string(),
         }
     }
     Ok(Some(format!(

@@ -1,7 +1,8 @@
-//! tenant rollback
+//! `tenant rollback`: replaces the keys of a tenant with those of a backup.
 //!
-//! The backup is read here, with the caller's own access to it. Members get only its contents,
-//! from a root of the tenant. So a rollback gives no user a right that it did not have.
+//! This program reads the backup with the caller's own access to it, and sends the contents as a
+//! root of the tenant. So a rollback gives no user a new permission. The contents are first staged:
+//! uploaded in numbered parts, without effect. A commit then makes the cluster apply them.
 
 use std::{
     collections::HashMap,
@@ -12,8 +13,10 @@ use std::{
 
 use bytes::Bytes;
 use holdfast_backup_file::{
-    Backup, BackupError, HashCheck, ReadAt, TemporaryFile, encryption::KeySet, with_progress,
+    Backup, BackupError, HashCheck, LOST_REVOCATIONS_WARNING, ReadAt, TemporaryFile,
+    encryption::KeySet, with_progress,
 };
+use holdfast_offline::{ArchiveArgs, OfflineCommand, RestorePoint};
 use holdfast_proto::admin::{
     ImportCommitRequest, ImportPhase, ImportRow, ImportStageRequest, ImportStatusResponse,
 };
@@ -22,15 +25,16 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     copy, failed,
-    preflight::{self, Needs},
+    preflight::{self, RequiredLimits},
+    print_line,
     rows::{BATCH_BYTES, BATCH_ROWS},
-    say,
-    side::Side,
+    side::ImportClient,
+    users,
 };
 use crate::{
     Exit, Failure,
     cli::{Globals, RollbackArgs},
-    server_program::{self, flag},
+    server_program,
 };
 
 const USAGE: &str =
@@ -39,12 +43,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Replaces the keys of the caller's tenant by those of a backup.
 pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(), Failure> {
+    // Accept a snapshot alone, or an archive with at most one of `--at` and `--revision`.
     let ((Some(_), None, None, None) | (None, Some(_), _, None) | (None, Some(_), None, Some(_))) =
         (&args.snapshot, &args.backup_url, &args.at, args.revision)
     else {
         return Err(Failure::new(Exit::BadArguments, USAGE));
     };
-    let target = Side::connect("target", globals, &args.retry).await?;
+    let target = ImportClient::connect("target", globals, &args.retry).await?;
     let status = target.status().await?;
     check_target(&status, args)?;
     let tenant = &status.tenant;
@@ -53,6 +58,14 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
         return Err(failed(
             "the backup is from before the tenant's first write, or the end of its import",
         ));
+    }
+    // A tenant awaits a rollback after `tenant reset` has emptied it. That may have lost
+    // revocations of credentials, which must be back before the keys are.
+    if (args.with_users || status.awaits_rollback) && !args.without_revocations {
+        users::copy_revocations(&target, &backup.contents.users()).await?;
+    }
+    if status.awaits_rollback {
+        print_line(LOST_REVOCATIONS_WARNING)?;
     }
     let id = rand::random_range(1..=u64::MAX);
     // Reading the backup takes long, and the commit needs the latest auth revision.
@@ -64,6 +77,7 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
             .max(status.auth_revision),
         false => 0,
     };
+    // Each key names the user who wrote it. Restored users get new ids, which the keys must use.
     let auth = &backup.contents.records.auth;
     let new_users = auth
         .renumbered_users(auth_revision)
@@ -92,22 +106,25 @@ pub(crate) async fn rollback(globals: &Globals, args: &RollbackArgs) -> Result<(
         auth_revision,
     };
     let revision = commit(&target, request, args).await?;
-    say(format!(
+    print_line(format!(
         "Tenant {tenant:?} has the {} keys of revision {} again, at revision {revision}.",
         backup.contents.keys,
         backup.contents.revisions().0
     ))?;
     if args.with_users {
         for note in backup.contents.users_for(tenant == "default").notes {
-            say(format!("Note: {note}"))?;
+            print_line(format!("Note: {note}"))?;
         }
-        say("Users, roles and issuers are restored. The user root keeps its present password.")?;
+        print_line(
+            "Users, roles and issuers are restored. The user root keeps its present password.",
+        )?;
     } else if status.awaits_rollback {
-        say("Note: the reset has removed all users but root. --with-users restores them.")?;
+        print_line("Note: the reset has removed all users but root. --with-users restores them.")?;
     }
     Ok(())
 }
 
+/// Fails if the caller, the flags or the tenant's state rule out a rollback.
 fn check_target(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<(), Failure> {
     let tenant = &status.tenant;
     let wants_newest = args.backup_url.is_some() && args.at.is_none() && args.revision.is_none();
@@ -144,27 +161,24 @@ async fn open(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<Back
             .map_err(|error| failed(format!("{path}: {error}")))?
             .unwrap_or(whole));
     }
+    // Without a snapshot file, the server program builds one from the archive.
     let mut file =
         TemporaryFile::create(&temp_dir()).map_err(|error| failed(format!("TMPDIR: {error}")))?;
-    let mut arguments = vec![
-        "backup".to_owned(),
-        "restore".to_owned(),
-        format!("--tenant={}", status.uid),
-        "--stream".to_owned(),
-    ];
-    let flags = [
-        flag("backup-url", &args.backup_url),
-        flag("backup-key", &args.backup_key),
-        flag("backup-key-file", &args.backup_key_file),
-        flag("at", &args.at),
-        flag("revision", &args.revision),
-        flag("timeline", &args.timeline),
-    ];
-    arguments.extend(flags.into_iter().flatten());
-    let arguments = arguments.into_iter().map(Into::into);
-    let said =
-        server_program::run_with_data(&args.server.holdfast, arguments, Some(&mut file)).await?;
-    said.lines().try_for_each(say)?;
+    let archive = ArchiveArgs {
+        backup_url: args.backup_url.clone(),
+        backup_key: args.backup_key.clone(),
+        backup_key_file: args.backup_key_file.clone(),
+        timeline: args.timeline.clone(),
+        tenant: Some(status.uid.clone()),
+        ..ArchiveArgs::default()
+    };
+    let point = RestorePoint {
+        at: args.at.clone(),
+        revision: args.revision,
+        ..RestorePoint::default()
+    };
+    let command = OfflineCommand::StreamTenant(archive, point);
+    server_program::run(&args.server, &command, Some(&mut file)).await?;
     let verified = tokio::task::spawn_blocking(move || {
         with_progress("verifying", |progress| {
             Backup::verify(Box::new(file), HashCheck::Required, progress)
@@ -203,8 +217,9 @@ fn extract(
 }
 
 /// A key that exists in the backup. Its value is in a temporary file.
-struct Key {
+struct BackupKey {
     create_revision: i64,
+    /// Where the value begins in the temporary file.
     offset: u64,
     value_bytes: usize,
     lease: i64,
@@ -215,11 +230,11 @@ struct Key {
 fn read_keys(
     backup: &Backup,
     values: &mut TemporaryFile,
-) -> Result<Vec<(Bytes, Key)>, BackupError> {
+) -> Result<Vec<(Bytes, BackupKey)>, BackupError> {
     let (mut keys, mut offset, mut values) = (HashMap::new(), 0, BufWriter::new(values));
     with_progress("reading", |progress| {
         backup.read_rows(progress, |row| {
-            let key = Key {
+            let key = BackupKey {
                 create_revision: row.create_revision,
                 offset,
                 value_bytes: row.value.len(),
@@ -242,7 +257,7 @@ fn read_keys(
 
 /// Checks the limits, and sends all keys with their leases. Returns the number of parts.
 async fn stage(
-    target: &Side<'_>,
+    target: &ImportClient<'_>,
     status: &ImportStatusResponse,
     backup: &Backup,
     id: u64,
@@ -253,18 +268,19 @@ async fn stage(
     let mut values =
         TemporaryFile::create(&temp_dir()).map_err(|error| unreadable(error.into()))?;
     let keys = read_keys(backup, &mut values).map_err(unreadable)?;
-    let mut needs = Needs::default();
+    let mut needs = RequiredLimits::default();
     for (name, key) in &keys {
         needs.add_row(name.len(), key.value_bytes);
     }
-    needs.at_least("keys", keys.len());
-    needs.at_least(
+    needs.require("keys", keys.len());
+    needs.require(
         "total-key-bytes",
         keys.iter().map(|(name, _)| name.len()).sum(),
     );
     needs.add_leases(keys.iter().map(|(_, key)| key.lease));
     preflight::report(&needs.unmet(status))?;
 
+    // Each lease is sent with its first key, under a new id. The id 0 means no lease.
     let mut unsent: HashMap<_, _> = backup
         .contents
         .leases()
@@ -273,6 +289,7 @@ async fn stage(
         .collect();
     let mut new_ids = HashMap::from([(0, 0)]);
     let (mut keys, mut part) = (keys.into_iter().peekable(), 0);
+    // Even a backup without keys has one part. A part's first key may exceed the size limit.
     while part == 0 || keys.peek().is_some() {
         let (mut rows, mut leases, mut bytes) = (Vec::new(), Vec::new(), 0);
         for count in 0..BATCH_ROWS {
@@ -324,21 +341,21 @@ fn part_bytes(status: &ImportStatusResponse) -> usize {
     (status.request_bytes_max / 2).clamp(1, BATCH_BYTES) as usize
 }
 
-async fn send(target: &Side<'_>, part: &ImportStageRequest) -> Result<(), Failure> {
+async fn send(target: &ImportClient<'_>, part: &ImportStageRequest) -> Result<(), Failure> {
     let sent = target.call(|link| async move { link.import().import_stage(part.clone()).await });
     sent.await.map(drop)
 }
 
-/// Returns the tenant's revision when it serves again.
+/// Commits the staged parts, waits until the tenant serves again, and returns its revision.
 async fn commit(
-    target: &Side<'_>,
+    target: &ImportClient<'_>,
     request: ImportCommitRequest,
     args: &RollbackArgs,
 ) -> Result<i64, Failure> {
     target
         .call(|link| async move { link.import().import_commit(request).await })
         .await?;
-    say("The rollback is committed. The cluster completes it, also without this command.")?;
+    print_line("The rollback is committed. The cluster completes it, also without this command.")?;
     let (mut revision, mut since) = (0, Instant::now());
     loop {
         let status = target.status().await?;

@@ -2,20 +2,20 @@
 
 use std::mem::take;
 
+use holdfast_client::ErrorKind;
 use holdfast_proto::admin::{ImportRow, ImportRowsRequest, ImportStatusResponse};
 use prost::Message;
 
-use super::side::Side;
+use super::side::ImportClient;
 use crate::Failure;
 
 /// Larger requests would delay the writes of other tenants.
 pub(super) const BATCH_BYTES: u64 = 512 << 10;
 /// The server accepts 4,096, but applies a shorter request without a queue.
 pub(super) const BATCH_ROWS: usize = 999;
-/// The refusal of all steps after the end of an import.
-pub(super) const NOT_IMPORTING: &str = "etcdserver: import: no import is in progress";
 
-/// A revision, and the place in its transaction.
+/// A revision, and the index of a row within that revision's transaction. The index `u32::MAX`
+/// stands for the end of the transaction.
 type Position = (i64, u32);
 
 #[derive(Default)]
@@ -24,15 +24,16 @@ struct Batch {
     rows: usize,
 }
 
+/// Collects rows into requests. A transaction is split only if it does not fit into one request.
 pub(super) struct RowSender<'a> {
-    target: &'a Side<'a>,
+    target: &'a ImportClient<'a>,
     batch_bytes: usize,
-    /// The target has everything up to here.
+    /// The position of the last row that the target has.
     sent: Position,
     /// Whole transactions, up to revision `through`.
     complete: Batch,
     through: i64,
-    /// Rows of the transaction after them, up to `last`.
+    /// The rows of the next, incomplete transaction, up to `last`.
     current: Batch,
     last: Position,
     has_ended: bool,
@@ -41,7 +42,7 @@ pub(super) struct RowSender<'a> {
 impl<'a> RowSender<'a> {
     /// Continues after `revision`, which the target has.
     pub(super) fn new(
-        target: &'a Side<'a>,
+        target: &'a ImportClient<'a>,
         status: &ImportStatusResponse,
         revision: i64,
     ) -> RowSender<'a> {
@@ -68,6 +69,8 @@ impl<'a> RowSender<'a> {
             self.complete(row.revision - 1).await?;
         }
         let encoded = row.encode_length_delimited_to_vec();
+        // If this transaction alone fills a request, send the earlier ones and then its rows so
+        // far.
         if !self.fits(&self.current, encoded.len(), 1) {
             self.flush().await?;
             let part = take(&mut self.current);
@@ -104,11 +107,13 @@ impl<'a> RowSender<'a> {
         Ok(())
     }
 
+    /// Whether `batch` can take that much more. An empty batch takes any amount.
     fn fits(&self, batch: &Batch, bytes: usize, rows: usize) -> bool {
         batch.rows == 0
             || (batch.encoded.len() + bytes <= self.batch_bytes && batch.rows + rows <= BATCH_ROWS)
     }
 
+    /// Sends rows that end at `end`. `through` is the last revision that they complete, or 0.
     async fn send(&mut self, batch: Batch, through: i64, end: Position) -> Result<(), Failure> {
         let request = ImportRowsRequest {
             after_revision: self.sent.0,
@@ -122,10 +127,12 @@ impl<'a> RowSender<'a> {
         };
         match self.target.try_call(send).await? {
             Ok(_) => {}
-            Err(status) if status.message() == NOT_IMPORTING => self.has_ended = true,
+            Err(status) if ErrorKind::of(&status) == ErrorKind::NotImporting => {
+                self.has_ended = true
+            }
             Err(status) => {
                 let (refused, after) = (self.target.refused(&status), self.sent.0);
-                return Err(refused.wrapped(|text| {
+                return Err(refused.map_text(|text| {
                     format!("{text}, for the rows after revision {after}. If a limit of the target is the reason, raise it and run the same command again")
                 }));
             }

@@ -1,24 +1,21 @@
 //! The source or the target of an import: a connection that outlasts restarts and leader changes.
 
-use std::{
-    cell::{Cell, RefCell},
-    error::Error,
-    time::Duration,
-};
+use std::time::Duration;
 
+use holdfast_client::{Error, Retry};
 use holdfast_proto::{
     MIGRATION_HEADER,
     admin::{ImportStatusRequest, ImportStatusResponse},
     etcdserverpb::{RangeRequest, ResponseHeader},
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status, metadata::MetadataValue};
 
 use super::failed;
 use crate::{
     Failure,
     cli::{Globals, RetryArgs},
-    connect::{Client, Link, LinkError},
+    connect::{Client, Link},
     failure::status_text,
     output,
 };
@@ -27,38 +24,40 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The timeout of a request, unless `--command-timeout` is longer. Some carry many megabytes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct Side<'a> {
+/// The client of the source or of the target. It retries requests until `retry_timeout`.
+pub(super) struct ImportClient<'a> {
     /// "source" or "target".
     name: &'static str,
-    client: Client<'a>,
-    link: RefCell<Option<Link>>,
-    next_endpoint: Cell<usize>,
+    globals: &'a Globals,
+    client: holdfast_client::Client,
     /// How long requests are repeated while they fail.
     retry_timeout: Duration,
 }
 
 /// The repetitions of one request.
 #[derive(Default)]
-pub(super) struct Retries {
+pub(super) struct RetryState {
     failing_since: Option<Instant>,
     count: u64,
 }
 
-impl<'a> Side<'a> {
+impl<'a> ImportClient<'a> {
     /// Connects. Unlike later requests, this fails if no endpoint answers within the dial timeout.
     pub(super) async fn connect(
         name: &'static str,
         globals: &'a Globals,
         retry: &RetryArgs,
-    ) -> Result<Side<'a>, Failure> {
-        let named = |failure: Failure| failure.wrapped(|text| format!("{name}: {text}"));
+    ) -> Result<ImportClient<'a>, Failure> {
+        let named = |failure: Failure| failure.map_text(|text| format!("{name}: {text}"));
         let client = Client::new(globals).map_err(named)?;
-        let link = client.any_link().await.map_err(named)?;
-        Ok(Side {
+        let client = client.fork(|options| options.reuses_connection = true);
+        let connected = client.connect_any().await;
+        connected.map_err(|error| named(error.into()))?;
+        let timeout = REQUEST_TIMEOUT.max(globals.command_timeout);
+        Ok(ImportClient {
             name,
-            client,
-            link: RefCell::new(Some(link)),
-            next_endpoint: Cell::new(0),
+            globals,
+            client: client.fork(|options| options.request_timeout = timeout),
             retry_timeout: retry.timeout,
         })
     }
@@ -68,11 +67,11 @@ impl<'a> Side<'a> {
     where
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let answer = self.try_call(request).await?;
-        answer.map_err(|status| self.refused(&status))
+        let response = self.try_call(request).await?;
+        response.map_err(|status| self.refused(&status))
     }
 
-    /// Like [`Side::call`]. The inner error is the server's refusal.
+    /// Like [`ImportClient::call`]. The inner error is the server's refusal.
     pub(super) async fn try_call<T, R>(
         &self,
         request: impl Fn(Link) -> R,
@@ -80,44 +79,35 @@ impl<'a> Side<'a> {
     where
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let limit = REQUEST_TIMEOUT.max(self.client.globals().command_timeout);
-        let mut retries = Retries::default();
+        let mut retries = RetryState::default();
         loop {
-            let link = self.link(&mut retries).await?;
-            let answer = timeout(limit, self.client.with_token(link, &request)).await;
-            match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded(""))) {
-                Err(status) if is_temporary(&status) => {
-                    self.retry(&mut retries, &status_text(&status)).await?;
+            match self.client.attempt(&request).await {
+                Ok(response) => return Ok(Ok(response.into_inner())),
+                Err(error) if Retry::Safe.permits(error.outcome()) => {
+                    self.wait(&mut retries, &status_text(&error.into())).await?;
                 }
-                answer => return Ok(answer.map(Response::into_inner)),
-            }
-        }
-    }
-
-    async fn link(&self, retries: &mut Retries) -> Result<Link, Failure> {
-        let endpoints = &self.client.globals().endpoints;
-        loop {
-            let known = self.link.borrow().clone();
-            if let Some(link) = known {
-                return Ok(link);
-            }
-            let next = self.next_endpoint.replace(self.next_endpoint.get() + 1);
-            match self.client.link(&endpoints[next % endpoints.len()]).await {
-                Ok(link) => *self.link.borrow_mut() = Some(link),
-                Err(LinkError::Unreachable(failure) | LinkError::Misconfigured(failure)) => {
-                    self.retry(retries, &failure.to_string()).await?;
-                }
-                Err(LinkError::Refused(failure)) => {
-                    return Err(failure.wrapped(|text| format!("{}: {text}", self.name)));
+                Err(Error::Request(status)) => return Ok(Err(status)),
+                Err(error) => {
+                    let name = self.name;
+                    return Err(Failure::from(error).map_text(|text| format!("{name}: {text}")));
                 }
             }
         }
     }
 
-    /// Waits after a failure that may pass. The next request uses a new connection.
-    pub(super) async fn retry(&self, retries: &mut Retries, reason: &str) -> Result<(), Failure> {
+    /// Waits after a stream has broken. The next request uses the next endpoint.
+    pub(super) async fn retry(
+        &self,
+        retries: &mut RetryState,
+        reason: &str,
+    ) -> Result<(), Failure> {
+        self.client.fail_over();
+        self.wait(retries, reason).await
+    }
+
+    /// Waits before the next attempt, or fails if the retry timeout has passed.
+    async fn wait(&self, retries: &mut RetryState, reason: &str) -> Result<(), Failure> {
         let name = self.name;
-        self.link.take();
         let since = *retries.failing_since.get_or_insert_with(Instant::now);
         retries.count += 1;
         // A single failure is normal: a fence closes the connections of its tenant.
@@ -144,7 +134,8 @@ impl<'a> Side<'a> {
         Ok(read.await?.header.unwrap_or_default())
     }
 
-    /// The state of the target. `--to-tenant` guards against the credentials of another one.
+    /// The status of the target's import. Fails if the credentials are of another tenant than
+    /// `wanted`, the value of `--to-tenant`.
     pub(super) async fn checked_status(
         &self,
         wanted: &str,
@@ -174,7 +165,7 @@ impl<'a> Side<'a> {
     }
 
     pub(super) fn globals(&self) -> &'a Globals {
-        self.client.globals()
+        self.globals
     }
 
     pub(super) async fn status(&self) -> Result<ImportStatusResponse, Failure> {
@@ -185,7 +176,7 @@ impl<'a> Side<'a> {
 
 /// The cheapest read of a revision; 0 for the current one.
 pub(super) fn count_at(revision: i64) -> Request<RangeRequest> {
-    of_migration(RangeRequest {
+    migration_request(RangeRequest {
         key: vec![0].into(),
         revision,
         count_only: true,
@@ -194,24 +185,10 @@ pub(super) fn count_at(revision: i64) -> Request<RangeRequest> {
 }
 
 /// A read or a watch that an importing or fenced tenant serves, too.
-pub(super) fn of_migration<T>(message: T) -> Request<T> {
+pub(super) fn migration_request<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request
         .metadata_mut()
         .insert(MIGRATION_HEADER, MetadataValue::from_static("true"));
     request
-}
-
-/// Whether the same request may succeed later.
-pub(super) fn is_temporary(status: &Status) -> bool {
-    // Errors of the connection have a source, and any code.
-    status.source().is_some()
-        || matches!(
-            status.code(),
-            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled
-        )
-        || status
-            .message()
-            .starts_with("etcdserver: too many requests")
-        || status.message() == "etcdserver: rpc not supported for learner"
 }

@@ -1,7 +1,7 @@
 //! The directory of a migration, with what `migrate start` leaves for later commands.
 //!
-//! The target does not store these. A hostile one could otherwise name another source, which the
-//! operator's credentials would then copy to it.
+//! This state is not stored in the target. A hostile target could otherwise name another source,
+//! and the administrator's credentials would then copy that source to it.
 
 use std::{
     collections::BTreeMap,
@@ -14,13 +14,13 @@ use std::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use holdfast_proto::admin::{ImportPhase, ImportStatusResponse};
 
-use super::{failed, keys::KeyMap, users::Imported};
+use super::{failed, keys::KeyMap, users::ImportedNames};
 use crate::{
     Exit, Failure,
     cli::{Globals, MigrateArgs},
 };
 
-/// The flags that are remembered. Of `from-user`, only the name is.
+/// The flags that are saved. `from-user` is saved without its password.
 const FLAGS: [&str; 7] = [
     "from",
     "from-cacert",
@@ -46,23 +46,24 @@ fn given_flags(args: &MigrateArgs) -> [Option<String>; FLAGS.len()] {
     ]
 }
 
-pub(super) struct State {
+pub(super) struct MigrationState {
     directory: PathBuf,
     flags: BTreeMap<&'static str, String>,
-    pub(super) imported: Imported,
-    /// The source's auth revision at which they were copied; 0 until that is complete.
+    pub(super) imported: ImportedNames,
+    /// The source's auth revision at which users and roles were copied; 0 until the copy is
+    /// complete.
     pub(super) auth_revision: u64,
     /// How the target identifies the source. Empty if there was no state.
     pub(super) source_id: String,
 }
 
-impl State {
+impl MigrationState {
     /// Reads the state of the target's import, if there is one.
     /// Flags on the command line replace remembered ones.
     pub(super) fn load(
         args: &MigrateArgs,
         target: &ImportStatusResponse,
-    ) -> Result<State, Failure> {
+    ) -> Result<MigrationState, Failure> {
         let tenant = &target.tenant;
         let directory = match args.state_dir.as_str() {
             // The name comes from the server.
@@ -72,10 +73,10 @@ impl State {
             ),
             named => named.to_owned(),
         };
-        let mut state = State {
+        let mut state = MigrationState {
             directory: directory.into(),
             flags: BTreeMap::new(),
-            imported: Imported::default(),
+            imported: ImportedNames::default(),
             auth_revision: 0,
             source_id: String::new(),
         };
@@ -116,7 +117,7 @@ impl State {
     /// How to connect to the source. The credentials of the target are never sent there.
     pub(super) fn source(&self, target: &Globals) -> Globals {
         let [ca, cert, key] = ["from-cacert", "from-cert", "from-key"].map(|name| self.flag(name));
-        target.of_other_cluster(self.flag("from"), [ca, cert, key], self.flag("from-user"))
+        target.for_other_cluster(self.flag("from"), [ca, cert, key], self.flag("from-user"))
     }
 
     pub(super) fn key_map(&self) -> KeyMap {
@@ -221,7 +222,7 @@ impl State {
     }
 }
 
-/// Whoever can write to the directory chooses the source.
+/// Fails if another user can write to the directory, because that user could choose the source.
 fn check_private(directory: &Path) -> io::Result<()> {
     let found = fs::metadata(directory)?;
     match found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o022 == 0 {

@@ -1,4 +1,4 @@
-//! migrate status
+//! `migrate status`: measures the target's delay and its rate of progress.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use holdfast_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{copy, failed, migrate::Migration, side::Side, state::State};
+use super::{copy, failed, migrate::Migration, side::ImportClient, state::MigrationState};
 use crate::{
     Failure,
     cli::{Globals, MigrateArgs},
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Rates are measured over this time.
-const PERIOD: Duration = Duration::from_secs(1);
+const MEASUREMENT_PERIOD: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Shows how far the target is behind the source.
@@ -25,20 +25,21 @@ pub(crate) async fn status(
     args: &MigrateArgs,
     format: Format,
 ) -> Result<(), Failure> {
-    let target = Side::connect("target", globals, &args.retry).await?;
+    let target = ImportClient::connect("target", globals, &args.retry).await?;
     let status = target.checked_status(&args.to_tenant).await?;
     if status.phase() == ImportPhase::None {
-        return output::write_stdout(&of_target(&status).render(format));
+        return output::write_stdout(&target_status(&status).render(format));
     }
-    let state = State::load(args, &status)?;
+    let state = MigrationState::load(args, &status)?;
     let source = state.source(globals);
     let migration = Migration::connect(target, &source, &state, args).await?;
     copy::check_target(&status, &migration.source_id)?;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         let report = measure(&migration).await?;
+        // Measure again while the target is behind and has not advanced, up to the timeout.
         let is_stalled = report.delay_ms.is_none() && report.target_revision == status.revision;
-        if is_stalled && begun.elapsed() < globals.command_timeout {
+        if is_stalled && started_at.elapsed() < globals.command_timeout {
             continue;
         }
         output::write_stdout(&report.render(format))?;
@@ -51,7 +52,7 @@ pub(crate) async fn status(
     }
 }
 
-fn of_target(status: &ImportStatusResponse) -> MigrationStatus {
+fn target_status(status: &ImportStatusResponse) -> MigrationStatus {
     MigrationStatus {
         tenant: status.tenant.clone(),
         phase: match status.phase() {
@@ -66,28 +67,31 @@ fn of_target(status: &ImportStatusResponse) -> MigrationStatus {
     }
 }
 
+/// Observes both sides for [`MEASUREMENT_PERIOD`].
 async fn measure(
     Migration { source, target, .. }: &Migration<'_>,
 ) -> Result<MigrationStatus, Failure> {
+    // The delay is the time that the target needs to reach the source's present revision.
     let source_before = source.header().await?.revision;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let before = target.status().await?;
     let mut revision = before.revision;
-    while revision < source_before && begun.elapsed() < PERIOD {
+    while revision < source_before && started_at.elapsed() < MEASUREMENT_PERIOD {
         sleep(POLL_INTERVAL).await;
         revision = target.status().await?.revision;
     }
-    let delay = (revision >= source_before).then(|| begun.elapsed());
-    sleep(PERIOD.saturating_sub(begun.elapsed())).await;
+    let delay = (revision >= source_before).then(|| started_at.elapsed());
+    sleep(MEASUREMENT_PERIOD.saturating_sub(started_at.elapsed())).await;
     let after = target.status().await?;
     let of_source =
         source.call(|link| async move { link.maintenance().status(StatusRequest {}).await });
     let of_source = of_source.await?;
     let source_revision = source.header().await?.revision;
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started_at.elapsed().as_secs_f64();
 
     let imported = after.revision - before.revision;
-    // Revisions before the compacted one are sparse, so the progress of a copy is in bytes.
+    // `gained` is how much `remaining` has shrunk during the measurement. Revisions before the
+    // compacted one are sparse, so the progress of a copy is in bytes.
     let (remaining, gained) = match after.phase() {
         ImportPhase::Copying => (
             of_source
@@ -107,6 +111,6 @@ async fn measure(
         delay_ms: delay.map(|delay| delay.as_millis() as u64),
         revisions_per_second: Some((imported as f64 / seconds) as u64),
         seconds_to_catch_up: delay.map(|_| 0).or(estimate),
-        ..of_target(&after)
+        ..target_status(&after)
     })
 }

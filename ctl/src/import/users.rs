@@ -6,44 +6,45 @@
 use std::collections::{BTreeSet, HashMap};
 
 use holdfast_backup_file::{User, Users};
+use holdfast_client::ErrorKind;
 use holdfast_proto::{
-    admin::{AccessApplyRequest, AccessSpec, RoleSpec, UserSpec},
+    admin::{AccessApplyRequest, AccessSpec, RevokeRequest, RoleSpec, UserSpec},
     etcdserverpb as pb,
 };
 use prost::Message;
 
-use super::{failed, say, side::Side};
+use super::{failed, print_line, side::ImportClient};
 use crate::Failure;
 
 const ROOT: &str = "root";
 /// Small, because a tenant may have a low limit of the size of requests.
 const PART_BYTES: usize = 32 << 10;
+const REVOCATIONS_PER_PART: usize = 250;
 
 /// Sends a request of the service `$service` to `$side`. After a timeout it is repeated, so the
-/// refusals in `$done` count as success.
+/// refusal of the kind `$done` counts as success.
 macro_rules! change {
     ($side:expr, $service:ident.$method:ident, $request:expr, $done:expr) => {{
         let request = &$request;
         let sent =
             $side.try_call(|link| async move { link.$service().$method(request.clone()).await });
         match sent.await? {
-            Err(status) if !status.message().ends_with($done) => return Err($side.refused(&status)),
+            Err(status) if Some(ErrorKind::of(&status)) != $done => {
+                return Err($side.refused(&status));
+            }
             _ => {}
         }
     }};
 }
 
-/// No refusal ends with this.
-const NEVER: &str = "\n";
-
 /// The users and roles of the target that an import has created, and may change or delete.
 #[derive(Clone, Default)]
-pub(super) struct Imported {
+pub(super) struct ImportedNames {
     pub(super) users: BTreeSet<String>,
     pub(super) roles: BTreeSet<String>,
 }
 
-impl Imported {
+impl ImportedNames {
     pub(super) fn has_others_than_root(&self) -> bool {
         self.users
             .iter()
@@ -51,8 +52,13 @@ impl Imported {
             .any(|name| name != ROOT)
     }
 
-    /// Adds those of `source`, except `root` and those that somebody else created in the target.
-    pub(super) fn extend(&mut self, source: &Users, foreign: &Imported) -> Result<(), Failure> {
+    /// Adds the users and roles of `source`, except `root` and those in `foreign`, which already
+    /// exist in the target.
+    pub(super) fn extend(
+        &mut self,
+        source: &Users,
+        foreign: &ImportedNames,
+    ) -> Result<(), Failure> {
         let users = source.users.iter().map(|user| &user.name).collect();
         let roles = source.roles.iter().map(|role| &role.name).collect();
         let kinds: [(_, Vec<_>, _, _); 2] = [
@@ -64,7 +70,7 @@ impl Imported {
                 if !foreign.contains(name) {
                     own.insert(name.clone());
                 } else if !own.contains(name) {
-                    say(format!(
+                    print_line(format!(
                         "Note: {kind} {name:?} exists in the target, and stays as it is."
                     ))?;
                 }
@@ -75,27 +81,29 @@ impl Imported {
             .iter()
             .any(|user| user.name == ROOT && user.password_hash.is_some())
         {
-            say("Note: The password of root is not copied. Set it with `user passwd root`.")?;
+            print_line(
+                "Note: The password of root is not copied. Set it with `user passwd root`.",
+            )?;
         }
         Ok(())
     }
 }
 
 /// The names of all users and roles.
-pub(super) async fn names(side: &Side<'_>) -> Result<Imported, Failure> {
+pub(super) async fn names(side: &ImportClient<'_>) -> Result<ImportedNames, Failure> {
     let users =
         side.call(|link| async move { link.auth().user_list(pb::AuthUserListRequest {}).await });
     let roles =
         side.call(|link| async move { link.auth().role_list(pb::AuthRoleListRequest {}).await });
-    Ok(Imported {
+    Ok(ImportedNames {
         users: users.await?.users.into_iter().collect(),
         roles: roles.await?.roles.into_iter().collect(),
     })
 }
 
 /// The users with the role root.
-pub(super) async fn administrators(side: &Side<'_>) -> Result<Imported, Failure> {
-    let mut found = Imported::default();
+pub(super) async fn administrators(side: &ImportClient<'_>) -> Result<ImportedNames, Failure> {
+    let mut found = ImportedNames::default();
     for name in names(side).await?.users {
         let request = &pb::AuthUserGetRequest { name: name.clone() };
         let user = side.call(|link| async move { link.auth().user_get(request.clone()).await });
@@ -107,15 +115,18 @@ pub(super) async fn administrators(side: &Side<'_>) -> Result<Imported, Failure>
 }
 
 /// Whether authentication is on.
-pub(super) async fn is_protected(target: &Side<'_>) -> Result<bool, Failure> {
+pub(super) async fn is_auth_enabled(target: &ImportClient<'_>) -> Result<bool, Failure> {
     let request = pb::AuthStatusRequest {};
     let status = target.call(|link| async move { link.auth().auth_status(request).await });
     Ok(status.await?.enabled)
 }
 
 /// Refuses to copy protected keys to where everybody can read them.
-pub(super) async fn check_protection(target: &Side<'_>, is_enabled: bool) -> Result<(), Failure> {
-    if is_enabled && !is_protected(target).await? {
+pub(super) async fn check_target_auth(
+    target: &ImportClient<'_>,
+    is_enabled: bool,
+) -> Result<(), Failure> {
+    if is_enabled && !is_auth_enabled(target).await? {
         return Err(failed(
             "authentication is on in the source, but off in the target. Create the user root there, and run `auth enable` first",
         ));
@@ -125,32 +136,47 @@ pub(super) async fn check_protection(target: &Side<'_>, is_enabled: bool) -> Res
 
 /// Deletes the imported users and roles that [`copy`] cannot make equal to those of the source.
 pub(super) async fn prune(
-    target: &Side<'_>,
+    target: &ImportClient<'_>,
     source: &Users,
-    own: &Imported,
+    own: &ImportedNames,
 ) -> Result<(), Failure> {
     let existing = names(target).await?;
     let users: HashMap<_, _> = source.users.iter().map(|user| (&user.name, user)).collect();
     let roles: HashMap<_, _> = source.roles.iter().map(|role| (&role.name, role)).collect();
     for name in own.roles.iter().filter(|name| !roles.contains_key(name)) {
         let request = pb::AuthRoleDeleteRequest { role: name.clone() };
-        change!(target, auth.role_delete, request, "role name not found");
+        change!(
+            target,
+            auth.role_delete,
+            request,
+            Some(ErrorKind::RoleNotFound)
+        );
     }
     for name in own.users.intersection(&existing.users) {
-        // No call removes a password.
+        // No call removes a password, so a user without one is deleted, and `copy` creates it
+        // again.
         if users
             .get(name)
             .is_none_or(|user| user.password_hash.is_none())
         {
             let request = pb::AuthUserDeleteRequest { name: name.clone() };
-            change!(target, auth.user_delete, request, "user name not found");
+            change!(
+                target,
+                auth.user_delete,
+                request,
+                Some(ErrorKind::UserNotFound)
+            );
         }
     }
     Ok(())
 }
 
 /// Creates or updates the imported users and roles that the source has.
-pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> Result<(), Failure> {
+pub(super) async fn copy(
+    target: &ImportClient<'_>,
+    source: &Users,
+    own: &ImportedNames,
+) -> Result<(), Failure> {
     let users: Vec<&User> = source
         .users
         .iter()
@@ -165,7 +191,7 @@ pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> R
             permissions: role.permissions.clone(),
             limits: by_name(&role.limits),
         });
-    for roles in in_parts(roles) {
+    for roles in split_into_parts(roles) {
         apply(
             target,
             AccessSpec {
@@ -180,7 +206,7 @@ pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> R
         roles: user.roles.clone(),
         limits: by_name(&user.limits),
     });
-    for users in in_parts(specs) {
+    for users in split_into_parts(specs) {
         apply(
             target,
             AccessSpec {
@@ -197,15 +223,37 @@ pub(super) async fn copy(target: &Side<'_>, source: &Users, own: &Imported) -> R
                 password: String::new(),
                 hashed_password,
             };
-            change!(target, auth.user_change_password, request, NEVER);
+            change!(target, auth.user_change_password, request, None);
         }
     }
     Ok(())
 }
 
+/// Adds the revocations of the source to those of the target.
+pub(super) async fn copy_revocations(
+    target: &ImportClient<'_>,
+    source: &Users,
+) -> Result<(), Failure> {
+    for targets in source
+        .revocations
+        .chunks(REVOCATIONS_PER_PART)
+        .flat_map(|some| split_into_parts(some.iter().cloned()))
+    {
+        let request = &RevokeRequest {
+            targets,
+            allow_unknown: true,
+            ..Default::default()
+        };
+        let sent = target.call(|link| async move { link.access().revoke(request.clone()).await });
+        sent.await
+            .map_err(|error| failed(format!("cannot copy the source's revocations: {error}\nRepeat the command when that is solved. A restore or rollback can omit them with --without-revocations")))?;
+    }
+    Ok(())
+}
+
 /// Gives the target the issuers of the source. They replace those of the same names.
-pub(super) async fn copy_issuers(target: &Side<'_>, source: &Users) -> Result<(), Failure> {
-    for issuers in in_parts(source.issuers.iter().cloned()) {
+pub(super) async fn copy_issuers(target: &ImportClient<'_>, source: &Users) -> Result<(), Failure> {
+    for issuers in split_into_parts(source.issuers.iter().cloned()) {
         apply(
             target,
             AccessSpec {
@@ -218,17 +266,17 @@ pub(super) async fn copy_issuers(target: &Side<'_>, source: &Users) -> Result<()
     Ok(())
 }
 
-async fn apply(target: &Side<'_>, spec: AccessSpec) -> Result<(), Failure> {
+async fn apply(target: &ImportClient<'_>, spec: AccessSpec) -> Result<(), Failure> {
     let request = AccessApplyRequest {
         spec: Some(spec),
         ..Default::default()
     };
-    change!(target, access.access_apply, request, NEVER);
+    change!(target, access.access_apply, request, None);
     Ok(())
 }
 
-/// Splits items into lists of one, or of at most [`PART_BYTES`].
-fn in_parts<T: Message>(items: impl Iterator<Item = T>) -> Vec<Vec<T>> {
+/// Splits items into lists of at most [`PART_BYTES`]. A larger item gets a list of its own.
+fn split_into_parts<T: Message>(items: impl Iterator<Item = T>) -> Vec<Vec<T>> {
     let (mut parts, mut bytes) = (Vec::<Vec<T>>::new(), 0);
     for item in items {
         bytes += item.encoded_len();

@@ -28,6 +28,7 @@ pub(super) fn role(
     Ok(())
 }
 
+/// Prints the key or the range of a permission as one line.
 fn keys(key: &[u8], end: &[u8], out: &mut Vec<u8>) {
     let mut line = |parts: &[&[u8]]| {
         out.push(b'\t');

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_leaves_the_terminal_alone() {
+    fn a_report_escapes_control_characters() {
         let problem = Problem {
             file: "a\u{1b}[2J.log".into(),
             line: 7,

@@ -4,17 +4,20 @@ use holdfast_proto::admin::{EncryptionStatusResponse, RotateRootKeyResponse};
 
 use super::{Format, go_json, printable, utc};
 
-/// What all members have answered.
-pub(crate) struct Answers<T> {
-    /// With the members' names.
+/// The responses of all members to one request.
+pub(crate) struct MemberResponses<T> {
+    /// Each response, with the name of its member.
     pub(crate) responses: Vec<(String, T)>,
-    /// A line for each of the other members.
+    /// An error line for each member whose request has failed.
     pub(crate) failures: Vec<String>,
 }
 
-fn json<T>(answers: &Answers<T>, fields: impl Fn(&T, &mut go_json::Object<'_>)) -> Vec<u8> {
+fn json<T>(
+    collected: &MemberResponses<T>,
+    fields: impl Fn(&T, &mut go_json::Object<'_>),
+) -> Vec<u8> {
     let mut out = Vec::new();
-    go_json::array(&answers.responses, &mut out, |(name, response), out| {
+    go_json::array(&collected.responses, &mut out, |(name, response), out| {
         go_json::object(out, |o| {
             o.text("name", name);
             fields(response, o);
@@ -24,27 +27,30 @@ fn json<T>(answers: &Answers<T>, fields: impl Fn(&T, &mut go_json::Object<'_>)) 
     out
 }
 
-pub(crate) fn status(format: Format, answers: &Answers<EncryptionStatusResponse>) -> Vec<u8> {
+pub(crate) fn status(
+    format: Format,
+    collected: &MemberResponses<EncryptionStatusResponse>,
+) -> Vec<u8> {
     if format == Format::Json {
-        return json(answers, |one, o| {
-            o.number("member_id", one.member_id);
-            o.bool_if_true("enabled", one.enabled);
-            o.text_unless_empty("root_key", &one.root_key);
-            o.bool_if_true("is_current", one.is_current);
-            o.text_unless_empty("probe_error", &one.probe_error);
-            o.text_unless_empty("recovery_key", &one.recovery_key);
-            o.number_unless_zero("rotated_at_unix", one.rotated_at_unix);
-            o.number("tenant_keys", one.tenant_keys);
-            o.number("log_keys", one.log_keys);
-            o.array("removed_tenants", &one.removed_tenants, |id, out| {
+        return json(collected, |response, o| {
+            o.number("member_id", response.member_id);
+            o.bool_if_true("enabled", response.enabled);
+            o.text_unless_empty("root_key", &response.root_key);
+            o.bool_if_true("is_current", response.is_current);
+            o.text_unless_empty("probe_error", &response.probe_error);
+            o.text_unless_empty("recovery_key", &response.recovery_key);
+            o.number_unless_zero("rotated_at_unix", response.rotated_at_unix);
+            o.number("tenant_keys", response.tenant_keys);
+            o.number("log_keys", response.log_keys);
+            o.array("removed_tenants", &response.removed_tenants, |id, out| {
                 out.extend(id.to_string().bytes())
             });
         });
     }
-    let each = answers
+    let each = collected
         .responses
         .iter()
-        .map(|(name, one)| status_text(name, one));
+        .map(|(name, response)| status_text(name, response));
     each.collect::<String>().into_bytes()
 }
 
@@ -71,26 +77,29 @@ fn status_text(name: &str, status: &EncryptionStatusResponse) -> String {
     )
 }
 
-pub(crate) fn rotation(format: Format, answers: &Answers<RotateRootKeyResponse>) -> Vec<u8> {
+pub(crate) fn rotation(
+    format: Format,
+    collected: &MemberResponses<RotateRootKeyResponse>,
+) -> Vec<u8> {
     if format == Format::Json {
-        return json(answers, |one, o| {
-            o.number("member_id", one.member_id);
-            o.text("previous_root_key", &one.previous_root_key);
-            o.text("root_key", &one.root_key);
+        return json(collected, |response, o| {
+            o.number("member_id", response.member_id);
+            o.text("previous_root_key", &response.previous_root_key);
+            o.text("root_key", &response.root_key);
         });
     }
     let (mut text, mut is_any_unchanged) = (String::new(), false);
-    for (name, one) in &answers.responses {
-        let is_unchanged = one.root_key == one.previous_root_key;
+    for (name, response) in &collected.responses {
+        let is_unchanged = response.root_key == response.previous_root_key;
         is_any_unchanged |= is_unchanged;
         let which = if is_unchanged {
             "the same root key as before"
         } else {
             "a new root key"
         };
-        text += &format!("{name} has {which}: {}\n", printable(&one.root_key));
+        text += &format!("{name} has {which}: {}\n", printable(&response.root_key));
     }
-    text += match (answers.failures.is_empty(), is_any_unchanged) {
+    text += match (collected.failures.is_empty(), is_any_unchanged) {
         (false, _) => "",
         (true, true) => {
             "The members need only these root keys. If one is old, replace it at its source and repeat this.\n"

@@ -11,18 +11,22 @@ use holdfast_proto::{
     mvccpb::KeyValue,
 };
 
-use super::{Answer, EndpointAnswer, access, alarm_name, event_name, tenant};
+use super::{CommandOutput, EndpointResponse, access, alarm_name, event_name, tenant};
 use crate::go_syntax::quote;
 
 #[expect(clippy::too_many_lines, reason = "one type after the other")]
-pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Result<()> {
-    let mut lines = Lines { hex, out };
-    match answer {
-        Answer::Get(response) => lines.get(response),
-        Answer::Put(response) => lines.put(response),
-        Answer::Delete(response) => lines.delete(response),
-        Answer::Txn(response) => lines.txn(response),
-        Answer::Watch(response) => {
+pub(super) fn print(
+    hex: bool,
+    command_output: CommandOutput<'_>,
+    out: &mut Vec<u8>,
+) -> io::Result<()> {
+    let mut lines = FieldWriter { hex, out };
+    match command_output {
+        CommandOutput::Get(response) => lines.get(response),
+        CommandOutput::Put(response) => lines.put(response),
+        CommandOutput::Delete(response) => lines.delete(response),
+        CommandOutput::Txn(response) => lines.txn(response),
+        CommandOutput::Watch(response) => {
             lines.header(response.header)?;
             for event in &response.events {
                 lines.plain("Type", event_name(event.r#type))?;
@@ -33,18 +37,18 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
             }
             Ok(())
         }
-        Answer::Grant(response) => {
+        CommandOutput::Grant(response) => {
             lines.header(response.header)?;
             lines.lease("ID", response.id)?;
             lines.plain("TTL", response.ttl)
         }
-        Answer::Revoke(_, response) => lines.header(response.header),
-        Answer::KeepAlive(response) => {
+        CommandOutput::Revoke(_, response) => lines.header(response.header),
+        CommandOutput::KeepAlive(response) => {
             lines.header(response.header)?;
             lines.lease("ID", response.id)?;
             lines.plain("TTL", response.ttl)
         }
-        Answer::TimeToLive { response, .. } => {
+        CommandOutput::TimeToLive { response, .. } => {
             lines.header(response.header)?;
             lines.lease("ID", response.id)?;
             lines.plain("TTL", response.ttl)?;
@@ -54,15 +58,15 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
                 .iter()
                 .try_for_each(|key| lines.plain("Key", quote(key)))
         }
-        Answer::Leases(response) => {
+        CommandOutput::Leases(response) => {
             lines.header(response.header)?;
             response
                 .leases
                 .iter()
                 .try_for_each(|lease| lines.lease("ID", lease.id))
         }
-        Answer::MemberChange(change) => lines.header(change.header.copied()),
-        Answer::Members(response) => {
+        CommandOutput::MemberChange(change) => lines.header(change.header.copied()),
+        CommandOutput::Members(response) => {
             lines.header(response.header)?;
             for member in &response.members {
                 lines.member("ID", member.id)?;
@@ -78,7 +82,7 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
             }
             Ok(())
         }
-        Answer::Alarms(response) => {
+        CommandOutput::Alarms(response) => {
             lines.header(response.header)?;
             for alarm in &response.alarms {
                 lines.member("MemberID", alarm.member_id)?;
@@ -87,7 +91,7 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
             }
             Ok(())
         }
-        Answer::Health(endpoints) => {
+        CommandOutput::Health(endpoints) => {
             for health in endpoints {
                 lines.text("Endpoint", &health.endpoint)?;
                 lines.plain("Health", health.error.is_none())?;
@@ -97,8 +101,8 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
             }
             Ok(())
         }
-        Answer::Changed { header, .. } => lines.header(header.copied()),
-        Answer::Role { response, .. } => {
+        CommandOutput::Changed { header, .. } => lines.header(header.copied()),
+        CommandOutput::Role { response, .. } => {
             lines.header(response.header)?;
             for permission in &response.perm {
                 // etcdctl prints two spaces here.
@@ -109,7 +113,7 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
             }
             Ok(())
         }
-        Answer::Roles(response) => {
+        CommandOutput::Roles(response) => {
             lines.header(response.header)?;
             let roles = response.roles.iter();
             let names: Vec<String> = roles
@@ -117,8 +121,8 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
                 .collect();
             writeln!(lines.out, "\"Roles\" :{}", names.concat())
         }
-        Answer::Limits(limits) => limits.iter().try_for_each(|limit| lines.limit(limit)),
-        Answer::TokenKeys(response) => {
+        CommandOutput::Limits(limits) => limits.iter().try_for_each(|limit| lines.limit(limit)),
+        CommandOutput::TokenKeys(response) => {
             for key in &response.keys {
                 lines.text("KeyID", &key.key_id)?;
                 lines.member("MemberID", key.member_id)?;
@@ -128,31 +132,31 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
             }
             Ok(())
         }
-        Answer::TokenKeyRotated(EndpointAnswer { endpoint, response }) => {
+        CommandOutput::TokenKeyRotated(EndpointResponse { endpoint, response }) => {
             lines.text("Endpoint", endpoint)?;
             lines.text("KeyID", &response.key_id)?;
             lines.plain("PreviousRetireAt", response.previous_retire_at_unix)
         }
-        Answer::Backup(backup) => {
+        CommandOutput::Backup(backup) => {
             lines.plain("Hash", backup.hash)?;
             lines.plain("Revision", backup.revision)?;
             lines.plain("Keys", backup.keys)?;
             lines.plain("Size", backup.bytes)?;
             lines.plain("Version", &backup.version)
         }
-        Answer::Tenant { tenant, .. } => lines.tenant(tenant),
-        Answer::Tenants(tenants) | Answer::TenantUsage(tenants) => {
+        CommandOutput::Tenant { tenant, .. } => lines.tenant(tenant),
+        CommandOutput::Tenants(tenants) | CommandOutput::TenantUsage(tenants) => {
             tenants.iter().try_for_each(|each| {
                 lines.tenant(each)?;
                 lines.end()
             })
         }
-        Answer::Discovery { token, flags } => {
+        CommandOutput::Discovery { token, flags } => {
             lines.text("Token", token)?;
             (flags.iter())
                 .try_for_each(|(name, value)| lines.text("Flag", &format!("--{name}={value}")))
         }
-        Answer::ClientCertificate(certificate) => {
+        CommandOutput::ClientCertificate(certificate) => {
             lines.text("User", &certificate.user)?;
             lines.text("CertFile", &certificate.cert_file)?;
             lines.text("KeyFile", &certificate.key_file)?;
@@ -160,11 +164,14 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
             lines.plain("ExpiresAt", certificate.expires_at_unix)
         }
         // `render` has already rejected these: they have no such format.
-        Answer::AuthStatus(_) | Answer::User { .. } | Answer::Users(_) | Answer::Verified(_) => {
-            Ok(())
+        CommandOutput::AuthStatus(_)
+        | CommandOutput::User { .. }
+        | CommandOutput::Users(_)
+        | CommandOutput::Verified(_) => Ok(()),
+        CommandOutput::Status(endpoints) => {
+            endpoints.iter().try_for_each(|each| lines.status(each))
         }
-        Answer::Status(endpoints) => endpoints.iter().try_for_each(|each| lines.status(each)),
-        Answer::HashKv(endpoints) => {
+        CommandOutput::HashKv(endpoints) => {
             for each in endpoints {
                 lines.header(each.response.header)?;
                 lines.text("Endpoint", &each.endpoint)?;
@@ -177,12 +184,12 @@ pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) -> io::Res
     }
 }
 
-struct Lines<'a> {
+struct FieldWriter<'a> {
     hex: bool,
     out: &'a mut Vec<u8>,
 }
 
-impl Lines<'_> {
+impl FieldWriter<'_> {
     fn plain(&mut self, name: &str, value: impl std::fmt::Display) -> io::Result<()> {
         writeln!(
             self.out,
@@ -291,7 +298,6 @@ impl Lines<'_> {
     }
 
     fn tenant(&mut self, tenant: &Tenant) -> io::Result<()> {
-        let usage = tenant.usage.unwrap_or_default();
         self.text("Name", &tenant.name)?;
         self.plain("ID", tenant.id)?;
         self.text("UID", &tenant.uid)?;
@@ -305,6 +311,9 @@ impl Lines<'_> {
         self.plain("ClientCAExpiresAt", tenant.client_ca_expires_at_unix)?;
         self.plain("AcceptsPlatformCA", tenant.accepts_platform_ca)?;
         self.text("Challenge", &tenant.challenge)?;
+        if !tenant.host_name.is_empty() {
+            self.text("HostName", &tenant.host_name)?;
+        }
         if !tenant.client_url.is_empty() {
             self.text("ClientURL", &tenant.client_url)?;
         }
@@ -312,6 +321,17 @@ impl Lines<'_> {
             self.text("MovePhase", &tenant::phase(last))?;
             self.text("MoveMessage", &last.message)?;
         }
+        if let Some(cluster) = &tenant.cluster_usage {
+            self.plain("RequestsPerSecond", cluster.requests_per_second)?;
+            self.plain("UnitsPerSecond", cluster.units_per_second)?;
+            if let Some(quota) = cluster.quota_bytes {
+                self.plain("QuotaBytes", quota)?;
+            }
+            self.plain("LastBackupAt", cluster.last_backup_at_unix)?;
+        }
+        let Some(usage) = tenant::known_usage(tenant) else {
+            return Ok(());
+        };
         self.plain("Keys", usage.keys)?;
         self.plain("Bytes", usage.bytes)?;
         self.plain("Revision", usage.revision)?;
@@ -325,10 +345,14 @@ impl Lines<'_> {
         self.plain("Units", usage.units)
     }
 
-    fn status(&mut self, each: &EndpointAnswer<StatusResponse>) -> io::Result<()> {
+    fn status(&mut self, each: &EndpointResponse<StatusResponse>) -> io::Result<()> {
         let status = &each.response;
         let downgrade = status.downgrade_info.as_ref();
-        self.header(status.header)?;
+        // Header and status both have the term. etcdctl prints it twice.
+        self.header(Some(ResponseHeader {
+            raft_term: status.raft_term,
+            ..status.header.unwrap_or_default()
+        }))?;
         self.text("Version", &status.version)?;
         self.text("StorageVersion", &status.storage_version)?;
         self.plain("DBSize", status.db_size)?;
@@ -337,7 +361,6 @@ impl Lines<'_> {
         self.plain("Leader", status.leader)?;
         self.plain("IsLearner", status.is_learner)?;
         self.plain("RaftIndex", status.raft_index)?;
-        self.plain("RaftTerm", status.raft_term)?;
         self.plain("RaftAppliedIndex", status.raft_applied_index)?;
         self.plain("Errors", format_args!("[{}]", status.errors.join(" ")))?;
         self.text("Endpoint", &each.endpoint)?;

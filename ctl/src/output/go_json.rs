@@ -32,6 +32,7 @@ impl<'a> Object<'a> {
         self.out
     }
 
+    /// Writes a value without quotes: a number or a boolean.
     pub(super) fn number(&mut self, name: &str, value: impl Display) {
         display(value, self.member(name));
     }

@@ -11,32 +11,32 @@ use holdfast_proto::{
 };
 
 use super::{
-    Answer, ClientCertificate, EndpointAnswer, EndpointHealth, audit,
+    ClientCertificate, CommandOutput, EndpointHealth, EndpointResponse, audit,
     go_json::{self, Object},
     tenant,
 };
 
-pub(super) fn print(hex: bool, answer: Answer<'_>, out: &mut Vec<u8>) {
-    match answer {
-        Answer::Health(endpoints) => list(endpoints, out, health),
-        Answer::Status(endpoints) => {
+pub(super) fn print(hex: bool, command_output: CommandOutput<'_>, out: &mut Vec<u8>) {
+    match command_output {
+        CommandOutput::Health(endpoints) => list(endpoints, out, health),
+        CommandOutput::Status(endpoints) => {
             list(endpoints, out, |each, out| {
                 endpoint(each, "Status", status, out)
             });
         }
-        Answer::HashKv(endpoints) => {
+        CommandOutput::HashKv(endpoints) => {
             list(endpoints, out, |each, out| {
                 endpoint(each, "HashKV", hash_kv, out)
             });
         }
-        Answer::Verified(logs) => list(logs, out, audit::json),
-        Answer::Members(response) if hex => go_json::object(out, |o| {
+        CommandOutput::Verified(logs) => list(logs, out, audit::json),
+        CommandOutput::Members(response) if hex => go_json::object(out, |o| {
             members_in_hex(response.header.as_ref(), None, &response.members, o);
         }),
-        Answer::MemberChange(change) if hex => go_json::object(out, |o| {
+        CommandOutput::MemberChange(change) if hex => go_json::object(out, |o| {
             members_in_hex(change.header, change.added, change.members, o);
         }),
-        _ => go_json::object(out, |o| message(answer, o)),
+        _ => go_json::object(out, |o| message(command_output, o)),
     }
 }
 
@@ -49,27 +49,27 @@ fn list<T>(items: &[T], out: &mut Vec<u8>, write: impl Fn(&T, &mut Vec<u8>)) {
     }
 }
 
-fn message(answer: Answer<'_>, o: &mut Object<'_>) {
-    match answer {
-        Answer::Get(response) => range(response, o),
-        Answer::Put(response) => put(response, o),
-        Answer::Delete(response) => delete(response, o),
-        Answer::Txn(response) => txn(response, o),
-        Answer::Watch(response) => watch(response, o),
+fn message(command_output: CommandOutput<'_>, o: &mut Object<'_>) {
+    match command_output {
+        CommandOutput::Get(response) => range(response, o),
+        CommandOutput::Put(response) => put(response, o),
+        CommandOutput::Delete(response) => delete(response, o),
+        CommandOutput::Txn(response) => txn(response, o),
+        CommandOutput::Watch(response) => watch(response, o),
         // etcd's lease structs embed the header, so its fields are on the same level.
-        Answer::Grant(response) => {
+        CommandOutput::Grant(response) => {
             header(response.header.as_ref(), o);
             o.number("ID", response.id);
             o.number("TTL", response.ttl);
             o.text("Error", &response.error);
         }
-        Answer::Revoke(_, response) => header_member(response.header.as_ref(), o),
-        Answer::KeepAlive(response) => {
+        CommandOutput::Revoke(_, response) => header_member(response.header.as_ref(), o),
+        CommandOutput::KeepAlive(response) => {
             header(response.header.as_ref(), o);
             o.number("ID", response.id);
             o.number("TTL", response.ttl);
         }
-        Answer::TimeToLive { response, .. } => {
+        CommandOutput::TimeToLive { response, .. } => {
             header(response.header.as_ref(), o);
             o.number("id", response.id);
             o.number("ttl", response.ttl);
@@ -78,15 +78,17 @@ fn message(answer: Answer<'_>, o: &mut Object<'_>) {
                 go_json::bytes(key, out)
             });
         }
-        Answer::Leases(response) => {
+        CommandOutput::Leases(response) => {
             header(response.header.as_ref(), o);
             o.array("leases", &response.leases, |lease, out| {
                 go_json::object(out, |o| o.number("id", lease.id));
             });
         }
-        Answer::Members(response) => members(response.header.as_ref(), None, &response.members, o),
-        Answer::MemberChange(change) => members(change.header, change.added, change.members, o),
-        Answer::Alarms(response) => {
+        CommandOutput::Members(all) => members(all.header.as_ref(), None, &all.members, o),
+        CommandOutput::MemberChange(change) => {
+            members(change.header, change.added, change.members, o)
+        }
+        CommandOutput::Alarms(response) => {
             header_member(response.header.as_ref(), o);
             o.array_unless_empty("alarms", &response.alarms, |alarm, out| {
                 go_json::object(out, |o| {
@@ -95,36 +97,36 @@ fn message(answer: Answer<'_>, o: &mut Object<'_>) {
                 });
             });
         }
-        Answer::Changed { header, .. } => header_member(header, o),
-        Answer::AuthStatus(response) => {
+        CommandOutput::Changed { header, .. } => header_member(header, o),
+        CommandOutput::AuthStatus(response) => {
             header_member(response.header.as_ref(), o);
             o.bool_if_true("enabled", response.enabled);
             o.number_unless_zero("authRevision", response.auth_revision);
         }
-        Answer::User { response, .. } => {
+        CommandOutput::User { response, .. } => {
             header_member(response.header.as_ref(), o);
             o.texts_unless_empty("roles", &response.roles);
         }
-        Answer::Users(response) => {
+        CommandOutput::Users(response) => {
             header_member(response.header.as_ref(), o);
             o.texts_unless_empty("users", &response.users);
         }
-        Answer::Role { response, .. } => {
+        CommandOutput::Role { response, .. } => {
             header_member(response.header.as_ref(), o);
             o.array_unless_empty("perm", &response.perm, permission);
         }
-        Answer::Roles(response) => {
+        CommandOutput::Roles(response) => {
             header_member(response.header.as_ref(), o);
             o.texts_unless_empty("roles", &response.roles);
         }
-        Answer::Limits(limits) => limits.iter().for_each(|each| limit(each, o)),
-        Answer::TokenKeys(response) => o.array("keys", &response.keys, token_key),
-        Answer::TokenKeyRotated(EndpointAnswer { endpoint, response }) => {
+        CommandOutput::Limits(limits) => limits.iter().for_each(|each| limit(each, o)),
+        CommandOutput::TokenKeys(response) => o.array("keys", &response.keys, token_key),
+        CommandOutput::TokenKeyRotated(EndpointResponse { endpoint, response }) => {
             o.text("endpoint", endpoint);
             o.text("key_id", &response.key_id);
             o.number_unless_zero("previous_retire_at_unix", response.previous_retire_at_unix);
         }
-        Answer::Backup(backup) => {
+        CommandOutput::Backup(backup) => {
             o.number("hash", backup.hash);
             o.number("revision", backup.revision);
             o.number("totalKey", backup.keys);
@@ -134,19 +136,23 @@ fn message(answer: Answer<'_>, o: &mut Object<'_>) {
             o.text_unless_empty("backupKey", &backup.backup_key);
             o.texts_unless_empty("missingTenants", &backup.missing_tenants);
         }
-        Answer::Tenant { tenant, .. } => tenant::json(tenant, o),
-        Answer::Tenants(tenants) | Answer::TenantUsage(tenants) => {
+        CommandOutput::Tenant { tenant, .. } => tenant::json(tenant, o),
+        CommandOutput::Tenants(tenants) | CommandOutput::TenantUsage(tenants) => {
             o.array("tenants", tenants, |each, out| {
                 go_json::object(out, |o| tenant::json(each, o));
             });
         }
-        Answer::ClientCertificate(certificate) => client_certificate(certificate, o),
-        Answer::Discovery { token, flags } => discovery(token, flags, o),
+        CommandOutput::ClientCertificate(certificate) => client_certificate(certificate, o),
+        CommandOutput::Discovery { token, flags } => discovery(token, flags, o),
         // These are written as arrays, not objects.
-        Answer::Health(_) | Answer::Status(_) | Answer::HashKv(_) | Answer::Verified(_) => {}
+        CommandOutput::Health(_)
+        | CommandOutput::Status(_)
+        | CommandOutput::HashKv(_)
+        | CommandOutput::Verified(_) => {}
     }
 }
 
+/// Writes the header's fields directly into `o`.
 fn header(header: Option<&ResponseHeader>, o: &mut Object<'_>) {
     if let Some(header) = header {
         o.number_unless_zero("cluster_id", header.cluster_id);
@@ -157,6 +163,7 @@ fn header(header: Option<&ResponseHeader>, o: &mut Object<'_>) {
     }
 }
 
+/// Writes the header as the field `header` of `o`.
 fn header_member(value: Option<&ResponseHeader>, o: &mut Object<'_>) {
     if value.is_some() {
         o.object("header", |o| header(value, o));
@@ -308,7 +315,7 @@ fn health(health: &EndpointHealth, out: &mut Vec<u8>) {
 }
 
 fn endpoint<T>(
-    each: &EndpointAnswer<T>,
+    each: &EndpointResponse<T>,
     name: &str,
     write: impl FnOnce(&T, &mut Object<'_>),
     out: &mut Vec<u8>,

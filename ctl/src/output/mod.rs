@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+pub(crate) mod certificates;
 pub(crate) mod encryption;
 mod fields;
 mod go_json;
@@ -18,6 +19,7 @@ mod utc;
 
 use std::io::{self, IsTerminal, Write};
 
+pub use holdfast_backup_file::SnapshotSummary;
 use holdfast_proto::{
     admin::{Limit, ListTokenKeysResponse, RotateTokenKeyResponse, Tenant},
     etcdserverpb::{
@@ -36,9 +38,9 @@ pub(crate) use utc::text as utc_text;
 
 use crate::{Exit, Failure};
 
-/// A response to print.
+/// The result of a command, which [`render`] formats.
 #[derive(Debug, Clone, Copy)]
-pub enum Answer<'a> {
+pub enum CommandOutput<'a> {
     /// `get`
     Get(&'a RangeResponse),
     /// `put`
@@ -73,15 +75,15 @@ pub enum Answer<'a> {
     /// `endpoint health`
     Health(&'a [EndpointHealth]),
     /// `endpoint status`
-    Status(&'a [EndpointAnswer<StatusResponse>]),
+    Status(&'a [EndpointResponse<StatusResponse>]),
     /// `endpoint hashkv`
-    HashKv(&'a [EndpointAnswer<HashKvResponse>]),
+    HashKv(&'a [EndpointResponse<HashKvResponse>]),
     /// Changes of users and roles, whose responses contain only a header.
     Changed {
         /// The response header.
         header: Option<&'a ResponseHeader>,
         /// The output of the format `simple`. Bytes, because it may contain keys.
-        said: &'a [u8],
+        message: &'a [u8],
     },
     /// `auth status`
     AuthStatus(&'a AuthStatusResponse),
@@ -108,17 +110,17 @@ pub enum Answer<'a> {
     /// `token-key list`
     TokenKeys(&'a ListTokenKeysResponse),
     /// `token-key rotate`
-    TokenKeyRotated(&'a EndpointAnswer<RotateTokenKeyResponse>),
+    TokenKeyRotated(&'a EndpointResponse<RotateTokenKeyResponse>),
     /// `audit verify`
     Verified(&'a [Verified]),
     /// `snapshot status`
-    Backup(&'a Backup),
+    Backup(&'a SnapshotSummary),
     /// `tenant get`, and all changes of a tenant.
     Tenant {
         /// The tenant.
         tenant: &'a Tenant,
         /// The output of the format `simple` after a change. Without it, the tenant is printed.
-        said: Option<&'a str>,
+        message: Option<&'a str>,
     },
     /// `tenant list`
     Tenants(&'a [Tenant]),
@@ -145,7 +147,7 @@ pub struct MemberChange<'a> {
     /// All members after the change.
     pub members: &'a [Member],
     /// The output of the format `simple`.
-    pub said: &'a str,
+    pub message: &'a str,
 }
 
 /// A new client certificate.
@@ -163,27 +165,6 @@ pub struct ClientCertificate {
     pub expires_at_unix: u64,
 }
 
-/// A summary of a saved snapshot.
-#[derive(Debug, Clone, Default)]
-pub struct Backup {
-    /// CRC-32C of its contents.
-    pub hash: u32,
-    /// The revision of the last stored change.
-    pub revision: i64,
-    /// The keys that exist.
-    pub keys: u64,
-    /// The size of the database.
-    pub bytes: u64,
-    /// etcd's storage version; empty before 3.6.
-    pub version: String,
-    /// The encrypted tenants beside `default`.
-    pub tenants: Vec<String>,
-    /// The id of the key that they need.
-    pub backup_key: String,
-    /// The tenants that existed, but were not saved.
-    pub missing_tenants: Vec<String>,
-}
-
 /// The health of one endpoint.
 #[derive(Debug, Clone)]
 pub struct EndpointHealth {
@@ -197,7 +178,7 @@ pub struct EndpointHealth {
 
 /// The response of one endpoint.
 #[derive(Debug, Clone)]
-pub struct EndpointAnswer<T> {
+pub struct EndpointResponse<T> {
     /// The endpoint as written by the user.
     pub endpoint: String,
     /// The response.
@@ -262,29 +243,29 @@ pub struct Printed {
 /// # Errors
 ///
 /// The format does not support this response (exit code 4).
-pub fn render(style: Style, answer: Answer<'_>) -> Result<Printed, Failure> {
+pub fn render(style: Style, command_output: CommandOutput<'_>) -> Result<Printed, Failure> {
     let mut printed = Printed::default();
     match style.format {
-        Format::Simple => simple::print(style, answer, &mut printed)?,
+        Format::Simple => simple::print(style, command_output, &mut printed)?,
         Format::Json => {
-            json::print(style.hex, answer, &mut printed.out);
+            json::print(style.hex, command_output, &mut printed.out);
             printed.out.push(b'\n');
         }
         Format::Fields => {
             if matches!(
-                answer,
-                Answer::AuthStatus(_)
-                    | Answer::User { .. }
-                    | Answer::Users(_)
-                    | Answer::MemberChange(_)
-                    | Answer::Verified(_)
+                command_output,
+                CommandOutput::AuthStatus(_)
+                    | CommandOutput::User { .. }
+                    | CommandOutput::Users(_)
+                    | CommandOutput::MemberChange(_)
+                    | CommandOutput::Verified(_)
             ) {
                 return Err(unsupported(style.format));
             }
-            fields::print(style.hex, answer, &mut printed.out)?;
+            fields::print(style.hex, command_output, &mut printed.out)?;
         }
         Format::Table => {
-            let Some((header, rows)) = rows::of(answer) else {
+            let Some((header, rows)) = rows::of(command_output) else {
                 return Err(unsupported(style.format));
             };
             table::print_within(header, &rows, style.width, &mut printed.out)?;
@@ -308,8 +289,8 @@ pub(crate) fn unsupported(format: Format) -> Failure {
 }
 
 /// Formats a response and writes it to stdout and stderr.
-pub(crate) fn show(style: Style, answer: Answer<'_>) -> Result<(), Failure> {
-    let printed = render(style, answer)?;
+pub(crate) fn show(style: Style, command_output: CommandOutput<'_>) -> Result<(), Failure> {
+    let printed = render(style, command_output)?;
     write_stderr(&printed.err);
     write_stdout(&printed.out)
 }
@@ -339,7 +320,7 @@ fn write(mut out: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
     out.flush()
 }
 
-/// Writes a control sequence of this program. The text that follows reports errors.
+/// Writes a control sequence without escaping it. An error shows at the next write of text.
 pub(crate) fn write_control(mut terminal: impl Write, sequence: &'static [u8]) {
     let _ = terminal.write_all(sequence);
 }

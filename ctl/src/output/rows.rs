@@ -5,13 +5,15 @@ use holdfast_proto::{
     etcdserverpb::{Member, StatusResponse},
 };
 
-use super::{Answer, EndpointAnswer, tenant, utc};
+use super::{CommandOutput, EndpointResponse, tenant, utc};
 use crate::go_syntax::human_size;
 
 /// The header and the rows of a response; `None` if it has no row format.
-pub(super) fn of(answer: Answer<'_>) -> Option<(&'static [&'static str], Vec<Vec<String>>)> {
-    Some(match answer {
-        Answer::Members(response) => (
+pub(super) fn of(
+    command_output: CommandOutput<'_>,
+) -> Option<(&'static [&'static str], Vec<Vec<String>>)> {
+    Some(match command_output {
+        CommandOutput::Members(response) => (
             &[
                 "ID",
                 "Status",
@@ -22,7 +24,7 @@ pub(super) fn of(answer: Answer<'_>) -> Option<(&'static [&'static str], Vec<Vec
             ],
             response.members.iter().map(member).collect(),
         ),
-        Answer::Health(endpoints) => (
+        CommandOutput::Health(endpoints) => (
             &["endpoint", "health", "took", "error"],
             endpoints
                 .iter()
@@ -36,7 +38,7 @@ pub(super) fn of(answer: Answer<'_>) -> Option<(&'static [&'static str], Vec<Vec
                 })
                 .collect(),
         ),
-        Answer::Status(endpoints) => (
+        CommandOutput::Status(endpoints) => (
             &[
                 "endpoint",
                 "ID",
@@ -57,7 +59,7 @@ pub(super) fn of(answer: Answer<'_>) -> Option<(&'static [&'static str], Vec<Vec
             ],
             endpoints.iter().map(status).collect(),
         ),
-        Answer::HashKv(endpoints) => (
+        CommandOutput::HashKv(endpoints) => (
             &["endpoint", "hash", "hash_revision"],
             endpoints
                 .iter()
@@ -70,12 +72,12 @@ pub(super) fn of(answer: Answer<'_>) -> Option<(&'static [&'static str], Vec<Vec
                 })
                 .collect(),
         ),
-        Answer::Limits(limits) => (LIMIT_COLUMNS, limits.iter().map(limit).collect()),
-        Answer::TokenKeys(response) => (
+        CommandOutput::Limits(limits) => (LIMIT_COLUMNS, limits.iter().map(limit).collect()),
+        CommandOutput::TokenKeys(response) => (
             &["key ID", "member ID", "made", "retires"],
             response.keys.iter().map(token_key).collect(),
         ),
-        Answer::Backup(backup) => (
+        CommandOutput::Backup(backup) => (
             &["hash", "revision", "total keys", "total size", "version"],
             vec![vec![
                 format!("{:x}", backup.hash),
@@ -85,13 +87,15 @@ pub(super) fn of(answer: Answer<'_>) -> Option<(&'static [&'static str], Vec<Vec
                 backup.version.clone(),
             ]],
         ),
-        Answer::Tenant { tenant, .. } => (tenant::COLUMNS, vec![tenant::row(tenant)]),
-        Answer::Tenants(tenants) => (tenant::COLUMNS, tenants.iter().map(tenant::row).collect()),
-        Answer::TenantUsage(tenants) => (
-            tenant::USAGE_COLUMNS,
-            tenants.iter().map(tenant::usage_row).collect(),
+        CommandOutput::Tenant { tenant, .. } => (tenant::COLUMNS, vec![tenant::row(tenant)]),
+        CommandOutput::Tenants(tenants) => {
+            (tenant::COLUMNS, tenants.iter().map(tenant::row).collect())
+        }
+        CommandOutput::TenantUsage(tenants) => (
+            tenant::CLUSTER_USAGE_COLUMNS,
+            tenants.iter().map(tenant::cluster_usage_row).collect(),
         ),
-        Answer::ClientCertificate(certificate) => (
+        CommandOutput::ClientCertificate(certificate) => (
             &["user", "certificate", "key", "serial", "expires"],
             vec![vec![
                 certificate.user.clone(),
@@ -147,7 +151,7 @@ fn token_key(key: &TokenKey) -> Vec<String> {
     ]
 }
 
-fn status(each: &EndpointAnswer<StatusResponse>) -> Vec<String> {
+fn status(each: &EndpointResponse<StatusResponse>) -> Vec<String> {
     let status = &each.response;
     let member_id = status.header.unwrap_or_default().member_id;
     let size = |bytes: i64| human_size(u64::try_from(bytes).unwrap_or_default());

@@ -11,61 +11,65 @@ use holdfast_proto::{
 };
 
 use super::{
-    Answer, EndpointAnswer, EndpointHealth, Printed, Style, access, alarm_name, audit, event_name,
-    printable, rows, table, tenant, utc,
+    CommandOutput, EndpointHealth, EndpointResponse, Printed, Style, access, alarm_name, audit,
+    event_name, printable, rows, table, tenant, utc,
 };
 use crate::shell;
 
-pub(super) fn print(style: Style, answer: Answer<'_>, printed: &mut Printed) -> io::Result<()> {
+pub(super) fn print(
+    style: Style,
+    command_output: CommandOutput<'_>,
+    printed: &mut Printed,
+) -> io::Result<()> {
     let out = &mut printed.out;
-    match answer {
-        Answer::Get(response) => get(style, response, out),
-        Answer::Put(response) => put(style, response, out),
-        Answer::Delete(response) => delete(style, response, out),
-        Answer::Txn(response) => txn(style, response, out),
-        Answer::Watch(response) => watch(style, response, out),
-        Answer::Grant(response) => writeln!(
+    match command_output {
+        CommandOutput::Get(response) => get(style, response, out),
+        CommandOutput::Put(response) => put(style, response, out),
+        CommandOutput::Delete(response) => delete(style, response, out),
+        CommandOutput::Txn(response) => txn(style, response, out),
+        CommandOutput::Watch(response) => watch(style, response, out),
+        CommandOutput::Grant(response) => writeln!(
             out,
             "lease {:016x} granted with TTL({}s)",
             response.id, response.ttl
         ),
-        Answer::Revoke(id, _) => writeln!(out, "lease {id:016x} revoked"),
-        Answer::KeepAlive(response) => writeln!(
+        CommandOutput::Revoke(id, _) => writeln!(out, "lease {id:016x} revoked"),
+        CommandOutput::KeepAlive(response) => writeln!(
             out,
             "lease {:016x} keepalived with TTL({})",
             response.id, response.ttl
         ),
-        Answer::TimeToLive { response, keys } => time_to_live(response, keys, out),
-        Answer::Leases(response) => {
+        CommandOutput::TimeToLive { response, keys } => time_to_live(response, keys, out),
+        CommandOutput::Leases(response) => {
             writeln!(out, "found {} leases", response.leases.len())?;
             response
                 .leases
                 .iter()
                 .try_for_each(|lease| writeln!(out, "{:016x}", lease.id))
         }
-        Answer::Alarms(response) => response
+        CommandOutput::Alarms(response) => response
             .alarms
             .iter()
             .try_for_each(|member| writeln!(out, "{}", alarm(member))),
-        Answer::Health(endpoints) => endpoints
+        CommandOutput::Health(endpoints) => endpoints
             .iter()
             .try_for_each(|endpoint| health(endpoint, printed)),
-        Answer::Changed { said, .. } => out.write_all(said),
-        Answer::AuthStatus(response) => {
+        CommandOutput::Changed { message, .. } => out.write_all(message),
+        CommandOutput::AuthStatus(response) => {
             writeln!(out, "Authentication Status: {}", response.enabled)?;
             writeln!(out, "AuthRevision: {}", response.auth_revision)
         }
-        Answer::User { name, response } => {
+        CommandOutput::User { name, response } => {
             writeln!(out, "User: {name}")?;
             write!(out, "Roles:")?;
             let mut roles = response.roles.iter();
             roles.try_for_each(|role| write!(out, " {}", printable(role)))?;
             writeln!(out)
         }
-        Answer::Users(response) => lines(&response.users, out),
-        Answer::Role { name, response } => access::role(name, response, out),
-        Answer::Roles(response) => lines(&response.roles, out),
-        Answer::TokenKeyRotated(EndpointAnswer { endpoint, response }) => {
+        CommandOutput::Users(response) => lines(&response.users, out),
+        CommandOutput::Role { name, response } => access::role(name, response, out),
+        CommandOutput::Roles(response) => lines(&response.roles, out),
+        CommandOutput::TokenKeyRotated(EndpointResponse { endpoint, response }) => {
             writeln!(
                 out,
                 "Token key {} made at {endpoint}",
@@ -76,14 +80,14 @@ pub(super) fn print(style: Style, answer: Answer<'_>, printed: &mut Printed) -> 
                 at => writeln!(out, "Keys before it retire at {}", utc::text(at)),
             }
         }
-        Answer::Verified(logs) => audit::print(logs, out),
-        Answer::Tenant { tenant, said } => match said {
-            Some(said) => out.write_all(said.as_bytes()),
+        CommandOutput::Verified(logs) => audit::print(logs, out),
+        CommandOutput::Tenant { tenant, message } => match message {
+            Some(message) => out.write_all(message.as_bytes()),
             None => tenant::print(tenant, out),
         },
-        Answer::Tenants(tenants) => tenant::print_states(tenants, out),
-        Answer::Discovery { flags, .. } => writeln!(out, "{}", command_line(flags)),
-        Answer::ClientCertificate(certificate) => writeln!(
+        CommandOutput::Tenants(tenants) => tenant::print_states(tenants, out),
+        CommandOutput::Discovery { flags, .. } => writeln!(out, "{}", command_line(flags)),
+        CommandOutput::ClientCertificate(certificate) => writeln!(
             out,
             "Certificate of {} until {}: {} and {}",
             match certificate.user.as_str() {
@@ -94,14 +98,17 @@ pub(super) fn print(style: Style, answer: Answer<'_>, printed: &mut Printed) -> 
             certificate.cert_file,
             certificate.key_file
         ),
-        Answer::MemberChange(change) => writeln!(out, "{}", change.said),
-        Answer::Limits(_) | Answer::TokenKeys(_) | Answer::TenantUsage(_) => {
-            let (header, rows) = rows::of(answer).unwrap_or_default();
+        CommandOutput::MemberChange(change) => writeln!(out, "{}", change.message),
+        CommandOutput::Limits(_) | CommandOutput::TokenKeys(_) | CommandOutput::TenantUsage(_) => {
+            let (header, rows) = rows::of(command_output).unwrap_or_default();
             table::print_plain(header, &rows, out)
         }
         // etcdctl prints these without a header.
-        Answer::Members(_) | Answer::Status(_) | Answer::HashKv(_) | Answer::Backup(_) => {
-            let (_, rows) = rows::of(answer).unwrap_or_default();
+        CommandOutput::Members(_)
+        | CommandOutput::Status(_)
+        | CommandOutput::HashKv(_)
+        | CommandOutput::Backup(_) => {
+            let (_, rows) = rows::of(command_output).unwrap_or_default();
             rows.iter()
                 .try_for_each(|row| writeln!(out, "{}", printable(&row.join(", "))))
         }

@@ -1,6 +1,6 @@
 //! The screen of `status`.
 
-use holdfast_console::ClusterStatus;
+use holdfast_status::ClusterStatus;
 
 use super::{Format, Style, printable, table};
 

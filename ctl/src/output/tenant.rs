@@ -5,7 +5,7 @@ use std::{
     io::{self, Write},
 };
 
-use holdfast_proto::admin::{Move, MovePhase, Tenant, TenantMode};
+use holdfast_proto::admin::{Move, MovePhase, Tenant, TenantMode, TenantUsage};
 
 use super::{go_json::Object, printable, table, utc};
 use crate::go_syntax::human_size;
@@ -20,7 +20,22 @@ pub(super) const COLUMNS: &[&str] = &[
     "client CAs",
 ];
 
-pub(super) const USAGE_COLUMNS: &[&str] = &[
+pub(super) const CLUSTER_USAGE_COLUMNS: &[&str] = &[
+    "name",
+    "keys",
+    "size",
+    "quota",
+    "revision",
+    "leases",
+    "watch streams",
+    "users",
+    "connections",
+    "requests/s",
+    "units/s",
+    "last backup",
+];
+
+const USAGE_COLUMNS: &[&str] = &[
     "name",
     "keys",
     "size",
@@ -108,14 +123,37 @@ fn size(bytes: i64) -> String {
     human_size(u64::try_from(bytes).unwrap_or_default())
 }
 
-/// A member reports no usage of a tenant in quarantine, which must not look empty.
-fn known_usage(tenant: &Tenant) -> Option<holdfast_proto::admin::TenantUsage> {
-    tenant
-        .usage
-        .or_else(|| tenant.conditions.is_empty().then(Default::default))
+/// A tenant's usage. If none is reported, it is zero only for a tenant without conditions and
+/// without cluster-wide figures. Otherwise it is unknown: a tenant in quarantine must not look
+/// empty.
+pub(super) fn known_usage(tenant: &Tenant) -> Option<TenantUsage> {
+    let is_empty = tenant.conditions.is_empty() && tenant.cluster_usage.is_none();
+    tenant.usage.or_else(|| is_empty.then(Default::default))
 }
 
-pub(super) fn usage_row(tenant: &Tenant) -> Vec<String> {
+pub(super) fn cluster_usage_row(tenant: &Tenant) -> Vec<String> {
+    let (usage, cluster) = (known_usage(tenant), tenant.cluster_usage.as_ref());
+    let count = |field: fn(TenantUsage) -> i64| usage.map(|usage| field(usage).to_string());
+    let cells = [
+        Some(tenant.name.clone()),
+        count(|usage| usage.keys),
+        usage.map(|usage| size(usage.bytes)),
+        cluster.map(|cluster| cluster.quota_bytes.map_or("none".to_owned(), human_size)),
+        count(|usage| usage.revision),
+        count(|usage| usage.leases),
+        count(|usage| usage.watch_streams),
+        count(|usage| usage.users),
+        count(|usage| usage.connections),
+        cluster.map(|cluster| cluster.requests_per_second.to_string()),
+        cluster.map(|cluster| cluster.units_per_second.to_string()),
+        cluster.map(|cluster| time(cluster.last_backup_at_unix)),
+    ];
+    cells
+        .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+        .into()
+}
+
+fn usage_row(tenant: &Tenant) -> Vec<String> {
     let Some(usage) = known_usage(tenant) else {
         let mut row = vec![tenant.name.clone()];
         row.resize(USAGE_COLUMNS.len(), "-".to_owned());
@@ -157,7 +195,10 @@ pub(super) fn print(tenant: &Tenant, out: &mut Vec<u8>) -> io::Result<()> {
         ("challenge", tenant.challenge.clone()),
     ];
     let identity = identity.into_iter().filter(|_| !tenant.uid.is_empty());
-    let mut location = vec![("client URL", tenant.client_url.clone())];
+    let mut location = vec![
+        ("host name", tenant.host_name.clone()),
+        ("client URL", tenant.client_url.clone()),
+    ];
     if let Some(last) = &tenant.last_move {
         location.push(("move", move_text(last)));
         location.push(("move target", last.target_urls.join(",")));
@@ -192,6 +233,7 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
     );
     o.bool_if_true("accepts_platform_ca", tenant.accepts_platform_ca);
     o.text_unless_empty("challenge", &tenant.challenge);
+    o.text_unless_empty("host_name", &tenant.host_name);
     o.text_unless_empty("client_url", &tenant.client_url);
     if let Some(last) = &tenant.last_move {
         o.object("last_move", |o| {
@@ -200,6 +242,22 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
             o.texts_unless_empty("target_urls", &last.target_urls);
             o.bool_if_true("hold", last.hold);
             o.text_unless_empty("message", &last.message);
+        });
+    }
+    if let Some(cluster) = &tenant.cluster_usage {
+        o.object("cluster_usage", |o| {
+            o.number("requests_per_second", cluster.requests_per_second);
+            o.number("units_per_second", cluster.units_per_second);
+            if let Some(quota) = cluster.quota_bytes {
+                o.number("quota_bytes", quota);
+            }
+            o.number_unless_zero("last_backup_at_unix", cluster.last_backup_at_unix);
+            let missing = cluster
+                .missing_members
+                .iter()
+                .map(|member| member.name.clone());
+            o.texts_unless_empty("missing_members", &Vec::from_iter(missing));
+            o.texts_unless_empty("quarantined_on", &cluster.quarantined_on);
         });
     }
     let Some(usage) = known_usage(tenant) else {

@@ -32,16 +32,16 @@ pub(crate) fn status(style: Style, status: &UpgradeStatusResponse) -> Vec<u8> {
     out
 }
 
-pub(crate) fn finalization(style: Style, done: &FinalizeUpgradeResponse) -> Vec<u8> {
-    let level = level_line(done.level, &done.oldest_release);
+pub(crate) fn finalization(style: Style, response: &FinalizeUpgradeResponse) -> Vec<u8> {
+    let level = level_line(response.level, &response.oldest_release);
     let text = if style.format == Format::Json {
         let fields = json!({
-            "previous_level": done.previous_level,
-            "level": done.level,
-            "oldest_release": done.oldest_release,
+            "previous_level": response.previous_level,
+            "level": response.level,
+            "oldest_release": response.oldest_release,
         });
         format!("{fields}\n")
-    } else if done.previous_level < done.level {
+    } else if response.previous_level < response.level {
         format!("Upgrade finalized\n{level}")
     } else {
         format!("There is nothing to finalize.\n{level}")
@@ -74,13 +74,13 @@ fn row(member: &MemberRelease) -> Vec<String> {
 
 fn status_json(status: &UpgradeStatusResponse) -> Value {
     let members = status.members.iter().map(|member| {
-        let answered = member.error.is_empty();
+        let has_responded = member.error.is_empty();
         json!({
             "name": member.name,
             "id": format!("{:x}", member.id),
-            "version": answered.then_some(&member.release),
-            "newest_level": answered.then_some(member.newest_level),
-            "error": (!answered).then_some(&member.error),
+            "version": has_responded.then_some(&member.release),
+            "newest_level": has_responded.then_some(member.newest_level),
+            "error": (!has_responded).then_some(&member.error),
         })
     });
     json!({

@@ -16,7 +16,7 @@ mod tests {
     use super::text;
 
     #[test]
-    fn every_number_has_a_form() {
+    fn any_unix_time_can_be_formatted() {
         for (seconds, expected) in [
             (0, "1970-01-01T00:00:00Z"),
             (1_709_251_199, "2024-02-29T23:59:59Z"),

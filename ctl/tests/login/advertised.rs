@@ -9,15 +9,15 @@ use tonic::{Status, body::Body};
 
 use super::{
     grpc::{self, unary},
-    server::{PASSWORD, Rule, Server},
+    server::{Behavior, PASSWORD, Server},
 };
 
 /// Starts a follower of `leader`, and returns its address.
 fn follower(tls: Option<ServerTls>, leader: Member) -> String {
-    grpc::start(tls, move |request| answer(request, leader.clone()))
+    grpc::start(tls, move |request| respond(request, leader.clone()))
 }
 
-async fn answer(
+async fn respond(
     request: http::Request<Incoming>,
     leader: Member,
 ) -> io::Result<http::Response<Body>> {
@@ -87,7 +87,7 @@ fn an_advertised_url_gets_a_renewed_token_but_never_the_password() {
         ("endpoint status --cluster", true),
         ("move-leader 2", false),
     ] {
-        let leader = Server::start(Rule::RefusesFirst("etcdserver: invalid auth token"));
+        let leader = Server::start(Behavior::RefusesFirst("etcdserver: invalid auth token"));
         let given = follower(None, leader_at(&format!("http://{}", leader.address)));
         let (has_succeeded, printed) = run(&given, &[], line);
         assert_eq!(has_succeeded, succeeds, "{printed}");
@@ -113,6 +113,7 @@ fn an_advertised_url_that_is_less_safe_than_the_given_one_gets_no_connection() {
     port.set_nonblocking(true).expect("a socket");
     socket.set_nonblocking(true).expect("a socket");
 
+    // The leader advertises plaintext to a client with TLS, and a Unix socket to a client with TCP.
     let ca = format!("--cacert={}", ca.ca_cert.display());
     for (given, flags, reason) in [
         (with_tls, &[ca.as_str()][..], "has no TLS"),

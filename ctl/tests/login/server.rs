@@ -27,63 +27,63 @@ pub(super) const PASSWORD: &str = "open sesame";
 
 /// Which tokens the server accepts. It issues `token-1`, `token-2` and so on.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Rule {
-    TakesAll,
+pub(super) enum Behavior {
+    AcceptsAll,
     /// The first request fails with this message.
     RefusesFirst(&'static str),
     RefusesAll(&'static str),
     /// Authentication is disabled.
-    HasNoLogin,
+    AuthDisabled,
 }
 
 /// A running server; it stops when the process exits.
 pub(super) struct Server {
     pub(super) address: String,
-    seen: Arc<Mutex<Seen>>,
+    received: Arc<Mutex<ReceivedRequests>>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct ReceivedRequests {
     logins: usize,
     /// The tokens of all other requests; empty if a request had none.
     tokens: Vec<String>,
 }
 
 impl Server {
-    pub(super) fn start(rule: Rule) -> Server {
-        let seen = Arc::new(Mutex::new(Seen::default()));
-        let calls = Calls {
-            rule,
-            seen: seen.clone(),
+    pub(super) fn start(behavior: Behavior) -> Server {
+        let received = Arc::new(Mutex::new(ReceivedRequests::default()));
+        let calls = Handler {
+            behavior,
+            received: received.clone(),
         };
         let address = grpc::start(None, move |request| {
             let calls = calls.clone();
-            async move { Ok(calls.answer(request).await) }
+            async move { Ok(calls.respond(request).await) }
         });
-        Server { address, seen }
+        Server { address, received }
     }
 
     pub(super) fn logins(&self) -> usize {
-        lock(&self.seen).logins
+        lock(&self.received).logins
     }
 
     pub(super) fn requests(&self) -> Vec<String> {
-        lock(&self.seen).tokens.clone()
+        lock(&self.received).tokens.clone()
     }
 }
 
-fn lock(seen: &Mutex<Seen>) -> std::sync::MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(received: &Mutex<ReceivedRequests>) -> std::sync::MutexGuard<'_, ReceivedRequests> {
+    received.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Clone)]
-struct Calls {
-    rule: Rule,
-    seen: Arc<Mutex<Seen>>,
+struct Handler {
+    behavior: Behavior,
+    received: Arc<Mutex<ReceivedRequests>>,
 }
 
-impl Calls {
-    async fn answer(&self, request: http::Request<Incoming>) -> http::Response<Body> {
+impl Handler {
+    async fn respond(&self, request: http::Request<Incoming>) -> http::Response<Body> {
         let path = request.uri().path().to_owned();
         if path == "/etcdserverpb.Auth/Authenticate" {
             let login = |request: AuthenticateRequest| self.login(&request);
@@ -91,11 +91,11 @@ impl Calls {
         }
         let token = request.headers().get("token");
         let token = token.map(|token| token.to_str().expect("a token is text"));
-        let taken = self.judge(token.unwrap_or_default());
+        let token_check = self.check_token(token.unwrap_or_default());
         match path.as_str() {
             "/etcdserverpb.KV/Range" => {
                 unary(request, |_: RangeRequest| {
-                    taken.map(|()| RangeResponse {
+                    token_check.map(|()| RangeResponse {
                         kvs: vec![pair()],
                         ..RangeResponse::default()
                     })
@@ -104,26 +104,29 @@ impl Calls {
             }
             "/etcdserverpb.KV/Put" => {
                 unary(request, |_: PutRequest| {
-                    taken.map(|()| PutResponse::default())
+                    token_check.map(|()| PutResponse::default())
                 })
                 .await
             }
             "/etcdserverpb.Maintenance/Status" => {
                 unary(request, |_: StatusRequest| {
-                    taken.map(|()| StatusResponse::default())
+                    token_check.map(|()| StatusResponse::default())
                 })
                 .await
             }
             "/etcdserverpb.Auth/AuthStatus" => {
-                let answer = AuthStatusResponse {
-                    enabled: !matches!(self.rule, Rule::HasNoLogin),
+                let response = AuthStatusResponse {
+                    enabled: !matches!(self.behavior, Behavior::AuthDisabled),
                     ..AuthStatusResponse::default()
                 };
-                unary(request, |_: AuthStatusRequest| taken.map(|()| answer)).await
+                unary(request, |_: AuthStatusRequest| {
+                    token_check.map(|()| response)
+                })
+                .await
             }
             "/etcdserverpb.Auth/UserAdd" => {
                 unary(request, |request: AuthUserAddRequest| {
-                    taken?;
+                    token_check?;
                     match request.password.as_str() {
                         PASSWORD => Ok(AuthUserAddResponse::default()),
                         _ => Err(Status::invalid_argument("another password")),
@@ -133,7 +136,7 @@ impl Calls {
             }
             "/etcdserverpb.Auth/UserGet" => {
                 unary(request, |_: AuthUserGetRequest| {
-                    taken.map(|()| AuthUserGetResponse {
+                    token_check.map(|()| AuthUserGetResponse {
                         roles: vec!["one".to_owned(), "two".to_owned()],
                         ..AuthUserGetResponse::default()
                     })
@@ -146,7 +149,7 @@ impl Calls {
                         key: "k".into(),
                         ..Permission::default()
                     };
-                    taken.map(|()| AuthRoleGetResponse {
+                    token_check.map(|()| AuthRoleGetResponse {
                         perm: vec![permission],
                         ..AuthRoleGetResponse::default()
                     })
@@ -160,18 +163,18 @@ impl Calls {
                     ..LeaseKeepAliveResponse::default()
                 };
                 // The stream is accepted before the token is checked.
-                let answers = vec![taken.map(|()| renewed)];
-                both_ways::<LeaseKeepAliveRequest, _>(request, answers).await
+                let responses = vec![token_check.map(|()| renewed)];
+                bidirectional::<LeaseKeepAliveRequest, _>(request, responses).await
             }
             "/etcdserverpb.Watch/Watch" => {
-                both_ways::<WatchRequest, _>(request, watch(taken)).await
+                bidirectional::<WatchRequest, _>(request, watch(token_check)).await
             }
             "/etcdserverpb.Maintenance/Snapshot" => {
                 let blob = SnapshotResponse {
                     blob: "blob".into(),
                     ..SnapshotResponse::default()
                 };
-                let pieces = Answers(vec![taken.map(|()| blob)]);
+                let pieces = FixedResponses(vec![token_check.map(|()| blob)]);
                 Grpc::new(ProstCodec::<SnapshotResponse, SnapshotRequest>::default())
                     .server_streaming(pieces, request)
                     .await
@@ -181,9 +184,9 @@ impl Calls {
     }
 
     fn login(&self, request: &AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
-        let mut seen = lock(&self.seen);
-        seen.logins += 1;
-        if matches!(self.rule, Rule::HasNoLogin) {
+        let mut received = lock(&self.received);
+        received.logins += 1;
+        if matches!(self.behavior, Behavior::AuthDisabled) {
             let text = "etcdserver: authentication is not enabled";
             return Err(Status::failed_precondition(text));
         }
@@ -192,17 +195,17 @@ impl Calls {
             return Err(Status::invalid_argument(text));
         }
         Ok(AuthenticateResponse {
-            token: format!("token-{}", seen.logins),
+            token: format!("token-{}", received.logins),
             ..AuthenticateResponse::default()
         })
     }
 
-    fn judge(&self, token: &str) -> Result<(), Status> {
-        let mut seen = lock(&self.seen);
-        seen.tokens.push(token.to_owned());
-        match self.rule {
-            Rule::RefusesAll(reason) => Err(reason),
-            Rule::RefusesFirst(reason) if seen.tokens.len() == 1 => Err(reason),
+    fn check_token(&self, token: &str) -> Result<(), Status> {
+        let mut received = lock(&self.received);
+        received.tokens.push(token.to_owned());
+        match self.behavior {
+            Behavior::RefusesAll(reason) => Err(reason),
+            Behavior::RefusesFirst(reason) if received.tokens.len() == 1 => Err(reason),
             _ => Ok(()),
         }
         .map_err(|reason| Status::new(Code::Unauthenticated, reason))
@@ -210,13 +213,13 @@ impl Calls {
 }
 
 /// The responses to a watch: an error, or one event and the end of the stream.
-fn watch(taken: Result<(), Status>) -> Vec<Result<WatchResponse, Status>> {
+fn watch(token_check: Result<(), Status>) -> Vec<Result<WatchResponse, Status>> {
     let created = WatchResponse {
         watch_id: 1,
         created: true,
         ..WatchResponse::default()
     };
-    match taken {
+    match token_check {
         Err(status) => vec![Ok(WatchResponse {
             watch_id: -1,
             canceled: true,
@@ -255,9 +258,9 @@ fn pair() -> KeyValue {
     }
 }
 
-async fn both_ways<Q, A>(
+async fn bidirectional<Q, A>(
     request: http::Request<Incoming>,
-    answers: Vec<Result<A, Status>>,
+    responses: Vec<Result<A, Status>>,
 ) -> http::Response<Body>
 where
     Q: Send + 'static,
@@ -265,19 +268,19 @@ where
     ProstCodec<A, Q>: Codec<Encode = A, Decode = Q> + Default,
 {
     Grpc::new(<ProstCodec<A, Q>>::default())
-        .streaming(Answers(answers), request)
+        .streaming(FixedResponses(responses), request)
         .await
 }
 
-struct Answers<A>(Vec<Result<A, Status>>);
+struct FixedResponses<A>(Vec<Result<A, Status>>);
 
-impl<A: Send + 'static> Answers<A> {
+impl<A: Send + 'static> FixedResponses<A> {
     fn stream(&mut self) -> Response<BoxStream<'static, Result<A, Status>>> {
         Response::new(stream::iter(std::mem::take(&mut self.0)).boxed())
     }
 }
 
-impl<Q, A: Send + 'static> StreamingService<Q> for Answers<A> {
+impl<Q, A: Send + 'static> StreamingService<Q> for FixedResponses<A> {
     type Response = A;
     type ResponseStream = BoxStream<'static, Result<A, Status>>;
     type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
@@ -287,7 +290,7 @@ impl<Q, A: Send + 'static> StreamingService<Q> for Answers<A> {
     }
 }
 
-impl<Q, A: Send + 'static> ServerStreamingService<Q> for Answers<A> {
+impl<Q, A: Send + 'static> ServerStreamingService<Q> for FixedResponses<A> {
     type Response = A;
     type ResponseStream = BoxStream<'static, Result<A, Status>>;
     type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;

@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use super::server::{PASSWORD, Rule, Server};
+use super::server::{Behavior, PASSWORD, Server};
 use rustix::{
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
     termios::{LocalModes, tcgetattr},
@@ -46,7 +46,7 @@ impl Session {
     }
 
     /// Reads the terminal output until it ends with `prompt`, then types an answer.
-    fn answer(&mut self, prompt: &str, typed: &str) {
+    fn type_at_prompt(&mut self, prompt: &str, typed: &str) {
         let mut byte = [0];
         while !self.shown.ends_with(prompt) {
             self.keyboard.read_exact(&mut byte).expect(prompt);
@@ -80,10 +80,10 @@ fn a_new_password_is_asked_for_twice() {
         ("other\r", 128, "Error: given passwords are different\n"),
         ("\x03", 5, ""),
     ] {
-        let server = Server::start(Rule::TakesAll);
+        let server = Server::start(Behavior::AcceptsAll);
         let mut session = Session::start(&server, &["user", "add", "bob"]);
-        session.answer("Password of bob: ", "open sesame\r");
-        session.answer("Type password of bob again for confirmation: ", second);
+        session.type_at_prompt("Password of bob: ", "open sesame\r");
+        session.type_at_prompt("Type password of bob again for confirmation: ", second);
         let (exit, shown) = session.end();
         let prompts = "Password of bob: \nType password of bob again for confirmation: \n";
         assert_eq!(shown, format!("{prompts}{end}"));
@@ -94,9 +94,9 @@ fn a_new_password_is_asked_for_twice() {
 
 #[test]
 fn a_login_is_asked_for_once() {
-    let server = Server::start(Rule::RefusesFirst("etcdserver: invalid auth token"));
+    let server = Server::start(Behavior::RefusesFirst("etcdserver: invalid auth token"));
     let mut session = Session::start(&server, &["--user", "alice", "get", "k"]);
-    session.answer("Password: ", &format!("{PASSWORD}\r"));
+    session.type_at_prompt("Password: ", &format!("{PASSWORD}\r"));
     let (exit, shown) = session.end();
     assert_eq!(shown, "Password: \nk\nv\n");
     assert_eq!(exit, Some(0));

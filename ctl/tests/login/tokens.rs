@@ -6,7 +6,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use super::server::{PASSWORD, Rule, Server};
+use super::server::{Behavior, PASSWORD, Server};
 
 fn holdfastctl(server: &Server, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfastctl"));
@@ -24,24 +24,24 @@ fn run(server: &Server, arguments: &[&str]) -> Output {
         .stdin(Stdio::null())
         .output()
         .expect("the binary runs");
-    let said = [&output.stdout[..], &output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    assert!(!said.contains(PASSWORD), "{said}");
+    let printed = [&output.stdout[..], &output.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    assert!(!printed.contains(PASSWORD), "{printed}");
     assert!(
-        !said.replace("--token-file", "").contains("token-"),
-        "{said}"
+        !printed.replace("--token-file", "").contains("token-"),
+        "{printed}"
     );
     output
 }
 
 #[track_caller]
 fn check(output: &Output, code: i32, stdout: &str, error: &str) {
-    let said = String::from_utf8_lossy(&output.stderr);
-    let said: Vec<&str> = said
+    let printed = String::from_utf8_lossy(&output.stderr);
+    let printed: Vec<&str> = printed
         .lines()
         .filter(|line| !line.starts_with("ETCDCTL_") && !line.starts_with("Log in with"))
         .collect();
-    assert_eq!(said.join("\n"), error);
+    assert_eq!(printed.join("\n"), error);
     assert_eq!(String::from_utf8_lossy(&output.stdout), stdout);
     assert_eq!(output.status.code(), Some(code));
 }
@@ -50,7 +50,7 @@ const USER: &str = "--user=alice:open sesame";
 
 #[test]
 fn one_login_serves_all_requests_of_a_command() {
-    let server = Server::start(Rule::TakesAll);
+    let server = Server::start(Behavior::AcceptsAll);
     let output = run(&server, &[USER, "user", "get", "alice", "--detail"]);
     let role = |name: &str| format!("\nRole {name}\nKV Read:\n\tk\nKV Write:\n");
     let expected = format!("User: alice\n{}{}", role("one"), role("two"));
@@ -60,7 +60,7 @@ fn one_login_serves_all_requests_of_a_command() {
 }
 
 #[test]
-fn a_token_that_is_not_taken_is_replaced_once() {
+fn a_rejected_token_is_renewed_once() {
     for reason in [
         "etcdserver: invalid auth token",
         "etcdserver: revision of auth store is old",
@@ -74,19 +74,20 @@ fn a_token_that_is_not_taken_is_replaced_once() {
                 "lease 0000000000000001 keepalived with TTL(9)\n",
             ),
         ] {
-            let server = Server::start(Rule::RefusesFirst(reason));
+            let server = Server::start(Behavior::RefusesFirst(reason));
             let output = run(&server, &[&[USER], arguments].concat());
             check(&output, 0, stdout, "");
             assert_eq!(server.logins(), 2, "{arguments:?}");
             assert_eq!(server.requests(), ["token-1", "token-2"], "{arguments:?}");
         }
-        let server = Server::start(Rule::RefusesAll(reason));
+        // If the new token is rejected, too, the command fails.
+        let server = Server::start(Behavior::RefusesAll(reason));
         let output = run(&server, &[USER, "put", "k", "v"]);
         check(&output, 1, "", &format!("Error: {reason}"));
         assert_eq!(server.requests(), ["token-1", "token-2"]);
     }
     // Other errors do not cause a new login.
-    let server = Server::start(Rule::RefusesFirst("etcdserver: permission denied"));
+    let server = Server::start(Behavior::RefusesFirst("etcdserver: permission denied"));
     let output = run(&server, &[USER, "put", "k", "v"]);
     let error = "Error: etcdserver: permission denied\n\
         `holdfastctl whoami` shows your user and roles, and `holdfastctl can-i` checks a key.";
@@ -96,13 +97,14 @@ fn a_token_that_is_not_taken_is_replaced_once() {
 
 #[test]
 fn a_watch_goes_on_with_a_new_token() {
-    let server = Server::start(Rule::RefusesFirst("etcdserver: invalid auth token"));
+    let server = Server::start(Behavior::RefusesFirst("etcdserver: invalid auth token"));
     let output = run(&server, &[USER, "watch", "k"]);
     let ended = "watch was canceled (enough)\nError: watch is canceled by the server";
     check(&output, 5, "PUT\nk\nv\n", ended);
     assert_eq!(server.requests(), ["token-1", "token-2"]);
 
-    let server = Server::start(Rule::RefusesAll("etcdserver: invalid auth token"));
+    // If the new token is rejected, too, the watch ends.
+    let server = Server::start(Behavior::RefusesAll("etcdserver: invalid auth token"));
     let output = run(&server, &[USER, "watch", "k"]);
     let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
     let ended = format!("watch was canceled ({reason})\nError: watch is canceled by the server");
@@ -115,7 +117,7 @@ fn a_snapshot_starts_again_with_a_new_token() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("snapshot");
     let path = path.to_str().expect("UTF-8");
-    let server = Server::start(Rule::RefusesFirst("etcdserver: invalid auth token"));
+    let server = Server::start(Behavior::RefusesFirst("etcdserver: invalid auth token"));
     let output = run(&server, &[USER, "snapshot", "save", path]);
     check(&output, 0, &format!("Snapshot saved at {path}\n"), "");
     assert_eq!(std::fs::read(path).expect("the file"), b"blob");
@@ -123,8 +125,8 @@ fn a_snapshot_starts_again_with_a_new_token() {
 }
 
 #[test]
-fn a_token_of_the_users_own_is_sent_as_it_is() {
-    let server = Server::start(Rule::RefusesAll("etcdserver: invalid auth token"));
+fn a_token_given_by_the_user_is_sent_unchanged() {
+    let server = Server::start(Behavior::RefusesAll("etcdserver: invalid auth token"));
     let output = run(&server, &["--auth-jwt-token=token-x", "get", "k"]);
     check(&output, 1, "", "Error: etcdserver: invalid auth token");
     assert_eq!(server.logins(), 0);
@@ -141,7 +143,7 @@ fn a_token_of_the_users_own_is_sent_as_it_is() {
 
 #[test]
 fn a_wrong_password_is_tried_once() {
-    let server = Server::start(Rule::TakesAll);
+    let server = Server::start(Behavior::AcceptsAll);
     let endpoints = [&*server.address, &*server.address].join(",");
     let output = run(
         &server,
@@ -154,8 +156,8 @@ fn a_wrong_password_is_tried_once() {
 }
 
 #[test]
-fn without_authentication_requests_go_on_as_nobody() {
-    let server = Server::start(Rule::HasNoLogin);
+fn requests_have_no_token_if_authentication_is_disabled() {
+    let server = Server::start(Behavior::AuthDisabled);
     let output = run(&server, &[USER, "get", "k"]);
     check(&output, 0, "k\nv\n", "");
     assert_eq!(server.requests(), [""]);
@@ -164,12 +166,15 @@ fn without_authentication_requests_go_on_as_nobody() {
 #[test]
 fn a_status_says_that_authentication_is_off() {
     let warning = "warning: authentication is off: anyone who can connect to this cluster can read and change everything";
-    for (rule, said) in [(Rule::HasNoLogin, warning), (Rule::TakesAll, "")] {
-        let server = Server::start(rule);
+    for (behavior, printed) in [
+        (Behavior::AuthDisabled, warning),
+        (Behavior::AcceptsAll, ""),
+    ] {
+        let server = Server::start(behavior);
         let output = run(&server, &["endpoint", "status", "-w", "json"]);
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(stdout.starts_with('['), "{stdout}");
-        check(&output, 0, &stdout, said);
+        check(&output, 0, &stdout, printed);
     }
 }
 
@@ -183,7 +188,7 @@ fn credentials_come_from_variables_and_standard_input() {
         ),
         (&[("ETCDCTL_USER", "alice")], "open sesame\n"),
     ] {
-        let server = Server::start(Rule::TakesAll);
+        let server = Server::start(Behavior::AcceptsAll);
         let mut child = holdfastctl(&server, &["get", "k"])
             .envs(variables.iter().copied())
             .stdin(Stdio::piped())

@@ -24,11 +24,14 @@ fn a_further_client_gets_a_certificate() {
     let dir = root.path();
     write_ca(dir);
     let output = create(dir, &["--tenant=acme", "--user=alice"]);
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    check(&output, 0, &said, "");
-    assert!(said.starts_with("Certificate of alice until "), "{said}");
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    check(&output, 0, &printed, "");
+    assert!(
+        printed.starts_with("Certificate of alice until "),
+        "{printed}"
+    );
     let files = format!("{0}/client-alice.crt and {0}/client-alice.key\n", text(dir));
-    assert!(said.ends_with(&files), "{said}");
+    assert!(printed.ends_with(&files), "{printed}");
     let files = listing(dir);
     assert!(files.contains(&("client-alice.key".to_owned(), 0o600)));
     assert!(certificates_in(&dir.join("client-alice.crt")).is_ok());
@@ -51,10 +54,10 @@ fn a_further_client_gets_a_certificate() {
         &other,
         &[&flags[..], &["--user=bob", "--validity=1h"]].concat(),
     );
-    let said = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout);
     assert!(
-        said.starts_with("{\"user\":\"bob\",\"cert_file\":"),
-        "{said}"
+        printed.starts_with("{\"user\":\"bob\",\"cert_file\":"),
+        "{printed}"
     );
     assert_eq!(listing(&other).len(), 2);
 }
@@ -114,10 +117,46 @@ fn the_ca_of_the_quick_start_signs_unless_there_is_another() {
         let mut command = holdfastctl(&["cert"]);
         command.args(line.split(' ')).current_dir(root.path());
         let output = command.output().expect("the binary runs");
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        assert!(said.contains(expected), "{line}: {said}");
+        let printed = [output.stdout, output.stderr].concat();
+        let printed = String::from_utf8_lossy(&printed);
+        assert!(printed.contains(expected), "{line}: {printed}");
     }
+}
+
+#[test]
+fn the_root_of_a_tenant_gets_certificates_of_its_tenant_unless_it_names_another_ca() {
+    let root = tempfile::tempdir().expect("a directory");
+    DevCa::open_or_create(&root.path().join("holdfast-keys")).expect("a CA");
+    let assert_prints = |line: &str, expected: &str| {
+        let mut command = holdfastctl(&["cert"]);
+        command.envs([
+            ("ETCDCTL_CERT", "acme/client.crt"),
+            ("ETCDCTL_KEY", "acme/client.key"),
+        ]);
+        let output = command
+            .args(line.split(' '))
+            .current_dir(root.path())
+            .output()
+            .expect("the binary runs");
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
+        assert!(printed.contains(expected), "{line}: {printed}");
+    };
+    assert_prints("create-ca --tenant=acme --out=acme", "Certificate of root");
+    assert_prints("create-client alice bob", "acme/client-bob.crt");
+    assert_prints("show acme/client-alice.crt", "O=acme");
+    assert_prints("create-client carol --out=other", "other/client-carol.crt");
+    assert_prints("show other/client-carol.crt", "O=acme");
+    // `--ca-dir` selects the platform's CA.
+    assert_prints(
+        "create-client dave --ca-dir=holdfast-keys",
+        "holdfast-keys/ca.crt",
+    );
+    // Without the key of the tenant's CA, the command does not fall back to another CA.
+    fs::remove_file(root.path().join("acme/client-ca.key")).expect("the key");
+    assert_prints(
+        "create-client eve",
+        "Your certificate is of tenant \"acme\"",
+    );
 }
 
 #[test]
@@ -127,10 +166,12 @@ fn all_clusters_of_a_fleet_get_the_ca_of_the_first_command() {
         let own = ["cert", "create-fleet", "--out", text(dir.path())];
         run(&[&own[..], flags].concat()).status.success()
     };
+    // A renewal does not create the CA.
     assert!(!succeeds(&["--renew", "east=a"]));
     assert!(succeeds(&["east=a,b"]));
     let ca = fs::read(dir.path().join("fleet-ca.crt")).unwrap();
     assert!(succeeds(&["west=c"]));
+    // An existing certificate is replaced only with `--renew`.
     assert!(!succeeds(&["east"]));
     assert!(succeeds(&["--renew", "east"]));
     for folder in ["east", "west"].map(|name| dir.path().join(name)) {
@@ -152,9 +193,25 @@ fn no_private_key_is_written_where_files_are_ephemeral() {
         let mut command = holdfastctl(&line.split(' ').collect::<Vec<_>>());
         command.env("HOLDFASTCTL_EPHEMERAL", "1");
         let output = command.current_dir(dir.path()).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(said.contains("Tenant object"), "{line}: {said}");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(printed.contains("Tenant object"), "{line}: {printed}");
         assert_eq!(output.status.code(), Some(1));
         assert!(listing(dir.path()).is_empty());
+    }
+}
+
+#[test]
+fn revocations_are_not_refused_where_files_are_ephemeral() {
+    for line in [
+        "cert revoke --serial 1",
+        "cert unrevoke --serial 1",
+        "cert list-revoked",
+    ] {
+        let mut command = holdfastctl(&line.split(' ').collect::<Vec<_>>());
+        // The CA file is read only after the check for new keys.
+        command.args(["--endpoints=https://127.0.0.1:1", "--cacert=missing.crt"]);
+        let output = command.env("HOLDFASTCTL_EPHEMERAL", "1").output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(printed.contains("missing.crt"), "{line}: {printed}");
     }
 }

@@ -4,28 +4,35 @@ use holdfast_proto::admin::*;
 
 use super::{
     check, run,
-    server::{Rule, Seen, Server},
+    server::{Behavior, ReceivedRequest, Server},
 };
 
-fn change(arguments: &[&str]) -> (String, Vec<Seen>) {
-    let server = Server::start(Rule::Executes, None);
+const CREATED_WITHOUT_FILES: &str = "\
+Tenant a created
+No credentials were written. Its clients need certificates of the platform's CA
+that name the tenant: see docs/operations/tenant-cas.md. To get a directory with
+credentials instead, delete it with --grace 0s, and create it with --out DIR.
+";
+
+fn change(arguments: &[&str]) -> (String, Vec<ReceivedRequest>) {
+    let server = Server::start(Behavior::Executes, None);
     let output = run(&[&["--endpoints", &server.address, "tenant"], arguments].concat());
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    check(&output, 0, &said, "");
-    (said, server.changes())
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    check(&output, 0, &printed, "");
+    (printed, server.changes())
 }
 
 #[test]
 fn every_change_sends_its_request() {
     let name = || "a".to_owned();
     let mode = |mode: TenantMode| {
-        Seen::SetMode(TenantSetModeRequest {
+        ReceivedRequest::SetMode(TenantSetModeRequest {
             name: name(),
             mode: mode.into(),
         })
     };
     let delete = |force, grace_seconds| {
-        Seen::Delete(TenantDeleteRequest {
+        ReceivedRequest::Delete(TenantDeleteRequest {
             name: name(),
             force,
             grace_seconds,
@@ -47,11 +54,11 @@ fn every_change_sends_its_request() {
         name: name(),
         new_name: "b".to_owned(),
     };
-    for (arguments, said, request) in [
+    for (arguments, printed, request) in [
         (
             &["create", "a", "--limit", "bytes=5"][..],
-            "Tenant a created\n",
-            Seen::Create(create),
+            CREATED_WITHOUT_FILES,
+            ReceivedRequest::Create(create),
         ),
         (
             &[
@@ -63,12 +70,12 @@ fn every_change_sends_its_request() {
                 "--reset-limit=users",
             ],
             "Tenant a updated\n",
-            Seen::Update(update),
+            ReceivedRequest::Update(update),
         ),
         (
             &["rename", "a", "b"],
             "Tenant a renamed to b\n",
-            Seen::Rename(rename),
+            ReceivedRequest::Rename(rename),
         ),
         (
             &["suspend", "a"],
@@ -99,11 +106,11 @@ fn every_change_sends_its_request() {
         (
             &["undelete", "a"],
             "Tenant a restored\n",
-            Seen::Undelete(TenantUndeleteRequest { name: name() }),
+            ReceivedRequest::Undelete(TenantUndeleteRequest { name: name() }),
         ),
     ] {
         let (output, requests) = change(arguments);
-        assert_eq!(output, said, "{arguments:?}");
+        assert_eq!(output, printed, "{arguments:?}");
         assert_eq!(requests, [request], "{arguments:?}");
     }
     let (json, _) = change(&["suspend", "a", "-w", "json"]);
@@ -112,7 +119,7 @@ fn every_change_sends_its_request() {
 
 #[test]
 fn lists_are_read_page_by_page() {
-    let server = Server::start(Rule::Executes, None);
+    let server = Server::start(Behavior::Executes, None);
     let flags = ["--endpoints", &server.address, "tenant"];
     let output = run(&[&flags[..], &["list"]].concat());
     check(
@@ -122,18 +129,20 @@ fn lists_are_read_page_by_page() {
         "",
     );
     let page = |name: &str, after: &str| {
-        Seen::List(TenantListRequest {
+        ReceivedRequest::List(TenantListRequest {
             name: name.to_owned(),
             after: after.to_owned(),
             limit: 1000,
+            // Only `usage` is called with a name here.
+            all_members: !name.is_empty(),
         })
     };
     assert_eq!(server.requests(), [page("", ""), page("", "b")]);
 
     let output = run(&[&flags[..], &["usage", "b"]].concat());
     let table = "\
-NAME  KEYS  SIZE  REVISION  LEASES  WATCH STREAMS  USERS  CONNECTIONS  REQUESTS  RECEIVED  SENT  UNITS
-b     0     0 B   0         0       0              0      0            0         0 B       0 B   0
+NAME  KEYS  SIZE  QUOTA  REVISION  LEASES  WATCH STREAMS  USERS  CONNECTIONS  REQUESTS/S  UNITS/S  LAST BACKUP
+b     0     0 B   -      0         0       0              0      0            -           -        -
 ";
     check(&output, 0, table, "");
     assert_eq!(server.requests().last(), Some(&page("b", "")));
@@ -141,4 +150,16 @@ b     0     0 B   0         0       0              0      0            0        
     let output = run(&[&flags[..], &["get", "x"]].concat());
     let error = "Error: rpc error: code = NotFound desc = tenant not found\n";
     check(&output, 1, "", error);
+}
+
+#[test]
+fn a_revocation_with_an_unknown_outcome_is_not_sent_to_the_next_endpoint() {
+    let servers = [(); 2].map(|()| Server::start(Behavior::IsUnavailable, None));
+    let endpoints = format!("--endpoints={},{}", servers[0].address, servers[1].address);
+    let output = run(&[&endpoints, "cert", "revoke", "--all-of", "alice"]);
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("no leader"),
+        "{output:?}"
+    );
+    assert_eq!(servers[0].changes().len() + servers[1].changes().len(), 1);
 }

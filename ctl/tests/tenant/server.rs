@@ -15,10 +15,11 @@ use super::grpc::{self, unary};
 
 /// What happens to the requests that change something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rule {
+pub(crate) enum Behavior {
     Executes,
     /// Refuses even reads.
     RefusesAll,
+    /// Refuses changes, but serves reads.
     Refuses,
     /// Resets the stream without a response.
     Resets,
@@ -31,12 +32,12 @@ pub(crate) enum Rule {
 /// A running server; it stops when the process exits.
 pub(crate) struct Server {
     pub(crate) address: String,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    received: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
 
 /// A received request.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Seen {
+pub(crate) enum ReceivedRequest {
     Create(TenantCreateRequest),
     Register(TenantRegisterClientCasRequest),
     List(TenantListRequest),
@@ -47,36 +48,37 @@ pub(crate) enum Seen {
     Undelete(TenantUndeleteRequest),
     SetClientCas(TenantSetClientCasRequest),
     Apply(AccessApplyRequest),
+    Revoke(RevokeRequest),
 }
 
 impl Server {
-    pub(crate) fn start(rule: Rule, tls: Option<ServerTls>) -> Server {
-        let seen = Arc::new(Mutex::new(Vec::new()));
-        let calls = Calls {
-            rule,
-            seen: seen.clone(),
+    pub(crate) fn start(behavior: Behavior, tls: Option<ServerTls>) -> Server {
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let calls = Handler {
+            behavior,
+            received: received.clone(),
         };
         let address = grpc::start(tls, move |request| {
             let calls = calls.clone();
-            async move { calls.answer(request).await }
+            async move { calls.respond(request).await }
         });
-        Server { address, seen }
+        Server { address, received }
     }
 
-    pub(crate) fn requests(&self) -> Vec<Seen> {
-        lock(&self.seen).clone()
+    pub(crate) fn requests(&self) -> Vec<ReceivedRequest> {
+        lock(&self.received).clone()
     }
 
     /// The requests that are not only reads.
-    pub(crate) fn changes(&self) -> Vec<Seen> {
-        let mut seen = self.requests();
-        seen.retain(|request| !matches!(request, Seen::List(_)));
-        seen
+    pub(crate) fn changes(&self) -> Vec<ReceivedRequest> {
+        let mut received = self.requests();
+        received.retain(|request| !matches!(request, ReceivedRequest::List(_)));
+        received
     }
 }
 
-fn lock(seen: &Mutex<Vec<Seen>>) -> MutexGuard<'_, Vec<Seen>> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(received: &Mutex<Vec<ReceivedRequest>>) -> MutexGuard<'_, Vec<ReceivedRequest>> {
+    received.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A tenant as this server returns it.
@@ -91,23 +93,24 @@ fn tenant(name: &str) -> Tenant {
 }
 
 #[derive(Clone)]
-struct Calls {
-    rule: Rule,
-    seen: Arc<Mutex<Vec<Seen>>>,
+struct Handler {
+    behavior: Behavior,
+    received: Arc<Mutex<Vec<ReceivedRequest>>>,
 }
 
-impl Calls {
-    async fn answer(&self, request: http::Request<Incoming>) -> io::Result<http::Response<Body>> {
+impl Handler {
+    async fn respond(&self, request: http::Request<Incoming>) -> io::Result<http::Response<Body>> {
         let path = request.uri().path().to_owned();
         if let Some(method) = path.strip_prefix("/holdfast.admin.v1.Access/") {
             return Ok(self.access(method, request).await);
         }
         let method = path.strip_prefix("/holdfast.admin.v1.Tenants/Tenant");
-        let answer = match method.expect("a method of tenants") {
+        let response = match method.expect("a method of tenants") {
             "List" => unary(request, |request| self.list(request)).await,
             "Create" => {
                 unary(request, |request: TenantCreateRequest| {
-                    let tenant = self.change(&request.name, Seen::Create(request.clone()))?;
+                    let tenant =
+                        self.change(&request.name, ReceivedRequest::Create(request.clone()))?;
                     Ok(TenantCreateResponse {
                         tenant,
                         warning: String::new(),
@@ -117,28 +120,32 @@ impl Calls {
             }
             "Update" => {
                 unary(request, |request: TenantUpdateRequest| {
-                    let tenant = self.change(&request.name, Seen::Update(request.clone()))?;
+                    let tenant =
+                        self.change(&request.name, ReceivedRequest::Update(request.clone()))?;
                     Ok(TenantUpdateResponse { tenant })
                 })
                 .await
             }
             "Rename" => {
                 unary(request, |request: TenantRenameRequest| {
-                    let tenant = self.change(&request.new_name, Seen::Rename(request.clone()))?;
+                    let tenant =
+                        self.change(&request.new_name, ReceivedRequest::Rename(request.clone()))?;
                     Ok(TenantRenameResponse { tenant })
                 })
                 .await
             }
             "SetMode" => {
                 unary(request, |request: TenantSetModeRequest| {
-                    let tenant = self.change(&request.name, Seen::SetMode(request.clone()))?;
+                    let tenant =
+                        self.change(&request.name, ReceivedRequest::SetMode(request.clone()))?;
                     Ok(TenantSetModeResponse { tenant })
                 })
                 .await
             }
             "Delete" => {
                 unary(request, |request: TenantDeleteRequest| {
-                    let mut tenant = self.change(&request.name, Seen::Delete(request.clone()))?;
+                    let mut tenant =
+                        self.change(&request.name, ReceivedRequest::Delete(request.clone()))?;
                     if let Some(tenant) = &mut tenant {
                         tenant.purged_at_unix = 1_767_225_600;
                     }
@@ -148,14 +155,16 @@ impl Calls {
             }
             "Undelete" => {
                 unary(request, |request: TenantUndeleteRequest| {
-                    let tenant = self.change(&request.name, Seen::Undelete(request.clone()))?;
+                    let tenant =
+                        self.change(&request.name, ReceivedRequest::Undelete(request.clone()))?;
                     Ok(TenantUndeleteResponse { tenant })
                 })
                 .await
             }
             "SetClientCas" => {
                 unary(request, |request: TenantSetClientCasRequest| {
-                    let tenant = self.change("own", Seen::SetClientCas(request.clone()))?;
+                    let tenant =
+                        self.change("own", ReceivedRequest::SetClientCas(request.clone()))?;
                     Ok(TenantSetClientCasResponse { tenant })
                 })
                 .await
@@ -164,13 +173,13 @@ impl Calls {
             other => panic!("no test calls {other}"),
         };
         let is_change = method != Some("List");
-        match self.rule {
-            Rule::Resets if is_change => Err(io::Error::other("reset")),
-            Rule::Hangs if is_change => {
+        match self.behavior {
+            Behavior::Resets if is_change => Err(io::Error::other("reset")),
+            Behavior::Hangs if is_change => {
                 tokio::time::sleep(Duration::from_secs(60)).await;
-                Ok(answer)
+                Ok(response)
             }
-            _ => Ok(answer),
+            _ => Ok(response),
         }
     }
 
@@ -183,8 +192,15 @@ impl Calls {
             };
             return unary(request, |_: WhoAmIRequest| Ok(caller)).await;
         }
+        if method == "Revoke" {
+            return unary(request, |request: RevokeRequest| {
+                self.change("acme", ReceivedRequest::Revoke(request))?;
+                Ok(RevokeResponse::default())
+            })
+            .await;
+        }
         unary(request, |request: AccessApplyRequest| {
-            self.change("acme", Seen::Apply(request))?;
+            self.change("acme", ReceivedRequest::Apply(request))?;
             Ok(AccessApplyResponse::default())
         })
         .await
@@ -194,23 +210,25 @@ impl Calls {
         &self,
         request: TenantRegisterClientCasRequest,
     ) -> Result<TenantRegisterClientCasResponse, Status> {
-        let tenant = self.change(&request.name, Seen::Register(request.clone()))?;
+        let tenant = self.change(&request.name, ReceivedRequest::Register(request.clone()))?;
         Ok(TenantRegisterClientCasResponse { tenant })
     }
 
-    fn change(&self, name: &str, request: Seen) -> Result<Option<Tenant>, Status> {
-        lock(&self.seen).push(request);
-        match self.rule {
-            Rule::Refuses | Rule::RefusesAll => Err(Status::already_exists("tenant exists")),
-            Rule::IsUnavailable => Err(Status::unavailable("etcdserver: no leader")),
-            Rule::Executes | Rule::Resets | Rule::Hangs => Ok(Some(tenant(name))),
+    fn change(&self, name: &str, request: ReceivedRequest) -> Result<Option<Tenant>, Status> {
+        lock(&self.received).push(request);
+        match self.behavior {
+            Behavior::Refuses | Behavior::RefusesAll => {
+                Err(Status::already_exists("tenant exists"))
+            }
+            Behavior::IsUnavailable => Err(Status::unavailable("etcdserver: no leader")),
+            Behavior::Executes | Behavior::Resets | Behavior::Hangs => Ok(Some(tenant(name))),
         }
     }
 
     /// The tenants `a`, `b` and `c`, at most two in a page.
     fn list(&self, request: TenantListRequest) -> Result<TenantListResponse, Status> {
-        lock(&self.seen).push(Seen::List(request.clone()));
-        if self.rule == Rule::RefusesAll {
+        lock(&self.received).push(ReceivedRequest::List(request.clone()));
+        if self.behavior == Behavior::RefusesAll {
             return Err(Status::permission_denied("etcdserver: permission denied"));
         }
         let mut names = vec!["a", "b", "c"];

@@ -32,8 +32,9 @@ impl<K> Checked<K> {
     }
 }
 
+/// The parts of an object as plain JSON, which can be decoded even if the spec is invalid.
 #[derive(Deserialize)]
-struct Parts {
+struct ObjectParts {
     #[serde(deserialize_with = "without_managed_fields")]
     metadata: Value,
     #[serde(default)]
@@ -70,11 +71,11 @@ fn without_managed_fields<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
 
 impl<'de, K: DeserializeOwned> Deserialize<'de> for Checked<K> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Parts {
+        let ObjectParts {
             metadata,
             spec,
             status,
-        } = Parts::deserialize(deserializer)?;
+        } = ObjectParts::deserialize(deserializer)?;
         let object = json!({"metadata": metadata, "spec": spec, "status": status});
         Ok(match K::deserialize(object) {
             Ok(object) => Self::Valid(Arc::new(object)),

@@ -1,4 +1,4 @@
-//! gRPC channels to clusters. They connect on first use, and reconnect after failures.
+//! Clients of clusters. They connect on first use, and reconnect after failures.
 
 use std::{
     collections::HashMap,
@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_certs::{ClientTls, Target, TlsConnector};
+use holdfast_certs::{ClientTls, Target};
+use holdfast_client::{ChannelOptions, Client, Options};
 use parking_lot::Mutex;
-use tonic::transport::{Channel, Endpoint};
 
 use crate::{
     error::Result,
@@ -16,15 +16,13 @@ use crate::{
     pki::{Ca, root_request},
 };
 
-/// Longer than the server's own timeout of a proposal, whose error says more.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Covers name resolution, connection and handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval and the timeout of pings. A pod that vanishes does not close its connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(4);
 /// Bounds the cache, because pods change their addresses.
-const CACHE_TIME: Duration = Duration::from_mins(10);
-/// Each channel has its own certificate, which must outlast [`CACHE_TIME`].
+const CACHE_LIFETIME: Duration = Duration::from_mins(10);
+/// Each client has its own certificate, which must outlast [`CACHE_LIFETIME`].
 const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(24);
 
 /// A client port.
@@ -37,8 +35,8 @@ pub(crate) struct Destination {
 }
 
 impl Destination {
-    /// Opens a channel as the user root of `client_ca`.
-    pub(crate) fn open(&self, server_ca: &Ca, client_ca: &Ca) -> Result<Channel> {
+    /// Creates a client as the user root of `client_ca`.
+    pub(crate) fn open(&self, server_ca: &Ca, client_ca: &Ca) -> Result<Client> {
         let root = client_ca.issue(&root_request(CERTIFICATE_LIFETIME))?;
         let tls = ClientTls::in_memory(server_ca.cert_pem(), &root, &self.host)?;
         let target = Target::Tcp {
@@ -48,30 +46,34 @@ impl Destination {
             port: CLIENT_PORT,
             tls: true,
         };
-        Ok(Endpoint::from(target.dial_uri())
-            .origin(target.origin())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(CALL_TIMEOUT)
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
-            .keep_alive_while_idle(true)
-            .connect_with_connector_lazy(TlsConnector::fixed(Some(tls), target)))
+        let options = Options {
+            channel: ChannelOptions {
+                connect_timeout: CONNECT_TIMEOUT,
+                ping_interval: Some(KEEP_ALIVE),
+                ping_timeout: KEEP_ALIVE,
+                pings_while_idle: true,
+            },
+            // A failed reconciliation is repeated as a whole, with a new observation.
+            retry_timeout: Duration::ZERO,
+            ..Options::default()
+        };
+        Ok(Client::new(vec![target], Some(tls), None, options)?)
     }
 }
 
-/// The cached channels of the platform's root.
+/// The cached clients of the platform's root.
 #[derive(Default)]
-pub(crate) struct Channels(Mutex<HashMap<Destination, (Instant, Channel)>>);
+pub(crate) struct RootClients(Mutex<HashMap<Destination, (Instant, Client)>>);
 
-impl Channels {
-    pub(crate) fn get(&self, destination: &Destination) -> Option<Channel> {
+impl RootClients {
+    pub(crate) fn get(&self, destination: &Destination) -> Option<Client> {
         let mut cache = self.0.lock();
-        cache.retain(|_, (opened, _)| opened.elapsed() < CACHE_TIME);
-        cache.get(destination).map(|(_, channel)| channel.clone())
+        cache.retain(|_, (opened, _)| opened.elapsed() < CACHE_LIFETIME);
+        cache.get(destination).map(|(_, client)| client.clone())
     }
 
-    pub(crate) fn insert(&self, destination: Destination, channel: Channel) {
-        self.0.lock().insert(destination, (Instant::now(), channel));
+    pub(crate) fn insert(&self, destination: Destination, client: Client) {
+        self.0.lock().insert(destination, (Instant::now(), client));
     }
 
     pub(crate) fn clear(&self) {

@@ -1,17 +1,17 @@
-//! What all controllers share.
+//! The clients, settings and CAs that all controllers share.
 
 use std::{net::IpAddr, sync::Arc};
 
+use holdfast_client::Client;
 use kube::{
-    Api, Client, Resource,
+    Api, Resource,
     core::NamespaceResourceScope,
     runtime::events::{Recorder, Reporter},
 };
 use parking_lot::RwLock;
-use tonic::transport::Channel;
 
 use crate::{
-    connect::{Channels, Destination},
+    connect::{Destination, RootClients},
     error::Result,
     metrics::Metrics,
     objects::{OPERATOR, ca_secret, member_host, service_host},
@@ -19,13 +19,13 @@ use crate::{
     settings::Settings,
 };
 
-/// What all controllers share. It exists only in the elected replica.
+/// The shared state of the controllers. It exists only in the elected replica.
 pub(crate) struct Context {
-    pub(crate) client: Client,
+    pub(crate) client: kube::Client,
     pub(crate) settings: Settings,
     pub(crate) metrics: Metrics,
     pub(crate) fleet_cas: RwLock<Arc<FleetCas>>,
-    pub(crate) channels: Channels,
+    pub(crate) root_clients: RootClients,
     /// Held while a cluster decides whether its upgrade may begin, and records that.
     pub(crate) upgrade_lock: tokio::sync::Mutex<()>,
 }
@@ -54,36 +54,31 @@ impl Context {
         self.fleet_cas.read().clone()
     }
 
-    /// A cached channel to a cluster's Service, as the platform's root.
-    pub(crate) async fn cluster_channel(&self, cluster: &str) -> Result<Channel> {
-        self.root_channel(cluster, self.service(cluster)).await
+    /// A cached client of a cluster's Service, as the platform's root.
+    pub(crate) async fn cluster_client(&self, cluster: &str) -> Result<Client> {
+        self.root_client(cluster, self.service(cluster)).await
     }
 
-    /// A cached channel to one member, ready or not, as the platform's root. The server certificate
+    /// A cached client of one member, ready or not, as the platform's root. The server certificate
     /// must cover [`member_host`], because the address may have passed to another cluster's pod.
-    pub(crate) async fn pod_channel(
-        &self,
-        cluster: &str,
-        pod: &str,
-        ip: IpAddr,
-    ) -> Result<Channel> {
+    pub(crate) async fn pod_client(&self, cluster: &str, pod: &str, ip: IpAddr) -> Result<Client> {
         let host = member_host(pod, cluster, &self.settings.namespace);
-        self.root_channel(cluster, Destination { host, ip: Some(ip) })
+        self.root_client(cluster, Destination { host, ip: Some(ip) })
             .await
     }
 
-    async fn root_channel(&self, cluster: &str, destination: Destination) -> Result<Channel> {
-        if let Some(channel) = self.channels.get(&destination) {
-            return Ok(channel);
+    async fn root_client(&self, cluster: &str, destination: Destination) -> Result<Client> {
+        if let Some(client) = self.root_clients.get(&destination) {
+            return Ok(client);
         }
         let secret = self.api().get(&ca_secret(cluster)).await?;
-        let channel = destination.open(&self.cas().server, &pki::read_ca(&secret, "client")?)?;
-        self.channels.insert(destination, channel.clone());
-        Ok(channel)
+        let client = destination.open(&self.cas().server, &pki::read_ca(&secret, "client")?)?;
+        self.root_clients.insert(destination, client.clone());
+        Ok(client)
     }
 
-    /// A new channel to a Service in the operator's namespace, as root of the tenant that has `ca`.
-    pub(crate) fn tenant_channel(&self, service: &str, ca: &Ca) -> Result<Channel> {
+    /// A new client of a Service in the operator's namespace, as root of the tenant that has `ca`.
+    pub(crate) fn tenant_client(&self, service: &str, ca: &Ca) -> Result<Client> {
         self.service(service).open(&self.cas().server, ca)
     }
 

@@ -25,8 +25,8 @@ use crate::{
     status,
 };
 
-const RETRY_MIN: Duration = Duration::from_millis(250);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Runs `controller` for ever. `reconcile` writes the status, also if it fails. An object that
 /// cannot be decoded does not reach it, and gets a false `condition`.
@@ -48,7 +48,7 @@ pub(crate) async fn run<K, F>(
             .map(|object| status::summary(&**object, condition))
             .collect()
     });
-    let failures = Arc::new(Failures::default());
+    let failures = Arc::new(FailureTimes::default());
     let attempt = |object: Arc<Checked<K>>, context: Arc<Context>| {
         let work = match &*object {
             Checked::Valid(valid) => Ok(Box::pin(reconcile(valid.clone()))),
@@ -56,16 +56,18 @@ pub(crate) async fn run<K, F>(
         };
         let (kind, failures) = (kind.clone(), failures.clone());
         async move {
-            let started = Instant::now();
+            let started_at = Instant::now();
             let result = match work {
                 Ok(work) => work.await,
                 Err(error) => status::write_failure(&context.client, &*object, condition, &error)
                     .await
                     .map(|()| Action::await_change()),
             };
-            context
-                .metrics
-                .reconciled(&kind, log(&*object, &result), started.elapsed());
+            context.metrics.record_reconciliation(
+                &kind,
+                log(&*object, &result),
+                started_at.elapsed(),
+            );
             if result.is_ok() {
                 failures.0.lock().remove(&object.uid().unwrap_or_default());
             }
@@ -102,16 +104,17 @@ fn log<K: Object>(object: &K, result: &Result<Action>) -> &'static str {
 
 /// The times of the first and the latest failure in a row, by the object's UID.
 #[derive(Default)]
-struct Failures(Mutex<HashMap<String, (Instant, Instant)>>);
+struct FailureTimes(Mutex<HashMap<String, (Instant, Instant)>>);
 
-impl Failures {
-    /// Exponential back-off that prolongs an outage by at most a quarter.
+impl FailureTimes {
+    /// The delay is a quarter of the time since the first failure: 10 s after 40 s of failures. So
+    /// it grows exponentially, and prolongs an outage by at most a quarter.
     fn back_off(&self, uid: String, now: Instant) -> Duration {
         let mut failures = self.0.lock();
         // A deleted object has no success that would remove its entry.
-        failures.retain(|_, (_, latest)| now - *latest < RETRY_MAX * 10);
+        failures.retain(|_, (_, latest)| now - *latest < RETRY_DELAY_MAX * 10);
         let (first, latest) = failures.entry(uid).or_insert((now, now));
         *latest = now;
-        ((now - *first) / 4).clamp(RETRY_MIN, RETRY_MAX)
+        ((now - *first) / 4).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX)
     }
 }

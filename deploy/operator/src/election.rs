@@ -58,7 +58,7 @@ impl Election {
             tracing::info!(identity = self.identity, "elected as the leader");
             tokio::select! {
                 biased;
-                reason = self.lost(deadline) => reason,
+                reason = self.wait_until_lost(deadline) => reason,
                 reason = work => reason,
             }
         };
@@ -68,7 +68,8 @@ impl Election {
         }
     }
 
-    /// Lets another replica take over. The library would also clear the Lease of a successor.
+    /// Lets another replica take over. It first checks that this replica still leads, because the
+    /// library would also clear the Lease of a successor.
     pub(crate) async fn release(&self) {
         let release = async {
             if let Ok(Some(_)) = self.deadline().await
@@ -81,6 +82,7 @@ impl Election {
         let _ = timeout(RELEASE_TIMEOUT, release).await;
     }
 
+    /// Keeps acquiring and renewing the Lease. Returns only if the Lease is deleted.
     async fn campaign(&self) -> &'static str {
         loop {
             match self.lease.changed().await {
@@ -94,7 +96,7 @@ impl Election {
         }
     }
 
-    async fn lost(&self, mut deadline: Instant) -> &'static str {
+    async fn wait_until_lost(&self, mut deadline: Instant) -> &'static str {
         loop {
             let next = async {
                 sleep(POLL_INTERVAL).await;

@@ -1,6 +1,7 @@
 //! Why a reconciliation failed.
 
 use holdfast_certs::{IssueError, TlsError};
+use holdfast_diagnostics::with_causes;
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -9,8 +10,8 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 pub(crate) enum Error {
     #[error("a request to Kubernetes failed: {}", kubernetes_message(.0))]
     Kubernetes(Box<kube::Error>),
-    #[error("a request to the Holdfast cluster failed: {}", .0.message())]
-    Holdfast(#[from] tonic::Status),
+    #[error("a request to the Holdfast cluster failed: {0}")]
+    Holdfast(#[from] holdfast_client::Error),
     #[error(transparent)]
     Issue(#[from] IssueError),
     #[error(transparent)]
@@ -66,18 +67,6 @@ impl From<kube::Error> for Error {
 fn kubernetes_message(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
-        other => with_cause(other),
-    }
-}
-
-/// An error with its root cause. hyper's own text says only that a connection has failed.
-pub(crate) fn with_cause(error: &dyn std::error::Error) -> String {
-    let (text, causes) = (
-        error.to_string(),
-        std::iter::successors(error.source(), |cause| cause.source()),
-    );
-    match causes.last().map(ToString::to_string) {
-        Some(cause) if !text.contains(&cause) => format!("{text}: {cause}"),
-        _ => text,
+        other => with_causes(other),
     }
 }

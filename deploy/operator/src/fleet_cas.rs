@@ -18,7 +18,7 @@ use crate::{
 
 const SECRET: &str = "holdfast-ca";
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// A lost Secret is reported this soon. Renewal has years.
+/// A lost Secret is reported within this time. Renewals are due years before a CA expires.
 const CHECK_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Waits until the CAs are available. Meanwhile, the clusters' conditions say why they are not.

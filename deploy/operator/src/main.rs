@@ -36,6 +36,7 @@ use std::{
 };
 
 use clap::Parser;
+use holdfast_diagnostics::with_causes;
 use holdfast_logs::{LogConfig, LogFormat, LogLevel, LogOutput};
 use kube::Client;
 use tokio::{
@@ -44,7 +45,8 @@ use tokio::{
 };
 
 use crate::{
-    connect::Channels, context::Context, election::Election, metrics::Metrics, settings::Settings,
+    connect::RootClients, context::Context, election::Election, metrics::Metrics,
+    settings::Settings,
 };
 
 /// Ends requests to an API server that has vanished. A watch may be silent for 290 s, on a
@@ -67,7 +69,7 @@ fn main() -> ExitCode {
         Command::Crds => print_crds(),
     };
     if let Err(error) = result {
-        eprintln!("holdfast-operator: {}", error::with_cause(&*error));
+        eprintln!("holdfast-operator: {}", with_causes(&*error));
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
@@ -123,6 +125,7 @@ async fn run(settings: Settings) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+/// Runs all controllers, and returns why they have stopped.
 async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'static str {
     let cas = fleet_cas::wait(&client, &settings.namespace).await;
     metrics.leader.set(1);
@@ -131,7 +134,7 @@ async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'stat
         settings,
         metrics,
         fleet_cas: Arc::new(cas).into(),
-        channels: Channels::default(),
+        root_clients: RootClients::default(),
         upgrade_lock: tokio::sync::Mutex::default(),
     });
     let fleet = match tenant::fleet::Fleet::load(context.clone()).await {

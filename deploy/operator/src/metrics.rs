@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 /// Updates metrics before they are read.
-type Sample = Box<dyn FnMut() + Send>;
+type ScrapeHook = Box<dyn FnMut() + Send>;
 
 /// Clones share the metrics.
 #[derive(Clone)]
@@ -20,7 +20,7 @@ pub(crate) struct Metrics {
     reconciliations: IntCounterVec,
     durations: HistogramVec,
     objects: IntGaugeVec,
-    samples: Arc<Mutex<Vec<Sample>>>,
+    scrape_hooks: Arc<Mutex<Vec<ScrapeHook>>>,
 }
 
 impl Metrics {
@@ -48,12 +48,12 @@ impl Metrics {
                 "Objects by the status and reason of their condition Ready or Complete.",
                 &["kind", "status", "reason"],
             ),
-            samples: Arc::new(Mutex::new(vec![Box::new(move || process.sample())])),
+            scrape_hooks: Arc::new(Mutex::new(vec![Box::new(move || process.sample())])),
             registry,
         }
     }
 
-    pub(crate) fn reconciled(&self, kind: &str, result: &str, duration: Duration) {
+    pub(crate) fn record_reconciliation(&self, kind: &str, result: &str, duration: Duration) {
         self.reconciliations
             .with_label_values(&[kind, result])
             .inc();
@@ -69,7 +69,7 @@ impl Metrics {
         conditions: impl Fn() -> Vec<[String; 2]> + Send + 'static,
     ) {
         let (kind, objects) = (kind.to_owned(), self.objects.clone());
-        self.samples.lock().push(Box::new(move || {
+        self.scrape_hooks.lock().push(Box::new(move || {
             for [status, reason] in conditions() {
                 objects.with_label_values(&[&kind, &status, &reason]).inc();
             }
@@ -77,9 +77,9 @@ impl Metrics {
     }
 
     fn text(&self) -> String {
-        let mut samples = self.samples.lock();
+        let mut scrape_hooks = self.scrape_hooks.lock();
         self.objects.reset();
-        samples.iter_mut().for_each(|sample| sample());
+        scrape_hooks.iter_mut().for_each(|sample| sample());
         self.registry.text()
     }
 

@@ -23,7 +23,7 @@ pub(crate) struct FleetCas {
 }
 
 /// A certificate with its key.
-pub(crate) struct Leaf {
+pub(crate) struct LeafCertificate {
     pub(crate) cert_pem: String,
     pub(crate) key_pem: String,
     /// The time until renewal is due. The next reconciliation must not be later.
@@ -91,19 +91,19 @@ pub(crate) fn leaf(
     request: &LeafRequest,
     stored: Option<&Secret>,
     name: &str,
-) -> Result<Leaf> {
+) -> Result<LeafCertificate> {
     if let Some(Ok((cert_pem, key_pem))) = stored.map(|secret| pair(secret, name))
         && let Some(due) = ca.renewal_time(request, cert_pem, key_pem)
         && let Ok(renew_in) = due.duration_since(SystemTime::now())
     {
-        return Ok(Leaf {
+        return Ok(LeafCertificate {
             cert_pem: cert_pem.to_owned(),
             key_pem: key_pem.to_owned(),
             renew_in,
         });
     }
     let issued = ca.issue(request)?;
-    Ok(Leaf {
+    Ok(LeafCertificate {
         cert_pem: issued.cert_pem,
         key_pem: issued.key_pem,
         renew_in: request.validity * 2 / 3,
@@ -151,6 +151,7 @@ mod tests {
     fn renewal_is_due_after_two_thirds_of_the_shorter_lifetime() {
         let ca = new_ca("a").unwrap();
         let issued = ca.issue(&root_request(HOUR * 9)).unwrap();
+        // The configured lifetime, and what is left of the issued 9 hours when renewal is due.
         for (configured, left) in [(9, 3), (90, 3), (3, 7)] {
             let due = ca.renewal_time(
                 &root_request(HOUR * configured),

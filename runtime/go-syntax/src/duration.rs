@@ -49,7 +49,7 @@ pub fn parse_duration_nanos(text: &str) -> Result<i64, DurationError<'_>> {
     while !rest.is_empty() {
         let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
         let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        nanos = nanos.saturating_add(scaled(number, unit)?);
+        nanos = nanos.saturating_add(to_nanos(number, unit)?);
         rest = tail;
     }
     let nanos = i64::try_from(nanos).map_err(|_| DurationError::TooLong)?;
@@ -57,7 +57,7 @@ pub fn parse_duration_nanos(text: &str) -> Result<i64, DurationError<'_>> {
 }
 
 /// Converts `number`, which has only digits and points, of `unit` to nanoseconds.
-fn scaled<'a>(number: &str, unit: &'a str) -> Result<u128, DurationError<'a>> {
+fn to_nanos<'a>(number: &str, unit: &'a str) -> Result<u128, DurationError<'a>> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return Err(DurationError::Invalid);
@@ -79,10 +79,10 @@ fn scaled<'a>(number: &str, unit: &'a str) -> Result<u128, DurationError<'a>> {
             .saturating_add(u128::from(digit - b'0'));
     }
     nanos = nanos.saturating_mul(scale);
-    let mut place = scale;
+    let mut digit_nanos = scale;
     for digit in fraction.bytes() {
-        place /= 10;
-        nanos = nanos.saturating_add(u128::from(digit - b'0').saturating_mul(place));
+        digit_nanos /= 10;
+        nanos = nanos.saturating_add(u128::from(digit - b'0').saturating_mul(digit_nanos));
     }
     Ok(nanos)
 }

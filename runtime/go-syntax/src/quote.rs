@@ -66,15 +66,15 @@ pub fn unquote_prefix(text: &[u8]) -> Option<(Vec<u8>, usize)> {
         }
         b'"' => {
             let mut bytes = Vec::new();
-            let mut at = 1;
+            let mut offset = 1;
             loop {
-                match *text.get(at)? {
-                    b'"' => return Some((bytes, at + 1)),
+                match *text.get(offset)? {
+                    b'"' => return Some((bytes, offset + 1)),
                     b'\n' => return None,
-                    b'\\' => at += 1 + unescape(&text[at + 1..], &mut bytes)?,
+                    b'\\' => offset += 1 + unescape(&text[offset + 1..], &mut bytes)?,
                     byte => {
                         bytes.push(byte);
-                        at += 1;
+                        offset += 1;
                     }
                 }
             }
@@ -96,16 +96,16 @@ fn unescape(text: &[u8], bytes: &mut Vec<u8>) -> Option<usize> {
         b'\\' => b'\\',
         b'"' => b'"',
         b'x' => {
-            bytes.push(u8::try_from(number(text.get(1..3)?, 16)?).ok()?);
+            bytes.push(u8::try_from(parse_digits(text.get(1..3)?, 16)?).ok()?);
             return Some(3);
         }
         b'0'..=b'7' => {
-            bytes.push(u8::try_from(number(text.get(..3)?, 8)?).ok()?);
+            bytes.push(u8::try_from(parse_digits(text.get(..3)?, 8)?).ok()?);
             return Some(3);
         }
         kind @ (b'u' | b'U') => {
             let length = if kind == b'u' { 5 } else { 9 };
-            let c = char::from_u32(number(text.get(1..length)?, 16)?)?;
+            let c = char::from_u32(parse_digits(text.get(1..length)?, 16)?)?;
             bytes.extend_from_slice(c.encode_utf8(&mut [0; 4]).as_bytes());
             return Some(length);
         }
@@ -115,7 +115,7 @@ fn unescape(text: &[u8], bytes: &mut Vec<u8>) -> Option<usize> {
     Some(1)
 }
 
-fn number(digits: &[u8], radix: u32) -> Option<u32> {
+fn parse_digits(digits: &[u8], radix: u32) -> Option<u32> {
     digits.iter().try_fold(0u32, |value, digit| {
         let digit = char::from(*digit).to_digit(radix)?;
         value.checked_mul(radix)?.checked_add(digit)
@@ -162,12 +162,12 @@ pub fn split_arguments(line: &[u8]) -> Result<Vec<Vec<u8>>, Vec<u8>> {
 
 /// The length of the double-quoted string at the start of `text`, without validating its escapes.
 fn quoted_length(text: &[u8]) -> Option<usize> {
-    let mut at = 1;
+    let mut offset = 1;
     loop {
-        match text.get(at)? {
-            b'"' => return Some(at + 1),
-            b'\\' => at += 2,
-            _ => at += 1,
+        match text.get(offset)? {
+            b'"' => return Some(offset + 1),
+            b'\\' => offset += 2,
+            _ => offset += 1,
         }
     }
 }

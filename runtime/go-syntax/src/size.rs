@@ -24,11 +24,11 @@ pub fn human_size(bytes: u64) -> String {
 ///
 /// The text is no size, or the size does not fit into an `int64`.
 pub fn parse_size(text: &str) -> Result<i64, String> {
-    let bytes = text.parse::<i64>().ok().or_else(|| with_unit(text));
+    let bytes = text.parse::<i64>().ok().or_else(|| parse_with_unit(text));
     bytes.ok_or_else(|| "expected a size such as 4096, 500M or 2Gi".to_owned())
 }
 
-fn with_unit(text: &str) -> Option<i64> {
+fn parse_with_unit(text: &str) -> Option<i64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
     let unit = unit.trim_start();
     let unit = unit.strip_suffix('B').unwrap_or(unit);

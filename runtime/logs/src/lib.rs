@@ -42,7 +42,7 @@ pub fn init(config: &LogConfig) -> Result<Logging, io::Error> {
         .iter()
         .map(|output| Output::open(output, config.rotation.as_ref(), &mut warnings))
         .collect::<io::Result<_>>()?;
-    let lines = Lines {
+    let lines = LogLayer {
         format: config.format,
         level: config.level,
         outputs,
@@ -60,46 +60,46 @@ pub fn explain_permission_errors(hint: &'static str) {
 }
 
 /// A `tracing` layer that writes events as lines.
-struct Lines {
+struct LogLayer {
     format: LogFormat,
     level: LogLevel,
     outputs: Vec<Output>,
 }
 
 /// Target of the Raft library's messages, which the consensus crate forwards.
-const RAFT: &str = "raft";
+const RAFT_TARGET: &str = "raft";
 /// Prefix of the targets of Holdfast's own crates.
-const OURS: &str = "holdfast";
+const OWN_TARGET_PREFIX: &str = "holdfast";
 
-impl Lines {
+impl LogLayer {
     /// The lowest level that is logged for a target. Libraries log only errors and warnings: lower
     /// levels are about their internals, and the HTTP/2 library would log client headers, including
     /// tokens. Raft's debug messages appear with `--log-level=debug`.
     fn level_of(&self, target: &str) -> LevelFilter {
-        let wanted = match self.level {
+        let configured = match self.level {
             LogLevel::Off => LevelFilter::OFF,
             LogLevel::Error => LevelFilter::ERROR,
             LogLevel::Warn => LevelFilter::WARN,
             LogLevel::Info => LevelFilter::INFO,
             LogLevel::Debug => LevelFilter::DEBUG,
         };
-        let talkative =
-            target.starts_with(OURS) || (self.level == LogLevel::Debug && target.starts_with(RAFT));
-        if talkative {
-            wanted
+        let may_be_verbose = target.starts_with(OWN_TARGET_PREFIX)
+            || (self.level == LogLevel::Debug && target.starts_with(RAFT_TARGET));
+        if may_be_verbose {
+            configured
         } else {
-            wanted.min(LevelFilter::WARN)
+            configured.min(LevelFilter::WARN)
         }
     }
 
-    fn writes(&self, metadata: &Metadata<'_>) -> bool {
+    fn is_logged(&self, metadata: &Metadata<'_>) -> bool {
         metadata.is_event() && *metadata.level() <= self.level_of(metadata.target())
     }
 }
 
-impl<S: Subscriber> Layer<S> for Lines {
+impl<S: Subscriber> Layer<S> for LogLayer {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.writes(metadata) {
+        if self.is_logged(metadata) {
             Interest::always()
         } else {
             Interest::never()
@@ -107,11 +107,11 @@ impl<S: Subscriber> Layer<S> for Lines {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        self.writes(metadata)
+        self.is_logged(metadata)
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(self.level_of(OURS))
+        Some(self.level_of(OWN_TARGET_PREFIX))
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {

@@ -31,7 +31,7 @@ impl Line {
         metadata: &Metadata<'_>,
     ) -> Line {
         let mut head = String::with_capacity(256);
-        let place = Place {
+        let location = SourceLocation {
             file: metadata.file(),
             line: metadata.line(),
         };
@@ -42,9 +42,11 @@ impl Line {
                 r#"{{"level":"{}","ts":"{}","caller":"{}","#,
                 level.as_str(),
                 Timestamp(at),
-                JsonText(&place.to_string()),
+                JsonText(&location.to_string()),
             ),
-            LogFormat::Console => write!(head, "{}\t{}\t{place}\t", Timestamp(at), level.as_str()),
+            LogFormat::Console => {
+                write!(head, "{}\t{}\t{location}\t", Timestamp(at), level.as_str())
+            }
             LogFormat::Terminal { .. } => {
                 let (hour, minute, second) = OffsetDateTime::from(at).to_hms();
                 write!(
@@ -103,7 +105,8 @@ impl Line {
         head
     }
 
-    fn name(&mut self, field: &Field) {
+    /// Appends the separator and the name of a field.
+    fn write_name(&mut self, field: &Field) {
         let name = field.name();
         let name = name.strip_prefix("r#").unwrap_or(name);
         let _ = match self.format {
@@ -113,21 +116,22 @@ impl Line {
         };
     }
 
-    fn text(&mut self, field: &Field, text: fmt::Arguments<'_>) {
+    /// Appends the message, or a field whose value needs escaping.
+    fn write_text(&mut self, field: &Field, text: fmt::Arguments<'_>) {
         let is_message = field.name() == "message";
         if matches!(self.format, LogFormat::Terminal { .. }) {
             if is_message {
-                let _ = Escaping::without_quotes(&mut self.message).write_fmt(text);
+                let _ = EscapingWriter::without_quotes(&mut self.message).write_fmt(text);
                 return;
             }
-            self.name(field);
+            self.write_name(field);
             if field.name() == "error" {
-                let _ = Escaping::without_quotes(&mut self.fields).write_fmt(text);
+                let _ = EscapingWriter::without_quotes(&mut self.fields).write_fmt(text);
                 return;
             }
             // Without quotes, a value could pose as further fields.
             let mut value = String::new();
-            let _ = Escaping::new(&mut value).write_fmt(text);
+            let _ = EscapingWriter::new(&mut value).write_fmt(text);
             let quote = if value.contains(char::is_whitespace) {
                 "\""
             } else {
@@ -135,21 +139,22 @@ impl Line {
             };
             let _ = write!(self.fields, "{quote}{value}{quote}");
         } else if is_message {
-            let _ = Escaping::new(&mut self.message).write_fmt(text);
+            let _ = EscapingWriter::new(&mut self.message).write_fmt(text);
         } else {
-            self.name(field);
+            self.write_name(field);
             self.fields.push('"');
-            let _ = Escaping::new(&mut self.fields).write_fmt(text);
+            let _ = EscapingWriter::new(&mut self.fields).write_fmt(text);
             self.fields.push('"');
         }
     }
 
-    fn plain(&mut self, field: &Field, value: impl fmt::Display) {
+    /// Appends a number or a boolean, without quotes.
+    fn write_unquoted(&mut self, field: &Field, value: impl fmt::Display) {
         if field.name() == "message" {
-            self.text(field, format_args!("{value}"));
+            self.write_text(field, format_args!("{value}"));
             return;
         }
-        self.name(field);
+        self.write_name(field);
         let _ = write!(self.fields, "{value}");
     }
 }
@@ -158,89 +163,89 @@ impl Visit for Line {
     fn record_f64(&mut self, field: &Field, value: f64) {
         // JSON cannot represent infinities.
         if value.is_finite() {
-            self.plain(field, value);
+            self.write_unquoted(field, value);
         } else {
-            self.text(field, format_args!("{value}"));
+            self.write_text(field, format_args!("{value}"));
         }
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.plain(field, value);
+        self.write_unquoted(field, value);
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.plain(field, value);
+        self.write_unquoted(field, value);
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.plain(field, value);
+        self.write_unquoted(field, value);
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.text(field, format_args!("{value}"));
+        self.write_text(field, format_args!("{value}"));
     }
 
     fn record_error(&mut self, field: &Field, value: &(dyn Error + 'static)) {
-        self.text(field, format_args!("{value}"));
+        self.write_text(field, format_args!("{value}"));
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.text(field, format_args!("{value:?}"));
+        self.write_text(field, format_args!("{value:?}"));
     }
 }
 
 /// Writes text as the inside of a JSON string, escaped and cut to [`TEXT_BYTES_MAX`].
-struct Escaping<'a> {
-    into: &'a mut String,
-    left: usize,
-    cut: bool,
+struct EscapingWriter<'a> {
+    output: &'a mut String,
+    remaining_bytes: usize,
+    is_truncated: bool,
     is_quoted: bool,
 }
 
-impl Escaping<'_> {
-    fn new(into: &mut String) -> Escaping<'_> {
-        Escaping {
-            into,
-            left: TEXT_BYTES_MAX,
-            cut: false,
+impl EscapingWriter<'_> {
+    fn new(output: &mut String) -> EscapingWriter<'_> {
+        EscapingWriter {
+            output,
+            remaining_bytes: TEXT_BYTES_MAX,
+            is_truncated: false,
             is_quoted: true,
         }
     }
 
     /// For text that is not between quotation marks, and so may contain them.
-    fn without_quotes(into: &mut String) -> Escaping<'_> {
-        Escaping {
+    fn without_quotes(output: &mut String) -> EscapingWriter<'_> {
+        EscapingWriter {
             is_quoted: false,
-            ..Escaping::new(into)
+            ..EscapingWriter::new(output)
         }
     }
 }
 
-impl Write for Escaping<'_> {
+impl Write for EscapingWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for c in text.chars() {
-            if self.cut {
+            if self.is_truncated {
                 return Ok(());
             }
-            let Some(left) = self.left.checked_sub(c.len_utf8()) else {
-                self.cut = true;
-                self.into.push_str("… (cut)");
+            let Some(remaining_bytes) = self.remaining_bytes.checked_sub(c.len_utf8()) else {
+                self.is_truncated = true;
+                self.output.push_str("… (cut)");
                 return Ok(());
             };
-            self.left = left;
+            self.remaining_bytes = remaining_bytes;
             match c {
-                '"' if self.is_quoted => self.into.push_str("\\\""),
-                '\\' => self.into.push_str("\\\\"),
-                '\n' => self.into.push_str("\\n"),
-                '\r' => self.into.push_str("\\r"),
-                '\t' => self.into.push_str("\\t"),
+                '"' if self.is_quoted => self.output.push_str("\\\""),
+                '\\' => self.output.push_str("\\\\"),
+                '\n' => self.output.push_str("\\n"),
+                '\r' => self.output.push_str("\\r"),
+                '\t' => self.output.push_str("\\t"),
                 // Control characters, including C1, Unicode line separators, and changes of direction.
                 c if c.is_control()
                     || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') =>
                 {
-                    write!(self.into, "\\u{:04x}", u32::from(c))?;
+                    write!(self.output, "\\u{:04x}", u32::from(c))?;
                 }
-                c => self.into.push(c),
+                c => self.output.push(c),
             }
         }
         Ok(())
@@ -252,19 +257,19 @@ struct JsonText<'a>(&'a str);
 impl fmt::Display for JsonText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut escaped = String::new();
-        Escaping::new(&mut escaped).write_str(self.0)?;
+        EscapingWriter::new(&mut escaped).write_str(self.0)?;
         f.write_str(&escaped)
     }
 }
 
 /// The caller as `server/serve.rs:42`: the last directory other than `src`, and the file, like
 /// zap's package and file.
-struct Place<'a> {
+struct SourceLocation<'a> {
     file: Option<&'a str>,
     line: Option<u32>,
 }
 
-impl fmt::Display for Place<'_> {
+impl fmt::Display for SourceLocation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(file) = self.file else {
             return f.write_str("undefined");
@@ -304,21 +309,21 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn times_have_six_digits_and_places_two_parts() {
+    fn timestamps_have_microseconds_and_locations_have_directory_and_file() {
         let at = SystemTime::UNIX_EPOCH + Duration::from_micros(1_767_366_245_000_009);
         assert_eq!(Timestamp(at).to_string(), "2026-01-02T15:04:05.000009Z");
-        for (file, place) in [
+        for (file, location) in [
             ("server/src/serve.rs", "server/serve.rs:42"),
             ("server/src/grpc/kv.rs", "grpc/kv.rs:42"),
             ("/a/b/src/main.rs", "b/main.rs:42"),
             ("main.rs", "main.rs:42"),
         ] {
             let line = Some(42);
-            let shown = Place {
+            let shown = SourceLocation {
                 file: Some(file),
                 line,
             };
-            assert_eq!(shown.to_string(), place);
+            assert_eq!(shown.to_string(), location);
         }
     }
 

@@ -38,10 +38,10 @@ impl Output {
         Ok(match output {
             LogOutput::Stderr => Output::Stderr,
             LogOutput::Stdout => Output::Stdout,
-            LogOutput::Journal => Output::Journal(journal(JOURNAL_SOCKET)),
+            LogOutput::Journal => Output::Journal(connect_to_journal(JOURNAL_SOCKET)),
             LogOutput::File(path) => {
                 if let Some(rotation) = rotation {
-                    warnings.extend(unsupported(rotation));
+                    warnings.extend(unsupported_option_warnings(rotation));
                 }
                 let file = LogFile::open(path, rotation.cloned()).map_err(|error| {
                     let text = format!("cannot open the log file {}: {error}", path.display());
@@ -63,19 +63,19 @@ impl Output {
                     .write_all(line.as_bytes())
                     .and_then(|()| stdout.flush())
             }
-            Output::Journal(socket) => to_journal(socket.as_ref(), level, line),
+            Output::Journal(socket) => write_to_journal(socket.as_ref(), level, line),
             Output::File(file) => file.lock().write(line.as_bytes(), SystemTime::now()),
         };
     }
 }
 
-fn journal(path: &str) -> Option<UnixDatagram> {
+fn connect_to_journal(path: &str) -> Option<UnixDatagram> {
     let socket = UnixDatagram::unbound().ok()?;
     socket.connect(path).ok()?;
     Some(socket)
 }
 
-fn to_journal(socket: Option<&UnixDatagram>, level: Severity, line: &str) -> io::Result<()> {
+fn write_to_journal(socket: Option<&UnixDatagram>, level: Severity, line: &str) -> io::Result<()> {
     let priority = level.priority();
     if let Some(socket) = socket {
         // The line contains no newline except the last, so the protocol's simple text form
@@ -89,8 +89,8 @@ fn to_journal(socket: Option<&UnixDatagram>, level: Severity, line: &str) -> io:
     io::stderr().lock().write_all(line.as_bytes())
 }
 
-fn unsupported(rotation: &LogRotation) -> impl Iterator<Item = String> {
-    let option = |asked: bool, text: &str| asked.then(|| text.to_owned());
+fn unsupported_option_warnings(rotation: &LogRotation) -> impl Iterator<Item = String> {
+    let option = |requested: bool, text: &str| requested.then(|| text.to_owned());
     [
         option(
             rotation.compress,
@@ -116,7 +116,7 @@ pub(super) struct LogFile {
 
 impl LogFile {
     fn open(path: &Path, rotation: Option<LogRotation>) -> io::Result<LogFile> {
-        let (file, bytes) = append_to(path)?;
+        let (file, bytes) = open_for_append(path)?;
         Ok(LogFile {
             path: path.to_owned(),
             file,
@@ -128,8 +128,8 @@ impl LogFile {
     fn write(&mut self, line: &[u8], now: SystemTime) -> io::Result<()> {
         let length = line.len() as u64;
         if let Some(rotation) = &self.rotation {
-            let most = u64::from(rotation.max_size_megabytes) * MEGABYTE;
-            if self.bytes > 0 && self.bytes + length > most {
+            let max_bytes = u64::from(rotation.max_size_megabytes) * MEGABYTE;
+            if self.bytes > 0 && self.bytes + length > max_bytes {
                 // If rotation fails, continue with the full file rather than lose lines. Retry
                 // after another full size, not at every line.
                 if self.rotate(now).is_err() {
@@ -143,13 +143,13 @@ impl LogFile {
     }
 
     fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
-        fs::rename(&self.path, self.backup(now)?)?;
-        (self.file, self.bytes) = append_to(&self.path)?;
+        fs::rename(&self.path, self.unused_backup_path(now)?)?;
+        (self.file, self.bytes) = open_for_append(&self.path)?;
         self.remove_old(now)
     }
 
     /// An unused name for the file being rotated.
-    fn backup(&self, now: SystemTime) -> io::Result<PathBuf> {
+    fn unused_backup_path(&self, now: SystemTime) -> io::Result<PathBuf> {
         (0..1000)
             .filter_map(|milliseconds| {
                 let at = now + Duration::from_millis(milliseconds);
@@ -157,7 +157,7 @@ impl LogFile {
                     "[year]-[month]-[day]T[hour]-[minute]-[second].[subsecond digits:3]"
                 );
                 let time = OffsetDateTime::from(at).format(&format).ok()?;
-                let (stem, extension) = self.name();
+                let (stem, extension) = self.stem_and_extension();
                 Some(
                     self.path
                         .with_file_name(format!("{stem}-{time}{extension}")),
@@ -168,7 +168,7 @@ impl LogFile {
     }
 
     /// The file name up to its last dot, and the extension.
-    fn name(&self) -> (String, String) {
+    fn stem_and_extension(&self) -> (String, String) {
         let part = |part: Option<&std::ffi::OsStr>| {
             part.map(|part| part.to_string_lossy().into_owned())
                 .unwrap_or_default()
@@ -189,25 +189,25 @@ impl LogFile {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
         };
-        let mut old: Vec<(SystemTime, PathBuf)> = fs::read_dir(directory)?
+        let mut rotated_files: Vec<(SystemTime, PathBuf)> = fs::read_dir(directory)?
             .filter_map(|entry| {
                 let entry = entry.ok()?;
                 let at = self.time_of_backup(entry.file_name().to_str()?)?;
                 Some((at, entry.path()))
             })
             .collect();
-        old.sort_by(|one, other| other.cmp(one));
-        let kept = match rotation.max_backups {
+        rotated_files.sort_by(|one, other| other.cmp(one));
+        let max_files = match rotation.max_backups {
             0 => usize::MAX,
             count => count as usize,
         };
-        let age = match rotation.max_age_days {
+        let max_age = match rotation.max_age_days {
             0 => Duration::MAX,
             days => DAY * days,
         };
-        for (position, (at, path)) in old.into_iter().enumerate() {
-            let too_old = now.duration_since(at).is_ok_and(|found| found > age);
-            if position >= kept || too_old {
+        for (position, (at, path)) in rotated_files.into_iter().enumerate() {
+            let too_old = now.duration_since(at).is_ok_and(|found| found > max_age);
+            if position >= max_files || too_old {
                 fs::remove_file(path)?;
             }
         }
@@ -216,7 +216,7 @@ impl LogFile {
 
     /// The time in the name of a rotated file; `None` for other files, which must not be deleted.
     fn time_of_backup(&self, name: &str) -> Option<SystemTime> {
-        let (stem, extension) = self.name();
+        let (stem, extension) = self.stem_and_extension();
         let time = name
             .strip_prefix(&stem)?
             .strip_prefix('-')?
@@ -229,7 +229,7 @@ impl LogFile {
     }
 }
 
-fn append_to(path: &Path) -> io::Result<(File, u64)> {
+fn open_for_append(path: &Path) -> io::Result<(File, u64)> {
     let file = OpenOptions::new()
         .create(true)
         .append(true)
@@ -270,16 +270,16 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_set_aside_and_old_ones_are_removed() {
+    fn a_full_file_is_rotated_and_old_files_are_removed() {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("etcd.log");
-        let stranger = dir.path().join("etcd-notes.log");
-        fs::write(&stranger, "not ours").expect("write");
+        let unrelated_file = dir.path().join("etcd-notes.log");
+        fs::write(&unrelated_file, "not ours").expect("write");
         let mut file = LogFile::open(&path, Some(rotation(2, 0))).expect("open");
         let line = vec![b'x'; 600 << 10];
-        let begin = SystemTime::UNIX_EPOCH + Duration::from_secs(1_767_366_245);
+        let started_at = SystemTime::UNIX_EPOCH + Duration::from_secs(1_767_366_245);
         for second in 0..5 {
-            file.write(&line, begin + Duration::from_secs(second))
+            file.write(&line, started_at + Duration::from_secs(second))
                 .expect("write");
         }
         assert_eq!(
@@ -295,7 +295,7 @@ mod tests {
         // A line longer than the maximum size gets its own file. Two rotations at the same time get
         // different names.
         let long = vec![b'y'; 2 << 20];
-        let now = begin + Duration::from_secs(9);
+        let now = started_at + Duration::from_secs(9);
         file.write(&long, now).expect("write");
         file.write(&long, now).expect("write");
         assert_eq!(backups(dir.path()).len(), 3);
@@ -304,7 +304,7 @@ mod tests {
         file.rotation = Some(rotation(0, 1));
         file.write(&line, now + 3 * DAY).expect("write");
         assert_eq!(backups(dir.path()).len(), 2);
-        assert!(stranger.exists());
+        assert!(unrelated_file.exists());
     }
 
     #[test]
@@ -324,29 +324,29 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_honoured_is_said() {
-        let asked = LogRotation {
+    fn unsupported_rotation_options_cause_warnings() {
+        let requested = LogRotation {
             compress: true,
             local_time: true,
             ..rotation(0, 0)
         };
-        assert_eq!(unsupported(&asked).count(), 2);
-        assert_eq!(unsupported(&rotation(3, 3)).count(), 0);
+        assert_eq!(unsupported_option_warnings(&requested).count(), 2);
+        assert_eq!(unsupported_option_warnings(&rotation(3, 3)).count(), 0);
     }
 
     #[test]
     fn the_journal_gets_priority_and_message() {
         let dir = tempfile::tempdir().expect("dir");
         let path = dir.path().join("journal");
-        let there = UnixDatagram::bind(&path).expect("bind");
-        let socket = journal(path.to_str().expect("path"));
-        to_journal(socket.as_ref(), Severity::Warn, "{\"level\":\"warn\"}\n").expect("send");
+        let receiver = UnixDatagram::bind(&path).expect("bind");
+        let socket = connect_to_journal(path.to_str().expect("path"));
+        write_to_journal(socket.as_ref(), Severity::Warn, "{\"level\":\"warn\"}\n").expect("send");
         let mut buffer = [0; 256];
-        let length = there.recv(&mut buffer).expect("receive");
+        let length = receiver.recv(&mut buffer).expect("receive");
         assert_eq!(
             String::from_utf8_lossy(&buffer[..length]),
             "PRIORITY=4\nSYSLOG_IDENTIFIER=holdfast\nMESSAGE={\"level\":\"warn\"}\n"
         );
-        assert!(journal("/nonexistent/socket").is_none());
+        assert!(connect_to_journal("/nonexistent/socket").is_none());
     }
 }

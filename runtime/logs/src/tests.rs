@@ -8,7 +8,7 @@ fn logged(level: LogLevel, format: LogFormat, work: impl FnOnce()) -> Vec<String
     let dir = tempfile::tempdir().expect("dir");
     let path: PathBuf = dir.path().join("log");
     let output = LogOutput::File(path.clone());
-    let lines = Lines {
+    let lines = LogLayer {
         format,
         level,
         outputs: vec![Output::open(&output, None, &mut Vec::new()).expect("open")],
@@ -70,7 +70,7 @@ fn json_lines_have_etcds_shape() {
 }
 
 #[test]
-fn nothing_in_a_value_breaks_the_line() {
+fn control_characters_are_escaped_and_long_values_are_truncated() {
     let nasty = "\u{1b}[31m\r\n\"}\\ \u{0}\u{7f}\u{9b}\u{2028} ü";
     let long = "é".repeat(100_000);
     let key: &[u8] = b"\xff\xfe\n";
@@ -110,7 +110,7 @@ fn console_lines_are_tabbed_and_never_coloured() {
 }
 
 #[test]
-fn levels_and_targets() {
+fn libraries_log_only_warnings_and_errors_except_raft_at_debug_level() {
     let all = || {
         tracing::debug!(target: "holdfast", "ours debug");
         tracing::info!(target: "holdfast_consensus::core", "ours info");

@@ -12,5 +12,5 @@ pub use process::{ProcessMetrics, fd_limit};
 pub use prometheus::{
     Gauge, GaugeVec, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
 };
-pub use registry::{Family, Registry, doubling, families_registered_by, unix_seconds};
+pub use registry::{MetricDescription, Registry, doubling, families_registered_by, unix_seconds};
 pub use sampler::Sampler;

@@ -1,155 +1,85 @@
-//! CPU, memory and file descriptors of this process, from `/proc`.
+//! CPU time, memory and file descriptors of this process.
+//!
+//! The `prometheus` crate's collector reads `/proc`. It is not registered itself, because it counts
+//! CPU time in whole seconds, lacks etcd's `os_fd_*`, and would also run for each health report.
 
 use crate::registry::Registry;
-use prometheus::{Counter, Gauge};
-use std::fs;
+use prometheus::{Counter, Gauge, core::Collector};
+use rustix::process::{Resource, getrlimit};
+use rustix::time::{ClockId, clock_gettime};
+use std::time::Duration;
 
-/// Unit of the times in `/proc/*/stat`: `USER_HZ`, which Linux fixes at 100 for user space.
-const TICKS_PER_SECOND: f64 = 100.0;
+const RESIDENT: &str = "process_resident_memory_bytes";
+const VIRTUAL: &str = "process_virtual_memory_bytes";
+const START_TIME: &str = "process_start_time_seconds";
+const OPEN_FDS: &str = "process_open_fds";
+const MAX_FDS: &str = "process_max_fds";
 
-/// Values from `/proc`. A value that cannot be read is `None`, and exported as `NaN`.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Process {
-    resident_bytes: Option<u64>,
-    virtual_bytes: Option<u64>,
-    cpu_seconds: Option<f64>,
-    open_fds: Option<u64>,
-    max_fds: Option<u64>,
-    /// Seconds since 1970.
-    start_time_seconds: Option<f64>,
-}
+/// The names and the help of each gauge. The first name is the one that the collector uses.
+const GAUGES: [(&[&str], &str); 5] = [
+    (&[RESIDENT], "Resident memory of the process in bytes."),
+    (&[VIRTUAL], "Virtual memory of the process in bytes."),
+    (
+        &[START_TIME],
+        "Start time of the process, in seconds since 1970.",
+    ),
+    (
+        &[OPEN_FDS, "os_fd_used"],
+        "Number of open file descriptors.",
+    ),
+    (
+        &[MAX_FDS, "os_fd_limit"],
+        "Maximum number of open file descriptors.",
+    ),
+];
 
-impl Process {
-    /// Reads the current values.
-    fn read() -> Process {
-        let read = |path: &str| fs::read_to_string(path).ok();
-        let status = read("/proc/self/status");
-        let memory = |field: &str| kilobytes(status.as_deref()?, field);
-        let stat = read("/proc/self/stat");
-        let times = stat.as_deref().and_then(times);
-        Process {
-            resident_bytes: memory("VmRSS:"),
-            virtual_bytes: memory("VmSize:"),
-            cpu_seconds: times.map(|(cpu, _)| cpu),
-            open_fds: open_fds(),
-            max_fds: read("/proc/self/limits").as_deref().and_then(max_fds),
-            start_time_seconds: times
-                .and_then(|(_, since_boot)| Some(boot_time(&read("/proc/stat")?)? + since_boot)),
-        }
-    }
-}
-
-/// Number of open file descriptors.
-fn open_fds() -> Option<u64> {
-    // One descriptor belongs to the directory being read.
-    let entries = fs::read_dir("/proc/self/fd").ok()?.count() as u64;
-    Some(entries.saturating_sub(1))
-}
-
-/// The soft limit on open file descriptors.
+/// The soft limit on open file descriptors, if there is one.
 pub fn fd_limit() -> Option<u64> {
-    max_fds(&fs::read_to_string("/proc/self/limits").ok()?)
-}
-
-fn kilobytes(status: &str, field: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
-    let number: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    number.checked_mul(1024)
-}
-
-/// CPU time, and start time since boot, in seconds.
-fn times(stat: &str) -> Option<(f64, f64)> {
-    // The second field is the program's name in parentheses and may itself contain spaces and
-    // parentheses.
-    let (_, rest) = stat.rsplit_once(')')?;
-    let mut fields = rest.split_ascii_whitespace();
-    // proc(5) counts fields from 1; the first one after the name is field 3.
-    let user: u64 = fields.nth(14 - 3)?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    let start: u64 = fields.nth(22 - 16)?.parse().ok()?;
-    Some((
-        (user + system) as f64 / TICKS_PER_SECOND,
-        start as f64 / TICKS_PER_SECOND,
-    ))
-}
-
-fn boot_time(stat: &str) -> Option<f64> {
-    let line = stat.lines().find_map(|line| line.strip_prefix("btime "))?;
-    line.trim().parse().ok()
-}
-
-fn max_fds(limits: &str) -> Option<u64> {
-    let line = limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max open files"))?;
-    match line.split_ascii_whitespace().next()? {
-        "unlimited" => Some(u64::MAX),
-        number => number.parse().ok(),
-    }
+    getrlimit(Resource::Nofile).current
 }
 
 /// CPU time, memory and file descriptors of this process.
 pub struct ProcessMetrics {
-    resident_bytes: Gauge,
-    virtual_bytes: Gauge,
+    /// `None` on systems other than Linux.
+    collector: Option<Box<dyn Collector>>,
+    /// Each gauge, with the name of its value in the collector.
+    gauges: Vec<(&'static str, Gauge)>,
     cpu_seconds: Counter,
-    open_fds: Gauge,
-    max_fds: Gauge,
-    start_time: Gauge,
-    os_fd_used: Gauge,
-    os_fd_limit: Gauge,
 }
 
 impl ProcessMetrics {
     /// Registers the metrics.
-    pub fn new(r: &Registry) -> ProcessMetrics {
+    pub fn new(registry: &Registry) -> ProcessMetrics {
+        let gauges = GAUGES.into_iter().flat_map(|(names, help)| {
+            let register = move |name: &&str| (names[0], registry.float_gauge(name, help));
+            names.iter().map(register)
+        });
         ProcessMetrics {
-            resident_bytes: r.float_gauge(
-                "process_resident_memory_bytes",
-                "Resident memory of the process in bytes.",
-            ),
-            virtual_bytes: r.float_gauge(
-                "process_virtual_memory_bytes",
-                "Virtual memory of the process in bytes.",
-            ),
-            cpu_seconds: r.float_counter(
+            #[cfg(target_os = "linux")]
+            collector: Some(Box::new(
+                prometheus::process_collector::ProcessCollector::for_self(),
+            )),
+            #[cfg(not(target_os = "linux"))]
+            collector: None,
+            gauges: gauges.collect(),
+            cpu_seconds: registry.float_counter(
                 "process_cpu_seconds_total",
                 "User and system CPU time of the process in seconds.",
             ),
-            open_fds: r.float_gauge("process_open_fds", "Number of open file descriptors."),
-            max_fds: r.float_gauge(
-                "process_max_fds",
-                "Maximum number of open file descriptors.",
-            ),
-            start_time: r.float_gauge(
-                "process_start_time_seconds",
-                "Start time of the process, in seconds since 1970.",
-            ),
-            os_fd_used: r.float_gauge("os_fd_used", "Number of open file descriptors."),
-            os_fd_limit: r.float_gauge("os_fd_limit", "Maximum number of open file descriptors."),
         }
     }
 
-    /// Reads the current values.
+    /// Reads the current values. Without `/proc`, the gauges are `NaN`.
     pub fn sample(&mut self) {
-        let process = Process::read();
-        let set = |gauge: &Gauge, value: Option<f64>| gauge.set(value.unwrap_or(f64::NAN));
-        set(
-            &self.resident_bytes,
-            process.resident_bytes.map(|n| n as f64),
-        );
-        set(&self.virtual_bytes, process.virtual_bytes.map(|n| n as f64));
-        set(&self.start_time, process.start_time_seconds);
-        for gauge in [&self.open_fds, &self.os_fd_used] {
-            set(gauge, process.open_fds.map(|n| n as f64));
+        let families = self.collector.as_deref().map(Collector::collect);
+        for (name, gauge) in &self.gauges {
+            let family = families.iter().flatten().find(|one| one.name() == *name);
+            let series = family.and_then(|family| family.get_metric().first());
+            gauge.set(series.map_or(f64::NAN, |series| series.get_gauge().get_value()));
         }
-        for gauge in [&self.max_fds, &self.os_fd_limit] {
-            set(gauge, process.max_fds.map(|n| n as f64));
-        }
-        if let Some(seconds) = process.cpu_seconds {
-            let more = seconds - self.cpu_seconds.get();
-            self.cpu_seconds.inc_by(more.max(0.0));
-        }
+        let total = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+        let increase = total.as_secs_f64() - self.cpu_seconds.get();
+        self.cpu_seconds.inc_by(increase.max(0.0));
     }
 }
 
@@ -160,40 +90,18 @@ mod tests {
     use std::time::SystemTime;
 
     #[test]
-    fn this_process_is_plausible() {
+    fn the_metrics_of_this_process_have_plausible_values() {
         let registry = Registry::default();
-        ProcessMetrics::new(&registry).sample();
-        let [exported] = registry.gauge_values(["process_resident_memory_bytes"]);
-        assert!(exported[0] > 0.0);
-        let process = Process::read();
-        let resident = process.resident_bytes.expect("VmRSS");
-        assert!(resident > 1 << 20 && resident < 1 << 40, "{resident}");
-        assert!(process.virtual_bytes >= process.resident_bytes);
-        let (open, max) = (
-            process.open_fds.expect("fds"),
-            process.max_fds.expect("limit"),
-        );
-        assert!(open >= 3 && open <= max, "{open} of {max}");
-        let now = unix_seconds(SystemTime::now());
-        let start = process.start_time_seconds.expect("start");
+        let mut metrics = ProcessMetrics::new(&registry);
+        metrics.sample();
+        let value = |name| registry.gauge_values([name])[0][0];
+        assert!((1e5..=value(VIRTUAL)).contains(&value(RESIDENT)));
+        assert!((3.0..=value(MAX_FDS)).contains(&value(OPEN_FDS)));
+        assert_eq!(value("os_fd_used"), value(OPEN_FDS));
+        assert_eq!(Some(value("os_fd_limit") as u64), fd_limit());
         // The test binary started within the last hours, and the boot time is coarse.
-        assert!(
-            start > now - 6.0 * 3600.0 && start < now + 2.0,
-            "{start} {now}"
-        );
-        assert!(process.cpu_seconds.expect("cpu") < 6.0 * 3600.0);
-    }
-
-    #[test]
-    fn odd_process_names_do_not_shift_the_fields() {
-        let stat = "7 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 250 50 13 14 15 16 17 18 1000 20";
-        assert_eq!(times(stat), Some((3.0, 10.0)));
-        assert_eq!(times(""), None);
-        assert_eq!(max_fds("Max open files   1024   4096  files\n"), Some(1024));
-        assert_eq!(kilobytes("VmRSS:\t  12 kB\n", "VmRSS:"), Some(12288));
-        assert_eq!(
-            kilobytes("VmRSS:\t 18446744073709551615 kB\n", "VmRSS:"),
-            None
-        );
+        let age = unix_seconds(SystemTime::now()) - value(START_TIME);
+        assert!((-2.0..6.0 * 3600.0).contains(&age), "{age}");
+        assert!(metrics.cpu_seconds.get().fract() > 0.0);
     }
 }

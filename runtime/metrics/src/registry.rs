@@ -9,7 +9,8 @@ use prometheus::{
 use std::cell::RefCell;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A set of metrics; clones share it. Names and labels are unique constants: a test registers all.
+/// A set of metrics, which clones share. Registering an invalid or duplicate name panics. All names
+/// are constants, and a test registers all of them.
 #[derive(Clone, Default)]
 pub struct Registry {
     registry: prometheus::Registry,
@@ -17,35 +18,35 @@ pub struct Registry {
 
 /// The description of a metric.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Family {
-    /// Its name.
+pub struct MetricDescription {
+    /// The name of the metric.
     pub name: String,
     /// `counter`, `gauge` or `histogram`.
     pub kind: String,
-    /// The names of its labels.
+    /// The names of the labels.
     pub labels: Vec<String>,
-    /// Its help text.
+    /// The help text.
     pub help: String,
 }
 
 thread_local! {
     /// Set only during [`families_registered_by`].
-    static RECORDED: RefCell<Option<Vec<Family>>> = const { RefCell::new(None) };
+    static RECORDED: RefCell<Option<Vec<MetricDescription>>> = const { RefCell::new(None) };
 }
 
 /// The metrics that `work` registers on this thread, for the reference page. A registry cannot list
 /// them: it omits a metric with labels until it has a series.
-pub fn families_registered_by(work: impl FnOnce()) -> Vec<Family> {
+pub fn families_registered_by(work: impl FnOnce()) -> Vec<MetricDescription> {
     RECORDED.set(Some(Vec::new()));
     work();
     RECORDED.take().unwrap_or_default()
 }
 
-fn record(series: &dyn Collector) {
+fn record_description(series: &dyn Collector) {
     RECORDED.with_borrow_mut(|recorded| {
         let Some(recorded) = recorded else { return };
         for (description, family) in series.desc().into_iter().zip(series.collect()) {
-            recorded.push(Family {
+            recorded.push(MetricDescription {
                 name: description.fq_name.clone(),
                 kind: format!("{:?}", family.get_field_type()).to_lowercase(),
                 labels: description.variable_labels.clone(),
@@ -75,9 +76,9 @@ pub fn unix_seconds(at: SystemTime) -> f64 {
     reason = "names, labels and buckets are constants; a wrong or repeated one fails every test that starts a server"
 )]
 impl Registry {
-    fn register<C: Collector + Clone + 'static>(&self, made: prometheus::Result<C>) -> C {
-        let series = made.expect("constant description");
-        record(&series);
+    fn register<C: Collector + Clone + 'static>(&self, created: prometheus::Result<C>) -> C {
+        let series = created.expect("constant description");
+        record_description(&series);
         self.registry
             .register(Box::new(series.clone()))
             .expect("unique name");

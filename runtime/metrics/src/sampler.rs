@@ -5,7 +5,7 @@ use prometheus::IntCounter;
 
 type Update<T> = Box<dyn Fn(&T) + Send>;
 
-/// The series of a metric: the values of its labels, and its own.
+/// The series of a metric, each as its label values and its value.
 type Series<const N: usize> = Vec<([String; N], u64)>;
 
 /// Metrics, each with the function that reads its value from a `T`.
@@ -43,7 +43,7 @@ impl<T: 'static> Sampler<T> {
     /// Adds a counter.
     pub fn counter(&mut self, name: &str, help: &str, read: fn(&T) -> u64) {
         let counter = self.registry.counter(name, help);
-        self.add(move |source| advance(&counter, read(source)));
+        self.add(move |source| raise_to(&counter, read(source)));
     }
 
     /// Adds a gauge with labels. It has only the series of the last sample.
@@ -74,7 +74,7 @@ impl<T: 'static> Sampler<T> {
         let counters = self.registry.counters(name, help, &labels);
         self.add(move |source| {
             for (labels, value) in read(source) {
-                advance(&counters.with_label_values(&labels), value);
+                raise_to(&counters.with_label_values(&labels), value);
             }
         });
     }
@@ -92,7 +92,7 @@ fn saturated(value: impl TryInto<i64>) -> i64 {
 }
 
 /// Raises a counter to a total that is kept elsewhere. Never lowers it.
-fn advance(counter: &IntCounter, to: u64) {
+fn raise_to(counter: &IntCounter, to: u64) {
     counter.inc_by(to.saturating_sub(counter.get()));
 }
 

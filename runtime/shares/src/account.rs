@@ -1,19 +1,28 @@
-//! The accounts of tenants and users.
+//! The accounts of tenants and users, and their rate limits in request units per second.
+//!
+//! All users of a tenant share the tenant's limit, so one heavy user could get the requests of all
+//! others refused. Two rules prevent that:
+//!
+//! * What a user spends while it is above its own limit, or alone above the tenant's, delays only
+//!   that user.
+//!
+//! * While the tenant is above its limit, light users are still served from a reserve. With a limit
+//!   of 1,000, the reserve is 125 units per second, for users that spend at most 62.
 
 use crate::ledger::{Holdings, Ledger};
-use crate::rate::Rate;
+use crate::rate::RateLimiter;
 use crate::{Flow, Pool, Resource, Weight};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The reserve of a tenant is one part in this many of its units per second.
-const RESERVE_PARTS: u64 = 8;
+/// A tenant's reserve for light users is its rate limit divided by this number.
+const RESERVE_DIVISOR: u64 = 8;
 
-/// Whom an [`Account`] is for.
+/// The kind of client that an [`Account`] belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Class {
+pub enum AccountClass {
     /// An authenticated user.
     User,
     /// The clients with a certificate that names no user, or while authentication is off.
@@ -22,39 +31,43 @@ pub enum Class {
     Address,
 }
 
-impl Class {
+impl AccountClass {
     /// All classes, in the order of their numbers.
-    pub const ALL: [Class; 3] = [Class::User, Class::Certificate, Class::Address];
+    pub const ALL: [AccountClass; 3] = [
+        AccountClass::User,
+        AccountClass::Certificate,
+        AccountClass::Address,
+    ];
 
-    /// Its name in errors and metrics.
+    /// The name of the class in errors and metrics.
     pub fn label(self) -> &'static str {
         match self {
-            Class::User => "user",
-            Class::Certificate => "certificate",
-            Class::Address => "address",
+            AccountClass::User => "user",
+            AccountClass::Certificate => "certificate",
+            AccountClass::Address => "address",
         }
     }
 }
 
-/// What accounts of both levels have.
-pub(crate) struct Node {
+/// The state that the accounts of tenants and of users have in common.
+pub(crate) struct AccountNode {
     pub(crate) id: u64,
     pub(crate) holdings: Holdings,
     weight: AtomicU64,
-    rate: Rate,
-    /// Of a tenant: what remains for its other users while some have used up `rate`. Of a user: the
-    /// rate up to which it may use that reserve.
-    reserve: Rate,
+    rate: RateLimiter,
+    /// For a tenant: the reserve that serves light users while `rate` is exhausted. For a user: the
+    /// rate up to which the user counts as light.
+    reserve: RateLimiter,
 }
 
-impl Node {
-    fn new(ledger: &Ledger) -> Node {
-        Node {
+impl AccountNode {
+    fn new(ledger: &Ledger) -> AccountNode {
+        AccountNode {
             id: ledger.next_id(),
             holdings: Holdings::default(),
             weight: AtomicU64::new(Weight::DEFAULT.get()),
-            rate: Rate::default(),
-            reserve: Rate::default(),
+            rate: RateLimiter::default(),
+            reserve: RateLimiter::default(),
         }
     }
 
@@ -73,42 +86,42 @@ impl Node {
 /// The account of a tenant: the sum of its users' accounts.
 pub struct TenantAccount {
     pub(crate) ledger: Arc<Ledger>,
-    pub(crate) node: Node,
+    pub(crate) node: AccountNode,
 }
 
 impl TenantAccount {
     /// An account that holds nothing.
     pub fn new(ledger: Arc<Ledger>) -> Arc<TenantAccount> {
-        let node = Node::new(&ledger);
+        let node = AccountNode::new(&ledger);
         Arc::new(TenantAccount { ledger, node })
     }
 
-    /// Sets its weight among the tenants, and the limit of all its users together.
+    /// Sets the tenant's weight among all tenants, and the rate limit of its users together.
     pub fn set_limits(&self, weight: Weight, units_per_second: Option<u64>) {
         self.node.set_limits(weight, units_per_second);
-        let reserve = units_per_second.map(|limit| limit / RESERVE_PARTS);
+        let reserve = units_per_second.map(|limit| limit / RESERVE_DIVISOR);
         self.node.reserve.set_limit(reserve);
     }
 
-    /// Its weight among the tenants.
+    /// The tenant's weight among all tenants.
     pub fn weight(&self) -> Weight {
         self.node.weight()
     }
 
-    /// What its users hold.
+    /// The resources that the tenant's users hold together.
     pub fn holdings(&self) -> &Holdings {
         &self.node.holdings
     }
 }
 
-/// What an account has done since it was created.
+/// The totals of an account since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Calls.
     pub requests: u64,
     /// Request units.
     pub units: u64,
-    /// How often it was refused something, or had to wait, because of its share or limit.
+    /// How often the account was refused, or had to wait, because of its share or rate limit.
     pub throttled: u64,
 }
 
@@ -129,21 +142,21 @@ struct Counters {
     throttled: AtomicU64,
 }
 
-/// The account of a user, or of clients that are no user.
+/// The account of a user, or of clients without a user: see [`AccountClass`].
 pub struct Account {
     pub(crate) tenant: Arc<TenantAccount>,
-    pub(crate) node: Node,
-    class: Class,
+    pub(crate) node: AccountNode,
+    class: AccountClass,
     name: Arc<str>,
     counters: Counters,
-    /// What it alone uses of its tenant's rate.
-    of_tenant_rate: Rate,
+    /// Measures this account's own spending against the whole limit of its tenant.
+    use_of_tenant_limit: RateLimiter,
 }
 
 /// An account has used more units than its limit, or that of its tenant, permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OverRate {
-    /// Whether it is the tenant's limit.
+    /// Whether the exceeded limit is the tenant's, and not the account's own.
     pub is_of_tenant: bool,
     /// The limit, in units per second.
     pub limit: u64,
@@ -153,19 +166,19 @@ pub struct OverRate {
 
 impl Account {
     /// An account that holds nothing.
-    pub fn new(tenant: Arc<TenantAccount>, class: Class, name: Arc<str>) -> Arc<Account> {
+    pub fn new(tenant: Arc<TenantAccount>, class: AccountClass, name: Arc<str>) -> Arc<Account> {
         Arc::new(Account {
-            node: Node::new(&tenant.ledger),
+            node: AccountNode::new(&tenant.ledger),
             tenant,
             class,
             name,
             counters: Counters::default(),
-            of_tenant_rate: Rate::default(),
+            use_of_tenant_limit: RateLimiter::default(),
         })
     }
 
-    /// Whom it is for.
-    pub fn class(&self) -> Class {
+    /// The kind of client that the account belongs to.
+    pub fn class(&self) -> AccountClass {
         self.class
     }
 
@@ -174,17 +187,17 @@ impl Account {
         &self.name
     }
 
-    /// The root of its tree.
+    /// The root of the account tree.
     pub fn ledger(&self) -> &Ledger {
         &self.tenant.ledger
     }
 
-    /// The account above it.
+    /// The account of the user's tenant.
     pub fn tenant(&self) -> &TenantAccount {
         &self.tenant
     }
 
-    /// Its position in queues. No other account of the ledger has the same `user`.
+    /// Identifies the account in fair queues. No other account of the ledger has the same `user`.
     pub fn flow(&self) -> Flow {
         Flow {
             tenant: self.tenant.node.id,
@@ -194,26 +207,26 @@ impl Account {
         }
     }
 
-    /// Sets its weight within the tenant, and its own limit.
+    /// Sets the account's weight within its tenant, and its own rate limit.
     pub fn set_limits(&self, weight: Weight, units_per_second: Option<u64>) {
         self.node.set_limits(weight, units_per_second);
     }
 
-    /// What it holds.
+    /// The resources that the account holds.
     pub fn holdings(&self) -> &Holdings {
         &self.node.holdings
     }
 
-    /// The most that any user can hold of a resource. It never depends on what others do.
+    /// The fixed maximum of a resource for any user, regardless of what other accounts hold.
     pub fn ceiling(&self, resource: Resource) -> u64 {
-        resource.ceiling(self.ledger().nominal[resource.pool() as usize])
+        resource.ceiling(self.ledger().initial_capacities[resource.pool() as usize])
     }
 
     pub(crate) fn capacity(&self, pool: Pool) -> u64 {
         self.tenant.ledger.capacity(pool)
     }
 
-    /// What it has done so far.
+    /// The account's totals so far.
     pub fn usage(&self) -> Usage {
         Usage {
             requests: self.counters.requests.load(Relaxed),
@@ -227,13 +240,14 @@ impl Account {
         self.counters.requests.fetch_add(1, Relaxed);
     }
 
-    /// Counts that it was refused something, or has to wait.
+    /// Counts that a request was refused or has to wait.
     pub fn count_throttled(&self) {
         self.counters.throttled.fetch_add(1, Relaxed);
     }
 
-    /// Counts request units. Some cannot be refused, such as those of keep-alives. So what an
-    /// account uses beyond its own limit, or alone beyond its tenant's, is only its own debt.
+    /// Counts request units that were used. Some requests, such as keep-alives, are served even
+    /// above the limit. Their units do not count against the tenant while this account is in debt,
+    /// so that they cannot delay the tenant's other users.
     pub fn spend(&self, units: u64) {
         self.counters.units.fetch_add(units, Relaxed);
         let now = || self.tenant.ledger.now();
@@ -241,39 +255,63 @@ impl Account {
         let Some(limit) = tenant.rate.limit() else {
             return self.node.rate.spend(units, now);
         };
-        self.of_tenant_rate.set_limit(Some(limit));
-        self.node.reserve.set_limit(Some(limit / RESERVE_PARTS / 2));
-        let debt = self.node.rate.wait(now).or(self.of_tenant_rate.wait(now));
-        for rate in [&self.node.rate, &self.of_tenant_rate, &self.node.reserve] {
+        // The user's own limiters follow the tenant's limit. A light user spends at most half the
+        // reserve.
+        self.use_of_tenant_limit.set_limit(Some(limit));
+        self.node
+            .reserve
+            .set_limit(Some(limit / RESERVE_DIVISOR / 2));
+        // The debt is read before these units are added.
+        let debt = self
+            .node
+            .rate
+            .wait(now)
+            .or(self.use_of_tenant_limit.wait(now));
+        for rate in [
+            &self.node.rate,
+            &self.use_of_tenant_limit,
+            &self.node.reserve,
+        ] {
             rate.spend(units, now);
         }
         if debt.is_some() {
             return;
         }
+        // The tenant is charged at most two seconds of its limit, so that one huge request delays
+        // its other users only briefly.
         tenant.rate.spend(units.min(limit.saturating_mul(2)), now);
+        // A light user that is served while the tenant is above its limit uses up the reserve.
         if self.node.reserve.wait(now).is_none() && tenant.rate.wait(now).is_some() {
             tenant.reserve.spend(units, now);
         }
     }
 
-    /// Checks its own limit of units per second, and its tenant's.
+    /// Checks the account's own rate limit, and that of its tenant.
     ///
     /// # Errors
-    /// One of them has used more.
+    ///
+    /// [`OverRate`] if the account or the tenant has used more than its limit.
     pub fn check_rate(&self) -> Result<(), OverRate> {
         let now = || self.tenant.ledger.now();
-        let (own, tenant) = (&self.node, &self.tenant.node);
-        let has_reserve = || own.reserve.wait(now).or(tenant.reserve.wait(now)).is_none();
-        let alone = self
-            .of_tenant_rate
+        let (user, tenant) = (&self.node, &self.tenant.node);
+        let has_reserve = || {
+            user.reserve
+                .wait(now)
+                .or(tenant.reserve.wait(now))
+                .is_none()
+        };
+        // Debt from before a change of the tenant's limit does not count.
+        let wait_for_own_use = self
+            .use_of_tenant_limit
             .wait(now)
             .filter(|(limit, _)| Some(*limit) == tenant.rate.limit());
-        let together = tenant.rate.wait(now).filter(|_| !has_reserve());
-        let (is_of_tenant, (limit, wait)) = match (own.rate.wait(now), alone.max(together)) {
-            (Some(over), _) => (false, over),
-            (None, Some(over)) => (true, over),
-            (None, None) => return Ok(()),
-        };
+        let wait_for_tenant = tenant.rate.wait(now).filter(|_| !has_reserve());
+        let (is_of_tenant, (limit, wait)) =
+            match (user.rate.wait(now), wait_for_own_use.max(wait_for_tenant)) {
+                (Some(over), _) => (false, over),
+                (None, Some(over)) => (true, over),
+                (None, None) => return Ok(()),
+            };
         self.count_throttled();
         Err(OverRate {
             is_of_tenant,

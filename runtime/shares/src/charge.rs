@@ -1,6 +1,6 @@
 //! Taking and releasing resources.
 
-use crate::waiting::Waiting;
+use crate::waiting::WaitQueues;
 use crate::{Account, Resource};
 use parking_lot::MutexGuard;
 use std::fmt;
@@ -13,7 +13,8 @@ pub struct Charge {
     pub(crate) amount: u64,
 }
 
-/// An account may not hold more of a resource now. The text names no other account.
+/// The error for an account that has reached its share of a resource. Clients see the message, so
+/// it names no other account.
 #[derive(Clone)]
 pub struct OverShare {
     account: Arc<Account>,
@@ -38,16 +39,16 @@ impl fmt::Debug for OverShare {
 impl std::error::Error for OverShare {}
 
 impl Account {
-    pub(crate) fn lock(&self, resource: Resource) -> MutexGuard<'_, Waiting> {
+    pub(crate) fn lock(&self, resource: Resource) -> MutexGuard<'_, WaitQueues> {
         self.tenant.ledger.pools[resource.pool() as usize].lock()
     }
 
-    /// Whether its share permits `amount` more of a resource.
+    /// Whether the account's share permits `amount` more of a resource.
     pub fn has_room(&self, resource: Resource, amount: u64) -> bool {
         self.holdings().of(resource).saturating_add(amount) <= self.limit(resource)
     }
 
-    /// A charge of nothing, which can grow.
+    /// Creates a charge of zero, which [`Charge::resize`] can increase.
     pub fn empty(self: &Arc<Self>, resource: Resource) -> Charge {
         Charge {
             account: self.clone(),
@@ -83,17 +84,17 @@ impl Account {
 }
 
 impl Charge {
-    /// Who holds it.
+    /// The account that is charged.
     pub fn account(&self) -> &Arc<Account> {
         &self.account
     }
 
-    /// What is held.
+    /// The resource that is charged.
     pub fn resource(&self) -> Resource {
         self.resource
     }
 
-    /// How much is held.
+    /// The charged amount, in the unit of the resource.
     pub fn amount(&self) -> u64 {
         self.amount
     }
@@ -101,7 +102,9 @@ impl Charge {
     /// Changes the amount.
     ///
     /// # Errors
-    /// It would grow beyond the account's share, or the account already waits for the resource.
+    ///
+    /// The charge would exceed the account's share, or would overtake a waiting request of the
+    /// account for the same resource.
     pub fn resize(&mut self, amount: u64) -> Result<(), OverShare> {
         if amount <= self.amount {
             self.set(amount);
@@ -109,24 +112,27 @@ impl Charge {
         }
         let (account, resource) = (&self.account, self.resource);
         let waiting = account.lock(resource);
-        if waiting.has(account, resource) || !account.has_room(resource, amount - self.amount) {
+        if waiting.has_request(account, resource)
+            || !account.has_room(resource, amount - self.amount)
+        {
             return Err(account.refuse(resource));
         }
-        account.book(resource, self.amount, amount);
+        account.update_holdings(resource, self.amount, amount);
         self.amount = amount;
         Ok(())
     }
 
-    /// Changes the amount regardless of the share: to release, or for what is in use already.
+    /// Changes the amount without checking the share: to release a part, or to account for
+    /// resources that are already in use.
     pub fn set(&mut self, amount: u64) {
         let before = std::mem::replace(&mut self.amount, amount);
         if before == amount {
             return;
         }
         let waiting = self.account.lock(self.resource);
-        self.account.book(self.resource, before, amount);
+        self.account.update_holdings(self.resource, before, amount);
         if amount < before {
-            Waiting::serve(waiting);
+            WaitQueues::serve(waiting);
         }
     }
 }

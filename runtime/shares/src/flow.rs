@@ -1,4 +1,4 @@
-//! The position of an account in the tree.
+//! The identity and the weights of an account in fair queues.
 
 /// How much an account gets, compared with the others on its level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,8 @@ impl Weight {
     }
 }
 
-/// A user in a tenant, as queues and pools tell them apart. The numbers have no other meaning.
+/// The sequence of requests of one user in one tenant, as the term is used in fair queueing. The
+/// IDs only distinguish flows, and need not be those of the stored tenant or user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flow {
     /// Identifies the tenant.

@@ -1,9 +1,15 @@
 //! Fair shares between tenants, and between the users of each
 //! (docs/internals/admission-control.md).
 //!
-//! A [`Ledger`] has [`TenantAccount`]s, and those have [`Account`]s. What an account holds is a
-//! [`Charge`], limited by a [`Threshold`] on each level. Work waits in a [`FairQueue`]. The crate
-//! has no clock and no threads of its own.
+//! Tenants share one server's memory, connections and threads. Without limits, one busy client
+//! could take all of them, and fixed limits would waste what idle tenants do not use.
+//!
+//! So usage is recorded in a tree of three levels: the [`Ledger`] for the server, a
+//! [`TenantAccount`] for each tenant, and an [`Account`] for each user. A [`Charge`] is an amount
+//! that an account holds. On each level, a [`Threshold`] limits an account according to how much is
+//! still free. Work that needs CPU time waits in a [`FairQueue`].
+//!
+//! The crate has no clock and no threads of its own.
 
 mod account;
 mod charge;
@@ -17,7 +23,7 @@ mod threshold;
 pub mod units;
 mod waiting;
 
-pub use account::{Account, Class, OverRate, TenantAccount, Usage};
+pub use account::{Account, AccountClass, OverRate, TenantAccount, Usage};
 pub use charge::{Charge, OverShare};
 pub use fair_queue::FairQueue;
 pub use flow::{Flow, Weight};
@@ -25,4 +31,4 @@ pub use ledger::{Holdings, Ledger};
 pub use resource::{Pool, Resource};
 pub use stepped::SteppedCharge;
 pub use threshold::Threshold;
-pub use waiting::Take;
+pub use waiting::PendingCharge;

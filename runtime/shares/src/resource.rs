@@ -1,4 +1,4 @@
-//! What accounts can hold.
+//! The pools of a server, and the resources that accounts allocate from them.
 
 /// Something of which the server has a fixed amount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ impl Pool {
     ];
 }
 
-struct Row {
+struct ResourceSpec {
     label: &'static str,
     noun: &'static str,
     pool: Pool,
@@ -56,7 +56,7 @@ macro_rules! resources {
             pub const ALL: &[Resource] = &[$(Resource::$name),*];
         }
 
-        const ROWS: &[Row] = &[$(Row {
+        const SPECS: &[ResourceSpec] = &[$(ResourceSpec {
             label: $label,
             noun: $noun,
             pool: Pool::$pool,
@@ -66,8 +66,9 @@ macro_rules! resources {
     };
 }
 
-// The last columns: what one of them takes of its pool, and how many eighths of the pool a user may
-// have in this way.
+// Columns: variant, metric label, noun for errors, pool, units of the pool for one item, and a
+// user's ceiling in eighths of the pool. So a watch counts as 512 bytes, and the watches of one
+// user may take 3/8 of the memory.
 resources! {
     Requests "requests" "bytes of unfinished requests" Memory 1 2;
     Unread "unread_requests" "bytes of unread requests on streams" Memory 1 1;
@@ -92,19 +93,19 @@ resources! {
 }
 
 impl Resource {
-    /// Its name in metrics.
+    /// The name of the resource in metrics.
     pub fn label(self) -> &'static str {
-        ROWS[self as usize].label
+        SPECS[self as usize].label
     }
 
-    /// What follows an amount of it in a sentence.
+    /// The words after an amount in an error, as in "holds 5 of 5 *connections*".
     pub fn noun(self) -> &'static str {
-        ROWS[self as usize].noun
+        SPECS[self as usize].noun
     }
 
-    /// The pool that it uses.
+    /// The pool that the resource is allocated from.
     pub fn pool(self) -> Pool {
-        ROWS[self as usize].pool
+        SPECS[self as usize].pool
     }
 
     /// Whether a client can keep this memory for as long as it likes.
@@ -117,13 +118,13 @@ impl Resource {
             )
     }
 
-    /// What one of it takes of its pool.
+    /// The units of the pool that one item takes, for example 512 bytes for a watch.
     pub fn size(self) -> u64 {
-        ROWS[self as usize].size
+        SPECS[self as usize].size
     }
 
-    /// The most that one user can hold of it, in a pool of this capacity.
+    /// The fixed maximum that one user can hold of the resource, in a pool of this capacity.
     pub fn ceiling(self, capacity: u64) -> u64 {
-        capacity.saturating_mul(ROWS[self as usize].eighths) / 8 / self.size()
+        capacity.saturating_mul(SPECS[self as usize].eighths) / 8 / self.size()
     }
 }

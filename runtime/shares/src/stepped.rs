@@ -8,6 +8,9 @@ const STEP_FACTOR: u64 = 4;
 
 /// A number of bytes that changes with every request. It is charged in steps, so that most changes
 /// need no lock that other threads use.
+///
+/// With 100 included bytes, a step is 400: nothing is charged for up to 100 bytes, and 400 are
+/// charged for 101 to 500 bytes.
 pub struct SteppedCharge {
     charge: Charge,
     /// Bytes that need no charge, and so are never refused.
@@ -15,7 +18,7 @@ pub struct SteppedCharge {
 }
 
 impl SteppedCharge {
-    /// Holds nothing yet.
+    /// Creates a charge of zero. The first `included` bytes are free.
     pub fn new(account: &Arc<Account>, resource: Resource, included: u64) -> SteppedCharge {
         SteppedCharge {
             charge: account.empty(resource),
@@ -23,12 +26,13 @@ impl SteppedCharge {
         }
     }
 
-    /// The amount to charge for `bytes`.
+    /// The amount to charge for `bytes`. The current amount stays while it is less than two steps
+    /// too high, so that a size near a boundary does not change the charge each time.
     fn amount_for(&self, bytes: u64) -> u64 {
-        let (needed, held) = (bytes.saturating_sub(self.included), self.charge.amount());
+        let (needed, charged) = (bytes.saturating_sub(self.included), self.charge.amount());
         let step = (STEP_FACTOR * self.included).max(1);
-        match needed > 0 && (needed..needed + 2 * step).contains(&held) {
-            true => held,
+        match needed > 0 && (needed..needed + 2 * step).contains(&charged) {
+            true => charged,
             false => needed.next_multiple_of(step),
         }
     }
@@ -50,7 +54,7 @@ impl SteppedCharge {
         self.charge.set(self.amount_for(bytes));
     }
 
-    /// Releases what `bytes` do not need, and never takes more.
+    /// Lowers the charge to what `bytes` need. Never raises it.
     #[inline]
     pub fn shrink(&mut self, bytes: u64) {
         if self.charge.amount == 0 {
@@ -73,7 +77,7 @@ impl SteppedCharge {
     /// Its share does not permit them. The charge is unchanged then.
     pub fn try_move_to(&mut self, account: &Arc<Account>) -> Result<(), OverShare> {
         let amount = self.charge.amount();
-        // Released first, so that the bytes do not compete with themselves.
+        // Released first: otherwise the bytes would count twice in the pool during the check.
         self.charge.set(0);
         let moved = account.try_take(self.charge.resource(), amount);
         self.charge = moved.inspect_err(|_| self.charge.set(amount))?;

@@ -1,8 +1,8 @@
 //! Properties of the account tree and of the fair queue.
 
 use holdfast_shares::{
-    Account, Charge, Class, FairQueue, Flow, Ledger, Pool, Resource, SteppedCharge, Take,
-    TenantAccount, Weight,
+    Account, AccountClass, Charge, FairQueue, Flow, Ledger, PendingCharge, Pool, Resource,
+    SteppedCharge, TenantAccount, Weight,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -22,16 +22,17 @@ fn ledger() -> Arc<Ledger> {
 }
 
 fn user_of(tenant: &Arc<TenantAccount>) -> Arc<Account> {
-    Account::new(tenant.clone(), Class::User, "alice".into())
+    Account::new(tenant.clone(), AccountClass::User, "alice".into())
 }
 
-fn poll(take: &mut Take) -> Option<Charge> {
+fn poll(take: &mut PendingCharge) -> Option<Charge> {
     match Pin::new(take).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(charge) => Some(charge),
         Poll::Pending => None,
     }
 }
 
+// An operation on the model. A `usize` selects a user or tenant, and an `Index` a charge.
 #[derive(Clone, Debug)]
 enum Step {
     Take(usize, Resource, u64),
@@ -44,7 +45,7 @@ enum Step {
     /// A new account takes its place, while its charges live on.
     DeleteUser(usize),
     DeleteTenant(usize),
-    Weigh(usize, u64, u64),
+    SetWeights(usize, u64, u64),
     Restart,
 }
 
@@ -66,25 +67,25 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (0..USERS).prop_map(Step::Disconnect),
         2 => (0..USERS).prop_map(Step::DeleteUser),
         2 => (0..TENANTS).prop_map(Step::DeleteTenant),
-        3 => (0..USERS, 1..10_000u64, 1..200u64).prop_map(|(u, a, b)| Step::Weigh(u, a, b)),
+        3 => (0..USERS, 1..10_000u64, 1..200u64).prop_map(|(u, a, b)| Step::SetWeights(u, a, b)),
         1 => Just(Step::Restart),
     ]
 }
 
-struct World {
+struct Model {
     ledger: Arc<Ledger>,
     tenants: Vec<Arc<TenantAccount>>,
     users: Vec<Arc<Account>>,
     charges: Vec<Charge>,
-    waiting: Vec<(u64, Resource, Take)>,
+    waiting: Vec<(u64, Resource, PendingCharge)>,
 }
 
-impl World {
-    fn new() -> World {
+impl Model {
+    fn new() -> Model {
         let ledger = ledger();
         let tenant = |_| TenantAccount::new(ledger.clone());
         let tenants: Vec<_> = (0..TENANTS).map(tenant).collect();
-        World {
+        Model {
             users: (0..USERS).map(|n| user_of(&tenants[n % TENANTS])).collect(),
             ledger,
             tenants,
@@ -118,6 +119,8 @@ impl World {
         }
     }
 
+    /// The fair share within `capacity`, level by level. Only resources that pass `counts` use it
+    /// up.
     fn share_of(
         &self,
         user: &Account,
@@ -130,8 +133,8 @@ impl World {
         let levels = if pool == Pool::Memory { 3 } else { 2 };
         let share = (0..levels).fold(capacity, |capacity, level| {
             let paths = self.held(pool).map(|(path, _)| path);
-            let beside = paths.filter(|path| path[..level] == own[..level]);
-            let sharers: BTreeSet<_> = beside.chain([own]).map(|path| path[level]).collect();
+            let siblings = paths.filter(|path| path[..level] == own[..level]);
+            let sharers: BTreeSet<_> = siblings.chain([own]).map(|path| path[level]).collect();
             let others = self.held(pool).filter(|(path, _)| {
                 path[..level] == own[..level]
                     && path[level] != own[level]
@@ -188,12 +191,12 @@ impl World {
                     self.apply(Step::DeleteUser(user));
                 }
             }
-            Step::Weigh(user, own, of_tenant) => {
+            Step::SetWeights(user, own, of_tenant) => {
                 let user = &self.users[user];
                 user.set_limits(Weight::of(Some(own)), None);
                 user.tenant().set_limits(Weight::of(Some(of_tenant)), None);
             }
-            Step::Restart => std::mem::replace(self, World::new()).end(),
+            Step::Restart => std::mem::replace(self, Model::new()).end(),
         }
         // Twice, because the first poll of a new request may serve older ones.
         for _ in 0..2 {
@@ -235,10 +238,10 @@ impl World {
 
 proptest! {
     #[test]
-    fn sums_are_right_nothing_leaks_and_nobody_is_refused_a_fair_share(
+    fn random_steps_keep_the_sums_leak_nothing_and_grant_each_fair_share(
         steps in prop::collection::vec(step(), 0..150),
     ) {
-        let mut world = World::new();
+        let mut world = Model::new();
         for step in steps {
             world.apply(step);
             world.check_sums();
@@ -297,7 +300,7 @@ fn a_new_flow_does_not_wait_for_the_backlog_of_another() {
 }
 
 #[test]
-fn one_user_gets_most_and_many_greedy_ones_leave_room() {
+fn the_first_greedy_user_gets_most_of_a_pool_and_the_thirtieth_still_gets_some() {
     let ledger = ledger();
     let greedy = |_| {
         let user = user_of(&TenantAccount::new(ledger.clone()));
@@ -329,6 +332,7 @@ fn a_large_request_is_served_although_another_user_always_wants_more() {
 fn a_connection_keeps_its_included_bytes_and_takes_its_charge_to_another_user() {
     let tenant = TenantAccount::new(ledger());
     let (alice, bob) = (user_of(&tenant), user_of(&tenant));
+    // Alice is at her ceiling, but the connection's 100 included bytes need no charge.
     let all = alice.try_take(Resource::Requests, CAPACITY / 4).unwrap();
     let mut connection = SteppedCharge::new(&alice, Resource::Requests, 100);
     connection.resize(100).unwrap();
@@ -338,6 +342,7 @@ fn a_connection_keeps_its_included_bytes_and_takes_its_charge_to_another_user() 
     );
     drop(all);
     connection.resize(101).unwrap();
+    // The charge moves to Bob, and ends when the included bytes suffice again.
     connection.move_to(&bob);
     assert_eq!(alice.holdings().in_pool(Pool::Memory), 0);
     assert!(bob.holdings().in_pool(Pool::Memory) > 0);
@@ -354,6 +359,7 @@ fn units_beyond_the_limit_are_paid_for_by_waiting() {
     let (alice, bob) = (user_of(&tenant), user_of(&tenant));
     alice.set_limits(Weight::DEFAULT, Some(100));
     tenant.set_limits(Weight::DEFAULT, Some(1_000));
+    // 300 units at 100 per second are a debt of 3 s, of which the burst covers one.
     alice.spend(300);
     assert_eq!(alice.check_rate().unwrap_err().wait, Duration::from_secs(2));
     bob.check_rate().unwrap();
@@ -404,20 +410,22 @@ fn tenants_take_turns_whatever_the_weights_of_their_users() {
     let ledger = Ledger::new(|_| 4, Duration::default);
     let (mut held, mut waiting) = (Vec::new(), Vec::new());
     let tenants = [(); 4].map(|()| TenantAccount::new(ledger.clone()));
+    // Four tenants, whose users have the highest weight, occupy the pool and queue for more.
     for tenant in tenants.iter().cycle().take(40) {
         let user = user_of(tenant);
         user.set_limits(Weight::MAX, None);
         let mut take = user.take(Resource::Snapshots, 1);
         match poll(&mut take) {
-            Some(place) => held.push(place),
+            Some(charge) => held.push(charge),
             None => waiting.push(take),
         }
     }
+    // A fifth tenant is served after at most one request of each of them.
     let mut fifth = user_of(&TenantAccount::new(ledger)).take(Resource::Snapshots, 1);
     assert!(poll(&mut fifth).is_none());
     for _ in 0..=tenants.len() {
         held.remove(0);
-        waiting.retain_mut(|take| poll(take).map(|place| held.push(place)).is_none());
+        waiting.retain_mut(|take| poll(take).map(|charge| held.push(charge)).is_none());
     }
     assert!(poll(&mut fifth).is_some());
 }

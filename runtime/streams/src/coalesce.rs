@@ -13,17 +13,17 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Smaller writes are buffered.
-const SMALL: usize = 4 << 10;
+/// Writes of at least this size are not copied into the buffer.
+const DIRECT_WRITE_BYTES_MIN: usize = 4 << 10;
 
-/// Bytes in the buffer that are written without a flush.
-const GATHERED: usize = 64 << 10;
+/// The buffer is written without a flush before it would exceed this size.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// A stream that buffers writes of less than 4 KiB until a flush, or until the buffer has 64 KiB.
 #[derive(Debug)]
 pub struct Coalesce<S> {
     stream: S,
-    gathered: Vec<u8>,
+    buffered: Vec<u8>,
     /// Number of buffered bytes that have been written.
     written: usize,
 }
@@ -33,7 +33,7 @@ impl<S> Coalesce<S> {
     pub fn new(stream: S) -> Self {
         Self {
             stream,
-            gathered: Vec::new(),
+            buffered: Vec::new(),
             written: 0,
         }
     }
@@ -43,7 +43,7 @@ impl<S: AsyncWrite + Unpin> Coalesce<S> {
     /// Writes the buffered bytes.
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(rest) = self
-            .gathered
+            .buffered
             .get(self.written..)
             .filter(|rest| !rest.is_empty())
         {
@@ -53,7 +53,7 @@ impl<S: AsyncWrite + Unpin> Coalesce<S> {
             }
             self.written += count;
         }
-        self.gathered.clear();
+        self.buffered.clear();
         self.written = 0;
         Poll::Ready(Ok(()))
     }
@@ -75,25 +75,31 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Coalesce<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if bytes.len() < SMALL {
-            if self.gathered.len() + bytes.len() > GATHERED {
+        if bytes.len() < DIRECT_WRITE_BYTES_MIN {
+            if self.buffered.len() + bytes.len() > BUFFER_BYTES_MAX {
                 ready!(self.poll_drain(context))?;
             }
-            self.gathered.extend_from_slice(bytes);
+            self.buffered.extend_from_slice(bytes);
             return Poll::Ready(Ok(bytes.len()));
         }
+        // A large write is sent together with the buffered bytes. The loop repeats until a part of
+        // `bytes` is written, because a count of 0 would tell the caller that the stream is closed.
         loop {
             let this = &mut *self;
-            let head = this.gathered.get(this.written..).unwrap_or_default();
-            let ahead = head.len();
-            let both = [IoSlice::new(head), IoSlice::new(bytes)];
-            let pieces = if ahead == 0 { &both[1..] } else { &both[..] };
+            let pending = this.buffered.get(this.written..).unwrap_or_default();
+            let pending_bytes = pending.len();
+            let both = [IoSlice::new(pending), IoSlice::new(bytes)];
+            let pieces = if pending_bytes == 0 {
+                &both[1..]
+            } else {
+                &both[..]
+            };
             let count = ready!(Pin::new(&mut this.stream).poll_write_vectored(context, pieces))?;
-            if count >= ahead {
-                this.gathered.clear();
+            if count >= pending_bytes {
+                this.buffered.clear();
                 this.written = 0;
-                if count > ahead || ahead == 0 {
-                    return Poll::Ready(Ok(count - ahead));
+                if count > pending_bytes || pending_bytes == 0 {
+                    return Poll::Ready(Ok(count - pending_bytes));
                 }
             } else if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
@@ -122,11 +128,21 @@ mod tests {
     /// Small and large writes arrive completely and in order, even if the pipe's buffer is smaller
     /// than either.
     #[test]
-    fn keeps_order_over_a_narrow_pipe() -> io::Result<()> {
+    fn mixed_writes_arrive_in_order_through_a_small_pipe() -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         runtime.block_on(async {
             let (near, mut far) = tokio::io::duplex(100);
-            let sizes = [1, 300, SMALL, 9, SMALL * 3, 5, GATHERED + 1, 2, SMALL - 1];
+            let sizes = [
+                1,
+                300,
+                DIRECT_WRITE_BYTES_MIN,
+                9,
+                DIRECT_WRITE_BYTES_MIN * 3,
+                5,
+                BUFFER_BYTES_MAX + 1,
+                2,
+                DIRECT_WRITE_BYTES_MIN - 1,
+            ];
             let expected: Vec<u8> = (0_u8..=250).cycle().take(sizes.iter().sum()).collect();
             let sent = expected.clone();
             let writer = tokio::spawn(async move {
@@ -148,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn gathers_until_the_flush() -> io::Result<()> {
+    fn small_writes_arrive_together_after_a_flush() -> io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         runtime.block_on(async {
             let (near, mut far) = tokio::io::duplex(1_000);

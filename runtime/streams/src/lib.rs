@@ -6,4 +6,4 @@ mod coalesce;
 mod source;
 
 pub use coalesce::Coalesce;
-pub use source::Source;
+pub use source::SourceNetwork;

@@ -3,16 +3,17 @@
 use std::fmt;
 use std::net::IpAddr;
 
-/// An address range that belongs to one party: an IPv6 host has a whole /64.
+/// The addresses that count as one client in limits per source. An IPv6 host controls a whole /64,
+/// and could otherwise avoid a limit by changing its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Source {
+pub enum SourceNetwork {
     /// One IPv4 address.
     V4([u8; 4]),
     /// The first 64 bits of an IPv6 address.
     V6([u16; 4]),
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for SourceNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::V4(octets) => IpAddr::from(octets).fmt(f),
@@ -21,9 +22,9 @@ impl fmt::Display for Source {
     }
 }
 
-impl Source {
+impl SourceNetwork {
     /// The source that an address belongs to.
-    pub fn of(ip: IpAddr) -> Source {
+    pub fn of(ip: IpAddr) -> SourceNetwork {
         match ip.to_canonical() {
             IpAddr::V4(ip) => Self::V4(ip.octets()),
             IpAddr::V6(ip) => {

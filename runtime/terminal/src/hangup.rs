@@ -1,6 +1,7 @@
-//! What becomes of this process when its terminal is closed.
+//! Detects whether this process is meant to survive the closing of its terminal.
 
-/// Whether SIGHUP is ignored, as under `nohup`. A handler would undo that.
+/// Whether SIGHUP is ignored, as under `nohup`. The caller must then install no handler, which
+/// would replace that setting. Also true if `/proc` cannot be read.
 pub fn ignores_hangup() -> bool {
     const SIGHUP_BIT: u64 = 1;
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

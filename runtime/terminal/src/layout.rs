@@ -8,7 +8,7 @@ use textwrap::{Options, WordSplitter};
 pub const DEFAULT_WIDTH: usize = 80;
 /// Narrower terminals get lines of this width, because no layout is readable below it.
 const MIN_WIDTH: usize = 40;
-/// The least room for the second column of [`definitions`].
+/// The minimum width of the second column of [`definitions`].
 const MIN_DESCRIPTION_WIDTH: usize = 40;
 /// The indentation of descriptions that have no room beside their terms.
 const NARROW_INDENT: usize = 8;
@@ -17,10 +17,10 @@ const NARROW_INDENT: usize = 8;
 /// else [`DEFAULT_WIDTH`].
 pub fn width_of(output: impl AsFd) -> usize {
     let variable = std::env::var("COLUMNS").ok();
-    let given = variable.and_then(|text| text.parse::<u16>().ok());
+    let configured = variable.and_then(|text| text.parse::<u16>().ok());
     let measured = rustix::termios::tcgetwinsize(output).ok();
-    // A serial line, or a pseudoterminal that nobody has set up, reports 0.
-    [given, measured.map(|size| size.ws_col)]
+    // A serial line, or a pseudoterminal whose size was never set, reports 0.
+    [configured, measured.map(|size| size.ws_col)]
         .into_iter()
         .flatten()
         .find(|columns| *columns > 0)
@@ -54,6 +54,7 @@ pub fn hanging(head: &str, text: &str, indent: usize, width: usize) -> String {
 /// An indented list of terms with their descriptions in a second column. A term that is too long
 /// for the first column gets a line of its own.
 pub fn definitions(entries: &[(String, String)], width: usize) -> String {
+    // A term has two spaces on each side.
     let needed = |term: &String| term.chars().count() + 4;
     let fitting = entries.iter().map(|(term, _)| needed(term));
     let column = fitting

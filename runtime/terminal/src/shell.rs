@@ -16,11 +16,12 @@ pub fn word(text: &str) -> String {
 pub fn command(before: &str, value: &str, after: &str, width: usize) -> String {
     let columns = |text: &str| text.chars().count();
     let (mut text, mut rest) = (before.to_owned(), value);
-    let mut room = width.saturating_sub(columns(before));
-    while columns(&word(rest)) + columns(after) > room && columns(rest) > 1 {
+    let mut available_width = width.saturating_sub(columns(before));
+    while columns(&word(rest)) + columns(after) > available_width && columns(rest) > 1 {
+        // Find all prefixes of `rest` that fit on this line with their quotes and the backslash.
         let ends = rest.char_indices().map(|(at, _)| at).skip(1);
         let fitting: Vec<usize> = ends
-            .take_while(|end| columns(&word(&rest[..*end])) < room)
+            .take_while(|end| columns(&word(&rest[..*end])) < available_width)
             .collect();
         let at_separator = fitting
             .iter()
@@ -30,11 +31,13 @@ pub fn command(before: &str, value: &str, after: &str, width: usize) -> String {
                 text.push_str(&word(&rest[..*end]));
                 rest = &rest[*end..];
             }
-            None if room == width => break,
+            // Not even one character fits. Try again on a new line, unless this one is empty
+            // already.
+            None if available_width == width => break,
             None => {}
         }
         text.push_str("\\\n");
-        room = width;
+        available_width = width;
     }
     format!("{text}{}{after}\n", word(rest))
 }

@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nearest_by_edit_distance() {
+    fn the_candidate_with_the_smallest_edit_distance_is_suggested() {
         let known = ["name", "data-dir", "wal-dir", "max-wals"];
         for (given, expected) in [
             ("nmae", "name"),

@@ -15,29 +15,35 @@ const FRAME_PER_COLUMN: usize = 3;
 ///
 /// 1. etcdctl's: centred headings and right-aligned cells;
 /// 2. the same with headings of several lines;
-/// 3. turned, with a line for each heading and as many rows side by side as fit;
+/// 3. transposed, with a line for each heading and as many rows side by side as fit;
 /// 4. one block per row, without a frame. Only here can a line be too long: for a single word.
 pub fn table(header: &[String], rows: &[Vec<&str>], width: usize) -> String {
-    let whole: Vec<usize> = header.iter().map(|name| columns(name)).collect();
-    let by_word: Vec<usize> = header.iter().map(|name| longest_word(name)).collect();
-    for least in [whole, by_word] {
-        let widths: Vec<usize> = (least.iter().enumerate())
-            .map(|(at, least)| widest(rows.iter().map(|row| cell(row, at))).max(*least))
+    let heading_widths: Vec<usize> = header.iter().map(|name| text_width(name)).collect();
+    let wrapped_heading_widths: Vec<usize> = header.iter().map(|name| longest_word(name)).collect();
+    for min_width in [heading_widths, wrapped_heading_widths] {
+        let widths: Vec<usize> = (min_width.iter().enumerate())
+            .map(|(index, min_width)| {
+                widest(rows.iter().map(|row| cell(row, index))).max(*min_width)
+            })
             .collect();
         if framed_width(&widths) <= width {
-            return upright(header, rows, &widths);
+            return format_framed(header, rows, &widths);
         }
     }
     let label_width = widest(header.iter().map(String::as_str));
-    let room = width.saturating_sub(framed_width(&[label_width, 0]));
-    if rows.iter().flatten().all(|text| longest_word(text) <= room) {
-        turned(header, rows, room)
+    let available_width = width.saturating_sub(framed_width(&[label_width, 0]));
+    if rows
+        .iter()
+        .flatten()
+        .all(|text| longest_word(text) <= available_width)
+    {
+        format_transposed(header, rows, available_width)
     } else {
-        blocks(header, rows, width)
+        format_blocks(header, rows, width)
     }
 }
 
-fn upright(header: &[String], rows: &[Vec<&str>], widths: &[usize]) -> String {
+fn format_framed(header: &[String], rows: &[Vec<&str>], widths: &[usize]) -> String {
     let mut table = Table::new();
     table.load_style(FRAME.header_separator(match rows {
         [] => LineStyle::none(),
@@ -45,7 +51,7 @@ fn upright(header: &[String], rows: &[Vec<&str>], widths: &[usize]) -> String {
     }));
     // comfy-table would put an odd space before a centred heading. etcdctl puts it after.
     table.set_header(header.iter().zip(widths).map(|(name, &width)| {
-        let lines = fold(name, width).into_iter();
+        let lines = wrap_words(name, width).into_iter();
         let centred: Vec<String> = lines.map(|line| format!("{line:^width$}")).collect();
         centred.join("\n")
     }));
@@ -56,27 +62,30 @@ fn upright(header: &[String], rows: &[Vec<&str>], widths: &[usize]) -> String {
     format!("{table}\n")
 }
 
-/// `room` is the width of a row that has the table for itself.
-fn turned(header: &[String], rows: &[Vec<&str>], room: usize) -> String {
+/// Formats the table with its rows as columns. `available_width` is the width beside the headings.
+fn format_transposed(header: &[String], rows: &[Vec<&str>], available_width: usize) -> String {
     let mut text = String::new();
     let mut rest = rows;
     loop {
+        // Each pass formats one table, with as many of the remaining rows as fit side by side.
         let mut count = 0;
-        let mut left = room + FRAME_PER_COLUMN;
+        let mut remaining_width = available_width + FRAME_PER_COLUMN;
         for row in rest {
-            let own = widest(row.iter().copied()).min(room);
-            let Some(after) = left.checked_sub(own + FRAME_PER_COLUMN) else {
+            let row_width = widest(row.iter().copied()).min(available_width);
+            let Some(after) = remaining_width.checked_sub(row_width + FRAME_PER_COLUMN) else {
                 break;
             };
             count += 1;
-            left = after;
+            remaining_width = after;
         }
         let group;
         (group, rest) = rest.split_at(count);
         let mut table = Table::new();
         table.load_style(FRAME);
-        for (at, name) in header.iter().enumerate() {
-            let cells = group.iter().map(|row| fold(cell(row, at), room).join("\n"));
+        for (index, name) in header.iter().enumerate() {
+            let cells = group
+                .iter()
+                .map(|row| wrap_words(cell(row, index), available_width).join("\n"));
             table.add_row(once(name.clone()).chain(cells));
         }
         text += &format!("{table}\n");
@@ -86,15 +95,15 @@ fn turned(header: &[String], rows: &[Vec<&str>], room: usize) -> String {
     }
 }
 
-fn blocks(header: &[String], rows: &[Vec<&str>], width: usize) -> String {
+fn format_blocks(header: &[String], rows: &[Vec<&str>], width: usize) -> String {
     let block = |row: &Vec<&str>| {
         let mut text = String::new();
         for (name, value) in header.iter().zip(row) {
             let line = format!("{name}: {value}");
-            if columns(&line) <= width {
+            if text_width(&line) <= width {
                 text += &format!("{}\n", line.trim_end());
             } else {
-                let value = fold(value, width.saturating_sub(2)).join("\n  ");
+                let value = wrap_words(value, width.saturating_sub(2)).join("\n  ");
                 text += &format!("{name}:\n  {value}\n");
             }
         }
@@ -105,13 +114,13 @@ fn blocks(header: &[String], rows: &[Vec<&str>], width: usize) -> String {
 
 /// Breaks `text` into at least one line, only between words. comfy-table would also split IDs and
 /// URLs.
-fn fold(text: &str, room: usize) -> Vec<String> {
-    if columns(text) <= room {
+fn wrap_words(text: &str, available_width: usize) -> Vec<String> {
+    if text_width(text) <= available_width {
         return vec![text.into()];
     }
     let (mut lines, mut line) = (Vec::new(), String::new());
     for word in words(text) {
-        if !line.is_empty() && columns(&line) + columns(word.trim_end()) > room {
+        if !line.is_empty() && text_width(&line) + text_width(word.trim_end()) > available_width {
             lines.push(line.trim_end().to_owned());
             line.clear();
         }
@@ -126,16 +135,16 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split_inclusive([' ', ','])
 }
 
-fn cell<'a>(row: &[&'a str], at: usize) -> &'a str {
-    row.get(at).copied().unwrap_or_default()
+fn cell<'a>(row: &[&'a str], index: usize) -> &'a str {
+    row.get(index).copied().unwrap_or_default()
 }
 
-fn columns(text: &str) -> usize {
+fn text_width(text: &str) -> usize {
     text.chars().count()
 }
 
 fn widest<'a>(texts: impl Iterator<Item = &'a str>) -> usize {
-    texts.map(columns).max().unwrap_or(0)
+    texts.map(text_width).max().unwrap_or(0)
 }
 
 fn longest_word(text: &str) -> usize {
@@ -151,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_width_is_kept_and_every_word_stays_whole() {
+    fn a_table_fits_each_width_without_splitting_a_word() {
         let header = ["ID", "PEER ADDRESSES", "RAFT APPLIED INDEX", "ERRORS"].map(str::to_owned);
         let urls = "https://a-member-with-a-long-name:2380,https://[::1]:2380";
         let rows = vec![
@@ -161,7 +170,7 @@ mod tests {
         ];
         for width in 41..160 {
             let text = table(&header, &rows, width);
-            assert!(text.lines().all(|line| columns(line) <= width), "{text}");
+            assert!(text.lines().all(|line| text_width(line) <= width), "{text}");
             let cells = rows.iter().flatten().copied();
             for word in cells.flat_map(words) {
                 assert!(text.contains(word.trim_end()), "{word} in\n{text}");

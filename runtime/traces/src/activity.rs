@@ -1,4 +1,8 @@
-//! What the member does while commands wait in its log.
+//! Measures how long the member syncs its log and applies entries.
+//!
+//! Both are done for many commands at once, on other threads, so a call cannot time them itself.
+//! Instead, the call reads these clocks when it submits its command and when it gets the result.
+//! The differences say how much of its wait was spent on each activity.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
@@ -7,8 +11,9 @@ use std::time::{Duration, Instant};
 /// starts and stops it; any thread may read it.
 pub struct BusyClock {
     epoch: Instant,
-    /// Nanoseconds times two. While the clock runs, the lowest bit is set, and the time from `epoch`
-    /// to the start is subtracted.
+    /// `nanoseconds << 1 | is_running`, so that one atomic load reads both. While the clock is
+    /// stopped, the nanoseconds are the total. While it runs, the total is the nanoseconds plus the
+    /// time since `epoch`.
     state: AtomicI64,
 }
 
@@ -53,7 +58,7 @@ impl BusyClock {
 
 /// The activities of a member that its commands wait for, also when they serve other commands.
 #[derive(Default)]
-pub struct Activity {
+pub struct MemberActivity {
     /// Writing and syncing the raft log.
     pub log_sync: BusyClock,
     /// Applying entries.

@@ -4,7 +4,7 @@
 const HEADER_BYTES: usize = 55;
 const FLAG_SAMPLED: u128 = 1;
 
-/// The place of a sampled call in a trace.
+/// The trace that a sampled call belongs to, and its parent span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceContext {
     /// Never zero.
@@ -14,8 +14,8 @@ pub struct TraceContext {
 }
 
 impl TraceContext {
-    /// Samples a call if its client has, like etcd. Of the calls without a valid `traceparent`, it
-    /// samples `per_million`.
+    /// Decides whether to trace a call. As in etcd, the flag in a valid `traceparent` decides.
+    /// Other calls are sampled at random, `per_million` in a million.
     pub fn sample(traceparent: Option<&[u8]>, per_million: u32) -> Option<TraceContext> {
         match traceparent.and_then(parse) {
             Some((context, is_sampled)) => is_sampled.then_some(context),
@@ -27,10 +27,11 @@ impl TraceContext {
     }
 }
 
+/// Parses `version-traceid-parentid-flags`. Also returns whether the client has sampled the trace.
 fn parse(header: &[u8]) -> Option<(TraceContext, bool)> {
     let (known, rest) = header.split_at_checked(HEADER_BYTES)?;
     let mut fields = known.split(|byte| *byte == b'-');
-    let mut field = |digits| hex(fields.next().filter(|field| field.len() == digits)?);
+    let mut field = |digits| parse_hex(fields.next().filter(|field| field.len() == digits)?);
     let (version, trace_id, parent_id, flags) = (field(2)?, field(32)?, field(16)?, field(2)?);
     // Later versions may append fields.
     let is_complete = rest.is_empty() || version > 0 && rest.starts_with(b"-");
@@ -43,7 +44,7 @@ fn parse(header: &[u8]) -> Option<(TraceContext, bool)> {
 }
 
 /// Parses at most 32 digits in lower case.
-fn hex(digits: &[u8]) -> Option<u128> {
+fn parse_hex(digits: &[u8]) -> Option<u128> {
     digits.iter().try_fold(0, |value, digit| {
         let digit = char::from(*digit)
             .to_digit(16)

@@ -8,10 +8,10 @@
 
 mod activity;
 mod context;
-mod rate_limit;
 mod timeline;
 
-pub use activity::{Activity, BusyClock};
+pub use activity::{BusyClock, MemberActivity};
 pub use context::TraceContext;
-pub use rate_limit::RateLimit;
-pub use timeline::{Counts, Phase, Timeline, Timings, count, during, enter, enter_log, leave_log};
+pub use timeline::{
+    CallSizes, Phase, Timeline, Timings, count, during, enter, enter_log, leave_log,
+};

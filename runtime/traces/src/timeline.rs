@@ -1,6 +1,9 @@
-//! The phases of one call.
+//! Divides the duration of one call into phases, for the log of slow requests and for traces.
+//!
+//! The [`Timeline`] is a task-local value, so that any code can note a phase without a parameter
+//! for it. Outside of a unary call, the functions of this module record nothing.
 
-use crate::activity::Activity;
+use crate::activity::MemberActivity;
 use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,19 +20,19 @@ tokio::task_local! {
 /// What a call waits for or does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It waits for its turn: on a thread, for memory, or before the log.
+    /// The call is queued for a thread, for memory, or for admission to the log.
     Queue,
-    /// It waits for the client's request message.
+    /// The call waits for the client's request message.
     Receive,
-    /// It waits for other members: for a ReadIndex round, or for the commit of its command.
+    /// The call waits for other members: for a ReadIndex round, or for the commit of its command.
     Quorum,
     /// This member writes and syncs its log.
     LogSync,
     /// This member applies entries.
     Apply,
-    /// It reads index and store, or waits until the store has caught up.
+    /// The call reads index and store, or waits until the store has caught up.
     Store,
-    /// Its response is encoded.
+    /// The response is being encoded.
     Encoding,
     /// Anything else, for example authorization.
     Other,
@@ -55,7 +58,7 @@ impl Phase {
 
 /// The size of a call; `None` for what does not apply to it.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counts {
+pub struct CallSizes {
     /// Length of the request message.
     pub request_bytes: Option<u64>,
     /// Length of the response message.
@@ -75,7 +78,7 @@ pub struct Timings {
     /// The phases in their order, if they are recorded.
     pub periods: Option<Vec<(Phase, Duration)>>,
     /// The size of the call.
-    pub counts: Counts,
+    pub counts: CallSizes,
 }
 
 impl Timings {
@@ -100,28 +103,29 @@ impl Timings {
     }
 }
 
-struct State {
-    arrived: Instant,
+struct TimelineState {
+    arrived_at: Instant,
     phase: Phase,
-    since: Instant,
-    /// While a command is in the log: the clocks of the [`Activity`] when it was submitted.
-    in_log: Option<[Duration; 2]>,
+    phase_started_at: Instant,
+    /// While a command is in the log: the clocks of the [`MemberActivity`] when it was submitted.
+    activity_at_submit: Option<[Duration; 2]>,
     timings: Timings,
 }
 
-impl State {
+impl TimelineState {
     fn enter(&mut self, phase: Phase, now: Instant) -> Phase {
-        let time = now.saturating_duration_since(self.since);
+        let time = now.saturating_duration_since(self.phase_started_at);
         self.timings.add(self.phase, time);
-        self.since = self.since.max(now);
+        self.phase_started_at = self.phase_started_at.max(now);
         std::mem::replace(&mut self.phase, phase)
     }
 
-    /// Divides the time in the log. Applying may overlap with a sync, and both with the work of other
-    /// members, so the shares are limited in this order.
-    fn leave_log(&mut self, activity: &Activity, now: Instant) {
-        if let Some([synced, applied]) = self.in_log.take() {
-            let time = now.saturating_duration_since(self.since);
+    /// Attributes the time since the command was submitted: first to syncs, then to applying, and
+    /// the remainder to the current phase. These can overlap, so each gets at most what is left.
+    /// For example, 10 ms with 7 ms of syncs and 5 ms of applying count as 7, 3 and 0 ms.
+    fn leave_log(&mut self, activity: &MemberActivity, now: Instant) {
+        if let Some([synced, applied]) = self.activity_at_submit.take() {
+            let time = now.saturating_duration_since(self.phase_started_at);
             let sync = activity.log_sync.total(now).saturating_sub(synced);
             let sync = sync.min(time);
             let apply = activity.apply.total(now).saturating_sub(applied);
@@ -129,24 +133,24 @@ impl State {
             self.timings.add(Phase::LogSync, sync);
             self.timings.add(self.phase, time - sync - apply);
             self.timings.add(Phase::Apply, apply);
-            (self.phase, self.since) = (Phase::Other, self.since.max(now));
+            (self.phase, self.phase_started_at) = (Phase::Other, self.phase_started_at.max(now));
         }
     }
 }
 
 /// Records the phases of one call. Clones belong to the same call.
 #[derive(Clone)]
-pub struct Timeline(Arc<Mutex<State>>);
+pub struct Timeline(Arc<Mutex<TimelineState>>);
 
 impl Timeline {
     /// Starts with a call that has just arrived. `keeps_order` is needed for a trace.
     pub fn start(keeps_order: bool) -> Timeline {
         let now = Instant::now();
-        Timeline(Arc::new(Mutex::new(State {
-            arrived: now,
+        Timeline(Arc::new(Mutex::new(TimelineState {
+            arrived_at: now,
             phase: Phase::Queue,
-            since: now,
-            in_log: None,
+            phase_started_at: now,
+            activity_at_submit: None,
             timings: Timings {
                 periods: keeps_order.then(Vec::new),
                 ..Timings::default()
@@ -161,7 +165,7 @@ impl Timeline {
 
     /// When the running call has arrived.
     pub fn arrival() -> Option<Instant> {
-        with_state(|state| state.arrived)
+        with_state(|state| state.arrived_at)
     }
 
     /// Makes this the current timeline while `work` runs.
@@ -175,7 +179,7 @@ impl Timeline {
     }
 
     /// The timings of the running call up to `now`, in whichever phase it is.
-    pub fn timings(activity: &Activity, now: Instant) -> Option<Timings> {
+    pub fn timings(activity: &MemberActivity, now: Instant) -> Option<Timings> {
         with_state(|state| {
             state.leave_log(activity, now);
             state.enter(Phase::Other, now);
@@ -184,7 +188,7 @@ impl Timeline {
     }
 }
 
-fn with_state<T>(change: impl FnOnce(&mut State) -> T) -> Option<T> {
+fn with_state<T>(change: impl FnOnce(&mut TimelineState) -> T) -> Option<T> {
     let result = CURRENT.try_with(|timeline| change(&mut timeline.0.lock()));
     result.ok()
 }
@@ -195,57 +199,58 @@ pub fn enter(phase: Phase, now: Instant) {
 }
 
 /// Notes the size of the running call.
-pub fn count(change: impl FnOnce(&mut Counts)) {
+pub fn count(change: impl FnOnce(&mut CallSizes)) {
     with_state(|state| change(&mut state.timings.counts));
 }
 
-/// Counts the time for `phase` if `wait` is not ready at once. Otherwise this reads no clock.
+/// Awaits `wait`, and attributes the waiting time to `phase`. Reads no clock if `wait` is ready at
+/// once.
 pub fn during<F: Future>(phase: Phase, wait: F) -> impl Future<Output = F::Output> {
-    During {
+    PhaseFuture {
         wait,
         phase,
-        before: None,
+        previous_phase: None,
     }
 }
 
 pin_project_lite::pin_project! {
     /// An `async fn` would hold `wait` twice, and every call's future contains several of these.
-    struct During<F> {
+    struct PhaseFuture<F> {
         #[pin]
         wait: F,
         phase: Phase,
-        before: Option<Phase>,
+        previous_phase: Option<Phase>,
     }
 }
 
-impl<F: Future> Future for During<F> {
+impl<F: Future> Future for PhaseFuture<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
         let poll = this.wait.poll(context);
-        match (*this.before, poll.is_ready()) {
+        match (*this.previous_phase, poll.is_ready()) {
             (None, false) => {
-                *this.before = with_state(|state| state.enter(*this.phase, Instant::now()));
+                *this.previous_phase = with_state(|state| state.enter(*this.phase, Instant::now()));
             }
-            (Some(before), true) => enter(before, Instant::now()),
+            (Some(previous_phase), true) => enter(previous_phase, Instant::now()),
             _ => {}
         }
         poll
     }
 }
 
-/// Notes that the command of the running call was submitted. Until [`leave_log`], its time counts for
-/// what the member does, or else for `idle`.
-pub fn enter_log(activity: &Activity, idle: Phase) {
+/// Notes that the command of the running call was submitted. Until [`leave_log`], the time is
+/// attributed to the member's syncs and applying, and to `idle_phase` while it does neither.
+pub fn enter_log(activity: &MemberActivity, idle_phase: Phase) {
     with_state(|state| {
         let now = Instant::now();
-        state.enter(idle, now);
-        state.in_log = Some([activity.log_sync.total(now), activity.apply.total(now)]);
+        state.enter(idle_phase, now);
+        state.activity_at_submit = Some([activity.log_sync.total(now), activity.apply.total(now)]);
     });
 }
 
 /// Notes that the command of the running call has its result.
-pub fn leave_log(activity: &Activity) {
+pub fn leave_log(activity: &MemberActivity) {
     with_state(|state| state.leave_log(activity, Instant::now()));
 }

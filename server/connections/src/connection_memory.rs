@@ -4,8 +4,12 @@
 //! connection can use gigabytes: the responses to 2,000 gets of one 1 MiB value took 4 GiB. A
 //! connection at its limit gets backpressure: its new calls wait until the client has read. A
 //! client that stops reading for too long is disconnected. Other connections are not affected.
+//!
+//! The bytes are also charged to the connection's *account*: its user, certificate or address. An
+//! account may hold only its *share* of the member's memory, so more connections gain it nothing
+//! (docs/internals/admission-control.md).
 
-use crate::long_answers::Share;
+use crate::large_responses::ResponseReservation;
 use crate::unread::UnreadBytes;
 use bytes::Bytes;
 use holdfast_shares::{Account, OverShare, Resource, SteppedCharge};
@@ -18,23 +22,25 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit, watc
 use tonic::Status;
 
 /// Bytes of unsent responses of one connection at which its next calls wait.
-const UNSENT_MAX: usize = 16 << 20;
-/// Bytes of requests, and of responses, that a connection may have whatever its account holds. So
-/// keep-alives, logins and administration always get through.
+const UNSENT_BYTES_MAX: usize = 16 << 20;
+/// Bytes of requests, and of responses, that a connection may hold even if its account has used up
+/// its share. So keep-alives, logins and administration always get through.
 pub const INCLUDED_BYTES: usize = 16 << 10;
 /// Bytes of unsent responses to large reads of one connection at which its next large reads wait.
-/// [`LongAnswers`](crate::long_answers::LongAnswers) also limits the total of all connections.
-const LONG_UNSENT_MAX: usize = 64 << 20;
+/// [`LargeResponsePool`](crate::large_responses::LargeResponsePool) also limits the total of all
+/// connections.
+const LARGE_UNSENT_BYTES_MAX: usize = 64 << 20;
 /// Bytes of unfinished requests of one connection; more are rejected. A hundred requests of the
 /// default maximum size fit.
-const INBOUND_MAX: usize = 192 << 20;
+const REQUEST_BYTES_MAX: usize = 192 << 20;
 /// Concurrent commands of one connection that return rows. The threads that build their responses
 /// cannot wait for the client to read them.
-const PERMITS: u32 = 128;
-/// The same limit for commands that may return more than a few rows: up to 64 MiB.
+const FEW_ROWS_PERMITS: u32 = 128;
+/// Like [`FEW_ROWS_PERMITS`], for commands that may return more than a few rows: up to 64 MiB.
 const MANY_ROWS_PERMITS: u32 = 4;
 
-/// Concurrent long reads of one connection. Each may exceed its limit of unsent bytes.
+/// Concurrent long reads of one connection. Each may overshoot the limit of unsent bytes, because
+/// that limit is checked before a response is built.
 const READ_PERMITS: usize = 8;
 /// Memory of a call besides its headers: its stream, its task and their table entries.
 const CALL_BYTES: usize = 4 << 10;
@@ -44,39 +50,42 @@ const HEADER_BYTES: usize = 80;
 /// How often each connection is checked for a client that stopped reading.
 pub const READ_PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// A client with fewer unread bytes than this is never stalled.
-const STALLED_MIN: usize = 8 << 20;
-/// A client must read at least one part in this many of its unread bytes between two checks.
-const STALLED_PART: u64 = 32;
+const STALLED_BYTES_MIN: usize = 8 << 20;
+/// Between two checks, a client must read `unread bytes / STALLED_READ_DIVISOR`: with 64 MiB
+/// unread, that is 2 MiB.
+const STALLED_READ_DIVISOR: u64 = 32;
 
 /// How often waiting calls check whether other connections of the account have made room.
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Memory of a small response that HTTP/2 has not sent, with its stream.
-pub(crate) const SMALL_ANSWER_BYTES: usize = 2 << 10;
+pub(crate) const SMALL_RESPONSE_BYTES: usize = 2 << 10;
 /// Responses are sent in pieces, which shows the client's read progress.
-const PIECE: usize = 256 << 10;
-/// Smaller frames do not count as unsent. The response to a unary call then counts as its request.
-pub(crate) const COUNTED_MIN: usize = 1 << 10;
+const PIECE_BYTES: usize = 256 << 10;
+/// Smaller frames do not count as unsent. Such a response to a unary call keeps
+/// [`SMALL_RESPONSE_BYTES`] of its request's charge instead.
+pub(crate) const COUNTED_BYTES_MIN: usize = 1 << 10;
 
-/// What a connection holds of its account's share.
-struct Charges {
+/// What a connection's account is charged for its requests and responses.
+struct AccountCharges {
     account: Arc<Account>,
-    inbound: usize,
+    request_bytes: usize,
     requests: SteppedCharge,
     responses: SteppedCharge,
 }
 
 /// Memory accounting of one connection.
 pub struct ConnectionMemory {
-    charges: Mutex<Charges>,
+    charges: Mutex<AccountCharges>,
+    /// Received bytes that no handler has read yet.
     unread: Arc<UnreadBytes>,
-    unsent: AtomicUsize,
-    long: AtomicUsize,
+    unsent_bytes: AtomicUsize,
+    large_unsent_bytes: AtomicUsize,
     /// Bytes that the client has read so far.
-    taken: AtomicU64,
+    delivered_bytes: AtomicU64,
     /// Bytes that the client has sent so far.
-    received: AtomicU64,
-    /// Notified when the client has read enough.
-    read: Notify,
+    received_bytes: AtomicU64,
+    /// Notified when half of a limit of unsent bytes is free again.
+    room_freed: Notify,
     /// Permits for commands that return few or many rows.
     few_rows_permits: Arc<Semaphore>,
     many_rows_permits: Arc<Semaphore>,
@@ -85,20 +94,21 @@ pub struct ConnectionMemory {
     closing: watch::Sender<bool>,
 }
 
-/// What a client had to read at the last check.
+/// A client's counters at the last call of [`ConnectionMemory::is_stalled`].
 #[derive(Debug, Default)]
 pub struct ReadProgress {
-    had: usize,
-    taken: u64,
+    undelivered_bytes: usize,
+    delivered_bytes: u64,
 }
 
 /// The limit that a response counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ResponseSize {
     /// The limit of ordinary responses.
-    Short,
-    /// The limit of responses with a share of [`LongAnswers`](crate::long_answers::LongAnswers).
-    Long,
+    Ordinary,
+    /// The limit of responses that have a
+    /// [`ResponseReservation`](crate::large_responses::ResponseReservation).
+    Large,
 }
 
 impl ConnectionMemory {
@@ -107,18 +117,18 @@ impl ConnectionMemory {
         let charge = |resource| SteppedCharge::new(&account, resource, INCLUDED_BYTES as u64);
         Arc::new(ConnectionMemory {
             unread: UnreadBytes::new(&account),
-            charges: Mutex::new(Charges {
-                inbound: 0,
+            charges: Mutex::new(AccountCharges {
+                request_bytes: 0,
                 requests: charge(Resource::Requests),
                 responses: charge(Resource::Responses),
                 account,
             }),
-            unsent: AtomicUsize::new(0),
-            long: AtomicUsize::new(0),
-            taken: AtomicU64::new(0),
-            received: AtomicU64::new(0),
-            read: Notify::new(),
-            few_rows_permits: Arc::new(Semaphore::new(PERMITS as usize)),
+            unsent_bytes: AtomicUsize::new(0),
+            large_unsent_bytes: AtomicUsize::new(0),
+            delivered_bytes: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
+            room_freed: Notify::new(),
+            few_rows_permits: Arc::new(Semaphore::new(FEW_ROWS_PERMITS as usize)),
             many_rows_permits: Arc::new(Semaphore::new(MANY_ROWS_PERMITS as usize)),
             read_permits: Semaphore::new(READ_PERMITS),
             closing: watch::Sender::new(false),
@@ -130,23 +140,23 @@ impl ConnectionMemory {
         self.charges.lock().account.clone()
     }
 
-    /// Charges another account, because the client has turned out to be someone else. `also` moves
-    /// what else the connection holds.
+    /// Moves all charges to `account`, because the client has authenticated as another user.
+    /// `move_other_charges` moves those that the caller keeps for the connection.
     ///
     /// # Errors
-    /// That account's share does not permit it, and nothing has moved. Otherwise a user could fill
-    /// the share of its address again and again, and take it over each time.
+    /// The charges exceed the share of `account`, and nothing has moved. Without this check, a user
+    /// could repeatedly fill the share of its address and then log in, to exceed its own share.
     pub fn move_to(
         &self,
         account: &Arc<Account>,
-        also: impl FnOnce() -> Result<(), OverShare>,
+        move_other_charges: impl FnOnce() -> Result<(), OverShare>,
     ) -> Result<(), OverShare> {
         let (charges, mut unread) = (&mut *self.charges.lock(), self.unread.charge());
         let mut all = [&mut charges.requests, &mut charges.responses, &mut *unread];
         let moved = all
             .iter_mut()
             .try_for_each(|each| each.try_move_to(account));
-        let moved = moved.and_then(|()| also());
+        let moved = moved.and_then(|()| move_other_charges());
         match moved {
             Ok(()) => charges.account = account.clone(),
             Err(_) => all
@@ -156,51 +166,54 @@ impl ConnectionMemory {
         moved
     }
 
-    /// Counts request units.
+    /// Charges the account for request units, the common measure of a request's cost.
     pub fn spend(&self, units: u64) {
         if units > 0 {
             self.charges.lock().account.spend(units);
         }
     }
 
-    /// Whether the account has its whole share of unsent responses. Those of more than
-    /// [`INCLUDED_BYTES`] must then reserve their memory before they are built.
-    pub fn is_crowded(&self) -> bool {
+    /// Whether the account has used up its share for unsent responses. A response of more than
+    /// [`INCLUDED_BYTES`] must then reserve its memory before it is built.
+    pub fn is_response_share_full(&self) -> bool {
         let account = &self.charges.lock().account;
         account.holdings().of(Resource::Responses) > 0 && !account.has_room(Resource::Responses, 1)
     }
 
     /// Whether the connection may build another response of this kind.
-    pub fn has_room(&self, kind: Kind) -> bool {
-        match kind {
-            Kind::Short => {
-                let unsent = self.unsent.load(Ordering::Relaxed);
-                unsent < INCLUDED_BYTES || unsent < self.unsent_max()
+    pub fn has_room(&self, size: ResponseSize) -> bool {
+        match size {
+            ResponseSize::Ordinary => {
+                let unsent_bytes = self.unsent_bytes.load(Ordering::Relaxed);
+                unsent_bytes < INCLUDED_BYTES || unsent_bytes < self.unsent_max()
             }
-            Kind::Long => self.long.load(Ordering::Relaxed) < LONG_UNSENT_MAX,
+            ResponseSize::Large => {
+                self.large_unsent_bytes.load(Ordering::Relaxed) < LARGE_UNSENT_BYTES_MAX
+            }
         }
     }
 
     /// Whether the connection may keep a response that was built without waiting for room.
     pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
-        self.unsent.load(Ordering::Relaxed) + bytes <= INCLUDED_BYTES || !self.is_crowded()
+        self.unsent_bytes.load(Ordering::Relaxed) + bytes <= INCLUDED_BYTES
+            || !self.is_response_share_full()
     }
 
     /// Waits until the connection may build another response of this kind.
-    pub async fn room(&self, kind: Kind) {
-        while !self.has_room(kind) {
+    pub async fn wait_for_room(&self, size: ResponseSize) {
+        while !self.has_room(size) {
             // Boxed, because few calls get here.
-            let read = Box::pin(tokio::time::timeout(
+            let room_freed = Box::pin(tokio::time::timeout(
                 ROOM_POLL_INTERVAL,
-                self.read.notified(),
+                self.room_freed.notified(),
             ));
-            if !self.has_room(kind) {
-                let _ = read.await;
+            if !self.has_room(size) {
+                let _ = room_freed.await;
             }
         }
     }
 
-    fn permits(&self, returns_many: bool) -> &Arc<Semaphore> {
+    fn rows_permits(&self, returns_many: bool) -> &Arc<Semaphore> {
         match returns_many {
             true => &self.many_rows_permits,
             false => &self.few_rows_permits,
@@ -208,30 +221,30 @@ impl ConnectionMemory {
     }
 
     /// Whether a permit is available without waiting.
-    pub fn has_permits(&self, returns_many: bool) -> bool {
-        self.permits(returns_many).available_permits() > 0
+    pub fn has_rows_permit(&self, returns_many: bool) -> bool {
+        self.rows_permits(returns_many).available_permits() > 0
     }
 
     /// Waits for a permit to send a command that returns rows. The semaphore is never closed, so
     /// this returns `Some`.
-    pub async fn permit(&self, returns_many: bool) -> Option<OwnedSemaphorePermit> {
-        self.permits(returns_many)
+    pub async fn acquire_rows_permit(&self, returns_many: bool) -> Option<OwnedSemaphorePermit> {
+        self.rows_permits(returns_many)
             .clone()
             .acquire_owned()
             .await
             .ok()
     }
 
-    /// The same for a long read, or a page of a streamed range.
-    pub async fn read_permit(&self) -> Option<SemaphorePermit<'_>> {
+    /// Like [`Self::acquire_rows_permit`], for a long read or a page of a streamed range.
+    pub async fn acquire_read_permit(&self) -> Option<SemaphorePermit<'_>> {
         self.read_permits.acquire().await.ok()
     }
 
     fn unsent_max(&self) -> usize {
-        if self.is_crowded() {
+        if self.is_response_share_full() {
             INCLUDED_BYTES
         } else {
-            UNSENT_MAX
+            UNSENT_BYTES_MAX
         }
     }
 
@@ -239,49 +252,51 @@ impl ConnectionMemory {
         let mut charges = self.charges.lock();
         charges
             .responses
-            .set(self.unsent.load(Ordering::Relaxed) as u64);
+            .set(self.unsent_bytes.load(Ordering::Relaxed) as u64);
     }
 
-    fn to_send(&self, kind: Kind, bytes: usize) {
-        match kind {
-            Kind::Short => {
-                self.unsent.fetch_add(bytes, Ordering::Relaxed);
+    fn add_unsent(&self, size: ResponseSize, bytes: usize) {
+        match size {
+            ResponseSize::Ordinary => {
+                self.unsent_bytes.fetch_add(bytes, Ordering::Relaxed);
                 self.charge_unsent();
             }
-            Kind::Long => {
-                self.long.fetch_add(bytes, Ordering::Relaxed);
+            ResponseSize::Large => {
+                self.large_unsent_bytes.fetch_add(bytes, Ordering::Relaxed);
             }
         }
     }
 
-    fn uncount(&self, kind: Kind, bytes: usize) {
-        let left = match kind {
-            Kind::Short => {
-                let before = self.unsent.fetch_sub(bytes, Ordering::Relaxed);
+    fn remove_unsent(&self, size: ResponseSize, bytes: usize) {
+        let remaining = match size {
+            ResponseSize::Ordinary => {
+                let before = self.unsent_bytes.fetch_sub(bytes, Ordering::Relaxed);
                 self.charge_unsent();
                 before - bytes
             }
-            Kind::Long => self.long.fetch_sub(bytes, Ordering::Relaxed) - bytes,
+            ResponseSize::Large => {
+                self.large_unsent_bytes.fetch_sub(bytes, Ordering::Relaxed) - bytes
+            }
         };
         // Thousands of calls may wait. They are woken when half of the limit is free, not for each
         // piece.
-        let enough = match kind {
-            Kind::Short => self.unsent_max() / 2,
-            Kind::Long => LONG_UNSENT_MAX / 2,
+        let wake_threshold = match size {
+            ResponseSize::Ordinary => self.unsent_max() / 2,
+            ResponseSize::Large => LARGE_UNSENT_BYTES_MAX / 2,
         };
-        if left <= enough {
-            self.read.notify_waiters();
+        if remaining <= wake_threshold {
+            self.room_freed.notify_waiters();
         }
     }
 
     /// Bytes that the client has not read yet.
-    pub(crate) fn to_read(&self) -> usize {
-        self.unsent.load(Ordering::Relaxed) + self.long.load(Ordering::Relaxed)
+    pub(crate) fn undelivered_bytes(&self) -> usize {
+        self.unsent_bytes.load(Ordering::Relaxed) + self.large_unsent_bytes.load(Ordering::Relaxed)
     }
 
     /// Bytes that the client has read so far.
-    pub(crate) fn all_taken(&self) -> u64 {
-        self.taken.load(Ordering::Relaxed)
+    pub(crate) fn delivered_bytes(&self) -> u64 {
+        self.delivered_bytes.load(Ordering::Relaxed)
     }
 
     /// Closes the connection, because other clients wait for memory that its unread responses use.
@@ -301,27 +316,31 @@ impl ConnectionMemory {
         let _ = self.closing.subscribe().wait_for(|closing| *closing).await;
     }
 
-    /// Counts bytes that the client has sent.
-    pub(crate) fn received(&self, bytes: usize) {
-        self.received.fetch_add(bytes as u64, Ordering::Relaxed);
-        if !self.unread.received(bytes) {
+    /// Counts bytes that the client has sent. Closes the connection if the bytes that no handler
+    /// has read exceed the account's share.
+    pub(crate) fn count_received(&self, bytes: usize) {
+        self.received_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        if !self.unread.count_received(bytes) {
             self.close();
         }
     }
 
     /// Bytes that the client has sent so far.
-    pub fn all_received(&self) -> u64 {
-        self.received.load(Ordering::Relaxed)
+    pub fn received_bytes(&self) -> u64 {
+        self.received_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether the client has read too little since the last check.
     pub fn is_stalled(&self, last: &mut ReadProgress) -> bool {
-        let taken = self.taken.load(Ordering::Relaxed);
-        let wanted = (PIECE as u64).max(last.had as u64 / STALLED_PART);
-        let stalled = last.had >= STALLED_MIN && taken - last.taken < wanted;
+        let delivered_bytes = self.delivered_bytes.load(Ordering::Relaxed);
+        let required_bytes =
+            (PIECE_BYTES as u64).max(last.undelivered_bytes as u64 / STALLED_READ_DIVISOR);
+        let stalled = last.undelivered_bytes >= STALLED_BYTES_MIN
+            && delivered_bytes - last.delivered_bytes < required_bytes;
         *last = ReadProgress {
-            had: self.to_read(),
-            taken,
+            undelivered_bytes: self.undelivered_bytes(),
+            delivered_bytes,
         };
         stalled
     }
@@ -329,83 +348,87 @@ impl ConnectionMemory {
 
 /// A response of which HTTP/2 has not taken any byte yet, because the client's flow control window
 /// is empty.
-pub struct PendingAnswer {
+pub struct UnsentGuard {
     memory: Arc<ConnectionMemory>,
     bytes: usize,
 }
 
-impl PendingAnswer {
+impl UnsentGuard {
     /// Counts a response of `bytes` bytes.
-    pub fn new(memory: Arc<ConnectionMemory>, bytes: usize) -> PendingAnswer {
-        memory.to_send(Kind::Short, bytes);
-        PendingAnswer { memory, bytes }
+    pub fn new(memory: Arc<ConnectionMemory>, bytes: usize) -> UnsentGuard {
+        memory.add_unsent(ResponseSize::Ordinary, bytes);
+        UnsentGuard { memory, bytes }
     }
 }
 
-impl Drop for PendingAnswer {
+impl Drop for UnsentGuard {
     fn drop(&mut self) {
-        self.memory.uncount(Kind::Short, self.bytes);
+        self.memory
+            .remove_unsent(ResponseSize::Ordinary, self.bytes);
     }
 }
 
 /// The memory of a response that HTTP/2 is sending. It is one allocation, freed when the last piece
 /// is written.
-struct Whole {
+struct UnsentFrame {
     memory: Arc<ConnectionMemory>,
-    kind: Kind,
+    size: ResponseSize,
     bytes: usize,
-    _share: Option<Arc<Share>>,
+    _reservation: Option<Arc<ResponseReservation>>,
 }
 
-impl Drop for Whole {
+impl Drop for UnsentFrame {
     fn drop(&mut self) {
-        self.memory.uncount(self.kind, self.bytes);
+        self.memory.remove_unsent(self.size, self.bytes);
     }
 }
 
 /// A piece of a response. The last reference is dropped when the piece is written; then it counts
 /// as read by the client.
-struct Piece {
+struct FramePiece {
     bytes: Bytes,
-    whole: Arc<Whole>,
+    frame: Arc<UnsentFrame>,
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for FramePiece {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Piece {
+impl Drop for FramePiece {
     fn drop(&mut self) {
-        let taken = &self.whole.memory.taken;
-        taken.fetch_add(self.bytes.len() as u64, Ordering::Relaxed);
+        let delivered_bytes = &self.frame.memory.delivered_bytes;
+        delivered_bytes.fetch_add(self.bytes.len() as u64, Ordering::Relaxed);
     }
 }
 
 /// A response that is sent in counted pieces.
-pub struct CountedAnswer {
+pub struct CountedResponse {
     memory: Arc<ConnectionMemory>,
-    kind: Kind,
+    size: ResponseSize,
     rest: Bytes,
-    whole: Option<Arc<Whole>>,
+    frame: Option<Arc<UnsentFrame>>,
     /// The reservation in the memory for large responses.
-    share: Option<Arc<Share>>,
+    reservation: Option<Arc<ResponseReservation>>,
 }
 
-impl CountedAnswer {
-    /// Empty, with the response's reservation in the memory for large responses.
-    pub fn new(memory: Arc<ConnectionMemory>, share: Option<Arc<Share>>) -> CountedAnswer {
-        let kind = match &share {
-            Some(_) => Kind::Long,
-            None => Kind::Short,
+impl CountedResponse {
+    /// Starts without a frame. With a `reservation`, frames count as [`ResponseSize::Large`].
+    pub fn new(
+        memory: Arc<ConnectionMemory>,
+        reservation: Option<Arc<ResponseReservation>>,
+    ) -> CountedResponse {
+        let size = match &reservation {
+            Some(_) => ResponseSize::Large,
+            None => ResponseSize::Ordinary,
         };
-        CountedAnswer {
+        CountedResponse {
             memory,
-            kind,
+            size,
             rest: Bytes::new(),
-            whole: None,
-            share,
+            frame: None,
+            reservation,
         }
     }
 
@@ -419,36 +442,36 @@ impl CountedAnswer {
     }
 
     /// Starts to send a frame's bytes and returns the first piece.
-    pub(crate) fn begin(&mut self, bytes: Bytes) -> Bytes {
-        if bytes.len() < COUNTED_MIN {
+    pub(crate) fn begin_frame(&mut self, bytes: Bytes) -> Bytes {
+        if bytes.len() < COUNTED_BYTES_MIN {
             return bytes;
         }
-        self.memory.to_send(self.kind, bytes.len());
-        self.whole = Some(Arc::new(Whole {
+        self.memory.add_unsent(self.size, bytes.len());
+        self.frame = Some(Arc::new(UnsentFrame {
             memory: self.memory.clone(),
-            kind: self.kind,
+            size: self.size,
             bytes: bytes.len(),
-            _share: self.share.clone(),
+            _reservation: self.reservation.clone(),
         }));
         self.rest = bytes;
-        self.next().unwrap_or_default()
+        self.next_piece().unwrap_or_default()
     }
 
     /// The next piece of the current frame.
-    pub(crate) fn next(&mut self) -> Option<Bytes> {
-        let whole = self.whole.clone()?;
-        let bytes = self.rest.split_to(PIECE.min(self.rest.len()));
+    pub(crate) fn next_piece(&mut self) -> Option<Bytes> {
+        let frame = self.frame.clone()?;
+        let bytes = self.rest.split_to(PIECE_BYTES.min(self.rest.len()));
         if self.rest.is_empty() {
-            self.whole = None;
+            self.frame = None;
         }
-        Some(Bytes::from_owner(Piece { bytes, whole }))
+        Some(Bytes::from_owner(FramePiece { bytes, frame }))
     }
 }
 
 /// etcd's error for overload.
 pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 
-/// The error for an account that has its whole share.
+/// The error for an account that has used up its share of a resource.
 pub fn over_share(over: OverShare) -> Status {
     Status::resource_exhausted(format!("{TOO_MANY_REQUESTS}: {over}"))
 }
@@ -489,7 +512,7 @@ impl CountedRequest {
         &self.memory.unread
     }
 
-    /// Another count on the same connection.
+    /// A new, empty count on the same connection.
     pub(crate) fn sibling(&self) -> CountedRequest {
         CountedRequest::new(self.memory.clone())
     }
@@ -504,20 +527,21 @@ impl CountedRequest {
         }
     }
 
-    /// Counts for a small response from now on, until that is sent.
-    pub(crate) fn into_answer(self: Arc<Self>, answer: Bytes) -> Bytes {
+    /// Shrinks the count to [`SMALL_RESPONSE_BYTES`], and ties it to a small response. It is
+    /// released when the returned bytes are dropped.
+    pub(crate) fn attach_to_response(self: Arc<Self>, response: Bytes) -> Bytes {
         struct Counted {
-            answer: Bytes,
+            response: Bytes,
             _request: Arc<CountedRequest>,
         }
         impl AsRef<[u8]> for Counted {
             fn as_ref(&self) -> &[u8] {
-                &self.answer
+                &self.response
             }
         }
-        self.shrink(SMALL_ANSWER_BYTES);
+        self.shrink(SMALL_RESPONSE_BYTES);
         Bytes::from_owner(Counted {
-            answer,
+            response,
             _request: self,
         })
     }
@@ -527,22 +551,22 @@ impl CountedRequest {
     ///
     /// # Errors
     /// The connection exceeds its limit, or its account its share.
-    pub fn begin(&self, headers: &http::HeaderMap) -> Result<(), Status> {
+    pub fn count_headers(&self, headers: &http::HeaderMap) -> Result<(), Status> {
         self.add(CALL_BYTES + header_bytes(headers))
     }
 
     /// Counts more bytes.
     ///
     /// # Errors
-    /// Those of [`begin`](Self::begin).
+    /// Those of [`Self::count_headers`].
     pub fn add(&self, bytes: usize) -> Result<(), Status> {
         let mut charges = self.memory.charges.lock();
-        let all = charges.inbound + bytes;
-        if all > INBOUND_MAX {
+        let total = charges.request_bytes + bytes;
+        if total > REQUEST_BYTES_MAX {
             return Err(Status::resource_exhausted(TOO_MANY_REQUESTS));
         }
-        charges.requests.resize(all as u64).map_err(over_share)?;
-        charges.inbound = all;
+        charges.requests.resize(total as u64).map_err(over_share)?;
+        charges.request_bytes = total;
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
@@ -552,14 +576,14 @@ impl CountedRequest {
         self.shrink(0);
     }
 
-    fn shrink(&self, to: usize) {
+    fn shrink(&self, max_bytes: usize) {
         let bytes = self
             .bytes
-            .fetch_min(to, Ordering::Relaxed)
-            .saturating_sub(to);
+            .fetch_min(max_bytes, Ordering::Relaxed)
+            .saturating_sub(max_bytes);
         let charges = &mut *self.memory.charges.lock();
-        charges.inbound -= bytes;
-        charges.requests.shrink(charges.inbound as u64);
+        charges.request_bytes -= bytes;
+        charges.requests.shrink(charges.request_bytes as u64);
     }
 }
 
@@ -569,130 +593,13 @@ impl Drop for CountedRequest {
     }
 }
 
-/// The only account of a server with this much memory.
+/// For tests: the only account of a server with `bytes` of memory.
 #[cfg(test)]
 pub(crate) fn lone_account(bytes: u64) -> Arc<Account> {
-    use holdfast_shares::{Class, Ledger, TenantAccount};
+    use holdfast_shares::{AccountClass, Ledger, TenantAccount};
     let tenant = TenantAccount::new(Ledger::new(|_| bytes, Duration::default));
-    Account::new(tenant, Class::User, "alice".into())
+    Account::new(tenant, AccountClass::User, "alice".into())
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::sync::atomic::AtomicBool;
-    use std::task::{Context, Wake, Waker};
-
-    struct Flag(AtomicBool);
-
-    impl Wake for Flag {
-        fn wake(self: Arc<Flag>) {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
-
-    #[tokio::test]
-    async fn calls_continue_when_other_connections_of_the_account_have_made_room() {
-        let account = lone_account(40 << 20);
-        let memory = ConnectionMemory::new(account.clone());
-        let _own = PendingAnswer::new(memory.clone(), 200 << 10);
-        let others = PendingAnswer::new(ConnectionMemory::new(account), 10 << 20);
-        let mut room = std::pin::pin!(memory.room(Kind::Short));
-        assert!(futures::poll!(&mut room).is_pending());
-        drop(others);
-        tokio::select! {
-            biased;
-            () = tokio::time::sleep(Duration::from_secs(10)) => panic!("it was not woken"),
-            () = room => {}
-        }
-    }
-
-    #[tokio::test]
-    async fn calls_wait_until_the_client_has_read() {
-        let memory = ConnectionMemory::new(lone_account(1 << 30));
-        let mut unsent = CountedAnswer::new(memory.clone(), None);
-        let mut pieces = vec![unsent.begin(vec![0; UNSENT_MAX].into())];
-        while let Some(piece) = unsent.next() {
-            pieces.push(piece);
-        }
-        let flag = Arc::new(Flag(AtomicBool::new(false)));
-        let waker = Waker::from(flag.clone());
-        let mut room = std::pin::pin!(memory.room(Kind::Short));
-        assert!(
-            room.as_mut()
-                .poll(&mut Context::from_waker(&waker))
-                .is_pending()
-        );
-        assert!(memory.has_room(Kind::Long));
-        pieces.truncate(pieces.len() / 2 + 1);
-        assert!(!flag.0.load(Ordering::Relaxed));
-        pieces.clear();
-        assert!(flag.0.load(Ordering::Relaxed));
-        assert!(memory.has_room(Kind::Short));
-    }
-
-    #[test]
-    fn an_answer_that_is_given_up_is_no_longer_counted() {
-        let account = lone_account(1 << 30);
-        let memory = ConnectionMemory::new(account.clone());
-        let mut unsent = CountedAnswer::new(memory.clone(), None);
-        let piece = unsent.begin(vec![0; 3 * PIECE].into());
-        assert_eq!(piece.len(), PIECE);
-        assert_eq!(account.holdings().of(Resource::Responses), 3 * PIECE as u64);
-        drop(unsent);
-        drop(piece);
-        assert_eq!(account.holdings().of(Resource::Responses), 0);
-    }
-
-    #[test]
-    fn who_does_not_read_is_stalled_and_who_reads_slowly_is_not() {
-        let memory = ConnectionMemory::new(lone_account(1 << 30));
-        let mut unsent = CountedAnswer::new(memory.clone(), None);
-        let first = unsent.begin(vec![0; 32 << 20].into());
-        let mut look = ReadProgress::default();
-        assert!(
-            !memory.is_stalled(&mut look),
-            "nothing to read at the look before"
-        );
-        assert!(memory.is_stalled(&mut look));
-        drop(first);
-        for _ in 0..3 {
-            drop(unsent.next());
-        }
-        assert!(!memory.is_stalled(&mut look));
-    }
-
-    #[test]
-    fn a_user_takes_over_no_connection_beyond_its_share() {
-        use holdfast_shares::{Class, Ledger, TenantAccount};
-        let ledger = Ledger::new(|_| 40 << 20, Duration::default);
-        let [address, user] = ["address", "user"]
-            .map(|name| Account::new(TenantAccount::new(ledger.clone()), Class::User, name.into()));
-        let half_sent = || {
-            let request = CountedRequest::new(ConnectionMemory::new(address.clone()));
-            request.add(6 << 20).unwrap();
-            request
-        };
-        let first = half_sent();
-        first.memory.move_to(&user, || Ok(())).unwrap();
-        let second = half_sent();
-        second.memory.move_to(&user, || Ok(())).unwrap_err();
-        let held = [&user, &address].map(|account| account.holdings().of(Resource::Requests));
-        assert_eq!(held, [6 << 20; 2]);
-        assert!(Arc::ptr_eq(&second.memory.account(), &address));
-    }
-
-    #[test]
-    fn the_connections_of_an_account_have_one_share() {
-        let account = lone_account(40 << 20);
-        let one = CountedRequest::new(ConnectionMemory::new(account.clone()));
-        one.add(10 << 20).unwrap();
-        let two = CountedRequest::new(ConnectionMemory::new(account.clone()));
-        two.add(INCLUDED_BYTES).unwrap();
-        two.add(1).unwrap_err();
-        drop(one);
-        two.add(1 << 20).unwrap();
-        two.reset();
-        assert_eq!(account.holdings().of(Resource::Requests), 0);
-    }
-}
+mod tests;

@@ -7,17 +7,17 @@ use tonic::Status;
 
 /// Collects the messages in a stream of bytes. The prefix of each message is a flag and a length of
 /// four bytes. It keeps no buffer between two messages.
-pub struct Messages {
+pub struct MessageSplitter {
     max_bytes: usize,
     prefix: [u8; 5],
-    prefix_have: usize,
+    prefix_filled: usize,
     message: Vec<u8>,
 }
 
 /// Checks the length of a message.
 ///
 /// # Errors
-/// It is longer than the server accepts. The text is that of grpc-go.
+/// The message is longer than `max_bytes`. The error has the text of grpc-go.
 pub fn check_length(length: usize, max_bytes: usize) -> Result<(), Status> {
     if length > max_bytes {
         return Err(Status::resource_exhausted(format!(
@@ -36,20 +36,20 @@ pub struct WireMessage {
     pub bytes: Vec<u8>,
 }
 
-impl Messages {
-    /// Starts a stream whose messages have at most `max_bytes`, compressed and not.
-    pub fn new(max_bytes: usize) -> Messages {
-        Messages {
+impl MessageSplitter {
+    /// Starts a stream whose messages have at most `max_bytes`, before and after decompression.
+    pub fn new(max_bytes: usize) -> MessageSplitter {
+        MessageSplitter {
             max_bytes,
             prefix: [0; 5],
-            prefix_have: 0,
+            prefix_filled: 0,
             message: Vec::new(),
         }
     }
 
     /// Whether a message has begun and is not complete.
     pub fn is_in_message(&self) -> bool {
-        self.prefix_have > 0
+        self.prefix_filled > 0
     }
 
     /// Takes bytes from `input` until a message is complete. `reserve` gets the length that a
@@ -62,26 +62,27 @@ impl Messages {
         input: &mut Bytes,
         reserve: impl FnOnce(usize) -> Result<(), Status>,
     ) -> Result<Option<WireMessage>, Status> {
-        let of_prefix = (self.prefix.len() - self.prefix_have).min(input.len());
-        input.copy_to_slice(&mut self.prefix[self.prefix_have..][..of_prefix]);
-        self.prefix_have += of_prefix;
-        if self.prefix_have < self.prefix.len() {
+        let new_prefix_bytes = (self.prefix.len() - self.prefix_filled).min(input.len());
+        input.copy_to_slice(&mut self.prefix[self.prefix_filled..][..new_prefix_bytes]);
+        self.prefix_filled += new_prefix_bytes;
+        if self.prefix_filled < self.prefix.len() {
             return Ok(None);
         }
         let [flag, length @ ..] = self.prefix;
         let length = u32::from_be_bytes(length) as usize;
-        if of_prefix > 0 {
+        // This call has completed the prefix, so the message's memory is not reserved yet.
+        if new_prefix_bytes > 0 {
             check_length(length, self.max_bytes)?;
             reserve(length)?;
             self.message.reserve_exact(length);
         }
-        let of_message = (length - self.message.len()).min(input.len());
-        self.message.extend_from_slice(&input[..of_message]);
-        input.advance(of_message);
+        let new_message_bytes = (length - self.message.len()).min(input.len());
+        self.message.extend_from_slice(&input[..new_message_bytes]);
+        input.advance(new_message_bytes);
         if self.message.len() < length {
             return Ok(None);
         }
-        self.prefix_have = 0;
+        self.prefix_filled = 0;
         let bytes = std::mem::take(&mut self.message);
         Ok(Some(WireMessage { flag, bytes }))
     }
@@ -105,21 +106,28 @@ impl Messages {
             }
         }
         // gzip ends with the length of its content (RFC 1952), so a refusal costs no work.
-        let length = u32::from_le_bytes(*message.bytes.last_chunk().ok_or_else(invalid)?) as usize;
+        let length = u32::from_le_bytes(
+            *message
+                .bytes
+                .last_chunk()
+                .ok_or_else(decompression_failed)?,
+        ) as usize;
         check_length(length, self.max_bytes)?;
         Ok(Some(length))
     }
 }
 
-fn invalid() -> Status {
+fn decompression_failed() -> Status {
     Status::internal("grpc: failed to decompress the received message")
 }
 
-/// Compressed bytes for one step. They can be 200 empty blocks, for each of which the decoder builds
-/// its tables, or have 260 KiB of content. Either takes less than a millisecond.
+/// Compressed bytes that one step of an [`Inflater`] consumes. At worst they are 200 empty blocks,
+/// for each of which the decoder builds its tables, or expand to 260 KiB. Either takes less than a
+/// millisecond.
 const STEP_BYTES: usize = 256;
 
-/// Decompresses a message in short steps. The length of its content does not bound the work.
+/// Decompresses a message in short steps, so that other tasks can run in between. A limit on the
+/// content would not bound the work: a message can consist of empty blocks.
 pub struct Inflater {
     decoder: GzDecoder<SlicedInput>,
     /// One byte longer than announced, to detect a longer content.
@@ -128,7 +136,7 @@ pub struct Inflater {
 }
 
 impl Inflater {
-    /// `length` is the result of [`Messages::inflated_length`]. The caller has reserved it.
+    /// `length` is the result of [`MessageSplitter::inflated_length`]. The caller has reserved it.
     pub fn new(message: WireMessage, length: usize) -> Inflater {
         let input = SlicedInput {
             rest: message.bytes.into(),
@@ -159,7 +167,7 @@ impl Inflater {
                 Ok(bytes) => self.filled += bytes,
             }
         }
-        Err(invalid())
+        Err(decompression_failed())
     }
 }
 
@@ -202,7 +210,7 @@ mod tests {
 
     #[test]
     fn memory_is_reserved_for_the_announced_length_before_it_is_allocated() {
-        let mut messages = Messages::new(700);
+        let mut messages = MessageSplitter::new(700);
         let refused = messages.take(&mut vec![0, 0, 0, 2, 188].into(), no_memory);
         assert_eq!(refused.unwrap_err().message(), "700");
         assert_eq!(messages.message.capacity(), 0);
@@ -210,9 +218,9 @@ mod tests {
 
     #[test]
     fn a_message_that_is_too_long_is_refused_by_its_prefix() {
-        let mut messages = Messages::new(700);
-        let begun = messages.take(&mut vec![0, 0, 0, 2].into(), no_memory);
-        assert_eq!(begun.unwrap(), None);
+        let mut messages = MessageSplitter::new(700);
+        let partial = messages.take(&mut vec![0, 0, 0, 2].into(), no_memory);
+        assert_eq!(partial.unwrap(), None);
         let refused = messages.take(&mut vec![189].into(), no_memory);
         let text = "grpc: received message larger than max (701 vs. 700)";
         assert_eq!(refused.unwrap_err().message(), text);
@@ -243,7 +251,7 @@ mod tests {
             *bytes.last_chunk_mut().unwrap() = length.to_le_bytes();
             WireMessage { flag: 1, bytes }
         };
-        let messages = Messages::new(700);
+        let messages = MessageSplitter::new(700);
         let content = |length, is_gzip| {
             let length_found = messages.inflated_length(&claiming(length), is_gzip)?;
             assert_eq!(length_found, Some(length as usize));

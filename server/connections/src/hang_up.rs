@@ -1,4 +1,4 @@
-//! Notices that a client has gone while the server does not read from it.
+//! Detects that a client has disconnected while the server does not read from it.
 //!
 //! During an HTTP/1 request, hyper stops reading once it has a byte of the next one. It then misses
 //! the end of the connection, and a watch or a lock would keep it open forever.
@@ -13,24 +13,24 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::time::Sleep;
 
-/// How often a connection is checked while nobody reads from it or writes to it.
+/// How often a connection is checked while the server neither reads from it nor writes to it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A stream whose flush fails after its client has gone. hyper flushes whenever it is woken.
-pub struct NoticesHangUp {
+pub struct HangUpDetector {
     stream: Stream,
     /// Whether the last read is pending, so that the end of the stream wakes the reader.
     is_reading: bool,
-    check: Option<Pin<Box<Sleep>>>,
+    check_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl NoticesHangUp {
-    /// Watches over `stream`.
-    pub fn new(stream: Stream) -> NoticesHangUp {
-        NoticesHangUp {
+impl HangUpDetector {
+    /// Wraps `stream`.
+    pub fn new(stream: Stream) -> HangUpDetector {
+        HangUpDetector {
             stream,
             is_reading: false,
-            check: None,
+            check_timer: None,
         }
     }
 
@@ -44,7 +44,7 @@ impl NoticesHangUp {
     }
 }
 
-impl AsyncRead for NoticesHangUp {
+impl AsyncRead for HangUpDetector {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -52,19 +52,19 @@ impl AsyncRead for NoticesHangUp {
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.is_reading = read.is_pending();
-        self.check = None;
+        self.check_timer = None;
         read
     }
 }
 
-impl AsyncWrite for NoticesHangUp {
+impl AsyncWrite for HangUpDetector {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         // A client that has only closed its own direction may still be reading.
-        self.check = None;
+        self.check_timer = None;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -73,7 +73,7 @@ impl AsyncWrite for NoticesHangUp {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check = None;
+        self.check_timer = None;
         Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 
@@ -84,10 +84,10 @@ impl AsyncWrite for NoticesHangUp {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         while !this.is_reading {
-            let begin = || Box::pin(tokio::time::sleep(CHECK_INTERVAL));
+            let start_timer = || Box::pin(tokio::time::sleep(CHECK_INTERVAL));
             if this
-                .check
-                .get_or_insert_with(begin)
+                .check_timer
+                .get_or_insert_with(start_timer)
                 .as_mut()
                 .poll(context)
                 .is_pending()
@@ -97,7 +97,7 @@ impl AsyncWrite for NoticesHangUp {
             if this.has_hung_up() {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
-            this.check = None;
+            this.check_timer = None;
         }
         Pin::new(&mut this.stream).poll_flush(context)
     }

@@ -16,30 +16,35 @@ use std::time::{Duration, Instant};
 /// The timer of one HTTP/1 connection.
 pub struct HeaderTimer {
     memory: Arc<ConnectionMemory>,
-    idle_max: Duration,
-    /// The first request has begun before hyper gets the connection.
+    idle_timeout: Duration,
+    /// Whether the next request is the first. It gets no idle time, because its first bytes have
+    /// arrived before hyper gets the connection.
     is_first: AtomicBool,
 }
 
 impl HeaderTimer {
-    /// Permits `idle_max` between a response and the first byte of the next request.
-    pub fn new(memory: Arc<ConnectionMemory>, idle_max: Duration) -> HeaderTimer {
+    /// Permits `idle_timeout` between a response and the first byte of the next request.
+    pub fn new(memory: Arc<ConnectionMemory>, idle_timeout: Duration) -> HeaderTimer {
         HeaderTimer {
             memory,
-            idle_max,
+            idle_timeout,
             is_first: AtomicBool::new(true),
         }
     }
 }
 
 impl Timer for HeaderTimer {
-    fn sleep(&self, limit: Duration) -> Pin<Box<dyn Sleep>> {
+    fn sleep(&self, header_timeout: Duration) -> Pin<Box<dyn Sleep>> {
         let is_first = self.is_first.swap(false, Ordering::Relaxed);
-        let wait = if is_first { limit } else { self.idle_max };
+        let wait = if is_first {
+            header_timeout
+        } else {
+            self.idle_timeout
+        };
         Box::pin(HeaderDeadline {
-            idle_at: (!is_first).then(|| self.memory.all_received()),
+            received_when_idle: (!is_first).then(|| self.memory.received_bytes()),
             memory: self.memory.clone(),
-            limit,
+            header_timeout,
             sleep: Box::pin(tokio::time::sleep(wait)),
         })
     }
@@ -49,11 +54,13 @@ impl Timer for HeaderTimer {
     }
 }
 
+/// Expires after the idle time, or `header_timeout` after the first byte of a request.
 struct HeaderDeadline {
     memory: Arc<ConnectionMemory>,
-    /// While the connection is idle: the number of bytes that it has received.
-    idle_at: Option<u64>,
-    limit: Duration,
+    /// The connection's count of received bytes when it became idle; `None` once a request has
+    /// begun.
+    received_when_idle: Option<u64>,
+    header_timeout: Duration,
     sleep: Pin<Box<tokio::time::Sleep>>,
 }
 
@@ -63,9 +70,13 @@ impl Future for HeaderDeadline {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let this = self.get_mut();
         // hyper polls this whenever it has read a part of the headers.
-        let received = this.memory.all_received();
-        if this.idle_at.take_if(|idle| *idle != received).is_some() {
-            let deadline = Instant::now() + this.limit;
+        let received = this.memory.received_bytes();
+        if this
+            .received_when_idle
+            .take_if(|idle| *idle != received)
+            .is_some()
+        {
+            let deadline = Instant::now() + this.header_timeout;
             this.sleep.as_mut().reset(deadline.into());
         }
         this.sleep.as_mut().poll(context)
@@ -82,13 +93,14 @@ mod tests {
 
     #[tokio::test]
     async fn the_limit_counts_from_the_first_byte_of_a_request() {
-        let (limit, long) = (Duration::from_millis(10), Duration::from_secs(10));
+        let (header_timeout, long) = (Duration::from_millis(10), Duration::from_secs(10));
         let memory = ConnectionMemory::new(lone_account(1 << 20));
         let timer = HeaderTimer::new(memory.clone(), 100 * long);
-        timeout(long, timer.sleep(limit)).await.unwrap();
-        let mut second = timer.sleep(limit);
-        timeout(5 * limit, &mut second).await.unwrap_err();
-        memory.received(1);
+        // The first request has no idle time. The second may wait until its first byte arrives.
+        timeout(long, timer.sleep(header_timeout)).await.unwrap();
+        let mut second = timer.sleep(header_timeout);
+        timeout(5 * header_timeout, &mut second).await.unwrap_err();
+        memory.count_received(1);
         timeout(long, second).await.unwrap();
     }
 }

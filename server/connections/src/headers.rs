@@ -1,5 +1,5 @@
-//! Checks of request headers before authentication. This file depends on nothing else of the
-//! server, so that the fuzz targets can include it alone.
+//! Checks of request headers before authentication. They depend on no state of the server, so that
+//! the fuzz targets can call them alone.
 
 use holdfast_config::Allowed;
 use http::header::HOST;
@@ -89,14 +89,14 @@ mod tests {
             assert_eq!(without_port(given), host, "{given}");
         }
         // Invalid hosts that only begin or end like an allowed one.
-        for odd in [
+        for invalid_host in [
             "[db.example].evil.example",
             "[db.example]:2379.evil.example",
             "[db.example",
             "db.example:80@evil.example",
             "a:db.example:80",
         ] {
-            assert_eq!(without_port(odd), odd);
+            assert_eq!(without_port(invalid_host), invalid_host);
         }
     }
 }

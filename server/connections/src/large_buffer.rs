@@ -1,5 +1,5 @@
-//! Frees large buffers off the workers. The allocator returns them to the kernel at once, which takes
-//! a millisecond for every 8 MiB.
+//! Frees large buffers on another thread, so that no worker is blocked. The allocator returns such
+//! a buffer to the kernel at once, which takes a millisecond for every 8 MiB.
 
 use bytes::Bytes;
 use std::thread;
@@ -8,19 +8,19 @@ use std::thread;
 const LARGE_BYTES: usize = 8 << 20;
 
 /// A value that is dropped on a thread of its own.
-struct DroppedElsewhere<T: Send + 'static>(Option<T>);
+struct DropOnOwnThread<T: Send + 'static>(Option<T>);
 
-impl<T: AsRef<[u8]> + Send> AsRef<[u8]> for DroppedElsewhere<T> {
+impl<T: AsRef<[u8]> + Send> AsRef<[u8]> for DropOnOwnThread<T> {
     fn as_ref(&self) -> &[u8] {
         self.0.as_ref().map_or(&[], T::as_ref)
     }
 }
 
-impl<T: Send> Drop for DroppedElsewhere<T> {
+impl<T: Send> Drop for DropOnOwnThread<T> {
     fn drop(&mut self) {
         let value = self.0.take();
         let thread = thread::Builder::new().name("hf-free".to_owned());
-        // If there are no more threads, the value is dropped here.
+        // If no thread can be started, the value is dropped here.
         let _ = thread.spawn(|| drop(value));
     }
 }
@@ -29,7 +29,7 @@ impl<T: Send> Drop for DroppedElsewhere<T> {
 pub(crate) fn into_bytes<T: AsRef<[u8]> + Into<Bytes> + Send + 'static>(buffer: T) -> Bytes {
     match buffer.as_ref().len() < LARGE_BYTES {
         true => buffer.into(),
-        false => Bytes::from_owner(DroppedElsewhere(Some(buffer))),
+        false => Bytes::from_owner(DropOnOwnThread(Some(buffer))),
     }
 }
 

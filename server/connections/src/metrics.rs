@@ -52,47 +52,47 @@ impl ConnectionMetrics {
     }
 
     /// Counts bytes received from clients.
-    pub fn received_bytes(&self, bytes: usize) {
+    pub fn count_received_bytes(&self, bytes: usize) {
         self.received_bytes.inc_by(bytes as u64);
     }
 
     /// Counts bytes sent to clients.
-    pub fn sent_bytes(&self, bytes: usize) {
+    pub fn count_sent_bytes(&self, bytes: usize) {
         self.sent_bytes.inc_by(bytes as u64);
     }
 
     /// Counts an accepted client connection as open.
-    pub fn connection_opened(&self) {
+    pub fn count_opened(&self) {
         self.connections_open.inc();
     }
 
     /// Counts an accepted client connection as closed.
-    pub fn connection_closed(&self) {
+    pub fn count_closed(&self) {
         self.connections_open.dec();
     }
 
     /// Counts a client connection that was refused or closed by the server.
-    pub fn connection_refused(&self, reason: &'static str) {
+    pub fn count_refused(&self, reason: &'static str) {
         self.connections_refused.with_label_values(&[reason]).inc();
     }
 
     /// Counts a client connection whose client was told to connect again.
-    pub fn connection_drained(&self, reason: &'static str) {
+    pub fn count_drained(&self, reason: &'static str) {
         self.connections_drained.with_label_values(&[reason]).inc();
     }
 
     /// Counts a TLS handshake as pending.
-    pub fn handshake_began(&self) {
+    pub fn count_handshake_start(&self) {
         self.handshakes_pending.inc();
     }
 
     /// Counts a TLS handshake as ended, whether it succeeded or not.
-    pub fn handshake_ended(&self) {
+    pub fn count_handshake_end(&self) {
         self.handshakes_pending.dec();
     }
 
     /// Counts a failed TLS handshake. `reason` is one of a fixed set of words.
-    pub fn handshake_failed(&self, reason: &'static str) {
+    pub fn count_handshake_failure(&self, reason: &'static str) {
         self.handshakes_failed.with_label_values(&[reason]).inc();
     }
 

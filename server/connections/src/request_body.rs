@@ -1,7 +1,12 @@
-//! Request bodies, counted in the memory accounting of their connection, and the messages in them.
+//! Reads request bodies, and decodes the gRPC messages in them.
+//!
+//! A small request can cost much: it can announce a long message and never send it, expand when it
+//! is decompressed, or consist of empty list items. So memory is counted for the connection before
+//! it is allocated, a message must arrive within [`RECEIVE_TIMEOUT`], and long work yields to other
+//! tasks.
 
 use crate::connection_memory::{CountedRequest, header_bytes};
-use crate::framing::{Inflater, Messages, WireMessage};
+use crate::framing::{Inflater, MessageSplitter, WireMessage};
 use crate::http2::StreamBody;
 use crate::scheduler::is_turn_over;
 use crate::unread::UnreadStream;
@@ -25,9 +30,9 @@ use tonic::{Request, Status};
 
 /// The body of a request, as it arrives.
 pub enum RequestBody {
-    /// Of HTTP/1.
+    /// The body of an HTTP/1 request.
     Http1(Incoming),
-    /// Of HTTP/2.
+    /// The body of an HTTP/2 stream.
     Http2(StreamBody),
 }
 
@@ -57,13 +62,14 @@ impl Body for RequestBody {
 }
 
 /// The requests of a call.
-pub enum Input {
-    /// As a gRPC client sends them.
+pub enum CallInput {
+    /// The body that a gRPC client sends.
     Grpc(Request<CountedBody>),
-    /// An encoded message from another front, which has checked its length and counts its memory.
-    One(Request<Bytes>),
-    /// The same for a call with a stream of requests.
-    Many(Request<BoxStream<'static, Result<Bytes, Status>>>),
+    /// One encoded message from the JSON gateway or the v2 API, which has checked its length and
+    /// counts its memory.
+    Message(Request<Bytes>),
+    /// Like [`CallInput::Message`], for a call with a stream of requests.
+    Stream(Request<BoxStream<'static, Result<Bytes, Status>>>),
 }
 
 fn wrong_input() -> Status {
@@ -94,27 +100,29 @@ fn is_gzip(metadata: &MetadataMap) -> Result<bool, Status> {
 
 /// Messages up to this length fit into the buffer that every stream is charged for.
 const UNCOUNTED_MESSAGE_BYTES: usize = 4 << 10;
-/// The same for the headers of a stream.
+/// Headers up to this size are also included in the charge for a stream.
 const UNCOUNTED_HEADER_BYTES: usize = 2 << 10;
-/// Bytes that are decoded before other tasks run. Compressed, they may be very few.
-const DECODED_AT_ONCE_BYTES: usize = 32 << 10;
+/// Bytes that are decoded before other tasks run. The limit on read bytes does not bound this work,
+/// because messages may be compressed.
+const DECODED_BYTES_PER_YIELD: usize = 32 << 10;
 
 /// The messages of a client's stream.
-pub struct Requests<M> {
+pub struct RequestStream<M> {
     messages: BoxStream<'static, Result<Bytes, Status>>,
-    /// For what the handler keeps of the longest message so far, encoded and not.
-    buffer: CountedRequest,
-    longest: usize,
+    /// Counts the headers, and twice the longest message so far: the handler may keep it both
+    /// encoded and decoded.
+    retained_memory: CountedRequest,
+    longest_message_bytes: usize,
     unyielded_bytes: usize,
-    of: PhantomData<fn() -> M>,
+    message_type: PhantomData<fn() -> M>,
 }
 
-impl<M: Message + Default> Stream for Requests<M> {
+impl<M: Message + Default> Stream for RequestStream<M> {
     type Item = Result<M, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.unyielded_bytes > DECODED_AT_ONCE_BYTES {
+        if this.unyielded_bytes > DECODED_BYTES_PER_YIELD {
             this.unyielded_bytes = 0;
             context.waker().wake_by_ref();
             return Poll::Pending;
@@ -123,29 +131,30 @@ impl<M: Message + Default> Stream for Requests<M> {
             return Poll::Ready(None);
         };
         this.unyielded_bytes += bytes.len();
-        if bytes.len() > this.longest {
-            this.buffer.add(2 * (bytes.len() - this.longest))?;
-            this.longest = bytes.len();
+        if bytes.len() > this.longest_message_bytes {
+            this.retained_memory
+                .add(2 * (bytes.len() - this.longest_message_bytes))?;
+            this.longest_message_bytes = bytes.len();
         }
-        Poll::Ready(Some(M::decode(bytes).map_err(invalid)))
+        Poll::Ready(Some(M::decode(bytes).map_err(decode_error)))
     }
 }
 
-fn invalid(error: prost::DecodeError) -> Status {
+fn decode_error(error: prost::DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
-/// Decodes a stream of requests. `max_bytes` limits each message, compressed and not.
+/// Decodes a stream of requests. `max_bytes` limits each message, before and after decompression.
 ///
 /// # Errors
 /// The server does not support the compression, or there is no memory for the headers.
 pub fn read_stream<M: Message + Default + 'static>(
-    input: Input,
-    inbound: &CountedRequest,
+    input: CallInput,
+    request_memory: &CountedRequest,
     max_bytes: usize,
-) -> Result<Request<Requests<M>>, Status> {
+) -> Result<Request<RequestStream<M>>, Status> {
     let request = match input {
-        Input::Grpc(request) => {
+        CallInput::Grpc(request) => {
             let is_gzip = is_gzip(request.metadata())?;
             request.map(|body| {
                 let mut reader = MessageReader::new(body, Bytes::new(), max_bytes);
@@ -153,36 +162,39 @@ pub fn read_stream<M: Message + Default + 'static>(
                 futures::stream::poll_fn(next).boxed()
             })
         }
-        Input::Many(request) => request,
-        Input::One(_) => return Err(wrong_input()),
+        CallInput::Stream(request) => request,
+        CallInput::Message(_) => return Err(wrong_input()),
     };
-    // The count of `inbound` begins again with each message, but the handler may keep the headers.
-    let buffer = inbound.sibling();
-    buffer.add(header_bytes(request.metadata().as_ref()).saturating_sub(UNCOUNTED_HEADER_BYTES))?;
-    Ok(request.map(|messages| Requests {
-        buffer,
-        longest: UNCOUNTED_MESSAGE_BYTES,
+    // `request_memory` is reset after each message, but the handler may keep the headers. So they
+    // get a count of their own.
+    let retained_memory = request_memory.sibling();
+    retained_memory
+        .add(header_bytes(request.metadata().as_ref()).saturating_sub(UNCOUNTED_HEADER_BYTES))?;
+    Ok(request.map(|messages| RequestStream {
+        retained_memory,
+        longest_message_bytes: UNCOUNTED_MESSAGE_BYTES,
         unyielded_bytes: 0,
         messages,
-        of: PhantomData,
+        message_type: PhantomData,
     }))
 }
 
-/// Decodes the result of [`read_one`].
+/// Decodes the result of [`read_unary`].
 ///
 /// # Errors
 /// The message is invalid.
 pub fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
     let (metadata, extensions, bytes) = request.into_parts();
-    let message = M::decode(bytes).map_err(invalid)?;
+    let message = M::decode(bytes).map_err(decode_error)?;
     Ok(Request::from_parts(metadata, extensions, message))
 }
 
 /// The memory of a decoded item of a list or map. In the request, it may have only two bytes.
 const FIELD_BYTES: usize = 64;
-/// The memory of every call includes the fields of a message of this length.
+/// The fields of a message up to this length are not counted: the fixed charge for a call covers
+/// them.
 const FEW_FIELDS_BYTES: usize = 128;
-/// It also includes this many fields of a longer one.
+/// The number of fields that this fixed charge covers. A field has at least two bytes.
 const INCLUDED_FIELDS: usize = FEW_FIELDS_BYTES / 2;
 
 /// Like [`decode`], after counting the memory of the message's lists and maps. Those in nested
@@ -192,20 +204,21 @@ const INCLUDED_FIELDS: usize = FEW_FIELDS_BYTES / 2;
 /// The message is invalid, or there is no memory for it.
 pub fn decode_counted<M: Message + Default>(
     request: Request<Bytes>,
-    inbound: &CountedRequest,
+    request_memory: &CountedRequest,
 ) -> Result<Request<M>, Status> {
-    count_fields(request.get_ref(), inbound)?;
+    count_fields(request.get_ref(), request_memory)?;
     decode(request)
 }
 
-fn count_fields(mut message: &[u8], inbound: &CountedRequest) -> Result<(), Status> {
+fn count_fields(mut message: &[u8], request_memory: &CountedRequest) -> Result<(), Status> {
     let mut fields = 0;
     while message.len() > FEW_FIELDS_BYTES {
         let rest = message.len();
         let skipped = decode_key(&mut message)
             .and_then(|(tag, kind)| skip_field(kind, tag, &mut message, DecodeContext::default()));
         if skipped.is_err() {
-            // The decoder may get further, so assume the most that fit.
+            // The real decoder may get further, so assume that the rest consists of two-byte
+            // fields.
             fields += rest / 2;
             break;
         }
@@ -213,29 +226,30 @@ fn count_fields(mut message: &[u8], inbound: &CountedRequest) -> Result<(), Stat
     }
     match fields {
         ..=INCLUDED_FIELDS => Ok(()),
-        _ => inbound.add(fields * FIELD_BYTES),
+        _ => request_memory.add(fields * FIELD_BYTES),
     }
 }
 
 /// The memory of a gzip decoder: its window and its tables.
 const DECODER_BYTES: usize = 48 << 10;
 /// Steps of an [`Inflater`] after which the connection's other tasks run, even within its turn.
-const STEPS_AT_ONCE: usize = 16;
+const STEPS_PER_YIELD: usize = 16;
 
 /// Decompresses a message in the turns of its connection, whose account is charged for their time.
 async fn inflate(
     message: WireMessage,
     length: usize,
-    decoder: CountedRequest,
+    decoder_memory: CountedRequest,
 ) -> Result<Bytes, Status> {
-    // Many messages of one step each must not extend a turn either.
+    // Check before the first step, too. Otherwise many messages of one step each could extend a
+    // turn.
     if is_turn_over() {
         yield_task().await;
     }
     let mut inflater = Inflater::new(message, length);
     let mut uncounted_bytes = DECODER_BYTES;
     loop {
-        for _ in 0..STEPS_AT_ONCE {
+        for _ in 0..STEPS_PER_YIELD {
             if let Some(content) = inflater.step()? {
                 return Ok(content);
             }
@@ -243,13 +257,14 @@ async fn inflate(
                 break;
             }
         }
-        // Only decoders that wait can be many.
-        decoder.add(std::mem::take(&mut uncounted_bytes))?;
+        // Count the decoder at its first yield. Only decoders that are suspended can pile up.
+        decoder_memory.add(std::mem::take(&mut uncounted_bytes))?;
         yield_task().await;
     }
 }
 
-/// Unlike Tokio's `yield_now`, this leaves the task ready, so that the scheduler decides.
+/// Lets other tasks run. Unlike Tokio's `yield_now`, this wakes the task at once, so that our
+/// scheduler decides when it continues.
 async fn yield_task() {
     let mut has_yielded = false;
     poll_fn(|context| {
@@ -262,21 +277,21 @@ async fn yield_task() {
     .await;
 }
 
-type Inflating = BoxFuture<'static, Result<Bytes, Status>>;
+type InflateFuture = BoxFuture<'static, Result<Bytes, Status>>;
 
 /// Reads the gRPC messages of a body, and counts their memory.
 struct MessageReader<B = RequestBody> {
     body: CountedBody<B>,
     /// What is left of the body's last chunk.
     chunk: Bytes,
-    messages: Messages,
+    messages: MessageSplitter,
     /// The message of a stream that is being decompressed.
-    inflating: Option<Inflating>,
+    inflating: Option<InflateFuture>,
 }
 
 impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
     fn new(body: CountedBody<B>, chunk: Bytes, max_bytes: usize) -> MessageReader<B> {
-        let messages = Messages::new(max_bytes);
+        let messages = MessageSplitter::new(max_bytes);
         MessageReader {
             body,
             chunk,
@@ -293,19 +308,19 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
             let reserve = |bytes| self.body.reserve(bytes);
             let message = self.messages.take(&mut self.chunk, reserve)?;
             if self.chunk.is_empty() {
-                // This frees its memory.
+                // An empty slice would still keep the chunk's allocation.
                 self.chunk = Bytes::new();
             }
             if let Some(message) = message {
                 return Poll::Ready(Some(Ok(message)));
             }
             let is_in_message = self.messages.is_in_message();
-            self.body.is_begun |= is_in_message;
+            self.body.is_incomplete |= is_in_message;
             match ready!(self.body.poll_chunk(context)?) {
                 Some(chunk) => self.chunk = chunk,
                 None => {
-                    let cut = || Err(Status::internal("the request ends within a message"));
-                    return Poll::Ready(is_in_message.then(cut));
+                    let truncated = || Err(Status::internal("the request ends within a message"));
+                    return Poll::Ready(is_in_message.then(truncated));
                 }
             }
         }
@@ -339,25 +354,30 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> MessageReader<B> {
         Poll::Ready(Some(self.body.restart(0).map(|()| content)))
     }
 
-    fn begin_inflating(&self, message: WireMessage, length: usize) -> Result<Inflating, Status> {
+    fn begin_inflating(
+        &self,
+        message: WireMessage,
+        length: usize,
+    ) -> Result<InflateFuture, Status> {
         self.body.reserve(length)?;
         Ok(Box::pin(inflate(
             message,
             length,
-            self.body.inbound.sibling(),
+            self.body.request_memory.sibling(),
         )))
     }
 }
 
-/// Receives the request of a unary call. Decoding it can take long, and multiplies its memory.
+/// Receives the request of a unary call, still encoded. The caller decodes it later, because
+/// decoding can take long and multiplies its memory.
 ///
 /// # Errors
 /// There is no complete message, or no memory for it.
-pub async fn read_one(input: Input, max_bytes: usize) -> Result<Request<Bytes>, Status> {
+pub async fn read_unary(input: CallInput, max_bytes: usize) -> Result<Request<Bytes>, Status> {
     let mut request = match input {
-        Input::Grpc(request) => request,
-        Input::One(request) => return Ok(request),
-        Input::Many(_) => return Err(wrong_input()),
+        CallInput::Grpc(request) => request,
+        CallInput::Message(request) => return Ok(request),
+        CallInput::Stream(_) => return Err(wrong_input()),
     };
     let is_gzip = is_gzip(request.metadata())?;
     let body = request.get_mut();
@@ -369,14 +389,14 @@ pub async fn read_one(input: Input, max_bytes: usize) -> Result<Request<Bytes>, 
         && message.len() <= max_bytes
         && body.body.is_end_stream()
     {
-        body.inbound.add(first.len())?;
+        body.request_memory.add(first.len())?;
         return Ok(request.map(|_| first.slice_ref(message)));
     }
     let request = request.map(|body| MessageReader::new(body, first, max_bytes));
-    Box::pin(read_one_in_parts(request, is_gzip)).await
+    Box::pin(read_unary_in_parts(request, is_gzip)).await
 }
 
-async fn read_one_in_parts<B: Body<Data = Bytes, Error = Status> + Unpin>(
+async fn read_unary_in_parts<B: Body<Data = Bytes, Error = Status> + Unpin>(
     mut request: Request<MessageReader<B>>,
     is_gzip: bool,
 ) -> Result<Request<Bytes>, Status> {
@@ -395,70 +415,72 @@ async fn read_one_in_parts<B: Body<Data = Bytes, Error = Status> + Unpin>(
 }
 
 /// Time limit to complete a request, or a message of a stream, after it has begun.
-pub const COMPLETE_MAX: Duration = Duration::from_secs(60);
+pub const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The error for a request that exceeds [`COMPLETE_MAX`].
-pub fn incomplete() -> Status {
+/// The error for a request that exceeds [`RECEIVE_TIMEOUT`].
+pub fn receive_timed_out() -> Status {
     Status::deadline_exceeded("etcdserver: request was not received completely in time")
 }
 
-/// A request's body.
+/// A request's body, with memory accounting and a deadline for each message.
 pub struct CountedBody<B = RequestBody> {
     body: B,
-    inbound: Arc<CountedRequest>,
+    request_memory: Arc<CountedRequest>,
     /// Set if the request is a stream of messages, each complete before the next begins.
     stream: Option<Box<UnreadStream>>,
     /// Whether an incomplete request or message is pending.
-    is_begun: bool,
-    complete_max: Duration,
-    /// Deadline to complete it. Created only when the server has to wait for data: most requests
-    /// arrive complete.
+    is_incomplete: bool,
+    receive_timeout: Duration,
+    /// The deadline of the incomplete request or message. Created only when the server has to wait
+    /// for data: most requests arrive complete.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<B> CountedBody<B> {
-    /// `streams` marks a stream of requests. The reader limits the length of messages, and calls
+    /// `is_stream` marks a stream of requests. The reader limits the length of messages, and calls
     /// [`CountedBody::restart`] after each one of a stream.
-    pub fn new(body: B, inbound: Arc<CountedRequest>, streams: bool) -> CountedBody<B> {
+    pub fn new(body: B, request_memory: Arc<CountedRequest>, is_stream: bool) -> CountedBody<B> {
         CountedBody {
             body,
-            stream: streams.then(|| Box::new(UnreadStream::new(inbound.unread().clone()))),
-            inbound,
-            is_begun: !streams,
-            complete_max: COMPLETE_MAX,
+            stream: is_stream.then(|| Box::new(UnreadStream::new(request_memory.unread().clone()))),
+            request_memory,
+            is_incomplete: !is_stream,
+            receive_timeout: RECEIVE_TIMEOUT,
             deadline: None,
         }
     }
 
-    /// Starts to count the next message of a stream, of which `received` bytes are there.
+    /// Starts to count the next message of a stream, of which `received` bytes have arrived
+    /// already.
     ///
     /// # Errors
     /// There is no memory for them.
     pub fn restart(&mut self, received: usize) -> Result<(), Status> {
-        self.inbound.reset();
-        self.is_begun = received > 0;
+        self.request_memory.reset();
+        self.is_incomplete = received > 0;
         self.deadline = None;
-        self.inbound.add(received)
+        self.request_memory.add(received)
     }
 
-    /// Counts the memory of a gRPC message. Keep-alives must pass even if the account has none.
+    /// Counts the memory of a gRPC message. Short messages of a stream are free, so that
+    /// keep-alives pass even if the account has used up its share.
     fn reserve(&self, bytes: usize) -> Result<(), Status> {
         match self.stream.is_some() && bytes <= UNCOUNTED_MESSAGE_BYTES {
             true => Ok(()),
-            false => self.inbound.add(bytes),
+            false => self.request_memory.add(bytes),
         }
     }
 
     /// Returns `Pending` until the deadline of an incomplete request has passed.
     fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<Status> {
-        if !self.is_begun {
+        if !self.is_incomplete {
             return Poll::Pending;
         }
         let deadline = self
             .deadline
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.complete_max)));
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.receive_timeout)));
         ready!(deadline.as_mut().poll(context));
-        Poll::Ready(incomplete())
+        Poll::Ready(receive_timed_out())
     }
 }
 
@@ -472,8 +494,8 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> CountedBody<B> {
             .await
             .transpose()?;
         if let Some(chunk) = &chunk {
-            self.is_begun |= !chunk.is_empty();
-            self.inbound.add(chunk.len())?;
+            self.is_incomplete |= !chunk.is_empty();
+            self.request_memory.add(chunk.len())?;
         }
         Ok(chunk)
     }
@@ -486,12 +508,12 @@ impl<B: Body<Data = Bytes, Error = Status> + Unpin> CountedBody<B> {
             None => body.poll_frame(context),
         };
         if polled.is_pending() {
-            return self.poll_deadline(context).map(|late| Some(Err(late)));
+            return self.poll_deadline(context).map(|status| Some(Err(status)));
         }
         polled.map_ok(|frame| {
             let chunk = frame.into_data().unwrap_or_default();
             if let Some(stream) = &self.stream {
-                stream.read(chunk.len());
+                stream.count_read(chunk.len());
             }
             chunk
         })
@@ -504,31 +526,31 @@ mod tests {
     use crate::connection_memory::{ConnectionMemory, lone_account};
     use http_body_util::StreamBody;
 
-    const SHORT: Duration = Duration::from_millis(50);
+    const SHORT_TIMEOUT: Duration = Duration::from_millis(50);
 
     /// Sends the frames, then stays open without sending more.
     fn unfinished(
         frames: &[&'static [u8]],
-        streams: bool,
+        is_stream: bool,
     ) -> MessageReader<impl Body<Data = Bytes, Error = Status> + Unpin> {
         let frames: Vec<_> = frames
             .iter()
             .map(|bytes| Ok(Frame::data(Bytes::from_static(bytes))))
             .collect();
         let body = StreamBody::new(futures::stream::iter(frames).chain(futures::stream::pending()));
-        let inbound = CountedRequest::new(ConnectionMemory::new(lone_account(1 << 20)));
-        let mut counted = CountedBody::new(body, Arc::new(inbound), streams);
-        counted.complete_max = SHORT;
+        let request_memory = CountedRequest::new(ConnectionMemory::new(lone_account(1 << 20)));
+        let mut counted = CountedBody::new(body, Arc::new(request_memory), is_stream);
+        counted.receive_timeout = SHORT_TIMEOUT;
         MessageReader::new(counted, Bytes::new(), 1 << 10)
     }
 
     async fn unary_error(frames: &[&'static [u8]]) -> tonic::Code {
-        let read = read_one_in_parts(Request::new(unfinished(frames, false)), true);
+        let read = read_unary_in_parts(Request::new(unfinished(frames, false)), true);
         read.await.unwrap_err().code()
     }
 
     #[tokio::test]
-    async fn a_request_has_to_be_complete_in_time() {
+    async fn an_incomplete_request_fails_at_its_deadline() {
         assert_eq!(unary_error(&[]).await, tonic::Code::DeadlineExceeded);
         // A complete message without the end of its stream is an incomplete request.
         let endless = unary_error(&[&[0, 0, 0, 0, 1, 9]]).await;
@@ -548,11 +570,11 @@ mod tests {
         };
         let mut silent = stream(&[&[0, 0, 0, 0, 1], &[9]]);
         silent.next().await.expect("a message").expect("data");
-        let more = tokio::time::timeout(4 * SHORT, silent.next()).await;
+        let more = tokio::time::timeout(4 * SHORT_TIMEOUT, silent.next()).await;
         assert!(more.is_err(), "{more:?}");
-        let mut begun = stream(&[&[0, 0, 0, 0, 1, 9, 0]]);
-        begun.next().await.expect("a message").expect("data");
-        begun.next().await.expect("an end").expect_err("late");
+        let mut partial = stream(&[&[0, 0, 0, 0, 1, 9, 0]]);
+        partial.next().await.expect("a message").expect("data");
+        partial.next().await.expect("an end").expect_err("late");
     }
 
     #[test]
@@ -575,6 +597,7 @@ mod tests {
         assert!((0..10).all(|_| poll().is_pending()));
         assert_eq!(poll(), Poll::Ready(Bytes::new()));
 
+        // Each suspended decoder is charged, so twenty of them exceed the account's share.
         let mut many: Vec<_> = (0..20)
             .map(|_| reader.begin_inflating(message(), 0).unwrap())
             .collect();
@@ -584,8 +607,8 @@ mod tests {
 
     #[test]
     fn the_items_of_a_list_are_counted_before_they_are_decoded() {
-        let inbound = CountedRequest::new(ConnectionMemory::new(lone_account(1 << 20)));
-        count_fields(&"x".repeat(100_000).encode_to_vec(), &inbound).unwrap();
-        count_fields(&[0x0a, 0].repeat(50_000), &inbound).unwrap_err();
+        let request_memory = CountedRequest::new(ConnectionMemory::new(lone_account(1 << 20)));
+        count_fields(&"x".repeat(100_000).encode_to_vec(), &request_memory).unwrap();
+        count_fields(&[0x0a, 0].repeat(50_000), &request_memory).unwrap_err();
     }
 }

@@ -4,6 +4,9 @@
 //! 10,000 times the time of a client with one. Here, the tasks of a connection have a queue of
 //! their own. Connections take turns by their accounts, which are charged the time that was really
 //! used: for TLS, HTTP/2, decoding, short reads and encoding alike.
+//!
+//! A *round* is one poll of the scheduler by Tokio. A *turn* is the part of a round in which the
+//! tasks of one connection run: until none of them is ready, or the round is over.
 
 use async_task::{Runnable, Task};
 use holdfast_shares::{Account, FairQueue, Flow};
@@ -15,9 +18,10 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-/// How long tasks run before the worker looks for new requests and submits the commands so far. A
-/// request on a saturated worker waits for a few rounds. Shorter ones make batches less efficient.
-const ROUND: Duration = Duration::from_micros(500);
+/// How long tasks run before the worker polls its sockets and submits its batch of commands. A
+/// request on a saturated worker waits for a few rounds. Shorter rounds make smaller, less
+/// efficient batches.
+const ROUND_DURATION: Duration = Duration::from_micros(500);
 
 thread_local! {
     static CURRENT_POLL: Cell<u64> = const { Cell::new(0) };
@@ -38,21 +42,21 @@ pub(crate) fn is_turn_over() -> bool {
 /// Runs the tasks of one worker's connections.
 #[derive(Default)]
 pub struct Scheduler {
-    ready: Mutex<Ready>,
+    ready: Mutex<ReadyConnections>,
 }
 
 #[derive(Default)]
-struct Ready {
-    connections: FairQueue<Tasks>,
+struct ReadyConnections {
+    connections: FairQueue<ConnectionTasks>,
     /// Set while the scheduler waits.
     waker: Option<Waker>,
 }
 
 /// The tasks of one connection.
 #[derive(Clone)]
-pub struct Tasks(Arc<Mutex<Queue>>);
+pub struct ConnectionTasks(Arc<Mutex<TaskQueue>>);
 
-struct Queue {
+struct TaskQueue {
     scheduler: Arc<Scheduler>,
     account: Arc<Account>,
     ready: VecDeque<Runnable>,
@@ -62,8 +66,8 @@ struct Queue {
 
 impl Scheduler {
     /// The tasks of a new connection.
-    pub fn tasks(self: &Arc<Self>, account: Arc<Account>) -> Tasks {
-        Tasks(Arc::new(Mutex::new(Queue {
+    pub fn tasks(self: &Arc<Self>, account: Arc<Account>) -> ConnectionTasks {
+        ConnectionTasks(Arc::new(Mutex::new(TaskQueue {
             scheduler: self.clone(),
             account,
             ready: VecDeque::new(),
@@ -75,27 +79,28 @@ impl Scheduler {
     pub async fn run(self: Arc<Self>) {
         let rounds = async {
             loop {
-                std::future::poll_fn(|context| self.round(context.waker())).await;
+                std::future::poll_fn(|context| self.run_round(context.waker())).await;
                 tokio::task::yield_now().await;
             }
         };
-        // Tokio's budget is for one task. Ours yield by themselves.
+        // Tokio's cooperative budget is meant for one task, but this task runs many, which yield by
+        // themselves.
         tokio::task::coop::unconstrained(rounds).await
     }
 
     /// Runs tasks until the round is over, or none is ready.
-    fn round(&self, waker: &Waker) -> Poll<()> {
-        let (mut now, cpu_begun) = (Instant::now(), thread_time());
-        let end = now + ROUND;
+    fn run_round(&self, waker: &Waker) -> Poll<()> {
+        let (mut now, cpu_time_at_start) = (Instant::now(), thread_time());
+        let end = now + ROUND_DURATION;
         while now < end {
-            let Some((flow, tasks)) = self.next(waker) else {
+            let Some((flow, tasks)) = self.next_connection(waker) else {
                 return Poll::Pending;
             };
-            let begun = std::mem::replace(&mut now, tasks.run_until(end));
-            let mut time = now - begun;
-            if time > ROUND {
+            let started_at = std::mem::replace(&mut now, tasks.run_until(end));
+            let mut time = now - started_at;
+            if time > ROUND_DURATION {
                 // The kernel may have run other threads, for which the account is not charged.
-                time = time.min(thread_time().saturating_sub(cpu_begun));
+                time = time.min(thread_time().saturating_sub(cpu_time_at_start));
             }
             self.end_turn(&tasks, flow, time);
         }
@@ -103,7 +108,7 @@ impl Scheduler {
     }
 
     /// The connection whose turn it is. Without one, `waker` is woken when there is new work.
-    fn next(&self, waker: &Waker) -> Option<(Flow, Tasks)> {
+    fn next_connection(&self, waker: &Waker) -> Option<(Flow, ConnectionTasks)> {
         let mut ready = self.ready.lock();
         let next = ready.connections.pop();
         if next.is_none() {
@@ -112,8 +117,9 @@ impl Scheduler {
         next
     }
 
-    /// Charges `flow`, for which the connection got its turn. It may have another account by now.
-    fn end_turn(&self, tasks: &Tasks, flow: Flow, time: Duration) {
+    /// Charges the turn's time to `flow`, the account for which the connection was queued; a login
+    /// may have changed its account since. Queues the connection again if it has ready tasks.
+    fn end_turn(&self, tasks: &ConnectionTasks, flow: Flow, time: Duration) {
         let mut queue = tasks.0.lock();
         let mut ready = self.ready.lock();
         ready.connections.charge(flow, time.as_nanos() as u64);
@@ -127,14 +133,14 @@ impl Scheduler {
     pub fn clear(&self) {
         let next = || self.ready.lock().connections.pop();
         while let Some((_, tasks)) = next() {
-            while let Some(task) = tasks.next() {
+            while let Some(task) = tasks.next_task() {
                 drop(task);
             }
         }
     }
 }
 
-impl Tasks {
+impl ConnectionTasks {
     /// Charges another account from the next turn on.
     pub fn move_to(&self, account: &Arc<Account>) {
         self.0.lock().account = account.clone();
@@ -151,12 +157,13 @@ impl Tasks {
         task
     }
 
-    /// Runs at least one task, and returns the time after the last.
+    /// Runs ready tasks until `end`, but at least one. Returns the time at which the last one
+    /// yielded.
     fn run_until(&self, end: Instant) -> Instant {
         TURN_END.set(Some(end));
         let mut now = None;
         while now.is_none_or(|now| now < end)
-            && let Some(task) = self.next()
+            && let Some(task) = self.next_task()
         {
             CURRENT_POLL.set(CURRENT_POLL.get() + 1);
             task.run();
@@ -166,7 +173,7 @@ impl Tasks {
         now.unwrap_or_else(Instant::now)
     }
 
-    fn next(&self) -> Option<Runnable> {
+    fn next_task(&self) -> Option<Runnable> {
         self.0.lock().ready.pop_front()
     }
 
@@ -190,25 +197,25 @@ impl Tasks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_shares::{Class, Ledger, TenantAccount};
+    use holdfast_shares::{AccountClass, Ledger, TenantAccount};
 
     #[tokio::test]
     async fn a_stream_of_short_and_slow_messages_yields_after_each_turn() {
         use futures::StreamExt;
         use http_body::Body;
         let tenant = TenantAccount::new(Ledger::new(|_| 1, Duration::default));
-        let alice = Account::new(tenant, Class::User, "alice".into());
+        let alice = Account::new(tenant, AccountClass::User, "alice".into());
         let scheduler = Arc::new(Scheduler::default());
         tokio::spawn(scheduler.clone().run());
         let polls = Arc::new(Mutex::new(Vec::new()));
         let seen = polls.clone();
         let messages = futures::stream::iter(0..10_u32).map(move |number| {
-            let end = thread_time() + ROUND;
+            let end = thread_time() + ROUND_DURATION;
             while thread_time() < end {}
             seen.lock().push(current_poll());
             Ok(number)
         });
-        let mut body = Box::pin(crate::answer_body::message_stream(messages));
+        let mut body = Box::pin(crate::response_body::message_stream(messages));
         let tasks = scheduler.tasks(alice);
         let send = async move {
             while std::future::poll_fn(|context| body.as_mut().poll_frame(context))

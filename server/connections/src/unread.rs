@@ -1,9 +1,12 @@
 //! Charges what clients have sent on streams that the server does not read.
 //!
-//! A handler stops reading requests while its client reads no responses. HTTP/2 then buffers them,
-//! and does not tell how many there are. Each frame also keeps the whole buffer in memory into
-//! which it was received, so the connection's window is no bound. Therefore all bytes of the
-//! connection count that arrive while a stream has unread data, less those read from that stream.
+//! A handler stops reading requests while its client reads no responses. The requests then wait in
+//! buffers below the handler, where they are not counted as messages.
+//!
+//! This module charges an upper bound: all bytes that the connection receives while a stream has
+//! unread data, less those that the handler then reads from that stream. For example, a stream gets
+//! data when the connection has received 100 bytes. At 900 bytes, its handler has read 50. The
+//! charge is 900 − (100 + 50) = 750 bytes. With several streams, the oldest position counts.
 
 use crate::connection_memory::INCLUDED_BYTES;
 use holdfast_shares::{Account, Resource, SteppedCharge};
@@ -14,27 +17,27 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 /// The unread bytes of one connection. Only its worker uses this.
-pub(crate) struct UnreadBytes(Mutex<State>);
+pub(crate) struct UnreadBytes(Mutex<UnreadState>);
 
-struct State {
-    /// All bytes from the client.
+struct UnreadState {
+    /// The number of bytes that the client has sent. A *position* is a value of this counter.
     received: u64,
-    /// How many streams may have unread data from each position in these bytes on.
+    /// For each position, the number of streams whose unread data may begin there.
     positions: BTreeMap<u64, usize>,
     charge: SteppedCharge,
 }
 
-impl State {
+impl UnreadState {
     fn unread(&self) -> u64 {
         let oldest = self.positions.first_key_value();
         oldest.map_or(0, |(position, _)| self.received.saturating_sub(*position))
     }
 
-    fn add(&mut self, position: u64) {
+    fn add_position(&mut self, position: u64) {
         *self.positions.entry(position).or_default() += 1;
     }
 
-    fn remove(&mut self, position: u64) {
+    fn remove_position(&mut self, position: u64) {
         if let Entry::Occupied(mut streams) = self.positions.entry(position) {
             *streams.get_mut() -= 1;
             if *streams.get() == 0 {
@@ -47,7 +50,7 @@ impl State {
 
 impl UnreadBytes {
     pub(crate) fn new(account: &Arc<Account>) -> Arc<UnreadBytes> {
-        Arc::new(UnreadBytes(Mutex::new(State {
+        Arc::new(UnreadBytes(Mutex::new(UnreadState {
             received: 0,
             positions: BTreeMap::new(),
             charge: SteppedCharge::new(account, Resource::Unread, INCLUDED_BYTES as u64),
@@ -59,47 +62,48 @@ impl UnreadBytes {
     }
 
     /// Counts bytes from the client. Returns whether the account's share permits them.
-    pub(crate) fn received(&self, bytes: usize) -> bool {
+    pub(crate) fn count_received(&self, bytes: usize) -> bool {
         let state = &mut *self.0.lock();
         state.received += bytes as u64;
         state.charge.resize(state.unread()).is_ok()
     }
 
     /// Notes that a stream may have unread data from now on.
-    fn begin(&self) -> Reading {
+    fn mark_unread(&self) -> ReadState {
         let state = &mut *self.0.lock();
-        state.add(state.received);
-        Reading::From(state.received)
+        state.add_position(state.received);
+        ReadState::UnreadFrom(state.received)
     }
 }
 
-/// Knows whether a stream may have unread data: from a wake-up until a poll finds none.
+/// Tracks whether a stream may have unread data. It intercepts the handler's waker: data may be
+/// waiting from a wake-up until a poll finds none.
 pub(crate) struct UnreadStream {
-    shared: Arc<Shared>,
+    shared: Arc<StreamWaker>,
     waker: Waker,
 }
 
-struct Shared {
+struct StreamWaker {
     connection: Arc<UnreadBytes>,
-    reading: Mutex<Reading>,
+    read_state: Mutex<ReadState>,
 }
 
-enum Reading {
+enum ReadState {
     /// Data may wait from this position in the connection's bytes on.
-    From(u64),
+    UnreadFrom(u64),
     /// The handler has read everything, and waits.
     Waiting(Waker),
     Ended,
 }
 
-impl Wake for Shared {
+impl Wake for StreamWaker {
     fn wake(self: Arc<Self>) {
-        let mut reading = self.reading.lock();
-        if matches!(*reading, Reading::Waiting(_))
-            && let Reading::Waiting(handler) =
-                std::mem::replace(&mut *reading, self.connection.begin())
+        let mut read_state = self.read_state.lock();
+        if matches!(*read_state, ReadState::Waiting(_))
+            && let ReadState::Waiting(handler) =
+                std::mem::replace(&mut *read_state, self.connection.mark_unread())
         {
-            drop(reading);
+            drop(read_state);
             handler.wake();
         }
     }
@@ -107,8 +111,8 @@ impl Wake for Shared {
 
 impl UnreadStream {
     pub(crate) fn new(connection: Arc<UnreadBytes>) -> UnreadStream {
-        let shared = Arc::new(Shared {
-            reading: Mutex::new(connection.begin()),
+        let shared = Arc::new(StreamWaker {
+            read_state: Mutex::new(connection.mark_unread()),
             connection,
         });
         let waker = shared.clone().into();
@@ -123,32 +127,32 @@ impl UnreadStream {
     ) -> Poll<Option<T>> {
         let frame = next(&mut Context::from_waker(&self.waker));
         if !matches!(frame, Poll::Ready(Some(_))) {
-            self.set_empty(Reading::Waiting(context.waker().clone()));
+            self.set_empty(ReadState::Waiting(context.waker().clone()));
         }
         frame
     }
 
     /// Counts bytes that the handler has read.
-    pub(crate) fn read(&self, bytes: usize) {
-        if let Reading::From(position) = &mut *self.shared.reading.lock() {
+    pub(crate) fn count_read(&self, bytes: usize) {
+        if let ReadState::UnreadFrom(position) = &mut *self.shared.read_state.lock() {
             let mut state = self.shared.connection.0.lock();
             let after = state.received.min(*position + bytes as u64);
-            state.add(after);
-            state.remove(std::mem::replace(position, after));
+            state.add_position(after);
+            state.remove_position(std::mem::replace(position, after));
         }
     }
 
-    fn set_empty(&self, next: Reading) {
-        let before = std::mem::replace(&mut *self.shared.reading.lock(), next);
-        if let Reading::From(position) = before {
-            self.shared.connection.0.lock().remove(position);
+    fn set_empty(&self, next: ReadState) {
+        let before = std::mem::replace(&mut *self.shared.read_state.lock(), next);
+        if let ReadState::UnreadFrom(position) = before {
+            self.shared.connection.0.lock().remove_position(position);
         }
     }
 }
 
 impl Drop for UnreadStream {
     fn drop(&mut self) {
-        self.set_empty(Reading::Ended);
+        self.set_empty(ReadState::Ended);
     }
 }
 
@@ -160,7 +164,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn everything_counts_that_arrives_after_the_oldest_unread_frame() {
+    fn all_bytes_after_the_oldest_unread_frame_are_charged() {
         let account = lone_account(800 << 20);
         let held_mib = || account.holdings().of(Resource::Unread) >> 20;
         let connection = UnreadBytes::new(&account);
@@ -171,18 +175,18 @@ mod tests {
         };
         drain(&stalled);
         drain(&other);
-        assert!(connection.received(500 * MIB));
+        assert!(connection.count_received(500 * MIB));
 
         // Far more than the window: other frames lie between those of the stalled stream.
         stalled.waker.wake_by_ref();
         other.waker.wake_by_ref();
-        assert!(connection.received(90 * MIB));
-        other.read(80 * MIB);
+        assert!(connection.count_received(90 * MIB));
+        other.count_read(80 * MIB);
         drain(&other);
         assert_eq!(held_mib(), 90);
-        stalled.read(10 * MIB);
+        stalled.count_read(10 * MIB);
         assert_eq!(held_mib(), 80);
-        assert!(!connection.received(30 * MIB));
+        assert!(!connection.count_received(30 * MIB));
         drop(stalled);
         assert_eq!(held_mib(), 0);
     }

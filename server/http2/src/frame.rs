@@ -93,7 +93,7 @@ impl<'a> Frame<'a> {
     }
 
     /// The payload of a frame whose kind has a fixed length.
-    pub(crate) fn exactly<const N: usize>(&self) -> Result<[u8; N], ConnectionError> {
+    pub(crate) fn fixed_payload<const N: usize>(&self) -> Result<[u8; N], ConnectionError> {
         let wrong = ConnectionError::frame_size("a frame has the wrong length for its type");
         self.payload.try_into().map_err(|_| wrong)
     }

@@ -29,7 +29,7 @@ pub struct Limits {
     pub header_list_bytes: u32,
     /// Bytes of one request that may be received and not released; at least 65,535.
     pub stream_window: u32,
-    /// The same for all requests together.
+    /// Like `stream_window`, for all requests together.
     pub connection_window: u32,
     /// Response data is added to the output while that is shorter than this many bytes. With four
     /// times as many, no input is taken. Only frames of streams that are open can then be added.

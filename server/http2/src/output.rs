@@ -63,7 +63,8 @@ impl Output {
         self.frame(kind::GOAWAY, 0, 0, &payload.concat());
     }
 
-    /// `flags` is `END_STREAM` or zero.
+    /// Adds a `HEADERS` frame, and `CONTINUATION` frames if the block is too long for one. `flags`
+    /// is `END_STREAM` or zero.
     pub(crate) fn headers(&mut self, stream: u32, block: &HeaderBlock, flags: u8) {
         let start = self.buffer.len();
         self.buffer.extend_from_slice(&[0; HEADER_BYTES]);

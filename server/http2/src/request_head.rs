@@ -6,7 +6,7 @@ pub(crate) const FIELD_OVERHEAD_BYTES: usize = 32;
 /// The names that have rules of their own. HPACK's tables keep this with each field, so that a
 /// repeated field is not examined again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Name {
+pub(crate) enum FieldName {
     Method,
     Scheme,
     Path,
@@ -18,19 +18,19 @@ pub(crate) enum Name {
     Forbidden,
 }
 
-impl Name {
-    pub(crate) fn of(name: &[u8]) -> Name {
+impl FieldName {
+    pub(crate) fn of(name: &[u8]) -> FieldName {
         match name {
-            b":method" => Name::Method,
-            b":scheme" => Name::Scheme,
-            b":path" => Name::Path,
-            b":authority" => Name::Authority,
-            b"content-length" => Name::ContentLength,
-            b"te" => Name::Te,
-            b"connection" | b"proxy-connection" | b"keep-alive" => Name::Forbidden,
-            b"transfer-encoding" | b"upgrade" => Name::Forbidden,
-            _ if is_token(name) && !name.iter().any(u8::is_ascii_uppercase) => Name::Other,
-            _ => Name::Forbidden,
+            b":method" => FieldName::Method,
+            b":scheme" => FieldName::Scheme,
+            b":path" => FieldName::Path,
+            b":authority" => FieldName::Authority,
+            b"content-length" => FieldName::ContentLength,
+            b"te" => FieldName::Te,
+            b"connection" | b"proxy-connection" | b"keep-alive" => FieldName::Forbidden,
+            b"transfer-encoding" | b"upgrade" => FieldName::Forbidden,
+            _ if is_token(name) && !name.iter().any(u8::is_ascii_uppercase) => FieldName::Other,
+            _ => FieldName::Forbidden,
         }
     }
 
@@ -38,9 +38,9 @@ impl Name {
         // Without an early exit, many bytes are checked at once.
         let is_text = |all, byte: &u8| all & (*byte >= b' ' && *byte != 0x7f || *byte == b'\t');
         match self {
-            Name::Method => is_token(value),
-            Name::Te => value == b"trailers",
-            Name::Forbidden => false,
+            FieldName::Method => is_token(value),
+            FieldName::Te => value == b"trailers",
+            FieldName::Forbidden => false,
             _ => value.iter().fold(true, is_text),
         }
     }
@@ -56,7 +56,7 @@ fn is_token(text: &[u8]) -> bool {
 /// A field whose name and value follow each other in some buffer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Field {
-    pub(crate) name: Name,
+    pub(crate) name: FieldName,
     pub(crate) is_permitted: bool,
     pub(crate) name_bytes: u32,
     pub(crate) value_bytes: u32,
@@ -74,7 +74,7 @@ impl Field {
 }
 
 /// Where a field's name begins, where its value begins, and where that ends.
-type Place = [u32; 3];
+type FieldOffsets = [u32; 3];
 
 /// The headers of the last request. The caller lends it to a connection, so that all connections of
 /// a thread can use the same buffers.
@@ -82,9 +82,9 @@ type Place = [u32; 3];
 pub struct RequestHead {
     /// Names and values.
     pub(crate) bytes: Vec<u8>,
-    /// By [`Name`].
-    pseudo_fields: [Option<Place>; 4],
-    fields: Vec<Place>,
+    /// The four pseudo-header fields, indexed by [`FieldName`].
+    pseudo_fields: [Option<FieldOffsets>; 4],
+    fields: Vec<FieldOffsets>,
     pub(crate) content_length: Option<u64>,
     size: usize,
     is_malformed: bool,
@@ -93,29 +93,29 @@ pub struct RequestHead {
 impl RequestHead {
     /// The method, which is a token.
     pub fn method(&self) -> &[u8] {
-        self.pseudo_field(Name::Method).unwrap_or_default()
+        self.pseudo_field(FieldName::Method).unwrap_or_default()
     }
 
     /// The scheme; empty for `CONNECT`.
     pub fn scheme(&self) -> &[u8] {
-        self.pseudo_field(Name::Scheme).unwrap_or_default()
+        self.pseudo_field(FieldName::Scheme).unwrap_or_default()
     }
 
     /// The path with its query. It begins with a slash, is `*` for `OPTIONS`, or is empty for
     /// `CONNECT`.
     pub fn path(&self) -> &[u8] {
-        self.pseudo_field(Name::Path).unwrap_or_default()
+        self.pseudo_field(FieldName::Path).unwrap_or_default()
     }
 
     /// The authority, which may be any text.
     pub fn authority(&self) -> Option<&[u8]> {
-        self.pseudo_field(Name::Authority)
+        self.pseudo_field(FieldName::Authority)
     }
 
     /// Names and values of the other fields, in their order. Names are tokens in lower case, and
     /// values have no control characters except tabs.
     pub fn fields(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
-        self.fields.iter().map(|place| self.at(*place))
+        self.fields.iter().map(|offsets| self.at(*offsets))
     }
 
     /// The size as it counts for [`Limits::header_list_bytes`](crate::Limits::header_list_bytes).
@@ -123,13 +123,13 @@ impl RequestHead {
         self.size
     }
 
-    fn at(&self, place: Place) -> (&[u8], &[u8]) {
-        let [name, value, end] = place.map(|offset| offset as usize);
+    fn at(&self, offsets: FieldOffsets) -> (&[u8], &[u8]) {
+        let [name, value, end] = offsets.map(|offset| offset as usize);
         (&self.bytes[name..value], &self.bytes[value..end])
     }
 
-    fn pseudo_field(&self, name: Name) -> Option<&[u8]> {
-        self.pseudo_fields[name as usize].map(|place| self.at(place).1)
+    fn pseudo_field(&self, name: FieldName) -> Option<&[u8]> {
+        self.pseudo_fields[name as usize].map(|offsets| self.at(offsets).1)
     }
 
     pub(crate) fn clear(&mut self) {
@@ -145,21 +145,23 @@ impl RequestHead {
         self.is_malformed |= !field.is_permitted;
         let end = self.bytes.len() as u32;
         let value = end - field.value_bytes;
-        let place = [value - field.name_bytes, value, end];
+        let offsets = [value - field.name_bytes, value, end];
+        // A pseudo-header must occur only once, and before all other fields.
         if let Some(pseudo_field) = self.pseudo_fields.get_mut(field.name as usize) {
-            self.is_malformed |= pseudo_field.replace(place).is_some() || !self.fields.is_empty();
+            self.is_malformed |= pseudo_field.replace(offsets).is_some() || !self.fields.is_empty();
             return;
         }
-        if field.name == Name::ContentLength {
-            let length = decimal(self.at(place).1);
+        // `content-length` must be a number, and the same one if it is repeated.
+        if field.name == FieldName::ContentLength {
+            let length = decimal(self.at(offsets).1);
             let before = std::mem::replace(&mut self.content_length, length);
             self.is_malformed |= length.is_none() || before.is_some_and(|_| before != length);
         }
-        self.fields.push(place);
+        self.fields.push(offsets);
     }
 
     pub(crate) fn is_valid_request(&self) -> bool {
-        let [_, scheme, path, authority] = self.pseudo_fields.map(|place| place.is_some());
+        let [_, scheme, path, authority] = self.pseudo_fields.map(|offsets| offsets.is_some());
         let has_target = match (self.method(), self.path()) {
             (b"", _) => false,
             (b"CONNECT", _) => authority && !scheme && !path,

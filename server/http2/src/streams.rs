@@ -5,8 +5,8 @@ use crate::window::ReceiveWindow;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Streams that the server has reset, and whose late frames are ignored. Late data of older ones
-/// gets a second reset, which does no harm.
+/// How many of the streams that the server has reset are remembered, so that their late frames are
+/// ignored. Late data on an older stream gets a second reset, which does no harm.
 const RESETS_REMEMBERED: usize = 256;
 /// Larger tables are freed when their last stream closes.
 const KEPT_SLOTS_MAX: usize = 256;
@@ -32,15 +32,15 @@ impl StreamKey {
 }
 
 /// How far a response is.
-pub(crate) enum Response {
+pub(crate) enum ResponseState {
     /// The caller has sent nothing.
-    Awaited,
+    NotStarted,
     /// The caller has sent the head.
-    Begun,
-    /// The caller has ended it, with or without trailers. Data must be sent before the end.
-    Ending(Option<HeaderBlock>),
-    /// It is in the output, and the client has not ended its request. Of that, this many more bytes
-    /// are dropped before the stream is reset.
+    HeadSent,
+    /// The caller has ended the response, with or without trailers, but some data is still unsent.
+    Draining(Option<HeaderBlock>),
+    /// The whole response is in the output, but the client has not ended its request. This many
+    /// more bytes of the request are dropped before the stream is reset.
     Sent(u32),
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Stream {
     pub(crate) unreleased: u32,
     /// Bytes that must still arrive according to `content-length`.
     pub(crate) content_left: Option<u64>,
-    pub(crate) response: Response,
+    pub(crate) response: ResponseState,
     /// See [`Connection::await_request_end`](crate::Connection::await_request_end).
     pub(crate) awaits_request_end: bool,
     /// Negative if the client has lowered its initial window.
@@ -66,17 +66,22 @@ pub(crate) struct Stream {
 impl Stream {
     /// Whether the caller has not ended the response, and so gets the stream's events.
     pub(crate) fn is_handled(&self) -> bool {
-        matches!(self.response, Response::Awaited | Response::Begun)
+        matches!(
+            self.response,
+            ResponseState::NotStarted | ResponseState::HeadSent
+        )
     }
 }
 
 #[derive(Default)]
 pub(crate) struct Streams {
     slots: Vec<Option<Stream>>,
+    /// The indexes of the empty slots.
     free: Vec<u32>,
     /// In ascending order of their identifiers. The client chooses these, so a hash table would
     /// need a slow hash function.
     keys: VecDeque<StreamKey>,
+    /// The identifiers of the streams that the server has reset most recently.
     reset: VecDeque<u32>,
 }
 

@@ -19,7 +19,8 @@ impl ReceiveWindow {
         }
     }
 
-    /// Returns whether the client was allowed to send the bytes.
+    /// Subtracts received bytes from the window. Returns whether the client was allowed to send
+    /// them.
     pub(crate) fn take(&mut self, bytes: u32) -> bool {
         let left = self.announced.checked_sub(bytes);
         left.map(|left| self.announced = left).is_some()

@@ -2,10 +2,11 @@
 //! users.
 
 use crate::key_in_use::KeyInUse;
+use crate::oidc::TenantSelection;
 use crate::token_uses::TokenUse;
-use crate::tokens::{GoodToken, Keys, Tokens};
+use crate::tokens::{KeysSnapshot, Tokens, ValidToken};
 use holdfast_auth::token::{CLOCK_LEEWAY_SECONDS, Claims, OidcToken, TokenError, Verified};
-use holdfast_auth::{Access, AuthState, Caller, Denied, PasswordHash, TokenEpochs};
+use holdfast_auth::{Access, AuthState, Caller, CertificateIds, Denied, PasswordHash, TokenEpochs};
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use http::HeaderMap;
@@ -14,8 +15,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Maximum age of a login that counts as just now. Clients log in right before the call, and clocks
-/// differ.
+/// A login counts as fresh for this long. Clients log in right before a call that needs a fresh
+/// login, but the members' clocks can differ.
 const FRESH_LOGIN_SECONDS: u64 = 60;
 
 /// Returns the token of a request. etcd's clients send it as `token`, the gateway's as
@@ -38,7 +39,7 @@ pub fn token_of(headers: &HeaderMap) -> Result<Option<&str>, Denied> {
 
 /// How a caller was authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum AuthenticatedBy {
     /// Not authenticated.
     Nothing,
     /// By the client certificate.
@@ -57,11 +58,11 @@ pub struct Identified {
     /// Name in the audit log, if there is one.
     pub name: Option<Arc<str>>,
     /// How the caller was authenticated.
-    pub how: How,
+    pub authenticated_by: AuthenticatedBy,
     /// When the token expires, in seconds since 1970; `None` without a token.
     pub expires_at: Option<u64>,
     /// Present if each use extends the token's lifetime.
-    pub(crate) used: Option<Arc<TokenUse>>,
+    pub(crate) token_use: Option<Arc<TokenUse>>,
     /// When the user logged in with a password, in seconds since 1970, by the clock of the member
     /// that issued the token.
     pub(crate) logged_in_at: Option<u64>,
@@ -74,8 +75,8 @@ pub struct Identified {
 impl Identified {
     /// Whether the token has expired.
     pub fn has_expired(&self) -> bool {
-        match &self.used {
-            Some(used) => !used.is_alive(unix_now()),
+        match &self.token_use {
+            Some(token_use) => !token_use.is_alive(unix_now()),
             None => self.expires_at.is_some_and(|at| unix_now() >= at),
         }
     }
@@ -86,7 +87,7 @@ impl Identified {
             .is_some_and(|at| unix_now().abs_diff(at) <= FRESH_LOGIN_SECONDS)
     }
 
-    fn has_lost_its_key(&self) -> bool {
+    fn is_key_withdrawn(&self) -> bool {
         self.key.as_ref().is_some_and(|key| key.is_withdrawn())
     }
 }
@@ -94,24 +95,28 @@ impl Identified {
 /// The authentication state of a connection.
 pub struct ConnectionIdentity {
     /// User name from the client certificate.
-    certified: Option<Arc<str>>,
+    certificate_user: Option<Arc<str>>,
     /// Whether a token is sufficient regardless of the certificate. In typical etcd deployments,
     /// all clients share one certificate, and each has a password.
     token_wins: bool,
-    /// Whether only a host name led the client to its tenant.
+    /// Whether the client selected its tenant only by host name, and not by its certificate.
     by_host_name: bool,
-    /// The caller while authentication is off.
+    /// Decides which of the tenant's issuers the client may use.
+    pub selection: TenantSelection,
+    /// The anonymous caller that is used while authentication is off, and for audit records of
+    /// failed authentications.
     unchecked: Arc<Identified>,
     /// The last authenticated caller: avoids verifying the same token for each request.
-    last: Mutex<Option<Last>>,
+    cached: Mutex<Option<CachedCaller>>,
 }
 
-struct Last {
+/// The result of a connection's last authentication, with the inputs that it depends on.
+struct CachedCaller {
     /// The auth revision at which the caller was authenticated.
     auth_revision: u64,
     /// The token, and the keys at the time of its verification.
-    token: Option<(Box<str>, Keys)>,
-    who: Arc<Identified>,
+    token: Option<(Box<str>, KeysSnapshot)>,
+    identified: Arc<Identified>,
 }
 
 impl Identified {
@@ -124,20 +129,23 @@ impl Identified {
     pub fn stream_access<'a>(&self, auth: &'a AuthState) -> Result<Access<'a>, Denied> {
         self.check(auth)?;
         let has_ended = self.stream_end().is_some_and(|at| unix_now() >= at);
-        if auth.is_enabled() && (has_ended || self.has_lost_its_key()) {
+        if auth.is_enabled() && (has_ended || self.is_key_withdrawn()) {
             return Err(Denied::InvalidToken);
         }
         let access = auth.stream_access(&self.caller)?;
         let is_administrator = access.is_admin() || access.is_platform_admin();
-        if auth.is_enabled() && self.how == How::External && is_administrator {
+        if auth.is_enabled()
+            && self.authenticated_by == AuthenticatedBy::External
+            && is_administrator
+        {
             // The user has become an administrator, which an external issuer cannot authenticate.
             return Err(Denied::NotPermitted);
         }
         Ok(access)
     }
 
-    /// Refuses a caller that only a host name has led to its tenant, while authentication is off
-    /// there. See [`ConnectionIdentity::by_host_name`].
+    /// Refuses a caller that selected its tenant only by host name, if authentication is off in
+    /// that tenant. See [`ConnectionIdentity::by_host_name`].
     ///
     /// # Errors
     /// [`Denied::NeedsCertificate`]
@@ -150,9 +158,11 @@ impl Identified {
 
     /// When streams of this caller must end, in seconds since 1970.
     fn stream_end(&self) -> Option<u64> {
-        match self.how {
-            How::External => self.expires_at,
-            How::Nothing | How::Certificate | How::Token => None,
+        match self.authenticated_by {
+            AuthenticatedBy::External => self.expires_at,
+            AuthenticatedBy::Nothing | AuthenticatedBy::Certificate | AuthenticatedBy::Token => {
+                None
+            }
         }
     }
 
@@ -167,39 +177,42 @@ impl Identified {
         };
         tokio::select! {
             () = withdrawn => {}
-            () = self.ended_by_time() => {}
+            () = self.wait_for_expiry() => {}
         }
     }
 
-    async fn ended_by_time(&self) {
+    async fn wait_for_expiry(&self) {
         let Some(at) = self.stream_end() else {
             return std::future::pending().await;
         };
         // Sleep in steps: the clock can be changed, and timers have a maximum duration.
         loop {
-            let left = at.saturating_sub(unix_now());
-            if left == 0 {
+            let remaining = at.saturating_sub(unix_now());
+            if remaining == 0 {
                 return;
             }
-            tokio::time::sleep(Duration::from_secs(left.min(60))).await;
+            tokio::time::sleep(Duration::from_secs(remaining.min(60))).await;
         }
     }
 }
 
-impl Last {
-    fn still_holds(&self, token: Option<&str>, tokens: &Tokens) -> bool {
+impl CachedCaller {
+    /// Whether a request with `token` can reuse this result: it has the same token (or again none),
+    /// which has not expired, and the keys are unchanged. Counts as a use of the token.
+    fn is_valid_for(&self, token: Option<&str>, tokens: &Tokens) -> bool {
         match (&self.token, token) {
             (None, None) => true,
             (Some((known, keys)), Some(token)) if **known == *token => {
                 let now = unix_now();
                 // If the login is in the future, the clock was set back: verify the token again.
-                let since = self.who.logged_in_at.unwrap_or(0);
-                let is_good = match &self.who.used {
-                    Some(used) => used.again(now),
-                    None => self.who.expires_at.is_none_or(|at| now < at),
+                let since = self.identified.logged_in_at.unwrap_or(0);
+                let is_unexpired = match &self.identified.token_use {
+                    Some(token_use) => token_use.extend_if_alive(now),
+                    None => self.identified.expires_at.is_none_or(|at| now < at),
                 };
-                is_good
-                    && (self.who.how != How::External || !self.who.has_lost_its_key())
+                is_unexpired
+                    && (self.identified.authenticated_by != AuthenticatedBy::External
+                        || !self.identified.is_key_withdrawn())
                     && since <= now.saturating_add(CLOCK_LEEWAY_SECONDS)
                     && tokens.are_current(keys, now)
             }
@@ -209,35 +222,37 @@ impl Last {
 }
 
 impl ConnectionIdentity {
-    /// `certified` is the user name from the client certificate. With `token_wins`, a token is
-    /// sufficient regardless of the certificate.
-    pub fn new(certified: Option<Arc<str>>, token_wins: bool) -> ConnectionIdentity {
-        let how = if certified.is_some() {
-            How::Certificate
+    /// `certificate_user` is the user name from the client certificate. With `token_wins`, a token
+    /// is sufficient regardless of the certificate.
+    pub fn new(certificate_user: Option<Arc<str>>, token_wins: bool) -> ConnectionIdentity {
+        let authenticated_by = if certificate_user.is_some() {
+            AuthenticatedBy::Certificate
         } else {
-            How::Nothing
+            AuthenticatedBy::Nothing
         };
         ConnectionIdentity {
             unchecked: Arc::new(Identified {
                 caller: Caller::Anonymous,
-                name: certified.clone(),
-                how,
+                name: certificate_user.clone(),
+                authenticated_by,
                 expires_at: None,
-                used: None,
+                token_use: None,
                 logged_in_at: None,
                 key: None,
                 by_host_name: false,
             }),
-            certified,
+            certificate_user,
             token_wins,
             by_host_name: false,
-            last: Mutex::default(),
+            selection: TenantSelection::default(),
+            cached: Mutex::default(),
         }
     }
 
-    /// For a client that only a host name has led to its tenant. Anyone can use that name, so the
-    /// client needs a token for all that is not public. While authentication is off, it may do
-    /// nothing: then the tenant is open to those whose certificate names it.
+    /// Creates the identity of a client that selected its tenant only by host name. Any client can
+    /// use that name, so this one needs a token for every call that is not public. While the
+    /// tenant's authentication is off, it is refused: only a certificate that names the tenant
+    /// gives access then.
     pub fn by_host_name() -> ConnectionIdentity {
         ConnectionIdentity {
             by_host_name: true,
@@ -245,9 +260,22 @@ impl ConnectionIdentity {
         }
     }
 
+    /// Sets how the client has selected its tenant.
+    #[must_use]
+    pub fn with_selection(self, selection: TenantSelection) -> ConnectionIdentity {
+        ConnectionIdentity { selection, ..self }
+    }
+
     /// See [`ConnectionIdentity::by_host_name`].
     pub fn is_by_host_name(&self) -> bool {
         self.by_host_name
+    }
+
+    /// Attaches the connection's certificate to all its callers, so that a revocation refuses them.
+    #[must_use]
+    pub fn with_certificate(mut self, certificate: Option<&CertificateIds>) -> ConnectionIdentity {
+        Arc::make_mut(&mut self.unchecked).caller = Caller::Anonymous.with_certificate(certificate);
+        self
     }
 
     /// Identity written to the audit log when authentication fails.
@@ -258,7 +286,7 @@ impl ConnectionIdentity {
     /// The caller if the request has a valid certificate but no token, and the certificate names no
     /// known user.
     pub fn without_user(&self, headers: &HeaderMap) -> Option<Arc<Identified>> {
-        let name = self.certified.clone()?;
+        let name = self.certificate_user.clone()?;
         if token_of(headers) != Ok(None) {
             return None;
         }
@@ -266,11 +294,12 @@ impl ConnectionIdentity {
             caller: Caller::External {
                 subject: name.clone(),
                 roles: Vec::new().into(),
-            },
+            }
+            .with_certificate(self.unchecked.caller.certificate()),
             name: Some(name),
-            how: How::Certificate,
+            authenticated_by: AuthenticatedBy::Certificate,
             expires_at: None,
-            used: None,
+            token_use: None,
             logged_in_at: None,
             key: None,
             by_host_name: self.by_host_name,
@@ -292,9 +321,10 @@ impl ConnectionIdentity {
         if tokens.names_former_key(token, unix_now()) {
             return true;
         }
-        let who = self.by_token(auth, tenant, tokens, token);
-        who.is_ok_and(|who| {
-            auth.access(&who.caller).is_err() && auth.stream_access(&who.caller).is_ok()
+        let identified = self.by_token(auth, tenant, tokens, token);
+        identified.is_ok_and(|identified| {
+            auth.access(&identified.caller).is_err()
+                && auth.stream_access(&identified.caller).is_ok()
         })
     }
 
@@ -311,23 +341,29 @@ impl ConnectionIdentity {
         headers: &HeaderMap,
     ) -> Result<Arc<Identified>, Denied> {
         if !auth.is_enabled() {
+            auth.check_certificate(&self.unchecked.caller)?;
             return match self.by_host_name {
                 true => Err(Denied::NeedsCertificate),
                 false => Ok(self.unchecked.clone()),
             };
         }
-        let token = token_of(headers)?;
+        // A revoked certificate is reported in preference to a malformed token.
+        let token = token_of(headers).or_else(|denied| {
+            auth.check_certificate(&self.unchecked.caller)
+                .and(Err(denied))
+        })?;
         let revision = auth.revision();
-        if let Some(last) = &*self.last.lock()
-            && last.auth_revision == revision
-            && last.still_holds(token, tokens)
+        if let Some(cached) = &*self.cached.lock()
+            && cached.auth_revision == revision
+            && cached.is_valid_for(token, tokens)
         {
-            return Ok(last.who.clone());
+            return Ok(cached.identified.clone());
         }
+        auth.check_certificate(&self.unchecked.caller)?;
         // Read the keys before the verification. If one is withdrawn meanwhile, the token is
         // verified again.
         let keys = tokens.keys(unix_now());
-        let who = match token {
+        let mut identified = match token {
             Some(token) => match OidcToken::read(token, auth) {
                 Some(token) => self
                     .by_oidc(auth, tenant, tokens, &token)
@@ -337,17 +373,21 @@ impl ConnectionIdentity {
             None => self.by_certificate(auth)?,
         };
         // Refuse the caller if the user was deleted or changed since the login.
-        auth.access(&who.caller)?;
-        let who = Arc::new(who);
-        *self.last.lock() = Some(Last {
+        auth.access(&identified.caller)?;
+        identified.caller = identified
+            .caller
+            .with_certificate(self.unchecked.caller.certificate());
+        let identified = Arc::new(identified);
+        *self.cached.lock() = Some(CachedCaller {
             auth_revision: revision,
             token: token.map(|token| (token.into(), keys)),
-            who: who.clone(),
+            identified: identified.clone(),
         });
-        Ok(who)
+        Ok(identified)
     }
 
-    /// Why [`ConnectionIdentity::identify`] has failed, if the client may know more than the error says.
+    /// A hint for the client about why [`ConnectionIdentity::identify`] failed, if one is safe to
+    /// give.
     pub fn explain(
         &self,
         auth: &AuthState,
@@ -355,9 +395,10 @@ impl ConnectionIdentity {
         tokens: &Tokens,
         headers: &HeaderMap,
     ) -> Option<String> {
+        auth.check_certificate(&self.unchecked.caller).ok()?;
         let Some(token) = token_of(headers).ok()? else {
             let name = self
-                .certified
+                .certificate_user
                 .as_ref()
                 .filter(|name| auth.user(name).is_none())?;
             return Some(format!(
@@ -367,7 +408,7 @@ impl ConnectionIdentity {
         };
         match OidcToken::read(token, auth) {
             Some(token) => Some(self.by_oidc(auth, tenant, tokens, &token).err()?.1),
-            // `default` may also have the external issuer.
+            // Verify first: the token may be from the external issuer of the tenant `default`.
             None if OidcToken::has_https_issuer(token)
                 && matches!(tokens.verify(token, unix_now()), Err(TokenError::Issuer)) =>
             {
@@ -380,7 +421,8 @@ impl ConnectionIdentity {
         }
     }
 
-    /// An error comes with its reason.
+    /// Authenticates a token of one of the tenant's issuers. An error includes a hint for the
+    /// client.
     fn by_oidc(
         &self,
         auth: &AuthState,
@@ -388,6 +430,9 @@ impl ConnectionIdentity {
         tokens: &Tokens,
         token: &OidcToken<'_>,
     ) -> Result<Identified, (Denied, String)> {
+        self.selection
+            .check(token.issuer)
+            .map_err(|error| (Denied::InvalidToken, error.to_string()))?;
         let verified = tokens.oidc.verify(tenant.id, token, unix_now());
         let (claims, key) = verified.map_err(|error| (Denied::InvalidToken, error.to_string()))?;
         let subject = &claims.subject;
@@ -402,18 +447,19 @@ impl ConnectionIdentity {
                     ),
                 )
             })?;
-        self.check_agreement(&caller.name).map_err(|denied| {
-            (
-                denied,
-                "a token needs a certificate that names no user".to_owned(),
-            )
-        })?;
+        self.check_same_user_as_certificate(&caller.name)
+            .map_err(|denied| {
+                (
+                    denied,
+                    "a token needs a certificate that names no user".to_owned(),
+                )
+            })?;
         Ok(Identified {
             name: Some(caller.name.clone()),
             caller: Caller::Oidc(caller),
-            how: How::External,
+            authenticated_by: AuthenticatedBy::External,
             expires_at: Some(claims.expires_at),
-            used: None,
+            token_use: None,
             logged_in_at: None,
             key: Some(key),
             by_host_name: self.by_host_name,
@@ -421,7 +467,7 @@ impl ConnectionIdentity {
     }
 
     fn by_certificate(&self, auth: &AuthState) -> Result<Identified, Denied> {
-        let name = self.certified.as_ref().ok_or(Denied::Unidentified)?;
+        let name = self.certificate_user.as_ref().ok_or(Denied::Unidentified)?;
         let user = auth.user(name).ok_or(Denied::NotPermitted)?;
         Ok(Identified {
             caller: Caller::User {
@@ -429,15 +475,17 @@ impl ConnectionIdentity {
                 token: None,
             },
             name: Some(name.clone()),
-            how: How::Certificate,
+            authenticated_by: AuthenticatedBy::Certificate,
             expires_at: None,
-            used: None,
+            token_use: None,
             logged_in_at: None,
             key: None,
             by_host_name: self.by_host_name,
         })
     }
 
+    /// Authenticates a token of this cluster, or of the external issuer that the member's flags
+    /// configure. For the tenants' own issuers, see `by_oidc`.
     fn by_token(
         &self,
         auth: &AuthState,
@@ -445,10 +493,10 @@ impl ConnectionIdentity {
         tokens: &Tokens,
         token: &str,
     ) -> Result<Identified, Denied> {
-        let GoodToken {
+        let ValidToken {
             verified,
             key,
-            used,
+            token_use,
         } = tokens
             .verify(token, unix_now())
             .map_err(|_| Denied::InvalidToken)?;
@@ -457,7 +505,7 @@ impl ConnectionIdentity {
                 if claims.tenant != tenant.token_name() {
                     return Err(Denied::InvalidToken);
                 }
-                self.check_agreement(&claims.user)?;
+                self.check_same_user_as_certificate(&claims.user)?;
                 check_user(auth, &claims)?;
                 Ok(Identified {
                     caller: Caller::User {
@@ -468,9 +516,9 @@ impl ConnectionIdentity {
                         }),
                     },
                     name: Some(claims.user.into()),
-                    how: How::Token,
+                    authenticated_by: AuthenticatedBy::Token,
                     expires_at: Some(claims.expires_at),
-                    used,
+                    token_use,
                     logged_in_at: Some(claims.issued_at),
                     key: Some(key),
                     by_host_name: self.by_host_name,
@@ -482,11 +530,12 @@ impl ConnectionIdentity {
                 expires_at,
             } => {
                 if tenant.id != TenantId::DEFAULT {
-                    // The issuer does not know tenants: its user would be the one of that name in
-                    // each of them.
+                    // The external issuer's tokens name no tenant. If they were accepted outside of
+                    // `default`, one token would authenticate the user of that name in every
+                    // tenant.
                     return Err(Denied::InvalidToken);
                 }
-                self.check_agreement(&user)?;
+                self.check_same_user_as_certificate(&user)?;
                 // If a user with this name exists, its own roles apply. Otherwise the roles from
                 // the token apply.
                 let caller = match auth.user(&user) {
@@ -504,9 +553,9 @@ impl ConnectionIdentity {
                 Ok(Identified {
                     caller,
                     name: Some(user.into()),
-                    how: How::External,
+                    authenticated_by: AuthenticatedBy::External,
                     expires_at: Some(expires_at),
-                    used: None,
+                    token_use: None,
                     logged_in_at: None,
                     key: Some(key),
                     by_host_name: self.by_host_name,
@@ -516,9 +565,11 @@ impl ConnectionIdentity {
     }
 
     /// Refuses a certificate and a token that name different users: one of them may be stolen.
-    fn check_agreement(&self, user: &str) -> Result<(), Denied> {
-        match &self.certified {
-            Some(certified) if &**certified != user && !self.token_wins => Err(Denied::Disagree),
+    fn check_same_user_as_certificate(&self, user: &str) -> Result<(), Denied> {
+        match &self.certificate_user {
+            Some(certificate_user) if &**certificate_user != user && !self.token_wins => {
+                Err(Denied::Disagree)
+            }
             _ => Ok(()),
         }
     }

@@ -1,5 +1,8 @@
-//! Tracks the keys that signed the tokens of current callers. When a key is withdrawn, those
-//! callers are no longer authenticated.
+//! Tracks the keys that signed the tokens of current callers.
+//!
+//! A token is verified once, but a stream can stay open for days. So each caller holds the
+//! [`KeyInUse`] of its token. When the key is *withdrawn* (retired, or removed by its issuer),
+//! those callers are notified and their streams end.
 
 use holdfast_auth::token::TokenKey;
 use parking_lot::Mutex;
@@ -35,13 +38,13 @@ pub(crate) struct KeysInUse {
 
 impl KeysInUse {
     /// Returns the entry for a key, and creates it if necessary.
-    pub(crate) fn of(&self, key: TokenKey) -> Arc<KeyInUse> {
+    pub(crate) fn get_or_create(&self, key: TokenKey) -> Arc<KeyInUse> {
         let mut keys = self.keys.lock();
         let known = keys.get(&key).and_then(Weak::upgrade);
         known.unwrap_or_else(|| {
-            let made = Arc::new(KeyInUse::default());
-            keys.insert(key, Arc::downgrade(&made));
-            made
+            let created = Arc::new(KeyInUse::default());
+            keys.insert(key, Arc::downgrade(&created));
+            created
         })
     }
 

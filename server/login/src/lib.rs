@@ -17,5 +17,5 @@ pub mod tenant_identity;
 mod token_uses;
 mod tokens;
 
-pub use identity::{ConnectionIdentity, How, Identified, token_of, unix_now};
+pub use identity::{AuthenticatedBy, ConnectionIdentity, Identified, token_of, unix_now};
 pub use tokens::{TokenScope, Tokens, TokensError};

@@ -68,12 +68,12 @@ pub struct SeedFile {
     path: PathBuf,
     header: &'static str,
     /// Binds the ciphertext to its purpose.
-    place: Vec<u8>,
+    associated_data: Vec<u8>,
     keyring: Option<Arc<Keyring>>,
 }
 
 impl SeedFile {
-    /// Touches no file.
+    /// Describes the seed file of this kind in `data_dir`, without reading or creating it.
     pub fn new(data_dir: &Path, kind: SeedKind, keyring: Option<Arc<Keyring>>) -> SeedFile {
         let (name, header) = match kind {
             SeedKind::Token => ("token-key", "holdfast-token-key 1\n"),
@@ -83,7 +83,7 @@ impl SeedFile {
         SeedFile {
             path: data_dir.join(name),
             header,
-            place: format!("seed of {name}").into_bytes(),
+            associated_data: format!("seed of {name}").into_bytes(),
             keyring,
         }
     }
@@ -92,8 +92,8 @@ impl SeedFile {
     ///
     /// # Errors
     /// [`SeedFileError`]
-    pub fn load_or_make(&self) -> Result<Seed, SeedFileError> {
-        self.load()?.map_or_else(|| self.make(), Ok)
+    pub fn load_or_create(&self) -> Result<Seed, SeedFileError> {
+        self.load()?.map_or_else(|| self.create(), Ok)
     }
 
     fn load(&self) -> Result<Option<Seed>, SeedFileError> {
@@ -101,7 +101,7 @@ impl SeedFile {
             return Ok(None);
         };
         if let Some(keyring) = &self.keyring {
-            let opened = keyring.open(KeyOwner::Member, &self.place, &stored);
+            let opened = keyring.open(KeyOwner::Member, &self.associated_data, &stored);
             stored = Zeroizing::new(opened.map_err(|source| self.cipher_error(source))?);
         }
         seed_of(&stored).map(Some).ok_or_else(|| self.not_a_key())
@@ -112,14 +112,14 @@ impl SeedFile {
         matches!(self.read(), Ok(Some(stored)) if stored.len() == size_of::<Seed>() + SEALED_OVERHEAD_BYTES)
     }
 
-    /// Stores the seed, if there is one, in another file. Removes what an interrupted write has left
-    /// beside this one, so that no plain seed outlives the conversion of a directory.
+    /// Copies the seed, if there is one, to `other`. Also removes this file's temporary files, so
+    /// that no plaintext seed is left when a data directory is converted to an encrypted one.
     ///
     /// # Errors
     /// [`SeedFileError`]
     pub fn copy_to(&self, other: &SeedFile) -> Result<(), SeedFileError> {
-        for left in [self.next_path(), self.path.with_extension("new")] {
-            holdfast_files::remove_if_exists(&left).map_err(io_error(&left))?;
+        for leftover in [self.next_path(), self.path.with_extension("new")] {
+            holdfast_files::remove_if_exists(&leftover).map_err(io_error(&leftover))?;
         }
         self.load()?.map_or(Ok(()), |seed| other.store(&seed))
     }
@@ -128,13 +128,13 @@ impl SeedFile {
     ///
     /// # Errors
     /// [`SeedFileError`]
-    pub fn make(&self) -> Result<Seed, SeedFileError> {
+    pub fn create(&self) -> Result<Seed, SeedFileError> {
         let seed = Seed::new(rand::random());
         self.store(&seed).map(|()| seed)
     }
 
-    /// Creates a seed and stores it beside the file, until [`SeedFile::take_next`].
-    pub(crate) fn make_next(&self) -> Result<Seed, SeedFileError> {
+    /// Creates a seed and stores it beside the file, until [`SeedFile::activate_next_key`].
+    pub(crate) fn prepare_next_key(&self) -> Result<Seed, SeedFileError> {
         let (seed, path) = (Seed::new(rand::random()), self.next_path());
         holdfast_files::write_synced(&path, self.encode(&seed)?.as_bytes(), 0o600)
             .map_err(io_error(&path))?;
@@ -142,7 +142,7 @@ impl SeedFile {
     }
 
     /// Atomically replaces the file by the next one.
-    pub(crate) fn take_next(&self) -> Result<(), SeedFileError> {
+    pub(crate) fn activate_next_key(&self) -> Result<(), SeedFileError> {
         holdfast_files::rename_synced(&self.next_path(), &self.path).map_err(io_error(&self.path))
     }
 
@@ -161,7 +161,7 @@ impl SeedFile {
         match &self.keyring {
             Some(keyring) => keyring
                 .key_of(KeyOwner::Member)
-                .and_then(|key| key.seal(&self.place, &[seed.as_slice()], &mut stored))
+                .and_then(|key| key.seal(&self.associated_data, &[seed.as_slice()], &mut stored))
                 .map_err(|source| self.cipher_error(source))?,
             None => stored.extend_from_slice(seed.as_slice()),
         }
@@ -230,26 +230,29 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     #[test]
-    fn a_seed_is_made_once_and_kept_closed() {
+    fn a_seed_is_created_once_and_must_be_private() {
         let folder = tempfile::tempdir().unwrap();
         let file = SeedFile::new(folder.path(), SeedKind::Audit, None);
-        assert_eq!(file.load_or_make().unwrap(), file.load_or_make().unwrap());
+        assert_eq!(
+            file.load_or_create().unwrap(),
+            file.load_or_create().unwrap()
+        );
         assert_eq!(file.path.metadata().unwrap().mode() & 0o777, 0o600);
         for wrong in ["", "00", &"g".repeat(64), &"0".repeat(65)] {
             fs::write(&file.path, wrong).unwrap();
             assert!(matches!(
-                file.load_or_make(),
+                file.load_or_create(),
                 Err(SeedFileError::NotAKey { .. })
             ));
         }
         fs::set_permissions(&file.path, Permissions::from_mode(0o640)).unwrap();
         assert!(matches!(
-            file.load_or_make(),
+            file.load_or_create(),
             Err(SeedFileError::NoSecret { .. })
         ));
         fs::remove_file(&file.path).unwrap();
         symlink(folder.path().join("elsewhere"), &file.path).unwrap();
-        assert!(file.load_or_make().is_err());
+        assert!(file.load_or_create().is_err());
     }
 
     #[test]
@@ -261,14 +264,14 @@ mod tests {
         for kind in SeedKind::ALL {
             let plain = SeedFile::new(folder.path(), kind, None);
             let sealed = SeedFile::new(folder.path(), kind, Some(keyring.clone()));
-            let seed = plain.load_or_make().unwrap();
-            plain.make_next().unwrap();
-            assert!(sealed.load_or_make().is_err());
+            let seed = plain.load_or_create().unwrap();
+            plain.prepare_next_key().unwrap();
+            assert!(sealed.load_or_create().is_err());
             assert!(!plain.is_encrypted());
             plain.copy_to(&sealed).unwrap();
             assert!(plain.is_encrypted());
-            assert_eq!(sealed.load_or_make().unwrap(), seed);
-            assert!(plain.load_or_make().is_err() && !plain.next_path().exists());
+            assert_eq!(sealed.load_or_create().unwrap(), seed);
+            assert!(plain.load_or_create().is_err() && !plain.next_path().exists());
             let text = fs::read_to_string(&sealed.path).unwrap();
             assert!(!text.contains(&hex::encode(seed.as_slice())));
         }

@@ -1,9 +1,14 @@
 //! Which CAs a tenant may register, and which tenant a verified certificate belongs to.
 //! `docs/operations/tenant-cas.md` gives the rules with their reasons.
+//!
+//! The holder of a tenant's client CA can issue a certificate for the tenant's root. So a platform
+//! administrator may only make the first registration, or renew the same CAs after all have
+//! expired. Every new CA needs a proof that the holder of its key consents.
 
 use holdfast_certs::{
     CaCertificate, CaError, CertificateIdentity, Challenge, Consent, ProofError, ServerTls,
 };
+use holdfast_config::Config;
 use holdfast_state::{
     ClientCa, DEFAULT_TENANT, Registration, Registry, TenantError, TenantRecord, TenantUid,
 };
@@ -30,7 +35,8 @@ pub struct RegistrationRequest<'a> {
     pub accepts_platform_ca: bool,
     /// The proofs of their owners' [`Consent`].
     pub proof_pem: &'a str,
-    /// The applicant's certificate, if the tenant must still accept it afterwards.
+    /// A guard against locking oneself out: the applicant's client certificate, which the tenant
+    /// must still accept after the registration. `None` skips this check.
     pub keeps_access: Option<&'a CertificateIdentity>,
 }
 
@@ -51,17 +57,17 @@ pub enum RegistrationError {
         "etcdserver: the CA {0:?} is one of --trusted-ca-file, or is above or below one of them or a CA of another tenant: a tenant needs an independent CA"
     )]
     Overlap(String),
-    /// The tenant's own administrators can still connect.
+    /// A platform administrator tried to change the CAs before all of them have expired.
     #[error(
         "etcdserver: only the tenant's own administrators can change its client CAs, until all of them have expired"
     )]
     NotExpired,
-    /// The platform's administrator wants more than a renewal.
+    /// A platform administrator tried to change more than the validity of the expired CAs.
     #[error(
         "etcdserver: after expiry, the client CA that expired last must be renewed, each must keep its key and subject, and the acceptance of the platform's CA must not change"
     )]
     NotARenewal,
-    /// No client could connect, and the platform could not repair that.
+    /// No CA is valid yet. No client could connect, and the platform may only renew expired CAs.
     #[error("etcdserver: none of the client CAs is valid yet: include one that is valid now")]
     NotYetValid,
     /// See [`RegistrationRequest::keeps_access`].
@@ -69,6 +75,13 @@ pub enum RegistrationError {
         "etcdserver: this change would lock out your own certificate: keep its CA (the platform's with --accept-platform-ca) until you connect with a new certificate, or confirm with --force"
     )]
     LocksOut,
+}
+
+/// The host name `<uid>.<domain>`, which stays with a tenant when it is renamed. `None` without
+/// `--tenant-domain`, and for `default`, whose name never changes.
+pub fn uid_host_name(config: &Config, uid: TenantUid) -> Option<String> {
+    let domain = config.tenant_domain.as_ref()?;
+    (uid != TenantUid::default()).then(|| format!("{uid}.{domain}"))
 }
 
 /// What the proofs for the next registration of a tenant must cover.
@@ -81,8 +94,8 @@ pub fn challenge(cluster: u64, record: &TenantRecord) -> Challenge {
     }
 }
 
-/// Checks registrations on the member that proposes them. The results stay true until they are
-/// applied, because the registry compares [`Registration::generation`].
+/// Checks registrations on the member that proposes them. If the tenant's CAs change before the
+/// proposal is applied, the registry refuses it by [`Registration::generation`].
 #[derive(Clone, Copy, Debug)]
 pub struct RegistrationCheck<'a> {
     /// The cluster's id.
@@ -114,6 +127,7 @@ impl RegistrationCheck<'_> {
         record: &TenantRecord,
         request: RegistrationRequest<'_>,
     ) -> Result<Registration, RegistrationError> {
+        // The CAs of `default` come from `--trusted-ca-file`, and cannot be registered.
         if id == TenantId::DEFAULT {
             return Err(TenantError::Default.into());
         }
@@ -123,17 +137,22 @@ impl RegistrationCheck<'_> {
             accepts_platform_ca: request.accepts_platform_ca,
         };
         let client_cas: Vec<_> = consent.cas.iter().map(client_ca).collect();
+        // A CA is *known* if the tenant already has one with the same key and subject.
         let is_known = |ca: &ClientCa| record.client_cas.iter().any(|old| old.is_same_issuer(ca));
         let is_platform = request.applicant == Applicant::Platform;
+        // The platform must register at least one CA. Without any, no proof would be checked.
         if is_platform && client_cas.is_empty() {
             return Err(CaError::Missing.into());
         }
+        // `generation` is 0 until the tenant first trusts a CA. From then on, the platform may only
+        // renew: all CAs must have expired, and the request must trust nothing new.
         if is_platform && record.generation > 0 {
             let last_expiry = record.client_cas.iter().map(|ca| ca.not_after).max();
             if last_expiry.is_none_or(|at| at >= unix_seconds(self.now)) {
                 return Err(RegistrationError::NotExpired);
             }
-            // A CA that expired earlier had lost its access, and its key may be in other hands.
+            // Require the CA that expired last. An earlier one was out of use, so its key may have
+            // leaked.
             let mut last = record
                 .client_cas
                 .iter()
@@ -145,6 +164,8 @@ impl RegistrationCheck<'_> {
                 return Err(RegistrationError::NotARenewal);
             }
         }
+        // A new CA must be independent of the CAs of the platform and of other tenants, and needs a
+        // proof of consent. The platform needs a proof even for a known CA.
         for (ca, is_known) in consent.cas.iter().zip(client_cas.iter().map(is_known)) {
             if !is_known {
                 self.check_overlap(ca, Some(id))?;
@@ -153,11 +174,15 @@ impl RegistrationCheck<'_> {
                 consent.verify(ca, request.proof_pem, self.now)?;
             }
         }
+        // If the tenant relies only on its own CAs, one of them must be valid already.
         let all = consent.cas.iter().zip(&client_cas);
         let mut valid = all.filter(|(ca, _)| ca.not_before <= self.now).peekable();
         if valid.peek().is_none() && !client_cas.is_empty() && !request.accepts_platform_ca {
             return Err(RegistrationError::NotYetValid);
         }
+        // The applicant's certificate must keep working. If a CA of the tenant has verified it,
+        // that CA must remain, with the same key and subject. If the platform's CA has verified it
+        // (`ca_owner` is `None`), the tenant must still accept that CA.
         let has_access = request.keeps_access.is_none_or(|own| match own.ca_owner {
             Some(_) => valid.any(|(ca, stored)| ca.has_verified(own) && is_known(stored)),
             None => request.accepts_platform_ca,
@@ -179,6 +204,7 @@ impl RegistrationCheck<'_> {
         }
     }
 
+    /// Refuses a CA that overlaps with those of the platform, or of a tenant other than `id`.
     fn check_overlap(
         &self,
         ca: &CaCertificate,
@@ -238,6 +264,8 @@ pub fn certified_tenant(
         format!("the certificate names unknown tenant {text:?}: its URI must have the UID that `holdfastctl tenant get` shows")
     })?;
     let name = &record.name;
+    // A tenant's CA may name only that tenant. The platform's CA, which has no owner, may name any
+    // tenant that accepts it.
     match owner {
         Some(owner) if owner != id => Err(format!(
             "the certificate names tenant {name:?}, but another tenant (number {owner}) has its CA"

@@ -19,7 +19,7 @@ const TOKENS_PER_USER: usize = 10_000;
 #[derive(Debug)]
 pub(crate) struct TokenUse {
     /// Last use, in seconds since 1970.
-    last: AtomicU64,
+    last_used_at: AtomicU64,
     /// Seconds after the last use until it expires.
     ttl: u64,
     /// When it expires regardless of use.
@@ -29,29 +29,31 @@ pub(crate) struct TokenUse {
 impl TokenUse {
     /// Whether the token is still valid.
     pub(crate) fn is_alive(&self, now: u64) -> bool {
-        let last = self.last.load(Ordering::Relaxed);
-        now < last.saturating_add(self.ttl) && now < self.ends_at
+        let last_used_at = self.last_used_at.load(Ordering::Relaxed);
+        now < last_used_at.saturating_add(self.ttl) && now < self.ends_at
     }
 
     /// Records a use if the token is still valid. Returns whether it is.
-    pub(crate) fn again(&self, now: u64) -> bool {
+    pub(crate) fn extend_if_alive(&self, now: u64) -> bool {
         let is_alive = self.is_alive(now);
         if is_alive {
-            self.last.fetch_max(now, Ordering::Relaxed);
+            self.last_used_at.fetch_max(now, Ordering::Relaxed);
         }
         is_alive
     }
 }
 
-/// A user: the tenant as in the token, and the id, which is unique only there.
-pub(crate) type Holder = (String, u64);
+/// Identifies a user by the token's `tenant` claim and the user id, which is unique only per
+/// tenant.
+pub(crate) type TenantUser = (String, u64);
 
 /// The last use of each token, if uses extend the lifetime.
 pub(crate) struct TokenUses {
     ttl: u64,
     /// Randomly keyed, so that collisions cannot be constructed.
     hasher: RandomState,
-    by_user: Mutex<HashMap<Holder, HashMap<u64, Arc<TokenUse>>>>,
+    /// Each user's tokens, by the hash of the token's text.
+    by_user: Mutex<HashMap<TenantUser, HashMap<u64, Arc<TokenUse>>>>,
 }
 
 impl TokenUses {
@@ -65,24 +67,25 @@ impl TokenUses {
     }
 
     /// Records a use of a token with a valid signature. Returns `None` if it has expired.
-    pub(crate) fn take(
+    pub(crate) fn record_use(
         &self,
         token: &str,
-        user: &Holder,
+        user: &TenantUser,
         issued_at: u64,
         now: u64,
     ) -> Option<Arc<TokenUse>> {
         let id = self.hasher.hash_one(token);
         let mut by_user = self.by_user.lock();
         if let Some(known) = by_user.get(user).and_then(|tokens| tokens.get(&id)) {
-            return known.again(now).then(|| known.clone());
+            return known.extend_if_alive(now).then(|| known.clone());
         }
+        // This member does not track the token yet, so the login counts as its last use.
         let new = Arc::new(TokenUse {
-            last: issued_at.into(),
+            last_used_at: issued_at.into(),
             ttl: self.ttl,
             ends_at: issued_at.saturating_add(LIFE_SECONDS_MAX.max(self.ttl)),
         });
-        if !new.again(now) {
+        if !new.extend_if_alive(now) {
             return None;
         }
         let tokens = by_user.entry(user.clone()).or_default();
@@ -94,7 +97,7 @@ impl TokenUses {
     }
 
     /// Removes expired tokens.
-    pub(crate) fn forget_ended(&self, now: u64) {
+    pub(crate) fn remove_expired(&self, now: u64) {
         self.by_user.lock().retain(|_, tokens| {
             tokens.retain(|_, token| token.is_alive(now));
             !tokens.is_empty()
@@ -102,6 +105,7 @@ impl TokenUses {
     }
 }
 
+/// Drops a user's expired tokens and, if that frees no room, the least recently used ones.
 fn make_room(tokens: &mut HashMap<u64, Arc<TokenUse>>, now: u64) {
     tokens.retain(|_, token| token.is_alive(now));
     if tokens.len() < TOKENS_PER_USER {
@@ -109,12 +113,12 @@ fn make_room(tokens: &mut HashMap<u64, Arc<TokenUse>>, now: u64) {
     }
     let mut uses: Vec<u64> = tokens
         .values()
-        .map(|token| token.last.load(Ordering::Relaxed))
+        .map(|token| token.last_used_at.load(Ordering::Relaxed))
         .collect();
     // Drop a tenth at once, so that not every login must scan all tokens.
     let (_, oldest, _) = uses.select_nth_unstable(TOKENS_PER_USER / 10);
     let oldest = *oldest;
-    tokens.retain(|_, token| token.last.load(Ordering::Relaxed) > oldest);
+    tokens.retain(|_, token| token.last_used_at.load(Ordering::Relaxed) > oldest);
 }
 
 #[cfg(test)]
@@ -123,39 +127,49 @@ mod tests {
 
     const NOW: u64 = 1_000_000_000;
 
-    fn holder(user: u64) -> Holder {
+    fn tenant_user(user: u64) -> TenantUser {
         ("default".to_owned(), user)
     }
 
     #[test]
-    fn use_extends_a_life_up_to_its_end() {
+    fn each_use_extends_a_token_up_to_its_maximum_lifetime() {
         let uses = TokenUses::new(300);
         for now in (NOW..NOW + LIFE_SECONDS_MAX).step_by(299) {
-            assert!(uses.take("token", &holder(1), NOW, now).is_some(), "{now}");
+            assert!(
+                uses.record_use("token", &tenant_user(1), NOW, now)
+                    .is_some(),
+                "{now}"
+            );
         }
         assert!(
-            uses.take("token", &holder(1), NOW, NOW + LIFE_SECONDS_MAX)
+            uses.record_use("token", &tenant_user(1), NOW, NOW + LIFE_SECONDS_MAX)
                 .is_none()
         );
     }
 
     #[test]
-    fn unused_tokens_end() {
+    fn an_unused_token_expires_after_its_ttl() {
         let uses = TokenUses::new(300);
         assert!(
-            uses.take("never used", &holder(1), NOW, NOW + 300)
+            uses.record_use("never used", &tenant_user(1), NOW, NOW + 300)
                 .is_none()
         );
         let token = uses
-            .take("token", &holder(1), NOW, NOW + 200)
+            .record_use("token", &tenant_user(1), NOW, NOW + 200)
             .expect("it lives");
         assert!(token.is_alive(NOW + 499) && !token.is_alive(NOW + 500));
-        assert!(!token.again(NOW + 500));
+        assert!(!token.extend_if_alive(NOW + 500));
         // An expired token cannot become valid again.
-        assert!(uses.take("token", &holder(1), NOW, NOW + 500).is_none());
-        uses.forget_ended(NOW + 500);
+        assert!(
+            uses.record_use("token", &tenant_user(1), NOW, NOW + 500)
+                .is_none()
+        );
+        uses.remove_expired(NOW + 500);
         assert!(uses.by_user.lock().is_empty());
-        assert!(uses.take("token", &holder(1), NOW, NOW + 500).is_none());
+        assert!(
+            uses.record_use("token", &tenant_user(1), NOW, NOW + 500)
+                .is_none()
+        );
     }
 
     #[test]
@@ -163,26 +177,28 @@ mod tests {
         let uses = TokenUses::new(300);
         for now in [NOW + 200, NOW + 400] {
             for number in 0..1_200 {
-                let used = uses.take(&number.to_string(), &holder(1), NOW, now);
+                let used = uses.record_use(&number.to_string(), &tenant_user(1), NOW, now);
                 assert!(used.is_some(), "{number}");
             }
         }
     }
 
     #[test]
-    fn a_user_fills_only_its_own_room() {
+    fn many_tokens_of_one_user_evict_none_of_another() {
         let uses = TokenUses::new(300);
-        let other = uses.take("other", &holder(2), NOW, NOW).expect("it lives");
+        let other = uses
+            .record_use("other", &tenant_user(2), NOW, NOW)
+            .expect("it lives");
         for number in 0..30_000 {
             let now = NOW + number / 200;
             assert!(
-                uses.take(&number.to_string(), &holder(1), now, now)
+                uses.record_use(&number.to_string(), &tenant_user(1), now, now)
                     .is_some()
             );
         }
-        assert!(uses.by_user.lock()[&holder(1)].len() <= TOKENS_PER_USER);
+        assert!(uses.by_user.lock()[&tenant_user(1)].len() <= TOKENS_PER_USER);
         let again = uses
-            .take("other", &holder(2), NOW, NOW + 299)
+            .record_use("other", &tenant_user(2), NOW, NOW + 299)
             .expect("it lives");
         assert!(Arc::ptr_eq(&other, &again));
     }

@@ -69,10 +69,10 @@ pub enum TokensError {
 }
 
 /// The key that signs tokens.
-enum Signing {
+enum SigningKey {
     /// This member's own key, which can be rotated.
     Own(RwLock<Arc<Signer>>),
-    /// The operator's key, the same on all members.
+    /// The key from `--auth-token`, the same on all members. `None` if this member cannot sign.
     Configured(Option<Box<Signer>>),
 }
 
@@ -91,10 +91,12 @@ pub struct TokenScope {
 pub struct Tokens {
     /// The keys of the tenants' own issuers.
     pub oidc: Arc<OidcKeys>,
-    signing: Signing,
+    signing: SigningKey,
     /// The operator's public key, if there is one.
     configured: Option<PublicKey>,
+    /// The `iss` claim of this cluster's tokens.
     issuer: String,
+    /// The `aud` claim of this cluster's tokens.
     audience: String,
     ttl: Duration,
     member: u64,
@@ -102,7 +104,7 @@ pub struct Tokens {
     tenants: Arc<Tenants>,
     clocks: MemberClocks,
     external: Option<ExternalIssuerConfig>,
-    current: RwLock<Current>,
+    current: RwLock<CurrentVerifier>,
     keys_in_use: KeysInUse,
     /// Present if each use extends a token's lifetime.
     uses: Option<TokenUses>,
@@ -115,28 +117,28 @@ pub struct Tokens {
 }
 
 /// The verifier and its inputs.
-struct Current {
+struct CurrentVerifier {
     verifier: Arc<Verifier>,
-    keys: Records,
+    keys: ReplicatedKeys,
     external: Option<ExternalIssuer>,
 }
 
 /// The public keys in the log, and the members that can own them.
 #[derive(Clone, Default)]
-struct Records {
+struct ReplicatedKeys {
     keys: Arc<Vec<TokenKeyRecord>>,
     members: Arc<Membership>,
 }
 
-impl Records {
-    fn of(tenants: &Tenants) -> Records {
-        Records {
+impl ReplicatedKeys {
+    fn of(tenants: &Tenants) -> ReplicatedKeys {
+        ReplicatedKeys {
             keys: tenants.token_keys(),
             members: tenants.members(),
         }
     }
 
-    fn are_same(&self, other: &Records) -> bool {
+    fn are_same(&self, other: &ReplicatedKeys) -> bool {
         Arc::ptr_eq(&self.keys, &other.keys) && Arc::ptr_eq(&self.members, &other.members)
     }
 
@@ -144,25 +146,25 @@ impl Records {
     /// record for a member that does not exist, or with another key's ID.
     fn accepted(&self, key: &TokenKeyRecord) -> Option<PublicKey> {
         let public = PublicKey::ed25519(key.public_key).ok()?;
-        let is_members = self.members.is_empty() || self.members.get(key.member).is_some();
-        (is_members && public.kid() == key.kid).then_some(public)
+        let belongs_to_member = self.members.is_empty() || self.members.get(key.member).is_some();
+        (belongs_to_member && public.kid() == key.kid).then_some(public)
     }
 }
 
 /// A valid token.
-pub(crate) struct GoodToken {
+pub(crate) struct ValidToken {
     pub(crate) verified: Verified,
     /// The key that signed it.
     pub(crate) key: Arc<KeyInUse>,
     /// Present if each use extends the token's lifetime.
-    pub(crate) used: Option<Arc<TokenUse>>,
+    pub(crate) token_use: Option<Arc<TokenUse>>,
 }
 
 /// The accepted keys at one moment.
-pub(crate) struct Keys {
-    records: Records,
+pub(crate) struct KeysSnapshot {
+    records: ReplicatedKeys,
     reloads: u64,
-    /// [`MemberClocks::settings`]
+    /// A counter of detected clock steps. If it changes, token times must be checked again.
     clocks: u64,
     /// When the next key retires, in seconds since 1970.
     next_retirement: Option<u64>,
@@ -183,11 +185,11 @@ impl Tokens {
         let options = parse_auth_token_flag(&config.auth_token, |text| parse_duration(text).ok())?;
         let key_file = SeedFile::new(&config.data_dir, SeedKind::Token, keyring);
         let (signing, configured, ttl) = match options {
-            TokenOptions::None => (Signing::Configured(None), None, config.auth_token_ttl),
+            TokenOptions::None => (SigningKey::Configured(None), None, config.auth_token_ttl),
             TokenOptions::Simple => {
-                let seed = key_file.load_or_make()?;
+                let seed = key_file.load_or_create()?;
                 let signer = Signer::generate(*seed)?;
-                let own = Signing::Own(RwLock::new(Arc::new(signer)));
+                let own = SigningKey::Own(RwLock::new(Arc::new(signer)));
                 (own, None, config.auth_token_ttl)
             }
             TokenOptions::Jwt {
@@ -196,39 +198,41 @@ impl Tokens {
                 priv_key,
                 ttl,
             } => {
-                let fault = |path: &Path| {
+                let to_error = |path: &Path| {
                     let path = path.to_owned();
                     move |source| TokensError::Key { path, source }
                 };
                 let signer = match &priv_key {
                     Some(path) => Some(Box::new(
-                        Signer::from_pem(sign_method, &read(path)?).map_err(fault(path))?,
+                        Signer::from_pem(sign_method, &read(path)?).map_err(to_error(path))?,
                     )),
                     None => None,
                 };
                 let public = match &pub_key {
                     Some(path) => {
                         let file = read(path)?;
+                        // The file has either a certificate or a bare public key.
                         let public = match holdfast_certs::certified_key(&file) {
                             Some(key) => PublicKey::from_der(sign_method, &key),
                             None => PublicKey::from_pem(sign_method, &file),
                         };
-                        let public = public.map_err(fault(path))?;
+                        let public = public.map_err(to_error(path))?;
+                        // The public key must belong to the private key.
                         if let Some(signer) = &signer
                             && signer.kid() != public.kid()
                         {
-                            return Err(fault(path)(KeyError::Invalid(sign_method)));
+                            return Err(to_error(path)(KeyError::Invalid(sign_method)));
                         }
                         Some(public)
                     }
                     None => None,
                 };
-                (Signing::Configured(signer), public, ttl)
+                (SigningKey::Configured(signer), public, ttl)
             }
         };
-        let external = external(config.external_issuer.as_ref())?;
+        let external = external(config.external_issuer.as_ref(), jwks::parse)?;
         let cluster = scope.cluster;
-        let extends = scope.profile == Profile::Etcd && matches!(signing, Signing::Own(_));
+        let extends = scope.profile == Profile::Etcd && matches!(signing, SigningKey::Own(_));
         let tokens = Tokens {
             oidc: OidcKeys::start(&config.oidc, &tenants).map_err(TokensError::Oidc)?,
             signing,
@@ -238,9 +242,9 @@ impl Tokens {
             ttl,
             member: scope.member,
             key_file,
-            current: RwLock::new(Current {
+            current: RwLock::new(CurrentVerifier {
                 verifier: Arc::new(Verifier::new("", "")),
-                keys: Records::default(),
+                keys: ReplicatedKeys::default(),
                 external,
             }),
             external: config.external_issuer.clone(),
@@ -252,7 +256,10 @@ impl Tokens {
             next: Mutex::default(),
             rotation: tokio::sync::Mutex::new(()),
         };
-        tokens.rebuild(&mut tokens.current.write(), Records::of(&tokens.tenants))?;
+        tokens.rebuild(
+            &mut tokens.current.write(),
+            ReplicatedKeys::of(&tokens.tenants),
+        )?;
         Ok(tokens)
     }
 
@@ -266,29 +273,29 @@ impl Tokens {
     /// # Errors
     /// Signing failed, or the next key could not replace the current one.
     pub fn mint(&self, claims: &Claims) -> Result<Option<String>, TokensError> {
-        self.take_next()?;
+        self.activate_next_key()?;
         let mint = |signer: &Signer| {
             let token = signer.mint(claims, &self.issuer, &self.audience)?;
             Ok(Some(token))
         };
         match &self.signing {
-            Signing::Own(signer) => {
+            SigningKey::Own(signer) => {
                 let signer = signer.read().clone();
                 mint(&signer)
             }
-            Signing::Configured(Some(signer)) => mint(signer),
-            Signing::Configured(None) => Ok(None),
+            SigningKey::Configured(Some(signer)) => mint(signer),
+            SigningKey::Configured(None) => Ok(None),
         }
     }
 
     /// Converts a local time to the time of a member's clock.
-    fn time_of(&self, member: Option<u64>, now: u64) -> u64 {
+    fn to_member_time(&self, member: Option<u64>, now: u64) -> u64 {
         let ahead = member.map_or(0, |member| self.clocks.ahead_seconds(member));
         now.saturating_add_signed(ahead)
     }
 
     /// Converts the time of a member's clock to local time.
-    fn here(&self, member: Option<u64>, time: u64) -> u64 {
+    fn to_local_time(&self, member: Option<u64>, time: u64) -> u64 {
         let ahead = member.map_or(0, |member| self.clocks.ahead_seconds(member));
         time.saturating_add_signed(ahead.saturating_neg())
     }
@@ -298,25 +305,25 @@ impl Tokens {
     ///
     /// # Errors
     /// [`TokenError`]
-    pub(crate) fn verify(&self, token: &str, now: u64) -> Result<GoodToken, TokenError> {
+    pub(crate) fn verify(&self, token: &str, now: u64) -> Result<ValidToken, TokenError> {
         let verifier = self.verifier();
-        let mut verified = verifier.verify_by(token, &|member| self.time_of(member, now))?;
-        let mut used = None;
+        let mut verified = verifier.verify_by(token, &|member| self.to_member_time(member, now))?;
+        let mut token_use = None;
         if let Verified::Ours(claims) = &mut verified {
             for time in [&mut claims.issued_at, &mut claims.expires_at] {
-                *time = self.here(claims.member, *time);
+                *time = self.to_local_time(claims.member, *time);
             }
             if let Some(uses) = &self.uses {
                 let holder = (claims.tenant.clone(), claims.user_id);
-                let taken = uses.take(token, &holder, claims.issued_at, now);
-                used = Some(taken.ok_or(TokenError::Expired)?);
+                let recorded = uses.record_use(token, &holder, claims.issued_at, now);
+                token_use = Some(recorded.ok_or(TokenError::Expired)?);
             }
         }
         let key = verifier.key_of(token).ok_or(TokenError::UnknownKey)?;
-        Ok(GoodToken {
+        Ok(ValidToken {
             verified,
-            key: self.keys_in_use.of(key),
-            used,
+            key: self.keys_in_use.get_or_create(key),
+            token_use,
         })
     }
 
@@ -327,7 +334,7 @@ impl Tokens {
         let Some(key) = verifier.key_of(token) else {
             return false;
         };
-        let records = Records::of(&self.tenants);
+        let records = ReplicatedKeys::of(&self.tenants);
         // The keys of a removed member are deleted with it.
         let is_removed = |member| records.members.is_removed(member);
         if verifier.member_of(token).is_some_and(is_removed) {
@@ -335,24 +342,24 @@ impl Tokens {
         }
         let is_known = |id| records.keys.iter().any(|known| known.kid == id);
         key.own_id().is_some_and(is_known)
-            && !verifier.accepts(&key, &|member| self.time_of(member, now))
+            && !verifier.accepts(&key, &|member| self.to_member_time(member, now))
     }
 
     /// Withdraws keys that were removed, or retired by `now` (seconds since 1970). Their callers
     /// lose their authentication.
     pub fn withdraw_keys(&self, now: u64) {
         let verifier = self.verifier();
-        let clock = |member| self.time_of(member, now);
+        let clock = |member| self.to_member_time(member, now);
         self.keys_in_use
             .withdraw(|key| verifier.accepts(key, &clock));
         if let Some(uses) = &self.uses {
-            uses.forget_ended(now);
+            uses.remove_expired(now);
         }
     }
 
     /// Returns a verifier with the current keys.
     fn verifier(&self) -> Arc<Verifier> {
-        let keys = Records::of(&self.tenants);
+        let keys = ReplicatedKeys::of(&self.tenants);
         let known = {
             let current = self.current.read();
             current
@@ -374,37 +381,43 @@ impl Tokens {
 
     /// Returns the keys at `now`, in seconds since 1970. While they are current, tokens verified
     /// with them need no further verification.
-    pub(crate) fn keys(&self, now: u64) -> Keys {
-        let records = Records::of(&self.tenants);
+    pub(crate) fn keys(&self, now: u64) -> KeysSnapshot {
+        let records = ReplicatedKeys::of(&self.tenants);
         let next_retirement = records
             .keys
             .iter()
-            .filter_map(|key| Some(self.here(Some(key.member), key.retires_at?)))
+            .filter_map(|key| Some(self.to_local_time(Some(key.member), key.retires_at?)))
             .filter(|at| *at > now)
             .min();
-        Keys {
+        KeysSnapshot {
             next_retirement,
             records,
             reloads: self.reloads.load(Ordering::Acquire),
-            clocks: self.clocks.settings(),
+            clocks: self.clocks.step_count(),
         }
     }
 
     /// Whether the keys are unchanged and none has retired.
-    pub(crate) fn are_current(&self, keys: &Keys, now: u64) -> bool {
+    pub(crate) fn are_current(&self, keys: &KeysSnapshot, now: u64) -> bool {
         keys.reloads == self.reloads.load(Ordering::Acquire)
-            && keys.clocks == self.clocks.settings()
+            && keys.clocks == self.clocks.step_count()
             && keys.next_retirement.is_none_or(|at| now < at)
-            && keys.records.are_same(&Records::of(&self.tenants))
+            && keys.records.are_same(&ReplicatedKeys::of(&self.tenants))
     }
 
-    fn rebuild(&self, current: &mut Current, keys: Records) -> Result<(), TokensError> {
+    /// Replaces the verifier in `current` with one for `keys` and the external issuer.
+    fn rebuild(
+        &self,
+        current: &mut CurrentVerifier,
+        keys: ReplicatedKeys,
+    ) -> Result<(), TokensError> {
         let mut verifier = Verifier::new(&self.issuer, &self.audience);
+        // If uses extend a token, `TokenUses` decides when it expires, and not its `exp` claim.
         if self.uses.is_some() {
-            verifier = verifier.with_ended(LIFE_SECONDS_MAX);
+            verifier = verifier.with_expiry_grace(LIFE_SECONDS_MAX);
         }
         match (&self.signing, &self.configured) {
-            (Signing::Own(_), _) => {
+            (SigningKey::Own(_), _) => {
                 for key in keys.keys.iter() {
                     let accepted = keys.accepted(key);
                     let is_new = current.keys.keys.iter().all(|known| known.kid != key.kid);
@@ -418,13 +431,13 @@ impl Tokens {
                     }
                 }
             }
-            (Signing::Configured(_), Some(public)) => {
+            (SigningKey::Configured(_), Some(public)) => {
                 verifier = verifier.with_key(public, None)?;
             }
-            (Signing::Configured(Some(signer)), None) => {
+            (SigningKey::Configured(Some(signer)), None) => {
                 verifier = verifier.with_signer(signer)?;
             }
-            (Signing::Configured(None), None) => {}
+            (SigningKey::Configured(None), None) => {}
         }
         if let Some(external) = &current.external {
             verifier = verifier.with_external(external.clone())?;
@@ -439,10 +452,10 @@ impl Tokens {
     /// # Errors
     /// [`TokensError`]; the old keys then stay in use.
     pub fn reload(&self) -> Result<(), TokensError> {
-        let external = external(self.external.as_ref())?;
+        let external = external(self.external.as_ref(), jwks::parse_update)?;
         let mut current = self.current.write();
         current.external = external;
-        let keys = Records::of(&self.tenants);
+        let keys = ReplicatedKeys::of(&self.tenants);
         self.rebuild(&mut current, keys)?;
         self.reloads.fetch_add(1, Ordering::Release);
         drop(current);
@@ -455,7 +468,7 @@ impl Tokens {
     /// # Errors
     /// A new key cannot be stored.
     pub fn unpublished(&self, now: u64) -> Result<Option<TokenKeyRecord>, TokensError> {
-        let Signing::Own(own) = &self.signing else {
+        let SigningKey::Own(own) = &self.signing else {
             return Ok(None);
         };
         let keys = self.tenants.token_keys();
@@ -464,7 +477,7 @@ impl Tokens {
             Some(key) if key.retires_at.is_none() => return Ok(None),
             // A rotation was interrupted: the retired key must not sign again.
             Some(_) => {
-                let seed = self.key_file.make()?;
+                let seed = self.key_file.create()?;
                 signer = Arc::new(Signer::generate(*seed)?);
                 *own.write() = signer.clone();
             }
@@ -473,19 +486,20 @@ impl Tokens {
         Ok(self.record(&signer, now))
     }
 
-    /// Whether this member's last rotation lies in the future, and a key that it replaced is still
-    /// accepted. The clock was set back since, which extends the life of that key by as much.
+    /// Whether this member's last rotation lies in the future, and a key that the rotation replaced
+    /// is still accepted. This means that the clock was set back, which delays the retirement of
+    /// the old key by the same amount.
     pub fn was_rotated_after(&self, now: u64) -> bool {
         let keys = self.tenants.token_keys();
         let own = || keys.iter().filter(|key| key.member == self.member);
         let latest = now.saturating_add(CLOCK_LEEWAY_SECONDS);
-        matches!(self.signing, Signing::Own(_))
+        matches!(self.signing, SigningKey::Own(_))
             && own().any(|key| key.retires_at.is_none() && key.made_at > latest)
             && own().any(|key| key.retires_at.is_some_and(|at| at > now))
     }
 
     /// Waits for other rotations to end, and locks them out.
-    pub async fn rotation(&self) -> tokio::sync::MutexGuard<'_, ()> {
+    pub async fn lock_rotation(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.rotation.lock().await
     }
 
@@ -494,12 +508,12 @@ impl Tokens {
     ///
     /// # Errors
     /// The key cannot be stored.
-    pub fn make_next(&self, now: u64) -> Result<Option<TokenKeyRecord>, TokensError> {
-        if !matches!(self.signing, Signing::Own(_)) {
+    pub fn prepare_next_key(&self, now: u64) -> Result<Option<TokenKeyRecord>, TokensError> {
+        if !matches!(self.signing, SigningKey::Own(_)) {
             return Ok(None);
         }
         let mut next = self.next.lock();
-        let seed = self.key_file.make_next()?;
+        let seed = self.key_file.prepare_next_key()?;
         let signer = Signer::generate(*seed)?;
         let record = self.record(&signer, now);
         *next = Some(signer);
@@ -512,19 +526,20 @@ impl Tokens {
     ///
     /// # Errors
     /// The key file cannot be replaced. After a restart, another key is then created.
-    pub fn take_next(&self) -> Result<(), TokensError> {
-        let Signing::Own(own) = &self.signing else {
+    pub fn activate_next_key(&self) -> Result<(), TokensError> {
+        let SigningKey::Own(own) = &self.signing else {
             return Ok(());
         };
         let mut next = self.next.lock();
         let keys = self.tenants.token_keys();
         if let Some(signer) = next.take_if(|next| keys.iter().any(|key| key.kid == next.kid())) {
             *own.write() = Arc::new(signer);
-            self.key_file.take_next()?;
+            self.key_file.activate_next_key()?;
         }
         Ok(())
     }
 
+    /// The record that publishes the public key of `signer` in the log.
     fn record(&self, signer: &Signer, now: u64) -> Option<TokenKeyRecord> {
         Some(TokenKeyRecord {
             kid: signer.kid().into(),
@@ -536,17 +551,24 @@ impl Tokens {
     }
 }
 
-fn external(config: Option<&ExternalIssuerConfig>) -> Result<Option<ExternalIssuer>, TokensError> {
+/// Loads the external issuer's keys, if such an issuer is configured.
+fn external(
+    config: Option<&ExternalIssuerConfig>,
+    parse: fn(&[u8]) -> Result<jwks::KeySet, jwks::JwksError>,
+) -> Result<Option<ExternalIssuer>, TokensError> {
     let Some(config) = config else {
         return Ok(None);
     };
     let path = &config.jwks_file;
-    let keys = jwks::parse(&read(path)?).map_err(|source| TokensError::Jwks {
+    let keys = parse(&read(path)?).map_err(|source| TokensError::Jwks {
         path: path.clone(),
         source,
     })?;
     for ignored in keys.ignored() {
-        tracing::warn!(file = %path.display(), index = ignored.index, reason = ignored.reason, "ignoring a key of the external token issuer");
+        tracing::warn!(file = %path.display(), index = ignored.index, reason = %ignored.reason, "ignoring a key of the external token issuer");
+    }
+    if keys.is_empty() {
+        tracing::warn!(file = %path.display(), "the external token issuer has no usable key, which also prevents the next start");
     }
     let mut issuer = ExternalIssuer::new(&config.issuer, &config.audience, keys);
     issuer.max_life_seconds = config.max_life.as_secs();
@@ -564,14 +586,14 @@ fn file_error(path: &Path) -> impl Fn(io::Error) -> TokensError {
 
 fn read(path: &Path) -> Result<Vec<u8>, TokensError> {
     use std::io::Read;
-    let fault = file_error(path);
-    let file = std::fs::File::open(path).map_err(&fault)?;
+    let to_error = file_error(path);
+    let file = std::fs::File::open(path).map_err(&to_error)?;
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX + 1)
         .read_to_end(&mut bytes)
-        .map_err(&fault)?;
+        .map_err(&to_error)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(fault(io::Error::other("the file is too long")));
+        return Err(to_error(io::Error::other("the file is too long")));
     }
     Ok(bytes)
 }
@@ -582,7 +604,7 @@ mod tests {
     use holdfast_state::Command;
 
     #[test]
-    fn keys_are_taken_of_members_under_their_own_ids() {
+    fn a_key_record_needs_an_existing_member_and_a_matching_key_id() {
         let add = Command::MemberAdd {
             id: 2,
             peer_urls: vec!["http://a:1".to_owned()],
@@ -590,7 +612,7 @@ mod tests {
             max_learners: 0,
             wants_vote: false,
         };
-        let records = Records {
+        let records = ReplicatedKeys {
             keys: Arc::default(),
             members: Arc::new(Membership::default().after(&add).expect("a change")),
         };
@@ -604,7 +626,7 @@ mod tests {
             retires_at: None,
         };
         assert!(records.accepted(&right).is_some());
-        let of_nobody = TokenKeyRecord {
+        let of_unknown_member = TokenKeyRecord {
             member: 3,
             ..right.clone()
         };
@@ -612,6 +634,8 @@ mod tests {
             kid: "another".to_owned(),
             ..right
         };
-        assert!(records.accepted(&of_nobody).is_none() && records.accepted(&renamed).is_none());
+        assert!(
+            records.accepted(&of_unknown_member).is_none() && records.accepted(&renamed).is_none()
+        );
     }
 }

@@ -1,4 +1,8 @@
-//! The root key of a running member: its probe and its rotation. No other request needs that key.
+//! Probes and rotates the root key of a running member (docs/internals/encryption.md).
+//!
+//! The *keyring* holds the data keys, and is encrypted with the *keyring key*. The *root key*, from
+//! a file or a key service, wraps (encrypts) the keyring key. Requests never need the root key, so
+//! without a periodic probe its loss would show only at the next start.
 
 use holdfast_config::EncryptionConfig;
 use holdfast_kms::{KmsError, RootKeys, describe, wrap_for_recovery};
@@ -8,21 +12,21 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
-/// Key services charge for each call, and record it.
+/// Probes are rare, because key services charge for each call, and record it.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why a root key cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RootKeyError {
-    /// The keyring is unchanged.
+    /// The key file or key service has failed. The keyring is unchanged.
     #[error(transparent)]
     Provider(#[from] KmsError),
-    /// A restart may find the old or the new keyring.
+    /// The keyring cannot be replaced. A restart may find the old or the new one.
     #[error("{0}; keep both the old and the new root key")]
     Keyring(#[from] KeyringError),
-    /// Nothing was done.
+    /// No thread was available, so nothing was done.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] io::Error),
 }
@@ -62,10 +66,10 @@ pub fn recovery_key_of(wrapping: &Wrapping) -> Option<String> {
 }
 
 /// The descriptions of the root keys before and after a rotation.
-pub struct Rotation {
-    /// Before it.
+pub struct RootKeyRotation {
+    /// The root key before the rotation.
     pub previous: String,
-    /// After it.
+    /// The root key after the rotation.
     pub current: String,
 }
 
@@ -73,7 +77,10 @@ pub struct Rotation {
 ///
 /// # Errors
 /// [`RootKeyError`]
-pub fn rewrap(config: &EncryptionConfig, keyring: &Keyring) -> Result<Rotation, RootKeyError> {
+pub fn rewrap(
+    config: &EncryptionConfig,
+    keyring: &Keyring,
+) -> Result<RootKeyRotation, RootKeyError> {
     let key = random_secret().map_err(KeyringError::from)?;
     let wrapping = wrap(config, &key)?;
     let (previous, current) = (root_key_of(&keyring.wrapping()), root_key_of(&wrapping));
@@ -91,7 +98,7 @@ pub fn rewrap(config: &EncryptionConfig, keyring: &Keyring) -> Result<Rotation, 
         current,
         "wrapped the keyring with the current root key"
     );
-    Ok(Rotation { previous, current })
+    Ok(RootKeyRotation { previous, current })
 }
 
 /// The keys of an encrypted member.
@@ -100,18 +107,22 @@ pub struct Encryption {
     pub keyring: Arc<Keyring>,
     config: EncryptionConfig,
     /// Held by the one thread that calls the provider.
-    provider: Arc<tokio::sync::Mutex<()>>,
+    provider_lock: Arc<tokio::sync::Mutex<()>>,
     has_probe_failed: AtomicBool,
+    has_rewrap_failed: AtomicBool,
+    probe_requests: Notify,
 }
 
 impl Encryption {
-    /// Calls no provider.
+    /// Takes an unlocked keyring. Does not call the provider of the root key.
     pub fn new(config: &EncryptionConfig, keyring: Arc<Keyring>) -> Arc<Encryption> {
         Arc::new(Encryption {
             keyring,
             config: config.clone(),
-            provider: Arc::default(),
+            provider_lock: Arc::default(),
             has_probe_failed: AtomicBool::new(false),
+            has_rewrap_failed: AtomicBool::new(false),
+            probe_requests: Notify::new(),
         })
     }
 
@@ -120,13 +131,25 @@ impl Encryption {
         self.has_probe_failed.load(Ordering::Relaxed)
     }
 
-    /// Checks that a restart could open the keyring. Returns whether a rotation would keep its root key.
+    /// Whether the keyring still opens, but the last attempt to wrap it with the key service's
+    /// newest key version failed.
+    pub fn has_rewrap_failed(&self) -> bool {
+        self.has_rewrap_failed.load(Ordering::Relaxed)
+    }
+
+    /// Ends the pause of [`Encryption::probe_periodically`].
+    pub fn request_probe(&self) {
+        self.probe_requests.notify_one();
+    }
+
+    /// Checks that a restart could open the keyring. Returns whether a rotation would keep its root
+    /// key.
     ///
     /// # Errors
     /// [`RootKeyError`]
     pub async fn probe(self: &Arc<Self>) -> Result<bool, RootKeyError> {
-        self.on_own_thread(|this| {
-            this.decrypt()?;
+        self.run_on_own_thread(|this| {
+            this.check_unwrap()?;
             let wrapping = this.keyring.wrapping();
             let wrapped = wrapping.wrapped_keys.into_iter().next().unwrap_or_default();
             Ok(RootKeys::new(&this.config.keys).is_current(&wrapped)?)
@@ -134,13 +157,20 @@ impl Encryption {
         .await
     }
 
-    /// Keeps [`Encryption::has_probe_failed`] up to date. Never returns.
+    /// Follows the rotations of a key service, and checks that the keyring opens. Never returns.
     pub async fn probe_periodically(self: Arc<Self>) {
         loop {
-            if let Err(error) = self.on_own_thread(Encryption::decrypt).await {
+            let followed = self.run_on_own_thread(Encryption::follow_rotation).await;
+            if let Err(error) = self.run_on_own_thread(Encryption::check_unwrap).await {
                 tracing::warn!(%error, "the root key is unavailable: this member could not start again now");
+            } else if let Err(error) = &followed {
+                tracing::warn!(%error, "the keyring cannot follow the rotations of the root key");
             }
-            tokio::time::sleep(PROBE_INTERVAL).await;
+            self.has_rewrap_failed.store(
+                followed.is_err() && !self.has_probe_failed(),
+                Ordering::Relaxed,
+            );
+            let _ = tokio::time::timeout(PROBE_INTERVAL, self.probe_requests.notified()).await;
         }
     }
 
@@ -148,11 +178,14 @@ impl Encryption {
     ///
     /// # Errors
     /// [`RootKeyError`]
-    pub async fn rotate(self: &Arc<Self>) -> Result<Rotation, RootKeyError> {
-        self.on_own_thread(|this| {
+    pub async fn rotate(self: &Arc<Self>) -> Result<RootKeyRotation, RootKeyError> {
+        self.run_on_own_thread(|this| {
             let rotation = rewrap(&this.config, &this.keyring);
             match &rotation {
-                Ok(_) => this.has_probe_failed.store(false, Ordering::Relaxed),
+                Ok(_) => {
+                    this.has_probe_failed.store(false, Ordering::Relaxed);
+                    this.has_rewrap_failed.store(false, Ordering::Relaxed);
+                }
                 Err(error) => tracing::error!(%error, "cannot rotate the root key"),
             }
             rotation
@@ -160,8 +193,20 @@ impl Encryption {
         .await
     }
 
-    /// Encrypting would prove nothing: Vault then creates a deleted key anew.
-    fn decrypt(&self) -> Result<(), RootKeyError> {
+    /// Wraps the keyring again if the key service has rotated its key. Services rotate on a
+    /// schedule, and later retire the old versions.
+    fn follow_rotation(&self) -> Result<(), RootKeyError> {
+        if let Some(wrapped) = self.keyring.wrapping().wrapped_keys.first()
+            && RootKeys::new(&self.config.keys).has_rotated(wrapped)?
+        {
+            rewrap(&self.config, &self.keyring)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the root key unwraps the keyring key. A test that encrypts would prove nothing:
+    /// Vault then creates a deleted key anew.
+    fn check_unwrap(&self) -> Result<(), RootKeyError> {
         let wrapping = self.keyring.wrapping();
         let unwrapped = RootKeys::new(&self.config.keys).unwrap_key(wrapped_by_root_key(&wrapping));
         self.has_probe_failed
@@ -169,18 +214,19 @@ impl Encryption {
         unwrapped.map(drop).map_err(RootKeyError::from)
     }
 
-    /// A provider that hangs must not occupy the blocking threads of requests. Once `work` has
-    /// begun, it ends even if the caller is cancelled.
-    async fn on_own_thread<T: Send + 'static>(
+    /// Runs `work` on a new thread, one at a time: a provider that hangs must not occupy the
+    /// blocking threads of requests. Once `work` has begun, it completes even if the caller is
+    /// cancelled.
+    async fn run_on_own_thread<T: Send + 'static>(
         self: &Arc<Self>,
         work: fn(&Encryption) -> Result<T, RootKeyError>,
     ) -> Result<T, RootKeyError> {
-        let exclusive = self.provider.clone().lock_owned().await;
-        let (this, (sender, result)) = (self.clone(), oneshot::channel());
+        let exclusive = self.provider_lock.clone().lock_owned().await;
+        let (this, (responder, result)) = (self.clone(), oneshot::channel());
         std::thread::Builder::new()
             .name("hf-root-key".to_owned())
             .spawn(move || {
-                let _ = sender.send(work(&this));
+                let _ = responder.send(work(&this));
                 drop(exclusive);
             })?;
         result.await.map_err(io::Error::other)?

@@ -8,6 +8,7 @@ pub mod encryption;
 pub mod lifecycle;
 pub mod metrics;
 pub mod raft;
+pub mod reloads;
 pub mod security;
 pub mod state;
 pub mod store;
@@ -60,6 +61,14 @@ pub struct Node {
 }
 
 impl Node {
+    /// Whether the cluster has a continuous backup, but this member has no `--backup-url`. The
+    /// backup then stops while this member leads.
+    pub fn lacks_backup_url(&self) -> bool {
+        self.config.backup.is_none()
+            && !self.config.is_backup_off
+            && self.state.tenants.has_timeline()
+    }
+
     /// Maximum size of a request of this tenant's clients, in bytes.
     pub fn request_bytes_max(&self, tenant: &Tenant) -> usize {
         let limit = tenant.limit(TenantLimit::RequestBytes);

@@ -1,10 +1,30 @@
 //! Whether the node is starting, serving or stopping.
 
+use holdfast_proto::ServerExit;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Notify, watch};
 
-/// Whether clients are served. Before that, connections are accepted, but only health and metrics
-/// requests get a response.
+/// Why a running member must stop.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub struct FatalError {
+    /// The exit code of the process.
+    pub exit: ServerExit,
+    reason: String,
+}
+
+impl FatalError {
+    /// `reason` becomes the last line of the log.
+    pub fn new(exit: ServerExit, reason: impl Into<String>) -> FatalError {
+        FatalError {
+            exit,
+            reason: reason.into(),
+        }
+    }
+}
+
+/// Whether clients are served. Until the node is ready, connections are accepted, but only health
+/// and metrics requests are served.
 #[derive(Default)]
 pub struct Lifecycle {
     is_ready: AtomicBool,
@@ -19,7 +39,7 @@ impl Lifecycle {
         self.is_ready.load(Ordering::Relaxed)
     }
 
-    /// From now on, clients are served.
+    /// Starts to serve clients, and wakes the connections that wait for it.
     pub fn set_ready(&self) {
         self.is_ready.store(true, Ordering::Relaxed);
         self.changed.notify_waiters();

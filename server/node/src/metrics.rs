@@ -1,4 +1,5 @@
-//! Metrics whose values the member already has. Each component counts its events itself.
+//! Metrics that are read from the node's state at each scrape. Counters of events are in the
+//! `metrics.rs` of each component.
 
 use crate::{Node, version};
 use holdfast_metrics::{Registry, Sampler};
@@ -76,7 +77,7 @@ fn add_raft(sampler: &mut Sampler<Node>) {
         "1 if this member is the leader.",
         |node| node.raft.status.leader() == node.identity.member,
     );
-    sampler.gauge("holdfast_oidc_issuers_failing", "OpenID Connect issuers of tenants whose keys this member could not fetch at its last attempt.", |node| node.security.tokens.oidc.failing());
+    sampler.gauge("holdfast_oidc_issuers_failing", "OpenID Connect issuers of tenants from which this member got no usable key at its last attempt.", |node| node.security.tokens.oidc.failing());
     sampler.gauge(
         "etcd_server_is_learner",
         "1 if this member is a learner.",
@@ -130,7 +131,7 @@ fn add_default_tenant(sampler: &mut Sampler<Node>) {
         "Quota for the logical size of the data, in bytes; 0 without a quota.",
         |node| node.state.default_tenant.quota_bytes().unwrap_or(0),
     );
-    disk_space(sampler);
+    add_disk_space(sampler);
     sampler.gauge(
         "etcd_mvcc_db_total_size_in_bytes",
         "Logical size of the data in bytes, including old revisions.",
@@ -265,7 +266,7 @@ fn add_store(sampler: &mut Sampler<Node>) {
     );
 }
 
-fn disk_space(sampler: &mut Sampler<Node>) {
+fn add_disk_space(sampler: &mut Sampler<Node>) {
     sampler.gauge(
         "holdfast_store_live_bytes",
         "Disk space of the rows and state records of all tenants.",

@@ -1,5 +1,6 @@
-//! What authenticates clients, and records their requests.
+//! The components that authenticate clients and audit their requests.
 
+use crate::reloads::ReloadFailures;
 use bytes::Bytes;
 use holdfast_audit::{Auditor, NodeKey};
 use holdfast_auth::Caller;
@@ -14,20 +15,26 @@ use std::sync::Arc;
 pub struct Security {
     /// Keys that sign and verify tokens.
     pub tokens: Tokens,
-    /// The check of passwords.
+    /// Hashes and verifies passwords.
     pub logins: Arc<Logins>,
     /// The audit log.
     pub auditor: Auditor,
     /// Signs the audit log's checkpoints.
     pub audit_key: NodeKey,
+    /// Changed certificates, keys and rules that could not be reloaded.
+    pub reload_failures: ReloadFailures,
+    /// The number of removed members, and the time when this member learned of the last one. Audit
+    /// searches report a gap until then.
+    pub(crate) removals: Mutex<(usize, String)>,
     /// Users with a password change in progress.
     changing_passwords: Mutex<HashSet<(TenantId, Option<Bytes>, String)>>,
 }
 
-/// A password change in progress. Other changes of the same user are rejected until it is dropped.
+/// A password change in progress. Until it is dropped, the same caller cannot begin another change
+/// for the same user.
 pub struct PasswordChange<'a> {
     security: &'a Security,
-    /// The tenant, who changes the password, and of which user.
+    /// The tenant, the caller, and the user whose password changes.
     change: (TenantId, Option<Bytes>, String),
 }
 
@@ -50,14 +57,16 @@ impl Security {
             logins,
             auditor,
             audit_key,
+            reload_failures: ReloadFailures::default(),
+            removals: Default::default(),
             changing_passwords: Mutex::default(),
         }
     }
 
     /// Starts a password change, unless the same caller is changing this user's password already.
-    /// This limits the CPU time for password hashing. Users cannot prevent an administrator from
-    /// resetting their password.
-    pub fn password_change(
+    /// This limits the CPU time for password hashing. The limit is per caller, so that a user
+    /// cannot keep an administrator from resetting its password.
+    pub fn begin_password_change(
         &self,
         tenant: TenantId,
         caller: &Caller,

@@ -20,7 +20,7 @@ pub fn text() -> String {
 }
 
 /// Parses `major.minor` or `major.minor.patch`, as etcd's downgrade does.
-pub fn minor(text: &str) -> Option<(u64, u64)> {
+pub fn parse_minor(text: &str) -> Option<(u64, u64)> {
     let mut parts = text.split('.');
     let major = parts.next()?.parse().ok()?;
     let minor = parts.next()?.parse().ok()?;
@@ -31,19 +31,19 @@ pub fn minor(text: &str) -> Option<(u64, u64)> {
 }
 
 /// The cluster version of a release; clients get it as `major.minor.0`.
-pub fn of_cluster((major, minor): (u64, u64)) -> String {
+pub fn cluster_version_text((major, minor): (u64, u64)) -> String {
     format!("{major}.{minor}.0")
 }
 
 /// The previous minor release, the only valid target of a downgrade.
-pub fn below((major, minor): (u64, u64)) -> Option<(u64, u64)> {
+pub fn previous_minor((major, minor): (u64, u64)) -> Option<(u64, u64)> {
     Some((major, minor.checked_sub(1)?))
 }
 
 /// The lowest version of all members, as major and minor. `None` until a member has published its
 /// version.
 pub fn cluster_version(tenants: &Tenants) -> Option<(u64, u64)> {
-    minor(&tenants.members().version()?.text)
+    parse_minor(&tenants.members().version()?.text)
 }
 
 #[cfg(test)]
@@ -52,13 +52,13 @@ mod tests {
 
     #[test]
     fn versions_are_read_as_etcd_reads_them() {
-        assert_eq!(minor("3.6"), Some((3, 6)));
-        assert_eq!(minor("3.6.0"), Some((3, 6)));
+        assert_eq!(parse_minor("3.6"), Some((3, 6)));
+        assert_eq!(parse_minor("3.6.0"), Some((3, 6)));
         for bad in ["", "three", "3", "3.", "3.6.x", "3.6.0.1", "v3.6"] {
-            assert_eq!(minor(bad), None, "{bad}");
+            assert_eq!(parse_minor(bad), None, "{bad}");
         }
-        assert_eq!(below((3, 7)), Some((3, 6)));
-        assert_eq!(below((4, 0)), None);
-        assert_eq!(of_cluster((3, 7)), "3.7.0");
+        assert_eq!(previous_minor((3, 7)), Some((3, 6)));
+        assert_eq!(previous_minor((4, 0)), None);
+        assert_eq!(cluster_version_text((3, 7)), "3.7.0");
     }
 }

@@ -18,8 +18,9 @@ pub(crate) fn read(config: &Config) -> Result<Option<KeySet>, KeyError> {
     )
 }
 
-/// An invalid key must not show only at the first snapshot. A service that does not answer is no
-/// reason not to start. The thread ends with the process.
+/// Fetches the key from its service, if there is one, and starts the thread that refreshes it until
+/// the process ends. An invalid key fails the startup, instead of the first snapshot. An
+/// unreachable service does not.
 pub(crate) fn start(keys: Option<KeySet>) -> Result<(), Box<dyn Error + Send + Sync>> {
     if let Some(keys) = keys.filter(KeySet::is_wrapping) {
         if let Some(error) = keys.refresh().err().filter(|error| !error.is_transient) {
@@ -27,12 +28,12 @@ pub(crate) fn start(keys: Option<KeySet>) -> Result<(), Box<dyn Error + Send + S
         }
         std::thread::Builder::new()
             .name("hf-backup-key".to_owned())
-            .spawn(move || follow(&keys))?;
+            .spawn(move || refresh_periodically(&keys))?;
     }
     Ok(())
 }
 
-fn follow(keys: &KeySet) {
+fn refresh_periodically(keys: &KeySet) {
     let mut has_failed = false;
     loop {
         std::thread::sleep(keys.id().map_or(RETRY_INTERVAL, |_| REFRESH_INTERVAL));

@@ -1,4 +1,5 @@
-//! Converts the store's catalog to fjall when it is this member's turn.
+//! Converts the store's catalog from the format of 0.1.0 to fjall, once the cluster's format level
+//! permits it. Members convert one after the other: see [`Node::may_convert_catalog`].
 
 use holdfast_node::Node;
 use holdfast_storage::datadir::DataDir;
@@ -7,14 +8,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// An attempt may copy the whole catalog, while no rows are written.
+/// Retries are rare, because an attempt may copy the whole catalog, and no rows are written
+/// meanwhile.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a new cluster's member waits for the others to start, which decides the format level.
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Converts before a member serves for the first time. It needs no turn, because no client depends
-/// on it yet. If the level is unknown or too low, or after a failure, [`run`] converts later.
+/// Converts before a member serves for the first time. It does not wait for other members'
+/// conversions, because no client depends on it yet. If the level is unknown or too low, or after a
+/// failure, [`run`] converts later.
 pub(crate) async fn convert_new_member(node: &Arc<Node>, data_dir: &DataDir) {
     let (tenants, started_at) = (&node.state.tenants, Instant::now());
     let has_level = || tenants.members().level() >= SECOND_LEVEL;
@@ -34,7 +37,8 @@ pub(crate) async fn convert_new_member(node: &Arc<Node>, data_dir: &DataDir) {
     }
 }
 
-/// It goes on after a conversion, because a snapshot that began before it has the old format.
+/// Converts the catalog as soon as this member may. Keeps checking afterwards, because a snapshot
+/// that began before the conversion brings the old format back.
 pub(crate) async fn run(node: Arc<Node>) {
     if !node.state.tenants.store().has_old_catalog() {
         return;
@@ -54,7 +58,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// If the store stops, the persister's next call ends the process.
+/// Converts the catalog, and returns whether that succeeded. If a failure stops the store, the
+/// persister's next write ends the process.
 fn convert(node: &Node) -> bool {
     let started_at = Instant::now();
     let converted = node.state.tenants.store().convert_catalog();

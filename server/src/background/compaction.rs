@@ -1,4 +1,8 @@
-//! Deletes compacted revisions in small batches between writes. Tenants take turns.
+//! Deletes compacted revisions, and the data of removed tenants, in small batches between writes.
+//!
+//! Each tenant has one job in a fair queue, which charges it the cost of its batches. So a large
+//! compaction does not delay the small ones of other tenants. A response that is still being built
+//! can *pin* rows, which delays their deletion for a limited time.
 
 use holdfast_continuous_backup::Uploader;
 use holdfast_node::Node;
@@ -9,11 +13,13 @@ use holdfast_storage::TenantId;
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-/// The cost of a batch that is full, of rows or of bytes. A pause follows this much work.
+/// The cost of a batch that has reached its limit of rows or of bytes. The thread pauses after this
+/// much work.
 const BATCH_COST: u64 = 1_000_000;
 
-/// How long a deletion waits for responses that may need its rows. A user can delay its own ones.
-const PINNED_MAX: Duration = Duration::from_secs(5);
+/// How long a deletion waits for pinned rows. The wait needs a limit, because a client can delay
+/// its own responses.
+const PIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is to be deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -25,17 +31,18 @@ enum Garbage {
 }
 
 /// A deletion in progress.
-struct Job {
+struct DeletionJob {
     garbage: Garbage,
-    begun: Instant,
+    started_at: Instant,
     batches: usize,
     rows: usize,
-    /// Since when it waits for pinned rows, and the compacted revision then.
+    /// Since when the job waits for pinned rows, and the compacted revision at that time.
     pinned_since: Option<(Instant, i64)>,
 }
 
-impl Job {
-    /// Ends the pins that it has waited for too long. Later ones get their own time.
+impl DeletionJob {
+    /// Releases the pins that the job has waited for longer than [`PIN_TIMEOUT`]. Pins of a later
+    /// compaction get a new timeout.
     fn expire_pins(&mut self, tenant: &Tenant) {
         if !tenant.index.has_pinned_rows() {
             self.pinned_since = None;
@@ -43,21 +50,21 @@ impl Job {
         }
         let now = (Instant::now(), tenant.compacted());
         let (since, compacted) = *self.pinned_since.get_or_insert(now);
-        if since.elapsed() >= PINNED_MAX {
+        if since.elapsed() >= PIN_TIMEOUT {
             tenant.index.unpin_rows(compacted);
             self.pinned_since = None;
         }
     }
 }
 
-/// The result of one turn of a job.
-struct Batch {
+/// The result of one batch of a job.
+struct BatchOutcome {
     cost: u64,
     is_last: bool,
 }
 
-impl Batch {
-    const NOTHING: Batch = Batch {
+impl BatchOutcome {
+    const NO_WORK: BatchOutcome = BatchOutcome {
         cost: 0,
         is_last: true,
     };
@@ -65,12 +72,12 @@ impl Batch {
 
 /// At most one job for each tenant, however often it is requested.
 #[derive(Default)]
-struct Jobs {
-    queue: FairQueue<Job>,
+struct DeletionJobs {
+    queue: FairQueue<DeletionJob>,
     queued: HashSet<Garbage>,
 }
 
-impl Jobs {
+impl DeletionJobs {
     fn add(&mut self, garbage: Garbage) {
         if !self.queued.insert(garbage) {
             return;
@@ -79,9 +86,9 @@ impl Jobs {
             Garbage::Compacted(tenant) => u64::from(tenant.0),
             Garbage::Purged => u64::MAX,
         };
-        let job = Job {
+        let job = DeletionJob {
             garbage,
-            begun: Instant::now(),
+            started_at: Instant::now(),
             batches: 0,
             rows: 0,
             pinned_since: None,
@@ -106,12 +113,12 @@ impl Jobs {
 
 /// Deletes compacted revisions until the node stops. Runs on a dedicated thread.
 pub(crate) fn remove_compacted(node: &Node, uploader: Option<&Uploader>) {
-    while node.store.compaction.next() && remove_requested(node, uploader) {}
+    while node.store.compaction.wait_for_request() && remove_requested(node, uploader) {}
 }
 
 /// Runs jobs until none is left. Returns `false` at shutdown.
 fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
-    let mut jobs = Jobs::default();
+    let mut jobs = DeletionJobs::default();
     let mut cost_since_pause = 0;
     jobs.add_requested(node);
     while let Some((flow, mut job)) = jobs.queue.pop() {
@@ -138,7 +145,8 @@ fn remove_requested(node: &Node, uploader: Option<&Uploader>) -> bool {
             }
         }
         jobs.add_requested(node);
-        // An empty turn has a cost, too. Otherwise a loop of requests would always be first.
+        // An empty batch has a cost, too. Otherwise a tenant that repeats its requests would always
+        // be first in the queue.
         jobs.queue.charge(flow, batch.cost.max(BATCH_COST / 100));
     }
     true
@@ -149,26 +157,26 @@ fn remove_revisions(
     node: &Node,
     uploader: Option<&Uploader>,
     id: TenantId,
-    job: &mut Job,
-) -> Batch {
+    job: &mut DeletionJob,
+) -> BatchOutcome {
     let Some(tenant) = node.state.tenants.get(id) else {
         // The tenant was removed. Its requests must not wait forever.
-        node.store.compaction.removed(id, i64::MAX);
-        return Batch::NOTHING;
+        node.store.compaction.mark_removed(id, i64::MAX);
+        return BatchOutcome::NO_WORK;
     };
-    // The end of the load or of the repair requests it again.
+    // Skip a tenant that is being loaded or repaired. The end of either requests a new deletion.
     if tenant.quarantine.is_active()
         || tenant.index.is_loading()
         || (job.batches == 0 && node.store.compaction.is_done(&tenant))
     {
-        return Batch::NOTHING;
+        return BatchOutcome::NO_WORK;
     }
     job.expire_pins(&tenant);
-    let generation = node.raft.status.installed();
-    let mark = tenant.compacted();
-    let most = node.config.compaction_batch_limit.max(1);
-    let (metrics, begun) = (&node.store.metrics, Instant::now());
-    let pruned = holdfast_replica::prune(&node.state.tenants, &tenant, most, |rows, bytes| {
+    let installed_snapshots = node.raft.status.installed();
+    let compacted = tenant.compacted();
+    let max_rows = node.config.compaction_batch_limit.max(1);
+    let (metrics, started_at) = (&node.store.metrics, Instant::now());
+    let pruned = holdfast_replica::prune(&node.state.tenants, &tenant, max_rows, |rows, bytes| {
         if let Some(uploader) = uploader {
             uploader.before_drop(&tenant, &rows);
         }
@@ -178,7 +186,7 @@ fn remove_revisions(
     });
     job.rows += pruned.rows;
     if pruned.rows > 0 {
-        metrics.compacted_batch(pruned.rows, begun.elapsed());
+        metrics.record_compaction_batch(pruned.rows, started_at.elapsed());
     }
     if let Err(error) = pruned.unsized_rows {
         tracing::warn!(%error, "cannot read the size of compacted rows");
@@ -189,38 +197,39 @@ fn remove_revisions(
             .raft
             .group
             .with_machine(|_| node.raft.status.installed())
-            == generation;
+            == installed_snapshots;
     if is_last {
         if job.rows > 0 {
-            metrics.compacted(job.begun.elapsed());
+            metrics.record_compaction(job.started_at.elapsed());
             tracing::info!(
                 tenant = &*tenant.name(),
-                compact_revision = mark,
+                compact_revision = compacted,
                 rows = job.rows,
                 batches = job.batches + 1,
-                took_ms = job.begun.elapsed().as_millis() as u64,
+                took_ms = job.started_at.elapsed().as_millis() as u64,
                 "finished scheduled compaction"
             );
         }
-        node.store.compaction.removed(id, mark);
+        node.store.compaction.mark_removed(id, compacted);
     }
-    let by_rows = BATCH_COST * pruned.rows as u64 / most as u64;
+    // The cost is the larger of the fractions that the batch has used of its row and byte limits.
+    let by_rows = BATCH_COST * pruned.rows as u64 / max_rows as u64;
     let cost = match pruned.rows == 0 && !pruned.is_done {
         // Rows are pinned, or a long command runs. This cost makes the thread pause.
         true => BATCH_COST,
         false => by_rows.max(BATCH_COST * pruned.bytes / PRUNE_BATCH_BYTES),
     };
-    Batch { cost, is_last }
+    BatchOutcome { cost, is_last }
 }
 
 /// Begins the erasure of one removed tenant.
-fn remove_purged(node: &Node) -> Batch {
+fn remove_purged(node: &Node) -> BatchOutcome {
     match node.state.tenants.find_purged() {
         Ok(Some(found)) => {
             node.raft
                 .group
                 .with_machine(|applier| applier.machine().drop_purged(found));
-            return Batch {
+            return BatchOutcome {
                 cost: BATCH_COST,
                 is_last: false,
             };
@@ -229,5 +238,5 @@ fn remove_purged(node: &Node) -> Batch {
         // Tried again with the next compaction.
         Err(error) => tracing::warn!(%error, "cannot read the data of a removed tenant"),
     }
-    Batch::NOTHING
+    BatchOutcome::NO_WORK
 }

@@ -12,22 +12,25 @@ use holdfast_node::Node;
 use holdfast_state::{Command, TenantChange, Timeline};
 use holdfast_storage::TenantId;
 use holdfast_threads::lower_thread_priority;
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 /// Threads that write and list files for the uploads.
 const BLOCKING_THREADS_MAX: usize = 16;
 
+/// Gives the uploader access to this member's raft group, clocks and metrics.
 struct ThisMember {
     node: Arc<Node>,
-    started: Instant,
+    started_at: Instant,
     metrics: BackupMetrics,
 }
 
 impl Member for ThisMember {
     fn leading_term(&self) -> Option<u64> {
-        // Until it is ready, a new cluster may lack its initial users.
+        // Do not upload before this member is ready: a new cluster may still lack its initial
+        // users.
         (self.node.raft.status.leads() && self.node.lifecycle.is_ready())
             .then(|| self.node.raft.status.term())
     }
@@ -61,33 +64,39 @@ impl Member for ThisMember {
     }
 
     fn monotonic_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+        self.started_at.elapsed().as_millis() as u64
     }
 
-    fn uploaded(&self, is_full: bool, bytes: u64) {
-        self.metrics.uploaded(is_full, bytes);
+    fn record_upload(&self, is_full: bool, bytes: u64) {
+        self.metrics.record_upload(is_full, bytes);
     }
 
-    fn failed(&self) {
-        self.metrics.failed();
+    fn record_failure(&self) {
+        self.metrics.record_failure();
+    }
+
+    fn report_backup_times(&self, times: HashMap<String, u64>) {
+        self.node.cluster.findings.lock().backup_times = Some(Arc::new(times));
     }
 
     fn report(&self, health: Option<BackupHealth>) {
-        self.metrics.set_age(
-            health
-                .as_ref()
-                .map_or(Some(Duration::ZERO), |health| health.age),
-        );
+        if health.is_none() {
+            self.node.cluster.findings.lock().backup_times = None;
+        }
+        self.metrics.report(health.as_ref());
         let (health, mut findings) = (
             health.unwrap_or_default(),
             self.node.cluster.findings.lock(),
         );
         (findings.backup_age, findings.backup_failure) = (health.age, health.failure);
+        findings.backup_verified_age = health.verified_age;
+        findings.backup_verification_failure = health.verification_failure;
+        findings.is_backup_renewal_overdue = health.is_renewal_overdue;
     }
 }
 
-/// Checks the URL and the key, before the data directory is changed. An archive that does not answer
-/// is no reason not to start.
+/// Checks the URL and the key, before the data directory is changed. An archive that does not
+/// answer is no reason not to start.
 pub(crate) fn open_archive(
     config: &Config,
     keys: Option<KeySet>,
@@ -107,8 +116,8 @@ pub(crate) fn open_archive(
     Ok(Some(archive))
 }
 
-/// The threads end after [`Uploader::stop`], or with the process: an
-/// interrupted upload leaves no object.
+/// Starts the uploads, if there is an archive. The threads end after [`Uploader::stop`], or with
+/// the process: an interrupted upload leaves no object.
 pub(crate) fn start_uploads(
     node: &Arc<Node>,
     archive: Option<Archive>,
@@ -119,7 +128,7 @@ pub(crate) fn start_uploads(
     };
     let member = ThisMember {
         node: node.clone(),
-        started: Instant::now(),
+        started_at: Instant::now(),
         metrics: BackupMetrics::new(registry),
     };
     let options = UploaderOptions {
@@ -146,6 +155,8 @@ pub(crate) fn start_uploads(
     let timers = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()?;
+    // *Marks* are the revisions of each second, which a restore to a point in time needs. Their
+    // thread has normal priority, so that it misses no second.
     let (running, marking) = (uploader.clone(), uploader.clone());
     std::thread::Builder::new()
         .name("hf-backup-marks".to_owned())

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 /// How often the indexes are measured.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
-/// Indexes that are unloaded between two entries: some microseconds.
-const UNLOADED_AT_ONCE: usize = 64;
+/// Indexes that are unloaded under one lock of the state machine, which delays the next entry by
+/// some microseconds.
+const UNLOAD_BATCH: usize = 64;
 
 /// The memory of all indexes above which those of idle tenants are unloaded.
 pub(crate) fn index_bytes_max(config: &Config) -> u64 {
@@ -23,14 +24,15 @@ pub(crate) fn unload_indexes(node: &Node, stop: &Receiver<()>) {
             .state
             .tenants
             .indexes_to_unload(bytes_max, node.state.clock.now());
-        for some in idle.chunks(UNLOADED_AT_ONCE) {
+        for batch in idle.chunks(UNLOAD_BATCH) {
             let unloaded: Vec<_> = node.raft.group.with_machine(|applier| {
                 let machine = applier.machine();
-                some.iter()
+                batch
+                    .iter()
                     .map(|tenant| machine.unload_index(tenant))
                     .collect()
             });
-            // Freed here, where no entry waits for it.
+            // Free the indexes outside of the lock, so that no entry waits for it.
             drop(unloaded);
         }
         if stop.recv_timeout(MEASURE_INTERVAL) != Err(RecvTimeoutError::Timeout) {

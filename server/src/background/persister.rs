@@ -1,5 +1,8 @@
 //! The thread that moves applied rows from memory to the store, syncs it, and truncates the raft
 //! log. A full disk does not stop the process: work resumes when there is free space again.
+//!
+//! Rows that are applied but not yet in the store's files are *staged*. A *checkpoint* syncs the
+//! store, after which the log is no longer needed up to that position.
 
 use super::log_keys::LogKeys;
 use super::reclaimer::{Reclaimer, report_erasures};
@@ -22,7 +25,7 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 const PERSIST_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a leader with a full store tries to transfer leadership, since all members may be in
 /// this state.
-const OFFER_INTERVAL: Duration = Duration::from_secs(10);
+const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Controls the thread.
 pub(crate) struct Persister {
@@ -58,9 +61,9 @@ impl Persister {
     ) -> Result<(), CheckpointError> {
         lower_thread_priority();
         let mut offered_at = None;
-        let (mut interval, begun) = (PERSIST_INTERVAL, Instant::now());
+        let (mut interval, started_at) = (PERSIST_INTERVAL, Instant::now());
         let (store, mut reclaimer) = (node.state.tenants.store(), Reclaimer::new());
-        let mut log_keys = LogKeys::new(begun);
+        let mut log_keys = LogKeys::new(started_at);
         loop {
             let pause = if reclaimer.is_busy() {
                 BUSY_INTERVAL
@@ -72,10 +75,13 @@ impl Persister {
             let persisted_at = Instant::now();
             let bytes = persist(node, &mut checkpointer)?;
             let moved = u32::try_from(bytes.unwrap_or(0)).unwrap_or(u32::MAX).max(1);
+            // Choose the interval in which `BATCH_BYTES` would arrive at the last rate: after 2 MiB
+            // in 100 ms, wait 50 ms. The interval at most doubles in one round.
             interval = (pause * BATCH_BYTES / moved)
                 .min(interval * 2)
                 .clamp(BUSY_INTERVAL, PERSIST_INTERVAL);
             reclaimer.step(store, bytes.map(|_| persisted_at.elapsed()))?;
+            // Freeing space may need a checkpoint before the regular one is due.
             let may_request = checkpointer.accepts_request(node.state.clock.now());
             let is_early = reclaimer.wants_checkpoint(store, may_request);
             let checkpointed_at = Instant::now();
@@ -85,7 +91,7 @@ impl Persister {
             }
             store_repair.step(node)?;
             log_keys.has_erased |= !store_repair.delays_erasures() && report_erasures(node);
-            store.adapt_cache(begun.elapsed());
+            store.adapt_cache(started_at.elapsed());
             report(node, &checkpointer);
             node.store.measure_disks();
             node.store.report_condition();
@@ -100,7 +106,9 @@ impl Persister {
     fn wait(&self, node: &Node, checkpointer: &Checkpointer, interval: Duration) -> bool {
         let mut stopped = self.stopped.lock();
         let staged_bytes = node.state.tenants.store().staged_bytes();
-        if !*stopped && (checkpointer.full().is_some() || staged_bytes < PERSIST_AT_BYTES) {
+        if !*stopped
+            && (checkpointer.disk_full_error().is_some() || staged_bytes < PERSIST_AT_BYTES)
+        {
             self.wake.wait_for(&mut stopped, interval);
         }
         *stopped
@@ -109,14 +117,16 @@ impl Persister {
 
 /// Returns the bytes that were moved; `None` if the disk is full.
 fn persist(node: &Node, checkpointer: &mut Checkpointer) -> Result<Option<usize>, CheckpointError> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let moved = checkpointer.persist(node.state.tenants.store(), node.state.clock.now())?;
     if moved.is_some_and(|moved| moved.rows > 0 || moved.bytes > 0) {
-        node.store.metrics.persisted(begun.elapsed());
+        node.store.metrics.record_persist(started_at.elapsed());
     }
     Ok(moved.map(|moved| moved.bytes))
 }
 
+/// Makes a checkpoint if one is due, or if `at_once` is set. Then cuts the log, and removes the
+/// encryption keys that the log no longer needs.
 fn checkpoint(
     node: &Node,
     checkpointer: &mut Checkpointer,
@@ -131,20 +141,22 @@ fn checkpoint(
         now,
         at_once,
         |cut| {
-            // During a transfer the store grows as much as the log, which shrinks the next allowance.
-            // So writers reach their lowest rate at half of this one.
+            // The allowance is how much log is kept for a member that receives a snapshot.
+            // Meanwhile the store grows as much as the log, which shrinks the next allowance. So
+            // writers reach their lowest rate at half of the current one.
             node.store
                 .condition
                 .catch_up_bytes_max
                 .store(cut.allowance.after_snapshot / 2, Ordering::Relaxed);
             node.raft.group.cut_log(cut.position, cut.allowance)?;
-if let Some(keyring) = store.keyring() {
-let kept = log_keys.rotate(keyring, cut.entries > 0, Instant::now());
-if let Some(needed) = node.raft.group.expire_log_keys(cut.position, kept)?
-&& let Err(error) = keyring.remove_log_keys_before(needed) {
-tracing::warn!(%error, "cannot remove old keys of the raft log; retrying later");
-}
-}
+            if let Some(keyring) = store.keyring() {
+                let kept = log_keys.rotate(keyring, cut.entries > 0, Instant::now());
+                if let Some(needed) = node.raft.group.expire_log_keys(cut.position, kept)?
+                    && let Err(error) = keyring.remove_log_keys_before(needed)
+                {
+                    tracing::warn!(%error, "cannot remove old keys of the raft log; retrying later");
+                }
+            }
             if cut.entries > 0 {
                 tracing::debug!(index = cut.position.index, "saved snapshot");
             }
@@ -155,7 +167,7 @@ tracing::warn!(%error, "cannot remove old keys of the raft log; retrying later")
 
 /// Publishes the state of the store, and logs changes.
 fn report(node: &Node, checkpointer: &Checkpointer) {
-    let full = checkpointer.full();
+    let full = checkpointer.disk_full_error();
     let was_full = node
         .store
         .condition
@@ -178,9 +190,9 @@ fn report(node: &Node, checkpointer: &Checkpointer) {
 
 /// Transfers leadership if this member's disk is full or nearly full and others have free space.
 fn offer_leadership_if_short_of_room(node: &Node, offered_at: &mut Option<Instant>) {
-    let is_due = offered_at.is_none_or(|at| at.elapsed() > OFFER_INTERVAL);
-    let is_short =
-        node.store.takes_no_more() || (node.store.disks.is_low() && !node.store.takes_no_growth());
+    let is_due = offered_at.is_none_or(|at| at.elapsed() > LEADER_TRANSFER_INTERVAL);
+    let is_short = node.store.is_exhausted()
+        || (node.store.disks.is_low() && !node.store.refuses_all_growth());
     if is_due && is_short && node.offer_leadership() {
         *offered_at = Some(Instant::now());
     }

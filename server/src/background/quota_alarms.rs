@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 /// How often the tenants are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// One part in this many of the quota must be free, so that the next puts raise no alarm again.
-const FREE_PARTS: u64 = 10;
+/// `quota / FREE_QUOTA_DIVISOR` must be free, so that the next puts do not raise the alarm again.
+const FREE_QUOTA_DIVISOR: u64 = 10;
 /// How long that space must be free. One large request can raise the alarm although there is space,
 /// and other members may remove compacted rows later than the leader.
 const FREE_DURATION: Duration = Duration::from_secs(4);
@@ -32,7 +32,7 @@ pub(crate) async fn clear_when_free(node: Arc<Node>) {
             if !tenant.alarms.has(AlarmKind::NoSpace)
                 || tenant.lag.has_backlog()
                 || tenant.quarantine.is_active()
-                || !tenant.has_space(tenant.quota_bytes().unwrap_or(0) / FREE_PARTS)
+                || !tenant.has_space(tenant.quota_bytes().unwrap_or(0) / FREE_QUOTA_DIVISOR)
             {
                 continue;
             }

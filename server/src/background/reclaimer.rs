@@ -1,33 +1,43 @@
 //! Paces the steps in which the persister thread frees the store's space, and reports erasures.
+//!
+//! *Reclaiming* copies the live rows out of segments with many dropped ones. A *defragmentation*
+//! does so for all dropped rows of one tenant, at its request. Both share the thread with the
+//! writing of new rows, so each gets a bounded part of its time.
 
 use holdfast_node::Node;
-use holdfast_node::store::defragmentation::Callers;
+use holdfast_node::store::defragmentation::DefragmentResponder;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::{Defragmentation, PersistError, Reclaimed, Store};
 use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
 
-/// Freeing a byte may need three to be copied. So reclaiming keeps up if it gets this multiple of
-/// the time that new rows take.
+/// Freeing one byte may require copying three. So reclaiming keeps up if it may run three times as
+/// long as the writing of new rows took.
 const RECLAIM_FACTOR: u32 = 3;
-/// Work that a tenant can cause at will is followed by a pause of this multiple of its time.
+/// Work that a tenant can cause at will is followed by a pause of this multiple of its time. So it
+/// takes at most a quarter of the thread's time.
 const PAUSE_FACTOR: u32 = 3;
 /// Minimum time between two early checkpoints.
 const CHECKPOINT_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 pub(super) struct Reclaimer {
     /// Requests whose dropped rows may still be staged.
-    accepted: Vec<(TenantId, Callers)>,
-    /// Tenants take turns.
-    running: VecDeque<(Defragmentation, Callers)>,
-    /// The tenants in either.
+    accepted: Vec<(TenantId, DefragmentResponder)>,
+    /// The defragmentations in progress, which get one step each in turn.
+    running: VecDeque<(Defragmentation, DefragmentResponder)>,
+    /// The tenants in `accepted` or `running`.
     tenants: HashSet<TenantId>,
+    /// The earliest time for the next step of a defragmentation.
     defragment_at: Instant,
+    /// The earliest time for the next early checkpoint.
     checkpoint_at: Instant,
-    /// Whether a step has had to wait since the last early checkpoint.
+    /// Whether a defragmentation has had to wait since the last early checkpoint. It may need
+    /// another one.
     has_waited: bool,
-    /// The steps in a row that have had to wait since then.
+    /// The number of consecutive steps that could only wait. When it reaches the number of jobs,
+    /// all of them wait.
     waiting_steps: usize,
+    /// Whether the last attempt to reclaim found work, so that there may be more.
     has_reclaimed: bool,
 }
 
@@ -59,7 +69,8 @@ impl Reclaimer {
         self.accepted.extend(new);
     }
 
-    /// `persisted_in` is the time that the staged changes took; `None` if the disk was full.
+    /// Reclaims space, and runs one step of a defragmentation. `persisted_in` is how long the
+    /// staged changes took to write; `None` if the disk was full.
     pub(super) fn step(
         &mut self,
         store: &Store,
@@ -73,28 +84,28 @@ impl Reclaimer {
             }
         }
         if persisted_in.is_some() {
-            let begun = self
+            let new_jobs = self
                 .accepted
                 .drain(..)
-                .map(|(id, callers)| (Defragmentation::new(id), callers));
-            if begun.len() > 0 {
+                .map(|(id, responder)| (Defragmentation::new(id), responder));
+            if new_jobs.len() > 0 {
                 self.waiting_steps = 0;
             }
-            self.running.extend(begun);
+            self.running.extend(new_jobs);
         }
         self.defragment(store)
     }
 
     fn defragment(&mut self, store: &Store) -> Result<(), PersistError> {
-        let begun = Instant::now();
-        if begun >= self.defragment_at
-            && let Some((mut job, callers)) = self.running.pop_front()
+        let started_at = Instant::now();
+        if started_at >= self.defragment_at
+            && let Some((mut job, responder)) = self.running.pop_front()
         {
             match store.defragment(&mut job)? {
                 ended @ (Reclaimed::Done | Reclaimed::Unreadable) => {
                     self.waiting_steps = 0;
                     self.tenants.remove(&job.tenant);
-                    callers.send_replace(Some(ended == Reclaimed::Done));
+                    responder.send_replace(Some(ended == Reclaimed::Done));
                 }
                 step => {
                     self.has_waited |= step == Reclaimed::Waiting;
@@ -102,10 +113,10 @@ impl Reclaimer {
                         Reclaimed::Waiting => self.waiting_steps + 1,
                         _ => 0,
                     };
-                    self.running.push_back((job, callers));
+                    self.running.push_back((job, responder));
                 }
             }
-            self.defragment_at = Instant::now() + begun.elapsed() * PAUSE_FACTOR;
+            self.defragment_at = Instant::now() + started_at.elapsed() * PAUSE_FACTOR;
         }
         Ok(())
     }

@@ -18,8 +18,8 @@ pub(crate) fn keep_ready(node: &Node) -> Result<(), LogError> {
     let spares = node.raft.group.spares();
     while spares.wait_for_work() {
         match spares.work_slowly() {
-            // Appends within a segment need no space, and there may be space again for the next
-            // one.
+            // A full disk is not fatal: appends within the current segment need no space, and there
+            // may be space again before the next segment is needed.
             Ok(()) | Err(LogError::NoSpace { .. }) => {}
             Err(error) => return Err(error),
         }

@@ -1,4 +1,8 @@
 //! The persister's part in the repair of a whole store (`docs/internals/store-repair.md`).
+//!
+//! A start that finds the store damaged moves it aside, and waits for another member's snapshot.
+//! This module keeps the file `peers` up to date, so that such a start knows the members. It also
+//! reports the end of the repair, and later deletes the damaged store.
 
 use holdfast_login::unix_now;
 use holdfast_node::Node;
@@ -16,13 +20,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct StoreRepair {
     damaged_stores: Vec<DamagedStore>,
     /// The members in the file `peers`.
-    recorded: Arc<Membership>,
+    recorded_members: Arc<Membership>,
     awaits_snapshot: bool,
     retry_at: Instant,
 }
 
 impl StoreRepair {
-    /// Audits what the start has found.
+    /// Writes audit records for the damage that the startup has found.
     pub(crate) fn new(
         node: &Node,
         damaged_stores: Vec<DamagedStore>,
@@ -30,38 +34,40 @@ impl StoreRepair {
     ) -> StoreRepair {
         let (audit, awaits_snapshot) = (&node.cluster.audit, node.raft.status.is_state_lost());
         if was_log_cut {
-            audit.member_repair("a damaged part of the raft log was cut away");
+            audit.record_member_repair("a damaged part of the raft log was cut away");
         }
         if awaits_snapshot {
-            audit.member_repair("the store is damaged, and waits for a snapshot");
+            audit.record_member_repair("the store is damaged, and waits for a snapshot");
         }
         StoreRepair {
             damaged_stores,
-            recorded: Arc::default(),
+            recorded_members: Arc::default(),
             awaits_snapshot,
             retry_at: Instant::now(),
         }
     }
 
-    /// Whether no erasure may end, because a damaged store may have the tenant's data.
+    /// Whether removed tenants must not be reported as erased yet, because a damaged store may
+    /// still have their data.
     pub(super) fn delays_erasures(&self) -> bool {
         !self.damaged_stores.is_empty()
     }
 
-    /// Fails if the process should end, so that its next start repairs the catalog.
+    /// Does the work that is due. Fails if the catalog is damaged and the process should end, so
+    /// that its next start repairs it.
     pub(super) fn step(&mut self, node: &Node) -> Result<(), PersistError> {
         if !node.raft.status.is_state_lost() && std::mem::take(&mut self.awaits_snapshot) {
             tracing::warn!("repaired the store with another member's snapshot");
             node.cluster
                 .audit
-                .member_repair("the store was repaired with a snapshot");
+                .record_member_repair("the store was repaired with a snapshot");
         }
         if Instant::now() >= self.retry_at {
             self.record_members(node);
             self.remove_damaged_stores(node);
         }
         // A member that cannot be repaired is more useful while it runs.
-        match node.config.auto_repair && self.recorded.len() > 1 {
+        match node.config.auto_repair && self.recorded_members.len() > 1 {
             true => node.state.tenants.store().check_catalog(),
             false => Ok(()),
         }
@@ -69,12 +75,12 @@ impl StoreRepair {
 
     fn record_members(&mut self, node: &Node) {
         let (tenants, members) = (&node.state.tenants, node.state.tenants.members());
-        if members.is_empty() || Arc::ptr_eq(&members, &self.recorded) {
+        if members.is_empty() || Arc::ptr_eq(&members, &self.recorded_members) {
             return;
         }
         let file = PeersFile::new(&node.config.data_dir, tenants.store().keyring().cloned());
         match file.write(&members.encode_list()) {
-            Ok(()) => self.recorded = members,
+            Ok(()) => self.recorded_members = members,
             Err(error) => {
                 tracing::warn!(%error, "cannot record the members in the data directory; retrying later");
                 self.retry_at = Instant::now() + RETRY_INTERVAL;
@@ -87,9 +93,11 @@ impl StoreRepair {
         if self.damaged_stores.is_empty() {
             return;
         }
-        // Until then, a damaged store may have the last copy of a tenant's rows.
+        // Until all tenants are repaired, a damaged store may have the last copy of a tenant's
+        // rows.
         let is_replaced = node.lifecycle.is_ready() && tenants.quarantined().is_empty();
-        // Only its key shows that a tenant was removed between the damaged store and the snapshot.
+        // A tenant may have been removed between the damage and the snapshot. Only its key in the
+        // keyring shows that, so without encryption, assume it if any tenant was ever removed.
         let may_have_removed_tenant = tenants.pending_erasures() > 0
             || (tenants.store().keyring().is_none() && tenants.registry().has_former());
         let is_space_short = node.store.disks.is_low();

@@ -6,7 +6,7 @@ use holdfast_login::unix_now;
 use holdfast_node::Node;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
-use holdfast_replica::Expiry;
+use holdfast_replica::LeaseExpiry;
 use holdfast_state::{Command, ImportStep, Refusal, RollbackPhase, RollbackStep, TenantChange};
 use holdfast_storage::TenantId;
 use std::collections::HashMap;
@@ -14,30 +14,32 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long to collect expired leases into a batch when a request waits for their expiry.
-const GATHER: Duration = Duration::from_millis(10);
+const EXPIRY_BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// The pause between two entries, in which this worker serves its connections.
 const ENTRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// Revokes expired leases and checkpoints remaining TTLs, one small entry at a time. Runs as one
 /// task and never returns.
-pub(crate) async fn leases(worker: Arc<Worker>) {
+pub(crate) async fn expire_leases(worker: Arc<Worker>) {
     let node = &worker.node;
-    let mut interval = tokio::time::interval(holdfast_node::state::lease_expiry::LEASE_INTERVAL);
+    let mut interval =
+        tokio::time::interval(holdfast_node::state::lease_expiry::LEASE_EXPIRY_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut expiry = Expiry::default();
+    let mut expiry = LeaseExpiry::default();
     loop {
-        let must_look = tokio::select! {
+        // Scan for due leases at each tick and on request. In between, work off the last scan.
+        let must_scan = tokio::select! {
             biased;
             _ = interval.tick() => true,
             () = std::future::ready(()), if !expiry.is_done() => false,
-            () = node.state.lease_expiry.wanted.notified() => {
-                tokio::time::sleep(GATHER).await;
+            () = node.state.lease_expiry.round_requested.notified() => {
+                tokio::time::sleep(EXPIRY_BATCH_DELAY).await;
                 true
             }
         };
-        if must_look {
-            expiry.look(
+        if must_scan {
+            expiry.find_due(
                 &node.raft.status,
                 &node.state.tenants,
                 node.state.clock.now(),
@@ -45,7 +47,7 @@ pub(crate) async fn leases(worker: Arc<Worker>) {
         }
         let commands = expiry.next_entry(&node.state.tenants, node.state.clock.now());
         match propose_for_leases(node, expiry.term(), &commands).await {
-            Ok(()) => node.state.lease_expiry.made.notify_waiters(),
+            Ok(()) => node.state.lease_expiry.round_finished.notify_waiters(),
             Err(error) => {
                 // After a leader change, the next leader does the work.
                 if !matches!(
@@ -54,7 +56,7 @@ pub(crate) async fn leases(worker: Arc<Worker>) {
                 ) {
                     tracing::warn!(%error, "cannot revoke expired leases or checkpoint leases");
                 }
-                expiry = Expiry::default();
+                expiry = LeaseExpiry::default();
             }
         }
         tokio::time::sleep(ENTRY_PAUSE).await;
@@ -73,7 +75,7 @@ async fn propose_for_leases(
     for (result, (_, command)) in results.into_iter().zip(commands) {
         match result {
             Ok(_) | Err(ProposeError::Queued) if matches!(command, Command::LeaseRevoke { .. }) => {
-                node.state.metrics.lease_expired()
+                node.state.metrics.count_lease_expiry()
             }
             // Meanwhile a client has revoked the lease, or its tenant was removed or got an alarm.
             Ok(_) | Err(ProposeError::Refused(_) | ProposeError::Queued) => {}
@@ -97,8 +99,8 @@ pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
             continue;
         }
         let now = unix_now();
-        let over = node.state.tenants.registry().purged_by(now);
-        for id in over {
+        let expired = node.state.tenants.registry().due_for_purge(now);
+        for id in expired {
             let command = Command::Tenant(TenantChange::Purge { id, now });
             match worker
                 .propose_internal(&node.state.default_tenant, &command)
@@ -116,15 +118,17 @@ pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
     }
 }
 
-/// How often rollbacks are searched for, apart from their commits.
+/// How often the tenants are scanned for rollbacks. The commit of a rollback causes a scan sooner.
 const ROLLBACK_INTERVAL: Duration = Duration::from_secs(1);
-/// Staged parts are discarded if no further one arrives: twice the time for which a client retries.
+/// The uploaded parts of a rollback are discarded if no further part arrives for this long: twice
+/// the time for which a client retries.
 const STAGING_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Completes committed rollbacks, and discards abandoned ones. Tenants take turns, and one command
 /// is in flight. Runs as one task and never returns.
-pub(crate) async fn rollbacks(worker: Arc<Worker>) {
+pub(crate) async fn drive_rollbacks(worker: Arc<Worker>) {
     let node = &worker.node;
+    // For each rollback that is being uploaded, `staging` has its state and when that last changed.
     let (mut changes, mut staging) = (node.state.tenant_changes.clone(), HashMap::new());
     loop {
         let (before, mut is_running) = (std::mem::take(&mut staging), false);
@@ -134,7 +138,7 @@ pub(crate) async fn rollbacks(worker: Arc<Worker>) {
             let step = match state.phase {
                 RollbackPhase::None | RollbackPhase::Done => continue,
                 _ if tenant.quarantine.is_active() => continue,
-                // Its last step may be queued.
+                // The rollback's previous step may still be in the tenant's backlog.
                 _ if state.is_running() && tenant.lag.has_backlog() => {
                     is_running = true;
                     continue;
@@ -162,7 +166,7 @@ pub(crate) async fn rollbacks(worker: Arc<Worker>) {
         }
         tokio::time::sleep(ENTRY_PAUSE).await;
         if !is_running {
-            // Changes of tenants must not cause a search each.
+            // Pause first, so that a burst of tenant changes causes only one scan.
             tokio::time::sleep(ROLLBACK_INTERVAL / 10).await;
             let _ = tokio::time::timeout(ROLLBACK_INTERVAL, changes.changed()).await;
         }

@@ -6,15 +6,15 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 fn main() -> ExitCode {
-    let failed = match std::env::current_exe() {
-        Ok(own) => Command::new(own.with_file_name("holdfast"))
+    let exec_error = match std::env::current_exe() {
+        Ok(own_path) => Command::new(own_path.with_file_name("holdfast"))
             .arg0("etcd")
             .args(std::env::args_os().skip(1))
             .exec(),
         Err(error) => error,
     };
     eprintln!(
-        "etcd: cannot start holdfast, which must be in the same directory as this program: {failed}"
+        "etcd: cannot start holdfast, which must be in the same directory as this program: {exec_error}"
     );
     ExitCode::FAILURE
 }

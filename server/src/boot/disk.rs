@@ -6,6 +6,7 @@ use holdfast_bootstrap as bootstrap;
 use holdfast_bootstrap::Identity;
 use holdfast_config::{ClusterState, Config, Profile};
 use holdfast_login::seed_file::{SeedFile, SeedKind};
+use holdfast_storage::LogPosition;
 use holdfast_storage::backend::{Opened, Store, StoreOptions};
 use holdfast_storage::datadir::{self, DataDir};
 use holdfast_storage::disk::RealDisk;
@@ -23,12 +24,19 @@ const SEGMENT_BYTES: u64 = 32 << 20;
 const LOG_CACHE_BYTES: usize = 2 << 20;
 /// The log of a raft group starts after this entry.
 pub(crate) const FOUNDING_INDEX: u64 = 1;
+/// A restored cluster's log begins after this position, so that members that join later get a
+/// snapshot. A store with a lower index would be taken for the remains of an interrupted first
+/// start, which are accepted without an identity.
+pub(crate) const RESTORED_POSITION: LogPosition = LogPosition {
+    index: FOUNDING_INDEX + 1,
+    term: 1,
+};
 
 /// A data directory that this process has locked.
-pub(super) struct Directory {
+pub(super) struct LockedDirectory {
     pub(super) data_dir: DataDir,
     /// The member's identity; `None` on its first start.
-    pub(super) known: Option<datadir::Identity>,
+    pub(super) stored_identity: Option<datadir::Identity>,
     /// The cluster's profile, which was fixed when the cluster was created.
     pub(super) profile: Profile,
     /// `None` if the directory is not encrypted.
@@ -38,31 +46,33 @@ pub(super) struct Directory {
 pub(super) fn open_directory(
     config: &Config,
     key: Option<KeyringKey>,
-) -> Result<Directory, BootError> {
-    if !DataDir::is_founded(&config.data_dir) {
+) -> Result<LockedDirectory, BootError> {
+    if !DataDir::has_member(&config.data_dir) {
         // Validate the configuration before creating any file.
         config.check_founding(config.profile)?;
     }
     let wal_dir = config.wal_dir.as_deref();
     let data_dir = match config.initial_cluster_state {
         ClusterState::New => DataDir::open(&config.data_dir, wal_dir)?,
-        ClusterState::Existing => DataDir::open_for_joining(&config.data_dir, wal_dir)?,
+        ClusterState::Existing => DataDir::open_among_files(&config.data_dir, wal_dir)?,
     };
     for warning in data_dir.warnings() {
         tracing::warn!("{warning}");
     }
     undo_group_access(&config.data_dir);
-    let known = data_dir.identity()?;
-    if known.is_none() && data_dir.is_restoring() {
+    let stored_identity = data_dir.identity()?;
+    if stored_identity.is_none() && data_dir.is_restoring() {
         return Err(BootError::Restoring {
             path: config.data_dir.clone(),
         });
     }
-    let profile = known
+    let profile = stored_identity
         .as_ref()
-        .map_or(config.profile, |known| match known.profile {
-            datadir::Profile::Strict => Profile::Strict,
-            datadir::Profile::Etcd => Profile::Etcd,
+        .map_or(config.profile, |stored_identity| {
+            match stored_identity.profile {
+                datadir::Profile::Strict => Profile::Strict,
+                datadir::Profile::Etcd => Profile::Etcd,
+            }
         });
     if config.profile_is_given && profile != config.profile {
         return Err(BootError::Profile {
@@ -72,15 +82,15 @@ pub(super) fn open_directory(
         });
     }
     config.check_profile(profile)?;
-    Ok(Directory {
+    Ok(LockedDirectory {
         keyring: open_keyring(&config.encryption, &data_dir, key)?,
         data_dir,
-        known,
+        stored_identity,
         profile,
     })
 }
 
-impl Directory {
+impl LockedDirectory {
     pub(super) fn seed_file(&self, kind: SeedKind) -> SeedFile {
         SeedFile::new(self.data_dir.root(), kind, self.keyring.clone())
     }
@@ -113,9 +123,9 @@ impl Directory {
                 "removed an incomplete, unsynced write from the end of the raft log"
             );
         }
-        if self.known.is_none() && (log.last_index() > 0 || log.hard_state().term > 0) {
+        if self.stored_identity.is_none() && (log.last_index() > 0 || log.hard_state().term > 0) {
             // The identity is written before the first log entry or vote, so it was lost.
-            return Err(self.without_identity());
+            return Err(self.missing_identity_error());
         }
         Ok(log)
     }
@@ -131,7 +141,7 @@ impl Directory {
         })
     }
 
-    /// `has_whole_log`: see [`Directory::set_aside_if_repairable`].
+    /// Opens the store. For `has_whole_log`, see [`LockedDirectory::set_aside_if_repairable`].
     pub(super) fn open_store(
         &self,
         config: &Config,
@@ -140,24 +150,26 @@ impl Directory {
         has_whole_log: bool,
     ) -> Result<(Store, Opened), BootError> {
         let options = StoreOptions {
-            // The log repairs a tenant even if there is no other member.
+            // With the whole log, refuse a store with damaged segments: replaying the log rebuilds
+            // it, even without another member.
             refuses_damaged_segments: has_whole_log && config.auto_repair,
             ..self.store_options(config)?
         };
         let store_dir = self.data_dir.store_dir();
         let (store, opened) = Store::open(&store_dir, options)?;
+        // The member has started before, but has not yet taken part in an election.
         let is_new = log.hard_state().vote == 0 && log.last_index() <= FOUNDING_INDEX;
-        if self.known.is_some() && is_new && opened.applied.index <= FOUNDING_INDEX {
-            bootstrap::tell_if_founded_otherwise(config, identity);
+        if self.stored_identity.is_some() && is_new && opened.applied.index <= FOUNDING_INDEX {
+            bootstrap::warn_if_initial_cluster_changed(config, identity);
         }
-        if self.known.is_none() && opened.applied.index > FOUNDING_INDEX {
+        if self.stored_identity.is_none() && opened.applied.index > FOUNDING_INDEX {
             // For example after an interrupted restore.
-            return Err(self.without_identity());
+            return Err(self.missing_identity_error());
         }
         Ok((store, opened))
     }
 
-    fn without_identity(&self) -> BootError {
+    fn missing_identity_error(&self) -> BootError {
         BootError::NoIdentity {
             path: self.data_dir.root().to_owned(),
         }
@@ -171,12 +183,13 @@ fn undo_group_access(data_dir: &Path) {
     let mut own_groups = rustix::process::getgroups().unwrap_or_default();
     own_groups.push(rustix::process::getegid());
     for file in fs::read_dir(data_dir).into_iter().flatten().flatten() {
-        let is_opened = file.metadata().is_ok_and(|found| {
-            let is_own_group = own_groups.iter().any(|gid| gid.as_raw() == found.gid());
-            found.is_file() && found.mode() & 0o777 == 0o660 && is_own_group
+        let has_group_access = file.metadata().is_ok_and(|metadata| {
+            let is_own_group = own_groups.iter().any(|gid| gid.as_raw() == metadata.gid());
+            metadata.is_file() && metadata.mode() & 0o777 == 0o660 && is_own_group
         });
         let path = file.path();
-        if is_opened && fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).is_ok() {
+        if has_group_access && fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).is_ok()
+        {
             tracing::warn!(
                 "permissions of {} were 0660 and are now 0600",
                 path.display()

@@ -1,13 +1,14 @@
 //! Unlocks or creates the keyring of a data directory.
 //!
-//! The provider is called before the directory is opened, because even locking it writes a file. So
-//! a wrong or missing key changes nothing. The keyring is read again under the lock.
+//! The provider of the root key is called before the directory is opened, because even locking the
+//! directory writes a file. So a wrong or missing key changes nothing. The keyring is read again
+//! under the lock.
 
 use holdfast_config::{Config, EncryptionConfig, KeySource};
 use holdfast_kms::{KmsError, RootKeys, describe, wrap_for_recovery};
 use holdfast_login::seed_file::{SeedFile, SeedKind};
 use holdfast_node::encryption::{recovery_key_of, rewrap, root_key_of, wrap, wrapped_by_root_key};
-use holdfast_storage::datadir::{self, DataDir, DataDirError, EncryptError, LookError};
+use holdfast_storage::datadir::{self, DataDir, DataDirError, EncryptError, InspectError};
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::keyring::{
     Keyring, KeyringError, LockedKeyring, Secret, Wrapping, random_secret,
@@ -45,7 +46,7 @@ impl UnlockError {
     }
 }
 
-/// The key of a directory's keyring, or of the one that it will get.
+/// The key that unlocks a directory's keyring, or that will lock a new one.
 pub(crate) struct KeyringKey {
     secret: Secret,
     wrapping: Wrapping,
@@ -58,12 +59,13 @@ impl KeyringKey {
     pub(crate) fn obtain(config: &Config) -> Result<Option<KeyringKey>, UnlockError> {
         let root = &config.data_dir;
         refuse_keys_inside(config)?;
-        if DataDir::is_founded(root) {
+        if DataDir::has_member(root) {
             DataDir::check_format(root)?;
             DataDir::check_free(root)?;
         }
-        if let Some(locked) = read(root)? {
-            return KeyringKey::of(&config.encryption, root, locked.wrapping()).map(Some);
+        if let Some(locked) = read_keyring(root)? {
+            return KeyringKey::from_wrapping(&config.encryption, root, locked.wrapping())
+                .map(Some);
         }
         if needs_keyring(root) {
             return Err(UnlockError::Lost(root.clone()));
@@ -80,7 +82,9 @@ impl KeyringKey {
         }))
     }
 
-    fn of(
+    /// Decrypts the key of an existing keyring. `wrapping` has that key, encrypted by the root key
+    /// and by the recovery key, if any.
+    fn from_wrapping(
         config: &EncryptionConfig,
         root: &Path,
         wrapping: &Wrapping,
@@ -94,7 +98,9 @@ impl KeyringKey {
         let secret = RootKeys::new(&config.keys)
             .unwrap_key(&wrapping.wrapped_keys)
             .map_err(UnlockError::Unwrap)?;
-        let is_of_later_source = config.keys.len() > 1
+        // The first configured root key is the wanted one. If only a later one works, or if the
+        // recovery key has changed, the keyring must be wrapped again.
+        let needs_fallback_key = config.keys.len() > 1
             && RootKeys::new(first)
                 .unwrap_key(wrapped_by_root_key(wrapping))
                 .is_err();
@@ -107,7 +113,7 @@ impl KeyringKey {
         Ok(KeyringKey {
             secret,
             wrapping: wrapping.clone(),
-            is_outdated: is_of_later_source || recovery_key != recovery_key_of(wrapping),
+            is_outdated: needs_fallback_key || recovery_key != recovery_key_of(wrapping),
         })
     }
 }
@@ -119,13 +125,14 @@ pub(crate) fn open_keyring(
     data_dir: &DataDir,
     key: Option<KeyringKey>,
 ) -> Result<Option<Arc<Keyring>>, UnlockError> {
-    let Some(locked) = read(data_dir.root())? else {
+    let Some(locked) = read_keyring(data_dir.root())? else {
         return key.map(|key| encrypt(data_dir, key)).transpose();
     };
     let key = match key {
         Some(key) if key.wrapping == *locked.wrapping() => key,
-        // Opening the directory has completed a conversion, or another process has used it.
-        _ => KeyringKey::of(config, data_dir.root(), locked.wrapping())?,
+        // The keyring has changed since the key was obtained: opening the directory has completed
+        // an interrupted encryption, or another process has used it.
+        _ => KeyringKey::from_wrapping(config, data_dir.root(), locked.wrapping())?,
     };
     let keyring = locked.unlock(key.secret)?;
     if key.is_outdated
@@ -139,7 +146,7 @@ pub(crate) fn open_keyring(
 
 fn encrypt(data_dir: &DataDir, key: KeyringKey) -> Result<Arc<Keyring>, UnlockError> {
     let root = data_dir.root();
-    if DataDir::is_founded(root) {
+    if DataDir::has_member(root) {
         tracing::info!("encrypting the data directory; this rewrites all data");
     }
     let keyring = datadir::encrypt(data_dir, key.secret, key.wrapping, |keyring, folder| {
@@ -147,29 +154,33 @@ fn encrypt(data_dir: &DataDir, key: KeyringKey) -> Result<Arc<Keyring>, UnlockEr
             let encrypted = SeedFile::new(folder, kind, Some(keyring.clone()));
             SeedFile::new(root, kind, None).copy_to(&encrypted)?;
         }
-        // Freed blocks keep the old key. It retires when the member publishes this one.
-        SeedFile::new(folder, SeedKind::Token, Some(keyring.clone())).make()?;
-        // This file shows that a directory without a keyring has lost it.
-        SeedFile::new(folder, SeedKind::Member, Some(keyring.clone())).load_or_make()?;
+        // Replace the token key, because freed disk blocks still have the old one in plaintext. The
+        // old key retires when the member publishes the new one.
+        SeedFile::new(folder, SeedKind::Token, Some(keyring.clone())).create()?;
+        // Always create the member's seed: if it is encrypted, a missing keyring is recognised as
+        // lost.
+        SeedFile::new(folder, SeedKind::Member, Some(keyring.clone())).load_or_create()?;
         Ok(())
     })?;
     Ok(keyring)
 }
 
-fn read(root: &Path) -> Result<Option<LockedKeyring>, KeyringError> {
+fn read_keyring(root: &Path) -> Result<Option<LockedKeyring>, KeyringError> {
     // `DataDir::open` creates a missing directory, and explains the other errors.
     RealDisk::open(root).map_or(Ok(None), LockedKeyring::read)
 }
 
-/// A conversion may have been interrupted after it moved the seeds, and before it moved the keyring.
+/// Whether the directory is encrypted, and so must have a keyring. The exception is an encryption
+/// that was interrupted after it moved the seeds, and before it moved the keyring.
 fn needs_keyring(root: &Path) -> bool {
     SeedFile::new(root, SeedKind::Member, None).is_encrypted()
         && !matches!(
-            DataDir::look(root),
-            Err(LookError::Directory(DataDirError::Encrypting { .. }))
+            DataDir::inspect(root),
+            Err(InspectError::Directory(DataDirError::Encrypting { .. }))
         )
 }
 
+/// Refuses key files inside the data directory, the log's directory or a local archive.
 fn refuse_keys_inside(config: &Config) -> Result<(), UnlockError> {
     if config.encryption.keys.is_empty() {
         return Ok(());

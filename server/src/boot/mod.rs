@@ -1,18 +1,18 @@
 //! Builds a node from its configuration: data directory, log, store, state and Raft.
 
 mod disk;
-mod errors;
+pub(crate) mod errors;
 pub(crate) mod keyring;
 mod repair;
 mod state;
 
-pub(crate) use disk::FOUNDING_INDEX;
+pub(crate) use disk::RESTORED_POSITION;
 
 use crate::background::store_repair::StoreRepair;
 use crate::calls::MESSAGE_OVERHEAD_BYTES;
 use crate::metrics::Metrics;
 use crate::security::tls;
-use disk::Directory;
+use disk::LockedDirectory;
 use errors::BootError;
 use holdfast_audit::{Auditor, NodeKey};
 use holdfast_auth::password::HashParams;
@@ -28,9 +28,9 @@ use holdfast_node::Node;
 use holdfast_node::admission::Admission;
 use holdfast_node::audit::PeerAudit;
 use holdfast_node::cluster::state::Cluster;
-use holdfast_node::cluster::{Links, peer_version};
+use holdfast_node::cluster::{RaftTransport, peer_version};
 use holdfast_node::encryption::Encryption;
-use holdfast_node::lifecycle::Lifecycle;
+use holdfast_node::lifecycle::{FatalError, Lifecycle};
 use holdfast_node::raft::mailbox::Mailboxes;
 use holdfast_node::raft::observer::LogObserver;
 use holdfast_node::raft::{NodeGroup, Raft};
@@ -40,7 +40,7 @@ use holdfast_node::state::observer::StateObserver;
 use holdfast_node::store::compaction::Compaction;
 use holdfast_node::store::{STAGED_BYTES_MAX, Store};
 use holdfast_node::traces::{Exporter, ExporterError, TraceMetrics};
-use holdfast_peer::{Me, PeerAddress, PeerNet, PeerOptions, Resolver, Security};
+use holdfast_peer::{LocalMember, PeerAddress, PeerNet, PeerOptions, Resolver, Security};
 use holdfast_replica::{CheckpointOptions, Checkpointer, Replica, ReplicaHooks, ReplicaOptions};
 use holdfast_state::watch::{Hub, HubLimits};
 use holdfast_state::{Machine, Tenants};
@@ -50,14 +50,14 @@ use holdfast_storage::disk::RealDisk;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::RaftLog;
 use keyring::KeyringKey;
-use repair::Damage;
-use state::Beginning;
+use repair::StartupDamage;
+use state::InitialMembership;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Bytes of entries that the log keeps for lagging members.
-const KEEP_BYTES: u64 = 256 << 20;
+const LOG_KEEP_BYTES: u64 = 256 << 20;
 /// Resolution of Raft's timeouts.
 const TICKS_PER_HEARTBEAT: u32 = 10;
 /// Limit for the commands that wait to be written to the log, in bytes.
@@ -78,7 +78,7 @@ pub(crate) struct Booted {
     pub(crate) hub: Hub,
     /// For the thread that writes to the store.
     pub(crate) checkpointer: Checkpointer,
-    /// For the same thread.
+    /// Also for the thread that writes to the store.
     pub(crate) store_repair: StoreRepair,
 }
 
@@ -90,9 +90,9 @@ pub(crate) fn boot(
     backup_keys: Option<holdfast_backup_file::encryption::KeySet>,
     metrics: &Metrics,
     workers: usize,
-    removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
+    rejection_tx: tokio::sync::mpsc::UnboundedSender<FatalError>,
 ) -> Result<Booted, BootError> {
-    let Restored {
+    let RestoredMember {
         directory,
         identity,
         security,
@@ -113,7 +113,7 @@ pub(crate) fn boot(
     let keyring = directory.keyring;
     let tokens = Tokens::open(
         &config,
-        scope(&identity),
+        token_scope(&identity),
         tenants.clone(),
         net.clocks(),
         keyring.clone(),
@@ -141,11 +141,11 @@ pub(crate) fn boot(
             wake: mailboxes.clone(),
             encode_event,
             note_forwarded: Arc::new(move |from, tenant, caller, change| {
-                audit.forwarded(from, tenant, caller, change);
+                audit.record_forwarded(from, tenant, caller, change);
             }),
         },
     )?;
-    let links = Arc::new(Links::new(net.clone(), identity.cluster));
+    let links = Arc::new(RaftTransport::new(net.clone(), identity.cluster));
     let options = group_options(&config);
     let group = NodeGroup::new(replica.core, mailboxes.clone(), links, options);
     let raft = Raft::new(group, mailboxes, tenants.clone(), &log_observer);
@@ -171,7 +171,7 @@ pub(crate) fn boot(
             contacts,
             peer_audit,
             member_changes,
-            removed_tx,
+            rejection_tx,
         ),
         security: holdfast_node::security::Security::new(tokens, logins, auditor, audit_key),
         encryption: keyring.map(|keyring| Encryption::new(&config.encryption, keyring)),
@@ -224,13 +224,13 @@ fn observer(
         metrics: metrics.state.clone(),
         activity: Arc::default(),
         slow_apply: config.warning_apply_duration,
-        begun: Instant::now(),
+        started_at: Instant::now(),
     }
 }
 
 /// A member's identity and its restored state.
-struct Restored {
-    directory: Directory,
+struct RestoredMember {
+    directory: LockedDirectory,
     identity: Identity,
     security: Security,
     /// Peers to connect to while the membership is unknown.
@@ -240,11 +240,11 @@ struct Restored {
     opened: Opened,
     clock: Clock,
     audit: (Auditor, NodeKey),
-    damage: Damage,
+    damage: StartupDamage,
 }
 
 /// Opens the data directory, determines the member's identity and restores its state.
-fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootError> {
+fn restore(config: &Config, key: Option<KeyringKey>) -> Result<RestoredMember, BootError> {
     let directory = disk::open_directory(config, key)?;
     let security = peer_security(config, directory.profile)?;
     let Bootstrap {
@@ -267,21 +267,24 @@ fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootErr
     };
     // Start the audit log first: if it fails, no cluster may have been created and no member
     // removed.
-    let audit = start_audit(config, &identity, &directory)?;
+    let audit = start_audit(config, &identity, &directory, to_write.is_none())?;
     let clock = Clock::start();
-    let beginning = Beginning {
+    let initial = InitialMembership {
         identity: &identity,
         founding,
         to_write,
     };
     let load = |(store, opened): (_, Opened)| {
-        let machine = directory.restore(config, beginning.clone(), &log, (store, &opened), clock);
+        let machine = directory.restore(config, initial.clone(), &log, (store, &opened), clock);
         machine.map(|machine| (machine, opened))
     };
+    // If the store is damaged but repairable, move it aside, and start with an empty one.
     let (machine, opened) = store.and_then(load).or_else(|error| {
         directory.set_aside_if_repairable(config, &log, is_alone, error)?;
         load(directory.open_store(config, &identity, &log, is_alone)?)
     })?;
+    // A state without members belongs to a member that joins, or that has lost its store. It needs
+    // addresses to get a snapshot: the members that it knew before, or its contacts.
     let is_empty = machine.tenants().members().is_empty();
     let members_before_loss = is_empty
         .then(|| directory.repair_peers(config, &log).ok())
@@ -289,7 +292,7 @@ fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootErr
     if is_empty && members_before_loss.is_none() && contacts.is_empty() {
         contacts = bootstrap::contacts(config, &identity, &security)?;
     }
-    Ok(Restored {
+    Ok(RestoredMember {
         directory,
         identity,
         security,
@@ -299,14 +302,14 @@ fn restore(config: &Config, key: Option<KeyringKey>) -> Result<Restored, BootErr
         opened,
         clock,
         audit,
-        damage: Damage {
+        damage: StartupDamage {
             members_before_loss,
             was_log_cut,
         },
     })
 }
 
-fn scope(identity: &Identity) -> TokenScope {
+fn token_scope(identity: &Identity) -> TokenScope {
     TokenScope {
         cluster: identity.cluster,
         member: identity.member,
@@ -338,14 +341,14 @@ fn start_logins(config: &Config, metrics: &Metrics) -> Result<Arc<Logins>, BootE
 fn start_peer_net(
     config: &Config,
     identity: &Identity,
-    directory: &Directory,
+    directory: &LockedDirectory,
     security: Security,
     metrics: &Metrics,
 ) -> Result<PeerNet, BootError> {
-    let seed = directory.seed_file(SeedKind::Member).load_or_make()?;
-    let is_new = directory.known.is_none();
+    let seed = directory.seed_file(SeedKind::Member).load_or_create()?;
+    let is_new = directory.stored_identity.is_none();
     PeerNet::new(PeerOptions {
-        me: Me {
+        me: LocalMember {
             begins_strict: is_new.then_some(identity.profile == Profile::Strict),
             cluster: identity.cluster,
             member: identity.member,
@@ -358,7 +361,7 @@ fn start_peer_net(
         read_timeout: config.raft_read_timeout,
         write_timeout: config.raft_write_timeout,
         late_after: config.election_timeout,
-        patience: holdfast_node::request_timeout(config),
+        request_timeout: holdfast_node::request_timeout(config),
         metrics: metrics.peers.clone(),
     })
     .map_err(BootError::PeerNet)
@@ -389,9 +392,9 @@ fn replica_options(config: &Config, identity: &Identity) -> ReplicaOptions {
             heartbeat_ticks: ticks(config.heartbeat_interval).max(1),
             pre_vote: config.pre_vote,
             advance_first_election: config.initial_election_tick_advance,
-            patience_ticks: ticks(holdfast_node::request_timeout(config)) as u64 + 1,
+            request_timeout_ticks: ticks(holdfast_node::request_timeout(config)) as u64 + 1,
             keep_entries: config.snapshot_catchup_entries,
-            keep_bytes: KEEP_BYTES,
+            keep_bytes: LOG_KEEP_BYTES,
             seed: rand::random(),
         },
         lease_extension: Millis(2 * config.election_timeout.as_millis() as u64),
@@ -415,35 +418,37 @@ fn replica_options(config: &Config, identity: &Identity) -> ReplicaOptions {
 fn start_audit(
     config: &Config,
     identity: &Identity,
-    directory: &Directory,
+    directory: &LockedDirectory,
+    has_data: bool,
 ) -> Result<(Auditor, NodeKey), BootError> {
-    let key = NodeKey::from_seed(*directory.seed_file(SeedKind::Audit).load_or_make()?)?;
+    let key = NodeKey::from_seed(*directory.seed_file(SeedKind::Audit).load_or_create()?)?;
     // The strict profile's default folder is created here; others must exist.
-    let own = config.data_dir.join("audit");
+    let default_folder = config.data_dir.join("audit");
     for sink in &config.for_profile(identity.profile).audit_sinks {
         if let AuditSink::File(path) = sink
-            && path.parent() == Some(own.as_path())
+            && path.parent() == Some(default_folder.as_path())
         {
             use std::os::unix::fs::DirBuilderExt;
             std::fs::DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
-                .create(&own)
+                .create(&default_folder)
                 .map_err(|source| BootError::AuditDir {
-                    path: own.clone(),
+                    path: default_folder.clone(),
                     source,
                 })?;
         }
     }
     let public_key = key.public();
-    let made =
+    let mut auditor_config =
         holdfast_node::audit::config(config, identity.profile, identity.cluster, key.clone())?;
-    if !made.sinks.is_empty() {
+    auditor_config.has_data = has_data;
+    if !auditor_config.sinks.is_empty() {
         // `holdfastctl audit verify --public-key` needs this key, ideally from a copy of this log
         // on another machine.
         tracing::info!(%public_key, "writing an audit log, signed with this member's key");
     }
-    let (auditor, notices) = Auditor::start(made)?;
+    let (auditor, notices) = Auditor::start(auditor_config)?;
     for notice in notices {
         tracing::warn!(%notice, "audit log");
     }

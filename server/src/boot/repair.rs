@@ -1,6 +1,7 @@
-//! Opens log and state, and begins their repair if one is damaged (`docs/internals/store-repair.md`).
+//! Opens log and state, and begins their repair if one is damaged
+//! (`docs/internals/store-repair.md`).
 
-use super::disk::{Directory, FOUNDING_INDEX};
+use super::disk::{FOUNDING_INDEX, LockedDirectory};
 use super::errors::BootError;
 use crate::background::store_repair::StoreRepair;
 use holdfast_config::Config;
@@ -12,14 +13,15 @@ use holdfast_storage::disk::RealDisk;
 use holdfast_storage::log::{LogError, RaftLog};
 
 /// The damage that a start has found.
-pub(super) struct Damage {
+pub(super) struct StartupDamage {
     /// The last known members, if the store waits for their snapshot.
     pub(super) members_before_loss: Option<Membership>,
     pub(super) was_log_cut: bool,
 }
 
-impl Damage {
-    /// Informs a node whose threads do not run yet.
+impl StartupDamage {
+    /// Passes the findings to a node whose threads do not run yet, and returns the persister's part
+    /// of the repair.
     pub(super) fn report(self, node: &Node, data_dir: &DataDir) -> Result<StoreRepair, BootError> {
         if let Some(members) = self.members_before_loss {
             node.cluster
@@ -49,19 +51,21 @@ impl BootError {
     }
 }
 
-impl Directory {
-    /// Opens the log. Returns whether damage before the store's checkpoint was cut away for that.
+impl LockedDirectory {
+    /// Opens the log. Damage before the store's checkpoint is cut away, because the store has those
+    /// entries. Also returns whether that happened.
     pub(super) fn open_or_cut_log(&self, config: &Config) -> Result<(RaftLog, bool), BootError> {
         let error = match self.open_log(config) {
             Err(BootError::Log(error @ LogError::Damaged { .. }))
-                if config.auto_repair && self.known.is_some() =>
+                if config.auto_repair && self.stored_identity.is_some() =>
             {
                 error
             }
             opened => return Ok((opened?, false)),
         };
         let opened = Store::open(&self.data_dir.store_dir(), self.store_options(config)?);
-        // A snapshot that the log has not recorded may contradict the entries after it.
+        // Do not cut after a snapshot that the log has not recorded: it may contradict the log's
+        // later entries.
         if let Ok((_, opened)) = opened
             && !opened.installed
             && opened.applied.index > FOUNDING_INDEX
@@ -89,7 +93,8 @@ impl Directory {
         {
             _ if !config.auto_repair => Err("--auto-repair is off"),
             _ if config.force_new_cluster => Err("--force-new-cluster is given"),
-            // The member may have lost its vote and acknowledged entries.
+            // With an empty log, the member may also have lost its vote, and entries that it has
+            // acknowledged.
             _ if log.last_index() == 0 => Err("the raft log is empty"),
             Some(members) if members.len() > 1 => Ok(members),
             _ => Err("no other member is known"),
@@ -105,7 +110,7 @@ impl Directory {
         has_whole_log: bool,
         error: BootError,
     ) -> Result<(), BootError> {
-        if !error.is_store_damage() || self.known.is_none() {
+        if !error.is_store_damage() || self.stored_identity.is_none() {
             return Err(error);
         }
         let peers = self.repair_peers(config, log);

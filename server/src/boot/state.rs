@@ -1,9 +1,9 @@
 //! Restores the replicated state from the store, and handles `--force-new-cluster`.
 
-use super::disk::{Directory, FOUNDING_INDEX};
+use super::disk::{FOUNDING_INDEX, LockedDirectory, RESTORED_POSITION};
 use super::errors::BootError;
 use holdfast_bootstrap::Identity;
-use holdfast_config::{Config, Profile};
+use holdfast_config::{Config, InitialMember, ListenUrl, Profile};
 use holdfast_consensus::CoreError;
 use holdfast_node::state::clock::Clock;
 use holdfast_state::{Machine, MachineOptions, Member};
@@ -20,27 +20,29 @@ const LEASE_CHECKPOINT_INTERVAL: Millis = Millis(10_000);
 
 /// The identity and initial membership that the state is restored with.
 #[derive(Clone)]
-pub(super) struct Beginning<'a> {
+pub(super) struct InitialMembership<'a> {
     pub(super) identity: &'a Identity,
     pub(super) founding: Vec<Member>,
-    /// Written once the store contains the initial members.
+    /// The identity file of a first start. It is written once the store contains the initial
+    /// members.
     pub(super) to_write: Option<datadir::Identity>,
 }
 
-impl Directory {
+impl LockedDirectory {
+    /// Builds the state machine from the store. On a first start, also writes the identity.
     pub(super) fn restore(
         &self,
         config: &Config,
-        beginning: Beginning<'_>,
+        initial: InitialMembership<'_>,
         log: &RaftLog<RealDisk>,
         (store, opened): (Store, &Opened),
         clock: Clock,
     ) -> Result<Machine, BootError> {
-        let Beginning {
+        let InitialMembership {
             identity,
             founding,
             to_write,
-        } = beginning;
+        } = initial;
         let options = MachineOptions {
             quota_bytes: config.quota_backend_bytes,
             index_bytes_max: crate::background::idle_tenants::index_bytes_max(config),
@@ -49,16 +51,19 @@ impl Directory {
             founding,
         };
         holdfast_state::check_stored_level(&store)?;
-        if self.known.is_none() {
+        if self.stored_identity.is_none() {
             // An earlier first start may have ended before it wrote the identity. Its settings may
             // have named other initial members, which the store still has.
-            holdfast_state::found_anew(&store, opened.applied, &options.founding)?;
+            holdfast_state::reset_to_new_cluster(&store, opened.applied, &options.founding)?;
             store.persist()?;
             store.checkpoint()?;
         }
         let mut machine = Machine::restore(Arc::new(store), opened.applied, options, clock.now())?;
         machine.quarantine_by_name(config.quarantine_tenants.clone());
         self.check_store_fits_log(config, log, &machine, opened)?;
+        if opened.applied == RESTORED_POSITION && log.last_index() == 0 {
+            self.check_first_start_after_restore(config, &machine)?;
+        }
         if machine.tenants().members().len() != 1 {
             // Checked at each start: without TLS, any client of the peer port can impersonate a
             // member.
@@ -69,13 +74,36 @@ impl Directory {
             // Sync before writing the identity, which marks the state as complete.
             sync(&machine)?;
         }
+        // Remember that `--force-new-cluster` was applied, until a start without the flag.
         if is_forced || !config.force_new_cluster {
-            self.data_dir.note_forced(is_forced)?;
+            self.data_dir.set_forced(is_forced)?;
         }
         if let Some(identity) = to_write {
             self.data_dir.write_identity(&identity)?;
         }
         Ok(machine)
+    }
+
+    /// Checks that the settings match the name and the members that the restore was given. Profile
+    /// `etcd` skips this, as etcd does.
+    fn check_first_start_after_restore(
+        &self,
+        config: &Config,
+        machine: &Machine,
+    ) -> Result<(), BootError> {
+        let (Some(stored_identity), Profile::Strict) = (&self.stored_identity, self.profile) else {
+            return Ok(());
+        };
+        let initial = |member: &Member| InitialMember {
+            name: member.name.clone(),
+            peer_urls: member
+                .peer_urls
+                .iter()
+                .flat_map(|url| ListenUrl::parse_peer(url))
+                .collect(),
+        };
+        let members: Vec<_> = machine.tenants().members().iter().map(initial).collect();
+        Ok(config.check_restored(&stored_identity.name, &members)?)
     }
 
     /// Accepts an empty store beside a used log only during a repair. Otherwise its disk may just
@@ -87,8 +115,10 @@ impl Directory {
         machine: &Machine,
         opened: &Opened,
     ) -> Result<(), BootError> {
+        // The log was cut at `mark`, so it cannot bring an older store up to date.
         let (applied, mark) = (opened.applied.index, log.mark().index);
-        // A member has no entries before it knows its cluster's members.
+        // A member gets no entries before it knows its cluster's members. So with entries but no
+        // members, the store was lost.
         if machine.tenants().members().is_empty() && log.last_index() > 0 {
             let lost = BootError::StoreLost {
                 path: self.data_dir.store_dir(),
@@ -118,7 +148,7 @@ impl Directory {
             return Ok(false);
         }
         // Without an identity, the earlier start broke off, and its change does not count.
-        if self.known.is_some() && self.data_dir.was_forced() {
+        if self.stored_identity.is_some() && self.data_dir.was_forced() {
             tracing::error!(
                 "ignoring --force-new-cluster, which was already applied at an earlier start: it would remove the members that were added since. Remove the \
                  flag; after a start without it, it can be used again"
@@ -126,7 +156,7 @@ impl Directory {
             return Ok(false);
         }
         let members = machine.tenants().members();
-        let given_up: Vec<String> = members
+        let removed: Vec<String> = members
             .iter()
             .filter(|member| member.id != identity.member)
             .map(|member| format!("{} ({:x})", member.name, member.id))
@@ -138,7 +168,7 @@ impl Directory {
         // Log it now, since the change is durable even if a later step fails.
         tracing::warn!(
             last_index = log.last_index(),
-            given_up = given_up.join(", "),
+            given_up = removed.join(", "),
             "--force-new-cluster: this member is now the only one of its cluster; entries after last_index that only the other members had are lost"
         );
         Ok(true)

@@ -1,14 +1,18 @@
 //! Admission of writes: the checks and reservations between authorization and the queue before the
 //! log.
+//!
+//! Many commands are in flight at once. If each were only checked against the current state,
+//! together they could exceed a quota or a limit. So a command reserves what it may add, and holds
+//! that [`WritePermit`] until it is applied.
 
 use super::connection::Connection;
 use super::errors::refuse;
-use super::quota::{Quota, limit_exceeded};
-use super::work::{Estimator, returns_rows};
+use super::quota::{QuotaCheck, limit_exceeded};
+use super::work::{CostEstimator, returns_rows};
 use holdfast_auth::{Authorized, Caller};
 use holdfast_config::{Config, ProfileSettings};
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
-use holdfast_connections::long_answers::Share;
+use holdfast_connections::large_responses::ResponseReservation;
 use holdfast_node::admission::Admission;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
 use holdfast_shares::{Account, Resource};
@@ -39,24 +43,27 @@ pub(crate) struct WritePermit {
 }
 
 impl WritePermit {
-    /// Releases all that the response does not need.
-    pub(crate) fn applied(self) -> Option<ResponsePermit> {
+    /// Releases all reservations of an applied command, except those for its response.
+    pub(crate) fn into_response_permit(self) -> Option<ResponsePermit> {
         self.response
     }
 }
 
 /// What is reserved for the rows that a command returns.
 pub(crate) struct ResponsePermit {
-    /// The number of rows that `share` is for.
+    /// The number of rows that `reservation` is for.
     pub(crate) rows: u64,
-    pub(crate) share: RowsShare,
-    _turn: Option<OwnedSemaphorePermit>,
+    pub(crate) reservation: RowsReservation,
+    _rows_permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The memory reserved for the rows that a command returns.
-pub(crate) enum RowsShare {
-    UntilMade(Share),
-    UntilRead(Share),
+pub(crate) enum RowsReservation {
+    /// For few rows: usually released when the response is encoded, which then counts for its
+    /// connection.
+    UntilEncoded(ResponseReservation),
+    /// For many rows: released when the client has read the response.
+    UntilRead(ResponseReservation),
 }
 
 /// Decides whether a connection's command may enter the log.
@@ -97,7 +104,7 @@ impl<'a> WriteAdmission<'a> {
         let space = match self.quota_bytes(command) {
             0 => None,
             bytes => Some(
-                Quota::new(self.connection)
+                QuotaCheck::new(self.connection)
                     .reserve_space(account, authorized, bytes)
                     .await?,
             ),
@@ -107,7 +114,7 @@ impl<'a> WriteAdmission<'a> {
         self.validate(command).map_err(refuse)?;
         let exceeded = |refusal: Refusal| limit_exceeded(tenant, &refusal);
         let keys = tenant.check_request_limits(command).map_err(exceeded)?;
-        let key_bytes = Quota::new(self.connection).reserve_key_bytes(command)?;
+        let key_bytes = QuotaCheck::new(self.connection).reserve_key_bytes(command)?;
         let lease_keys = match tenant.deleted_keys_max(self.settings.max_deleted_keys) {
             Some(limit) => tenant.reserve_lease_keys(command, limit).map_err(refuse)?,
             None => None,
@@ -121,8 +128,10 @@ impl<'a> WriteAdmission<'a> {
         };
         let response = match returns_rows(command) {
             true => Some(
-                self.reserve_response(Estimator::new(self.connection).rows_answered(command))
-                    .await?,
+                self.reserve_response(
+                    CostEstimator::new(self.connection).returned_rows_max(command),
+                )
+                .await?,
             ),
             false => None,
         };
@@ -137,7 +146,8 @@ impl<'a> WriteAdmission<'a> {
         })
     }
 
-    /// The bytes that must be free in the quotas for a command, without the values that it keeps.
+    /// The bytes that must be free in the quotas for a command, without the stored values that it
+    /// keeps (`ignore_value`).
     fn quota_bytes(&self, command: &Command) -> u64 {
         match command {
             Command::Put(put) => put_quota_bytes(put),
@@ -173,8 +183,8 @@ impl<'a> WriteAdmission<'a> {
         caller: &Caller,
         command: &Command,
     ) -> Result<Vec<GrantReservation>, Refusal> {
-        let (tenant, most) = (self.tenant, self.config.max_leases as u64);
-        let reserve = |id| tenant.reserve_lease(caller, id, most);
+        let (tenant, max_leases) = (self.tenant, self.config.max_leases as u64);
+        let reserve = |id| tenant.reserve_lease(caller, id, max_leases);
         match command {
             Command::LeaseGrant { id, .. } => Ok(vec![reserve(*id)?]),
             Command::Import(ImportStep::Leases(all)) => {
@@ -187,52 +197,60 @@ impl<'a> WriteAdmission<'a> {
         }
     }
 
-    /// Waits for memory for a response of this many rows. For more than a few, it stays reserved
-    /// until the client has read them.
+    /// Reserves memory for a response of `rows` rows, and waits if necessary. For more than
+    /// [`FEW_ROWS`], it stays reserved until the client has read them.
     async fn reserve_response(&self, rows: u64) -> Result<ResponsePermit, Status> {
-        // Commands before it may add keys to ranges that are empty now.
-        let most = Estimator::new(self.connection).bytes_of_rows(rows.max(1));
+        // Reserve for at least one row: earlier commands may add keys to ranges that are empty now.
+        let max_bytes = CostEstimator::new(self.connection).bytes_of_rows(rows.max(1));
         let is_many = rows > FEW_ROWS;
         let resource = match is_many {
             true => Resource::ManyRows,
             // A separate resource, so that these writes do not wait for other clients to read.
             false => Resource::FewRows,
         };
-        let mut waits = !self.memory.has_permits(is_many);
-        let turn = during(Phase::Queue, self.memory.permit(is_many)).await;
-        let share = loop {
+        let mut has_waited = !self.memory.has_rows_permit(is_many);
+        let rows_permit = during(Phase::Queue, self.memory.acquire_rows_permit(is_many)).await;
+        let reservation = loop {
             during(
                 Phase::Queue,
-                self.memory.room(connection_memory::Kind::Short),
+                self.memory
+                    .wait_for_room(connection_memory::ResponseSize::Ordinary),
             )
             .await;
-            let at_once = self
-                .admission
-                .long_answers
-                .try_take(resource, most, self.memory);
-            waits |= at_once.is_none();
-            let share = match at_once {
-                Some(share) => share,
-                None => self.connection.share_of(resource, most).await?,
+            let immediate =
+                self.admission
+                    .large_responses
+                    .try_reserve(resource, max_bytes, self.memory);
+            has_waited |= immediate.is_none();
+            let reservation = match immediate {
+                Some(reservation) => reservation,
+                None => {
+                    self.connection
+                        .reserve_response_memory(resource, max_bytes)
+                        .await?
+                }
             };
             // Other responses of the connection may have been built during the wait.
-            if self.memory.has_room(connection_memory::Kind::Short) {
-                break share;
+            if self
+                .memory
+                .has_room(connection_memory::ResponseSize::Ordinary)
+            {
+                break reservation;
             }
         };
-        if waits {
+        if has_waited {
             // Let a cancelled call be dropped here. Otherwise, of thousands of cancelled calls,
             // each would still send its command.
             tokio::task::yield_now().await;
         }
-        let share = match is_many {
-            true => RowsShare::UntilRead(share),
-            false => RowsShare::UntilMade(share),
+        let reservation = match is_many {
+            true => RowsReservation::UntilRead(reservation),
+            false => RowsReservation::UntilEncoded(reservation),
         };
         Ok(ResponsePermit {
             rows,
-            share,
-            _turn: turn,
+            reservation,
+            _rows_permit: rows_permit,
         })
     }
 }

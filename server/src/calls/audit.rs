@@ -4,8 +4,8 @@ use super::connection::Connection;
 use holdfast_audit::{AuthMethod, Code, End, Outcome, Subject};
 use holdfast_auth::KeyRange;
 use holdfast_grpc_api::status::is_denial;
-use holdfast_login::{How, Identified};
-use holdfast_node::audit::{Entry, Plans, short_name};
+use holdfast_login::{AuthenticatedBy, Identified};
+use holdfast_node::audit::{AuditEntry, AuditPlanCache, short_name};
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::security::Security;
 use holdfast_proto::Rpc;
@@ -34,61 +34,79 @@ impl<'a> CallAudit<'a> {
         }
     }
 
-    /// Starts the audit record of a call. `who` is `None` if the client was not authenticated.
-    pub(crate) fn audit_entry(&self, rpc: Rpc, who: Option<&Arc<Identified>>) -> Entry {
-        let who = who.unwrap_or(self.connection.identity.unchecked());
+    /// Starts the audit record of a call. `identity` is `None` if the client was not authenticated.
+    pub(crate) fn audit_entry(&self, rpc: Rpc, identity: Option<&Arc<Identified>>) -> AuditEntry {
+        let identity = identity.unwrap_or(self.connection.identity.unchecked());
         let auditor = &self.security.auditor;
+        // A *plan* has the audit rules that apply to one caller and RPC. The connection caches
+        // plans until its caller changes, or until new rules change the generation.
         let generation = auditor.generation();
-        let mut plans = self.connection.plans.lock();
-        let same = plans
-            .who
+        let mut audit_plans = self.connection.audit_plans.lock();
+        let is_same_caller = audit_plans
+            .identity
             .as_ref()
-            .is_some_and(|known| Arc::ptr_eq(known, who));
-        if plans.generation != generation || !same {
-            *plans = Plans {
+            .is_some_and(|cached| Arc::ptr_eq(cached, identity));
+        if audit_plans.generation != generation || !is_same_caller {
+            *audit_plans = AuditPlanCache {
                 generation,
-                who: Some(who.clone()),
-                known: Vec::new(),
+                identity: Some(identity.clone()),
+                by_rpc: Vec::new(),
             };
         }
-        if let Some((_, plan)) = plans.known.iter().find(|(known, _)| *known == rpc) {
-            return Entry::new(plan.clone());
+        if let Some((_, plan)) = audit_plans.by_rpc.iter().find(|(cached, _)| *cached == rpc) {
+            return AuditEntry::new(plan.clone());
         }
         let tenant = self.tenant.name();
         let subject = Subject {
             tenant: &tenant,
             tenant_id: self.tenant.audit_id(),
-            principal: who.name.as_deref(),
-            auth: match who.how {
-                How::Nothing => AuthMethod::None,
-                How::Certificate => AuthMethod::Certificate,
-                How::Token => AuthMethod::Token,
-                How::External => AuthMethod::External,
+            tenant_uid: self.tenant.audit_uid(),
+            principal: identity.name.as_deref(),
+            auth: match identity.authenticated_by {
+                AuthenticatedBy::Nothing => AuthMethod::None,
+                AuthenticatedBy::Certificate => AuthMethod::Certificate,
+                AuthenticatedBy::Token => AuthMethod::Token,
+                AuthenticatedBy::External => AuthMethod::External,
             },
+            certificate: self
+                .connection
+                .certificate
+                .as_ref()
+                .map(|it| &*it.serial_hex),
             source: self.connection.client_address,
         };
         let plan = auditor.plan(&subject, &short_name(rpc));
-        plans.known.push((rpc, plan.clone()));
-        Entry::new(plan)
+        audit_plans.by_rpc.push((rpc, plan.clone()));
+        AuditEntry::new(plan)
     }
 
-    /// A range as the `object` of a record may show it.
+    /// Formats a key range for the `object` of a record, with keys as the audit log may show them.
     pub(crate) fn range_text(&self, keys: &KeyRange) -> String {
-        let text = |key: &[u8]| self.security.auditor.key_text(self.tenant.audit_id(), key);
+        let text = |key: &[u8]| self.security.auditor.key_text(self.tenant.audit_uid(), key);
         let (key, end) = keys.to_pair();
         format!("[{}, {})", text(&key), text(&end))
     }
 
     /// Records a rejected request of a stream.
-    pub(crate) fn record_refusal(&self, rpc: Rpc, who: &Arc<Identified>, status: &Status) {
-        let entry = self.audit_entry(rpc, Some(who));
+    pub(crate) fn record_refusal(&self, rpc: Rpc, identity: &Arc<Identified>, status: &Status) {
+        let entry = self.audit_entry(rpc, Some(identity));
         self.record(&entry, Some(status), Duration::ZERO);
     }
 
+    /// Records that a call begins to wait for other clients: see
+    /// `holdfast_audit::Writer::begin_waiting`.
+    pub(crate) fn record_waiting(&self, entry: &AuditEntry) {
+        if let Some(pending) = &entry.0 {
+            self.worker
+                .audit
+                .begin_waiting(&pending.plan, &pending.record(&pending.details.lock()));
+        }
+    }
+
     /// Records the end of a call.
-    pub(crate) fn record(&self, entry: &Entry, error: Option<&Status>, took: Duration) {
-        let Some(audited) = &entry.0 else { return };
-        let facts = audited.facts.lock();
+    pub(crate) fn record(&self, entry: &AuditEntry, error: Option<&Status>, took: Duration) {
+        let Some(pending) = &entry.0 else { return };
+        let details = pending.details.lock();
         let outcome = match error {
             None => Outcome::Ok,
             Some(status) => {
@@ -102,14 +120,14 @@ impl<'a> CallAudit<'a> {
         };
         let end = End {
             outcome,
-            revision: facts.revision,
+            revision: details.revision,
             duration: took,
         };
-        let (writer, record) = (&self.worker.audit, audited.record(&facts));
-        if audited.is_administration() {
-            writer.end_administration(&audited.plan, &record, &end);
+        let (writer, record) = (&self.worker.audit, pending.record(&details));
+        if pending.is_administration() {
+            writer.end_administration(&pending.plan, &record, &end);
         } else {
-            writer.end(&audited.plan, &record, &end);
+            writer.end(&pending.plan, &record, &end);
         }
     }
 
@@ -118,25 +136,25 @@ impl<'a> CallAudit<'a> {
     ///
     /// # Errors
     /// No sink accepted the record in time. The call must not be executed.
-    pub(crate) async fn record_begin(&self, entry: &Entry) -> Result<(), ()> {
-        let Some(audited) = &entry.0 else {
+    pub(crate) async fn record_begin(&self, entry: &AuditEntry) -> Result<(), ()> {
+        let Some(pending) = &entry.0 else {
             return Ok(());
         };
-        let (taken, answer) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         {
-            let facts = audited.facts.lock();
+            let details = pending.details.lock();
             self.worker.audit.begin(
-                &audited.plan,
-                &audited.record(&facts),
+                &pending.plan,
+                &pending.record(&details),
                 Box::new(move |result| {
                     // The client may have disconnected.
-                    let _ = taken.send(result);
+                    let _ = responder.send(result);
                 }),
             );
         }
-        match answer.await {
+        match response.await {
             Ok(Ok(())) => {
-                audited.begun.store(true, Ordering::Relaxed);
+                pending.has_begin_record.store(true, Ordering::Relaxed);
                 Ok(())
             }
             Ok(Err(reason)) => {

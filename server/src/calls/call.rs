@@ -1,15 +1,26 @@
 //! One call: authentication, authorization, audit log and metrics.
+//!
+//! Every handler follows these steps:
+//!
+//! 1. [`Call::begin`] authenticates the caller, and starts the audit record. It never fails: errors
+//!    are kept for the next step, so that they are audited, too.
+//! 2. [`Call::run`] checks that this member may serve the call, and runs the handler's work.
+//! 3. That work calls [`Call::authorize`] before it reads or proposes anything.
+//! 4. `run` records the result in the audit log and the metrics.
+//!
+//! Streams use [`Call::begin_stream`] and [`Call::open`] instead.
+
+mod execution;
 
 use super::audit::CallAudit;
 use super::connection::Connection;
 use super::index_load::{load_index, pin_index};
 use super::payer::Payer;
-use super::report::{Ended, Reporter};
+use super::report::Reporter;
 use super::request_kind::{
-    is_administration, is_served_in_quarantine, request_kind, tells_how_the_cluster_is,
-    waits_for_clients,
+    is_administration, is_cluster_status, is_served_in_quarantine, request_kind,
 };
-use super::stream::{HeldStream, StreamGuard};
+use super::stream::{StreamGuard, StreamSlot};
 use super::tasks::boxed;
 use holdfast_auth::{
     AuthState, Authorized, Caller, Denied, KeyRange, Policy, RequiredAccess, Verb, policy,
@@ -17,17 +28,16 @@ use holdfast_auth::{
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
-use holdfast_login::{How, Identified, token_of};
-use holdfast_node::audit::Entry;
+use holdfast_login::{AuthenticatedBy, Identified, token_of};
+use holdfast_node::audit::AuditEntry;
 use holdfast_proto::{MIGRATION_HEADER, Rpc, RpcKind};
 use holdfast_shares::{Account, Charge, Resource, units};
 use holdfast_state::{IndexPin, RequestKind, ServingState};
-use holdfast_traces::{Phase, Timeline, TraceContext, during, enter};
+use holdfast_traces::{Phase, TraceContext, during, enter};
 use prost::Message;
-use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
@@ -43,34 +53,34 @@ pub(crate) fn policy_of(rpc: Rpc) -> Option<Policy> {
 
 /// A call in progress.
 pub(crate) struct Call<'a> {
-    connection: &'a Arc<Connection>,
-    rpc: Rpc,
-    begun: Instant,
-    who: Result<Arc<Identified>, Denied>,
-    /// Why `who` is an error, if the client may know.
+    pub(super) connection: &'a Arc<Connection>,
+    pub(super) rpc: Rpc,
+    started_at: Instant,
+    identity: Result<Arc<Identified>, Denied>,
+    /// Why `identity` is an error, if the client may know.
     reason: Option<String>,
-    /// Replaces `who` if authentication was enabled since: see [`Call::identify_again`].
-    certified: OnceLock<Arc<Identified>>,
+    /// Replaces `identity` if authentication was enabled since: see [`Call::identify_again`].
+    late_identity: OnceLock<Arc<Identified>>,
     payer: Arc<Payer>,
     /// The charge for a stream.
-    stream: Option<Arc<Charge>>,
-    /// Why the call cannot be served: its account has no room for it, or this member could not check
-    /// whether other members know the caller.
-    failed: Option<Status>,
+    stream_charge: Option<Arc<Charge>>,
+    /// Why the call cannot be served: its account is at a limit, or this member could not catch up
+    /// to check the caller.
+    early_error: Option<Status>,
     /// Whether the caller's token was valid until its user or the membership changed.
-    is_outdated: bool,
+    is_token_outdated: bool,
     has_token: bool,
     /// Whether the request is a transaction without writes.
     is_read_only: AtomicBool,
     wants_leader: bool,
     /// See [`MIGRATION_HEADER`].
-    is_of_migration: bool,
+    is_migration: bool,
     /// Whether learners serve the call, too.
-    for_learners: bool,
+    is_local_read: bool,
     index_pin: Option<IndexPin<'a>>,
-    /// [`holdfast_state::Quarantine::changes`] at the begin.
+    /// [`holdfast_state::Quarantine::changes`] at the start of the call.
     quarantine_changes: u64,
-    entry: Entry,
+    entry: AuditEntry,
     /// `None` unless the call is traced.
     trace: Option<TraceContext>,
 }
@@ -86,9 +96,9 @@ impl<'a> Call<'a> {
         let mut call = Call::new(connection, rpc, &metadata).await;
         call.trace = Reporter::new(connection).sample(&metadata);
         let metrics = &connection.metrics.calls;
-        metrics.started(rpc);
-        metrics.messages_received(rpc, 1);
-        call.entry.request_bytes(|| wire.encoded_len());
+        metrics.count_started(rpc);
+        metrics.count_received(rpc, 1);
+        call.entry.set_request_bytes(|| wire.encoded_len());
         (call, wire)
     }
 
@@ -104,97 +114,112 @@ impl<'a> Call<'a> {
             _ => Resource::Streams,
         };
         match call.account().try_take(resource, 1) {
-            Ok(charge) => call.stream = Some(Arc::new(charge)),
-            Err(over) => call.failed = Some(over_share(over)),
+            Ok(charge) => call.stream_charge = Some(Arc::new(charge)),
+            Err(over) => call.early_error = Some(over_share(over)),
         }
-        connection.metrics.calls.started(rpc);
+        connection.metrics.calls.count_started(rpc);
         call
     }
 
-    /// Finds the caller of an RPC. Some RPCs are for every valid certificate.
+    /// Authenticates the caller of an RPC. For the cluster's status, a valid certificate suffices
+    /// even without a user.
     fn identify_for(
         connection: &Connection,
         rpc: Rpc,
         metadata: &MetadataMap,
     ) -> Result<Arc<Identified>, Denied> {
-        let who = connection.identify(metadata.as_ref());
-        if matches!(who, Err(Denied::NotPermitted))
-            && tells_how_the_cluster_is(rpc)
+        let identity = connection.identify(metadata.as_ref());
+        if matches!(identity, Err(Denied::NotPermitted))
+            && is_cluster_status(rpc)
             && let Some(holder) = connection.identity.without_user(metadata.as_ref())
         {
             return Ok(holder);
         }
-        who
+        identity
     }
 
     /// Authenticates the caller.
     async fn new(connection: &'a Arc<Connection>, rpc: Rpc, metadata: &MetadataMap) -> Call<'a> {
-        let begun = Instant::now();
-        enter(Phase::Other, begun);
+        let started_at = Instant::now();
+        enter(Phase::Other, started_at);
         let is_public = policy_of(rpc) == Some(Policy::Public);
-        let (mut failed, quarantine_changes) = (None, connection.tenant.quarantine.changes());
-        // The leader decides about renewals, and its clock does not wait for this member.
+        let (mut early_error, quarantine_changes) = (None, connection.tenant.quarantine.changes());
+        // After a start, wait until the tenant is loaded. Keep-alives do not wait: the leader
+        // executes them, and its leases expire meanwhile.
         if rpc != Rpc::LeaseKeepAlive && connection.node().state.is_starting(&connection.tenant) {
-            let started = connection.node().until_applied(&connection.tenant).await;
-            failed = started.err().map(|error| connection.unanswered(error));
+            let started = connection
+                .node()
+                .wait_until_applied(&connection.tenant)
+                .await;
+            early_error = started
+                .err()
+                .map(|error| connection.propose_error_status(error));
         }
-        let mut who = Call::identify_for(connection, rpc, metadata);
+        let mut identity = Call::identify_for(connection, rpc, metadata);
         let may_be_outdated = matches!(
-            who,
-            Err(Denied::InvalidToken | Denied::NotPermitted | Denied::NeedsCertificate)
+            identity,
+            Err(Denied::InvalidToken
+                | Denied::NotPermitted
+                | Denied::NeedsCertificate
+                | Denied::Revoked)
         );
-        if may_be_outdated && failed.is_none() && !is_public && connection.may_lag() {
+        if may_be_outdated && early_error.is_none() && !is_public && connection.may_lag() {
             // Another member may have just created the user, changed the password, or enabled
             // authentication.
-            failed = connection.catch_up(rpc).await.err();
-            who = Call::identify_for(connection, rpc, metadata);
+            early_error = connection.catch_up(rpc).await.err();
+            identity = Call::identify_for(connection, rpc, metadata);
         }
-        if matches!(who, Err(Denied::InvalidToken))
-            && failed.is_none()
+        // An OpenID Connect token may be signed by a key that this member has not fetched yet.
+        if matches!(identity, Err(Denied::InvalidToken))
+            && early_error.is_none()
             && !is_public
             && let Some(found) = boxed(connection.look_up_key(metadata.as_ref())).await
         {
-            failed = found.err();
-            who = Call::identify_for(connection, rpc, metadata);
+            early_error = found.err();
+            identity = Call::identify_for(connection, rpc, metadata);
         }
-        let is_outdated =
-            matches!(who, Err(Denied::InvalidToken)) && connection.is_outdated(metadata.as_ref());
-        if let Err(denied) = &who
+        let is_token_outdated = matches!(identity, Err(Denied::InvalidToken))
+            && connection.is_outdated(metadata.as_ref());
+        if let Err(denied) = &identity
             && !is_public
         {
-            connection.metrics.calls.denied(*denied);
+            connection.metrics.calls.count_denied(*denied);
         }
-        let entry = CallAudit::new(connection).audit_entry(rpc, who.as_ref().ok());
-        let payer = who.as_ref().ok().map(|who| connection.payer_for(who));
-        let payer = payer.and_then(|payer| payer.map_err(|status| failed = Some(status)).ok());
+        let entry = CallAudit::new(connection).audit_entry(rpc, identity.as_ref().ok());
+        // Charge the caller's account, or else the account that already pays for the connection.
+        let payer = identity
+            .as_ref()
+            .ok()
+            .map(|identity| connection.payer_for(identity));
+        let payer = payer.and_then(|payer| payer.map_err(|status| early_error = Some(status)).ok());
         let payer = payer.unwrap_or_else(|| connection.payer.lock().clone());
         payer.account.count_request();
         Call {
             payer,
-            stream: None,
+            stream_charge: None,
             connection,
             rpc,
-            begun,
-            reason: who
+            started_at,
+            reason: identity
                 .as_ref()
                 .err()
                 .and_then(|_| connection.explain(metadata.as_ref())),
-            who,
-            certified: OnceLock::new(),
+            identity,
+            late_identity: OnceLock::new(),
             has_token: token_of(metadata.as_ref()) != Ok(None),
             is_read_only: AtomicBool::new(false),
-            failed,
-            is_outdated,
+            early_error,
+            is_token_outdated,
             wants_leader: metadata
                 .as_ref()
                 .get(&HAS_LEADER)
                 .is_some_and(|value| value == "true"),
-            is_of_migration: !connection
+            is_migration: !connection
                 .tenant
                 .serving
                 .permits(RequestKind::LinearizableRead)
                 && metadata.contains_key(MIGRATION_HEADER),
-            for_learners: matches!(rpc, Rpc::Status | Rpc::Snapshot),
+            is_local_read: matches!(rpc, Rpc::Status | Rpc::Snapshot),
             index_pin: pin_index(connection, rpc),
             quarantine_changes,
             entry,
@@ -208,7 +233,7 @@ impl<'a> Call<'a> {
     }
 
     /// The call's audit record.
-    pub(crate) fn entry(&self) -> &Entry {
+    pub(crate) fn audit(&self) -> &AuditEntry {
         &self.entry
     }
 
@@ -218,17 +243,18 @@ impl<'a> Call<'a> {
     }
 
     /// Marks the call as a read of this member's local state, which learners serve, too.
-    pub(crate) fn reads_locally(&mut self) {
-        self.for_learners = true;
+    pub(crate) fn mark_local_read(&mut self) {
+        self.is_local_read = true;
     }
 
     /// The caller.
     ///
     /// # Errors
     /// The caller is not authenticated.
-    pub(crate) fn who(&self) -> Result<&Arc<Identified>, Status> {
-        let who = self.certified.get().map_or(self.who.as_ref(), Ok);
-        who.map_err(|denied| status::with_reason(status::denied(*denied), self.reason.as_deref()))
+    pub(crate) fn identity(&self) -> Result<&Arc<Identified>, Status> {
+        let identity = self.late_identity.get().map_or(self.identity.as_ref(), Ok);
+        identity
+            .map_err(|denied| status::with_reason(status::denied(*denied), self.reason.as_deref()))
     }
 
     /// Checks that a client's token is not outdated. Clients log in for each stream that they open.
@@ -238,7 +264,7 @@ impl<'a> Call<'a> {
     /// # Errors
     /// The client must log in again.
     pub(crate) fn check_login(&self) -> Result<(), Status> {
-        if self.is_outdated {
+        if self.is_token_outdated {
             // Java's client logs in again when the message starts with these words.
             let text = "etcdserver: invalid auth token: log in again";
             return Err(Status::unavailable(text));
@@ -250,15 +276,17 @@ impl<'a> Call<'a> {
     async fn check(&self) -> Result<(), Status> {
         self.check_member().await?;
         let serving = &self.connection.tenant.serving;
-        let needs_user = self.who.is_err() || self.rpc == Rpc::Authenticate;
+        let needs_user = self.identity.is_err() || self.rpc == Rpc::Authenticate;
         if needs_user && serving.is(ServingState::AwaitingRollback) {
             // The rollback brings the caller's user back, so the client must retry.
             self.check_served(RequestKind::Read)?;
         }
         // Public RPCs neither reveal nor change data, so an expired token is no reason to reject
-        // them.
-        if policy_of(self.rpc) != Some(Policy::Public) {
-            self.who()?;
+        // them. But a revoked certificate must not try passwords.
+        if policy_of(self.rpc) != Some(Policy::Public)
+            || matches!(self.identity, Err(Denied::Revoked))
+        {
+            self.identity()?;
         }
         Ok(())
     }
@@ -267,7 +295,7 @@ impl<'a> Call<'a> {
     async fn check_member(&self) -> Result<(), Status> {
         self.check_served(RequestKind::Connect)?;
         self.check_quarantine()?;
-        if let Some(status) = &self.failed {
+        if let Some(status) = &self.early_error {
             return Err(status.clone());
         }
         let node = self.connection.node();
@@ -278,7 +306,7 @@ impl<'a> Call<'a> {
         if node.is_revoked() && self.rpc != Rpc::Status {
             return Err(status::revoked());
         }
-        if !self.for_learners && node.is_learner() {
+        if !self.is_local_read && node.is_learner() {
             // A removed member is about to stop, so send clients to another one.
             let members = node.state.tenants.members();
             return Err(if members.is_removed(node.identity.member) {
@@ -299,7 +327,8 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// Fails if the tenant was in quarantine at any time of the call, which may have seen wrong state.
+    /// Fails if the tenant was in quarantine at any time of the call, which may have seen wrong
+    /// state.
     fn check_quarantine(&self) -> Result<(), Status> {
         let tenant = &self.connection.tenant;
         match tenant.quarantine.check_since(self.quarantine_changes) {
@@ -308,41 +337,44 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Checks the tenant's serving state. A migration reads both of its sides in any case.
+    /// Checks that the tenant's serving state permits `kind`. The migration tool may also read a
+    /// source that is fenced, and a target that is importing.
     pub(crate) fn check_served(&self, kind: RequestKind) -> Result<(), Status> {
         let kind = match kind {
-            RequestKind::Watch if self.is_of_migration => RequestKind::Read,
-            RequestKind::LinearizableRead if self.is_of_migration => RequestKind::Call,
+            RequestKind::Watch if self.is_migration => RequestKind::Read,
+            RequestKind::LinearizableRead if self.is_migration => RequestKind::Call,
             kind => kind,
         };
         let served = self.connection.tenant.serving.check(kind);
         served.map_err(|refusal| status::refused(&refusal))
     }
 
-    /// Charges for the call, unless the account has used too many units. Even then its leases must
-    /// stay alive, and an administrator must be able to change the limit.
+    /// Charges the account for the call, or refuses the call if the account exceeds its rate.
+    /// Keep-alives, logins and administration are exempt: leases must stay alive, and an
+    /// administrator must be able to change the limit.
     fn spend_units(&self) -> Result<(), Status> {
-        let is_reserved = || match self.rpc {
+        let is_exempt = || match self.rpc {
             Rpc::LeaseKeepAlive | Rpc::Authenticate => true,
-            rpc if is_administration(rpc) => self.who.as_ref().is_ok_and(|who| {
+            rpc if is_administration(rpc) => self.identity.as_ref().is_ok_and(|identity| {
                 let auth = self.connection.tenant.auth();
-                let access = auth.access(&who.caller);
+                let access = auth.access(&identity.caller);
                 access.is_ok_and(|access| access.is_admin() || access.is_platform_admin())
             }),
             _ => false,
         };
         match self.connection.check_units(self.account()) {
-            Err(status) if !is_reserved() => return Err(status),
+            Err(status) if !is_exempt() => return Err(status),
             _ => self.account().spend(units::REQUEST),
         }
         Ok(())
     }
 
-    /// Whether the call counts for the limits of the tenant. Whoever only knows its host name must not
-    /// use them up.
+    /// Whether the call counts for the limits of the tenant. An unauthenticated client that only
+    /// knows the tenant's host name must not use them up.
     fn counts_for_tenant(&self) -> bool {
-        let is_known = |who: &Arc<Identified>| who.how != How::Nothing;
-        self.connection.is_of_tenant || self.who.as_ref().is_ok_and(is_known)
+        let is_known =
+            |identity: &Arc<Identified>| identity.authenticated_by != AuthenticatedBy::Nothing;
+        self.connection.is_of_tenant || self.identity.as_ref().is_ok_and(is_known)
     }
 
     /// Checks the tenant's limits of streams and of requests per second.
@@ -371,28 +403,28 @@ impl<'a> Call<'a> {
         let traffic = &self.connection.traffic;
         StreamGuard {
             open: self.counts_for_tenant().then(|| traffic.open_stream()),
-            charge: self.stream.clone(),
+            charge: self.stream_charge.clone(),
             connection: self.connection.clone(),
             rpc: self.rpc,
-            begun: Instant::now(),
+            started_at: Instant::now(),
             // If the stream is dropped early, the client has cancelled it.
             code: Code::Cancelled,
         }
     }
 
-    /// Counts a unary call as a stream, because it may have to wait.
+    /// Counts a unary call as a stream, because it may wait for a long time, as for a lock.
     ///
     /// # Errors
     /// Its account or its tenant has too many streams.
-    pub(crate) fn hold_stream(&self) -> Result<HeldStream, Status> {
-        let (traffic, counts) = (&self.connection.traffic, self.counts_for_tenant());
-        let open = counts.then(|| traffic.open_stream());
-        if counts {
+    pub(crate) fn take_stream_slot(&self) -> Result<StreamSlot, Status> {
+        let (traffic, counts_for_tenant) = (&self.connection.traffic, self.counts_for_tenant());
+        let open = counts_for_tenant.then(|| traffic.open_stream());
+        if counts_for_tenant {
             let checked = traffic.check_streams(&self.connection.tenant);
             checked.map_err(|refusal| status::refused(&refusal))?;
         }
         let charge = self.account().try_take(Resource::Streams, 1);
-        Ok(HeldStream {
+        Ok(StreamSlot {
             charge: Some(Arc::new(charge.map_err(over_share)?)),
             _open: open,
         })
@@ -401,10 +433,10 @@ impl<'a> Call<'a> {
     /// If a strict audit rule applies, waits until the audit log has accepted the begin record.
     async fn check_audit(&self) -> Result<(), Status> {
         if self.entry.is_strict() {
-            let taken = CallAudit::new(self.connection)
+            let recorded = CallAudit::new(self.connection)
                 .record_begin(&self.entry)
                 .await;
-            taken.map_err(|()| status::audit_unavailable())?;
+            recorded.map_err(|()| status::audit_unavailable())?;
         }
         Ok(())
     }
@@ -418,20 +450,22 @@ impl<'a> Call<'a> {
         &self,
         request: T,
     ) -> Result<Authorized<T>, Status> {
-        // A read of local state is authorized by local state, without catching up.
-        if !self.for_learners && self.connection.may_lag() && self.is_refused(&request) {
+        // Catch up before a denial, because another member may just have granted the permission. A
+        // read of local state is authorized by local state.
+        if !self.is_local_read && self.connection.may_lag() && self.lacks_permission(&request) {
             self.connection.linearizable().await?;
         }
         let authorized = self.authorize_now(request)?;
-        self.entry.authorized(self.rpc, policy_of(self.rpc));
+        self.entry.mark_authorized(self.rpc, policy_of(self.rpc));
         self.check_audit().await?;
         Ok(authorized)
     }
 
     /// Waits until an authorized read is linearizable.
     ///
-    /// This member may learn only then that authentication is enabled. The read is then of the user
-    /// whom the certificate names. A client with a token is refused later, and logs in again.
+    /// This member may learn only during the wait that authentication is enabled. The read is then
+    /// authorized again, for the user that the certificate names. A client with a token is refused
+    /// later, and logs in again.
     ///
     /// # Errors
     /// The wait failed, or that user may not make the request.
@@ -441,14 +475,14 @@ impl<'a> Call<'a> {
     ) -> Result<Authorized<T>, Status> {
         self.connection.linearizable().await?;
         self.check_served(RequestKind::LinearizableRead)?;
-        if *read.caller() != Caller::Anonymous {
+        if *read.caller().principal() != Caller::Anonymous {
             return Ok(read);
         }
         let auth = self.connection.tenant.auth();
-        let Some(who) = self.identify_again(&auth)? else {
+        let Some(identity) = self.identify_again(&auth)? else {
             return Ok(read);
         };
-        self.decide(&auth, &who.caller, read.into_request())
+        self.authorize_with(&auth, &identity.caller, read.into_request())
     }
 
     /// Returns the user of the certificate, if authentication was enabled after the call began.
@@ -457,25 +491,23 @@ impl<'a> Call<'a> {
     /// # Errors
     /// The certificate names no user.
     fn identify_again(&self, auth: &AuthState) -> Result<Option<&Arc<Identified>>, Status> {
-        let Connection {
-            identity, tenant, ..
-        } = &**self.connection;
-        let is_unchecked = |who| Arc::ptr_eq(who, identity.unchecked());
+        let (connection_identity, tenant) = (&self.connection.identity, &self.connection.tenant);
+        let is_unchecked = |identity| Arc::ptr_eq(identity, connection_identity.unchecked());
         if !auth.is_enabled()
             || self.has_token
-            || !self.who.as_ref().is_ok_and(is_unchecked)
+            || !self.identity.as_ref().is_ok_and(is_unchecked)
             || policy_of(self.rpc) == Some(Policy::Public)
         {
             return Ok(None);
         }
         let tokens = &self.connection.node().security.tokens;
-        let who = identity.identify(auth, tenant, tokens, &http::HeaderMap::new());
-        let who = who.map_err(|denied| self.deny(denied))?;
-        Ok(Some(self.certified.get_or_init(|| who)))
+        let identity = connection_identity.identify(auth, tenant, tokens, &http::HeaderMap::new());
+        let identity = identity.map_err(|denied| self.deny(denied))?;
+        Ok(Some(self.late_identity.get_or_init(|| identity)))
     }
 
-    /// Makes the decision. A denial says what the caller lacks.
-    fn decide<T: RequiredAccess>(
+    /// Authorizes a request against `auth`. A denial says which permission the caller lacks.
+    fn authorize_with<T: RequiredAccess>(
         &self,
         auth: &AuthState,
         caller: &Caller,
@@ -487,7 +519,7 @@ impl<'a> Call<'a> {
                 let missing = auth.access(caller).ok()?.missing(policy?, request)?;
                 Some(format!(
                     "user {} {missing}",
-                    self.who().ok()?.name.as_ref()?
+                    self.identity().ok()?.name.as_ref()?
                 ))
             };
             status::with_reason(self.deny(denied), reason().as_deref())
@@ -496,7 +528,7 @@ impl<'a> Call<'a> {
 
     /// Counts a denial, and returns its error.
     fn deny(&self, denied: Denied) -> Status {
-        self.connection.metrics.calls.denied(denied);
+        self.connection.metrics.calls.count_denied(denied);
         status::denied(denied)
     }
 
@@ -510,180 +542,56 @@ impl<'a> Call<'a> {
         impl RequiredAccess for Nothing {
             fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
         }
-        if self.connection.may_lag() && self.is_refused(&Nothing) {
+        if self.connection.may_lag() && self.lacks_permission(&Nothing) {
             self.connection.linearizable().await?;
         }
-        let who = self.who()?;
+        let identity = self.identity()?;
         let auth = self.connection.tenant.auth();
-        let who = self.identify_again(&auth)?.unwrap_or(who);
-        who.check(&auth).map_err(status::denied)?;
-        self.decide(&auth, &who.caller, Nothing).map(drop)
+        let identity = self.identify_again(&auth)?.unwrap_or(identity);
+        identity.check(&auth).map_err(status::denied)?;
+        self.authorize_with(&auth, &identity.caller, Nothing)
+            .map(drop)
     }
 
-    fn is_refused(&self, request: &impl RequiredAccess) -> bool {
-        let (Ok(who), Some(policy)) = (&self.who, policy_of(self.rpc)) else {
+    /// Whether the caller is authenticated, but this member's state does not permit the request.
+    fn lacks_permission(&self, request: &impl RequiredAccess) -> bool {
+        let (Ok(identity), Some(policy)) = (&self.identity, policy_of(self.rpc)) else {
             return false;
         };
         let auth = self.connection.tenant.auth();
-        let access = auth.access(&who.caller);
+        let access = auth.access(&identity.caller);
         access.and_then(|access| access.permits(policy, request)) == Err(Denied::NotPermitted)
     }
 
+    /// Authorizes a request by this member's current state, without catching up.
     fn authorize_now<T: RequiredAccess>(&self, request: T) -> Result<Authorized<T>, Status> {
-        let nobody;
-        let caller = match &self.who {
-            Ok(who) => &who.caller,
+        let anonymous;
+        let caller = match &self.identity {
+            Ok(identity) => &identity.caller,
             Err(denied) if policy_of(self.rpc) != Some(Policy::Public) => {
                 return Err(status::denied(*denied));
             }
             Err(_) => {
-                nobody = Caller::Anonymous;
-                &nobody
+                anonymous = Caller::Anonymous;
+                &anonymous
             }
         };
-        self.entry.required_access(&request);
+        self.entry.set_required_access(&request);
         let auth = self.connection.tenant.auth();
         let caller = self
             .identify_again(&auth)?
-            .map_or(caller, |who| &who.caller);
+            .map_or(caller, |identity| &identity.caller);
         // Authentication may have been switched off since the caller was identified.
-        let checked = self.who.as_ref().map_or(Ok(()), |who| who.check(&auth));
+        let checked = self
+            .identity
+            .as_ref()
+            .map_or(Ok(()), |identity| identity.check(&auth));
         checked.map_err(|denied| self.deny(denied))?;
-        self.decide(&auth, caller, request)
+        self.authorize_with(&auth, caller, request)
     }
 
     /// Marks a transaction without writes, which has its own type in the metrics.
     pub(crate) fn mark_read_only(&self) {
         self.is_read_only.store(true, Ordering::Relaxed);
-    }
-
-    /// Counts a unary call that has ended.
-    fn handled(&self, code: Code, took: Duration) {
-        let counts = self.counts_for_tenant();
-        self.connection.handled(self.rpc, code, took, counts);
-        let is_read_only = self.is_read_only.load(Ordering::Relaxed);
-        let durations = &self.connection.metrics.request_durations;
-        durations.record(self.rpc, is_read_only, code, took);
-    }
-
-    /// Executes a unary call and records it in the audit log and the metrics.
-    ///
-    /// # Errors
-    /// The error of `work`, or of the checks before it.
-    pub(crate) async fn run<T>(
-        &self,
-        work: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
-        let unfinished = Unfinished(Some(self));
-        let result = match self.check().await {
-            Ok(()) => {
-                let result = work.await;
-                self.check_quarantine().and(result)
-            }
-            Err(status) => Err(status),
-        };
-        unfinished.done();
-        let code = result.as_ref().err().map_or(Code::Ok, Status::code);
-        let took = self.begun.elapsed();
-        self.handled(code, took);
-        if code == Code::Ok {
-            self.connection.metrics.calls.messages_sent(self.rpc, 1);
-        }
-        self.record(result.as_ref().err(), took);
-        self.report(result.as_ref().err(), took);
-        result
-    }
-
-    /// Reports where the time of a unary call went, if it was slow or is traced.
-    fn report(&self, error: Option<&Status>, took: Duration) {
-        let (now, config) = (self.begun + took, &self.connection.node().config);
-        let waited = Timeline::arrival().map_or(took, |at| now.saturating_duration_since(at));
-        // Logins are slow on purpose.
-        let may_be_slow = self.rpc == Rpc::Authenticate || waits_for_clients(self.rpc);
-        let is_slow = waited > config.warning_unary_request_duration && !may_be_slow;
-        // Clients without an identity must not use up the tenant's reports.
-        if (is_slow || self.trace.is_some())
-            && self.counts_for_tenant()
-            && let Ok(who) = &self.who
-        {
-            // A certificate without a user has an account for each of its addresses.
-            let is_user = matches!(who.caller, Caller::User { .. }) || who.how == How::External;
-            let has_own_share = is_user || !self.connection.tenant.auth().is_enabled();
-            Reporter::new(self.connection).report(&Ended {
-                rpc: self.rpc,
-                error,
-                user: who.name.as_deref(),
-                account: has_own_share.then(|| self.account().flow().user),
-                entry: &self.entry,
-                context: self.trace,
-                is_slow,
-                now,
-            });
-        }
-    }
-
-    /// Opens a stream like [`Call::run`], but a success does not end the call yet.
-    ///
-    /// # Errors
-    /// The error of `open`, or of the checks before it.
-    pub(crate) async fn open<T>(
-        &self,
-        open: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
-        let unfinished = Unfinished(Some(self));
-        let result = match self.check().await {
-            Ok(()) => {
-                let result = open.await;
-                self.check_quarantine().and(result)
-            }
-            Err(status) => Err(status),
-        };
-        unfinished.done();
-        self.record(result.as_ref().err(), self.begun.elapsed());
-        result
-    }
-
-    /// Opens a stream whose requests are authorized one by one.
-    ///
-    /// # Errors
-    /// This member is a learner, the client requires a leader and there is none, or the audit log
-    /// is unavailable.
-    pub(crate) async fn open_unidentified(&self) -> Result<(), Status> {
-        self.check_member().await?;
-        self.check_audit().await
-    }
-
-    fn record(&self, error: Option<&Status>, took: Duration) {
-        if let Some(reason) = self.reason.as_ref().filter(|_| self.has_token)
-            && policy_of(self.rpc) != Some(Policy::Public)
-        {
-            // The record has no principal, and the same error for all tokens.
-            self.entry.object(reason);
-        }
-        CallAudit::new(self.connection).record(&self.entry, error, took);
-    }
-}
-
-/// Records a call even if its client cancels it. The future is then dropped, but its command may
-/// still be executed.
-struct Unfinished<'a, 'b>(Option<&'a Call<'b>>);
-
-impl Unfinished<'_, '_> {
-    fn done(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for Unfinished<'_, '_> {
-    fn drop(&mut self) {
-        let Some(call) = self.0 else { return };
-        let status =
-            Status::cancelled("the client canceled the request, which may have been carried out");
-        let took = call.begun.elapsed();
-        if call.rpc.kind() == RpcKind::Unary {
-            call.handled(status.code(), took);
-            call.report(Some(&status), took);
-        }
-        call.record(Some(&status), took);
     }
 }

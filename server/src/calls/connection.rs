@@ -9,21 +9,22 @@ use crate::security::tls::ListenerTls;
 use holdfast_auth::{Caller, Denied, User, token::OidcToken};
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::{ConnectionMemory, over_share, retry_after};
-use holdfast_connections::listen::Permit;
-use holdfast_connections::long_answers::Share;
-use holdfast_connections::scheduler::Tasks;
+use holdfast_connections::large_responses::ResponseReservation;
+use holdfast_connections::listen::ConnectionPermit;
+use holdfast_connections::scheduler::ConnectionTasks;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
-use holdfast_login::{ConnectionIdentity, How, Identified, token_of};
+use holdfast_login::oidc::IssuerRules;
+use holdfast_login::{AuthenticatedBy, ConnectionIdentity, Identified, token_of};
 use holdfast_node::Node;
-use holdfast_node::admission::detached::start_with;
+use holdfast_node::admission::detached::start_when_granted;
 use holdfast_node::admission::tenant_traffic::{OpenConnection, TenantTraffic};
-use holdfast_node::audit::Plans;
+use holdfast_node::audit::AuditPlanCache;
 use holdfast_node::raft::errors;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
-use holdfast_shares::{Account, Charge, Class, OverRate, Resource};
+use holdfast_shares::{Account, AccountClass, Charge, OverRate, Resource};
 use holdfast_state::{Refusal, Tenant};
 use holdfast_traces::{Phase, Timeline, during, enter};
 use parking_lot::Mutex;
@@ -33,19 +34,20 @@ use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
 /// How long a call waits for memory. Other accounts may never release what it needs.
-const MEMORY_WAIT_MAX: Duration = Duration::from_secs(60);
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A client's connection with its identity and tenant, which are fixed when it is accepted.
 pub(crate) struct Connection {
     pub(crate) worker: Arc<Worker>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) tenant: Arc<Tenant>,
-    /// What all clients of the tenant do.
+    /// The counters and limits that all clients of the tenant share.
     pub(crate) traffic: Arc<TenantTraffic>,
-    /// Whether the client's certificate is of the tenant. Otherwise the client counts for the tenant
-    /// once a token has authenticated it.
+    /// Whether the client's certificate is of the tenant. Otherwise the client counts for the
+    /// tenant once a token has authenticated it.
     pub(crate) is_of_tenant: bool,
-    /// Counts the connection for the tenant, as soon as it does.
+    /// Counts the connection against the tenant's limit; `None` until the client is known to belong
+    /// to the tenant.
     pub(crate) open: Mutex<Option<OpenConnection>>,
     /// The tenant's name. The connection ends when it changes.
     pub(crate) tenant_name: Arc<str>,
@@ -54,15 +56,15 @@ pub(crate) struct Connection {
     pub(crate) certificate: Option<Arc<CertificateIdentity>>,
     /// The TLS settings of the listeners, also for a connection without TLS.
     pub(crate) tls: Option<Arc<ListenerTls>>,
-    pub(crate) plans: Mutex<Plans>,
+    pub(crate) audit_plans: Mutex<AuditPlanCache>,
     pub(crate) client_address: Option<SocketAddr>,
     /// Memory accounting of the connection.
     pub(crate) memory: Arc<ConnectionMemory>,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: ConnectionTasks,
     pub(crate) drain: Drain,
     pub(crate) payer: Mutex<Arc<Payer>>,
     /// Weak, because the slot is free when the socket closes, even if a call still runs.
-    pub(crate) permit: Weak<Mutex<Permit>>,
+    pub(crate) permit: Weak<Mutex<ConnectionPermit>>,
 }
 
 impl Connection {
@@ -70,7 +72,8 @@ impl Connection {
         &self.worker.node
     }
 
-    /// Sends the client elsewhere.
+    /// Begins to drain the connection, so that its client connects again, possibly to another
+    /// member.
     pub(crate) fn begin_drain(&self, reason: DrainReason) {
         self.drain.begin(reason, &self.metrics.connections);
     }
@@ -84,7 +87,7 @@ impl Connection {
         let domain = self.node().config.tenant_domain.as_ref();
         domain.is_some_and(|domain| {
             let uri = authority().map(http::Uri::from).unwrap_or_default();
-            tenant_domain::is_misdirected(&uri, headers, domain, &self.tenant_name)
+            tenant_domain::is_misdirected(&uri, headers, domain, &self.tenant_name, self.tenant.uid)
         })
     }
 
@@ -121,26 +124,29 @@ impl Connection {
             .explain(&self.tenant.auth(), &self.tenant, tokens, headers)
     }
 
-    /// Waits for the key that a token names; `None` unless it is of one of the tenant's issuers.
+    pub(crate) fn issuer_rules(&self) -> IssuerRules<'_> {
+        let node = self.node();
+        IssuerRules::new(&node.config, &node.state.tenants, &self.tenant)
+    }
+
+    /// Fetches the OpenID Connect key that a token names; `None` if no fetch can make the token
+    /// valid.
     pub(crate) async fn look_up_key(
         &self,
         headers: &http::HeaderMap,
     ) -> Option<Result<(), Status>> {
-        let (name, url, id) = {
-            let auth = self.tenant.auth();
-            let token = OidcToken::read(token_of(headers).ok()??, &auth)?;
-            (
-                token.issuer_name.to_owned(),
-                token.issuer.url.clone(),
-                token.key_id().ok()?.to_owned(),
-            )
-        };
-        let found = self
-            .node()
-            .security
-            .tokens
-            .oidc
-            .look_up(self.tenant.id, &url, &id)
+        let (text, auth) = (token_of(headers).ok()??, self.tenant.auth().clone());
+        // A parsed token can take many times its length, so a waiting call does not keep it.
+        let read = || OidcToken::read(text, &auth);
+        let (name, issuer) = read().map(|token| (token.issuer_name, token.issuer))?;
+        if issuer.keys.is_some() || self.identity.selection.check(issuer).is_err() {
+            return None;
+        }
+        let oidc = &self.node().security.tokens.oidc;
+        let found = oidc
+            .look_up(self.tenant.id, &issuer.url, |keys| {
+                read().is_some_and(|token| token.needs_other_key(keys))
+            })
             .await;
         Some(found.map_err(|error| {
             Status::unavailable(format!(
@@ -162,24 +168,25 @@ impl Connection {
             return Box::pin(self.linearizable_unless_drained()).await;
         }
         let readable = self.worker.linearizable(&self.tenant).await;
-        readable.map_err(|error| self.unanswered(error))
+        readable.map_err(|error| self.propose_error_status(error))
     }
 
+    /// Like [`Self::linearizable`], but fails when the connection is drained for lack of a leader.
     /// Clients retry a read on their next connection. They retry no write, so writes keep waiting.
     async fn linearizable_unless_drained(&self) -> Result<(), Status> {
         tokio::select! {
             readable = self.worker.linearizable(&self.tenant) => {
-                readable.map_err(|error| self.unanswered(error))
+                readable.map_err(|error| self.propose_error_status(error))
             }
-            _ = self.drain.begun(DrainReason::NoLeader) => Err(status::failed(Failure::NoLeader)),
+            _ = self.drain.wait_for(DrainReason::NoLeader) => Err(status::failed(Failure::NoLeader)),
         }
     }
 
-    /// Counts an RPC that has ended, also for the tenant if it is one of its clients.
-    pub(crate) fn handled(&self, rpc: Rpc, code: Code, took: Duration, is_of_tenant: bool) {
-        self.metrics.calls.handled(rpc, code, took);
+    /// Counts an RPC that has ended, and with `is_of_tenant` also for the tenant.
+    pub(crate) fn count_handled(&self, rpc: Rpc, code: Code, took: Duration, is_of_tenant: bool) {
+        self.metrics.calls.count_handled(rpc, code, took);
         if is_of_tenant {
-            self.traffic.handled(code);
+            self.traffic.count_request(code);
         }
     }
 
@@ -197,7 +204,7 @@ impl Connection {
     }
 
     /// The connection's permit, while it counts for `--max-connections-per-source`.
-    fn permit_of_source(&self) -> Option<Arc<Mutex<Permit>>> {
+    fn permit_of_source(&self) -> Option<Arc<Mutex<ConnectionPermit>>> {
         let permit = self.permit.upgrade()?;
         let counts = permit.lock().counts_for_source();
         counts.then_some(permit)
@@ -207,13 +214,13 @@ impl Connection {
     /// share an address. Count it for the tenant first, so that it cannot evade both limits.
     ///
     /// # Errors
-    /// The user has its share of connections. This one still counts for its address.
+    /// The user has used up its share of connections. This one still counts for its address.
     pub(crate) fn leave_source(&self) -> Result<(), Status> {
         let Some(permit) = self.permit_of_source() else {
             return Ok(());
         };
         let payer = self.payer.lock();
-        if payer.account.class() == Class::User {
+        if payer.account.class() == AccountClass::User {
             let charge = payer.account.try_take(Resource::Connections, 1);
             *payer.connection.lock() = Some(charge.map_err(over_share)?);
             permit.lock().leave_source();
@@ -221,9 +228,9 @@ impl Connection {
         Ok(())
     }
 
-    /// The same after a correct password. An HTTP client may keep the connection of its login, and
-    /// use the token only on others.
-    pub(crate) fn logged_in(&self, user: &User) {
+    /// Like [`Self::leave_source`], after a correct password. An HTTP client may keep the
+    /// connection of its login, and use the token only on other connections.
+    pub(crate) fn move_to_user(&self, user: &User) {
         if self.permit_of_source().is_none() {
             return;
         }
@@ -241,38 +248,40 @@ impl Connection {
     }
 
     /// Converts a proposal error to the status that the client gets.
-    pub(crate) fn unanswered(&self, error: ProposeError) -> Status {
-        errors::unanswered(self.node(), error)
+    pub(crate) fn propose_error_status(&self, error: ProposeError) -> Status {
+        errors::propose_error_status(self.node(), error)
     }
 
-    /// Who pays for a call of `who`, and from now on for the connection.
+    /// The payer for a call of `identity`. If that is a user, the connection is charged to this
+    /// user from now on.
     ///
     /// # Errors
-    /// That user has its share of connections already, or of the memory that this one holds.
-    pub(crate) fn payer_for(&self, who: &Arc<Identified>) -> Result<Arc<Payer>, Status> {
+    /// The connection, or the memory that it holds, would exceed that user's share.
+    pub(crate) fn payer_for(&self, identity: &Arc<Identified>) -> Result<Arc<Payer>, Status> {
         let mut payer = self.payer.lock();
         if payer
-            .who
+            .identity
             .as_ref()
-            .is_some_and(|last| Arc::ptr_eq(last, who))
+            .is_some_and(|last| Arc::ptr_eq(last, identity))
         {
             return Ok(payer.clone());
         }
-        let is_user = matches!(who.caller, Caller::User { .. }) || who.how == How::External;
-        let Some(name) = who.name.as_ref().filter(|_| is_user) else {
+        let is_user = matches!(identity.caller.principal(), Caller::User { .. })
+            || identity.authenticated_by == AuthenticatedBy::External;
+        let Some(name) = identity.name.as_ref().filter(|_| is_user) else {
             return Ok(payer.clone());
         };
         let accounts = &self.node().admission.accounts;
-        let account = accounts.of_user(&self.tenant, name.clone(), &who.caller);
-        self.change_payer(&mut payer, Some(who.clone()), account)?;
+        let account = accounts.of_user(&self.tenant, name.clone(), &identity.caller);
+        self.change_payer(&mut payer, Some(identity.clone()), account)?;
         Ok(payer.clone())
     }
 
-    /// Moves all that the connection holds to `account`, or nothing.
+    /// Moves all charges of the connection to `account`. After an error, none has moved.
     fn change_payer(
         &self,
         payer: &mut Arc<Payer>,
-        who: Option<Arc<Identified>>,
+        identity: Option<Arc<Identified>>,
         account: Arc<Account>,
     ) -> Result<(), Status> {
         if !Arc::ptr_eq(&account, &payer.account) {
@@ -292,7 +301,7 @@ impl Connection {
         }
         let connection = payer.connection.lock().take().into();
         *payer = Arc::new(Payer {
-            who,
+            identity,
             account,
             connection,
         });
@@ -309,16 +318,16 @@ impl Connection {
         else {
             return Ok(());
         };
-        let whose = match is_of_tenant {
+        let subject = match is_of_tenant {
             true => format!("tenant {}", self.tenant_name),
             false => account.to_string(),
         };
-        let reason = format!("{whose} exceeds its limit of {limit} request units per second");
+        let reason = format!("{subject} exceeds its limit of {limit} request units per second");
         Err(retry_after(wait, &reason))
     }
 
     /// Runs long work on a blocking thread, once the account's share of `threads` permits it.
-    pub(crate) async fn in_turn<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         &self,
         threads: Resource,
         work: impl FnOnce() -> T + Send + 'static,
@@ -338,7 +347,7 @@ impl Connection {
                 work()
             })
         };
-        let started = start_with(&self.memory.account(), threads, start).await;
+        let started = start_when_granted(&self.memory.account(), threads, start).await;
         let done = started.ok_or_else(background_failed)?.await;
         done.map_err(|_| background_failed())
     }
@@ -362,16 +371,20 @@ impl Connection {
         self.linearizable().await
     }
 
-    /// Reserves memory for a response.
-    pub(crate) async fn share_of(&self, resource: Resource, bytes: u64) -> Result<Share, Status> {
-        let share = self
-            .node()
-            .admission
-            .long_answers
-            .take(resource, bytes, &self.memory);
+    /// Reserves memory for a response, and waits for it at most [`MEMORY_TIMEOUT`].
+    pub(crate) async fn reserve_response_memory(
+        &self,
+        resource: Resource,
+        bytes: u64,
+    ) -> Result<ResponseReservation, Status> {
+        let reservation =
+            self.node()
+                .admission
+                .large_responses
+                .reserve(resource, bytes, &self.memory);
         // Boxed, because few calls get here.
-        let share = Box::pin(tokio::time::timeout(MEMORY_WAIT_MAX, share));
-        let share = during(Phase::Queue, share).await;
-        share.map_err(|_| over_share(self.memory.account().refuse(resource)))
+        let reservation = Box::pin(tokio::time::timeout(MEMORY_TIMEOUT, reservation));
+        let reservation = during(Phase::Queue, reservation).await;
+        reservation.map_err(|_| over_share(self.memory.account().refuse(resource)))
     }
 }

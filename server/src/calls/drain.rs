@@ -1,5 +1,6 @@
-//! Draining sends the client of a connection elsewhere. The connection takes no new requests
-//! (`GOAWAY`), and answers those in flight. Endless streams end with a status that clients retry.
+//! Draining makes the client of a connection connect again, possibly to another member. The
+//! connection takes no new requests (`GOAWAY`), and completes those in flight. Watches and
+//! keep-alives end with a status that clients retry.
 
 use holdfast_connections::metrics::ConnectionMetrics;
 use holdfast_health::{Cause, Verdict};
@@ -10,14 +11,18 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// A member that still serves ends no younger stream, so that a single lease renewal is answered.
+/// While this member can still serve, a drain lets each stream reach this age. So a stream that was
+/// opened for a single lease renewal gets its response.
 const STREAM_AGE_MIN: Duration = Duration::from_secs(1);
 
-/// Why a connection is drained, in the order of urgency.
+/// Why a connection is drained, from the least to the most urgent reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DrainReason {
-    /// It has reached `--max-connection-age`.
+    /// The connection has reached `--max-connection-age`.
     Age,
+    /// The client's certificate expires soon, and only a new connection shows whether it was
+    /// renewed.
+    Certificate,
     /// This member is much slower than the others.
     Degraded,
     /// This member is unavailable, because it has no leader.
@@ -40,7 +45,8 @@ impl DrainReason {
         }
     }
 
-    /// Why this member keeps no connection of a tenant. Those of `default` also manage the platform.
+    /// The reason to drain all connections of a tenant, if any. A quarantine does not drain
+    /// `default`, whose connections also manage the platform.
     pub(crate) fn of_tenant(tenant: &Tenant) -> Option<DrainReason> {
         if !tenant.serving.permits(RequestKind::Connect) {
             return Some(DrainReason::TenantAway);
@@ -52,6 +58,7 @@ impl DrainReason {
     fn label(self) -> &'static str {
         match self {
             DrainReason::Age => "age",
+            DrainReason::Certificate => "certificate",
             DrainReason::Degraded => "degraded",
             DrainReason::NoLeader => "no_leader",
             DrainReason::Unavailable => "unavailable",
@@ -60,10 +67,12 @@ impl DrainReason {
         }
     }
 
-    /// The end of a stream. Go's client resumes after every UNAVAILABLE but `no leader`.
+    /// The status that ends a stream. Go's client resumes after every UNAVAILABLE except `no
+    /// leader`.
     pub(crate) fn status(self) -> Status {
         let cause = match self {
             DrainReason::Age => "the connection has reached its maximum age",
+            DrainReason::Certificate => "the client certificate expires soon",
             DrainReason::Degraded => "this member is degraded",
             DrainReason::NoLeader => "this member cannot reach a leader",
             DrainReason::Unavailable => "this member is unavailable",
@@ -82,7 +91,7 @@ impl Drain {
     pub(crate) fn begin(&self, reason: DrainReason, metrics: &ConnectionMetrics) {
         self.0.send_modify(|current| {
             if current.is_none() {
-                metrics.connection_drained(reason.label());
+                metrics.count_drained(reason.label());
             }
             *current = Some(reason).max(*current);
         });
@@ -92,14 +101,14 @@ impl Drain {
         self.0.borrow().is_some()
     }
 
-    /// Resolves when the connection is drained for `least`, or for a more urgent reason.
-    pub(crate) fn begun(
+    /// Resolves when the connection is drained for `min_reason`, or for a more urgent reason.
+    pub(crate) fn wait_for(
         &self,
-        least: DrainReason,
+        min_reason: DrainReason,
     ) -> impl Future<Output = DrainReason> + Send + use<> {
         let mut changes = self.0.subscribe();
         async move {
-            let found = changes.wait_for(|reason| *reason >= Some(least));
+            let found = changes.wait_for(|reason| *reason >= Some(min_reason));
             let found = found.await.ok().and_then(|reason| *reason);
             match found {
                 Some(reason) => reason,
@@ -108,16 +117,16 @@ impl Drain {
         }
     }
 
-    /// Like [`Drain::begun`], for a stream that opens now.
-    pub(crate) fn ends_stream(
+    /// Like [`Drain::wait_for`], for a stream that opens now: see [`STREAM_AGE_MIN`].
+    pub(crate) fn wait_for_stream_end(
         &self,
-        least: DrainReason,
+        min_reason: DrainReason,
     ) -> impl Future<Output = DrainReason> + Send + use<> {
-        let (begun, opened) = (self.begun(least), Instant::now());
+        let (drained, opened_at) = (self.wait_for(min_reason), Instant::now());
         async move {
-            let reason = begun.await;
+            let reason = drained.await;
             if reason <= DrainReason::Degraded {
-                tokio::time::sleep_until(opened + STREAM_AGE_MIN).await;
+                tokio::time::sleep_until(opened_at + STREAM_AGE_MIN).await;
             }
             reason
         }

@@ -5,7 +5,7 @@ use holdfast_state::Refusal;
 use tonic::Status;
 
 /// The error for a response of the wrong type, which is a bug in the server.
-pub(crate) fn unexpected() -> Status {
+pub(crate) fn unexpected_result() -> Status {
     Status::internal("etcdserver: unexpected response from the state machine")
 }
 

@@ -1,9 +1,11 @@
-//! Streams whose handlers keep files open.
+//! Streams whose handlers keep files open: snapshots and audit searches.
 //!
-//! Such a stream waits for a place in a small pool, for which descriptors and memory are reserved.
-//! It runs in a task of its own, because a response is not polled while its client does not read.
+//! Such a stream waits for a slot in a small pool, for which descriptors and memory are reserved. A
+//! client that does not read could keep its slot for ever, so a slow stream ends when others wait.
+//! The handler runs in a task of its own to detect that: a response body is not polled while its
+//! client does not read.
 
-use super::stream::{AnswerStream, StreamGuard};
+use super::stream::{ResponseStream, StreamGuard};
 use holdfast_connections::connection_memory::over_share;
 use holdfast_shares::{Charge, Resource};
 use parking_lot::Mutex;
@@ -20,53 +22,58 @@ const POOL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// While others wait for the pool, a stream ends if its client takes no message for this long.
 /// Otherwise it continues: flow control can hide the progress of a slow client for minutes.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// While others wait for the pool, a client must read this fast on average, after a first period.
+/// While others wait for the pool, a client must read this fast on average, after [`GRACE_PERIOD`].
+/// So 20 MiB may keep the stream waiting for 30 s in total.
 const READ_BYTES_PER_SECOND: u64 = 1 << 20;
-const SLOW_START: Duration = Duration::from_secs(10);
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Sends the messages of a stream.
-pub(crate) struct Sender<T> {
+pub(crate) struct FileStreamSender<T> {
     queue: mpsc::Sender<Result<T, Status>>,
-    /// The place in the pool. Work that can outlive the handler must keep it.
-    pub(crate) place: Arc<Charge>,
-    /// What is sent, for errors.
+    /// The slot in the pool. Work that can outlive the handler must keep a clone.
+    pub(crate) pool_slot: Arc<Charge>,
+    /// What the stream sends, such as "snapshot", for error messages.
     subject: &'static str,
     sent_bytes: u64,
+    /// The total time that the stream has waited for its client.
     waited: Duration,
 }
 
-/// Runs `handler` once the account's share of `resource` permits it. The handler returns the sender.
+/// Runs `handler` once the account's share of `resource` permits it. The handler returns the
+/// sender.
 pub(crate) fn start<T: Message + 'static, F>(
     mut guard: StreamGuard,
     resource: Resource,
     subject: &'static str,
-    handler: impl FnOnce(Sender<T>) -> F + Send + 'static,
-) -> AnswerStream<T>
+    handler: impl FnOnce(FileStreamSender<T>) -> F + Send + 'static,
+) -> ResponseStream<T>
 where
-    F: Future<Output = Result<Sender<T>, Status>> + Send,
+    F: Future<Output = Result<FileStreamSender<T>, Status>> + Send,
 {
     let (queue, receiver) = mpsc::channel(QUEUED_MESSAGES);
     let receiver = Arc::new(Mutex::new(receiver));
     let (unread, tasks) = (Arc::downgrade(&receiver), guard.connection.tasks.clone());
     // The stream counts until its client has read the end.
-    let held = guard.held();
+    let stream_slot = guard.slot();
     let run = async move {
         let send = async {
-            let place = guard.connection.memory.account().take(resource, 1).await;
-            // Otherwise each further connection could keep one long message beyond the share.
-            if guard.connection.memory.is_crowded() {
-                return Err(over_share(place.account().refuse(Resource::Responses)));
+            let pool_slot = guard.connection.memory.account().take(resource, 1).await;
+            // Refuse an account with too many unread responses. Otherwise each further connection
+            // could keep one long message beyond its share.
+            if guard.connection.memory.is_response_share_full() {
+                return Err(over_share(pool_slot.account().refuse(Resource::Responses)));
             }
-            let sender = Sender {
+            let sender = FileStreamSender {
                 queue: queue.clone(),
-                place: Arc::new(place),
+                pool_slot: Arc::new(pool_slot),
                 subject,
                 sent_bytes: 0,
                 waited: Duration::ZERO,
             };
-            // Boxed, because thousands may wait for a place.
+            // Boxed, because thousands of these tasks may wait for a slot.
             let mut sender = Box::pin(handler(sender)).await?;
-            // Only the place counts for the queued messages, so none may outlive it.
+            // Only the slot accounts for the memory of queued messages, so keep it until the queue
+            // is empty.
             sender.flush().await
         };
         let sent: Result<(), Status> = tokio::select! {
@@ -76,6 +83,7 @@ where
         };
         guard.code = sent.as_ref().err().map_or(Code::Ok, Status::code);
         drop(guard);
+        // Discard the unread messages, which frees their memory and makes room for the error.
         if let (Err(status), Some(unread)) = (sent, unread.upgrade()) {
             while unread.lock().try_recv().is_ok() {}
             let _ = queue.try_send(Err(status));
@@ -83,12 +91,12 @@ where
     };
     tasks.spawn(run).detach();
     Box::pin(futures::stream::poll_fn(move |context| {
-        let _counted = &held;
+        let _counted = &stream_slot;
         receiver.lock().poll_recv(context)
     }))
 }
 
-impl<T: Message> Sender<T> {
+impl<T: Message> FileStreamSender<T> {
     /// Queues a message.
     ///
     /// # Errors
@@ -101,7 +109,8 @@ impl<T: Message> Sender<T> {
         Ok(())
     }
 
-    /// Waits until the client has taken all messages. An error of the handler discards the others.
+    /// Waits until the client has taken all messages. Call it before returning an error, which
+    /// discards the queued ones.
     ///
     /// # Errors
     /// The client reads too slowly.
@@ -113,14 +122,17 @@ impl<T: Message> Sender<T> {
     }
 
     async fn wait_for_room(&mut self, messages: usize) -> Result<(), Status> {
-        let begun = Instant::now();
-        let permitted = SLOW_START + Duration::from_secs(self.sent_bytes / READ_BYTES_PER_SECOND);
-        let (ledger, pool) = (self.place.account().ledger(), self.place.resource().pool());
+        let started_at = Instant::now();
+        let max_wait = GRACE_PERIOD + Duration::from_secs(self.sent_bytes / READ_BYTES_PER_SECOND);
+        let (ledger, pool) = (
+            self.pool_slot.account().ledger(),
+            self.pool_slot.resource().pool(),
+        );
         loop {
             let room = self.queue.reserve_many(messages);
             let has_room = tokio::time::timeout(POOL_POLL_INTERVAL, room).await.is_ok();
-            let waited = begun.elapsed();
-            let is_slow = waited > READ_TIMEOUT || self.waited + waited > permitted;
+            let waited = started_at.elapsed();
+            let is_slow = waited > READ_TIMEOUT || self.waited + waited > max_wait;
             if is_slow && ledger.is_awaited(pool) {
                 return Err(Status::resource_exhausted(format!(
                     "etcdserver: {}: the client reads too slowly while others wait",

@@ -1,4 +1,5 @@
-//! Loads the index of a tenant that was idle, off the connections' runtime.
+//! Loads a tenant's index on demand. The indexes of idle tenants are unloaded to save memory, and
+//! the first call that needs one rebuilds it on a blocking thread.
 
 use super::connection::Connection;
 use super::errors::background_failed;

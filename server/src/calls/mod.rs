@@ -1,8 +1,12 @@
 //! What all services use to handle a call: authorization, admission, reads, writes and audit.
+//!
+//! Start with [`call`]. "The runtime" is the worker thread that serves a connection, among many
+//! others. Work that takes milliseconds runs "off the runtime", on a blocking thread.
 
 pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod call;
+pub(crate) mod changes;
 pub(crate) mod connection;
 pub(crate) mod drain;
 pub(crate) mod errors;

@@ -7,9 +7,10 @@ use std::sync::Arc;
 /// The account of a connection: that of the caller who was last authenticated on it.
 pub(crate) struct Payer {
     /// `None` until the first authenticated call.
-    pub(super) who: Option<Arc<Identified>>,
+    pub(super) identity: Option<Arc<Identified>>,
     pub(crate) account: Arc<Account>,
-    /// The connection itself, if it counts for its account. Moves on to the next payer.
+    /// The charge for the connection itself, once it counts for an account instead of its address.
+    /// It moves to the next payer.
     pub(super) connection: parking_lot::Mutex<Option<Charge>>,
 }
 
@@ -17,7 +18,7 @@ impl Payer {
     /// The payer of a new connection.
     pub(crate) fn first(account: Arc<Account>, connection: Option<Charge>) -> Arc<Payer> {
         Arc::new(Payer {
-            who: None,
+            identity: None,
             account,
             connection: connection.into(),
         })

@@ -23,20 +23,20 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(128);
 /// After these attempts, about five seconds, the command is refused.
 const ATTEMPTS_MAX: usize = 45;
-/// For these attempts, about 2.5 s, it may wait for the removal of compacted rows.
+/// During the first attempts, about 2.5 s, a command may wait for the removal of compacted rows.
 const REMOVAL_ATTEMPTS: usize = 25;
 
 /// Checks the quotas of a tenant and its users.
-pub(crate) struct Quota<'a> {
+pub(crate) struct QuotaCheck<'a> {
     connection: &'a Connection,
     tenant: &'a Arc<Tenant>,
     worker: &'a Arc<Worker>,
     node: &'a Node,
 }
 
-impl<'a> Quota<'a> {
+impl<'a> QuotaCheck<'a> {
     pub(crate) fn new(connection: &'a Connection) -> Self {
-        Quota {
+        QuotaCheck {
             connection,
             tenant: &connection.tenant,
             worker: &connection.worker,
@@ -44,9 +44,12 @@ impl<'a> Quota<'a> {
         }
     }
 
-    /// Reserves `bytes` in the quotas of the caller and of the tenant, and the values that the
-    /// command keeps. Commands in flight may store nothing, so near a quota this waits for them.
-    /// Compacted rows count until they are removed, again after a crash, so it waits for that, too.
+    /// Reserves `bytes` in the quotas of the caller and of the tenant, plus the stored values that
+    /// the command keeps (`ignore_value`).
+    ///
+    /// Near a quota, this retries while space may still become free. Commands in flight may store
+    /// less than they have reserved. Compacted rows count until they are removed, which is repeated
+    /// after a crash.
     pub(crate) async fn reserve_space(
         &self,
         account: &Account,
@@ -57,7 +60,8 @@ impl<'a> Quota<'a> {
         let tenant = self.tenant;
         let (caller, command) = (command.caller(), command.request());
         let quota = tenant.quota_bytes_of(caller, node.config.user_quota_bytes);
-        // The largest quota only overrides the default, so it is not worth counting bytes for.
+        // A quota of `i64::MAX` only lifts the default quota, so the user's bytes need not be
+        // counted.
         let quota = quota.filter(|bytes| *bytes < i64::MAX.cast_unsigned());
         if quota.is_some() && !tenant.auth().records_writers() {
             Box::pin(self.record_writers()).await?;
@@ -71,7 +75,8 @@ impl<'a> Quota<'a> {
         let mut may_shrink = true;
         for attempt in 0..ATTEMPTS_MAX {
             self.check_growth()?;
-            // Kept values are read only when the command need not wait: they may change until then.
+            // Measure the kept values only after the first reservation succeeds, because they may
+            // change during a wait.
             let reserved = reserve(bytes).and_then(|reserved| {
                 match node.state.tenants.kept_bytes(tenant, command) {
                     0 => Ok(reserved),
@@ -127,11 +132,11 @@ impl<'a> Quota<'a> {
         Err(errors::disk_low(self.node))
     }
 
-    /// Like [`Quota::check_disk_space`], and also while NOSPACE is raised.
+    /// Like [`QuotaCheck::check_disk_space`], and also while NOSPACE is raised.
     pub(crate) fn check_growth(&self) -> Result<(), Status> {
         self.check_disk_space()?;
         if self.tenant.alarms.has(AlarmKind::NoSpace) {
-            return Err(alarm_raised(self.tenant));
+            return Err(no_space_status(self.tenant));
         }
         Ok(())
     }
@@ -140,7 +145,7 @@ impl<'a> Quota<'a> {
     pub(crate) async fn record_writers(&self) -> Result<(), Status> {
         let command = Command::Auth(AuthChange::RecordWriters);
         let proposed = self.worker.propose_internal(self.tenant, &command).await;
-        proposed.map_err(|error| self.connection.unanswered(error))?;
+        proposed.map_err(|error| self.connection.propose_error_status(error))?;
         Ok(())
     }
 
@@ -157,15 +162,15 @@ impl<'a> Quota<'a> {
             kind: AlarmKind::NoSpace,
         });
         match self.worker.propose_internal(self.tenant, &raise).await {
-            Ok(_) => alarm_raised(self.tenant),
-            Err(error) => self.connection.unanswered(error),
+            Ok(_) => no_space_status(self.tenant),
+            Err(error) => self.connection.propose_error_status(error),
         }
     }
 }
 
 fn user_quota_exceeded(name: &str, stored: u64, quota: u64) -> Status {
     let text = format!("user {name} holds {stored} of {quota} bytes");
-    with_limit(status::refused(&Refusal::NoSpace), &text)
+    with_limit_header(status::refused(&Refusal::NoSpace), &text)
 }
 
 fn key_bytes_exceeded(tenant: &Tenant, limit: u64) -> Status {
@@ -174,17 +179,17 @@ fn key_bytes_exceeded(tenant: &Tenant, limit: u64) -> Status {
         "tenant {name} has the limit total-key-bytes={limit}, and holds {used}: \
          delete keys and compact, or raise the limit"
     );
-    with_limit(status::refused(&Refusal::NoSpace), &text)
+    with_limit_header(status::refused(&Refusal::NoSpace), &text)
 }
 
-fn alarm_raised(tenant: &Tenant) -> Status {
+fn no_space_status(tenant: &Tenant) -> Status {
     let (name, size) = (tenant.name(), tenant.size_bytes());
     let quota = tenant
         .quota_bytes()
         .map(|quota| format!(" of {quota}"))
         .unwrap_or_default();
     let text = format!("tenant {name} has the alarm NOSPACE, and holds {size}{quota} bytes");
-    with_limit(status::refused(&Refusal::NoSpace), &text)
+    with_limit_header(status::refused(&Refusal::NoSpace), &text)
 }
 
 /// The error for a refusal of [`Tenant::check_request_limits`] or [`Tenant::reserve_lease`].
@@ -202,13 +207,14 @@ pub(super) fn limit_exceeded(tenant: &Tenant, refusal: &Refusal) -> Status {
         return status;
     };
     let (name, limit) = (tenant.name(), limit.name());
-    with_limit(
+    with_limit_header(
         status,
         &format!("tenant {name} has the limit {limit}={value}"),
     )
 }
 
-fn with_limit(mut status: Status, text: &str) -> Status {
+/// Names the exceeded limit in a header, so that the message can stay that of etcd.
+fn with_limit_header(mut status: Status, text: &str) -> Status {
     if let Ok(text) = text.as_bytes().escape_ascii().to_string().parse() {
         status.metadata_mut().insert(LIMIT_HEADER, text);
     }

@@ -1,13 +1,17 @@
 //! Reads: short ones on the worker, long ones on a blocking thread with reserved memory.
+//!
+//! The index tells how many keys a read visits, but not the size of their rows. So every read has a
+//! limit in bytes. A read of few keys first runs on the worker; if it exceeds its limit, it is
+//! repeated as a long read. Otherwise one large range would block all connections of the worker.
 
 use super::connection::Connection;
 use super::errors::refuse;
-use super::report::{count_keys_of_txn, encoded};
-use super::work::{Estimator, LONG_RANGE_BYTES, Work};
+use super::report::{count_keys_of_txn, encode_response};
+use super::work::{CostEstimator, LONG_RANGE_BYTES, ReadCost};
 use holdfast_auth::{Authorized, Policy, RequiredAccess};
-use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
-use holdfast_connections::long_answers::Share;
+use holdfast_connections::large_responses::ResponseReservation;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::{status, to_wire};
 use holdfast_node::state::State;
 use holdfast_proto::etcdserverpb as pb;
@@ -20,7 +24,7 @@ use std::time::Instant;
 use tonic::Status;
 
 /// Smaller responses need no reservation after they are built.
-pub(crate) const SHORT_ANSWER_BYTES: u64 = 64 << 10;
+pub(crate) const SHORT_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// If a read exceeds its estimated size, it is retried with a limit multiplied by this factor.
 const LONGER_READ_FACTOR: u64 = 4;
@@ -29,38 +33,38 @@ const LONGER_READ_FACTOR: u64 = 4;
 const READ_KEY_BYTES: u64 = 128;
 
 /// Why a read failed.
-pub(crate) enum Unread {
+pub(crate) enum ReadFailure {
     /// The response would exceed the given limit.
     TooLong,
     Failed(Status),
 }
 
-impl From<Refusal> for Unread {
-    fn from(refusal: Refusal) -> Unread {
+impl From<Refusal> for ReadFailure {
+    fn from(refusal: Refusal) -> ReadFailure {
         match refusal {
-            Refusal::AnswerTooLarge { .. } => Self::TooLong,
+            Refusal::ResponseTooLarge { .. } => Self::TooLong,
             refusal => Self::Failed(refuse(refusal)),
         }
     }
 }
 
-impl From<Status> for Unread {
-    fn from(status: Status) -> Unread {
+impl From<Status> for ReadFailure {
+    fn from(status: Status) -> ReadFailure {
         Self::Failed(status)
     }
 }
 
 /// Reads from the tenant of a connection, within the limits of its account.
-pub(crate) struct Reader<'a> {
+pub(crate) struct TenantReader<'a> {
     connection: &'a Arc<Connection>,
     tenant: &'a Arc<Tenant>,
     memory: &'a Arc<ConnectionMemory>,
     state: &'a State,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> TenantReader<'a> {
     pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
-        Reader {
+        TenantReader {
             connection,
             tenant: &connection.tenant,
             memory: &connection.memory,
@@ -70,59 +74,65 @@ impl<'a> Reader<'a> {
 
     /// The size up to which a response is built on the runtime, without reserving memory.
     fn short_read_bytes(&self) -> u64 {
-        match self.memory.is_crowded() {
+        match self.memory.is_response_share_full() {
             true => connection_memory::INCLUDED_BYTES as u64,
             false => LONG_RANGE_BYTES,
         }
     }
 
-    fn spend_for(&self, work: Work) {
-        self.memory.spend(work.units());
-        count(|counts| counts.keys_examined = Some(work.keys));
+    fn charge_for(&self, cost: ReadCost) {
+        self.memory.spend(cost.units());
+        count(|counts| counts.keys_examined = Some(cost.keys));
     }
 
     pub(crate) async fn read(
         &self,
         range: Authorized<Range>,
-    ) -> Result<Reply<pb::RangeResponse>, Status> {
-        let work = Estimator::new(self.connection).work(range.request());
-        self.spend_for(work);
-        if !work.is_long() {
+    ) -> Result<EncodedResponse<pb::RangeResponse>, Status> {
+        let cost = CostEstimator::new(self.connection).range_cost(range.request());
+        self.charge_for(cost);
+        if !cost.is_long() {
             match self.read_now(&range, self.short_read_bytes()) {
-                Err(Unread::TooLong) => {}
-                Err(Unread::Failed(status)) => return Err(status),
-                Ok(answer) => return Ok(self.reply(answer)),
+                Err(ReadFailure::TooLong) => {}
+                Err(ReadFailure::Failed(status)) => return Err(status),
+                Ok(response) => return Ok(self.respond(response)),
             }
         }
         let range = Arc::new(range);
         // Also encode off the runtime, which takes as long as the read.
-        let read = |connection: Arc<Connection>, most| {
+        let read = |connection: Arc<Connection>, max_bytes| {
             let range = range.clone();
-            move || Reader::new(&connection).read_now(&range, most).map(encoded)
+            move || {
+                TenantReader::new(&connection)
+                    .read_now(&range, max_bytes)
+                    .map(encode_response)
+            }
         };
-        let (reply, share) = Box::pin(self.read_long(work, read)).await?;
-        Ok(reply.with_share(share))
+        let (encoded_response, reservation) = Box::pin(self.read_long(cost, read)).await?;
+        Ok(encoded_response.with_reservation(reservation))
     }
 
     /// Reads and encodes a list other than a range, off the runtime if it is long.
     pub(crate) async fn read_list<M: prost::Message + 'static>(
         &self,
-        work: Work,
+        cost: ReadCost,
         read: impl Fn(&Arc<Connection>) -> Result<M, Status> + Clone + Send + 'static,
-    ) -> Result<Reply<M>, Status> {
-        self.spend_for(work);
-        if !work.is_long() {
-            return Ok(self.reply(read(self.connection)?));
+    ) -> Result<EncodedResponse<M>, Status> {
+        self.charge_for(cost);
+        if !cost.is_long() {
+            return Ok(self.respond(read(self.connection)?));
         }
         let read = |connection: Arc<Connection>, _| {
             let read = read.clone();
-            move || Ok(encoded(read(&connection)?))
+            move || Ok(encode_response(read(&connection)?))
         };
-        let (reply, share) = Box::pin(self.read_long(work, read)).await?;
-        Ok(reply.with_share(share))
+        let (encoded_response, reservation) = Box::pin(self.read_long(cost, read)).await?;
+        Ok(encoded_response.with_reservation(reservation))
     }
 
-    /// The largest response exceeds its reservation by a third, but there is only one at a time.
+    /// The limit for the response of a long read: two thirds of the largest reservation. A response
+    /// is in memory twice, so the largest exceeds its reservation by a third, but only one such
+    /// read runs at a time.
     pub(crate) fn long_read_bytes_max(&self) -> u64 {
         self.memory.account().ceiling(Resource::LongReads) * 2 / 3
     }
@@ -131,51 +141,60 @@ impl<'a> Reader<'a> {
     /// size of rows, so the read counts them, and starts again with more memory if it must.
     pub(crate) async fn read_long<T, F>(
         &self,
-        work: Work,
+        cost: ReadCost,
         read: impl Fn(Arc<Connection>, u64) -> F,
-    ) -> Result<(T, Share), Status>
+    ) -> Result<(T, ResponseReservation), Status>
     where
         T: Send + 'static,
-        F: FnOnce() -> Result<T, Unread> + Send + 'static,
+        F: FnOnce() -> Result<T, ReadFailure> + Send + 'static,
     {
-        let _permit = during(Phase::Queue, self.memory.read_permit()).await;
+        let _permit = during(Phase::Queue, self.memory.acquire_read_permit()).await;
         let account = self.memory.account();
         let ceiling = account.ceiling(Resource::LongReads);
-        let of_keys = work.keys.saturating_mul(READ_KEY_BYTES).min(ceiling / 4);
+        let key_overhead = cost.keys.saturating_mul(READ_KEY_BYTES).min(ceiling / 4);
         // The response is in memory twice: as it was read, and as it is sent.
-        let fitting = |memory: u64| memory.saturating_sub(of_keys) / 2;
+        let response_bytes_within = |memory: u64| memory.saturating_sub(key_overhead) / 2;
         let limit = self.long_read_bytes_max();
-        let (mut too_few, mut bytes) = (0, work.bytes.max(LONG_RANGE_BYTES));
+        // The last limit that proved too small, and the limit wanted for the next attempt.
+        let (mut insufficient_bytes, mut bytes) = (0, cost.bytes.max(LONG_RANGE_BYTES));
         loop {
-            // Do not wait for other accounts because of an estimate. Their holdings may still grow.
-            let attainable = fitting(account.limit(Resource::LongReads)) * 3 / 4;
-            let most = bytes
-                .min(attainable.max(too_few * 3 / 2).max(SHORT_ANSWER_BYTES))
+            // A mere estimate must not make the read wait for other accounts. So ask for at most
+            // 3/4 of the present share, which may still shrink, unless an attempt has shown that
+            // more is needed.
+            let attainable = response_bytes_within(account.limit(Resource::LongReads)) * 3 / 4;
+            let max_bytes = bytes
+                .min(
+                    attainable
+                        .max(insufficient_bytes * 3 / 2)
+                        .max(SHORT_RESPONSE_BYTES),
+                )
                 .min(limit);
             // A client with many unread bytes has to read them first.
             during(
                 Phase::Queue,
-                self.memory.room(connection_memory::Kind::Long),
+                self.memory
+                    .wait_for_room(connection_memory::ResponseSize::Large),
             )
             .await;
             let memory = self
                 .connection
-                .share_of(Resource::LongReads, 2 * most + of_keys)
+                .reserve_response_memory(Resource::LongReads, 2 * max_bytes + key_overhead)
                 .await?;
-            let read = read(self.connection.clone(), most);
+            let read = read(self.connection.clone(), max_bytes);
             // A cancelled call does not stop the read, so the read owns the reservation.
-            let (answer, memory) = self
+            let (response, memory) = self
                 .connection
-                .in_turn(Resource::ReadThreads, move || (read(), memory))
+                .run_blocking(Resource::ReadThreads, move || (read(), memory))
                 .await?;
-            match answer {
-                Ok(answer) => return Ok((answer, memory)),
-                Err(Unread::Failed(status)) => return Err(status),
-                Err(Unread::TooLong) if most < limit => {
-                    (too_few, bytes) = (most, most.saturating_mul(LONGER_READ_FACTOR));
+            match response {
+                Ok(response) => return Ok((response, memory)),
+                Err(ReadFailure::Failed(status)) => return Err(status),
+                Err(ReadFailure::TooLong) if max_bytes < limit => {
+                    (insufficient_bytes, bytes) =
+                        (max_bytes, max_bytes.saturating_mul(LONGER_READ_FACTOR));
                 }
-                Err(Unread::TooLong) => {
-                    return Err(refuse(Refusal::AnswerTooLarge { limit }));
+                Err(ReadFailure::TooLong) => {
+                    return Err(refuse(Refusal::ResponseTooLarge { limit }));
                 }
             }
         }
@@ -184,62 +203,70 @@ impl<'a> Reader<'a> {
     pub(crate) async fn read_txn(
         &self,
         txn: Authorized<Txn>,
-    ) -> Result<Reply<pb::TxnResponse>, Status> {
-        let work = Estimator::new(self.connection).work_of_txn(txn.request());
-        self.spend_for(work);
-        if !work.is_long() {
+    ) -> Result<EncodedResponse<pb::TxnResponse>, Status> {
+        let cost = CostEstimator::new(self.connection).txn_cost(txn.request());
+        self.charge_for(cost);
+        if !cost.is_long() {
             match self.read_txn_now(&txn, self.short_read_bytes()) {
-                Err(Unread::TooLong) => {}
-                Err(Unread::Failed(status)) => return Err(status),
-                Ok(answer) => return Ok(self.reply(answer)),
+                Err(ReadFailure::TooLong) => {}
+                Err(ReadFailure::Failed(status)) => return Err(status),
+                Ok(response) => return Ok(self.respond(response)),
             }
         }
         let txn = Arc::new(txn);
-        let read = |connection: Arc<Connection>, most| {
+        let read = |connection: Arc<Connection>, max_bytes| {
             let txn = txn.clone();
             move || {
-                Reader::new(&connection)
-                    .read_txn_now(&txn, most)
-                    .map(encoded)
+                TenantReader::new(&connection)
+                    .read_txn_now(&txn, max_bytes)
+                    .map(encode_response)
             }
         };
-        let (reply, share) = Box::pin(self.read_long(work, read)).await?;
-        Ok(reply.with_share(share))
+        let (encoded_response, reservation) = Box::pin(self.read_long(cost, read)).await?;
+        Ok(encoded_response.with_reservation(reservation))
     }
 
-    fn read_txn_now(&self, txn: &Authorized<Txn>, most: u64) -> Result<pb::TxnResponse, Unread> {
+    fn read_txn_now(
+        &self,
+        txn: &Authorized<Txn>,
+        max_bytes: u64,
+    ) -> Result<pb::TxnResponse, ReadFailure> {
         let tenants = &self.state.tenants;
         enter(Phase::Store, Instant::now());
-        let answer = tenants.read_txn(self.tenant, txn.request(), most);
+        let response = tenants.read_txn(self.tenant, txn.request(), max_bytes);
         enter(Phase::Encoding, Instant::now());
-        self.recheck(txn)?;
-        let answer = answer?;
-        count_keys_of_txn(&answer);
-        let header = self.connection.header_at(answer.revision);
-        Ok(to_wire::txn(answer, header))
+        self.authorize_again(txn)?;
+        let response = response?;
+        count_keys_of_txn(&response);
+        let header = self.connection.header_at(response.revision);
+        Ok(to_wire::txn(response, header))
     }
 
-    fn read_now(&self, range: &Authorized<Range>, most: u64) -> Result<pb::RangeResponse, Unread> {
-        let begun = Instant::now();
-        enter(Phase::Store, begun);
-        let answer = self
+    fn read_now(
+        &self,
+        range: &Authorized<Range>,
+        max_bytes: u64,
+    ) -> Result<pb::RangeResponse, ReadFailure> {
+        let started_at = Instant::now();
+        enter(Phase::Store, started_at);
+        let response = self
             .state
             .tenants
-            .range_within(self.tenant, range.request(), most);
-        let took = begun.elapsed();
-        enter(Phase::Encoding, begun + took);
-        self.state.metrics.ranged(took, answer.is_ok());
-        self.recheck(range)?;
-        let answer = answer?;
-        count(|counts| counts.keys_returned = Some(answer.rows.len() as u64));
-        let header = self.connection.header_at(answer.revision);
-        Ok(to_wire::range(answer, header))
+            .range_within(self.tenant, range.request(), max_bytes);
+        let took = started_at.elapsed();
+        enter(Phase::Encoding, started_at + took);
+        self.state.metrics.record_range(took, response.is_ok());
+        self.authorize_again(range)?;
+        let response = response?;
+        count(|counts| counts.keys_returned = Some(response.rows.len() as u64));
+        let header = self.connection.header_at(response.revision);
+        Ok(to_wire::range(response, header))
     }
 
     /// Authorizes a read again after it is done. It may have waited, and returned data written
     /// after the caller lost its permission. The state machine applies permission changes before
     /// later writes, so the permissions are at least as recent as the data.
-    fn recheck<T: RequiredAccess>(&self, read: &Authorized<T>) -> Result<(), Status> {
+    fn authorize_again<T: RequiredAccess>(&self, read: &Authorized<T>) -> Result<(), Status> {
         self.tenant
             .auth()
             .access(read.caller())
@@ -248,11 +275,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Encodes a response and, unless it is small, counts it as unsent from now on.
-    pub(crate) fn reply<M: prost::Message>(&self, answer: M) -> Reply<M> {
-        let reply = encoded(answer);
-        match reply.message_bytes() as u64 >= SHORT_ANSWER_BYTES {
-            true => reply.pending(self.memory),
-            false => reply,
+    pub(crate) fn respond<M: prost::Message>(&self, response: M) -> EncodedResponse<M> {
+        let encoded_response = encode_response(response);
+        match encoded_response.message_bytes() as u64 >= SHORT_RESPONSE_BYTES {
+            true => encoded_response.count_as_unsent(self.memory),
+            false => encoded_response,
         }
     }
 }

@@ -2,45 +2,43 @@
 
 use super::connection::Connection;
 use holdfast_audit::{OutcomeClass, ShownKeys};
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
-use holdfast_node::audit::Entry;
+use holdfast_node::audit::AuditEntry;
 use holdfast_node::traces::Trace;
 use holdfast_proto::{CODES, Rpc};
-use holdfast_state::{StepAnswer, TxnAnswer};
+use holdfast_state::{StepResponse, TxnResponse};
 use holdfast_traces::{Phase, Timeline, Timings, TraceContext, count};
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-/// Lines about slow requests that one tenant may cause in a second.
-const LINES_PER_SECOND: u32 = 10;
-/// Traces that one tenant may cause in a second. Any client can ask for one.
-const TRACES_PER_SECOND: u32 = 1_000;
 /// Maximum length of a user's name and of the keys in a report.
 const TEXT_BYTES_MAX: usize = 256;
 
 /// A unary call that has ended.
-pub(crate) struct Ended<'a> {
+pub(crate) struct FinishedCall<'a> {
     pub(crate) rpc: Rpc,
     pub(crate) error: Option<&'a Status>,
     pub(crate) user: Option<&'a str>,
-    /// The number of the account that is charged for it. Callers with `None` have one share together.
+    /// The ID of the account whose rate limit for reports applies. All callers with `None` share
+    /// one.
     pub(crate) account: Option<u64>,
-    pub(crate) entry: &'a Entry,
+    pub(crate) entry: &'a AuditEntry,
     pub(crate) context: Option<TraceContext>,
     pub(crate) is_slow: bool,
     pub(crate) now: Instant,
 }
 
-impl Ended<'_> {
+impl FinishedCall<'_> {
     fn code(&self) -> Code {
         self.error.map_or(Code::Ok, Status::code)
     }
 
-    /// The keys as the audit rules have them recorded, so that the log reveals no more.
+    /// The keys in the form that the audit rules permit, so that the server's log reveals no more
+    /// than the audit log.
     fn keys(&self) -> Option<ShownKeys> {
         let audited = self.entry.0.as_ref()?;
         let class = match self.error {
@@ -76,21 +74,21 @@ impl<'a> Reporter<'a> {
     }
 
     /// Reports a call that was slow or is sampled.
-    pub(crate) fn report(&self, call: &Ended<'_>) {
+    pub(crate) fn report(&self, call: &FinishedCall<'_>) {
         let Some(timings) = Timeline::timings(&self.node.raft.activity, call.now) else {
             return;
         };
         let account = call.account.unwrap_or(u64::MAX);
         let (lines, traces) = (&self.traffic.slow_lines, &self.traffic.traces);
         if call.is_slow
-            && let Some(omitted) = lines.admit(account, LINES_PER_SECOND, call.now)
+            && let Some(omitted) = lines.admit_for_user(account, call.now)
         {
             self.log_slow(call, &timings, omitted);
         }
         let (Some(context), Some(exporter)) = (call.context, &self.node.traces) else {
             return;
         };
-        if traces.admit(account, TRACES_PER_SECOND, call.now).is_none() {
+        if traces.admit_for_user(account, call.now).is_none() {
             return exporter.count_dropped();
         }
         exporter.export(Trace {
@@ -98,26 +96,26 @@ impl<'a> Reporter<'a> {
             rpc: call.rpc,
             code: call.code(),
             tenant: self.connection.tenant_name.clone(),
-            user: call.user.map(shortened),
+            user: call.user.map(truncated),
             client: self.connection.client_address,
-            ended: SystemTime::now(),
+            ended_at: SystemTime::now(),
             timings,
         });
     }
 
-    fn log_slow(&self, call: &Ended<'_>, timings: &Timings, omitted: u64) {
-        let tenths = |time: std::time::Duration| (time.as_secs_f64() * 1e4).round() / 10.0;
-        let millis = |phase| Some(tenths(timings.of(phase))).filter(|millis| *millis > 0.0);
+    fn log_slow(&self, call: &FinishedCall<'_>, timings: &Timings, omitted: u64) {
+        let rounded_millis = |time: std::time::Duration| (time.as_secs_f64() * 1e4).round() / 10.0;
+        let millis = |phase| Some(rounded_millis(timings.of(phase))).filter(|millis| *millis > 0.0);
         let (keys, keys_hashed) = match call.keys() {
-            Some(ShownKeys::Plain(list)) => (Some(shortened(&list)), None),
-            Some(ShownKeys::Hashed(list)) => (None, Some(shortened(&list))),
+            Some(ShownKeys::Plain(list)) => (Some(truncated(&list)), None),
+            Some(ShownKeys::Hashed(list)) => (None, Some(truncated(&list))),
             None => (None, None),
         };
         let counts = &timings.counts;
         tracing::warn!(
             method = call.rpc.path(),
             tenant = &*self.connection.tenant_name,
-            user = call.user.map(shortened),
+            user = call.user.map(truncated),
             "remote-addr" = self.connection.client_address.map(tracing::field::display),
             code = CODES[call.code() as usize % CODES.len()],
             keys,
@@ -127,7 +125,7 @@ impl<'a> Reporter<'a> {
             keys_deleted = counts.keys_deleted,
             request_bytes = counts.request_bytes,
             response_bytes = counts.response_bytes,
-            took_ms = tenths(timings.total()),
+            took_ms = rounded_millis(timings.total()),
             queue_ms = millis(Phase::Queue),
             receive_ms = millis(Phase::Receive),
             quorum_ms = millis(Phase::Quorum),
@@ -146,10 +144,10 @@ impl<'a> Reporter<'a> {
 }
 
 /// Encodes the response of the running call, and notes its length.
-pub(crate) fn encoded<M: prost::Message>(answer: M) -> Reply<M> {
-    let reply = Reply::new(answer);
-    count(|counts| counts.response_bytes = Some(reply.message_bytes() as u64));
-    reply
+pub(crate) fn encode_response<M: prost::Message>(response: M) -> EncodedResponse<M> {
+    let encoded_response = EncodedResponse::new(response);
+    count(|counts| counts.response_bytes = Some(encoded_response.message_bytes() as u64));
+    encoded_response
 }
 
 /// Notes how many keys the running call has returned and deleted.
@@ -160,22 +158,22 @@ pub(crate) fn count_keys(returned: usize, deleted: u64) {
     });
 }
 
-/// The same for all steps of a transaction.
-pub(crate) fn count_keys_of_txn(answer: &TxnAnswer) {
-    fn keys(txn: &TxnAnswer) -> (usize, u64) {
+/// Like [`count_keys`], for all steps of a transaction.
+pub(crate) fn count_keys_of_txn(response: &TxnResponse) {
+    fn keys(txn: &TxnResponse) -> (usize, u64) {
         let steps = txn.steps.iter().map(|step| match step {
-            StepAnswer::Range(range) => (range.rows.len(), 0),
-            StepAnswer::Put(put) => (put.previous.iter().len(), 0),
-            StepAnswer::Delete(delete) => (delete.previous.len(), delete.deleted),
-            StepAnswer::Txn(txn) => keys(txn),
+            StepResponse::Range(range) => (range.rows.len(), 0),
+            StepResponse::Put(put) => (put.previous.iter().len(), 0),
+            StepResponse::Delete(delete) => (delete.previous.len(), delete.deleted),
+            StepResponse::Txn(txn) => keys(txn),
         });
         steps.fold((0, 0), |sum, step| (sum.0 + step.0, sum.1 + step.1))
     }
-    let (returned, deleted) = keys(answer);
+    let (returned, deleted) = keys(response);
     count_keys(returned, deleted);
 }
 
-fn shortened(text: &str) -> String {
+fn truncated(text: &str) -> String {
     match text.len() > TEXT_BYTES_MAX {
         true => format!("{}…", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]),
         false => text.to_owned(),

@@ -1,10 +1,12 @@
-//! The row of each RPC in the table of serving states, and other classes of RPCs.
+//! Classifies RPCs. A tenant's *serving state*, such as suspended or fenced, permits only some
+//! kinds of requests.
 
 use holdfast_proto::Rpc;
 use holdfast_state::{RequestKind, Tenant};
 use holdfast_storage::TenantId;
 
-/// What an RPC needs to begin. Its commands and linearizable reads are checked when they happen.
+/// The kind of request that the serving state must permit for an RPC to begin. Its commands and
+/// linearizable reads are checked again when they happen.
 #[rustfmt::skip]
 pub(super) fn request_kind(rpc: Rpc) -> RequestKind {
     match rpc {
@@ -23,9 +25,11 @@ pub(super) fn request_kind(rpc: Rpc) -> RequestKind {
         | Rpc::UpgradeProfile | Rpc::GetUserLimits | Rpc::SetUserLimits | Rpc::GetRoleLimits
         | Rpc::SetRoleLimits | Rpc::Top | Rpc::Health | Rpc::EncryptionStatus | Rpc::RotateRootKey
         | Rpc::UpgradeStatus | Rpc::FinalizeUpgrade | Rpc::TenantCreate | Rpc::TenantList
+        | Rpc::TenantCertificates
         | Rpc::TenantUpdate | Rpc::TenantRename | Rpc::TenantSetMode | Rpc::TenantDelete
         | Rpc::TenantUndelete | Rpc::TenantMove | Rpc::TenantRegisterClientCas | Rpc::TenantGetOwn
         | Rpc::TenantSetClientCas | Rpc::TenantAudit | Rpc::AccessExport | Rpc::AccessApply
+        | Rpc::Revoke | Rpc::Unrevoke | Rpc::ListRevocations
         | Rpc::WhoAmI | Rpc::CanI | Rpc::WhoCan | Rpc::ImportBegin | Rpc::ImportCommit
         | Rpc::ImportFence | Rpc::ImportFinish | Rpc::ImportFollow | Rpc::ImportLeases
         | Rpc::ImportRows | Rpc::ImportStage | Rpc::ImportStatus | Rpc::Lock | Rpc::Unlock
@@ -35,7 +39,7 @@ pub(super) fn request_kind(rpc: Rpc) -> RequestKind {
 
 /// RPCs that any client with a valid certificate may call, even if no user has its name. Load
 /// balancers and `etcdctl endpoint health` use them.
-pub(super) fn tells_how_the_cluster_is(rpc: Rpc) -> bool {
+pub(super) fn is_cluster_status(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::Status | Rpc::Alarm | Rpc::MemberList)
 }
 
@@ -51,12 +55,13 @@ pub(super) fn waits_for_clients(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::Lock | Rpc::Campaign)
 }
 
-/// The platform's RPCs need nothing of `default` but its users. If those are outdated, a deleted
-/// administrator would still pass.
+/// Whether an RPC is served although its tenant is in quarantine. The platform must stay manageable
+/// while `default` is damaged, and its RPCs need only that tenant's users. Those must be current:
+/// otherwise a deleted administrator would still pass.
 pub(super) fn is_served_in_quarantine(tenant: &Tenant, rpc: Rpc) -> bool {
     let manages_platform = rpc == Rpc::MoveLeader
         || (is_administration(rpc) && rpc.service() != Rpc::ImportStatus.service());
     tenant.id == TenantId::DEFAULT
-        && (tells_how_the_cluster_is(rpc)
+        && (is_cluster_status(rpc)
             || (manages_platform && !tenant.quarantine.has_outdated_platform_users()))
 }

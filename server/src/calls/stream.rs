@@ -17,12 +17,12 @@ use tokio_stream::Stream;
 use tonic::{Code, Status};
 
 /// The responses of a streaming call.
-pub(crate) type AnswerStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Resolves when a running stream must end.
 pub(crate) type StreamEnd = Pin<Box<dyn Future<Output = Status> + Send>>;
 
-/// Counts the end of a stream, regardless of its cause.
+/// Counts a stream as open. When dropped for any cause, it records the stream's end with `code`.
 pub(crate) struct StreamGuard {
     /// `None` if the stream does not count for the tenant.
     pub(crate) open: Option<OpenStream>,
@@ -30,14 +30,14 @@ pub(crate) struct StreamGuard {
     pub(crate) charge: Option<Arc<Charge>>,
     pub(crate) connection: Arc<Connection>,
     pub(crate) rpc: Rpc,
-    pub(crate) begun: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) code: Code,
 }
 
 impl StreamGuard {
-    /// The stream that this guard counts.
-    pub(crate) fn held(&self) -> HeldStream {
-        HeldStream {
+    /// Shares the account's charge for the stream, so that the charge can outlive this guard.
+    pub(crate) fn slot(&self) -> StreamSlot {
+        StreamSlot {
             charge: self.charge.clone(),
             _open: None,
         }
@@ -46,15 +46,15 @@ impl StreamGuard {
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        let took = self.begun.elapsed();
+        let took = self.started_at.elapsed();
         let is_of_tenant = self.open.is_some();
         self.connection
-            .handled(self.rpc, self.code, took, is_of_tenant);
+            .count_handled(self.rpc, self.code, took, is_of_tenant);
     }
 }
 
 /// Counts a call as a stream of its account and its tenant, until it is dropped.
-pub(crate) struct HeldStream {
+pub(crate) struct StreamSlot {
     pub(crate) charge: Option<Arc<Charge>>,
     pub(super) _open: Option<OpenStream>,
 }
@@ -64,15 +64,16 @@ pub(crate) struct HeldStream {
 /// needed, because some clients report a broken connection as another error.
 pub(crate) fn stream_end(connection: &Connection, wants_leader: bool) -> StreamEnd {
     let node = connection.worker.node.clone();
-    let mut without_leader = node.cluster.without_leader.subscribe();
+    let mut is_leader_lost = node.cluster.is_leader_lost.subscribe();
     let mut stopping = node.lifecycle.shutdown.subscribe();
-    // The verdict can come first. A client that requires a leader must still learn that there is none.
-    let drained = connection.drain.begun(DrainReason::NoLeader);
+    // The connection may be drained before `is_leader_lost` is set. A client that requires a leader
+    // must still get `no leader`.
+    let drained = connection.drain.wait_for(DrainReason::NoLeader);
     Box::pin(async move {
         // An error means that the node was dropped, and its streams with it.
-        let is_over = |without: &bool| *without && wants_leader || node.is_revoked();
+        let must_end = |is_lost: &bool| *is_lost && wants_leader || node.is_revoked();
         let no_leader = async {
-            if without_leader.wait_for(is_over).await.is_err() {
+            if is_leader_lost.wait_for(must_end).await.is_err() {
                 std::future::pending().await
             }
         };
@@ -92,14 +93,15 @@ pub(crate) fn stream_end(connection: &Connection, wants_leader: bool) -> StreamE
     })
 }
 
-/// Like [`stream_end`], but also when the connection is drained for `least` or a more urgent reason.
+/// Like [`stream_end`], but also when the connection is drained for `min_reason` or a more urgent
+/// reason.
 pub(crate) fn stream_end_or_drain(
     connection: &Connection,
     wants_leader: bool,
-    least: DrainReason,
+    min_reason: DrainReason,
 ) -> StreamEnd {
     let end = stream_end(connection, wants_leader);
-    let drained = connection.drain.ends_stream(least);
+    let drained = connection.drain.wait_for_stream_end(min_reason);
     Box::pin(async move {
         tokio::select! {
             biased;
@@ -110,9 +112,9 @@ pub(crate) fn stream_end_or_drain(
 }
 
 /// Waits until the caller of a stream has lost the access that it needs.
-pub(crate) async fn revoked(
+pub(crate) async fn wait_for_lost_access(
     connection: &Connection,
-    who: &Identified,
+    identity: &Identified,
     needs: &impl RequiredAccess,
 ) -> Denied {
     let mut changes = connection.node().state.auth_changes.clone();
@@ -121,18 +123,18 @@ pub(crate) async fn revoked(
     loop {
         let auth = connection.tenant.auth().clone();
         let permits = |access: Access<'_>| access.permits(Policy::KeyScoped, needs);
-        if let Err(denied) = who.stream_access(&auth).and_then(permits) {
+        if let Err(denied) = identity.stream_access(&auth).and_then(permits) {
             return denied;
         }
         // While authentication is disabled, an expired token does not end the stream.
-        let counts = auth.is_enabled();
+        let is_auth_enabled = auth.is_enabled();
         drop(auth);
         tokio::select! {
             changed = changes.changed() => if changed.is_err() {
                 // The state machine was dropped: the node is shutting down.
                 return std::future::pending().await;
             },
-            () = who.ended(), if counts => {}
+            () = identity.ended(), if is_auth_enabled => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps long work off a worker, and large futures out of a handler's own.
+//! Helpers that keep long work off a worker thread, and the futures of handlers small.
 
 use super::errors::background_failed;
 use std::future::Future;

@@ -5,13 +5,13 @@ use holdfast_auth::KeyRange;
 use holdfast_config::Config;
 use holdfast_node::state::State;
 use holdfast_state::request::{Op, Order, Range, RevisionFilter, Txn};
-use holdfast_state::{ANSWER_BYTES_MAX, Command, OwnPuts, Tenant};
+use holdfast_state::{Command, RESPONSE_BYTES_MAX, Tenant, TxnPuts};
 use std::sync::Arc;
 
 /// Ranges of more keys are read and encoded off the connections' runtime, because that takes
 /// milliseconds.
 pub(crate) const LONG_RANGE_KEYS: u64 = 2_000;
-/// The same limit in bytes.
+/// Responses of more bytes are also read and encoded off the runtime.
 pub(crate) const LONG_RANGE_BYTES: u64 = 2 << 20;
 
 /// Assumed length of a name in a list, to reserve memory before it is read.
@@ -22,24 +22,25 @@ const VALUE_BYTES_ASSUMED: u64 = 2 << 20;
 
 /// The estimated cost of a read.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Work {
+pub(crate) struct ReadCost {
     /// Number of keys to scan.
     pub(crate) keys: u64,
     /// Size of the response in bytes.
     pub(crate) bytes: u64,
 }
 
-impl Work {
+impl ReadCost {
     /// The cost of a list of users, roles, permissions or keys.
-    pub(crate) fn of_names(count: usize) -> Work {
+    pub(crate) fn for_names(count: usize) -> ReadCost {
         let keys = count as u64;
-        Work {
+        ReadCost {
             keys,
             bytes: keys * NAME_BYTES_ASSUMED,
         }
     }
 
-    /// Request units for the keys. The units of the call include the first.
+    /// The request units of the read: one for each key but the first, which the charge for the call
+    /// includes.
     pub(crate) fn units(self) -> u64 {
         self.keys.saturating_sub(1).min(u32::MAX.into())
     }
@@ -70,27 +71,28 @@ pub(crate) fn returns_rows(command: &Command) -> bool {
 }
 
 /// Estimates from a tenant's index what a request reads and returns.
-pub(crate) struct Estimator<'a> {
+pub(crate) struct CostEstimator<'a> {
     tenant: &'a Arc<Tenant>,
     state: &'a State,
     config: &'a Config,
 }
 
-impl<'a> Estimator<'a> {
+impl<'a> CostEstimator<'a> {
     pub(crate) fn new(connection: &'a Connection) -> Self {
-        Estimator {
+        CostEstimator {
             tenant: &connection.tenant,
             state: &connection.node().state,
             config: &connection.node().config,
         }
     }
 
-    /// Maximum number of rows that a command returns of the keys that exist now, and of its own.
-    pub(crate) fn rows_answered(&self, command: &Command) -> u64 {
+    /// Maximum number of rows that a command returns, counting the keys that exist now and those
+    /// that it puts itself.
+    pub(crate) fn returned_rows_max(&self, command: &Command) -> u64 {
         match command {
             Command::Put(put) => u64::from(put.previous),
             Command::DeleteRange(delete) if delete.previous => self.rows_in(&delete.keys),
-            Command::Txn(txn) => self.rows_of(txn, &OwnPuts::of(txn)),
+            Command::Txn(txn) => self.rows_of(txn, &TxnPuts::of(txn)),
             _ => 0,
         }
     }
@@ -103,7 +105,7 @@ impl<'a> Estimator<'a> {
     }
 
     /// Maximum number of rows that a range returns without its limit.
-    fn rows_of_range(&self, range: &Range, puts: &OwnPuts<'_>) -> u64 {
+    fn rows_of_range(&self, range: &Range, puts: &TxnPuts<'_>) -> u64 {
         let stored = match range.revision > 0 {
             true => self.tenant.index.stored_keys(&range.keys),
             false => self.rows_in(&range.keys),
@@ -112,7 +114,7 @@ impl<'a> Estimator<'a> {
         stored.saturating_add(puts.count(&range.keys)).max(1)
     }
 
-    fn rows_of(&self, txn: &Txn, puts: &OwnPuts<'_>) -> u64 {
+    fn rows_of(&self, txn: &Txn, puts: &TxnPuts<'_>) -> u64 {
         let rows = txn.arms().map(|op| match op {
             Op::Range(range) if range.count_only => 0,
             Op::Range(range) => match range.limit {
@@ -128,41 +130,46 @@ impl<'a> Estimator<'a> {
     }
 
     /// Estimates the cost of a range from its number of keys and the tenant's average row size.
-    pub(crate) fn work(&self, range: &Range) -> Work {
+    pub(crate) fn range_cost(&self, range: &Range) -> ReadCost {
         if matches!(range.keys, KeyRange::Point(_)) {
-            return Work { keys: 1, bytes: 0 };
+            return ReadCost { keys: 1, bytes: 0 };
         }
-        let of_the_past = range.revision > 0;
-        if range.count_only && !of_the_past {
-            return Work { keys: 1, bytes: 0 };
+        let is_historical = range.revision > 0;
+        if range.count_only && !is_historical {
+            return ReadCost { keys: 1, bytes: 0 };
         }
         // A read of the past also visits keys that were deleted since, and may return them.
-        let (keys, rows) = match of_the_past {
+        let (keys, rows) = match is_historical {
             true => (
                 self.tenant.index.stored_keys(&range.keys),
                 self.tenant.index.stored_keys(&KeyRange::All),
             ),
             false => (self.keys_in(&range.keys), self.tenant.keys() as u64),
         };
-        let wanted = match range.limit {
+        let returned_keys = match range.limit {
             0 => keys,
             limit => keys.min(limit),
         };
         let bounded_by_limit =
-            range.order == Order::Natural && !range.filter.is_set() && !of_the_past;
-        let each = self.tenant.size_bytes() / rows.max(1);
-        Work {
-            keys: if bounded_by_limit { wanted } else { keys }.max(1),
+            range.order == Order::Natural && !range.filter.is_set() && !is_historical;
+        let average_row_bytes = self.tenant.size_bytes() / rows.max(1);
+        ReadCost {
+            keys: if bounded_by_limit {
+                returned_keys
+            } else {
+                keys
+            }
+            .max(1),
             bytes: if range.count_only || range.keys_only {
                 0
             } else {
-                wanted.saturating_mul(each)
+                returned_keys.saturating_mul(average_row_bytes)
             },
         }
     }
 
-    pub(crate) fn work_of_txn(&self, txn: &Txn) -> Work {
-        let compares = txn.compares.iter().map(|compare| Work {
+    pub(crate) fn txn_cost(&self, txn: &Txn) -> ReadCost {
+        let compares = txn.compares.iter().map(|compare| ReadCost {
             keys: match &compare.keys {
                 KeyRange::Point(_) => 1,
                 keys => self.keys_in(keys).max(1),
@@ -170,15 +177,15 @@ impl<'a> Estimator<'a> {
             bytes: 0,
         });
         let steps = txn.arms().map(|op| match op {
-            Op::Range(range) => self.work(range),
-            Op::Txn(txn) => self.work_of_txn(txn),
-            Op::Put(_) | Op::DeleteRange(_) => Work::default(),
+            Op::Range(range) => self.range_cost(range),
+            Op::Txn(txn) => self.txn_cost(txn),
+            Op::Put(_) | Op::DeleteRange(_) => ReadCost::default(),
         });
         compares
             .chain(steps)
-            .fold(Work::default(), |sum, work| Work {
-                keys: sum.keys.saturating_add(work.keys),
-                bytes: sum.bytes.saturating_add(work.bytes),
+            .fold(ReadCost::default(), |sum, cost| ReadCost {
+                keys: sum.keys.saturating_add(cost.keys),
+                bytes: sum.bytes.saturating_add(cost.bytes),
             })
     }
 
@@ -196,7 +203,7 @@ impl<'a> Estimator<'a> {
         self.state
             .tenants
             .range(self.tenant, &count)
-            .map_or(u64::MAX, |answer| answer.count)
+            .map_or(u64::MAX, |response| response.count)
     }
 
     /// The memory to reserve for rows of unknown size.
@@ -204,6 +211,6 @@ impl<'a> Estimator<'a> {
         // A value is at most as long as a request. If that limit is above 2 MiB, assume that few
         // values are longer.
         let value = (self.config.max_request_bytes as u64).min(VALUE_BYTES_ASSUMED);
-        rows.saturating_mul(value).min(ANSWER_BYTES_MAX)
+        rows.saturating_mul(value).min(RESPONSE_BYTES_MAX)
     }
 }

@@ -1,20 +1,25 @@
 //! Commits a call's command through the log, and completes the rows that it returns.
+//!
+//! Reading many rows while a command is applied would delay all tenants. So the state machine may
+//! return a *deferred* result, whose missing rows this module reads afterwards. The command is
+//! executed by then, so no later error may suggest that it was not.
 
-use super::admission::{ResponsePermit, RowsShare, WriteAdmission};
+use super::admission::{ResponsePermit, RowsReservation, WriteAdmission};
 use super::call::Call;
 use super::connection::Connection;
 use super::errors::refuse;
-use super::reader::{Reader, SHORT_ANSWER_BYTES, Unread};
-use super::report::encoded;
-use super::work::{Estimator, LONG_RANGE_BYTES, Work};
+use super::reader::{ReadFailure, SHORT_RESPONSE_BYTES, TenantReader};
+use super::report::encode_response;
+use super::work::{CostEstimator, LONG_RANGE_BYTES, ReadCost};
 use holdfast_auth::Authorized;
-use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::ConnectionMemory;
+use holdfast_connections::response_body::EncodedResponse;
+use holdfast_grpc_api::status::refusal_of;
 use holdfast_node::admission::Admission;
 use holdfast_node::raft::worker::Worker;
 use holdfast_shares::{Account, Resource};
 use holdfast_state::{
-    ANSWER_BYTES_MAX, Answer, AnswerSize, Command, DeferredAnswer, Refusal, Tenant,
+    Command, CommandResponse, DeferredResponse, RESPONSE_BYTES_MAX, Refusal, ResponseSize, Tenant,
 };
 use holdfast_traces::{Phase, enter};
 use std::sync::Arc;
@@ -22,23 +27,23 @@ use std::time::Instant;
 use tonic::Status;
 
 /// The store revision in a response.
-fn revision_of(answer: &Answer) -> i64 {
-    match answer {
-        Answer::Put(answer) => answer.revision,
-        Answer::Delete(answer) => answer.revision,
-        Answer::Txn(answer) => answer.revision,
-        Answer::Deferred(_) => revision_of(answer.so_far()),
-        Answer::Compacted { revision }
-        | Answer::LeaseGranted { revision, .. }
-        | Answer::LeaseRevoked { revision }
-        | Answer::Done { revision, .. } => *revision,
+fn revision_of(response: &CommandResponse) -> i64 {
+    match response {
+        CommandResponse::Put(response) => response.revision,
+        CommandResponse::Delete(response) => response.revision,
+        CommandResponse::Txn(response) => response.revision,
+        CommandResponse::Deferred(_) => revision_of(response.so_far()),
+        CommandResponse::Compacted { revision }
+        | CommandResponse::LeaseGranted { revision, .. }
+        | CommandResponse::LeaseRevoked { revision }
+        | CommandResponse::Done { revision, .. } => *revision,
         // Changes of members and tenants have no revision.
-        Answer::Members(_) | Answer::Tenant(..) => 0,
+        CommandResponse::Members(_) | CommandResponse::Tenant(..) => 0,
     }
 }
 
 /// Writes to the tenant of a connection. Each command passes admission first.
-pub(crate) struct Writer<'a> {
+pub(crate) struct TenantWriter<'a> {
     connection: &'a Arc<Connection>,
     tenant: &'a Arc<Tenant>,
     memory: &'a Arc<ConnectionMemory>,
@@ -46,9 +51,9 @@ pub(crate) struct Writer<'a> {
     admission: &'a Admission,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> TenantWriter<'a> {
     pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
-        Writer {
+        TenantWriter {
             connection,
             tenant: &connection.tenant,
             memory: &connection.memory,
@@ -65,26 +70,27 @@ impl<'a> Writer<'a> {
         &self,
         account: &Arc<Account>,
         command: Authorized<Command>,
-    ) -> Result<(Answer, Option<ResponsePermit>), Status> {
+    ) -> Result<(CommandResponse, Option<ResponsePermit>), Status> {
         let permit = WriteAdmission::new(self.connection)
             .admit_write(account, &command)
             .await?;
         let proposed = self.worker.propose(self.tenant, account, command, permit);
-        let (answer, permit) = proposed
+        let (response, permit) = proposed
             .await
-            .map_err(|error| self.connection.unanswered(error))?;
-        Ok((answer, permit.applied()))
+            .map_err(|error| self.connection.propose_error_status(error))?;
+        Ok((response, permit.into_response_permit()))
     }
 
-    /// Like [`write`](Self::write), for a call that returns no rows. Its audit record gets the revision.
+    /// Like [`write`](Self::write), for a call that returns no rows. Its audit record gets the
+    /// revision.
     pub(crate) async fn commit(
         &self,
         call: &Call<'_>,
         command: Authorized<Command>,
-    ) -> Result<Answer, Status> {
-        let (answer, _) = self.write(call.account(), command).await?;
-        call.entry().revision(revision_of(&answer));
-        Ok(answer)
+    ) -> Result<CommandResponse, Status> {
+        let (response, _) = self.write(call.account(), command).await?;
+        call.audit().set_revision(revision_of(&response));
+        Ok(response)
     }
 
     /// Like [`commit`](Self::commit), for commands that may return rows.
@@ -92,133 +98,156 @@ impl<'a> Writer<'a> {
         &self,
         call: &Call<'_>,
         command: Authorized<Command>,
-    ) -> Result<(Answer, Option<RowsShare>), Status> {
-        let (answer, permit) = self.write(call.account(), command).await?;
-        call.entry().revision(revision_of(&answer));
+    ) -> Result<(CommandResponse, Option<RowsReservation>), Status> {
+        let (response, permit) = self.write(call.account(), command).await?;
+        call.audit().set_revision(revision_of(&response));
         let Some(ResponsePermit {
-            rows, mut share, ..
+            rows,
+            mut reservation,
+            ..
         }) = permit
         else {
-            return Ok((answer, None));
+            return Ok((response, None));
         };
-        let size = answer.size();
+        let size = response.size();
         if size.rows + size.missing_rows > rows {
-            share = Box::pin(self.enlarged(share, size)).await?;
+            reservation = Box::pin(self.enlarge_reservation(reservation, size)).await?;
         }
-        let (answer, share) = match answer {
-            Answer::Deferred(deferred) => Box::pin(self.complete(*deferred, share)).await?,
-            answer => (answer, share),
+        let (response, reservation) = match response {
+            CommandResponse::Deferred(deferred) => {
+                Box::pin(self.complete(*deferred, reservation)).await?
+            }
+            response => (response, reservation),
         };
-        Ok((answer, Some(share)))
+        Ok((response, Some(reservation)))
     }
 
     /// Replaces a reservation that is too small, because commands before this one in the log have
     /// added keys.
-    async fn enlarged(&self, share: RowsShare, size: AnswerSize) -> Result<RowsShare, Status> {
-        let bytes = (size.bytes + Estimator::new(self.connection).bytes_of_rows(size.missing_rows))
-            .min(ANSWER_BYTES_MAX);
-        let (RowsShare::UntilMade(held) | RowsShare::UntilRead(held)) = &share;
-        if held.is_for(bytes) {
-            return Ok(share);
+    async fn enlarge_reservation(
+        &self,
+        reservation: RowsReservation,
+        size: ResponseSize,
+    ) -> Result<RowsReservation, Status> {
+        let bytes = (size.bytes
+            + CostEstimator::new(self.connection).bytes_of_rows(size.missing_rows))
+        .min(RESPONSE_BYTES_MAX);
+        let (RowsReservation::UntilEncoded(current) | RowsReservation::UntilRead(current)) =
+            &reservation;
+        if current.covers(bytes) {
+            return Ok(reservation);
         }
-        let answers = &self.admission.long_answers;
-        if let Some(larger) = answers.try_take(Resource::ManyRows, bytes, self.memory) {
-            return Ok(RowsShare::UntilRead(larger));
+        let pool = &self.admission.large_responses;
+        if let Some(larger) = pool.try_reserve(Resource::ManyRows, bytes, self.memory) {
+            return Ok(RowsReservation::UntilRead(larger));
         }
         // `too many requests` would say that the command was not executed.
-        let lost = || refuse(Refusal::AnswerLost);
-        // What the answer has already must count during the wait. As `ManyRows`, it could block
-        // the calls that wait for more of them.
-        let meanwhile = match share {
-            RowsShare::UntilMade(held) if held.is_for(size.bytes) => held,
+        let lost = || refuse(Refusal::ResponseLost);
+        // The rows that the result already has must stay reserved during the wait. They count as
+        // `FewRows`: as `ManyRows`, two such calls could each hold what the other waits for.
+        let interim = match reservation {
+            RowsReservation::UntilEncoded(current) if current.covers(size.bytes) => current,
             other => {
                 drop(other);
-                let taken = answers.try_take(Resource::FewRows, size.bytes, self.memory);
-                taken.ok_or_else(lost)?
+                let reserved = pool.try_reserve(Resource::FewRows, size.bytes, self.memory);
+                reserved.ok_or_else(lost)?
             }
         };
-        meanwhile.shrink(size.bytes);
-        let share = self.connection.share_of(Resource::ManyRows, bytes).await;
-        share.map(RowsShare::UntilRead).map_err(|_| lost())
+        interim.shrink(size.bytes);
+        let reservation = self
+            .connection
+            .reserve_response_memory(Resource::ManyRows, bytes)
+            .await;
+        reservation
+            .map(RowsReservation::UntilRead)
+            .map_err(|_| lost())
     }
 
     /// Reads the remaining rows of a command's response off the runtime, like a long read.
     async fn complete(
         &self,
-        deferred: DeferredAnswer,
-        share: RowsShare,
-    ) -> Result<(Answer, RowsShare), Status> {
+        deferred: DeferredResponse,
+        reservation: RowsReservation,
+    ) -> Result<(CommandResponse, RowsReservation), Status> {
         self.memory.spend(deferred.missing_rows());
         let deferred = Arc::new(deferred);
-        let read = |connection: Arc<Connection>, most| {
+        let read = |connection: Arc<Connection>, max_bytes| {
             let deferred = deferred.clone();
             move || {
                 enter(Phase::Store, Instant::now());
                 let tenants = &connection.node().state.tenants;
                 tenants
-                    .complete(&connection.tenant, &deferred, most)
-                    .map_err(Unread::from)
+                    .complete(&connection.tenant, &deferred, max_bytes)
+                    .map_err(ReadFailure::from)
             }
         };
-        let first = read(self.connection.clone(), ANSWER_BYTES_MAX);
+        // First try within the existing reservation. If the rows are larger, start a long read.
+        let first = read(self.connection.clone(), RESPONSE_BYTES_MAX);
         // A cancelled call does not stop the read, so the read owns the reservation.
-        let (answer, share) = self
+        let (response, reservation) = self
             .connection
-            .in_turn(Resource::ReadThreads, move || (first(), share))
+            .run_blocking(Resource::ReadThreads, move || (first(), reservation))
             .await?;
-        match answer {
-            Ok(answer) => return Ok((answer, share)),
-            Err(Unread::Failed(status)) => return Err(status),
-            Err(Unread::TooLong) => drop(share),
+        match response {
+            Ok(response) => return Ok((response, reservation)),
+            Err(ReadFailure::Failed(status)) => return Err(status),
+            Err(ReadFailure::TooLong) => drop(reservation),
         }
-        let work = Work {
+        let cost = ReadCost {
             keys: deferred.missing_rows(),
-            bytes: 2 * ANSWER_BYTES_MAX,
+            bytes: 2 * RESPONSE_BYTES_MAX,
         };
-        let reader = Reader::new(self.connection);
+        let reader = TenantReader::new(self.connection);
         let limit = reader.long_read_bytes_max();
-        match reader.read_long(work, read).await {
-            Ok((answer, share)) => Ok((answer, RowsShare::UntilRead(share))),
+        match reader.read_long(cost, read).await {
+            Ok((response, reservation)) => Ok((response, RowsReservation::UntilRead(reservation))),
             // Each error must say that the command was executed.
-            Err(status) if status.message() == (Refusal::AnswerTooLarge { limit }).to_string() => {
-                Err(refuse(Refusal::AnswerLeftOut {
-                    limit: limit.max(ANSWER_BYTES_MAX),
+            Err(status)
+                if matches!(refusal_of(&status), Some(Refusal::ResponseTooLarge { .. })) =>
+            {
+                Err(refuse(Refusal::ResponseOmitted {
+                    limit: limit.max(RESPONSE_BYTES_MAX),
                 }))
             }
-            Err(_) => Err(refuse(Refusal::AnswerLost)),
+            Err(_) => Err(refuse(Refusal::ResponseLost)),
         }
     }
 
     /// Encodes a response that may have reserved memory; large ones are encoded off the runtime.
-    pub(crate) async fn answer<M: prost::Message + 'static>(
+    pub(crate) async fn respond<M: prost::Message + 'static>(
         &self,
-        answer: M,
-        share: Option<RowsShare>,
-    ) -> Result<Reply<M>, Status> {
-        let share = match share {
-            None => return Ok(encoded(answer)),
-            Some(RowsShare::UntilMade(_)) if !self.memory.is_crowded() => {
-                return Ok(Reader::new(self.connection).reply(answer));
+        response: M,
+        reservation: Option<RowsReservation>,
+    ) -> Result<EncodedResponse<M>, Status> {
+        // A response with few rows gives up its reservation, and counts for its connection instead.
+        // It keeps the reservation only if the account's share for responses is full.
+        let reservation = match reservation {
+            None => return Ok(encode_response(response)),
+            Some(RowsReservation::UntilEncoded(_)) if !self.memory.is_response_share_full() => {
+                return Ok(TenantReader::new(self.connection).respond(response));
             }
-            Some(RowsShare::UntilMade(share) | RowsShare::UntilRead(share)) => share,
+            Some(
+                RowsReservation::UntilEncoded(reservation)
+                | RowsReservation::UntilRead(reservation),
+            ) => reservation,
         };
-        let bytes = answer.encoded_len() as u64;
-        if bytes < SHORT_ANSWER_BYTES {
-            return Ok(encoded(answer));
+        let bytes = response.encoded_len() as u64;
+        if bytes < SHORT_RESPONSE_BYTES {
+            return Ok(encode_response(response));
         }
-        share.shrink(bytes);
+        reservation.shrink(bytes);
         let encode = || {
             enter(Phase::Encoding, Instant::now());
-            encoded(answer)
+            encode_response(response)
         };
-        let reply = match bytes > LONG_RANGE_BYTES {
+        let encoded_response = match bytes > LONG_RANGE_BYTES {
             true => {
                 self.connection
-                    .in_turn(Resource::ReadThreads, encode)
+                    .run_blocking(Resource::ReadThreads, encode)
                     .await?
             }
             false => encode(),
         };
-        Ok(reply.with_share(share))
+        Ok(encoded_response.with_reservation(reservation))
     }
 }

@@ -4,13 +4,19 @@ mod backup;
 pub(crate) mod recover;
 
 use holdfast_config::Help;
+use holdfast_offline::{BackupCommand, JSON_ARGUMENT, OfflineCommand, RecoverAction};
 use holdfast_terminal::{nearest, wrap};
+use std::error::Error;
 use std::path::Path;
 
 /// Each command with its subcommands, and the rest of its usage line.
 const COMMANDS: [(&str, &[&str], &str); 3] = [
     ("snapshot", &["status", "verify", "restore"], "FILE [flags]"),
-    ("backup", &["list", "verify", "restore"], "[flags]"),
+    (
+        "backup",
+        &["list", "verify", "restore", "restore-into"],
+        "[flags]",
+    ),
     ("recover", &["status"], "DATA-DIRECTORY"),
 ];
 
@@ -25,6 +31,14 @@ pub(crate) fn run(
     if first.starts_with('-') {
         return None;
     }
+    if let (JSON_ARGUMENT, [json]) = (first.as_str(), rest) {
+        return Some(match serde_json::from_str(json) {
+            Ok(command) => execute(program, &command).map_err(|error| error.to_string()),
+            Err(error) => Err(format!(
+                "holdfastctl and holdfast must be of the same release: {error}"
+            )),
+        });
+    }
     if first == "help" {
         return Some(Ok(Help::Common.text(width)));
     }
@@ -34,8 +48,7 @@ pub(crate) fn run(
     if rest.iter().any(|word| word == "--help" || word == "-h") {
         let text = format!(
             "Usage:\n  holdfast {name} {} {usage}\n\n\
-             \"holdfastctl {name}\" runs the same commands, and its help describes them. \
-             Here, the value of a flag must follow an equals sign.",
+             \"holdfastctl {name}\" runs the same commands, and its help describes them.",
             subcommands.join("|")
         );
         return Some(Ok(wrap(&text, width)));
@@ -43,23 +56,45 @@ pub(crate) fn run(
     if let Some(given) = rest.first().filter(|given| !given.starts_with('-'))
         && !subcommands.contains(&given.as_str())
     {
-        let meant = nearest(given, subcommands.iter().copied());
+        let suggestion = nearest(given, subcommands.iter().copied());
         return Some(Err(format!(
-            "unknown command {given:?} for \"holdfast {name}\"; the nearest known one is {meant:?}"
+            "unknown command {given:?} for \"holdfast {name}\"; the nearest known one is {suggestion:?}"
         )));
     }
-    Some(match *name {
-        "snapshot" => backup::run(program, rest).map_err(|error| error.to_string()),
-        "backup" => backup::run_on_archive(program, rest).map_err(|error| error.to_string()),
-        _ => recover::run(rest).map_err(|error| error.to_string()),
+    Some(match OfflineCommand::from_arguments(arguments) {
+        Ok(command) => execute(program, &command).map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    })
+}
+
+fn execute(
+    program: &Path,
+    command: &OfflineCommand,
+) -> Result<String, Box<dyn Error + Send + Sync>> {
+    Ok(match command {
+        OfflineCommand::Snapshot(action) => backup::run(program, action)?,
+        OfflineCommand::Backup {
+            archive,
+            json,
+            command,
+        } => match command {
+            BackupCommand::List => backup::list_archive(program, archive, *json)?,
+            BackupCommand::Verify(point) => backup::verify_archive(program, archive, point)?,
+            BackupCommand::Restore(args) => backup::restore_archive(program, archive, args)?,
+            BackupCommand::RestoreInto(args) => backup::restore_into(program, archive, args)?,
+        },
+        OfflineCommand::StreamTenant(archive, point) => {
+            backup::stream_tenant(program, archive, point)?
+        }
+        OfflineCommand::Recover(RecoverAction::Status { data_dir }) => recover::status(data_dir)?,
     })
 }
 
 fn unknown(given: &str) -> String {
     let names = COMMANDS.iter().map(|(name, ..)| *name);
-    let meant = nearest(given, names.chain(["help", "--version", "--print-config"]));
+    let suggestion = nearest(given, names.chain(["help", "--version", "--print-config"]));
     format!(
-        "'{given}' is not a valid flag or command; the nearest known one is '{meant}'\n\
+        "'{given}' is not a valid flag or command; the nearest known one is '{suggestion}'\n\
          \"holdfast\" alone starts a server. Clients use holdfastctl, as in \"holdfastctl get KEY\"."
     )
 }

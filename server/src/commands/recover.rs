@@ -3,7 +3,7 @@
 //! `holdfastctl recover` starts this program for the same command.
 
 use holdfast_storage::LogPosition;
-use holdfast_storage::datadir::{DataDir, LookError};
+use holdfast_storage::datadir::{DataDir, InspectError};
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::log::{LogError, RaftLog};
 use std::io;
@@ -12,10 +12,8 @@ use std::path::{Path, PathBuf};
 /// Why `holdfast recover` failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RecoverError {
-    #[error("usage: holdfast recover status DATA-DIRECTORY")]
-    Usage,
     #[error(transparent)]
-    Look(#[from] LookError),
+    Inspect(#[from] InspectError),
     #[error("{}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -23,14 +21,8 @@ pub(crate) enum RecoverError {
 }
 
 /// Runs `holdfast recover …` and returns its output.
-pub(crate) fn run(arguments: &[String]) -> Result<String, RecoverError> {
-    let [what, folder] = arguments else {
-        return Err(RecoverError::Usage);
-    };
-    if what != "status" {
-        return Err(RecoverError::Usage);
-    }
-    let (identity, path) = DataDir::look(Path::new(folder))?;
+pub(crate) fn status(data_dir: &Path) -> Result<String, RecoverError> {
+    let (identity, path) = DataDir::inspect(data_dir)?;
     let disk = RealDisk::open(&path).map_err(|source| RecoverError::Read { path, source })?;
     let LogPosition { term, index } = RaftLog::end_of(&disk)?;
     // The same field names as in the server's log.

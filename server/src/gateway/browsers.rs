@@ -9,7 +9,7 @@ use crate::calls::connection::Connection;
 use crate::monitoring::pages::plain_text;
 use crate::security::tenant_domain::tenant_label;
 use bytes::Bytes;
-use holdfast_config::{Allowed, Config, Host, Place, Profile};
+use holdfast_config::{Allowed, Config, Host, Profile, UrlEndpoint};
 use holdfast_connections::headers::{allowed_origin, named_hosts};
 use http::header::ORIGIN;
 use http::request::Parts;
@@ -23,10 +23,11 @@ fn is_from_page(headers: &HeaderMap) -> bool {
     headers.contains_key(ORIGIN) || site.is_some_and(|site| site != "none")
 }
 
-/// Whether no attacker's DNS server can answer for this host.
+/// Whether `host` is safe from DNS rebinding: an IP address, localhost, or a name that the settings
+/// give to this server.
 fn is_own_host(host: &str, config: &Config) -> bool {
     let is_advertised = config.advertise_client_urls.iter().any(|url| {
-        matches!(&url.place, Place::Tcp { host: Host::Name(name), .. } if name.eq_ignore_ascii_case(host))
+        matches!(&url.endpoint, UrlEndpoint::Tcp { host: Host::Name(name), .. } if name.eq_ignore_ascii_case(host))
     });
     let domain = config.tenant_domain.as_deref();
     is_advertised

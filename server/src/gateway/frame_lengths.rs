@@ -1,5 +1,6 @@
-//! Finds the lengths that a client's WebSocket frames announce. The library allocates that much at
-//! once, and does not tell.
+//! Finds the payload lengths that a client's WebSocket frames announce. tungstenite allocates the
+//! announced length at once, without reporting it. So the gateway parses the headers too, to charge
+//! that memory to the client.
 
 use std::io::Cursor;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
@@ -12,7 +13,7 @@ const HEADER_BYTES_MAX: usize = 14;
 pub(super) struct FrameLengths {
     header: Vec<u8>,
     /// Bytes of the current payload that have not arrived.
-    missing: usize,
+    missing_payload_bytes: usize,
 }
 
 impl FrameLengths {
@@ -21,8 +22,8 @@ impl FrameLengths {
         let mut longest = 0;
         // After an invalid header, the library closes the connection.
         while self.header.len() < HEADER_BYTES_MAX {
-            let skipped = self.missing.min(bytes.len());
-            self.missing -= skipped;
+            let skipped = self.missing_payload_bytes.min(bytes.len());
+            self.missing_payload_bytes -= skipped;
             let Some((byte, rest)) = bytes[skipped..].split_first() else {
                 break;
             };
@@ -30,8 +31,8 @@ impl FrameLengths {
             self.header.push(*byte);
             if let Ok(Some((_, length))) = FrameHeader::parse(&mut Cursor::new(&self.header)) {
                 self.header.clear();
-                self.missing = usize::try_from(length).unwrap_or(usize::MAX);
-                longest = longest.max(self.missing);
+                self.missing_payload_bytes = usize::try_from(length).unwrap_or(usize::MAX);
+                longest = longest.max(self.missing_payload_bytes);
             }
         }
         longest

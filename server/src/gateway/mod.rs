@@ -1,12 +1,12 @@
-//! The JSON gateway: a second front of the gRPC handlers.
+//! The JSON gateway: serves the gRPC handlers as JSON over HTTP and WebSocket.
 //!
 //! A request is translated to protobuf and given to `dispatch::serve` on the client's own
 //! connection. So it has the same caller, tenant, limits, audit records and metrics as over gRPC.
 
-mod answers;
 pub(crate) mod browsers;
 mod frame_lengths;
 mod requests;
+mod responses;
 mod websocket;
 
 pub(crate) use websocket::Upgraded;
@@ -14,18 +14,18 @@ pub(crate) use websocket::Upgraded;
 use crate::calls::connection::Connection;
 use crate::grpc::dispatch;
 use crate::monitoring::pages::plain_text;
-use answers::Answers;
 use bytes::Bytes;
 use futures::StreamExt;
 use holdfast_config::Profile;
-use holdfast_connections::answer_body::AnswerBody;
 use holdfast_connections::connection_memory::CountedRequest;
-use holdfast_connections::request_body::{CountedBody, Input, RequestBody};
+use holdfast_connections::request_body::{CallInput, CountedBody, RequestBody};
+use holdfast_connections::response_body::ResponseBody;
 use holdfast_json_api::{Route, error_body, error_line, http_status};
 use holdfast_proto::{DENIED_HEADER, FIELD_HEADER, Rpc};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Version};
+use responses::JsonResponses;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
@@ -37,8 +37,9 @@ pub(crate) const OPENAPI_PATH: &str = "/openapi.json";
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// The HTTP headers that handlers see, and their names in gRPC. A later one replaces an earlier one.
-static METADATA: [(HeaderName, HeaderName); 4] = [
+/// The HTTP headers that handlers see, and their names in gRPC. A later one replaces an earlier
+/// one.
+static FORWARDED_HEADERS: [(HeaderName, HeaderName); 4] = [
     (AUTHORIZATION, AUTHORIZATION),
     (
         HeaderName::from_static("grpc-metadata-authorization"),
@@ -55,14 +56,14 @@ static METADATA: [(HeaderName, HeaderName); 4] = [
 ];
 
 /// The metadata of an error that clients see, and its names in HTTP.
-const DETAILS: [(&str, &str); 4] = [
+const ERROR_HEADERS: [(&str, &str); 4] = [
     (DENIED_HEADER, "grpc-metadata-holdfast-denied"),
     (FIELD_HEADER, "grpc-metadata-holdfast-field"),
     ("holdfast-limit", "grpc-metadata-holdfast-limit"),
     ("retry-after-ms", "grpc-metadata-retry-after-ms"),
 ];
 
-/// The body of an unknown path's response. Its last member is ours.
+/// The response body for an unknown path: that of etcd, plus the field `help`.
 const NOT_FOUND: &str = r#"{"error":"Not Found","code":5,"message":"Not Found","help":"GET /openapi.json lists the paths that are served"}"#;
 
 /// Whether a request for this path is the gateway's.
@@ -72,7 +73,8 @@ pub(crate) fn serves(path: &str) -> bool {
         || clean_path(path).is_some()
 }
 
-/// Where etcd redirects another spelling of a path of the gateway to.
+/// The target of etcd's redirect for another spelling of a path: `/v3//kv/put` leads to
+/// `/v3/kv/put`.
 fn clean_path(path: &str) -> Option<String> {
     if !path.contains("//") && !matches!(path, "/v3" | "/v3beta") {
         return None;
@@ -81,33 +83,36 @@ fn clean_path(path: &str) -> Option<String> {
     let (version @ (&"v3" | &"v3beta"), rest) = segments.split_first()? else {
         return None;
     };
-    // Flow control does not apply to headers, so `Location` must not repeat what a client chose.
+    // Redirect only to known paths. Flow control does not apply to headers, so `Location` must not
+    // repeat a long text of the client.
     let rest = rest.join("/");
     (rest.is_empty() || holdfast_json_api::route(&rest).is_some())
         .then(|| format!("/{version}/{rest}"))
 }
 
 /// One request to the gateway, for a path that exists.
-struct Exchange {
+struct GatewayCall {
     connection: Arc<Connection>,
     rpc: Rpc,
     route: &'static Route,
     /// The headers for the handler.
     metadata: HeaderMap,
-    inbound: Arc<CountedRequest>,
+    request_memory: Arc<CountedRequest>,
 }
 
-/// Responds to a request whose path the gateway [`serves`], and that is no attack of a web page.
+/// Responds to a request whose path the gateway [`serves`]. The caller has done the checks of
+/// [`browsers::refuse`].
 pub(crate) async fn respond(
     connection: &Arc<Connection>,
     upgraded: &Upgraded,
     parts: &mut Parts,
     body: RequestBody,
-) -> Response<AnswerBody> {
-    let page =
-        |page: Response<Bytes>| page.map(|page| AnswerBody::page(connection.memory.clone(), page));
+) -> Response<ResponseBody> {
+    let page = |page: Response<Bytes>| {
+        page.map(|page| ResponseBody::page(connection.memory.clone(), page))
+    };
     let is_upgrade = websocket::is_requested(parts);
-    let (rpc, route) = match find(parts, is_upgrade) {
+    let (rpc, route) = match find_route(parts, is_upgrade) {
         Ok(found) => found,
         Err(response) => return page(*response),
     };
@@ -117,9 +122,9 @@ pub(crate) async fn respond(
         return page(refusal);
     }
     let mut metadata = HeaderMap::new();
-    for (name, in_grpc) in &METADATA {
+    for (name, grpc_name) in &FORWARDED_HEADERS {
         if let Some(value) = parts.headers.get(name) {
-            metadata.insert(in_grpc, value.clone());
+            metadata.insert(grpc_name, value.clone());
         }
     }
     if is_upgrade {
@@ -128,53 +133,57 @@ pub(crate) async fn respond(
     if let Some(refusal) = refuse_certificate(connection, parts, &metadata) {
         return page(refusal);
     }
-    let exchange = Exchange {
-        inbound: Arc::new(CountedRequest::new(connection.memory.clone())),
+    let gateway_call = GatewayCall {
+        request_memory: Arc::new(CountedRequest::new(connection.memory.clone())),
         connection: connection.clone(),
         rpc,
         route,
         metadata,
     };
-    let begun = exchange.inbound.begin(&parts.headers);
-    let begun = begun.and_then(|()| dispatch::admit(connection, rpc, &exchange.metadata));
-    let response = match begun.and_then(|()| deadline(&parts.headers)) {
-        Ok(_) if is_upgrade => websocket::accept(exchange, parts, upgraded).map(page),
-        Ok(deadline) => exchange.respond(body, parts.version, deadline).await,
+    let admitted = gateway_call.request_memory.count_headers(&parts.headers);
+    let admitted = admitted.and_then(|()| dispatch::admit(connection, rpc, &gateway_call.metadata));
+    let response = match admitted.and_then(|()| deadline(&parts.headers)) {
+        Ok(_) if is_upgrade => websocket::accept(gateway_call, parts, upgraded).map(page),
+        Ok(deadline) => gateway_call.respond(body, parts.version, deadline).await,
         Err(status) => Err(status),
     };
-    response.unwrap_or_else(|status| page(failure(&status, error_body(&status))))
+    response.unwrap_or_else(|status| page(error_response(&status, error_body(&status))))
 }
 
 /// The RPC of a request, or the response if there is none.
-fn find(parts: &Parts, is_upgrade: bool) -> Result<(Rpc, &'static Route), Box<Response<Bytes>>> {
+fn find_route(
+    parts: &Parts,
+    is_upgrade: bool,
+) -> Result<(Rpc, &'static Route), Box<Response<Bytes>>> {
     let path = parts.uri.path();
     if let Some(clean) = clean_path(path).and_then(|clean| clean.parse().ok()) {
         let mut response = plain_text(StatusCode::TEMPORARY_REDIRECT, "Temporary Redirect");
         response.headers_mut().insert(LOCATION, clean);
         return Err(response.into());
     }
-    let is_description = path == OPENAPI_PATH;
-    if is_description && parts.method == Method::GET {
+    let is_openapi = path == OPENAPI_PATH;
+    if is_openapi && parts.method == Method::GET {
         return Err(json(Bytes::from_static(holdfast_json_api::openapi().as_bytes())).into());
     }
     let route = holdfast_json_api::without_prefix(path).and_then(holdfast_json_api::route);
     match route.and_then(|route| Some((Rpc::from_path(route.rpc)?, route))) {
         Some(found) if parts.method == Method::POST || is_upgrade => Ok(found),
-        None if !is_description => Err(failure(&Status::not_found(""), NOT_FOUND.into()).into()),
+        None if !is_openapi => Err(error_response(&Status::not_found(""), NOT_FOUND.into()).into()),
         _ => {
             let status = Status::unimplemented("Method Not Allowed");
-            Err(failure(&status, error_body(&status)).into())
+            Err(error_response(&status, error_body(&status)).into())
         }
     }
 }
 
-/// Refuses what etcd's paths accept only for compatibility.
+/// The stricter checks for Holdfast's own services: no query, and no web page of an unnamed origin.
+/// etcd's paths accept both, for compatibility.
 fn refuse_for_own_service(connection: &Connection, parts: &Parts) -> Option<Response<Bytes>> {
     // If `?dry_run=true` were ignored, the request would cause a change.
     if parts.uri.query().is_some() {
         let status =
             Status::invalid_argument("this path takes no query: put all fields in the body");
-        return Some(failure(&status, error_body(&status)));
+        return Some(error_response(&status, error_body(&status)));
     }
     browsers::refuse_unnamed_origin(connection, &parts.headers)
 }
@@ -198,44 +207,45 @@ fn refuse_certificate(
     browsers::refuse_certificate(connection, parts, has_token)
 }
 
-impl Exchange {
+impl GatewayCall {
     async fn respond(
         self,
         body: RequestBody,
         version: Version,
         deadline: Option<tokio::time::Instant>,
-    ) -> Result<Response<AnswerBody>, Status> {
+    ) -> Result<Response<ResponseBody>, Status> {
         let (memory, route) = (self.connection.memory.clone(), self.route);
-        let answers = async {
-            let body = CountedBody::new(body, self.inbound.clone(), route.streams_requests);
+        let responses = async {
+            let body = CountedBody::new(body, self.request_memory.clone(), route.streams_requests);
             if route.streams_requests {
                 let requests =
                     requests::stream(self.connection.clone(), body, route, self.bytes_max());
                 return Ok(self.call_with_stream(requests.boxed()).await);
             }
-            let message = requests::one(&self.connection, body, route, self.bytes_max()).await?;
+            let message =
+                requests::read_unary_json(&self.connection, body, route, self.bytes_max()).await?;
             Ok::<_, Status>(self.call(message).await)
         };
-        let mut answers = match deadline {
-            Some(deadline) => Box::pin(tokio::time::timeout_at(deadline, answers))
+        let mut responses = match deadline {
+            Some(deadline) => Box::pin(tokio::time::timeout_at(deadline, responses))
                 .await
-                .map_err(|_| answers::deadline_exceeded())??
-                .until(deadline),
-            None => answers.await?,
+                .map_err(|_| responses::deadline_exceeded())??
+                .with_deadline(deadline),
+            None => responses.await?,
         };
         if version == Version::HTTP_11 {
-            answers.keep_lines();
+            responses.keep_lines();
         }
         // The status and the headers are sent with the first message, as in etcd.
-        let first = match answers.next().await.transpose() {
+        let first = match responses.next().await.transpose() {
             Ok(first) => first,
             Err(status) if route.streams_responses => {
-                let failure = failure(&status, error_line(&status));
-                return Ok(failure.map(|page| AnswerBody::page(memory, page)));
+                let failure = error_response(&status, error_line(&status));
+                return Ok(failure.map(|page| ResponseBody::page(memory, page)));
             }
             Err(status) => return Err(status),
         };
-        let mut response = json(AnswerBody::counted(memory, answers.into_body(first)));
+        let mut response = json(ResponseBody::counted(memory, responses.into_body(first)));
         response.headers_mut().insert(
             HeaderName::from_static("grpc-metadata-content-type"),
             HeaderValue::from_static("application/grpc"),
@@ -249,19 +259,21 @@ impl Exchange {
     }
 
     /// Calls the handler of an RPC with one request.
-    async fn call(self, message: Bytes) -> Answers {
+    async fn call(self, message: Bytes) -> JsonResponses {
         let metadata = MetadataMap::from_headers(self.metadata);
-        let input = Input::One(Request::from_parts(metadata, Extensions::new(), message));
-        let response = dispatch::serve(&self.connection, self.rpc, input, self.inbound).await;
-        Answers::new(response, self.route, self.connection)
+        let input = CallInput::Message(Request::from_parts(metadata, Extensions::new(), message));
+        let response =
+            dispatch::serve(&self.connection, self.rpc, input, self.request_memory).await;
+        JsonResponses::new(response, self.route, self.connection)
     }
 
     /// Calls the handler of an RPC with a stream of requests.
-    async fn call_with_stream(self, messages: requests::Encoded) -> Answers {
+    async fn call_with_stream(self, messages: requests::EncodedRequests) -> JsonResponses {
         let metadata = MetadataMap::from_headers(self.metadata);
-        let input = Input::Many(Request::from_parts(metadata, Extensions::new(), messages));
-        let response = dispatch::serve(&self.connection, self.rpc, input, self.inbound).await;
-        Answers::new(response, self.route, self.connection)
+        let input = CallInput::Stream(Request::from_parts(metadata, Extensions::new(), messages));
+        let response =
+            dispatch::serve(&self.connection, self.rpc, input, self.request_memory).await;
+        JsonResponses::new(response, self.route, self.connection)
     }
 }
 
@@ -299,7 +311,7 @@ fn json<B>(body: B) -> Response<B> {
 }
 
 /// The response of a call that failed before its first message.
-fn failure(status: &Status, body: String) -> Response<Bytes> {
+fn error_response(status: &Status, body: String) -> Response<Bytes> {
     let mut response = json(Bytes::from(body));
     *response.status_mut() = http_status(status.code());
     let headers = response.headers_mut();
@@ -308,9 +320,9 @@ fn failure(status: &Status, body: String) -> Response<Bytes> {
     {
         headers.insert(WWW_AUTHENTICATE, reason);
     }
-    for (name, in_http) in DETAILS {
+    for (name, http_name) in ERROR_HEADERS {
         if let Some(value) = status.metadata().as_ref().get(name) {
-            headers.insert(in_http, value.clone());
+            headers.insert(http_name, value.clone());
         }
     }
     let wait = status.metadata().get("retry-after-ms");

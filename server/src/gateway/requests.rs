@@ -15,7 +15,7 @@ use tonic::Status;
 const SHORT_TEXT_BYTES: usize = 64 << 10;
 
 /// A stream of encoded requests.
-pub(super) type Encoded = BoxStream<'static, Result<Bytes, Status>>;
+pub(super) type EncodedRequests = BoxStream<'static, Result<Bytes, Status>>;
 
 /// The limit of a request's JSON text. Base64 adds a third, and the rest is for names and spaces.
 pub(super) fn text_bytes_max(message_bytes_max: usize) -> usize {
@@ -27,33 +27,33 @@ fn invalid(error: InvalidJson) -> Status {
 }
 
 /// The requests in a sequence of bytes.
-pub(super) struct Reader {
+pub(super) struct JsonRequestReader {
     splitter: Splitter,
     route: &'static Route,
     bytes_max: usize,
     /// Bytes since the last request, with the spaces that the splitter has dropped.
-    pushed: usize,
+    pushed_bytes: usize,
 }
 
-impl Reader {
+impl JsonRequestReader {
     /// `bytes_max` limits each encoded request.
-    pub(super) fn new(route: &'static Route, bytes_max: usize) -> Reader {
-        Reader {
+    pub(super) fn new(route: &'static Route, bytes_max: usize) -> JsonRequestReader {
+        JsonRequestReader {
             splitter: Splitter::default(),
             route,
             bytes_max,
-            pushed: 0,
+            pushed_bytes: 0,
         }
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) {
-        self.pushed += bytes.len();
+        self.pushed_bytes += bytes.len();
         self.splitter.push(bytes);
     }
 
     /// Discards what is not translated yet.
     pub(super) fn clear(&mut self) {
-        *self = Reader::new(self.route, self.bytes_max);
+        *self = JsonRequestReader::new(self.route, self.bytes_max);
     }
 
     /// Bytes that are not translated yet.
@@ -65,13 +65,13 @@ impl Reader {
     async fn run<T: Send + 'static>(
         mut self,
         connection: &Connection,
-        step: fn(&mut Reader) -> Result<T, Status>,
-    ) -> Result<(T, Reader), Status> {
+        step: fn(&mut JsonRequestReader) -> Result<T, Status>,
+    ) -> Result<(T, JsonRequestReader), Status> {
         let is_short = self.buffered() <= SHORT_TEXT_BYTES;
         let run = move || Ok((step(&mut self)?, self));
         match is_short {
             true => run(),
-            false => Box::pin(connection.in_turn(Resource::ReadThreads, run)).await?,
+            false => Box::pin(connection.run_blocking(Resource::ReadThreads, run)).await?,
         }
     }
 
@@ -79,18 +79,18 @@ impl Reader {
     pub(super) async fn next(
         self,
         connection: &Connection,
-    ) -> Result<(Option<Bytes>, Reader), Status> {
-        self.run(connection, Reader::next_request).await
+    ) -> Result<(Option<Bytes>, JsonRequestReader), Status> {
+        self.run(connection, JsonRequestReader::next_request).await
     }
 
     fn next_request(&mut self) -> Result<Option<Bytes>, Status> {
         let object = self.splitter.next_object().map_err(invalid)?;
-        let length = object.as_ref().map_or(self.pushed, Bytes::len);
+        let length = object.as_ref().map_or(self.pushed_bytes, Bytes::len);
         check_length(length, text_bytes_max(self.bytes_max))?;
         let Some(object) = object else {
             return Ok(None);
         };
-        self.pushed = self.buffered();
+        self.pushed_bytes = self.buffered();
         let mut message = decode(self.route.request, &object).map_err(invalid)?;
         check_length(message.len(), self.bytes_max)?;
         // Keys and values are slices of the message, and may stay in memory for long.
@@ -105,7 +105,8 @@ impl Reader {
     /// The first request. etcd ignores what follows, and no text at all is the empty message.
     fn only_request(&mut self) -> Result<Bytes, Status> {
         match self.next_request()? {
-            // After a misplaced brace, the ignored text could have `dry_run`.
+            // Holdfast's own services refuse trailing text. After a misplaced brace, the ignored
+            // text could contain `dry_run`.
             Some(_) if self.route.request.is_own() && self.has_more_text() => Err(
                 Status::invalid_argument("proto: syntax error: text follows the request"),
             ),
@@ -120,18 +121,21 @@ impl Reader {
 }
 
 /// Reads the request of a unary call. It is complete when its body ends.
-pub(super) async fn one(
+pub(super) async fn read_unary_json(
     connection: &Connection,
     mut body: CountedBody,
     route: &'static Route,
     bytes_max: usize,
 ) -> Result<Bytes, Status> {
-    let mut reader = Reader::new(route, bytes_max);
+    let mut reader = JsonRequestReader::new(route, bytes_max);
     while let Some(bytes) = body.next_bytes().await? {
         check_length(reader.buffered() + bytes.len(), text_bytes_max(bytes_max))?;
         reader.push(&bytes);
     }
-    Ok(reader.run(connection, Reader::only_request).await?.0)
+    Ok(reader
+        .run(connection, JsonRequestReader::only_request)
+        .await?
+        .0)
 }
 
 /// Reads the requests of a stream.
@@ -141,7 +145,7 @@ pub(super) fn stream(
     route: &'static Route,
     bytes_max: usize,
 ) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
-    let state = (connection, body, Reader::new(route, bytes_max));
+    let state = (connection, body, JsonRequestReader::new(route, bytes_max));
     futures::stream::try_unfold(state, |(connection, mut body, mut reader)| async move {
         loop {
             let request;

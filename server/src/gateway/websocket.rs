@@ -1,16 +1,16 @@
 //! Calls over WebSocket: the client's messages are the request body, and each line of the response
 //! is a text message.
 
-use super::Exchange;
+use super::GatewayCall;
 use super::frame_lengths::FrameLengths;
-use super::requests::{Reader, text_bytes_max};
+use super::requests::{JsonRequestReader, text_bytes_max};
 use crate::calls::connection::Connection;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
-use holdfast_connections::request_body::{COMPLETE_MAX, incomplete};
+use holdfast_connections::request_body::{RECEIVE_TIMEOUT, receive_timed_out};
 use holdfast_json_api::{error_body, error_line};
 use http::header::{
     AUTHORIZATION, CONNECTION, COOKIE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
@@ -46,15 +46,15 @@ const FRAME_BYTES_MAX: usize = 16 << 10;
 const READ_BYTES: usize = 4 << 10;
 /// The memory of both buffers while requests are short.
 const BUFFER_BYTES: usize = READ_BYTES + FRAME_BYTES_MAX;
-/// How long the client may take to confirm the end.
-const CLOSE_MAX: Duration = Duration::from_secs(2);
+/// How long the client may take to confirm the close frame.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Inspector = Box<dyn FnMut(&[u8]) + Send>;
 type Socket = WebSocketStream<InspectReader<TokioIo<hyper::upgrade::Upgraded>, Inspector>>;
-type Received = Result<Bytes, Status>;
+type ReceivedRequest = Result<Bytes, Status>;
 
-/// What a connection does after its upgrade. The task of the connection runs it, so that it ends
-/// with the client's certificate and tenant like any other call.
+/// The WebSocket call of a connection that was upgraded. The task of the connection runs it, so
+/// that it ends like any other call when the client's certificate or tenant is no longer valid.
 #[derive(Clone, Default)]
 pub(crate) struct Upgraded(Arc<Mutex<Option<BoxFuture<'static, ()>>>>);
 
@@ -97,7 +97,7 @@ pub(super) fn add_token(headers: &HeaderMap, metadata: &mut HeaderMap) {
 
 /// Accepts an upgrade. The call starts when the response is sent.
 pub(super) fn accept(
-    exchange: Exchange,
+    gateway_call: GatewayCall,
     parts: &mut Parts,
     upgraded: &Upgraded,
 ) -> Result<Response<Bytes>, Status> {
@@ -120,14 +120,14 @@ pub(super) fn accept(
     if bearer(&parts.headers).is_some() {
         headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
     }
-    let buffers = Buffers::new(exchange.connection.memory.clone())?;
-    *upgraded.0.lock() = Some(Box::pin(run(exchange, upgrade, buffers)));
+    let buffers = BufferAccounting::new(gateway_call.connection.memory.clone())?;
+    *upgraded.0.lock() = Some(Box::pin(run(gateway_call, upgrade, buffers)));
     Ok(response)
 }
 
-async fn run(exchange: Exchange, upgrade: OnUpgrade, mut buffers: Buffers) {
+async fn run(gateway_call: GatewayCall, upgrade: OnUpgrade, mut buffers: BufferAccounting) {
     let Ok(stream) = upgrade.await else { return };
-    let text_bytes_max = text_bytes_max(exchange.bytes_max());
+    let text_bytes_max = text_bytes_max(gateway_call.bytes_max());
     let stream = InspectReader::new(TokioIo::new(stream), buffers.inspector(text_bytes_max));
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
@@ -137,15 +137,15 @@ async fn run(exchange: Exchange, upgrade: OnUpgrade, mut buffers: Buffers) {
         .max_frame_size(Some(text_bytes_max));
     let socket = Socket::from_raw_socket(stream, Role::Server, Some(config)).await;
     let (mut sink, mut messages) = socket.split();
-    let reader = Reader::new(exchange.route, exchange.bytes_max());
-    let connection = exchange.connection.clone();
+    let reader = JsonRequestReader::new(gateway_call.route, gateway_call.bytes_max());
+    let connection = gateway_call.connection.clone();
     let (sender, requests) = mpsc::channel(1);
     tokio::select! {
         () = receive(&connection, &mut messages, reader, &mut buffers, sender) => {}
-        _ = respond(exchange, requests, &mut sink) => {}
+        _ = respond(gateway_call, requests, &mut sink) => {}
     }
     // Closing a socket with unread bytes would discard what the client has not received yet.
-    let _ = tokio::time::timeout(CLOSE_MAX, async {
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, async {
         let _ = sink.close().await;
         while let Ok(Some(_)) = buffers.next_message(&mut messages, 0).await {
             tokio::task::yield_now().await;
@@ -158,26 +158,30 @@ async fn run(exchange: Exchange, upgrade: OnUpgrade, mut buffers: Buffers) {
     .await;
 }
 
-/// Charges the buffers of a WebSocket, which stay as large as its longest message.
-struct Buffers {
+/// Reads the client's messages, within limits of memory and time. It charges the client for the
+/// WebSocket's buffers, which stay as large as the longest message. A read fails if a request stays
+/// incomplete for [`RECEIVE_TIMEOUT`].
+struct BufferAccounting {
     memory: Arc<ConnectionMemory>,
     charge: CountedRequest,
-    /// The most that the buffers for requests have needed.
+    /// The size up to which the buffers for requests may grow without a further charge.
     peak_bytes: usize,
     /// The longest payload that a frame has announced.
     announced: Arc<AtomicUsize>,
     /// Bytes that the connection had received when the last message was complete.
-    complete_at: u64,
+    message_end_offset: u64,
     /// Set while a request is incomplete.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
-impl Buffers {
-    fn new(memory: Arc<ConnectionMemory>) -> Result<Buffers, Status> {
+impl BufferAccounting {
+    fn new(memory: Arc<ConnectionMemory>) -> Result<BufferAccounting, Status> {
         let charge = CountedRequest::new(memory.clone());
         charge.add(BUFFER_BYTES)?;
-        Ok(Buffers {
-            complete_at: memory.all_received(),
+        Ok(BufferAccounting {
+            message_end_offset: memory.received_bytes(),
+            // What `count` computes for a message of `READ_BYTES`. The fixed charge above covers
+            // such short messages, so only longer ones add to it.
             peak_bytes: 4 * READ_BYTES,
             announced: Arc::default(),
             deadline: None,
@@ -186,7 +190,8 @@ impl Buffers {
         })
     }
 
-    /// Must see all bytes from the client. The library refuses frames of more than `bytes_max`.
+    /// A callback that records the announced lengths of frames, and must get all bytes from the
+    /// client. It ignores frames of more than `bytes_max`, which the library refuses.
     fn inspector(&self, bytes_max: usize) -> Inspector {
         let (announced, mut lengths) = (self.announced.clone(), FrameLengths::default());
         Box::new(move |bytes| {
@@ -197,10 +202,12 @@ impl Buffers {
         })
     }
 
-    /// Charges for the incomplete message and for `buffered` bytes of earlier ones. Returns their sum.
+    /// Charges for the incomplete message and for `buffered` bytes of earlier ones. Returns their
+    /// sum.
     fn count(&mut self, buffered: usize) -> Result<usize, Status> {
-        let length = buffered + (self.memory.all_received() - self.complete_at) as usize;
-        // The library's buffer, the reader's, and two encoded requests.
+        let length = buffered + (self.memory.received_bytes() - self.message_end_offset) as usize;
+        // A message is in memory up to four times: in the library's buffer, in the reader's, and as
+        // two encoded requests.
         let needed = length.max(self.announced.load(Ordering::Relaxed)) + 3 * length;
         if needed > self.peak_bytes {
             self.charge.add(needed - self.peak_bytes)?;
@@ -209,7 +216,9 @@ impl Buffers {
         Ok(length)
     }
 
-    /// The bytes of the next message, which are none for a ping; `None` at the end.
+    /// Waits for the next message, and returns its bytes. A ping or pong yields empty bytes, and
+    /// the end of the connection `None`. `buffered` is the number of bytes from earlier messages
+    /// that are not yet a complete request.
     async fn next_message(
         &mut self,
         messages: &mut SplitStream<Socket>,
@@ -218,15 +227,16 @@ impl Buffers {
         let message = poll_fn(|context| {
             let message = messages.poll_next_unpin(context);
             let unfinished = self.count(buffered)?;
+            // The timeout runs only while a request is incomplete. An idle client may stay.
             if message.is_pending() && unfinished > 0 {
-                let begin = || Box::pin(tokio::time::sleep(COMPLETE_MAX));
+                let start_timer = || Box::pin(tokio::time::sleep(RECEIVE_TIMEOUT));
                 ready!(
                     self.deadline
-                        .get_or_insert_with(begin)
+                        .get_or_insert_with(start_timer)
                         .as_mut()
                         .poll(context)
                 );
-                return Poll::Ready(Err(incomplete()));
+                return Poll::Ready(Err(receive_timed_out()));
             }
             if message.is_pending() {
                 self.deadline = None;
@@ -237,12 +247,12 @@ impl Buffers {
             // Pings may come between the fragments of a message.
             Some(Ok(Message::Ping(ping) | Message::Pong(ping))) => {
                 // The header of a client's control frame has six bytes.
-                let after = self.complete_at + ping.len() as u64 + 6;
-                self.complete_at = after.min(self.memory.all_received());
+                let after = self.message_end_offset + ping.len() as u64 + 6;
+                self.message_end_offset = after.min(self.memory.received_bytes());
                 Ok(Some(Bytes::new()))
             }
             Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
-                self.complete_at = self.memory.all_received();
+                self.message_end_offset = self.memory.received_bytes();
                 Ok(Some(message.into_data()))
             }
             Some(Err(Error::Capacity(error))) => Err(Status::resource_exhausted(error.to_string())),
@@ -255,9 +265,9 @@ impl Buffers {
 async fn receive(
     connection: &Connection,
     messages: &mut SplitStream<Socket>,
-    mut reader: Reader,
-    buffers: &mut Buffers,
-    requests: mpsc::Sender<Received>,
+    mut reader: JsonRequestReader,
+    buffers: &mut BufferAccounting,
+    requests: mpsc::Sender<ReceivedRequest>,
 ) {
     let received = async {
         while let Some(bytes) = buffers.next_message(messages, reader.buffered()).await? {
@@ -283,36 +293,42 @@ async fn receive(
     if let Err(status) = received.await
         && requests.send(Err(status)).await.is_ok()
     {
-        // The call ends with this error, unless its client does not read.
-        tokio::time::sleep(COMPLETE_MAX).await;
+        // Returning would cancel `respond`. Give it time to send this error, which ends the call.
+        // The sleep runs out only if the client does not read.
+        tokio::time::sleep(RECEIVE_TIMEOUT).await;
     }
 }
 
 /// Makes the call, and sends its response.
 async fn respond(
-    exchange: Exchange,
-    mut requests: mpsc::Receiver<Received>,
+    gateway_call: GatewayCall,
+    mut requests: mpsc::Receiver<ReceivedRequest>,
     sink: &mut SplitSink<Socket, Message>,
 ) -> Result<(), Error> {
-    let error_text = match exchange.route.streams_responses {
+    let error_text = match gateway_call.route.streams_responses {
         true => error_line,
         false => error_body,
     };
     let failure = |status: Status| Message::text(error_text(&status).trim_end());
-    let mut answers = if exchange.route.streams_requests {
-        exchange
+    let mut responses = if gateway_call.route.streams_requests {
+        gateway_call
             .call_with_stream(ReceiverStream::new(requests).boxed())
             .await
     } else {
-        let first = tokio::time::timeout(COMPLETE_MAX, requests.recv()).await;
+        let first = tokio::time::timeout(RECEIVE_TIMEOUT, requests.recv()).await;
         drop(requests);
-        match first.ok().flatten().unwrap_or_else(|| Err(incomplete())) {
-            Ok(request) => exchange.call(request).await,
+        match first
+            .ok()
+            .flatten()
+            .unwrap_or_else(|| Err(receive_timed_out()))
+        {
+            Ok(request) => gateway_call.call(request).await,
             Err(status) => return sink.send(failure(status)).await,
         }
     };
+    // The first frame of a message has the opcode `Text`, and the further ones `Continue`.
     let mut kind = Data::Text;
-    while let Some(part) = answers.next().await {
+    while let Some(part) = responses.next().await {
         let part = match part {
             Ok(part) => part,
             Err(status) => return sink.send(failure(status)).await,

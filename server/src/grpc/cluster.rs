@@ -2,28 +2,30 @@
 
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::errors::{refuse, unexpected};
-use crate::calls::writer::Writer;
+use crate::calls::errors::{refuse, unexpected_result};
+use crate::calls::writer::TenantWriter;
 use holdfast_auth::{Authorized, KeyRange, RequiredAccess, Verb};
 use holdfast_bootstrap::{member_id, texts};
 use holdfast_config::ListenUrl;
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::status::refusal_of;
 use holdfast_node::Node;
 use holdfast_node::cluster::ChangeError;
 use holdfast_proto::{FORCE_HEADER, Rpc, etcdserverpb as pb};
-use holdfast_state::{Answer, Command, Member, Membership, Refusal, Tenant};
+use holdfast_state::{Command, CommandResponse, Member, Membership, Refusal, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tonic::{Code, Request, Status};
 
-/// Maximum length of the reason, which may contain text of the client and is returned in a header.
-const REASON_CHARS: usize = 300;
+/// Maximum length of the reason for invalid peer URLs, which may contain text of the client and is
+/// returned in a header.
+const REASON_CHARS_MAX: usize = 300;
 
-struct Look;
+/// Listing the members needs no permission on keys.
+struct MemberListAccess;
 
-impl RequiredAccess for Look {
+impl RequiredAccess for MemberListAccess {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
@@ -32,7 +34,7 @@ pub(crate) struct ClusterService<'a> {
     connection: &'a Arc<Connection>,
     tenant: &'a Arc<Tenant>,
     node: &'a Node,
-    writer: Writer<'a>,
+    writer: TenantWriter<'a>,
 }
 
 impl<'a> ClusterService<'a> {
@@ -41,34 +43,34 @@ impl<'a> ClusterService<'a> {
             connection,
             tenant: &connection.tenant,
             node: connection.node(),
-            writer: Writer::new(connection),
+            writer: TenantWriter::new(connection),
         }
     }
 
     pub(crate) async fn member_list(
         &self,
         request: Request<pb::MemberListRequest>,
-    ) -> Result<Reply<pb::MemberListResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::MemberListResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::MemberList, request).await;
         call.run(async {
             if wire.linearizable {
                 self.connection.linearizable().await?;
             }
-            call.authorize(Look).await?;
+            call.authorize(MemberListAccess).await?;
             Ok(pb::MemberListResponse {
                 // Cluster responses carry no revision (docs/internals/etcd-behaviour.md §1.3).
                 header: Some(self.connection.header_at(0)),
-                members: self.shown_members(),
+                members: self.visible_members(),
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     /// The members, for any caller. Only the tenant that administers the platform sees the URLs for
     /// peers.
-    fn shown_members(&self) -> Vec<pb::Member> {
-        let mut members = raise_all(&self.node.state.tenants.members());
+    fn visible_members(&self) -> Vec<pb::Member> {
+        let mut members = members_to_wire(&self.node.state.tenants.members());
         if self.tenant.id != TenantId::DEFAULT {
             let registry = self.node.state.tenants.registry();
             let own_url = registry
@@ -77,7 +79,8 @@ impl<'a> ClusterService<'a> {
                 .filter(|url| !url.is_empty());
             for member in &mut members {
                 member.peer_ur_ls.clear();
-                // Clients that follow this list would stay behind when the tenant moves.
+                // Show the tenant's own URL. Clients that sync their endpoints from this list would
+                // otherwise stay with this cluster when the tenant moves.
                 if let Some(url) = own_url {
                     member.client_ur_ls = vec![url.clone()];
                 }
@@ -89,10 +92,10 @@ impl<'a> ClusterService<'a> {
     pub(crate) async fn member_add(
         &self,
         request: Request<pb::MemberAddRequest>,
-    ) -> Result<Reply<pb::MemberAddResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::MemberAddResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::MemberAdd, request).await;
-        let named = wire.peer_ur_ls.join(",");
-        call.entry().object(&named);
+        let joined_urls = wire.peer_ur_ls.join(",");
+        call.audit().set_object(&joined_urls);
         call.run(async {
             call.check_policy().await?;
             let urls = self.peer_urls(&wire.peer_ur_ls)?;
@@ -102,10 +105,12 @@ impl<'a> ClusterService<'a> {
                 &config.initial_cluster_token,
                 Some(SystemTime::now()),
             );
-            call.entry().object(&format!("{id:x}, {named}"));
+            call.audit().set_object(&format!("{id:x}, {joined_urls}"));
+            // A new voter may first join as a learner, so that it does not raise the quorum before
+            // it runs. `wants_vote` has it promoted later, and `--max-learners` does not apply.
             let wants_vote = !wire.is_learner
                 && config.strict_reconfig_check
-                && self.node.state.tenants.members().gives_vote_later();
+                && self.node.state.tenants.members().adds_voters_as_learners();
             let max_learners = if wants_vote {
                 u32::MAX
             } else {
@@ -121,25 +126,25 @@ impl<'a> ClusterService<'a> {
             let members = self.change_members(&call, command).await?;
             Ok(pb::MemberAddResponse {
                 header: Some(self.connection.header_at(0)),
-                member: members.get(id).map(raise),
-                members: raise_all(&members),
+                member: members.get(id).map(member_to_wire),
+                members: members_to_wire(&members),
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
-    ) -> Result<Reply<pb::MemberRemoveResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::MemberRemoveResponse>, Status> {
         let is_forced = request
             .metadata()
             .get(FORCE_HEADER)
             .is_some_and(|value| value == "true");
         let (call, wire) = Call::begin(self.connection, Rpc::MemberRemove, request).await;
         let remark = if is_forced { ", forced" } else { "" };
-        call.entry().object(&format!("{:x}{remark}", wire.id));
+        call.audit().set_object(&format!("{:x}{remark}", wire.id));
         call.run(async {
             call.check_policy().await?;
             if !is_forced && let Some(tenant) = self.node.tenant_depending_on(wire.id).await {
@@ -154,20 +159,20 @@ impl<'a> ClusterService<'a> {
             let members = self.change_members(&call, command).await?;
             Ok(pb::MemberRemoveResponse {
                 header: Some(self.connection.header_at(0)),
-                members: raise_all(&members),
+                members: members_to_wire(&members),
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn member_update(
         &self,
         request: Request<pb::MemberUpdateRequest>,
-    ) -> Result<Reply<pb::MemberUpdateResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::MemberUpdateResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::MemberUpdate, request).await;
-        call.entry()
-            .object(&format!("{:x}, {}", wire.id, wire.peer_ur_ls.join(",")));
+        call.audit()
+            .set_object(&format!("{:x}, {}", wire.id, wire.peer_ur_ls.join(",")));
         call.run(async {
             call.check_policy().await?;
             let urls = self.peer_urls(&wire.peer_ur_ls)?;
@@ -177,44 +182,45 @@ impl<'a> ClusterService<'a> {
             };
             let command = call.authorize(command).await?;
             // This does not change the quorum, so it needs no raft membership change.
-            let Answer::Members(members) = self.writer.commit(&call, command).await? else {
-                return Err(unexpected());
+            let CommandResponse::Members(members) = self.writer.commit(&call, command).await?
+            else {
+                return Err(unexpected_result());
             };
             Ok(pb::MemberUpdateResponse {
                 header: Some(self.connection.header_at(0)),
-                members: raise_all(&members),
+                members: members_to_wire(&members),
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn member_promote(
         &self,
         request: Request<pb::MemberPromoteRequest>,
-    ) -> Result<Reply<pb::MemberPromoteResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::MemberPromoteResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::MemberPromote, request).await;
-        call.entry().object(&format!("{:x}", wire.id));
+        call.audit().set_object(&format!("{:x}", wire.id));
         call.run(async {
             let command = Command::MemberPromote { id: wire.id };
             let promoted = self.change_members(&call, command).await;
             let failure = promoted.as_ref().err().map(promotion_failure);
-            self.node.raft.metrics.promoted(failure);
+            self.node.raft.metrics.count_promotion(failure);
             let members = promoted?;
             Ok(pb::MemberPromoteResponse {
                 header: Some(self.connection.header_at(0)),
-                members: raise_all(&members),
+                members: members_to_wire(&members),
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     /// Parses peer URLs like those in the flags.
     fn peer_urls(&self, texts: &[String]) -> Result<Vec<ListenUrl>, Status> {
         self.check_peer_urls(texts).map_err(|reason| {
             let invalid = refuse(Refusal::MemberUrlsInvalid);
-            let reason: String = reason.chars().take(REASON_CHARS).collect();
+            let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
             Status::new(invalid.code(), format!("{}: {reason}", invalid.message()))
         })
     }
@@ -254,8 +260,8 @@ impl<'a> ClusterService<'a> {
             .change_members(authorized.caller(), authorized.request())
             .await
             .map_err(|error| match error {
-                ChangeError::Answered(status) => status,
-                ChangeError::Propose(error) => self.connection.unanswered(error),
+                ChangeError::FromLeader(status) => status,
+                ChangeError::Propose(error) => self.connection.propose_error_status(error),
             })
     }
 }
@@ -273,11 +279,11 @@ fn promotion_failure(status: &Status) -> &'static str {
     }
 }
 
-fn raise_all(members: &Membership) -> Vec<pb::Member> {
-    members.iter().map(raise).collect()
+fn members_to_wire(members: &Membership) -> Vec<pb::Member> {
+    members.iter().map(member_to_wire).collect()
 }
 
-fn raise(member: &Member) -> pb::Member {
+fn member_to_wire(member: &Member) -> pb::Member {
     pb::Member {
         id: member.id,
         // A member that has never started has no name (docs/internals/etcd-behaviour.md §1.7).

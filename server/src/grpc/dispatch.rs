@@ -17,17 +17,17 @@ use super::watch::WatchService;
 use crate::calls::MESSAGE_OVERHEAD_BYTES;
 use crate::calls::connection::Connection;
 use crate::calls::errors::refuse;
-use crate::calls::stream::AnswerStream;
+use crate::calls::stream::ResponseStream;
 use bytes::Bytes;
 use futures::StreamExt;
-use holdfast_connections::answer_body::{
-    AnswerBody, PendingResponse, message_stream, message_stream_in_parts,
-};
-use holdfast_connections::connection_memory::{CountedRequest, Kind};
+use holdfast_connections::connection_memory::{CountedRequest, ResponseSize};
 use holdfast_connections::request_body::{
-    CountedBody, Input, RequestBody, decode_counted, read_one, read_stream,
+    CallInput, CountedBody, RequestBody, decode_counted, read_stream, read_unary,
 };
-use holdfast_node::cluster::waits_for;
+use holdfast_connections::response_body::{
+    PendingResponse, ResponseBody, message_stream, message_stream_in_parts,
+};
+use holdfast_node::cluster::not_ready_reason;
 use holdfast_proto::encoded::WatchResponse;
 use holdfast_proto::{Rpc, RpcKind};
 use holdfast_state::{RequestKind, TenantLimit};
@@ -38,7 +38,7 @@ use std::sync::Arc;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-/// A name that is given as text is parsed at each lookup.
+/// A static name, because a name that is given as text is parsed at each lookup.
 static API_VERSION: http::HeaderName = http::HeaderName::from_static("client-api-version");
 
 /// Room for the fields of a keep-alive or a watch, besides its keys.
@@ -53,29 +53,34 @@ async fn receive(
     Ok(request)
 }
 
-/// Counts a request until its stream ends. One key of it keeps the whole message in memory.
-fn with_request<T: 'static>(answers: AnswerStream<T>, request: CountedRequest) -> AnswerStream<T> {
-    Box::pin(answers.inspect(move |_| {
+/// Keeps a request's memory counted until its response stream ends. The handler may keep a key,
+/// which is a slice of the whole message.
+fn keep_request_counted<T: 'static>(
+    responses: ResponseStream<T>,
+    request: CountedRequest,
+) -> ResponseStream<T> {
+    Box::pin(responses.inspect(move |_| {
         let _counted = &request;
     }))
 }
 
-/// Messages on streams are decoded on the runtime, so they may only be as long as they need.
+/// The size limit for a request message. Streams get tight limits, because their messages are
+/// decoded on the runtime.
 pub(crate) fn message_bytes_max(connection: &Connection, rpc: Rpc) -> usize {
-    let most = connection.node().config.max_request_bytes + MESSAGE_OVERHEAD_BYTES;
+    let max_bytes = connection.node().config.max_request_bytes + MESSAGE_OVERHEAD_BYTES;
     match (rpc, connection.tenant.limit(TenantLimit::KeyBytes)) {
-        // It has all users and roles, but only the changes enter the log.
-        (Rpc::AccessApply, _) => 3 * most,
+        // The request has all users and roles, but only the changes enter the log.
+        (Rpc::AccessApply, _) => 3 * max_bytes,
         (Rpc::LeaseKeepAlive, _) => SMALL_MESSAGE_BYTES,
         (Rpc::Reflection | Rpc::ReflectionAlpha, _) => reflection::REQUEST_BYTES_MAX,
         (Rpc::Watch, Some(key)) => {
-            most.min(2 * key.min(most as u64) as usize + SMALL_MESSAGE_BYTES)
+            max_bytes.min(2 * key.min(max_bytes as u64) as usize + SMALL_MESSAGE_BYTES)
         }
-        _ => most,
+        _ => max_bytes,
     }
 }
 
-/// Counts a new call, and checks that the server takes any.
+/// Counts a new call, and checks that this member is ready and serves the tenant.
 pub(crate) fn admit(
     connection: &Connection,
     rpc: Rpc,
@@ -85,19 +90,19 @@ pub(crate) fn admit(
     connection
         .metrics
         .calls
-        .client_request(rpc, version.map(http::HeaderValue::as_bytes));
+        .count_api_version(rpc, version.map(http::HeaderValue::as_bytes));
     if version.is_some_and(|version| version.to_str().is_err()) {
         return Err(Status::invalid_argument(
             "etcdserver: invalid client api version",
         ));
     }
     if !node.lifecycle.is_ready() {
-        let reason = waits_for(node);
+        let reason = not_ready_reason(node);
         return Err(Status::unavailable(format!(
             "etcdserver: not ready: {reason}"
         )));
     }
-    // Before authentication, because the users arrive last in a move.
+    // Check this before authentication: during a move, the target gets the tenant's users last.
     connection
         .tenant
         .serving
@@ -113,33 +118,38 @@ pub(crate) fn serve_grpc(
     body: RequestBody,
 ) -> Result<PendingResponse, Status> {
     admit(connection, rpc, &headers)?;
-    let inbound = Arc::new(CountedRequest::new(connection.memory.clone()));
-    inbound.begin(&headers)?;
-    let streams = rpc.kind() == RpcKind::BidiStream;
-    let body = CountedBody::new(body, inbound.clone(), streams);
+    let request_memory = Arc::new(CountedRequest::new(connection.memory.clone()));
+    request_memory.count_headers(&headers)?;
+    let is_stream = rpc.kind() == RpcKind::BidiStream;
+    let body = CountedBody::new(body, request_memory.clone(), is_stream);
     let metadata = MetadataMap::from_headers(headers);
     let request = Request::from_parts(metadata, Extensions::new(), body);
-    Ok(serve(connection, rpc, Input::Grpc(request), inbound))
+    Ok(serve(
+        connection,
+        rpc,
+        CallInput::Grpc(request),
+        request_memory,
+    ))
 }
 
-/// Handles a call that is admitted, from any front. `inbound` counts the memory of its request.
-/// The response is in gRPC's format.
+/// Handles an admitted call from gRPC, the JSON gateway or the v2 API. `request_memory` counts the
+/// memory of its request. The response is in gRPC's format.
 #[expect(clippy::too_many_lines, reason = "a line for each RPC")]
 pub(crate) fn serve(
     connection: &Arc<Connection>,
     rpc: Rpc,
-    request: Input,
-    inbound: Arc<CountedRequest>,
+    request: CallInput,
+    request_memory: Arc<CountedRequest>,
 ) -> PendingResponse {
     let connection = connection.clone();
     let is_traced = connection.node().traces.is_some();
     let memory = connection.memory.clone();
     let max_bytes = message_bytes_max(&connection, rpc);
     /// Handles a unary call once the connection may build another response.
-    macro_rules! answer {
+    macro_rules! respond {
         ($request:expr, $service:ident::$handler:ident) => {{
-            if !memory.has_room(Kind::Short) {
-                memory.room(Kind::Short).await;
+            if !memory.has_room(ResponseSize::Ordinary) {
+                memory.wait_for_room(ResponseSize::Ordinary).await;
             }
             match $request {
                 Ok(request) => $service::new(&connection).$handler(request).await,
@@ -150,23 +160,24 @@ pub(crate) fn serve(
     macro_rules! unary {
         ($service:ident::$handler:ident) => {
             Box::pin(Timeline::start(is_traced).scope(async move {
-                let request = receive(pin!(read_one(request, max_bytes))).await;
-                let decode = |request| decode_counted(request, &inbound);
-                let answer = answer!(request.and_then(decode), $service::$handler);
-                AnswerBody::unary(memory, inbound, answer)
+                let request = receive(pin!(read_unary(request, max_bytes))).await;
+                let decode = |request| decode_counted(request, &request_memory);
+                let response = respond!(request.and_then(decode), $service::$handler);
+                ResponseBody::unary(memory, request_memory, response)
             }))
         };
     }
     macro_rules! server_stream {
         ($service:ident::$handler:ident) => {
             Box::pin(async move {
-                let request = read_one(request, max_bytes).await;
+                let request = read_unary(request, max_bytes).await;
                 let length = request.as_ref().map_or(0, |it| it.get_ref().len());
-                let decode = |request| decode_counted(request, &inbound);
-                let answers = answer!(request.and_then(decode), $service::$handler);
-                let answers = answers.map(|all| with_request(all, inbound.split_off(length)));
-                drop(inbound);
-                AnswerBody::stream(memory, answers.map(message_stream))
+                let decode = |request| decode_counted(request, &request_memory);
+                let responses = respond!(request.and_then(decode), $service::$handler);
+                let responses = responses
+                    .map(|all| keep_request_counted(all, request_memory.split_off(length)));
+                drop(request_memory);
+                ResponseBody::stream(memory, responses.map(message_stream))
             })
         };
     }
@@ -175,9 +186,9 @@ pub(crate) fn serve(
         Rpc::Put => unary!(KvService::put),
         Rpc::DeleteRange => unary!(KvService::delete_range),
         Rpc::Txn => Box::pin(Timeline::start(is_traced).scope(async move {
-            let request = receive(pin!(read_one(request, max_bytes))).await;
-            let answer = answer!(request, KvService::encoded_txn);
-            AnswerBody::unary(memory, inbound, answer)
+            let request = receive(pin!(read_unary(request, max_bytes))).await;
+            let response = respond!(request, KvService::encoded_txn);
+            ResponseBody::unary(memory, request_memory, response)
         })),
         Rpc::Compact => unary!(KvService::compact),
         Rpc::LeaseGrant => unary!(LeaseService::lease_grant),
@@ -237,10 +248,14 @@ pub(crate) fn serve(
         Rpc::TenantReset => unary!(TenantsService::tenant_reset),
         Rpc::TenantUndelete => unary!(TenantsService::tenant_undelete),
         Rpc::TenantRegisterClientCas => unary!(TenantsService::tenant_register_client_cas),
+        Rpc::TenantCertificates => unary!(TenantsService::tenant_certificates),
         Rpc::TenantGetOwn => unary!(TenantsService::tenant_get_own),
         Rpc::TenantSetClientCas => unary!(TenantsService::tenant_set_client_cas),
         Rpc::AccessExport => unary!(AccessService::export),
         Rpc::AccessApply => unary!(AccessService::apply),
+        Rpc::Revoke => unary!(AccessService::revoke),
+        Rpc::Unrevoke => unary!(AccessService::unrevoke),
+        Rpc::ListRevocations => unary!(AccessService::list_revocations),
         Rpc::WhoAmI => unary!(AccessService::who_am_i),
         Rpc::CanI => unary!(AccessService::can_i),
         Rpc::WhoCan => unary!(AccessService::who_can),
@@ -265,7 +280,7 @@ pub(crate) fn serve(
         Rpc::TenantAudit => server_stream!(TenantsService::tenant_audit),
         Rpc::HealthWatch => server_stream!(HealthService::health_watch),
         Rpc::LeaseKeepAlive => Box::pin(async move {
-            let answers = match read_stream(request, &inbound, max_bytes) {
+            let responses = match read_stream(request, &request_memory, max_bytes) {
                 Ok(request) => {
                     LeaseService::new(&connection)
                         .lease_keep_alive(request)
@@ -273,23 +288,23 @@ pub(crate) fn serve(
                 }
                 Err(status) => Err(status),
             };
-            AnswerBody::stream(memory, answers.map(message_stream)).map(AnswerBody::urgent)
+            ResponseBody::stream(memory, responses.map(message_stream)).map(ResponseBody::urgent)
         }),
         Rpc::Reflection | Rpc::ReflectionAlpha => Box::pin(async move {
-            let answers = match read_stream(request, &inbound, max_bytes) {
+            let responses = match read_stream(request, &request_memory, max_bytes) {
                 Ok(request) => reflection::open(&connection, rpc, request).await,
                 Err(status) => Err(status),
             };
-            AnswerBody::stream(memory, answers.map(message_stream))
+            ResponseBody::stream(memory, responses.map(message_stream))
         }),
         Rpc::Watch => Box::pin(async move {
-            let answers = answer!(
-                read_stream(request, &inbound, max_bytes),
+            let responses = respond!(
+                read_stream(request, &request_memory, max_bytes),
                 WatchService::watch
             );
             let encode = WatchResponse::encode_parts;
-            let body = answers.map(|answers| message_stream_in_parts(answers, encode));
-            AnswerBody::stream(memory, body)
+            let body = responses.map(|responses| message_stream_in_parts(responses, encode));
+            ResponseBody::stream(memory, body)
         }),
     }
 }

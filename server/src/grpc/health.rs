@@ -2,12 +2,13 @@
 //! server.
 
 use crate::calls::connection::Connection;
-use crate::calls::stream::AnswerStream;
-use holdfast_connections::answer_body::Reply;
+use crate::calls::stream::ResponseStream;
 use holdfast_connections::connection_memory::{ConnectionMemory, over_share};
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::status;
 use holdfast_node::Node;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
+use holdfast_proto::TENANT_HEALTH_HEADER;
 use holdfast_proto::health::health_check_response::ServingStatus;
 use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
 use holdfast_shares::Resource;
@@ -19,7 +20,7 @@ use tonic::{Request, Status};
 /// How often the health is checked for a watch.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-fn answer(serving: bool) -> HealthCheckResponse {
+fn health_response(serving: bool) -> HealthCheckResponse {
     let status = if serving {
         ServingStatus::Serving
     } else {
@@ -50,12 +51,13 @@ impl<'a> HealthService<'a> {
         }
     }
 
-    /// `false` during shutdown, and while this member is sick or full but others could serve.
+    /// `false` during shutdown, while this member is too sick for clients, and while its disk is
+    /// full but other members could serve.
     fn is_serving(&self) -> bool {
         let node = self.node;
-        let is_full = node.raft.status.disk_full() || node.store.takes_no_more();
-        let is_out = is_full && node.state.tenants.members().len() > 1;
-        !*node.lifecycle.shutdown.borrow() && !is_out && !node.refuses_clients()
+        let is_full = node.raft.status.disk_full() || node.store.is_exhausted();
+        let should_be_avoided = is_full && node.state.tenants.members().len() > 1;
+        !*node.lifecycle.shutdown.borrow() && !should_be_avoided && !node.refuses_clients()
     }
 
     /// Learners reject health checks, so that load balancers send them no clients.
@@ -69,19 +71,24 @@ impl<'a> HealthService<'a> {
     pub(crate) async fn health_check(
         &self,
         request: Request<HealthCheckRequest>,
-    ) -> Result<Reply<HealthCheckResponse>, Status> {
+    ) -> Result<EncodedResponse<HealthCheckResponse>, Status> {
         self.check_member()?;
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Reply::new(answer(self.is_serving())))
+        let is_quarantined = request.metadata().contains_key(TENANT_HEALTH_HEADER)
+            && self.tenant.quarantine.is_active();
+        Ok(EncodedResponse::new(health_response(
+            self.is_serving() && !is_quarantined,
+        )))
     }
 
     pub(crate) async fn health_watch(
         &self,
         request: Request<HealthCheckRequest>,
-    ) -> Result<AnswerStream<HealthCheckResponse>, Status> {
+    ) -> Result<ResponseStream<HealthCheckResponse>, Status> {
         self.check_member()?;
+        // The stream counts for the account, and for the tenant if the client has its certificate.
         let open = self
             .connection
             .is_of_tenant
@@ -100,8 +107,8 @@ impl<'a> HealthService<'a> {
                 futures::stream::unfold((Some(unknown), open), |(first, open)| async move {
                     match first {
                         Some(first) => Some((Ok(first), (None, open))),
-                        // The protocol keeps the stream open in case the service is added later, which
-                        // never happens here.
+                        // The protocol keeps the stream open in case the service is added later,
+                        // which never happens here.
                         None => futures::future::pending().await,
                     }
                 });
@@ -109,14 +116,14 @@ impl<'a> HealthService<'a> {
         }
         let connection = self.connection.clone();
         let shutdown = self.node.lifecycle.shutdown.subscribe();
-        let stream = futures::stream::unfold((shutdown, None), move |(mut shutdown, told)| {
+        let stream = futures::stream::unfold((shutdown, None), move |(mut shutdown, last_sent)| {
             let _counted = &open;
             let connection = connection.clone();
             async move {
                 loop {
                     let serving = HealthService::new(&connection).is_serving();
-                    if told != Some(serving) {
-                        return Some((Ok(answer(serving)), (shutdown, Some(serving))));
+                    if last_sent != Some(serving) {
+                        return Some((Ok(health_response(serving)), (shutdown, Some(serving))));
                     }
                     tokio::select! {
                         stopping = shutdown.changed() => stopping.ok()?,

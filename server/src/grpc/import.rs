@@ -1,20 +1,27 @@
-//! The Import service: fills a new tenant with the keys of another etcd.
+//! The Import service, through which `holdfastctl` writes rows with their original revisions.
+//!
+//! A migration from another etcd calls `Begin`, then `Rows` for the history, `Follow` and more
+//! `Rows` for new writes, `Leases`, and `Finish`. `Fence` stops the writes of a source that is a
+//! Holdfast tenant.
+//!
+//! A rollback uploads a backup in parts with `Stage`, and replaces the tenant's keys with `Commit`.
 
 use super::access::AccessService;
-use super::requirements::Look;
+use super::requirements::RoleOnly;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::errors::{refuse, unexpected};
-use crate::calls::quota::Quota;
-use crate::calls::writer::Writer;
+use crate::calls::errors::{refuse, unexpected_result};
+use crate::calls::quota::QuotaCheck;
+use crate::calls::writer::TenantWriter;
 use bytes::Bytes;
 use holdfast_auth::{AuthState, RequiredRole};
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
-    Answer, Command, CopyPath, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep, MovePhase,
-    Refusal, RollbackPart, RollbackStep, ServingState, Tenant, TenantError, TenantLimit, Validator,
+    Command, CommandResponse, CopyPath, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep,
+    MovePhase, Refusal, RollbackPart, RollbackStep, ServingState, Tenant, TenantError, TenantLimit,
+    Validator,
 };
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::level::SECOND_LEVEL;
@@ -23,14 +30,14 @@ use prost::Message;
 use std::sync::Arc;
 use tonic::{Request, Status};
 
-type Response = Result<Reply<pb::ImportResponse>, Status>;
+type ImportResult = Result<EncodedResponse<pb::ImportResponse>, Status>;
 
 /// The handlers of `holdfast.admin.v1.Import`.
 pub(crate) struct ImportService<'a> {
     connection: &'a Arc<Connection>,
     tenant: &'a Arc<Tenant>,
     node: &'a Node,
-    writer: Writer<'a>,
+    writer: TenantWriter<'a>,
 }
 
 impl<'a> ImportService<'a> {
@@ -39,18 +46,18 @@ impl<'a> ImportService<'a> {
             connection,
             tenant: &connection.tenant,
             node: connection.node(),
-            writer: Writer::new(connection),
+            writer: TenantWriter::new(connection),
         }
     }
 
     pub(crate) async fn import_status(
         &self,
         request: Request<pb::ImportStatusRequest>,
-    ) -> Result<Reply<pb::ImportStatusResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::ImportStatusResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::ImportStatus, request).await;
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::Admin)).await?;
+            call.authorize(RoleOnly(RequiredRole::Admin)).await?;
             let (tenant, progress) = (self.tenant, self.tenant.serving.transfers().import);
             let phase = match &progress {
                 None => pb::ImportPhase::None,
@@ -58,7 +65,7 @@ impl<'a> ImportService<'a> {
                 Some(_) => pb::ImportPhase::Copying,
             };
             let user = call
-                .who()?
+                .identity()?
                 .name
                 .as_deref()
                 .filter(|_| tenant.auth().is_enabled());
@@ -93,16 +100,19 @@ impl<'a> ImportService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
-    pub(crate) async fn import_begin(&self, request: Request<pb::ImportBeginRequest>) -> Response {
+    pub(crate) async fn import_begin(
+        &self,
+        request: Request<pb::ImportBeginRequest>,
+    ) -> ImportResult {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportBegin, request).await;
-        self.import(&call, || {
+        self.commit_step(&call, || {
             if wire.source.len() > IMPORT_SOURCE_BYTES_MAX {
                 return Err(Refusal::Malformed("the source of an import is too long"));
             }
-            call.entry().object(&wire.source);
+            call.audit().set_object(&wire.source);
             Ok(ImportStep::Begin {
                 source: wire.source,
                 source_compacted: wire.source_compacted,
@@ -111,15 +121,18 @@ impl<'a> ImportService<'a> {
         .await
     }
 
-    pub(crate) async fn import_rows(&self, request: Request<pb::ImportRowsRequest>) -> Response {
+    pub(crate) async fn import_rows(
+        &self,
+        request: Request<pb::ImportRowsRequest>,
+    ) -> ImportResult {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportRows, request).await;
-        self.import(&call, || {
+        self.commit_step(&call, || {
             Ok(ImportStep::Rows {
                 after: Revision {
                     main: wire.after_revision,
                     sub: wire.after_sub,
                 },
-                rows: rows(wire.rows, &self.auth())?,
+                rows: decode_rows(wire.rows, &self.auth())?,
                 through: wire.through,
                 held_max: self.deleted_keys_max(),
             })
@@ -130,42 +143,46 @@ impl<'a> ImportService<'a> {
     pub(crate) async fn import_follow(
         &self,
         request: Request<pb::ImportFollowRequest>,
-    ) -> Response {
+    ) -> ImportResult {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportFollow, request).await;
         let compacted = wire.compacted;
-        self.import(&call, || Ok(ImportStep::Follow { compacted }))
+        self.commit_step(&call, || Ok(ImportStep::Follow { compacted }))
             .await
     }
 
     pub(crate) async fn import_leases(
         &self,
         request: Request<pb::ImportLeasesRequest>,
-    ) -> Response {
+    ) -> ImportResult {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportLeases, request).await;
-        self.import(&call, || leases(&wire).map(ImportStep::Leases))
+        self.commit_step(&call, || decode_leases(&wire).map(ImportStep::Leases))
             .await
     }
 
     pub(crate) async fn import_finish(
         &self,
         request: Request<pb::ImportFinishRequest>,
-    ) -> Response {
+    ) -> ImportResult {
         let (call, _) = Call::begin(self.connection, Rpc::ImportFinish, request).await;
         let lease_keys_max = self.deleted_keys_max();
-        self.import(&call, || Ok(ImportStep::Finish { lease_keys_max }))
+        self.commit_step(&call, || Ok(ImportStep::Finish { lease_keys_max }))
             .await
     }
 
-    pub(crate) async fn import_fence(&self, request: Request<pb::ImportFenceRequest>) -> Response {
+    pub(crate) async fn import_fence(
+        &self,
+        request: Request<pb::ImportFenceRequest>,
+    ) -> ImportResult {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportFence, request).await;
-        self.import(&call, || {
+        self.commit_step(&call, || {
             if !(1..=IMPORT_SOURCE_BYTES_MAX).contains(&wire.target.len()) {
                 return Err(Refusal::Malformed(
                     "the target of a fence is empty or too long",
                 ));
             }
             let verb = if wire.lift { "lift" } else { "set" };
-            call.entry().object(&format!("{verb} for {}", wire.target));
+            call.audit()
+                .set_object(&format!("{verb} for {}", wire.target));
             Ok(ImportStep::Fence {
                 target: wire.target,
                 lifts: wire.lift,
@@ -174,9 +191,12 @@ impl<'a> ImportService<'a> {
         .await
     }
 
-    pub(crate) async fn import_stage(&self, request: Request<pb::ImportStageRequest>) -> Response {
+    pub(crate) async fn import_stage(
+        &self,
+        request: Request<pb::ImportStageRequest>,
+    ) -> ImportResult {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportStage, request).await;
-        self.import(&call, || {
+        self.commit_step(&call, || {
             let bytes_max = self.tenant.quota_bytes().unwrap_or(u64::MAX);
             if !wire.access.is_empty() {
                 if !wire.rows.is_empty() {
@@ -189,14 +209,15 @@ impl<'a> ImportService<'a> {
                     piece: wire.access,
                 }));
             }
-            let mut rows = rows(wire.rows, &self.auth())?;
+            let mut rows = decode_rows(wire.rows, &self.auth())?;
+            // Format level 1 cannot stage the user who wrote a row.
             if self.node.state.tenants.members().level() < SECOND_LEVEL {
                 rows.iter_mut().for_each(|row| row.writer = 0);
             }
             Ok(ImportStep::Rollback(RollbackStep::Stage(RollbackPart {
                 id: wire.id,
                 number: wire.part,
-                leases: leases(&wire.leases.unwrap_or_default())?,
+                leases: decode_leases(&wire.leases.unwrap_or_default())?,
                 rows,
                 bytes_max,
                 lease_keys_max: self.deleted_keys_max(),
@@ -208,20 +229,21 @@ impl<'a> ImportService<'a> {
     pub(crate) async fn import_commit(
         &self,
         request: Request<pb::ImportCommitRequest>,
-    ) -> Response {
+    ) -> ImportResult {
         let (call, wire) = Call::begin(self.connection, Rpc::ImportCommit, request).await;
         let leases_max = self.tenant.leases_max(self.node.config.max_leases as u64);
+        // An auth revision means that the rollback also replaces users, roles and issuers.
         if wire.auth_revision != 0 {
             let committed = call.run(async {
                 self.admit(&call).await?;
                 let access = AccessService::new(self.connection);
-                let done = response(access.commit_rollback(&call, wire, leases_max).await?)?;
-                call.entry().revision(done.revision);
+                let done = import_response(access.commit_rollback(&call, wire, leases_max).await?)?;
+                call.audit().set_revision(done.revision);
                 Ok(done)
             });
-            return committed.await.map(Reply::new);
+            return committed.await.map(EncodedResponse::new);
         }
-        self.import(&call, || {
+        self.commit_step(&call, || {
             Ok(ImportStep::Rollback(RollbackStep::Commit {
                 id: wire.id,
                 parts: wire.parts,
@@ -235,9 +257,11 @@ impl<'a> ImportService<'a> {
         self.tenant.auth().clone()
     }
 
+    /// The limits that imported data must fit, by the name of the tenant limit or flag.
     fn import_limits(&self) -> impl Iterator<Item = (String, u64)> {
         let (node, all) = (self.node, TenantLimit::ALL.iter());
-        // A rollback may keep what the tenant has beyond this limit.
+        // Report at least the present size: a rollback may keep what the tenant has beyond this
+        // limit.
         let key_bytes = self
             .tenant
             .total_key_bytes_max(node.settings().total_key_bytes);
@@ -255,7 +279,7 @@ impl<'a> ImportService<'a> {
                 ("--max-deleted-keys", Some(self.deleted_keys_max())),
                 ("--max-leases", Some(node.config.max_leases as u64)),
             ])
-            .filter_map(|(name, most)| Some((name.to_owned(), most?)))
+            .filter_map(|(name, max)| Some((name.to_owned(), max?)))
     }
 
     fn deleted_keys_max(&self) -> u64 {
@@ -263,7 +287,7 @@ impl<'a> ImportService<'a> {
         limit.map_or(u64::MAX, |limit| limit.get())
     }
 
-    /// The checks before any step.
+    /// Checks the caller's role, and that the tenant is not moving. Precedes every step.
     async fn admit(&self, call: &Call<'_>) -> Result<(), Status> {
         call.check_policy().await?;
         // A rollback would delay the move, and rows without a history would abort it.
@@ -280,12 +304,13 @@ impl<'a> ImportService<'a> {
         Ok(())
     }
 
-    /// Commits a step, within the tenant's quotas. Its limits of single requests do not apply.
-    async fn import(
+    /// Commits a step, within the tenant's quotas. The tenant's limits for single requests do not
+    /// apply.
+    async fn commit_step(
         &self,
         call: &Call<'_>,
         step: impl FnOnce() -> Result<ImportStep, Refusal>,
-    ) -> Response {
+    ) -> ImportResult {
         call.run(async {
             self.admit(call).await?;
             let step = step().map_err(refuse)?;
@@ -297,30 +322,32 @@ impl<'a> ImportService<'a> {
                 step,
                 ImportStep::Rollback(RollbackStep::Stage(_) | RollbackStep::StageAccess { .. })
             ) {
-                // The tenant's own alarm is no obstacle: a rollback may be its remedy.
-                Quota::new(self.connection).check_disk_space()?;
+                // Check only the disk, not the tenant's NOSPACE alarm: a rollback may be the remedy
+                // for that.
+                QuotaCheck::new(self.connection).check_disk_space()?;
             }
+            // If rows name the users who wrote them, the tenant must first count bytes by user.
             let begins_counting = step.has_writers() && !self.auth().records_writers();
             let command = Command::Import(step);
             let command = call.authorize(command).await?;
             if begins_counting {
-                Quota::new(self.connection).record_writers().await?;
+                QuotaCheck::new(self.connection).record_writers().await?;
             }
-            response(self.writer.commit(call, command).await?)
+            import_response(self.writer.commit(call, command).await?)
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 }
 
-fn response(answer: Answer) -> Result<pb::ImportResponse, Status> {
-    match answer {
-        Answer::Done { revision, .. } => Ok(pb::ImportResponse { revision }),
-        _ => Err(unexpected()),
+fn import_response(response: CommandResponse) -> Result<pb::ImportResponse, Status> {
+    match response {
+        CommandResponse::Done { revision, .. } => Ok(pb::ImportResponse { revision }),
+        _ => Err(unexpected_result()),
     }
 }
 
-fn rows(mut encoded: Bytes, auth: &AuthState) -> Result<Vec<Row>, Refusal> {
+fn decode_rows(mut encoded: Bytes, auth: &AuthState) -> Result<Vec<Row>, Refusal> {
     let mut rows = Vec::new();
     while !encoded.is_empty() {
         let row = pb::ImportRow::decode_length_delimited(&mut encoded).ok();
@@ -345,7 +372,7 @@ fn rows(mut encoded: Bytes, auth: &AuthState) -> Result<Vec<Row>, Refusal> {
     Ok(rows)
 }
 
-fn leases(wire: &pb::ImportLeasesRequest) -> Result<Vec<(i64, LeaseRecord)>, Refusal> {
+fn decode_leases(wire: &pb::ImportLeasesRequest) -> Result<Vec<(i64, LeaseRecord)>, Refusal> {
     let count = wire.ids.len();
     if count > IMPORT_ITEMS_MAX
         || [wire.ttl_seconds.len(), wire.remaining_seconds.len()] != [count; 2]

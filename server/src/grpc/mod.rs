@@ -17,5 +17,5 @@ mod requirements;
 mod tenants;
 mod watch;
 
-pub(crate) use admin::correct_rotations;
-pub(crate) use auth::passwords::is_good_for;
+pub(crate) use admin::repeat_future_rotations;
+pub(crate) use auth::passwords::has_reusable_token;

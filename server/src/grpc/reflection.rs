@@ -3,16 +3,18 @@
 //! tonic-reflection gets each request as a call of its own. Given the client's stream, it would
 //! buffer responses that no account is charged for, and end the stream at an unknown name.
 
-use super::requirements::Whole;
+use super::requirements::PolicyOnly;
 use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::stream::{AnswerStream, StreamEnd, StreamGuard, revoked, stream_end};
+use crate::calls::stream::{
+    ResponseStream, StreamEnd, StreamGuard, stream_end, wait_for_lost_access,
+};
 use crate::calls::tasks::boxed;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use holdfast_connections::connection_memory::CountedRequest;
-use holdfast_connections::request_body::Requests;
+use holdfast_connections::request_body::RequestStream;
 use holdfast_grpc_api::status;
 use holdfast_login::Identified;
 use holdfast_proto::reflection::server_reflection_client::ServerReflectionClient;
@@ -30,21 +32,21 @@ use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
 /// A request has only a host name and the name of a symbol or file.
 pub(super) const REQUEST_BYTES_MAX: usize = 1 << 10;
 
-type Answer = Result<ServerReflectionResponse, Status>;
+type ReflectionResult = Result<ServerReflectionResponse, Status>;
 
 /// Hides the type of the library's server, which has no name.
 trait Descriptors: Send + Sync {
-    fn find(&self, request: ServerReflectionRequest) -> BoxFuture<'static, Answer>;
+    fn find(&self, request: ServerReflectionRequest) -> BoxFuture<'static, ReflectionResult>;
 }
 
 impl<T: ServerReflection> Descriptors for ServerReflectionServer<T> {
-    fn find(&self, request: ServerReflectionRequest) -> BoxFuture<'static, Answer> {
+    fn find(&self, request: ServerReflectionRequest) -> BoxFuture<'static, ReflectionResult> {
         let mut client = ServerReflectionClient::new(self.clone());
         Box::pin(async move {
             let requests = tokio_stream::once(request);
-            let mut answers = client.server_reflection_info(requests).await?.into_inner();
-            let answer = answers.message().await?;
-            answer.ok_or_else(|| Status::internal("etcdserver: reflection has no response"))
+            let mut responses = client.server_reflection_info(requests).await?.into_inner();
+            let response = responses.message().await?;
+            response.ok_or_else(|| Status::internal("etcdserver: reflection has no response"))
         })
     }
 }
@@ -82,50 +84,50 @@ async fn describe(request: ServerReflectionRequest) -> ServerReflectionResponse 
 pub(super) async fn open(
     connection: &Arc<Connection>,
     rpc: Rpc,
-    request: Request<Requests<ServerReflectionRequest>>,
-) -> Result<AnswerStream<ServerReflectionResponse>, Status> {
+    request: Request<RequestStream<ServerReflectionRequest>>,
+) -> Result<ResponseStream<ServerReflectionResponse>, Status> {
     let call = Call::begin_stream(connection, rpc, request.metadata()).await;
     let mut guard = call.guard();
-    let opened = call.open(call.authorize(Whole)).await;
-    let who = opened.and_then(|_| call.who().cloned());
-    let who = who.inspect_err(|status| guard.code = status.code())?;
+    let opened = call.open(call.authorize(PolicyOnly)).await;
+    let identity = opened.and_then(|_| call.identity().cloned());
+    let identity = identity.inspect_err(|status| guard.code = status.code())?;
     let stream = ReflectionStream {
         requests: request.into_inner(),
         account: call.account().clone(),
         end: stream_end(connection, call.wants_leader()),
-        who,
+        identity,
         guard,
     };
-    let answers = futures::stream::try_unfold(stream, |mut stream| {
+    let responses = futures::stream::try_unfold(stream, |mut stream| {
         boxed(async move {
-            let answer = stream.next_answer().await;
-            match &answer {
+            let response = stream.next_response().await;
+            match &response {
                 Ok(Some(_)) => {}
                 Ok(None) => stream.guard.code = Code::Ok,
                 Err(status) => stream.guard.code = status.code(),
             }
-            answer.map(|answer| answer.map(|answer| (answer, stream)))
+            response.map(|response| response.map(|response| (response, stream)))
         })
     });
-    Ok(Box::pin(answers))
+    Ok(Box::pin(responses))
 }
 
 struct ReflectionStream {
-    requests: Requests<ServerReflectionRequest>,
+    requests: RequestStream<ServerReflectionRequest>,
     account: Arc<Account>,
     end: StreamEnd,
-    who: Arc<Identified>,
+    identity: Arc<Identified>,
     guard: StreamGuard,
 }
 
 impl ReflectionStream {
     /// Returns `None` when the client has no more requests.
-    async fn next_answer(&mut self) -> Result<Option<ServerReflectionResponse>, Status> {
+    async fn next_response(&mut self) -> Result<Option<ServerReflectionResponse>, Status> {
         let (connection, rpc) = (&self.guard.connection, self.guard.rpc);
         let next = tokio::select! {
             biased;
             status = &mut self.end => return Err(status),
-            denied = revoked(connection, &self.who, &Whole) => {
+            denied = wait_for_lost_access(connection, &self.identity, &PolicyOnly) => {
                 return Err(self.refuse(status::denied(denied)));
             }
             next = self.requests.next() => next,
@@ -133,11 +135,11 @@ impl ReflectionStream {
         let Some(request) = next.transpose()? else {
             return Ok(None);
         };
-        connection.metrics.calls.messages_received(rpc, 1);
+        connection.metrics.calls.count_received(rpc, 1);
         let _reserved = self.admit().map_err(|status| self.refuse(status))?;
-        let answer = describe(request).await;
-        connection.metrics.calls.messages_sent(rpc, 1);
-        Ok(Some(answer))
+        let response = describe(request).await;
+        connection.metrics.calls.count_sent(rpc, 1);
+        Ok(Some(response))
     }
 
     /// Charges for a request like for a call. Reserves memory for its response, which may wait in
@@ -157,7 +159,11 @@ impl ReflectionStream {
     }
 
     fn refuse(&self, status: Status) -> Status {
-        CallAudit::new(&self.guard.connection).record_refusal(self.guard.rpc, &self.who, &status);
+        CallAudit::new(&self.guard.connection).record_refusal(
+            self.guard.rpc,
+            &self.identity,
+            &status,
+        );
         status
     }
 }

@@ -7,9 +7,9 @@ use holdfast_login::Identified;
 use tonic::Status;
 
 /// A request that needs a role, but no permission on keys.
-pub(crate) struct Look<'a>(pub(crate) RequiredRole<'a>);
+pub(crate) struct RoleOnly<'a>(pub(crate) RequiredRole<'a>);
 
-impl RequiredAccess for Look<'_> {
+impl RequiredAccess for RoleOnly<'_> {
     fn required_role(&self) -> RequiredRole<'_> {
         self.0
     }
@@ -18,30 +18,31 @@ impl RequiredAccess for Look<'_> {
 }
 
 /// A request that names no keys, so that the RPC's policy alone decides.
-pub(crate) struct Whole;
+pub(crate) struct PolicyOnly;
 
-impl RequiredAccess for Whole {
+impl RequiredAccess for PolicyOnly {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
-/// Access to read or renew a lease.
-pub(crate) struct LeaseOf;
+/// A request that reads or renews a lease. The permissions for the lease's keys are checked when it
+/// is read.
+pub(crate) struct LeaseAccess;
 
-impl RequiredAccess for LeaseOf {
+impl RequiredAccess for LeaseAccess {
     fn required_access(&self, _: &mut dyn FnMut(Verb, &KeyRange)) {}
 }
 
 /// Checks that the caller of a running snapshot, hash or search still has the role for it.
 ///
 /// # Errors
-/// The status for the client if it may not.
+/// The caller has lost the role, or its credentials are no longer valid.
 pub(crate) fn check_duty(
     connection: &Connection,
-    who: &Identified,
+    identity: &Identified,
     duty: Duty,
 ) -> Result<(), Status> {
     let auth = connection.tenant.auth();
-    match who.stream_access(&auth) {
+    match identity.stream_access(&auth) {
         Ok(access) if access.has_duty(duty) => Ok(()),
         Ok(_) => Err(status::denied(Denied::NotPermitted)),
         Err(denied) => Err(status::denied(denied)),

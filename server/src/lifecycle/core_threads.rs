@@ -2,14 +2,16 @@
 //! `hf-apply-<n>`, `hf-spares`, `hf-compact`, `hf-unload`, `hf-watch`, `hf-watch-slow` and
 //! `hf-persist`.
 
-use super::{AnyError, chain};
+use super::{AnyError, exit_code};
 use crate::background::compaction::remove_compacted;
 use crate::background::idle_tenants::unload_indexes;
 use crate::background::persister::Persister;
 use crate::background::store_repair::StoreRepair;
 use crate::background::{backlogs, spare_segments};
 use holdfast_continuous_backup::Uploader;
+use holdfast_diagnostics::with_causes;
 use holdfast_node::Node;
+use holdfast_node::lifecycle::FatalError;
 use holdfast_replica::Checkpointer;
 use holdfast_state::watch::{Hub, Message};
 use holdfast_threads::lower_thread_priority;
@@ -34,37 +36,37 @@ pub(super) struct CoreThreads {
 }
 
 impl CoreThreads {
-    /// Starts the threads. If one fails, its error is sent to `failed`.
+    /// Starts the threads. If one fails, its error is sent to `fatal_errors`.
     pub(super) fn start(
         node: &Arc<Node>,
         mut hub: Hub,
         checkpointer: Checkpointer,
         store_repair: StoreRepair,
         uploader: Option<Arc<Uploader>>,
-        failed: &UnboundedSender<String>,
+        fatal_errors: &UnboundedSender<FatalError>,
     ) -> Result<CoreThreads, AnyError> {
         let raft = node.raft.group.clone();
         let (spares, compacting, persisting) = (node.clone(), node.clone(), node.clone());
         let slow_lane = hub.slow_lane();
         let (unloading, (stop_unloading, stop)) = (node.clone(), mpsc::channel());
         let mut threads = vec![
-            spawn("raft", failed, move || Ok(raft.run()?))?,
-            spawn("spares", failed, move || {
+            spawn("raft", fatal_errors, move || Ok(raft.run()?))?,
+            spawn("spares", fatal_errors, move || {
                 Ok(spare_segments::keep_ready(&spares)?)
             })?,
-            spawn("compact", failed, move || {
+            spawn("compact", fatal_errors, move || {
                 remove_compacted(&compacting, uploader.as_deref());
                 Ok(())
             })?,
-            spawn("unload", failed, move || {
+            spawn("unload", fatal_errors, move || {
                 unload_indexes(&unloading, &stop);
                 Ok(())
             })?,
-            spawn("watch", failed, move || {
+            spawn("watch", fatal_errors, move || {
                 hub.run();
                 Ok(())
             })?,
-            spawn("watch-slow", failed, move || {
+            spawn("watch-slow", fatal_errors, move || {
                 lower_thread_priority();
                 slow_lane.run();
                 Ok(())
@@ -72,11 +74,13 @@ impl CoreThreads {
         ];
         for name in backlogs::THREAD_NAMES {
             let node = node.clone();
-            threads.push(spawn(name, failed, move || Ok(backlogs::run(&node)?))?);
+            threads.push(spawn(name, fatal_errors, move || {
+                Ok(backlogs::run(&node)?)
+            })?);
         }
         let persister = Arc::new(Persister::new());
         let persist = persister.clone();
-        let persisting = spawn("persist", failed, move || {
+        let persisting = spawn("persist", fatal_errors, move || {
             Ok(persist.run(&persisting, checkpointer, store_repair)?)
         })?;
         Ok(CoreThreads {
@@ -107,17 +111,18 @@ impl CoreThreads {
 
 fn spawn(
     name: &'static str,
-    failed: &UnboundedSender<String>,
+    fatal_errors: &UnboundedSender<FatalError>,
     work: impl FnOnce() -> Result<(), AnyError> + Send + 'static,
 ) -> Result<CoreThread, AnyError> {
-    let failed = failed.clone();
+    let fatal_errors = fatal_errors.clone();
     let handle = std::thread::Builder::new()
         .name(format!("hf-{name}"))
         .spawn(move || {
             let result = work();
             if let Err(error) = &result {
+                let reason = format!("{name}: {}", with_causes(&**error));
                 // The receiver is dropped only during shutdown.
-                let _ = failed.send(format!("{name}: {}", chain(&**error)));
+                let _ = fatal_errors.send(FatalError::new(exit_code::of(&**error), reason));
             }
             result
         })?;

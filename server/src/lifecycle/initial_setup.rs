@@ -30,13 +30,13 @@ pub(crate) enum InitialSetupError {
 }
 
 /// Much longer than a healthy disk needs to write an entry.
-const PATIENCE: Duration = Duration::from_secs(60);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 const STATE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Enables authentication in a new cluster if the settings require it. `root` logs in with a
 /// certificate of that name, or with the password that the container image was given.
 pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
-    if !node.settings().initial_auth || !is_untouched(node) {
+    if !node.settings().initial_auth || !is_new_cluster(node) {
         if node.config.root_password.is_some() && !node.state.default_tenant.auth().is_enabled() {
             tracing::warn!(
                 "ETCD_ROOT_PASSWORD has no effect, because only a new cluster takes it: add the user root, and run `auth enable`"
@@ -58,13 +58,14 @@ pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
         }
         None => None,
     };
-    // The leader does this. If it fails, the next leader does.
-    let begun = Instant::now();
+    // Only the leader proposes the setup. Other members wait until it is applied, or until they
+    // lead.
+    let started_at = Instant::now();
     while !node.raft.status.leads() {
-        if !is_untouched(node) {
+        if !is_new_cluster(node) {
             return Ok(());
         }
-        if begun.elapsed() > PATIENCE {
+        if started_at.elapsed() > SETUP_TIMEOUT {
             return Err(InitialSetupError::TimedOut);
         }
         tokio::time::sleep(STATE_POLL_INTERVAL).await;
@@ -83,18 +84,20 @@ pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
         AuthChange::Enable,
     ];
     submit(node, changes.map(Command::Auth).into())?;
-    wait(|| node.state.default_tenant.auth().is_enabled()).await?;
-    let proof = match node.config.root_password {
+    wait_until(|| node.state.default_tenant.auth().is_enabled()).await?;
+    let credential = match node.config.root_password {
         Some(_) => "the password of",
         None => "a certificate for",
     };
-    tracing::info!("enabled authentication: clients with {proof} the user root have the role root");
+    tracing::info!(
+        "enabled authentication: clients with {credential} the user root have the role root"
+    );
     Ok(())
 }
 
 /// Whether no user, role or key was ever written. A cluster that already runs without users stays
 /// without them.
-fn is_untouched(node: &Node) -> bool {
+fn is_new_cluster(node: &Node) -> bool {
     let auth = node.state.default_tenant.auth();
     !auth.is_enabled()
         && auth.revision() == 1
@@ -118,7 +121,7 @@ pub(crate) async fn publish_token_key(node: &Node) -> Result<(), InitialSetupErr
         key,
     };
     submit(node, vec![publish])?;
-    wait(|| {
+    wait_until(|| {
         node.state
             .tenants
             .token_keys()
@@ -147,10 +150,10 @@ fn submit(node: &Node, commands: Vec<Command>) -> Result<(), InitialSetupError> 
         .map_err(InitialSetupError::Refused)
 }
 
-async fn wait(done: impl Fn() -> bool) -> Result<(), InitialSetupError> {
-    let begun = Instant::now();
+async fn wait_until(done: impl Fn() -> bool) -> Result<(), InitialSetupError> {
+    let started_at = Instant::now();
     while !done() {
-        if begun.elapsed() > PATIENCE {
+        if started_at.elapsed() > SETUP_TIMEOUT {
             return Err(InitialSetupError::TimedOut);
         }
         tokio::time::sleep(STATE_POLL_INTERVAL).await;

@@ -1,12 +1,12 @@
 //! Binds the sockets for clients and other members.
 
 use super::AnyError;
-use super::port_owner::{self, Owner};
+use super::port_owner::{self, PortOwner};
 use crate::listeners::client_listeners::{ClientListener, client_listeners};
 use crate::listeners::serve::Listener;
 use crate::security::tls::{ListenerTls, TlsSetupError};
 use holdfast_config::{Config, ListenUrl};
-use holdfast_connections::listen::{self, Bound, ListenError, Purpose};
+use holdfast_connections::listen::{self, BoundSockets, ListenError, ListenerPurpose};
 use holdfast_node::Node;
 use holdfast_peer::PeerListener;
 use holdfast_storage::datadir::DataDir;
@@ -16,28 +16,28 @@ use std::sync::Arc;
 
 /// Bound sockets for clients, with their configuration.
 pub(super) struct ClientSockets {
-    pub(super) places: Vec<ClientListener>,
-    pub(super) sockets: Vec<(Bound, Purpose)>,
+    pub(super) endpoints: Vec<ClientListener>,
+    pub(super) sockets: Vec<(BoundSockets, ListenerPurpose)>,
 }
 
 impl ClientSockets {
     pub(super) fn bind(config: &Config) -> Result<ClientSockets, AnyError> {
-        let mut places = client_listeners(config);
+        let mut endpoints = client_listeners(config);
         let mut sockets = Vec::new();
-        for place in &mut places {
-            for url in place.urls.iter_mut().take(1) {
+        for endpoint in &mut endpoints {
+            for url in endpoint.urls.iter_mut().take(1) {
                 let socket = listen::bind(url, config).or_else(|error| {
                     // If another process uses this data directory, report that instead: it probably
                     // uses the port, too.
                     DataDir::check_free(&config.data_dir)?;
-                    Err(with_owner(error, flag_of(url, config)))
+                    Err(explain_address_in_use(error, flag_of(url, config)))
                 })?;
                 // Replace port 0, so that the log shows the real port.
-                socket.complete(url);
-                sockets.push((socket, place.surfaces.purpose));
+                socket.fill_in_port(url);
+                sockets.push((socket, endpoint.apis.purpose));
             }
         }
-        Ok(ClientSockets { places, sockets })
+        Ok(ClientSockets { endpoints, sockets })
     }
 
     /// The TLS settings and APIs of each socket.
@@ -45,25 +45,26 @@ impl ClientSockets {
         &self,
         tls: Option<&Arc<ListenerTls>>,
     ) -> Result<Vec<Listener>, TlsSetupError> {
-        let listener = |place: &ClientListener| {
-            let tls = match (place.speaks_tls(), tls) {
+        let listener = |endpoint: &ClientListener| {
+            let tls = match (endpoint.accepts_tls(), tls) {
                 (false, _) => None,
                 (true, Some(tls)) => Some(tls.clone()),
                 (true, None) => return Err(TlsSetupError::MissingCertificate),
             };
             Ok(Listener {
                 tls,
-                speaks_plaintext: place.speaks_plaintext(),
-                surfaces: place.surfaces,
+                accepts_plaintext: endpoint.accepts_plaintext(),
+                apis: endpoint.apis,
                 user: None,
             })
         };
-        self.places.iter().map(listener).collect()
+        self.endpoints.iter().map(listener).collect()
     }
 }
 
-/// The ports for other members. They are bound in the sandbox, which hides the sockets of other
-/// processes. So the errors that name a port's owner are prepared before.
+/// Binds the ports for other members. That happens inside the sandbox, which hides the sockets of
+/// other processes. So [`PeerPorts::probe`] tries the ports earlier, and prepares errors that name
+/// their owners.
 pub(super) struct PeerPorts {
     errors: HashMap<ListenUrl, AnyError>,
 }
@@ -75,7 +76,7 @@ impl PeerPorts {
         let mut errors = HashMap::new();
         for url in &config.for_profile(config.profile).listen_peer_urls {
             if let Err(error) = listen::bind(url, config) {
-                errors.insert(url.clone(), with_owner(error, Self::FLAG));
+                errors.insert(url.clone(), explain_address_in_use(error, Self::FLAG));
             }
         }
         PeerPorts { errors }
@@ -86,7 +87,7 @@ impl PeerPorts {
         for url in &node.settings().listen_peer_urls {
             let bound = listen::bind(url, &node.config).map_err(|error| {
                 let prepared = self.errors.remove(url);
-                prepared.unwrap_or_else(|| with_owner(error, Self::FLAG))
+                prepared.unwrap_or_else(|| explain_address_in_use(error, Self::FLAG))
             })?;
             for socket in bound.into_tcp() {
                 listeners.push(PeerListener {
@@ -114,17 +115,17 @@ fn flag_of(url: &ListenUrl, config: &Config) -> &'static str {
 }
 
 /// If the address is taken, says by which process, and what to do.
-fn with_owner(error: ListenError, flag: &str) -> AnyError {
+fn explain_address_in_use(error: ListenError, flag: &str) -> AnyError {
     let (url, what) = match &error {
         ListenError::Bind { url, source } if source.kind() == ErrorKind::AddrInUse => (url, "port"),
         ListenError::InUse { url } => (url, "path"),
         _ => return error.into(),
     };
-    let owner = match port_owner::find(&url.place) {
-        Some(Owner { pid, .. }) if pid == std::process::id() => {
+    let owner = match port_owner::find(&url.endpoint) {
+        Some(PortOwner { pid, .. }) if pid == std::process::id() => {
             "another listener of this server. Choose".to_owned()
         }
-        Some(Owner { pid, name }) => format!("{name} (pid {pid}). Stop that process, or choose"),
+        Some(PortOwner { pid, name }) => format!("{name} (pid {pid}). Stop that process, or choose"),
         None => "a process that this user cannot see (`sudo ss -anp` shows it). Stop that process, or choose"
             .to_owned(),
     };

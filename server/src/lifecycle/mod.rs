@@ -2,6 +2,7 @@
 
 pub(crate) mod clock_watch;
 mod core_threads;
+pub(crate) mod exit_code;
 pub(crate) mod initial_setup;
 mod listeners;
 pub(crate) mod notify;
@@ -24,9 +25,12 @@ use crate::security::tenants::TenantConnections;
 use crate::security::tls::{self, ListenerTls};
 use core_threads::CoreThreads;
 use holdfast_config::{CertificateFiles, Config, MetricsDetail};
+use holdfast_diagnostics::with_causes;
 use holdfast_node::Node;
-use holdfast_node::cluster::{self, Handler};
+use holdfast_node::cluster::{self, PeerRequestHandler};
+use holdfast_node::lifecycle::FatalError;
 use holdfast_peer::PeerListener;
+use holdfast_proto::ServerExit;
 use holdfast_storage::datadir::DataDir;
 use listeners::{ClientSockets, PeerPorts};
 use notify::Notifier;
@@ -97,25 +101,12 @@ pub(crate) fn run(mut config: Config) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!(error = %chain(&*error), "stopping because of a fatal error");
-            ExitCode::FAILURE
+            // The Kubernetes operator reads the field `lost_member`.
+            let lost_member = exit_code::lost_member(&*error).map(|id| format!("{id:x}"));
+            tracing::error!(error = %with_causes(&*error), lost_member, "stopping because of a fatal error");
+            exit_code::of(&*error).code().into()
         }
     }
-}
-
-/// Formats an error with all its causes on one line.
-fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        source = cause.source();
-    }
-    text
 }
 
 /// Makes a panic on any thread abort the process, after it was logged.
@@ -137,7 +128,7 @@ fn prepare_quick_start(config: &mut Config) -> Result<Option<QuickStart>, AnyErr
     }
     // An earlier start with settings of its own may have created this directory.
     let other = PathBuf::from(format!("{}.etcd", config.name));
-    if !DataDir::is_founded(&config.data_dir) && DataDir::is_founded(&other) {
+    if !DataDir::has_member(&config.data_dir) && DataDir::has_member(&other) {
         let other = other.display();
         return Err(format!(
             "refusing to create a new, empty cluster in {}, because {other} has a member's data: give --data-dir={other} to use it, or move it away",
@@ -161,28 +152,33 @@ fn prepare_quick_start(config: &mut Config) -> Result<Option<QuickStart>, AnyErr
 }
 
 /// How long shutdown waits for the last audit records.
-const AUDIT_STOP: Duration = Duration::from_millis(500);
+const AUDIT_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a removed member keeps running, so that the client that removed it gets a response.
-const LEAVE_AFTER: Duration = Duration::from_secs(2);
+const EXIT_DELAY_AFTER_REMOVAL: Duration = Duration::from_secs(2);
 
 /// How long shutdown waits for the leadership transfer.
-const HAND_OVER_MAX: Duration = Duration::from_millis(500);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Starts the parts of the node in order, serves until shutdown or a failure, and stops them.
 fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Result<(), AnyError> {
     let backup_keys = backup_keys::read(&config)?;
     let config = Arc::new(config);
     let notifier = Notifier::from_environment();
     let metrics = Metrics::new(config.metrics == MetricsDetail::Extensive);
-    metrics.features(&config.feature_gates);
+    metrics.export_feature_gates(&config.feature_gates);
     // Bind ports first, to detect conflicts before the data directory is changed.
     let client_sockets = ClientSockets::bind(&config)?;
     let fleet_socket = crate::moves::bind(&config)?;
     let archive = continuous_backup::open_archive(&config, backup_keys.clone())?;
     let peer_ports = PeerPorts::probe(&config);
+    if let Some(quick_start) = &quick_start {
+        DataDir::check_free(&config.data_dir)?;
+        quick_start.write_variable_files();
+    }
     sandbox::enter(&config, quick_start.as_ref().map(|quick| &*quick.directory))?;
     let (failed, failures) = tokio::sync::mpsc::unbounded_channel();
-    let (removed_tx, removed_rx) = tokio::sync::mpsc::unbounded_channel();
+    let (rejection_tx, rejection_rx) = tokio::sync::mpsc::unbounded_channel();
     let early_stop = EarlyStop::while_waiting(&config)?;
     let key = startup::wait_for_root_key(&config, &notifier)?;
     backup_keys::start(backup_keys.clone())?;
@@ -198,18 +194,17 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         backup_keys,
         &metrics,
         workers,
-        removed_tx,
+        rejection_tx,
     )?;
-    let banner = quick_start.as_ref().map(|quick_start| {
-        quick_start.write_variable_files();
-        quick_start.banner(holdfast_terminal::width_of(std::io::stdout()))
-    });
+    let banner = quick_start
+        .as_ref()
+        .map(|quick_start| quick_start.banner(holdfast_terminal::width_of(std::io::stdout())));
     let peer_listeners = peer_ports.bind(&node)?;
     let tenants = Arc::new(TenantConnections::default());
     let known_tenants = tenants.start(&node);
     let tls = ListenerTls::load(&config, node.identity.profile, tenants.cas.clone())?;
     let listeners = client_sockets.listeners(tls.as_ref())?;
-    tell_when_certificates_expire(&node, &metrics, tls.as_deref());
+    export_certificate_expiries(&node, &metrics, tls.as_deref());
     let uploader = continuous_backup::start_uploads(&node, archive, &metrics.registry)?;
     let core_threads = CoreThreads::start(
         &node,
@@ -230,13 +225,12 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         tls: tls.as_deref(),
         tenants: tenants.clone(),
         notifier: &notifier,
-        ca: quick_start.as_ref().map(|quick_start| &quick_start.ca),
     };
     let serving = async {
         // Install signal handlers before reporting readiness, since a signal may follow at once.
         let signals = Signals::new()?;
         drop(early_stop);
-        start_tasks(&node, peer_listeners, failed, removed_rx)?;
+        start_tasks(&node, peer_listeners, failed, rejection_rx)?;
         let followed = node.clone();
         tokio::spawn(async move { tenants.follow(&followed, known_tenants).await });
         serve_clients(
@@ -254,7 +248,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     runtime.shutdown_background();
     node.cluster.net.stop();
     let outcome = core_threads.stop(&node, outcome);
-    node.security.auditor.stop(AUDIT_STOP);
+    node.security.auditor.stop(AUDIT_STOP_TIMEOUT);
     node.security.logins.stop();
     tracing::info!("stopped");
     outcome
@@ -270,46 +264,47 @@ async fn flush(node: &Node, uploader: Option<&holdfast_continuous_backup::Upload
     }
 }
 
-fn tell_when_certificates_expire(node: &Node, metrics: &Metrics, tls: Option<&ListenerTls>) {
+fn export_certificate_expiries(node: &Node, metrics: &Metrics, tls: Option<&ListenerTls>) {
     if let Some(tls) = tls {
-        tls::clients_expire(&tls.tls.report(), metrics);
+        tls::export_client_expiries(&tls.tls.report(), metrics);
     }
     if let Some(tls) = &node.cluster.tls {
-        tls::peers_expire(&tls.listener().report(), metrics);
+        tls::export_peer_expiries(&tls.listener().report(), metrics);
     }
 }
 
-/// Starts the background tasks of the main thread and the peer network. `removed_rx` receives the
+/// Starts the background tasks of the main thread and the peer network. `rejection_rx` receives the
 /// reason if this member was removed, which stops it through `failed`.
 fn start_tasks(
     node: &Arc<Node>,
     peer_listeners: Vec<PeerListener>,
-    failed: UnboundedSender<String>,
-    mut removed_rx: UnboundedReceiver<String>,
+    failed: UnboundedSender<FatalError>,
+    mut rejection_rx: UnboundedReceiver<FatalError>,
 ) -> Result<(), AnyError> {
-    let limit = holdfast_node::request_timeout(&node.config);
-    tokio::spawn(node.raft.mailbox.clone().serve(limit));
+    let timeout = holdfast_node::request_timeout(&node.config);
+    tokio::spawn(node.raft.mailbox.clone().serve(timeout));
     tokio::spawn(crate::background::catalog_conversion::run(node.clone()));
     tokio::spawn(crate::background::tasks::review_accounts(node.clone()));
     if let Some(encryption) = &node.encryption {
         tokio::spawn(encryption.clone().probe_periodically());
     }
-    for task in tasks(node) {
+    for task in cluster_tasks(node) {
         tokio::spawn(task);
     }
-    let (judged, cannot_judge) = (node.clone(), failed.clone());
+    let (monitored, monitor_errors) = (node.clone(), failed.clone());
     tokio::spawn(async move {
-        if let Err(error) = cluster::watch_health(&judged).await {
-            let _ = cannot_judge.send(format!("cannot start the health probes: {error}"));
+        if let Err(error) = cluster::watch_health(&monitored).await {
+            let reason = format!("cannot start the health probes: {error}");
+            let _ = monitor_errors.send(FatalError::new(ServerExit::Other, reason));
         }
     });
     tokio::spawn(async move {
-        if let Some(reason) = removed_rx.recv().await {
-            tokio::time::sleep(LEAVE_AFTER).await;
+        if let Some(reason) = rejection_rx.recv().await {
+            tokio::time::sleep(EXIT_DELAY_AFTER_REMOVAL).await;
             let _ = failed.send(reason);
         }
     });
-    let handler = Arc::new(Handler::new(node.clone()));
+    let handler = Arc::new(PeerRequestHandler::new(node.clone()));
     Ok(node.cluster.net.run(peer_listeners, handler)?)
 }
 
@@ -319,10 +314,10 @@ async fn serve_clients(
     client_sockets: ClientSockets,
     mut listeners: Vec<Listener>,
     signals: Signals,
-    mut failures: UnboundedReceiver<String>,
+    mut failures: UnboundedReceiver<FatalError>,
     banner: Option<&str>,
 ) -> Result<(), AnyError> {
-    let ClientSockets { places, sockets } = client_sockets;
+    let ClientSockets { endpoints, sockets } = client_sockets;
     let node = supervisor.node;
     let root_socket = RootSocket::new(&node.config.data_dir);
     let root_listener = listeners.len();
@@ -334,15 +329,15 @@ async fn serve_clients(
         listeners,
     )?;
     let acceptor = workers.accept(node, sockets, 0)?;
-    for place in places.iter().filter(|place| !place.surfaces.grpc) {
-        for url in &place.urls {
+    for endpoint in endpoints.iter().filter(|endpoint| !endpoint.apis.grpc) {
+        for url in &endpoint.urls {
             tracing::info!(address = %url, "serving metrics and health");
         }
     }
-    let begin = async {
+    let start_up = async {
         get_ready(node, supervisor.data_dir).await?;
-        tell_ready(node, &places);
-        supervisor.notifier.ready();
+        announce_ready(node, &endpoints);
+        supervisor.notifier.report_ready();
         if let Some(banner) = banner {
             // A closed stdout is no reason to stop.
             let _ = std::io::stdout().lock().write_all(banner.as_bytes());
@@ -351,13 +346,13 @@ async fn serve_clients(
     };
     let accept = |sockets| workers.accept(node, sockets, root_listener);
     let outcome = tokio::select! {
-        failed = begin => failed,
+        failed = start_up => failed,
         ended = supervisor.run_until_shutdown(signals, &mut failures) => ended,
         never = root_socket.run(&node.config, accept) => match never {},
     };
-    supervisor.notifier.stopping();
+    supervisor.notifier.report_stopping();
     if outcome.is_ok() && node.lifecycle.is_ready() {
-        node.hand_over(HAND_OVER_MAX).await;
+        node.transfer_before_shutdown(LEADER_TRANSFER_TIMEOUT).await;
     }
     acceptor.stop();
     node.lifecycle.shutdown.send_replace(true);
@@ -366,14 +361,14 @@ async fn serve_clients(
 }
 
 /// The background tasks of the main thread.
-fn tasks(node: &Arc<Node>) -> Vec<Pin<Box<dyn Future<Output = ()> + Send>>> {
+fn cluster_tasks(node: &Arc<Node>) -> Vec<Pin<Box<dyn Future<Output = ()> + Send>>> {
     let (members, leader, corruption) = (node.clone(), node.clone(), node.clone());
     let (contacts, votes) = (node.clone(), node.clone());
     let (forced, repairs) = (node.clone(), node.clone());
     vec![
         Box::pin(async move { members.follow_members().await }),
         Box::pin(async move { cluster::watch_leader(&leader).await }),
-        Box::pin(async move { cluster::keep_contacts(&contacts).await }),
+        Box::pin(async move { cluster::discover_peers(&contacts).await }),
         Box::pin(async move { cluster::promote_ready_learners(&votes).await }),
         Box::pin(async move { cluster::remove_forced_members(&forced).await }),
         Box::pin(async move { cluster::watch_for_corruption(&corruption).await }),
@@ -382,11 +377,11 @@ fn tasks(node: &Arc<Node>) -> Vec<Pin<Box<dyn Future<Output = ()> + Send>>> {
 }
 
 /// Logs that the server is ready, and warnings about its configuration.
-fn tell_ready(node: &Node, places: &[ClientListener]) {
-    for url in places
+fn announce_ready(node: &Node, endpoints: &[ClientListener]) {
+    for url in endpoints
         .iter()
-        .filter(|place| place.surfaces.grpc)
-        .flat_map(|place| &place.urls)
+        .filter(|endpoint| endpoint.apis.grpc)
+        .flat_map(|endpoint| &endpoint.urls)
     {
         // Supervisors wait for this line (docs/internals/etcd-behaviour.md §6.1).
         tracing::info!(address = %url, "ready to serve client requests");
@@ -398,5 +393,5 @@ fn tell_ready(node: &Node, places: &[ClientListener]) {
     }
     // Delete compacted rows that the previous process left, including those of replayed
     // compactions.
-    node.store.compaction.requested();
+    node.store.compaction.request_all();
 }

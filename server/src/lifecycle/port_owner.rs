@@ -1,7 +1,7 @@
 //! Finds the process that has a listener's address, in Linux's `/proc`. On other systems, and for
 //! processes of other users, it finds nothing.
 
-use holdfast_config::{Host, Place};
+use holdfast_config::{Host, UrlEndpoint};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -13,20 +13,20 @@ const TCP_LISTEN: &str = "0A";
 const UNIX_LISTEN: &str = "00010000";
 
 /// A process with a socket.
-pub(crate) struct Owner {
+pub(crate) struct PortOwner {
     pub(crate) pid: u32,
     /// The name of its program, without control characters.
     pub(crate) name: String,
 }
 
-/// The process that listens on `place`, or on an address that overlaps it.
-pub(crate) fn find(place: &Place) -> Option<Owner> {
-    let sockets: Vec<String> = match place {
-        Place::Tcp { host, port } => lines("/proc/net/tcp")
+/// The process that listens on `endpoint`, or on an address that overlaps it.
+pub(crate) fn find(endpoint: &UrlEndpoint) -> Option<PortOwner> {
+    let sockets: Vec<String> = match endpoint {
+        UrlEndpoint::Tcp { host, port } => lines("/proc/net/tcp")
             .chain(lines("/proc/net/tcp6"))
             .filter_map(|line| tcp_socket(&line, host, *port))
             .collect(),
-        Place::Socket { path } => lines("/proc/net/unix")
+        UrlEndpoint::Socket { path } => lines("/proc/net/unix")
             .filter_map(|line| unix_socket(&line, path))
             .collect(),
     };
@@ -42,7 +42,7 @@ pub(crate) fn find(place: &Place) -> Option<Owner> {
         })?;
         let name = fs::read_to_string(process.path().join("comm")).ok()?;
         let name = name.replace(char::is_control, "");
-        Some(Owner { pid, name })
+        Some(PortOwner { pid, name })
     })
 }
 
@@ -100,7 +100,7 @@ mod tests {
     fn a_listener_on_another_loopback_address_does_not_own_localhost() {
         let listener = TcpListener::bind("127.0.0.2:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let owner = |host| find(&Place::Tcp { host, port }).map(|owner| owner.pid);
+        let owner = |host| find(&UrlEndpoint::Tcp { host, port }).map(|owner| owner.pid);
         let own = Some(std::process::id());
         assert_eq!(owner(Host::Ip([127, 0, 0, 2].into())), own);
         assert_ne!(owner(Host::Name("localhost".into())), own);

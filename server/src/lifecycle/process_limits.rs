@@ -4,16 +4,17 @@ use holdfast_config::Config;
 use holdfast_node::admission::accounts::CALL_DESCRIPTORS;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Descriptors for the store (128 cached files, and those that it writes), the listeners for metrics
-/// (128 connections), other members, the audit log, backups, and the calls of clients.
+/// Descriptors for the store (128 cached files, and those that it writes), the listeners for
+/// metrics (128 connections), other members, the audit log, backups, and the calls of clients.
 const FIXED_FILES: u64 = 448 + CALL_DESCRIPTORS;
 /// Descriptors for each worker: its event loop, and what it and a long read have open for a moment.
 const WORKER_FILES: u64 = 8;
-/// The log keeps its segments open. They are this short while it has no spare one.
+/// The log keeps all its segments open. Without a spare segment, it creates segments of only this
+/// size, which is the worst case.
 const SHORT_SEGMENT_BYTES: u64 = 1 << 20;
-/// Segments besides those for members that catch up.
+/// Log segments in addition to those that are kept for members that catch up.
 const RECENT_SEGMENTS: u64 = 512;
-/// The least descriptors that the log and the clients share.
+/// The minimum number of descriptors that the log and the clients share.
 const SHARED_FILES_MIN: u64 = 256;
 /// With a core size limit of 1, Linux writes no core file and does not pipe one to a handler either
 /// (core(5)).
@@ -30,29 +31,31 @@ pub(crate) struct TooFewFiles {
     needed: u64,
 }
 
-/// Lowers `--max-connections` until clients cannot take the descriptors that the member needs. A log
-/// or store that cannot open a file stops the process.
+/// Lowers `--max-connections` until clients cannot take the descriptors that the member needs. A
+/// log or store that cannot open a file stops the process.
 pub(crate) fn reserve_files(config: &mut Config, workers: usize) -> Result<(), TooFewFiles> {
-    let of_moves = config
+    let move_descriptors = config
         .fleet
         .as_ref()
         .map_or(0, |_| crate::moves::DESCRIPTORS_MAX);
-    let most = connections_within(
-        raise_files().saturating_sub(of_moves),
+    let permitted = connections_within(
+        raise_file_limit().saturating_sub(move_descriptors),
         workers,
         config.snapshot_catchup_bytes,
     )?;
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    if most < config.max_connections {
+    let permitted = usize::try_from(permitted).unwrap_or(usize::MAX);
+    if permitted < config.max_connections {
         tracing::warn!(
-            max_connections = most,
+            max_connections = permitted,
             "lowered --max-connections to what the limit of open files permits"
         );
-        config.max_connections = most;
+        config.max_connections = permitted;
     }
     Ok(())
 }
 
+/// The connections that `files` descriptors permit. After the fixed reserve, the log gets one
+/// descriptor for each possible segment, but at most half, and clients get the rest.
 fn connections_within(files: u64, workers: usize, catchup_bytes: u64) -> Result<u64, TooFewFiles> {
     let reserved = FIXED_FILES + WORKER_FILES * workers as u64;
     let needed = reserved + SHARED_FILES_MIN;
@@ -72,7 +75,7 @@ fn connections_within(files: u64, workers: usize, catchup_bytes: u64) -> Result<
 
 /// Raises the limit of file descriptors to the hard limit, and returns it. Shells and old service
 /// managers start programs with a limit of 1,024.
-fn raise_files() -> u64 {
+fn raise_file_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let wanted = Rlimit {
         current: maximum,

@@ -10,9 +10,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{self, Path, PathBuf};
 use std::{env, fs, io};
 
-/// Beside the data directory, so that a copy of the data has no key.
+/// The folder for the keys. It is beside the data directory, so that a copy of the data has no key.
 const KEY_DIR: &str = "holdfast-keys";
-const CLIENT: &str = "holdfastctl";
+const CTL_PROGRAM: &str = "holdfastctl";
 /// Files with the variables for root, and for users who log in with a password.
 const ROOT_FILE: &str = "root.env";
 const LOGIN_FILE: &str = "login.env";
@@ -20,8 +20,7 @@ const LOGIN_FILE: &str = "login.env";
 /// Everything that the server needs to start without configuration.
 #[derive(Debug)]
 pub(crate) struct QuickStart {
-    /// Call [`DevCa::renew`] periodically.
-    pub(crate) ca: DevCa,
+    ca: DevCa,
     pub(crate) ca_file: PathBuf,
     pub(crate) cert_file: PathBuf,
     pub(crate) key_file: PathBuf,
@@ -30,15 +29,15 @@ pub(crate) struct QuickStart {
     /// `None` if the user has given a root key.
     encryption_key: Option<PathBuf>,
     endpoint: String,
-    client: Client,
+    client: CtlLocation,
 }
 
 /// Where the user finds `holdfastctl`.
 #[derive(Debug)]
-enum Client {
+enum CtlLocation {
     OnPath,
     /// In this directory, which is not on `PATH`.
-    In(PathBuf),
+    InDirectory(PathBuf),
     /// `cargo run` builds only the server. A build in `workspace` puts the client in `directory`.
     NotBuilt {
         workspace: PathBuf,
@@ -91,13 +90,14 @@ fn is_trusted(file: &fs::Metadata) -> bool {
 /// The directory or its content cannot be used; see [`DevCa::open_or_create`].
 pub(crate) fn prepare(config: &mut Config) -> Result<QuickStart, IssueError> {
     let directory = PathBuf::from(KEY_DIR);
-    // Each quick start leaves a keyring. Plain data, as from a restore, gets its first keys here.
+    // Data with a keyring needs its existing keys, which must not be created anew. Unencrypted
+    // data, as from a restore, gets its first keys here.
     let data = Some(config.data_dir.as_path())
         .filter(|data| KEYRING_FILES.iter().any(|name| data.join(name).exists()));
     require_for_data(&directory.join("ca.crt"), data)?;
     let ca = DevCa::open_or_create(&directory)?;
-    // It is created in any case, because a later start may need it. A continuous backup must not
-    // depend on a key that is lost with this machine.
+    // Create the backup key in any case, because a later start may need it. But do not use it for a
+    // continuous backup, which must not depend on a key that is lost with this machine.
     let backup_key = key_in(&directory, BACKUP_KEY_FILE, data);
     if config.backup_keys.is_empty() && config.backup.is_none() {
         config.backup_keys.push(KeySource::File(backup_key?));
@@ -119,13 +119,13 @@ pub(crate) fn prepare(config: &mut Config) -> Result<QuickStart, IssueError> {
         directory,
         encryption_key,
         endpoint: endpoint.map(ToString::to_string).unwrap_or_default(),
-        client: Client::find(),
+        client: CtlLocation::find(),
     })
 }
 
 impl QuickStart {
-    /// Writes the files with the variables. Call it when the data directory is locked: a start that
-    /// fails must not change the port in the files of a running server.
+    /// Writes the files with the variables. Call it before the sandbox forbids that, and only if
+    /// the data directory is free: a second start must not change the port of a running server.
     pub(crate) fn write_variable_files(&self) {
         let files = self.ca.files();
         for (name, cert, key) in [
@@ -154,8 +154,8 @@ impl QuickStart {
         text.push_str(&self.client.build_command(width));
         text.push_str(&self.exports(&files.client_cert, &files.client_key, width));
         let (program, other) = match self.client {
-            Client::Missing => ("etcdctl", "holdfastctl (not installed here)"),
-            _ => (CLIENT, "etcdctl"),
+            CtlLocation::Missing => ("etcdctl", "holdfastctl (not installed here)"),
+            _ => (CTL_PROGRAM, "etcdctl"),
         };
         let directory = self.directory.display();
         let encryption = self
@@ -187,7 +187,9 @@ impl QuickStart {
 
     fn exports(&self, cert: &Path, key: &Path, width: usize) -> String {
         let mut text = String::new();
-        if let Client::In(directory) | Client::NotBuilt { directory, .. } = &self.client {
+        if let CtlLocation::InDirectory(directory) | CtlLocation::NotBuilt { directory, .. } =
+            &self.client
+        {
             let directory = directory.to_string_lossy();
             text = shell::command("  export PATH=", &directory, ":\"$PATH\"", width);
         }
@@ -204,39 +206,41 @@ impl QuickStart {
     }
 }
 
-impl Client {
-    fn find() -> Client {
+impl CtlLocation {
+    fn find() -> CtlLocation {
         let path = env::var_os("PATH").unwrap_or_default();
-        if env::split_paths(&path).any(|directory| directory.join(CLIENT).is_file()) {
-            return Client::OnPath;
+        if env::split_paths(&path).any(|directory| directory.join(CTL_PROGRAM).is_file()) {
+            return CtlLocation::OnPath;
         }
         let own = env::current_exe().unwrap_or_default();
         let Some(directory) = own.parent().map(Path::to_owned) else {
-            return Client::Missing;
+            return CtlLocation::Missing;
         };
-        // In a directory on `PATH`, others could replace any command.
+        // Suggest only a private directory for `PATH`. Otherwise other users could replace any
+        // command.
         let is_private = |found: fs::Metadata| is_trusted(&found) && found.mode() & 0o002 == 0;
         if !fs::metadata(&directory).is_ok_and(is_private) {
-            return Client::Missing;
+            return CtlLocation::Missing;
         }
-        if directory.join(CLIENT).is_file() {
-            return Client::In(directory);
+        if directory.join(CTL_PROGRAM).is_file() {
+            return CtlLocation::InDirectory(directory);
         }
         // `cargo run` sets these variables for the program that it starts.
-        let is_run = env::var("CARGO_PKG_NAME").is_ok_and(|name| name == env!("CARGO_PKG_NAME"));
+        let is_cargo_run =
+            env::var("CARGO_PKG_NAME").is_ok_and(|name| name == env!("CARGO_PKG_NAME"));
         let package = env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
         match package.as_deref().and_then(Path::parent) {
-            Some(workspace) if is_run => Client::NotBuilt {
+            Some(workspace) if is_cargo_run => CtlLocation::NotBuilt {
                 workspace: workspace.to_owned(),
                 directory,
             },
-            _ => Client::Missing,
+            _ => CtlLocation::Missing,
         }
     }
 
     /// The command that builds the client with the server's profile; empty if none is needed.
     fn build_command(&self, width: usize) -> String {
-        let Client::NotBuilt {
+        let CtlLocation::NotBuilt {
             workspace,
             directory,
         } = self

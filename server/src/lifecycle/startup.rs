@@ -1,13 +1,13 @@
 //! Startup of a member, from its root key to serving clients, with log messages about what it
 //! waits for.
 
-use super::initial_setup;
 use super::notify::Notifier;
+use super::{initial_setup, sandbox};
 use crate::background::catalog_conversion::convert_new_member;
-use crate::boot::keyring::{KeyringKey, UnlockError};
+use crate::boot::keyring::KeyringKey;
 use holdfast_config::{Config, Feature};
 use holdfast_node::Node;
-use holdfast_node::cluster::{self, waits_for, wants_vote};
+use holdfast_node::cluster::{self, awaits_promotion, not_ready_reason};
 use holdfast_storage::datadir::DataDir;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,35 +17,37 @@ use std::time::{Duration, Instant};
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Delay before the next check for a leader.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const LEADER_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often the log repeats what the startup waits for.
-const TELL_AGAIN: Duration = Duration::from_secs(5);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long startup waits for the log's reserved segment. A slow disk may complete it later.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(2);
 const RESERVE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const ROOT_KEY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Repeats [`KeyringKey::obtain`] for as long as the provider is unavailable.
+/// Repeats [`KeyringKey::obtain`] for as long as the provider is unavailable. If the sandbox hides
+/// a token that has appeared meanwhile, the wait ends, so that the supervisor starts a new process.
 pub(super) fn wait_for_root_key(
     config: &Config,
     notifier: &Notifier,
-) -> Result<Option<KeyringKey>, UnlockError> {
-    let mut told_at: Option<Instant> = None;
+) -> Result<Option<KeyringKey>, AnyError> {
+    let mut logged_at: Option<Instant> = None;
     loop {
         match KeyringKey::obtain(config) {
             Err(error) if error.is_transient() => {
-                if told_at.is_none_or(|at| at.elapsed() >= TELL_AGAIN) {
-                    told_at = Some(Instant::now());
+                sandbox::check_inputs(config)?;
+                if logged_at.is_none_or(|at| at.elapsed() >= LOG_REPEAT_INTERVAL) {
+                    logged_at = Some(Instant::now());
                     tracing::warn!(%error, "waiting for the root key");
-                    notifier.waiting(&format!("waiting for the root key: {error}"));
+                    notifier.report_waiting(&format!("waiting for the root key: {error}"));
                 }
                 std::thread::sleep(ROOT_KEY_RETRY_INTERVAL);
             }
             result => {
-                if told_at.is_some() {
-                    notifier.waiting("");
+                if logged_at.is_some() {
+                    notifier.report_waiting("");
                 }
-                return result;
+                return Ok(result?);
             }
         }
     }
@@ -60,19 +62,20 @@ pub(crate) async fn get_ready(node: &Arc<Node>, data_dir: &DataDir) -> Result<()
         .members()
         .iter()
         .any(|member| member.id == node.identity.member && member.has_published());
-    node.take_members(&node.state.tenants.members());
+    node.update_peers(&node.state.tenants.members());
     tokio::select! {
         published = cluster::publish(node) => published?,
-        never = tell(node) => match never {}
+        never = log_wait_reason(node) => match never {}
     }
     tokio::select! {
-        () = readable(node) => {}
-        never = tell(node) => match never {}
+        () = wait_until_readable(node) => {}
+        never = log_wait_reason(node) => match never {}
     }
     node.state
         .replayed_index
         .store(node.raft.status.applied(), Ordering::Relaxed);
-    // The replayed log may have published the version of an earlier start, with a higher level.
+    // Publish again: the replayed log may have published the version of an earlier start, with a
+    // higher format level.
     cluster::publish(node).await?;
     if node
         .config
@@ -83,21 +86,25 @@ pub(crate) async fn get_ready(node: &Arc<Node>, data_dir: &DataDir) -> Result<()
     }
     initial_setup::initial_auth(node).await?;
     initial_setup::publish_token_key(node).await?;
-    // With this reserve, deletes and compactions can still be logged when the disk is full.
+    // Wait for the log's reserved segment, in which deletes and compactions can still be logged
+    // when the disk is full.
     let spares = node.raft.group.spares();
-    let begun = Instant::now();
-    while !spares.has_reserve() && !node.store.disks.is_low() && begun.elapsed() < RESERVE_TIMEOUT {
+    let started_at = Instant::now();
+    while !spares.has_reserve()
+        && !node.store.disks.is_low()
+        && started_at.elapsed() < RESERVE_TIMEOUT
+    {
         tokio::time::sleep(RESERVE_POLL_INTERVAL).await;
     }
     // The replayed log may have created tenants.
-    node.state.until_tenants_known().await;
+    node.state.wait_for_listeners().await;
     for name in &node.config.quarantine_tenants {
         if !node
             .state
             .tenants
             .all()
             .iter()
-            .any(|tenant| *tenant.name() == **name)
+            .any(|tenant| tenant.has_name_or_uid(name))
         {
             tracing::warn!(
                 name,
@@ -112,24 +119,24 @@ pub(crate) async fn get_ready(node: &Arc<Node>, data_dir: &DataDir) -> Result<()
     Ok(())
 }
 
-async fn readable(node: &Node) {
-    while wants_vote(node) {
+async fn wait_until_readable(node: &Node) {
+    while awaits_promotion(node) {
         // As a learner, this member would reject most calls.
-        tokio::time::sleep(ASK_AGAIN / 10).await;
+        tokio::time::sleep(LEADER_RETRY_DELAY / 10).await;
     }
     while node.linearizable(&node.state.default_tenant).await.is_err() {
         // Usually this call has waited for a leader until its timeout. But if raft has failed or
         // the log is full, the error comes at once.
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(LEADER_RETRY_DELAY).await;
     }
 }
 
 /// Periodically logs what the startup waits for.
-async fn tell(node: &Node) -> Infallible {
+async fn log_wait_reason(node: &Node) -> Infallible {
     loop {
-        tokio::time::sleep(TELL_AGAIN).await;
-        let reason = waits_for(node);
-        let unreachable = unreachable(node);
+        tokio::time::sleep(LOG_REPEAT_INTERVAL).await;
+        let reason = not_ready_reason(node);
+        let unreachable = describe_unreachable(node);
         if unreachable.is_empty() {
             tracing::warn!(reason, "not ready to serve clients yet");
         } else {
@@ -140,7 +147,7 @@ async fn tell(node: &Node) -> Infallible {
 
 /// Why the other members are unreachable. Often they share one reason, such as an expired
 /// certificate.
-fn unreachable(node: &Node) -> String {
+fn describe_unreachable(node: &Node) -> String {
     let members = node.state.tenants.members();
     let net = &node.cluster.net;
     let mut all: Vec<String> = members

@@ -7,21 +7,21 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
 /// The signals that stop the node.
-pub(super) struct Stop {
+pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Stop {
-    pub(super) fn new() -> io::Result<Stop> {
-        Ok(Stop {
+impl StopSignals {
+    pub(super) fn new() -> io::Result<StopSignals> {
+        Ok(StopSignals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
         })
     }
 
     /// Waits for a signal to stop.
-    pub(super) async fn asked(&mut self) {
+    pub(super) async fn wait_for_signal(&mut self) {
         let signal = tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
@@ -36,12 +36,12 @@ pub(crate) struct EarlyStop {
 }
 
 impl EarlyStop {
-    /// `None` if this start uses neither a discovery service nor a key service. The wait for them has
-    /// no time limit, and the first process of a container ignores signals without a handler. A start
-    /// may end at any point.
+    /// Exits at a signal during startup, which is safe at any point. The wait for a discovery
+    /// service or a key service has no time limit, and the first process of a container ignores
+    /// signals without a handler. Returns `None` if this start uses neither service.
     pub(super) fn while_waiting(config: &Config) -> io::Result<Option<Self>> {
         let discovers =
-            config.discovery_service.is_some() && !DataDir::is_founded(&config.data_dir);
+            config.discovery_service.is_some() && !DataDir::has_member(&config.data_dir);
         let is_file = |source: &KeySource| matches!(source, KeySource::File(_));
         if !discovers && config.encryption.keys.iter().all(is_file) {
             return Ok(None);
@@ -49,8 +49,8 @@ impl EarlyStop {
         EarlyStop::after(false, || 0).map(Some)
     }
 
-    /// `last_work` runs on another thread, and returns the exit status. SIGHUP counts as a signal
-    /// to stop only with `at_hangup`.
+    /// At a signal, runs `last_work` on another thread, and exits with the status that it returns.
+    /// SIGHUP counts as a signal to stop only with `at_hangup`.
     pub(crate) fn after(
         at_hangup: bool,
         last_work: impl FnOnce() -> i32 + Send + 'static,
@@ -58,13 +58,13 @@ impl EarlyStop {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()?;
-        let mut stop = runtime.block_on(async { Stop::new() })?;
+        let mut stop = runtime.block_on(async { StopSignals::new() })?;
         let hangup = at_hangup.then(|| runtime.block_on(async { signal(SignalKind::hangup()) }));
         let mut hangup = hangup.transpose()?;
         let (_until_dropped, dropped) = oneshot::channel();
         let wait = async move {
             tokio::select! {
-                () = stop.asked() => {}
+                () = stop.wait_for_signal() => {}
                 Some(()) = async { hangup.as_mut()?.recv().await } => {}
                 _ = dropped => return,
             }

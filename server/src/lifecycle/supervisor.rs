@@ -3,15 +3,19 @@
 
 use super::clock_watch::ClockWatch;
 use super::notify::Notifier;
-use super::stop_signals::Stop;
-use super::{AnyError, chain};
+use super::stop_signals::StopSignals;
+use super::{AnyError, sandbox};
 use crate::metrics::Metrics;
 use crate::security::profile_upgrade;
 use crate::security::tenants::TenantConnections;
 use crate::security::tls::{self, ListenerTls};
-use holdfast_certs::DevCa;
+use holdfast_audit::StartError;
+use holdfast_certs::{ReloadOutcome, TlsError};
+use holdfast_diagnostics::with_causes;
 use holdfast_login::unix_now;
+use holdfast_node::lifecycle::FatalError;
 use holdfast_node::{Node, audit};
+use holdfast_proto::ServerExit;
 use holdfast_storage::datadir::DataDir;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,21 +25,21 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often certificates are checked for expiry.
-const ENDINGS_INTERVAL: Duration = Duration::from_secs(10);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often the quick start's certificates are checked for renewal.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often the log warns of expiring CAs of tenants and revocation lists.
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The handled signals.
 pub(super) struct Signals {
-    stop: Stop,
+    stop: StopSignals,
     hangup: Signal,
 }
 
 impl Signals {
     pub(super) fn new() -> std::io::Result<Signals> {
         Ok(Signals {
-            stop: Stop::new()?,
+            stop: StopSignals::new()?,
             hangup: signal(SignalKind::hangup())?,
         })
     }
@@ -43,10 +47,10 @@ impl Signals {
 
 /// Exits if the data directory was moved away or another disk was mounted over it. A graceful
 /// shutdown would write to the wrong place.
-fn end_if_moved(data_dir: &DataDir) {
+fn exit_if_moved(data_dir: &DataDir) {
     if let Err(error) = data_dir.check_in_place() {
         tracing::error!(%error, "stopping because of a fatal error");
-        std::process::exit(1);
+        std::process::exit(ServerExit::Other.code().into());
     }
 }
 
@@ -58,8 +62,6 @@ pub(super) struct Supervisor<'a> {
     pub(super) tls: Option<&'a ListenerTls>,
     pub(super) tenants: Arc<TenantConnections>,
     pub(super) notifier: &'a Notifier,
-    /// The CA of the quick start, if that is used.
-    pub(super) ca: Option<&'a DevCa>,
 }
 
 impl Supervisor<'_> {
@@ -67,63 +69,67 @@ impl Supervisor<'_> {
     pub(super) async fn run_until_shutdown(
         &self,
         mut signals: Signals,
-        failures: &mut tokio::sync::mpsc::UnboundedReceiver<String>,
+        failures: &mut tokio::sync::mpsc::UnboundedReceiver<FatalError>,
     ) -> Result<(), AnyError> {
         let mut reload = tokio::time::interval(RELOAD_INTERVAL);
         let mut clock = ClockWatch::new();
-        let (mut unkept, mut level_error) = (None, None);
+        let (mut profile_error, mut level_error) = (None, None);
         let mut member_changes = self.node.cluster.member_changes.clone();
-        let mut renewal = tokio::time::interval(RENEWAL_INTERVAL);
-        let mut endings = tokio::time::interval(ENDINGS_INTERVAL);
-        let every = self.notifier.watchdog_interval();
-        let mut watchdog =
-            tokio::time::interval(every.map_or(RENEWAL_INTERVAL, |it| it.min(RELOAD_INTERVAL)));
+        let mut expiry_warnings = tokio::time::interval(EXPIRY_WARNING_INTERVAL);
+        let mut expiry_checks = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
+        let watchdog_interval = self.notifier.watchdog_interval();
+        let mut watchdog = tokio::time::interval(
+            watchdog_interval.map_or(EXPIRY_WARNING_INTERVAL, |it| it.min(RELOAD_INTERVAL)),
+        );
+        // The number of raft's ticks at the last check for the watchdog.
         let mut ticks = None;
         loop {
             tokio::select! {
-                () = signals.stop.asked() => return Ok(()),
+                () = signals.stop.wait_for_signal() => return Ok(()),
                 _ = signals.hangup.recv() => self.reload_on_signal(),
                 _ = reload.tick() => {
-                    end_if_moved(self.data_dir);
-                    let set_by = clock.was_set();
-                    if let Some(set_by) = set_by {
-                        self.node.cluster.net.clocks().own_was_set(set_by);
+                    exit_if_moved(self.data_dir);
+                    let step_ms = clock.detect_step();
+                    if let Some(step_ms) = step_ms {
+                        self.node.cluster.net.clocks().adjust_for_own_clock_step(step_ms);
                     }
-                    self.reload(set_by.is_some());
+                    self.reload(step_ms.is_some());
                     self.node.security.tokens.withdraw_keys(unix_now());
-                    self.keep_profile(&mut unkept);
+                    self.persist_profile(&mut profile_error);
                     self.record_level(&mut level_error);
+                    self.node.record_removal_time();
                     for notice in self.node.security.auditor.notices() {
                         tracing::warn!(%notice, "audit log");
                     }
                 }
                 Ok(()) = member_changes.changed() => self.record_level(&mut level_error),
-                _ = renewal.tick() => self.renew(),
-                _ = endings.tick() => self.tell_endings(),
-                _ = watchdog.tick(), if every.is_some() => self.feed_watchdog(&mut ticks),
-                failure = failures.recv() => return Err(failure.unwrap_or_default().into()),
+                _ = expiry_warnings.tick() => self.warn_of_expiries(),
+                _ = expiry_checks.tick() => self.report_expiries(),
+                _ = watchdog.tick(), if watchdog_interval.is_some() => self.feed_watchdog(&mut ticks),
+                Some(failure) = failures.recv() => return Err(failure.into()),
             }
         }
     }
 
-    /// Resets systemd's watchdog unless raft's loop is stuck. It can wait for a hung disk while it
-    /// installs a snapshot, but a restart would not help then.
+    /// Resets systemd's watchdog if raft's loop has ticked since the last call. It also does so
+    /// while a disk hangs: the loop can wait for that disk during a snapshot, but a restart would
+    /// not help.
     fn feed_watchdog(&self, ticks: &mut Option<u64>) {
         if ticks.replace(self.node.raft.status.ticks()) != *ticks || self.node.has_hung_disk() {
-            self.notifier.alive();
+            self.notifier.reset_watchdog();
         }
     }
 
     /// Writes a changed profile. Called again after a failure, but logs each error only once.
-    fn keep_profile(&self, told: &mut Option<String>) {
-        match profile_upgrade::keep_profile(self.node, self.data_dir) {
+    fn persist_profile(&self, logged: &mut Option<String>) {
+        match profile_upgrade::persist_profile(self.node, self.data_dir) {
             Ok(false) => {}
             Ok(true) => tracing::warn!("the cluster has profile strict now: restart this member"),
             Err(error) => {
                 let text = Some(error.to_string());
-                if *told != text {
+                if *logged != text {
                     tracing::error!(%error, "cannot write the new profile");
-                    *told = text;
+                    *logged = text;
                 }
             }
         }
@@ -143,63 +149,79 @@ impl Supervisor<'_> {
     fn reload_on_signal(&self) {
         self.reload(false);
         let node = self.node;
-        if let Err(error) = reload_audit(node) {
-            tracing::error!(error = %chain(&*error), "cannot reload the audit log's rules; keeping the current ones");
+        if let Some(encryption) = &node.encryption {
+            encryption.request_probe();
         }
-        if let Err(error) = node.security.tokens.reload() {
-            tracing::error!(error = %chain(&error), "cannot reload the token keys; keeping the current ones");
+        let audit = reload_audit(node).map_err(|error| with_causes(&*error));
+        if let Err(error) = &audit {
+            tracing::error!(%error, "cannot reload the audit log's rules; keeping the current ones");
         }
+        let tokens = node
+            .security
+            .tokens
+            .reload()
+            .map_err(|error| with_causes(&error));
+        if let Err(error) = &tokens {
+            tracing::error!(%error, "cannot reload the token keys; keeping the current ones");
+        }
+        let failures = &node.security.reload_failures;
+        failures.record("its audit rules", audit);
+        failures.record("the keys of its token issuers", tokens);
     }
 
     fn reload(&self, clock_was_set: bool) {
+        let failures = &self.node.security.reload_failures;
+        failures.record("a file", sandbox::check_inputs(&self.node.config));
+        let record = |files, polled| match polled {
+            ReloadOutcome::Unchanged => {}
+            // Files that are held back, because they would cut members off, are reported by
+            // `report_expiries`.
+            ReloadOutcome::Reloaded(_)
+            | ReloadOutcome::Failed(TlsError::WouldRejectMember { .. }) => {
+                failures.record(files, Ok(()))
+            }
+            ReloadOutcome::Failed(error) => failures.record(files, Err(error.to_string())),
+        };
         if let Some(tls) = self.tls {
-            tls.poll(self.metrics, clock_was_set);
+            record(
+                "its TLS files for clients",
+                tls.poll(self.metrics, clock_was_set),
+            );
         }
         if let Some(tls) = &self.node.cluster.tls {
-            tls::poll_peers(tls, self.metrics);
+            record(
+                "its TLS files for members",
+                tls::poll_peers(tls, self.metrics),
+            );
         }
         if let Some(tls) = &self.node.fleet_tls {
-            tls::poll_fleet(tls, self.metrics);
+            record(
+                "its TLS files for the fleet",
+                tls::poll_fleet(tls, self.metrics),
+            );
         }
     }
 
     /// Reports expiring certificates in the status for clients, the metrics and the log.
-    fn tell_endings(&self) {
+    fn report_expiries(&self) {
         let cluster = &self.node.cluster;
-        let now = tls::endings(self.tls, cluster.tls.as_deref());
-        self.metrics.certificates.certificates_ending(now.len());
-        let mut known = cluster.certificate_endings.lock();
-        for ending in now.iter().filter(|ending| !known.contains(ending)) {
-            tracing::warn!("{ending}");
+        let current = tls::expiry_warnings(self.tls, cluster.tls.as_deref());
+        self.metrics.certificates.set_expiring_count(current.len());
+        let mut reported = cluster.expiry_warnings.lock();
+        for warning in current.iter().filter(|warning| !reported.contains(warning)) {
+            tracing::warn!("{warning}");
         }
-        *known = now;
+        *reported = current;
     }
 
-    /// Warns about expiring CAs of tenants and revocation lists. Renews the quick start's
-    /// certificates, which the next reload then loads.
-    fn renew(&self) {
+    /// Warns about expiring CAs of tenants and revocation lists.
+    fn warn_of_expiries(&self) {
         crate::security::client_ca_expiry::warn(self.node);
         if let Some(tls) = self.tls {
-            tls::warn_of_lists("clients", &tls.tls.report());
+            tls::warn_of_crl_expiry("clients", &tls.tls.report());
         }
         if let Some(tls) = &self.node.cluster.tls {
-            tls::warn_of_lists("members", &tls.listener().report());
-        }
-        match self.ca.map(DevCa::renew) {
-            Some(Err(error)) => {
-                tracing::error!(%error, "cannot renew the quick start's certificates")
-            }
-            Some(Ok(renewed)) if !renewed.is_empty() => {
-                let files: Vec<_> = renewed
-                    .iter()
-                    .map(|path| path.display().to_string())
-                    .collect();
-                tracing::info!(
-                    files = files.join(", "),
-                    "renewed the quick start's certificates"
-                );
-            }
-            _ => {}
+            tls::warn_of_crl_expiry("members", &tls.listener().report());
         }
     }
 }
@@ -211,7 +233,11 @@ fn reload_audit(node: &Node) -> Result<(), AnyError> {
         node.identity.cluster,
         node.security.audit_key.clone(),
     )?;
-    for notice in node.security.auditor.reload(config)? {
+    let notices = match node.security.auditor.reload(config) {
+        Err(StartError::Off) => return Ok(()),
+        reloaded => reloaded?,
+    };
+    for notice in notices {
         tracing::warn!(%notice, "audit log");
     }
     tracing::info!("reloaded the audit log's rules");

@@ -1,20 +1,21 @@
 //! The worker threads, and the acceptor that distributes connections to them.
 
 use crate::listeners::draining::AwayClients;
-use crate::listeners::serve::{Dealer, Listener, Shared, spawn_worker};
+use crate::listeners::serve::{ConnectionSender, Listener, WorkerContext, spawn_worker};
 use crate::metrics::Metrics;
 use crate::monitoring::probe::NodeProbe;
 use crate::security::tenants::TenantConnections;
 use holdfast_connections::listen::{
-    Acceptor, AcceptorOptions, Bound, Incoming, PendingHandshakes, Purpose, Throttle,
+    AcceptedConnection, Acceptor, AcceptorOptions, BoundSockets, ListenerPurpose, PendingHandshakes,
 };
+use holdfast_diagnostics::LogLimiter;
 use holdfast_node::Node;
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 pub(super) struct Workers {
-    dealers: Arc<[Dealer]>,
+    senders: Arc<[ConnectionSender]>,
     metrics: Arc<Metrics>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -26,7 +27,7 @@ impl Workers {
         tenants: Arc<TenantConnections>,
         listeners: Vec<Listener>,
     ) -> io::Result<Workers> {
-        let shared = Arc::new(Shared {
+        let context = Arc::new(WorkerContext {
             probe: Arc::new(NodeProbe::new(node.clone(), metrics.clone())),
             metrics: metrics.clone(),
             node: node.clone(),
@@ -34,14 +35,14 @@ impl Workers {
             tenants,
             away_clients: AwayClients::default(),
             handshakes: PendingHandshakes::new(node.config.max_pending_handshakes),
-            refusals: Throttle::new(1),
+            refusals: LogLimiter::per_second(1),
         });
         let started =
-            (0..node.raft.mailboxes.workers()).map(|index| spawn_worker(index, shared.clone()));
-        let (dealers, threads): (Vec<_>, Vec<_>) =
+            (0..node.raft.mailboxes.workers()).map(|index| spawn_worker(index, context.clone()));
+        let (senders, threads): (Vec<_>, Vec<_>) =
             started.collect::<io::Result<Vec<_>>>()?.into_iter().unzip();
         Ok(Workers {
-            dealers: dealers.into(),
+            senders: senders.into(),
             metrics: metrics.clone(),
             threads,
         })
@@ -51,26 +52,26 @@ impl Workers {
     pub(super) fn accept(
         &self,
         node: &Node,
-        sockets: Vec<(Bound, Purpose)>,
+        sockets: Vec<(BoundSockets, ListenerPurpose)>,
         first_listener: usize,
     ) -> io::Result<Acceptor> {
         let options = AcceptorOptions {
-            workers: self.dealers.len(),
+            workers: self.senders.len(),
             max_connections: node.config.max_connections,
             max_per_source: node.settings().max_connections_per_source.map(usize::from),
         };
-        let dealers = self.dealers.clone();
+        let senders = self.senders.clone();
         Acceptor::start(
             sockets,
             options,
             self.metrics.connections.clone(),
             move |worker, incoming| {
-                let incoming = Incoming {
+                let incoming = AcceptedConnection {
                     listener: first_listener + incoming.listener,
                     ..incoming
                 };
                 // Workers only end at shutdown; dropping the connection then closes it.
-                let _ = dealers[worker].send(incoming);
+                let _ = senders[worker].send(incoming);
             },
         )
     }

@@ -4,20 +4,21 @@ use super::draining;
 use super::router::Router;
 use crate::calls::drain::DrainReason;
 use holdfast_config::Config;
-use holdfast_connections::hang_up::NoticesHangUp;
+use holdfast_connections::hang_up::HangUpDetector;
 use holdfast_connections::header_timer::HeaderTimer;
 use holdfast_connections::http2::{
-    ErrorCode, Http2Connection, KeepAlive, Limits, Peeked, ServeError,
+    ErrorCode, Http2Connection, KeepAlive, Limits, PeekedStream, ServeError,
 };
-use holdfast_connections::listen::{Purpose, Stream, Throttle};
-use holdfast_connections::metered::Metered;
+use holdfast_connections::listen::{ListenerPurpose, Stream};
+use holdfast_connections::metered::MeteredStream;
+use holdfast_diagnostics::LogLimiter;
 use holdfast_node::Node;
 use holdfast_streams::Coalesce;
 use hyper::server::conn::http1::Builder;
 use hyper_util::rt::TokioIo;
 use std::time::{Duration, Instant};
 
-type ClientStream = Peeked<NoticesHangUp>;
+type ClientStream = PeekedStream<HangUpDetector>;
 
 /// Serves a connection until it ends. `refusals` limits the log lines about abusive clients.
 /// `is_drainable` says whether another member could serve the client.
@@ -26,24 +27,24 @@ pub(crate) async fn serve(
     stream: Stream,
     router: Router,
     is_drainable: bool,
-    refusals: &Throttle,
+    refusals: &LogLimiter,
 ) {
     let chose_http2 = stream.chose_http2();
-    let mut stream = Peeked::new(NoticesHangUp::new(stream));
+    let mut stream = PeekedStream::new(HangUpDetector::new(stream));
     let is_http2 = chose_http2
         || tokio::select! {
             found = stream.has_preface() => match found {
                 Ok(has_preface) => has_preface,
                 Err(error) => return tracing::debug!(%error, "connection ended"),
             },
-            () = stopping(node) => return,
+            () = wait_for_shutdown(node) => return,
         };
-    if is_http2 && is_drainable && draining::turns_away(node, &mut stream).await {
+    if is_http2 && is_drainable && draining::should_refuse(node, &mut stream).await {
         return router
             .connection
             .metrics
             .connections
-            .connection_refused("sick_member");
+            .count_refused("sick_member");
     }
     // Only for HTTP/2: closing an idle HTTP/1 connection can fail its next request.
     let max_age = node.config.max_connection_age.filter(|_| is_drainable);
@@ -54,8 +55,8 @@ pub(crate) async fn serve(
     }
 }
 
-async fn stopping(node: &Node) {
-    // The node holds the sender.
+async fn wait_for_shutdown(node: &Node) {
+    // This cannot fail, because the node holds the sender.
     let _ = node
         .lifecycle
         .shutdown
@@ -64,10 +65,10 @@ async fn stopping(node: &Node) {
         .await;
 }
 
-fn metered<S>(stream: S, router: &Router) -> Metered<S> {
+fn metered<S>(stream: S, router: &Router) -> MeteredStream<S> {
     let connection = &router.connection;
     let (metrics, counts) = (&connection.metrics.connections, &connection.traffic.bytes);
-    Metered::new(
+    MeteredStream::new(
         stream,
         metrics.clone(),
         counts.clone(),
@@ -80,19 +81,21 @@ async fn serve_http2(
     stream: ClientStream,
     router: Router,
     max_age: Option<Duration>,
-    refusals: &Throttle,
+    refusals: &LogLimiter,
 ) {
     let (stream, client) = (metered(stream, &router), router.connection.clone());
     let (tasks, memory) = (client.tasks.clone(), client.memory.clone());
-    let mut connection = Http2Connection::new(stream, router, limits(&node.config), tasks, memory);
-    let ending = async {
+    let mut connection =
+        Http2Connection::new(stream, router, http2_limits(&node.config), tasks, memory);
+    let closing = async {
         tokio::select! {
-            () = stopping(node) => {}
-            _ = client.drain.begun(DrainReason::Age) => {}
-            () = draining::at_age(&client, max_age) => {}
+            () = wait_for_shutdown(node) => {}
+            // `Age` is the least urgent reason, so this resolves at every drain.
+            _ = client.drain.wait_for(DrainReason::Age) => {}
+            () = draining::drain_at_max_age(&client, max_age) => {}
         }
     };
-    match connection.serve(node.lifecycle.ready(), ending).await {
+    match connection.serve(node.lifecycle.ready(), closing).await {
         Ok(()) => {}
         Err(ServeError::Io(error)) => return tracing::debug!(%error, "connection ended"),
         // Clients that have gone are no reason for an alert.
@@ -100,8 +103,8 @@ async fn serve_http2(
             tracing::debug!(%error, "connection ended");
         }
         Err(ServeError::Client(error)) => {
-            client.metrics.connections.connection_refused("http2");
-            if let Some(held_back) = refusals.pass(Instant::now()) {
+            client.metrics.connections.count_refused("http2");
+            if let Some(held_back) = refusals.admit(Instant::now()) {
                 tracing::warn!(
                     "remote-addr" = client.client_address.map(tracing::field::display),
                     reason = error.reason,
@@ -114,7 +117,7 @@ async fn serve_http2(
     connection.close().await;
 }
 
-fn limits(config: &Config) -> Limits {
+fn http2_limits(config: &Config) -> Limits {
     let timeout = config.grpc_keepalive.timeout;
     let interval = config.grpc_keepalive.interval;
     Limits {
@@ -141,7 +144,9 @@ async fn serve_http1(node: &Node, stream: ClientStream, router: Router) {
         .serve_connection(TokioIo::new(stream), router)
         .with_upgrades();
     tokio::pin!(serving);
-    let mut ending = false;
+    let mut closing = false;
+    // Closing an idle HTTP/1 connection can fail its next request. So it is closed only for the
+    // urgent drain reasons, for an expiring certificate, and at shutdown.
     loop {
         tokio::select! {
             result = serving.as_mut() => {
@@ -150,12 +155,16 @@ async fn serve_http1(node: &Node, stream: ClientStream, router: Router) {
                 }
                 break;
             }
-            _ = client.drain.begun(DrainReason::NoLeader), if is_reusable && !ending => {
-                ending = true;
+            _ = client.drain.wait_for(DrainReason::NoLeader), if is_reusable && !closing => {
+                closing = true;
                 serving.as_mut().graceful_shutdown();
             }
-            _ = shutdown.wait_for(|stopping| *stopping), if !ending => {
-                ending = true;
+            DrainReason::Certificate = client.drain.wait_for(DrainReason::Certificate), if !closing => {
+                closing = true;
+                serving.as_mut().graceful_shutdown();
+            }
+            _ = shutdown.wait_for(|stopping| *stopping), if !closing => {
+                closing = true;
                 serving.as_mut().graceful_shutdown();
             }
         }
@@ -167,31 +176,34 @@ async fn serve_http1(node: &Node, stream: ClientStream, router: Router) {
 const STREAM_WINDOW: u32 = 2 << 20;
 /// HTTP/2 receive window of a connection, in bytes.
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// Maximum size of a request's headers: enough for tokens, but a limit for CONTINUATION floods
-/// (2024).
+/// Maximum size of a request's headers: enough for tokens, and a bound against the CONTINUATION
+/// floods published in 2024.
 const HEADER_LIST_BYTES: u32 = 32 << 10;
 /// Maximum number of streams of a connection, unless the configuration sets a lower one. Each needs
 /// a few kilobytes.
 const STREAMS_MAX: u32 = 20_000;
 
 /// Time limit for the headers of an HTTP/1 request, from their first byte.
-const HEADERS_MAX: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client's HTTP/1 connection may be idle.
-const HTTP1_IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
+const HTTP1_IDLE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 /// Limit of HTTP/1's buffers in bytes, and so of a request's headers.
-const HTTP1_BUFFER: usize = 64 << 10;
+const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 
 fn http1_builder(router: &Router) -> Builder {
-    let idle_max = match router.surfaces.purpose {
-        Purpose::Clients => HTTP1_IDLE_MAX,
-        Purpose::Metrics => HEADERS_MAX,
+    let idle_timeout = match router.apis.purpose {
+        ListenerPurpose::Clients => HTTP1_IDLE_TIMEOUT,
+        ListenerPurpose::Metrics => HEADER_TIMEOUT,
     };
     let mut builder = Builder::new();
     builder
-        .timer(HeaderTimer::new(router.connection.memory.clone(), idle_max))
-        .max_buf_size(HTTP1_BUFFER)
+        .timer(HeaderTimer::new(
+            router.connection.memory.clone(),
+            idle_timeout,
+        ))
+        .max_buf_size(HTTP1_BUFFER_BYTES)
         // Otherwise hyper copies each chunk to a buffer that never shrinks, and is not counted.
         .writev(true)
-        .header_read_timeout(HEADERS_MAX);
+        .header_read_timeout(HEADER_TIMEOUT);
     builder
 }

@@ -1,4 +1,5 @@
-//! Routes the requests of a connection: gRPC and JSON to the services, the rest to the pages.
+//! Routes the requests of a connection: gRPC, JSON and v2 to the services, and all others to the
+//! *pages*, such as `/health` and `/metrics`.
 
 use crate::calls::call::policy_of;
 use crate::calls::connection::Connection;
@@ -12,12 +13,12 @@ use futures::FutureExt;
 use futures::future::Map;
 use holdfast_auth::{HttpPolicy, http_policy};
 use holdfast_config::Profile;
-use holdfast_connections::answer_body::{AnswerBody, PendingResponse};
-use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest, Kind};
+use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest, ResponseSize};
 use holdfast_connections::http2::{self, RequestHead};
-use holdfast_connections::listen::Purpose;
+use holdfast_connections::listen::ListenerPurpose;
 use holdfast_connections::request_body::RequestBody;
-use holdfast_node::cluster::waits_for;
+use holdfast_connections::response_body::{PendingResponse, ResponseBody};
+use holdfast_node::cluster::not_ready_reason;
 use holdfast_proto::Rpc;
 use holdfast_storage::TenantId;
 use hyper::body::Incoming;
@@ -26,10 +27,10 @@ use std::sync::Arc;
 
 /// The APIs that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Surfaces {
+pub(crate) struct ServedApis {
     pub(crate) grpc: bool,
     pub(crate) http: bool,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: ListenerPurpose,
 }
 
 /// Handles the requests of one connection.
@@ -37,30 +38,30 @@ pub(crate) struct Surfaces {
 pub(crate) struct Router {
     pub(crate) connection: Arc<Connection>,
     pub(crate) probe: Arc<NodeProbe>,
-    pub(crate) surfaces: Surfaces,
+    pub(crate) apis: ServedApis,
     /// Whether the connection is plaintext: only then the Host header is checked (CVE-2018-1099).
     pub(crate) is_plaintext: bool,
     pub(crate) upgraded: Upgraded,
     pub(crate) v2_login: Arc<v2::LastLogin>,
 }
 
-type HyperResult = Result<http::Response<AnswerBody>, Infallible>;
+type HyperResult = Result<http::Response<ResponseBody>, Infallible>;
 
 impl hyper::service::Service<http::Request<Incoming>> for Router {
-    type Response = http::Response<AnswerBody>;
+    type Response = http::Response<ResponseBody>;
     type Error = Infallible;
     type Future = Map<PendingResponse, fn(Self::Response) -> HyperResult>;
 
     fn call(&self, request: http::Request<Incoming>) -> Self::Future {
         let response = self.route(request.map(RequestBody::Http1));
-        response.map(|response| Ok(AnswerBody::with_content_type(response)))
+        response.map(|response| Ok(ResponseBody::with_content_type(response)))
     }
 }
 
 impl http2::Service for Router {
     fn call(&self, head: &RequestHead, body: RequestBody) -> PendingResponse {
-        // The short way of a gRPC call needs no URI, and few of the headers.
-        if self.surfaces.grpc
+        // The fast path for gRPC calls, which need no URI and few of the headers.
+        if self.apis.grpc
             && http2::is_grpc(head)
             && let Some(rpc) = str::from_utf8(head.path()).ok().and_then(Rpc::from_path)
         {
@@ -91,22 +92,22 @@ impl Router {
             // gRPC requires HTTP/2. An HTTP/1.1 request may come from a web page in a browser, and
             // gRPC requests are not checked for Host and Origin.
             self.refuse(http::StatusCode::HTTP_VERSION_NOT_SUPPORTED)
-        } else if is_grpc && self.surfaces.grpc {
-            self.grpc(request)
+        } else if is_grpc && self.apis.grpc {
+            self.serve_grpc(request)
         } else if !is_grpc && self.has_gateway() && gateway::serves(request.uri().path()) {
-            self.counted(request, Router::gateway)
+            self.with_counted_head(request, Router::serve_gateway)
         } else if !is_grpc && self.has_v2() && holdfast_v2_api::serves(request.uri().path()) {
-            self.v2(request)
-        } else if self.surfaces.http && !is_grpc {
-            self.counted(request, Router::http)
+            self.serve_v2(request)
+        } else if self.apis.http && !is_grpc {
+            self.with_counted_head(request, Router::serve_page)
         } else {
             self.refuse(http::StatusCode::NOT_FOUND)
         }
     }
 
-    /// Counts the head of a request until it has a response. With HPACK, a few bytes of the client can
-    /// be 32 KiB of headers.
-    fn counted(
+    /// Counts the head of a request until it has a response. With HPACK, a few bytes of the client
+    /// can be 32 KiB of headers.
+    fn with_counted_head(
         &self,
         request: http::Request<RequestBody>,
         handle: fn(&Router, http::Request<RequestBody>) -> PendingResponse,
@@ -118,7 +119,7 @@ impl Router {
             .map_or(0, |target| target.as_str().len())
             + uri.authority().map_or(0, |host| host.as_str().len());
         match head
-            .begin(request.headers())
+            .count_headers(request.headers())
             .and_then(|()| head.add(uri_bytes))
         {
             Ok(()) => Box::pin(handle(self, request).inspect(move |_| drop(head))),
@@ -132,28 +133,28 @@ impl Router {
 
     /// A response with a status and an empty body.
     fn refuse(&self, status: http::StatusCode) -> PendingResponse {
-        let mut response = http::Response::new(AnswerBody::page(self.memory(), Bytes::new()));
+        let mut response = http::Response::new(ResponseBody::page(self.memory(), Bytes::new()));
         *response.status_mut() = status;
         Box::pin(std::future::ready(response))
     }
 
     fn refuse_call(&self, status: tonic::Status) -> PendingResponse {
-        let refusal = AnswerBody::refusal(self.memory(), status);
+        let refusal = ResponseBody::refusal(self.memory(), status);
         Box::pin(std::future::ready(refusal))
     }
 
     /// Refuses a request for the host name of another tenant. Its client or a proxy uses the
     /// connection for several host names, and would read or write the wrong tenant's keys.
-    fn refuse_misdirected(&self, is_call: bool) -> PendingResponse {
-        if is_call {
+    fn refuse_misdirected(&self, is_grpc: bool) -> PendingResponse {
+        if is_grpc {
             return self.refuse_call(tonic::Status::invalid_argument(MISDIRECTED));
         }
         let page = pages::plain_text(http::StatusCode::MISDIRECTED_REQUEST, MISDIRECTED);
-        let page = page.map(|page| AnswerBody::page(self.memory(), page));
+        let page = page.map(|page| ResponseBody::page(self.memory(), page));
         Box::pin(std::future::ready(page))
     }
 
-    fn grpc(&self, request: http::Request<RequestBody>) -> PendingResponse {
+    fn serve_grpc(&self, request: http::Request<RequestBody>) -> PendingResponse {
         let (parts, body) = request.into_parts();
         match Rpc::from_path(parts.uri.path()) {
             Some(rpc) => self.call_rpc(rpc, parts.headers, body),
@@ -175,7 +176,7 @@ impl Router {
     }
 
     fn serves_http_clients(&self) -> bool {
-        self.surfaces.http && self.surfaces.purpose == Purpose::Clients
+        self.apis.http && self.apis.purpose == ListenerPurpose::Clients
     }
 
     fn has_gateway(&self) -> bool {
@@ -186,7 +187,7 @@ impl Router {
         self.serves_http_clients() && self.connection.node().config.v2_prefix.is_some()
     }
 
-    fn gateway(&self, request: http::Request<RequestBody>) -> PendingResponse {
+    fn serve_gateway(&self, request: http::Request<RequestBody>) -> PendingResponse {
         let (connection, upgraded) = (self.connection.clone(), self.upgraded.clone());
         let is_plaintext = self.is_plaintext;
         Box::pin(async move {
@@ -195,11 +196,11 @@ impl Router {
                 Some(refusal) => refusal,
                 None => gateway::respond(&connection, &upgraded, &mut parts, body).await,
             };
-            pages::with_cors(with_link(response), &parts, &node.settings().cors)
+            pages::with_cors(with_openapi_link(response), &parts, &node.settings().cors)
         })
     }
 
-    fn v2(&self, request: http::Request<RequestBody>) -> PendingResponse {
+    fn serve_v2(&self, request: http::Request<RequestBody>) -> PendingResponse {
         let (connection, is_plaintext) = (self.connection.clone(), self.is_plaintext);
         let login = self.v2_login.clone();
         Box::pin(async move {
@@ -213,12 +214,12 @@ impl Router {
         })
     }
 
-    fn http(&self, request: http::Request<RequestBody>) -> PendingResponse {
+    fn serve_page(&self, request: http::Request<RequestBody>) -> PendingResponse {
         let probe = TenantProbe {
             probe: self.probe.clone(),
             tenant: self.connection.tenant.clone(),
-            sees_tenants: request.uri().path() == "/metrics"
-                && self.sees_tenants(request.headers()),
+            may_see_tenants: request.uri().path() == "/metrics"
+                && self.may_see_tenants(request.headers()),
         };
         let (parts, _) = request.into_parts();
         let plaintext = self.is_plaintext;
@@ -226,30 +227,34 @@ impl Router {
         let has_gateway = self.has_gateway();
         let refused = self.refuse_page(&parts);
         Box::pin(async move {
-            memory.room(Kind::Short).await;
+            memory.wait_for_room(ResponseSize::Ordinary).await;
             let node = connection.node();
             let page = match (pages::admit(&parts, plaintext, &node.config), refused) {
                 (Err(refused), _) | (Ok(()), Some(refused)) => refused,
                 (Ok(()), None) => pages::respond(&probe, &parts).await,
             };
-            let page = if has_gateway { with_link(page) } else { page };
+            let page = if has_gateway {
+                with_openapi_link(page)
+            } else {
+                page
+            };
             let page = pages::with_cors(page, &parts, &node.settings().cors);
-            page.map(|page| AnswerBody::page(memory, page))
+            page.map(|page| ResponseBody::page(memory, page))
         })
     }
 }
 
 impl Router {
-    /// Whether the client may see the names of all tenants and what they do. Whoever may connect to
-    /// a listener for metrics may.
-    fn sees_tenants(&self, headers: &http::HeaderMap) -> bool {
-        if self.surfaces.purpose == Purpose::Metrics {
+    /// Whether the client may see the names and metrics of all tenants. All clients of a listener
+    /// for metrics may.
+    fn may_see_tenants(&self, headers: &http::HeaderMap) -> bool {
+        if self.apis.purpose == ListenerPurpose::Metrics {
             return true;
         }
         let auth = self.connection.tenant.auth().clone();
-        let who = self.connection.identify(headers);
-        who.is_ok_and(|who| {
-            let access = auth.access(&who.caller);
+        let identity = self.connection.identify(headers);
+        identity.is_ok_and(|identity| {
+            let access = auth.access(&identity.caller);
             access.is_ok_and(|access| access.monitors_platform())
         })
     }
@@ -269,12 +274,12 @@ impl Router {
                 "this page is only for the administrators of the platform\n",
             ));
         }
-        // Anyone can connect to a tenant's host name.
-        let is_unknown = connection.identity.is_by_host_name();
-        let open = self.surfaces.purpose == Purpose::Metrics
-            || connection.node().identity.profile == Profile::Etcd && !is_unknown
+        // Any client can connect to a tenant's host name, so that alone opens no page.
+        let is_by_host_name = connection.identity.is_by_host_name();
+        let is_public = self.apis.purpose == ListenerPurpose::Metrics
+            || connection.node().identity.profile == Profile::Etcd && !is_by_host_name
             || parts.method == http::Method::OPTIONS;
-        if open {
+        if is_public {
             return None;
         }
         let node = connection.node();
@@ -283,7 +288,7 @@ impl Router {
         if !node.lifecycle.is_ready() && expects_users && !has_users {
             // Access cannot be checked before the initial setup has enabled authentication.
             let status = http::StatusCode::SERVICE_UNAVAILABLE;
-            let reason = waits_for(node);
+            let reason = not_ready_reason(node);
             return Some(pages::plain_text(status, &format!("not ready: {reason}\n")));
         }
         let denied = connection.identify(&parts.headers).err()?;
@@ -299,14 +304,14 @@ fn refuse_web_page(
     connection: &Connection,
     parts: &http::request::Parts,
     is_plaintext: bool,
-) -> Option<http::Response<AnswerBody>> {
+) -> Option<http::Response<ResponseBody>> {
     let refused = pages::admit(parts, is_plaintext, &connection.node().config).err();
     let page = refused.or_else(|| browsers::refuse(connection, parts, is_plaintext))?;
-    Some(page.map(|page| AnswerBody::page(connection.memory.clone(), page)))
+    Some(page.map(|page| ResponseBody::page(connection.memory.clone(), page)))
 }
 
 /// Tells the client of an unknown path where the served ones are listed (RFC 8631).
-fn with_link<B>(mut response: http::Response<B>) -> http::Response<B> {
+fn with_openapi_link<B>(mut response: http::Response<B>) -> http::Response<B> {
     if response.status() == http::StatusCode::NOT_FOUND {
         let link = http::HeaderValue::from_static("</openapi.json>; rel=\"service-desc\"");
         response.headers_mut().insert(http::header::LINK, link);

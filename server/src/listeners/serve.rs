@@ -1,9 +1,13 @@
 //! Worker threads. Each has its own runtime and handles its connections from the handshake to the
 //! end.
+//!
+//! A connection passes these steps: the handshake, the choice of its tenant and user, and the
+//! connection limits. It is then served until its client leaves, its certificate or tenant is no
+//! longer valid, or it stays idle or does not read.
 
 use super::draining::{self, AwayClients};
 use super::protocols;
-use super::router::{Router, Surfaces};
+use super::router::{Router, ServedApis};
 use crate::background::{auto_compaction, tasks};
 use crate::calls::connection::Connection;
 use crate::calls::drain::{Drain, DrainReason};
@@ -17,15 +21,18 @@ use crate::security::tls::ListenerTls;
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
 use holdfast_connections::listen::{
-    self, Incoming, PendingHandshakes, Permit, Purpose, Throttle, TlsMode,
+    self, AcceptedConnection, ConnectionPermit, ListenerPurpose, PendingHandshakes, TlsMode,
 };
-use holdfast_connections::scheduler::{Scheduler, Tasks};
+use holdfast_connections::scheduler::{ConnectionTasks, Scheduler};
+use holdfast_diagnostics::LogLimiter;
 use holdfast_node::admission::accounts::blocking_threads;
+use holdfast_node::admission::client_certificates::CertificateGuard;
 use holdfast_node::admission::tenant_traffic::{OpenConnection, TenantTraffic};
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::{Node, audit, request_timeout};
 use holdfast_shares::Resource;
 use holdfast_state::ServingState;
+use holdfast_storage::TenantId;
 use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;
 use std::io;
@@ -39,38 +46,44 @@ use tokio::sync::{mpsc, watch};
 pub(crate) struct Listener {
     pub(crate) tls: Option<Arc<ListenerTls>>,
     /// Whether plaintext clients are accepted, with or without TLS clients.
-    pub(crate) speaks_plaintext: bool,
-    pub(crate) surfaces: Surfaces,
-    /// The fixed user of all clients while the flag is true; otherwise clients authenticate.
+    pub(crate) accepts_plaintext: bool,
+    pub(crate) apis: ServedApis,
+    /// For the root socket: the user of all clients, and whether the socket is still open. With
+    /// `None`, clients authenticate.
     pub(crate) user: Option<(Arc<str>, watch::Receiver<bool>)>,
 }
 
 impl Listener {
-    /// The permit, if a login frees it from the limit of its address. Listeners for metrics have
-    /// fewer connections than one account's share, so their limit stays.
-    fn movable(&self, permit: &Arc<Mutex<Permit>>) -> Weak<Mutex<Permit>> {
-        match self.surfaces.purpose == Purpose::Clients {
+    /// A reference to the permit, with which a login can release the connection from the limit of
+    /// its address. It is empty on listeners for metrics: they have fewer connections than one
+    /// account's share, so that limit must stay.
+    fn movable_permit(
+        &self,
+        permit: &Arc<Mutex<ConnectionPermit>>,
+    ) -> Weak<Mutex<ConnectionPermit>> {
+        match self.apis.purpose == ListenerPurpose::Clients {
             true => Arc::downgrade(permit),
             false => Weak::new(),
         }
     }
 
-    /// Whether another member can serve its clients. Metrics and the root socket are of this one.
+    /// Whether another member can serve this listener's clients. Metrics and the root socket
+    /// concern only this member.
     fn is_drainable(&self) -> bool {
-        self.surfaces.purpose == Purpose::Clients && self.user.is_none()
+        self.apis.purpose == ListenerPurpose::Clients && self.user.is_none()
     }
 
     fn tls_mode(&self) -> TlsMode<'_> {
         match &self.tls {
             None => TlsMode::Plaintext,
-            Some(listening) if self.speaks_plaintext => TlsMode::Either(&listening.tls),
+            Some(listening) if self.accepts_plaintext => TlsMode::Either(&listening.tls),
             Some(listening) => TlsMode::Tls(&listening.tls),
         }
     }
 }
 
 /// State shared by all workers.
-pub(crate) struct Shared {
+pub(crate) struct WorkerContext {
     pub(crate) node: Arc<Node>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) probe: Arc<NodeProbe>,
@@ -79,25 +92,29 @@ pub(crate) struct Shared {
     pub(crate) tenants: Arc<TenantConnections>,
     pub(crate) away_clients: AwayClients,
     /// Rate limit for log lines about clients that are rejected after the handshake.
-    pub(crate) refusals: Throttle,
+    pub(crate) refusals: LogLimiter,
 }
 
 /// Channel for new connections of a worker.
-pub(crate) type Dealer = mpsc::UnboundedSender<Incoming>;
+pub(crate) type ConnectionSender = mpsc::UnboundedSender<AcceptedConnection>;
 
 /// How long connections may take to finish at shutdown, which must take at most 1.5 s
 /// (docs/internals/etcd-behaviour.md §6.1).
-const DRAIN: Duration = Duration::from_millis(700);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// All calls with a revoked certificate fail at once. Its connection stays this long, so that the
+/// client gets the reason, or the answer to its own revocation.
+const REVOKED_CLOSE_DELAY: Duration = Duration::from_secs(5);
 
 /// Starts a worker thread. It ends at shutdown, when its connections are closed.
 pub(crate) fn spawn_worker(
     index: usize,
-    shared: Arc<Shared>,
-) -> io::Result<(Dealer, JoinHandle<()>)> {
-    let (dealer, incoming) = mpsc::unbounded_channel();
+    context: Arc<WorkerContext>,
+) -> io::Result<(ConnectionSender, JoinHandle<()>)> {
+    let (sender, incoming) = mpsc::unbounded_channel();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .max_blocking_threads(blocking_threads(shared.node.raft.mailboxes.workers()))
+        .max_blocking_threads(blocking_threads(context.node.raft.mailboxes.workers()))
         .on_thread_start(lower_thread_priority)
         .thread_name(format!("hf-blocking-{index}"))
         .build()?;
@@ -105,31 +122,32 @@ pub(crate) fn spawn_worker(
         .name(format!("hf-worker-{index}"))
         .spawn(move || {
             let scheduler = Arc::new(Scheduler::default());
-            runtime.block_on(work(index, shared, &scheduler, incoming));
+            runtime.block_on(run_worker(index, context, &scheduler, incoming));
             // Long reads in progress must not delay shutdown.
             runtime.shutdown_background();
             scheduler.clear();
         })?;
-    Ok((dealer, thread))
+    Ok((sender, thread))
 }
 
-async fn work(
+async fn run_worker(
     index: usize,
-    shared: Arc<Shared>,
+    context: Arc<WorkerContext>,
     scheduler: &Arc<Scheduler>,
-    mut incoming: mpsc::UnboundedReceiver<Incoming>,
+    mut incoming: mpsc::UnboundedReceiver<AcceptedConnection>,
 ) {
-    let node = &shared.node;
+    let node = &context.node;
     let worker = Arc::new(Worker::new(node.clone(), index));
     tokio::spawn(worker.mailbox.clone().serve(request_timeout(&node.config)));
     tokio::spawn(worker.clone().flush_commands());
     tokio::spawn(scheduler.clone().run());
+    // The first worker also runs the background tasks that propose commands.
     if index == 0 {
-        tokio::spawn(tasks::leases(worker.clone()));
+        tokio::spawn(tasks::expire_leases(worker.clone()));
         tokio::spawn(auto_compaction::run(worker.clone()));
-        tokio::spawn(tasks::rollbacks(worker.clone()));
+        tokio::spawn(tasks::drive_rollbacks(worker.clone()));
         tokio::spawn(tasks::purge_tenants(worker.clone()));
-        tokio::spawn(crate::grpc::correct_rotations(worker.clone()));
+        tokio::spawn(crate::grpc::repeat_future_rotations(worker.clone()));
         tokio::spawn(crate::background::quota_alarms::clear_when_free(
             worker.node.clone(),
         ));
@@ -139,12 +157,13 @@ async fn work(
     let (alive, mut all_done) = mpsc::channel::<()>(1);
     loop {
         tokio::select! {
-            arrival = incoming.recv() => match arrival {
-                Some(arrival) => {
-                    let tasks = scheduler.tasks(node.admission.accounts.of_client(None, None, arrival.peer));
-                    let (shared, worker) = (shared.clone(), worker.clone());
-                    let served = connection(shared, worker, tasks.clone(), arrival, alive.clone());
-                    // So the end of the runtime cancels it.
+            accepted = incoming.recv() => match accepted {
+                Some(accepted) => {
+                    let tasks = scheduler.tasks(node.admission.accounts.of_client(None, None, accepted.peer));
+                    let (context, worker) = (context.clone(), worker.clone());
+                    let served = handle_connection(context, worker, tasks.clone(), accepted, alive.clone());
+                    // Tokio owns the handle, so that the end of the runtime cancels the
+                    // connection's task.
                     tokio::spawn(tasks.spawn(served).fallible());
                 }
                 None => break,
@@ -153,56 +172,56 @@ async fn work(
         }
     }
     drop(alive);
-    if tokio::time::timeout(DRAIN / 2, all_done.recv())
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT / 2, all_done.recv())
         .await
         .is_err()
     {
         // Requests may still wait for other members. Fail them, and then close the remaining
         // connections.
         worker.mailbox.stop();
-        let _ = tokio::time::timeout(DRAIN / 2, all_done.recv()).await;
+        let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT / 2, all_done.recv()).await;
     }
 }
 
-async fn connection(
-    shared: Arc<Shared>,
+async fn handle_connection(
+    context: Arc<WorkerContext>,
     worker: Arc<Worker>,
-    tasks: Tasks,
-    arrival: Incoming,
+    tasks: ConnectionTasks,
+    accepted: AcceptedConnection,
     _alive: mpsc::Sender<()>,
 ) {
-    let Some(listener) = shared.listeners.get(arrival.listener) else {
+    let Some(listener) = context.listeners.get(accepted.listener) else {
         return;
     };
-    let address = arrival.peer;
-    let handshaken = listen::establish(
-        arrival,
+    let address = accepted.peer;
+    let established = listen::establish(
+        accepted,
         listener.tls_mode(),
-        shared.node.config.tls_handshake_timeout,
-        &shared.handshakes,
-        &shared.metrics.connections,
+        context.node.config.tls_handshake_timeout,
+        &context.handshakes,
+        &context.metrics.connections,
     )
     .await;
-    let Some((stream, identity, mut permit)) = handshaken else {
+    let Some((stream, identity, mut permit)) = established else {
         return;
     };
     let identity = identity.map(Arc::new);
-    let node = &shared.node;
+    let node = &context.node;
     let (certificate, host) = (identity.as_deref(), stream.requested_host());
-    let client = identify(&shared, &worker, listener, address, certificate, host);
+    let client = identify(&context, &worker, listener, address, certificate, host);
     let Some(client) = client else {
         return;
     };
     // This precedes the choice of the account, because a tenant's users arrive last in a move.
-    let away_grace = shared
+    let away_grace = context
         .away_clients
         .wait(node, &client.tenant, address)
         .await;
     let traffic = node.admission.traffic.of(client.tenant.id);
-    let (payer, open) = match count(&shared, &client, address, &mut permit, &traffic) {
+    let (payer, open) = match admit_connection(&context, &client, address, &mut permit, &traffic) {
         Ok(counted) => counted,
-        Err(excess) => {
-            excess.log(&shared.refusals, address);
+        Err(exceeded) => {
+            exceeded.log(&context.refusals, address);
             return;
         }
     };
@@ -216,64 +235,72 @@ async fn connection(
         is_of_tenant: client.is_of_tenant(),
         open: Mutex::new(open),
         worker,
-        metrics: shared.metrics.clone(),
-        identity: client.authentication(node.identity.profile),
+        metrics: context.metrics.clone(),
+        identity: client
+            .authentication(node)
+            .with_certificate(client.certificate_ids.as_ref()),
         certificate: identity,
-        tls: shared.listeners.iter().find_map(|other| other.tls.clone()),
-        plans: Mutex::default(),
+        tls: context.listeners.iter().find_map(|other| other.tls.clone()),
+        audit_plans: Mutex::default(),
         client_address: address,
         memory,
         tasks,
         drain: Drain::default(),
         payer: Mutex::new(payer),
-        permit: listener.movable(&permit),
+        permit: listener.movable_permit(&permit),
     });
-    serve(&shared, listener, stream, &connection, client, away_grace).await;
+    serve(&context, listener, stream, &connection, client, away_grace).await;
 }
 
-/// Serves a connection until it ends, or must be closed. For `away_grace`, see [`AwayClients::wait`].
+/// Serves a connection until it ends, or must be closed. For `away_grace`, see
+/// [`AwayClients::wait`].
 async fn serve(
-    shared: &Shared,
+    context: &WorkerContext,
     listener: &Listener,
     stream: listen::Stream,
     connection: &Arc<Connection>,
     client: ClientIdentity,
     away_grace: Duration,
 ) {
-    let (node, memory) = (&shared.node, &connection.memory);
+    let (node, memory) = (&context.node, &connection.memory);
     let client_address = connection.client_address;
     if away_grace.is_zero()
         && let Some(reason) = DrainReason::of_tenant(&client.tenant)
     {
-        // So `GOAWAY` is written together with `SETTINGS`, before grpc-go sends a call.
+        // Drain before serving, so that `GOAWAY` is written together with `SETTINGS`, before
+        // grpc-go sends a call.
         connection.begin_drain(reason);
     }
+    let opened_at = SystemTime::now();
+    let _in_use = (!client.is_revoked()).then(|| count_certificate(connection, opened_at));
     let router = Router {
         connection: connection.clone(),
-        probe: shared.probe.clone(),
-        surfaces: listener.surfaces,
+        probe: context.probe.clone(),
+        apis: listener.apis,
         is_plaintext: !stream.is_tls(),
         upgraded: Upgraded::default(),
         v2_login: Arc::default(),
     };
-    let ended = ended(listener.tls.clone(), connection.certificate.clone());
-    let tenant_ended = tenant_ended(shared, client, connection, away_grace);
+    let certificate_invalid =
+        wait_for_invalid_certificate(listener.tls.clone(), connection.certificate.clone());
+    let tenant_ended = wait_for_tenant_end(context, client, connection, away_grace);
     tokio::select! {
-        () = protocols::serve(node, stream, router, listener.is_drainable(), &shared.refusals) => {}
+        () = protocols::serve(node, stream, router, listener.is_drainable(), &context.refusals) => {}
         () = draining::supervise(connection), if listener.is_drainable() => {}
+        () = draining::drain_before_expiry(connection, opened_at) => {}
         // Close without draining: no request may outlive the client's certificate.
-        () = closed(listener) => {}
-        reason = ended => tracing::info!(%reason, "closing a connection whose client certificate is no longer valid"),
+        () = wait_until_closed(listener) => {}
+        reason = certificate_invalid => tracing::info!(%reason, "closing a connection whose client certificate is no longer valid"),
         reason = tenant_ended => tracing::info!(reason, "closing a connection of a tenant"),
-        () = stalled(memory) => {
-            shared.metrics.connections.connection_refused("does_not_read");
+        () = wait_until_stalled(memory) => {
+            context.metrics.connections.count_refused("does_not_read");
             tracing::warn!(
                 "remote-addr" = client_address.map(tracing::field::display),
                 "closing a connection whose client does not read its responses"
             );
         }
-        () = silent(memory, listener.surfaces.purpose, node.config.tls_handshake_timeout) => {
-            shared.metrics.connections.connection_refused("silent");
+        () = wait_until_idle(memory, listener.apis.purpose, node.config.tls_handshake_timeout) => {
+            context.metrics.connections.count_refused("silent");
             tracing::debug!(
                 "remote-addr" = client_address.map(tracing::field::display),
                 "closing an idle connection: the client sent no request"
@@ -282,18 +309,35 @@ async fn serve(
     }
 }
 
+/// Counts a connection for its certificate. A certificate that names no tenant counts for
+/// `default`, even if the host name selects another tenant.
+fn count_certificate(connection: &Connection, now: SystemTime) -> Option<CertificateGuard> {
+    let (node, certificate) = (connection.node(), connection.certificate.as_ref()?);
+    let traffic = match connection.is_of_tenant {
+        true => connection.traffic.clone(),
+        false => node.admission.traffic.of(TenantId::DEFAULT),
+    };
+    let named = certificate.named_user(node.config.client_cert_uri_trust_domain.as_deref());
+    let user = named
+        .ok()
+        .flatten()
+        .map(|named| named.user)
+        .unwrap_or_default();
+    Some(traffic.certificates.connect(certificate, &user, now))
+}
+
 /// A limit of connections that is reached.
-struct Excess {
-    /// Whose connections they are.
+struct ExceededLimit {
+    /// The account or tenant that has reached the limit.
     identity: String,
     reason: &'static str,
     /// What sets the limit.
     setting: &'static str,
 }
 
-impl Excess {
-    fn log(&self, refusals: &Throttle, client_address: Option<SocketAddr>) {
-        if let Some(held_back) = refusals.pass(Instant::now()) {
+impl ExceededLimit {
+    fn log(&self, refusals: &LogLimiter, client_address: Option<SocketAddr>) {
+        if let Some(held_back) = refusals.admit(Instant::now()) {
             tracing::warn!(
                 "remote-addr" = client_address.map(tracing::field::display),
                 identity = self.identity,
@@ -306,23 +350,24 @@ impl Excess {
     }
 }
 
-/// Counts a connection for its account and its tenant, or refuses it. Whoever only knows a tenant's
-/// host name does not count for it, and so cannot use up its limit.
-fn count(
-    shared: &Shared,
+/// Counts a connection for its account and its tenant, or refuses it. A client that only knows a
+/// tenant's host name does not count for that tenant, and so cannot use up its limit.
+fn admit_connection(
+    context: &WorkerContext,
     client: &ClientIdentity,
     address: Option<SocketAddr>,
-    permit: &mut Permit,
+    permit: &mut ConnectionPermit,
     traffic: &Arc<TenantTraffic>,
-) -> Result<(Arc<Payer>, Option<OpenConnection>), Excess> {
-    let (node, metrics) = (&shared.node, &shared.metrics.connections);
+) -> Result<(Arc<Payer>, Option<OpenConnection>), ExceededLimit> {
+    let (node, metrics) = (&context.node, &context.metrics.connections);
     let account = client.account(node, address);
-    let has_share = client.has_certificate() && permit.leave_source();
-    let charge = has_share.then(|| account.try_take(Resource::Connections, 1));
+    // A connection with a certificate counts for its account instead of its source address.
+    let counts_for_account = client.has_certificate() && permit.leave_source();
+    let charge = counts_for_account.then(|| account.try_take(Resource::Connections, 1));
     let charge = charge.transpose().map_err(|_| {
-        let refusal = listen::Refusal::OfIdentity;
+        let refusal = listen::ConnectionLimit::PerAccount;
         refusal.count(metrics);
-        Excess {
+        ExceededLimit {
             identity: format!("{account} of tenant {}", client.tenant_name),
             reason: refusal.reason(),
             setting: refusal.setting(),
@@ -334,8 +379,8 @@ fn count(
     }
     let open = traffic.connect(&client.tenant).map_err(|_| {
         let reason = "too_many_of_tenant";
-        metrics.connection_refused(reason);
-        Excess {
+        metrics.count_refused(reason);
+        ExceededLimit {
             identity: format!("tenant {}", client.tenant_name),
             reason,
             setting: "the tenant's limit `connections`",
@@ -344,17 +389,17 @@ fn count(
     Ok((payer, Some(open)))
 }
 
-/// Decides whose connection it is. If that is invalid, the connection must be closed; the refusal
-/// is then counted, logged and in the audit log.
+/// Determines the tenant and the user of a connection. With `None`, the connection must be closed;
+/// the refusal is then counted, logged and audited.
 fn identify(
-    shared: &Shared,
+    context: &WorkerContext,
     worker: &Worker,
     listener: &Listener,
     client_address: Option<SocketAddr>,
     certificate: Option<&CertificateIdentity>,
     host: Option<&str>,
 ) -> Option<ClientIdentity> {
-    let node = &shared.node;
+    let node = &context.node;
     if let Some((user, _)) = &listener.user {
         return Some(ClientIdentity::fixed(node, user.clone()));
     }
@@ -362,10 +407,11 @@ fn identify(
         Ok(client) => return Some(client),
         Err(reason) => reason,
     };
-    shared.metrics.connections.connection_refused("identity");
-    // Without a certificate, anyone could fill the audit log with names of tenants.
+    context.metrics.connections.count_refused("identity");
+    // Audit only clients with a certificate. Otherwise anyone could fill the audit log by trying
+    // host names.
     if let Some(certificate) = certificate {
-        audit::client_refused(
+        audit::record_refused_client(
             &node.security.auditor,
             &worker.audit,
             certificate,
@@ -373,7 +419,7 @@ fn identify(
             &reason,
         );
     }
-    if let Some(held_back) = shared.refusals.pass(Instant::now()) {
+    if let Some(held_back) = context.refusals.admit(Instant::now()) {
         tracing::warn!(
             "remote-addr" = client_address.map(tracing::field::display),
             %reason,
@@ -385,7 +431,7 @@ fn identify(
 }
 
 /// Waits until the listener is closed, if it has a fixed user.
-async fn closed(listener: &Listener) {
+async fn wait_until_closed(listener: &Listener) {
     if let Some((_, is_open)) = &listener.user {
         // An error means that the node is shutting down.
         let _ = is_open.clone().wait_for(|is_open| !is_open).await;
@@ -396,32 +442,38 @@ async fn closed(listener: &Listener) {
 
 /// Waits until the connection must end because its tenant has changed. Drains it if the tenant is
 /// away.
-async fn tenant_ended(
-    shared: &Shared,
+async fn wait_for_tenant_end(
+    context: &WorkerContext,
     client: ClientIdentity,
     connection: &Connection,
     away_grace: Duration,
 ) -> &'static str {
     let tenant = &client.tenant;
-    let mut changes = shared.tenants.subscribe(tenant.id);
-    // The first look finds a change since the tenant was found.
+    let mut changes = context.tenants.subscribe(tenant.id);
+    // Check once at the start, in case the tenant has changed since the client was identified.
     changes.mark_changed();
-    let mut was_frozen = tenant.serving.is(ServingState::Suspended);
+    let mut was_suspended = tenant.serving.is(ServingState::Suspended);
     let mut was_quarantined = tenant.quarantine.is_active();
     let mut was_fenced = tenant.serving.is(ServingState::FencedForMigration);
     loop {
         if changes.changed().await.is_err() {
             return std::future::pending().await;
         }
-        if let Some(reason) = tenants::end_of(&shared.node, &client, was_frozen) {
+        if let Some(reason) = tenants::close_reason(&context.node, &client, was_suspended) {
             return reason;
         }
-        was_frozen = tenant.serving.is(ServingState::Suspended);
-        // The streams of `default` must end, too, although it takes new connections.
-        let is_new = !std::mem::replace(&mut was_quarantined, tenant.quarantine.is_active())
-            && was_quarantined;
+        if client.is_revoked() {
+            tokio::time::sleep(REVOKED_CLOSE_DELAY).await;
+            return "its certificate is revoked";
+        }
+        was_suspended = tenant.serving.is(ServingState::Suspended);
+        // A new quarantine also drains `default`, to end its streams, although that tenant accepts
+        // new connections.
+        let is_new_quarantine =
+            !std::mem::replace(&mut was_quarantined, tenant.quarantine.is_active())
+                && was_quarantined;
         if let Some(reason) =
-            DrainReason::of_tenant(tenant).or(is_new.then_some(DrainReason::Quarantine))
+            DrainReason::of_tenant(tenant).or(is_new_quarantine.then_some(DrainReason::Quarantine))
         {
             if !away_grace.is_zero() {
                 tokio::time::sleep(away_grace).await;
@@ -429,7 +481,8 @@ async fn tenant_ended(
             connection.begin_drain(reason);
             continue;
         }
-        // Clients then resolve their endpoints again, which may lead to the target.
+        // Close at a new fence. Clients then resolve their endpoints again, which may lead to the
+        // target of the migration.
         let is_fenced = tenant.serving.is(ServingState::FencedForMigration);
         if is_fenced && !was_fenced {
             return "its tenant was fenced";
@@ -440,25 +493,29 @@ async fn tenant_ended(
 
 /// Every client sends at least this many bytes at once: the HTTP/2 preface has this length
 /// (RFC 9113, section 3.4), and HTTP/1 requests are hardly shorter.
-const GREETING_BYTES: u64 = 24;
+const FIRST_BYTES_MIN: u64 = 24;
 /// Idle timeout of connections for metrics and health. Most scrapers send a request at least once a
 /// minute.
-const METRICS_IDLE: Duration = Duration::from_secs(120);
+const METRICS_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Waits until the client has sent too little for too long. HTTP/1 also has a timeout per request.
 /// gRPC clients may be idle forever, because keepalive pings detect dead ones.
-async fn silent(memory: &ConnectionMemory, purpose: Purpose, greeting: Duration) {
-    tokio::time::sleep(greeting).await;
-    let mut received = memory.all_received();
-    if received < GREETING_BYTES {
+async fn wait_until_idle(
+    memory: &ConnectionMemory,
+    purpose: ListenerPurpose,
+    first_bytes_timeout: Duration,
+) {
+    tokio::time::sleep(first_bytes_timeout).await;
+    let mut received = memory.received_bytes();
+    if received < FIRST_BYTES_MIN {
         return;
     }
-    if purpose == Purpose::Clients {
+    if purpose == ListenerPurpose::Clients {
         return std::future::pending().await;
     }
     loop {
-        tokio::time::sleep(METRICS_IDLE).await;
-        let before = std::mem::replace(&mut received, memory.all_received());
+        tokio::time::sleep(METRICS_IDLE_TIMEOUT).await;
+        let before = std::mem::replace(&mut received, memory.received_bytes());
         if received == before {
             return;
         }
@@ -466,20 +523,20 @@ async fn silent(memory: &ConnectionMemory, purpose: Purpose, greeting: Duration)
 }
 
 /// Waits until the client has stopped reading, or reads too slowly while others wait for memory.
-async fn stalled(memory: &ConnectionMemory) {
-    let mut look = connection_memory::ReadProgress::default();
+async fn wait_until_stalled(memory: &ConnectionMemory) {
+    let mut progress = connection_memory::ReadProgress::default();
     while tokio::time::timeout(connection_memory::READ_PROGRESS_INTERVAL, memory.closed())
         .await
         .is_err()
     {
-        if memory.is_stalled(&mut look) {
+        if memory.is_stalled(&mut progress) {
             return;
         }
     }
 }
 
 /// Waits until the connection's certificate is expired or revoked, or its CA has another owner.
-async fn ended(
+async fn wait_for_invalid_certificate(
     tls: Option<Arc<ListenerTls>>,
     identity: Option<Arc<CertificateIdentity>>,
 ) -> String {
@@ -493,15 +550,15 @@ async fn ended(
         return invalid.to_string();
     }
     loop {
-        let left = identity
+        let remaining = identity
             .not_after
             .duration_since(SystemTime::now())
             .unwrap_or(Duration::ZERO);
-        if left.is_zero() {
+        if remaining.is_zero() {
             return "it has expired".to_owned();
         }
         // Check at least once an hour: timers have a maximum length, and the clock may be changed.
-        let deadline = Instant::now() + left.min(Duration::from_secs(3600));
+        let deadline = Instant::now() + remaining.min(Duration::from_secs(3600));
         tokio::select! {
             () = tokio::time::sleep_until(deadline.into()) => {}
             changed = reloads.changed() => {

@@ -16,7 +16,7 @@ const HANDLING_SECONDS: [f64; 11] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
 
-struct OfRpc {
+struct RpcSeries {
     started: IntCounter,
     received: IntCounter,
     sent: IntCounter,
@@ -27,7 +27,7 @@ struct OfRpc {
 /// Counts RPCs, their messages and their results.
 pub(crate) struct CallMetrics {
     /// Indexed by the discriminant of [`Rpc`].
-    of: Vec<OfRpc>,
+    by_rpc: Vec<RpcSeries>,
     clients: ClientRequests,
     stream_failures: IntCounterVec,
     denied: IntCounterVec,
@@ -63,12 +63,12 @@ impl CallMetrics {
                 HANDLING_SECONDS.to_vec(),
             )
         });
-        let of = Rpc::ALL
+        let by_rpc = Rpc::ALL
             .iter()
             .map(|rpc| {
                 let labels = [rpc.kind().as_str(), rpc.service(), rpc.method()];
                 let [kind, service, method] = labels;
-                OfRpc {
+                RpcSeries {
                     started: started.with_label_values(&labels),
                     received: received.with_label_values(&labels),
                     sent: sent.with_label_values(&labels),
@@ -81,7 +81,7 @@ impl CallMetrics {
             })
             .collect();
         CallMetrics {
-            of,
+            by_rpc,
             clients: ClientRequests::new(registry),
             stream_failures: registry.counters(
                 "etcd_network_server_stream_failures_total",
@@ -97,48 +97,49 @@ impl CallMetrics {
     }
 
     /// Counts an RPC that started.
-    pub(crate) fn started(&self, rpc: Rpc) {
-        self.of[rpc as usize].started.inc();
+    pub(crate) fn count_started(&self, rpc: Rpc) {
+        self.by_rpc[rpc as usize].started.inc();
     }
 
     /// Counts an RPC that ended, with its status code and duration.
-    pub(crate) fn handled(&self, rpc: Rpc, code: Code, took: Duration) {
-        let of = &self.of[rpc as usize];
-        of.handled[code as i32 as usize % CODES.len()].inc();
-        if let Some(handling) = &of.handling {
+    pub(crate) fn count_handled(&self, rpc: Rpc, code: Code, took: Duration) {
+        let series = &self.by_rpc[rpc as usize];
+        series.handled[code as i32 as usize % CODES.len()].inc();
+        if let Some(handling) = &series.handling {
             handling.observe(took.as_secs_f64());
         }
     }
 
     /// Counts messages received in an RPC.
-    pub(crate) fn messages_received(&self, rpc: Rpc, messages: u64) {
-        self.of[rpc as usize].received.inc_by(messages);
+    pub(crate) fn count_received(&self, rpc: Rpc, messages: u64) {
+        self.by_rpc[rpc as usize].received.inc_by(messages);
     }
 
     /// Counts messages sent in an RPC.
-    pub(crate) fn messages_sent(&self, rpc: Rpc, messages: u64) {
-        self.of[rpc as usize].sent.inc_by(messages);
+    pub(crate) fn count_sent(&self, rpc: Rpc, messages: u64) {
+        self.by_rpc[rpc as usize].sent.inc_by(messages);
     }
 
     /// Counts a request by the API version in its `client-api-version` header, if it has one.
-    pub(crate) fn client_request(&self, rpc: Rpc, api_version: Option<&[u8]>) {
+    pub(crate) fn count_api_version(&self, rpc: Rpc, api_version: Option<&[u8]>) {
         self.clients.count(rpc.kind(), api_version);
     }
 
     /// Counts a stream (`api`: `watch` or `lease-keepalive`) that ended because the client's
     /// connection failed. `direction` is `send` or `receive`.
-    pub(crate) fn stream_failed(&self, direction: &'static str, api: &'static str) {
+    pub(crate) fn count_stream_failure(&self, direction: &'static str, api: &'static str) {
         let labels = [direction, api];
         self.stream_failures.with_label_values(&labels).inc();
     }
 
     /// Counts a request refused by authentication or authorization.
-    pub(crate) fn denied(&self, denied: Denied) {
+    pub(crate) fn count_denied(&self, denied: Denied) {
         let reason = match denied {
             Denied::NoPolicy => "no_policy",
             Denied::Unidentified => "unidentified",
             Denied::InvalidToken => "invalid_token",
             Denied::NotPermitted => "not_permitted",
+            Denied::Revoked => "certificate_revoked",
             Denied::Disagree => "identities_disagree",
             Denied::NeedsCertificate => "needs_certificate",
         };

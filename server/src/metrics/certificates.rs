@@ -7,8 +7,8 @@ use std::time::SystemTime;
 pub(crate) struct CertificateMetrics {
     certificate_reloads: IntCounterVec,
     certificate_not_after: Gauge,
-    certificates_ending: IntGauge,
-    revocation_lists_end: GaugeVec,
+    expiring_count: IntGauge,
+    crl_next_update: GaugeVec,
 }
 
 impl CertificateMetrics {
@@ -24,11 +24,11 @@ impl CertificateMetrics {
                 "holdfast_certificate_not_after_seconds",
                 "Expiry of the server certificate, in seconds since 1970; 0 without a certificate.",
             ),
-            certificates_ending: r.gauge(
+            expiring_count: r.gauge(
                 "holdfast_certificates_ending",
                 "Certificates, CAs and revocation lists that are invalid or expire soon, so that clients or members are refused. `etcdctl endpoint status -w json` lists them.",
             ),
-            revocation_lists_end: r.float_gauges(
+            crl_next_update: r.float_gauges(
                 "holdfast_revocation_list_next_update_seconds",
                 "Earliest next update of the revocation lists for clients or for members, in seconds since 1970.",
                 &["of"],
@@ -37,31 +37,31 @@ impl CertificateMetrics {
     }
 
     /// Counts a reload of changed certificate files.
-    pub(crate) fn certificates_reloaded(&self, worked: bool) {
-        let result = if worked { "reloaded" } else { "failed" };
+    pub(crate) fn count_reload(&self, succeeded: bool) {
+        let result = if succeeded { "reloaded" } else { "failed" };
         self.certificate_reloads.with_label_values(&[result]).inc();
     }
 
     /// Sets how many certificates and revocation lists are invalid or expire soon.
-    pub(crate) fn certificates_ending(&self, count: usize) {
-        self.certificates_ending.set(count as i64);
+    pub(crate) fn set_expiring_count(&self, count: usize) {
+        self.expiring_count.set(count as i64);
     }
 
     /// Sets the expiry of the server certificate in use.
-    pub(crate) fn certificate_expires(&self, at: SystemTime) {
+    pub(crate) fn set_certificate_expiry(&self, at: SystemTime) {
         self.certificate_not_after.set(unix_seconds(at));
     }
 
-    /// Sets the earliest next update of the revocation lists `of` clients or members; `None` if
-    /// there are no lists.
-    pub(crate) fn revocation_lists_end(&self, of: &'static str, at: Option<SystemTime>) {
+    /// Sets the earliest next update of the revocation lists. `scope` is `clients` or `members`,
+    /// and `at` is `None` if there are no lists.
+    pub(crate) fn set_crl_expiry(&self, scope: &'static str, at: Option<SystemTime>) {
         match at {
             Some(at) => self
-                .revocation_lists_end
-                .with_label_values(&[of])
+                .crl_next_update
+                .with_label_values(&[scope])
                 .set(unix_seconds(at)),
             // An error only means that the series does not exist.
-            None => drop(self.revocation_lists_end.remove_label_values(&[of])),
+            None => drop(self.crl_next_update.remove_label_values(&[scope])),
         }
     }
 }

@@ -11,13 +11,13 @@ const UNKNOWN: &str = "unknown";
 /// Far more client versions than one cluster ever sees. Each version costs two series.
 const VERSIONS_MAX: usize = 64;
 
-struct Version {
+struct VersionSeries {
     text: Box<[u8]>,
     unary: IntCounter,
     stream: IntCounter,
 }
 
-impl Version {
+impl VersionSeries {
     fn count(&self, kind: RpcKind) {
         match kind {
             RpcKind::Unary => self.unary.inc(),
@@ -28,7 +28,7 @@ impl Version {
 
 pub(super) struct ClientRequests {
     series: IntCounterVec,
-    versions: RwLock<Vec<Version>>,
+    versions: RwLock<Vec<VersionSeries>>,
 }
 
 impl ClientRequests {
@@ -60,7 +60,7 @@ impl ClientRequests {
         // Another thread may have added the version between the read lock and the write lock.
         if !versions.iter().any(|known| *known.text == *text) {
             let label = std::str::from_utf8(text).unwrap_or(UNKNOWN);
-            versions.push(Version {
+            versions.push(VersionSeries {
                 text: text.into(),
                 unary: self.series.with_label_values(&["unary", label]),
                 stream: self.series.with_label_values(&["stream", label]),
@@ -70,6 +70,7 @@ impl ClientRequests {
         self.count_known(kind, text);
     }
 
+    /// Counts a request if its version has series already, and returns whether it has.
     fn count_known(&self, kind: RpcKind, text: &[u8]) -> bool {
         let versions = self.versions.read();
         let known = versions.iter().find(|known| *known.text == *text);
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn odd_versions_share_one_label() {
+    fn invalid_versions_share_the_label_unknown() {
         let registry = Registry::default();
         let requests = ClientRequests::new(&registry);
         requests.count(RpcKind::Unary, Some(b"3.7"));
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_make_series_without_end() {
+    fn the_number_of_version_series_is_bounded() {
         let registry = Registry::default();
         let requests = ClientRequests::new(&registry);
         for minor in 0..10_000 {

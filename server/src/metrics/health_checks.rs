@@ -36,7 +36,7 @@ impl HealthCheckMetrics {
     }
 
     /// Counts an answer of `/health`.
-    pub(crate) fn health(&self, healthy: bool) {
+    pub(crate) fn count_health(&self, healthy: bool) {
         if healthy {
             self.health_success.inc();
         } else {
@@ -45,11 +45,11 @@ impl HealthCheckMetrics {
     }
 
     /// Records the result of one check of `/livez` or `/readyz`.
-    pub(crate) fn health_check(&self, endpoint: &'static str, check: &'static str, good: bool) {
+    pub(crate) fn record_check(&self, endpoint: &'static str, check: &'static str, passed: bool) {
         self.health_check
             .with_label_values(&[endpoint, check])
-            .set(i64::from(good));
-        let status = if good { "success" } else { "error" };
+            .set(i64::from(passed));
+        let status = if passed { "success" } else { "error" };
         self.health_checks
             .with_label_values(&[endpoint, check, status])
             .inc();

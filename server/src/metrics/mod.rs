@@ -41,11 +41,11 @@ pub(crate) struct Metrics {
     pub(crate) state: Arc<StateMetrics>,
     pub(crate) store: Arc<StoreMetrics>,
     /// Serialises scrapes: two at once must not mix their values or make a counter decrease.
-    sampled: Mutex<Sampled>,
+    samplers: Mutex<Samplers>,
 }
 
 /// The metrics that are read at each scrape.
-struct Sampled {
+struct Samplers {
     node: Sampler<Node>,
     logins: Sampler<LoginStats>,
     audit: Sampler<holdfast_audit::Stats>,
@@ -53,7 +53,7 @@ struct Sampled {
     other_tenants: OtherTenants,
 }
 
-/// What the reader of the page may see of tenants.
+/// The per-tenant values that the client of one scrape may see.
 pub(crate) struct VisibleTenants {
     /// The tenants that had a client; empty if the reader may not see them.
     pub(crate) tenants: Vec<TenantGauges>,
@@ -78,7 +78,7 @@ impl Metrics {
             raft: Arc::new(RaftMetrics::new(&registry)),
             state: Arc::new(StateMetrics::new(&registry)),
             store: Arc::new(StoreMetrics::new(&registry)),
-            sampled: Mutex::new(Sampled {
+            samplers: Mutex::new(Samplers {
                 node: holdfast_node::metrics::sampler(&registry),
                 logins: holdfast_login::metrics::sampler(&registry),
                 audit: holdfast_audit::metrics::sampler(&registry),
@@ -90,7 +90,7 @@ impl Metrics {
     }
 
     /// Exports the state of the feature gates. Call this at most once.
-    pub(crate) fn features(&self, gates: &FeatureGates) {
+    pub(crate) fn export_feature_gates(&self, gates: &FeatureGates) {
         let features = self.registry.gauges(
             "etcd_server_feature_enabled",
             "1 if the feature gate is enabled.",
@@ -105,18 +105,19 @@ impl Metrics {
 
     /// All series with their current values, in the text format of Prometheus.
     pub(crate) fn render(&self, node: &Node, visible: VisibleTenants) -> String {
-        let mut sampled = self.sampled.lock();
-        sampled.node.sample(node);
-        sampled.logins.sample(&node.security.logins.stats());
-        sampled.audit.sample(&node.security.auditor.stats());
-        sampled.process.sample();
-        // The names of tenants must not remain in the registry for the next reader.
+        let mut samplers = self.samplers.lock();
+        samplers.node.sample(node);
+        samplers.logins.sample(&node.security.logins.stats());
+        samplers.audit.sample(&node.security.auditor.stats());
+        samplers.process.sample();
+        // Use a registry for this scrape only, so that the next client cannot see these names of
+        // tenants.
         let scrape = Registry::default();
         node.admission.accounts.gauges().export(&scrape);
         tenants::export_expiries(&scrape, &visible.client_cas);
         problems::export(&scrape, &visible.problems);
         if !visible.tenants.is_empty() {
-            sampled.other_tenants.export(&scrape, visible.tenants);
+            samplers.other_tenants.export(&scrape, visible.tenants);
         }
         self.registry.text() + &scrape.text()
     }

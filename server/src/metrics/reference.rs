@@ -3,7 +3,7 @@
 use super::{Metrics, problems, tenants};
 use holdfast_config::FeatureGates;
 use holdfast_continuous_backup::metrics::BackupMetrics;
-use holdfast_metrics::{Family, families_registered_by};
+use holdfast_metrics::{MetricDescription, families_registered_by};
 use holdfast_node::admission::metrics::AccountGauges;
 use holdfast_node::traces::TraceMetrics;
 use holdfast_terminal::markdown::{escape, generated_page, item, paragraph};
@@ -15,10 +15,10 @@ fn repository() -> PathBuf {
 }
 
 /// Every metric, also those that appear only with a setting or after an event.
-pub(super) fn families() -> Vec<Family> {
+pub(super) fn families() -> Vec<MetricDescription> {
     let mut families = families_registered_by(|| {
         let metrics = Metrics::new(true);
-        metrics.features(&FeatureGates::default());
+        metrics.export_feature_gates(&FeatureGates::default());
         let registry = &metrics.registry;
         BackupMetrics::new(registry);
         TraceMetrics::new(registry);
@@ -40,7 +40,7 @@ fn the_reference_page_of_metrics_is_current() {
          `grpc_server_handling_seconds` needs `--metrics=extensive`. \
          A histogram has the series `_bucket`, `_sum` and `_count`.",
     );
-    let section_of = |family: &Family| match family.name.split('_').next() {
+    let section_of = |family: &MetricDescription| match family.name.split('_').next() {
         Some("holdfast") => "Holdfast's own",
         Some("etcd" | "grpc") => "With etcd's names",
         _ => "The process",
@@ -74,10 +74,10 @@ fn the_reference_page_of_metrics_is_current() {
 fn every_metric_in_the_sources_is_on_the_page() {
     let known: Vec<String> = families().into_iter().map(|family| family.name).collect();
     let folders = ["auth", "certs", "cluster", "runtime", "server", "storage"];
-    let mut waiting = Vec::from(folders.map(|folder| repository().join(folder)));
+    let mut pending_paths = Vec::from(folders.map(|folder| repository().join(folder)));
     let mut checked = 0;
-    while let Some(path) = waiting.pop() {
-        waiting.extend(
+    while let Some(path) = pending_paths.pop() {
+        pending_paths.extend(
             fs::read_dir(&path)
                 .into_iter()
                 .flatten()
@@ -90,6 +90,7 @@ fn every_metric_in_the_sources_is_on_the_page() {
         if !code.contains("use holdfast_metrics::") || is_test {
             continue;
         }
+        // Every string literal that looks like the name of a metric must be on the page.
         let is_name = |text: &&str| {
             (text.starts_with("holdfast_") || text.starts_with("etcd_")) && !text.contains(' ')
         };

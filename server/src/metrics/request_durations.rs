@@ -7,22 +7,23 @@ use std::time::Duration;
 use tonic::Code;
 
 /// The series of one type of request.
-struct OfType {
+struct TypeSeries {
     name: String,
     /// Failure, then success. Each is created at its first use, which keeps the page short.
     series: [OnceLock<Histogram>; 2],
 }
 
-impl OfType {
-    fn new(name: String) -> OfType {
-        OfType {
+impl TypeSeries {
+    fn new(name: String) -> TypeSeries {
+        TypeSeries {
             name,
             series: Default::default(),
         }
     }
 }
 
-/// etcd measures ranges, and the requests that it sends through its log.
+/// etcd's name for the type of an RPC. `None` for those that it does not measure: all but ranges
+/// and the requests that go through its log.
 fn type_name(rpc: Rpc) -> Option<String> {
     let method = rpc.method();
     match rpc {
@@ -44,13 +45,13 @@ fn type_name(rpc: Rpc) -> Option<String> {
 pub(crate) struct RequestDurations {
     histograms: HistogramVec,
     /// Indexed by the discriminant of [`Rpc`].
-    of: Vec<Option<OfType>>,
-    read_only_txn: OfType,
+    by_rpc: Vec<Option<TypeSeries>>,
+    read_only_txn: TypeSeries,
 }
 
 impl RequestDurations {
     pub(super) fn new(registry: &Registry) -> RequestDurations {
-        let of_rpc = |rpc: &Rpc| type_name(*rpc).map(OfType::new);
+        let series_for = |rpc: &Rpc| type_name(*rpc).map(TypeSeries::new);
         RequestDurations {
             histograms: registry.histograms(
                 "etcd_server_request_duration_seconds",
@@ -58,23 +59,23 @@ impl RequestDurations {
                 &["type", "success"],
                 doubling(0.001, 14),
             ),
-            of: Rpc::ALL.iter().map(of_rpc).collect(),
-            read_only_txn: OfType::new("ReadonlyTxn".to_owned()),
+            by_rpc: Rpc::ALL.iter().map(series_for).collect(),
+            read_only_txn: TypeSeries::new("ReadonlyTxn".to_owned()),
         }
     }
 
     /// Records a unary call that has ended. `is_read_only` matters only for transactions.
     pub(crate) fn record(&self, rpc: Rpc, is_read_only: bool, code: Code, took: Duration) {
-        let of = match &self.of[rpc as usize] {
+        let type_series = match &self.by_rpc[rpc as usize] {
             _ if rpc == Rpc::Txn && is_read_only => &self.read_only_txn,
-            Some(of) => of,
+            Some(type_series) => type_series,
             None => return,
         };
         let is_success = code == Code::Ok;
-        let series = of.series[usize::from(is_success)].get_or_init(|| {
+        let series = type_series.series[usize::from(is_success)].get_or_init(|| {
             let success = if is_success { "true" } else { "false" };
             self.histograms
-                .with_label_values(&[of.name.as_str(), success])
+                .with_label_values(&[type_series.name.as_str(), success])
         });
         series.observe(took.as_secs_f64());
     }

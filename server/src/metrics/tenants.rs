@@ -1,6 +1,7 @@
 //! The series of tenants. Only the busiest have their own, because monitoring systems keep each
 //! combination of labels for a long time.
 
+use super::problems::{self, ProblemGauges};
 use holdfast_metrics::{IntCounterVec, IntGaugeVec, Registry};
 use holdfast_node::admission::metrics::TenantCounts;
 use holdfast_proto::CODES;
@@ -11,20 +12,20 @@ use std::sync::Arc;
 /// Maximum tenants with series of their own.
 const LABELLED_MAX: usize = 100;
 /// The label of all tenants without series of their own. The parentheses keep it apart from names.
-const OTHER: &str = "(other)";
+const OTHER_LABEL: &str = "(other)";
 
 /// The current values of a tenant.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TenantGauges {
-    /// Its number.
+    /// The tenant's ID in this cluster.
     pub(crate) id: u32,
-    /// Its name.
+    /// The tenant's name.
     pub(crate) name: Arc<str>,
-    /// What its clients have done.
+    /// The requests and bytes of the tenant's clients.
     pub(crate) counts: TenantCounts,
-    /// Their open connections.
+    /// Open connections.
     pub(crate) connections: u64,
-    /// Their open watch streams.
+    /// Open watch streams.
     pub(crate) watch_streams: u64,
     /// Number of keys.
     pub(crate) keys: u64,
@@ -38,13 +39,14 @@ pub(crate) struct TenantGauges {
     pub(crate) has_no_space: bool,
 }
 
-/// Remembers what the tenants without series of their own have done, so that the sum never
-/// decreases when a tenant gets its own.
+/// The counters of the series `(other)`. Each scrape adds the increase of the tenants that have no
+/// series of their own. A plain sum would decrease when a tenant gets its own series, which
+/// Prometheus takes for a reset.
 #[derive(Default)]
-pub(crate) struct OtherTenants(Mutex<Counted>);
+pub(crate) struct OtherTenants(Mutex<OtherCounts>);
 
 #[derive(Default)]
-struct Counted {
+struct OtherCounts {
     others: TenantCounts,
     /// What was counted at the last scrape, by the tenant's number.
     last: HashMap<u32, TenantCounts>,
@@ -54,11 +56,11 @@ impl OtherTenants {
     /// Adds the series of all tenants.
     pub(crate) fn export(&self, r: &Registry, mut tenants: Vec<TenantGauges>) {
         tenants.sort_by_key(|tenant| (std::cmp::Reverse(tenant.counts.all_requests()), tenant.id));
-        let rest = tenants.split_off(tenants.len().min(LABELLED_MAX));
+        let unlabelled = tenants.split_off(tenants.len().min(LABELLED_MAX));
         let mut counted = self.0.lock();
-        let mut last = HashMap::with_capacity(tenants.len() + rest.len());
+        let mut last = HashMap::with_capacity(tenants.len() + unlabelled.len());
         last.extend(tenants.iter().map(|tenant| (tenant.id, tenant.counts)));
-        for tenant in &rest {
+        for tenant in &unlabelled {
             let before = counted.last.get(&tenant.id).copied().unwrap_or_default();
             counted.others += tenant.counts.since(&before);
             last.insert(tenant.id, tenant.counts);
@@ -66,11 +68,11 @@ impl OtherTenants {
         counted.last = last;
         let others = counted.others;
         drop(counted);
-        if !rest.is_empty() || others != TenantCounts::default() {
-            let sum = |value: fn(&TenantGauges) -> u64| rest.iter().map(value).sum::<u64>();
+        if !unlabelled.is_empty() || others != TenantCounts::default() {
+            let sum = |value: fn(&TenantGauges) -> u64| unlabelled.iter().map(value).sum::<u64>();
             tenants.push(TenantGauges {
                 id: 0,
-                name: OTHER.into(),
+                name: OTHER_LABEL.into(),
                 counts: others,
                 connections: sum(|tenant| tenant.connections),
                 watch_streams: sum(|tenant| tenant.watch_streams),
@@ -78,7 +80,7 @@ impl OtherTenants {
                 leases: sum(|tenant| tenant.leases),
                 db_size_bytes: sum(|tenant| tenant.db_size_bytes),
                 quota_bytes: None,
-                has_no_space: rest.iter().any(|tenant| tenant.has_no_space),
+                has_no_space: unlabelled.iter().any(|tenant| tenant.has_no_space),
             });
         }
         export(r, &tenants);
@@ -87,7 +89,7 @@ impl OtherTenants {
 
 /// Adds the series of these tenants.
 pub(crate) fn export(r: &Registry, tenants: &[TenantGauges]) {
-    let series = Series::new(r);
+    let series = TenantSeries::new(r);
     for tenant in tenants {
         series.set(tenant);
     }
@@ -105,7 +107,7 @@ pub(crate) struct ClientCaExpiry {
 impl ClientCaExpiry {
     /// The value of the label `tenant`.
     pub(crate) fn label(&self) -> &str {
-        self.tenant.as_deref().unwrap_or(OTHER)
+        self.tenant.as_deref().unwrap_or(OTHER_LABEL)
     }
 }
 
@@ -122,7 +124,7 @@ pub(crate) fn export_expiries(r: &Registry, expiries: &[ClientCaExpiry]) {
     }
 }
 
-/// What a tenant's own users may know beside [`TenantGauges`].
+/// The values on the `/metrics` page of one tenant.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OwnGauges {
     /// The tenant.
@@ -135,9 +137,11 @@ pub(crate) struct OwnGauges {
     pub(crate) compacted: i64,
     /// `None` if the tenant has no CA.
     pub(crate) client_ca: Option<ClientCaExpiry>,
+    /// Whether a client certificate needs renewal.
+    pub(crate) client_certificates: ProblemGauges,
 }
 
-/// The page of one tenant: its series, and those of etcd's that are about its data.
+/// Renders the page of one tenant: its own series, and the etcd series that describe its data.
 pub(crate) fn render_own(own: &OwnGauges) -> String {
     let r = Registry::default();
     let count = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
@@ -188,10 +192,11 @@ pub(crate) fn render_own(own: &OwnGauges) -> String {
     }
     export(&r, std::slice::from_ref(&own.tenant));
     export_expiries(&r, own.client_ca.as_slice());
+    problems::export(&r, std::slice::from_ref(&own.client_certificates));
     r.text()
 }
 
-struct Series {
+struct TenantSeries {
     requests: IntCounterVec,
     received_bytes: IntCounterVec,
     sent_bytes: IntCounterVec,
@@ -204,9 +209,9 @@ struct Series {
     no_space: IntGaugeVec,
 }
 
-impl Series {
-    fn new(r: &Registry) -> Series {
-        Series {
+impl TenantSeries {
+    fn new(r: &Registry) -> TenantSeries {
+        TenantSeries {
             requests: r.counters(
                 "holdfast_tenant_requests_total",
                 "RPCs completed for clients of the tenant, by status code.",
@@ -312,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_busiest_have_their_own_series() {
+    fn only_the_busiest_tenants_have_their_own_series() {
         const REQUESTS: &str = "holdfast_tenant_requests_total";
         let others = OtherTenants::default();
         let scrape = |tenants| {
@@ -326,18 +331,21 @@ mod tests {
         let first = scrape(tenants.clone());
         assert_eq!(value(&first, REQUESTS, "t1"), Some(999.0));
         assert_eq!(value(&first, REQUESTS, "t101"), None);
-        let before = value(&first, REQUESTS, OTHER).unwrap();
+        let before = value(&first, REQUESTS, OTHER_LABEL).unwrap();
         assert_eq!(before, (850..900).sum::<u64>() as f64);
-        assert_eq!(value(&first, "holdfast_tenant_keys", OTHER), Some(50.0));
+        assert_eq!(
+            value(&first, "holdfast_tenant_keys", OTHER_LABEL),
+            Some(50.0)
+        );
         // One of the others becomes busy. Their sum must not decrease, and has no request twice.
         tenants[149].counts.requests[0] += 10_000;
         let second = scrape(tenants.clone());
         assert_eq!(value(&second, REQUESTS, "t150"), Some(10_850.0));
-        assert_eq!(value(&second, REQUESTS, OTHER), Some(before));
+        assert_eq!(value(&second, REQUESTS, OTHER_LABEL), Some(before));
         // The tenant that has lost its series counts with the others from now on.
         tenants[99].counts.requests[0] += 1;
         let third = scrape(tenants);
         assert_eq!(value(&third, REQUESTS, "t100"), None);
-        assert_eq!(value(&third, REQUESTS, OTHER), Some(before + 1.0));
+        assert_eq!(value(&third, REQUESTS, OTHER_LABEL), Some(before + 1.0));
     }
 }

@@ -1,6 +1,6 @@
 use super::*;
 use holdfast_proto::Rpc;
-use holdfast_state::{Answer, PutAnswer, Refusal, StepAnswer, TxnAnswer};
+use holdfast_state::{CommandResponse, PutResponse, Refusal, StepResponse, TxnResponse};
 use std::collections::HashMap;
 use std::time::Duration;
 use tonic::Code;
@@ -127,7 +127,7 @@ fn series(text: &str) -> HashMap<String, f64> {
 }
 
 #[test]
-fn names_and_types_are_etcds() {
+fn metric_names_and_types_match_those_of_etcd() {
     let families = reference::families();
     for (name, kind) in EXPORTED {
         let found = families.iter().find(|family| family.name == *name);
@@ -164,15 +164,15 @@ fn calls_have_all_series_from_the_start() {
 }
 
 #[test]
-fn buckets_are_etcds() {
+fn histogram_buckets_match_those_of_etcd() {
     let metrics = Metrics::new(true);
-    metrics.raft.synced(Duration::from_micros(1500));
-    metrics.raft.appended(100);
-    metrics.raft.appended(28);
-    metrics.store.persisted(Duration::from_millis(3));
+    metrics.raft.record_sync(Duration::from_micros(1500));
+    metrics.raft.count_appended_bytes(100);
+    metrics.raft.count_appended_bytes(28);
+    metrics.store.record_persist(Duration::from_millis(3));
     metrics
         .calls
-        .handled(Rpc::Put, Code::Unavailable, Duration::from_millis(7));
+        .count_handled(Rpc::Put, Code::Unavailable, Duration::from_millis(7));
     let found = series(&metrics.registry.text());
     let fsync = "etcd_disk_wal_fsync_duration_seconds";
     for (bound, count) in [
@@ -207,30 +207,30 @@ fn buckets_are_etcds() {
 #[test]
 fn applied_commands_are_counted_by_kind() {
     let metrics = Metrics::new(false);
-    let put = || PutAnswer {
+    let put = || PutResponse {
         revision: 2,
         previous: None,
     };
     let txn = |steps| {
-        Ok(Answer::Txn(TxnAnswer {
+        Ok(CommandResponse::Txn(TxnResponse {
             revision: 2,
             succeeded: true,
             steps,
         }))
     };
-    let nested = TxnAnswer {
+    let nested = TxnResponse {
         revision: 2,
         succeeded: true,
         steps: vec![
-            StepAnswer::Put(put()),
-            StepAnswer::Range(Default::default()),
+            StepResponse::Put(put()),
+            StepResponse::Range(Default::default()),
         ],
     };
     let outcomes = [
-        Ok(Answer::Put(put())),
-        txn(vec![StepAnswer::Put(put())]),
-        txn(vec![StepAnswer::Put(put()), StepAnswer::Txn(nested)]),
-        Ok(Answer::LeaseGranted {
+        Ok(CommandResponse::Put(put())),
+        txn(vec![StepResponse::Put(put())]),
+        txn(vec![StepResponse::Put(put()), StepResponse::Txn(nested)]),
+        Ok(CommandResponse::LeaseGranted {
             id: 1,
             ttl: 60,
             revision: 2,
@@ -240,8 +240,10 @@ fn applied_commands_are_counted_by_kind() {
     let applied = outcomes.map(|outcome| holdfast_state::Applied { outcome, cost: 0 });
     metrics
         .state
-        .applied(Duration::from_millis(5), applied.iter());
-    metrics.state.applied(Duration::from_millis(5), [].iter());
+        .record_applied(Duration::from_millis(5), applied.iter());
+    metrics
+        .state
+        .record_applied(Duration::from_millis(5), [].iter());
     let found = series(&metrics.registry.text());
     for (name, value) in [
         ("etcd_mvcc_put_total", 4.0),
@@ -269,17 +271,17 @@ fn applied_commands_are_counted_by_kind() {
 }
 
 #[test]
-fn reads_proposals_and_promotions_are_counted_by_what_they_came_to() {
+fn reads_proposals_and_promotions_are_counted_by_result() {
     let metrics = Metrics::new(false);
     let long = Duration::from_secs(1);
-    metrics.raft.read_index(Duration::ZERO, true);
-    metrics.raft.read_index(long, true);
-    metrics.raft.read_index(long, false);
-    metrics.raft.read_index(Duration::ZERO, false);
-    metrics.raft.proposal_failed();
-    metrics.raft.promoted(None);
-    metrics.raft.promoted(Some("not in sync"));
-    metrics.state.installing(true);
+    metrics.raft.record_read_index(Duration::ZERO, true);
+    metrics.raft.record_read_index(long, true);
+    metrics.raft.record_read_index(long, false);
+    metrics.raft.record_read_index(Duration::ZERO, false);
+    metrics.raft.count_failed_proposal();
+    metrics.raft.count_promotion(None);
+    metrics.raft.count_promotion(Some("not in sync"));
+    metrics.state.set_installing(true);
     let found = series(&metrics.registry.text());
     for (name, value) in [
         ("etcd_server_slow_read_indexes_total", 2.0),

@@ -1,5 +1,8 @@
 //! A member's report about all tenants: the source of `holdfastctl status`, the console and the
 //! series `holdfast_health_problems`. It loads no index and needs no quorum.
+//!
+//! A *problem* has a fixed kind, a summary, and a count that is 0 while it is absent. Most
+//! functions here check for one kind.
 
 use crate::metrics::problems::ProblemGauges;
 use crate::moves::problems::tenants_with;
@@ -13,12 +16,16 @@ use holdfast_proto::admin as pb;
 use holdfast_state::{AlarmKind, Serving, ServingState, Tenant};
 use holdfast_storage::TenantId;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// After this time, the report reminds of an upgrade that is not finalized.
 const UPGRADE_REMINDER_SECS: u64 = 7 * 86_400;
 
-fn problem(kind: &str, summary: &str, is_present: bool) -> pb::HealthProblem {
+/// A random ID of this process. Unlike the member ID, it differs between servers that run on copies
+/// of one data directory.
+pub(crate) static PROCESS_ID: LazyLock<u64> = LazyLock::new(rand::random);
+
+pub(crate) fn problem(kind: &str, summary: &str, is_present: bool) -> pb::HealthProblem {
     pb::HealthProblem {
         kind: kind.to_owned(),
         summary: summary.to_owned(),
@@ -27,8 +34,9 @@ fn problem(kind: &str, summary: &str, is_present: bool) -> pb::HealthProblem {
     }
 }
 
-/// Each kind has its own list, so tenants cannot hide damage behind alarms that they raise.
-fn of_tenants(kind: &str, summary: &str, mut names: Vec<Arc<str>>) -> pb::HealthProblem {
+/// A problem that affects the tenants `names`. Only the first are named. Each kind has its own
+/// list, so that tenants cannot push damage out of the report by raising alarms.
+fn tenant_problem(kind: &str, summary: &str, mut names: Vec<Arc<str>>) -> pb::HealthProblem {
     names.sort_unstable();
     pb::HealthProblem {
         count: names.len() as u64,
@@ -41,33 +49,34 @@ fn of_tenants(kind: &str, summary: &str, mut names: Vec<Arc<str>>) -> pb::Health
     }
 }
 
-fn damage(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
+/// The tenants among `candidates` of which a verification has found a damaged copy.
+fn damage(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
     let members = node.state.tenants.members();
     let (mut tenants, mut names) = (Vec::new(), BTreeSet::new());
-    for tenant in among {
-        let on = node
+    for tenant in candidates {
+        let affected = node
             .cluster
             .findings
             .lock()
             .damaged
             .get(&tenant.id)
             .cloned();
-        // Removing the member is the repair.
-        let on: Vec<_> = on
+        // Ignore removed members: their damaged copies are gone.
+        let affected: Vec<_> = affected
             .iter()
             .flatten()
             .filter_map(|id| members.get(*id))
             .collect();
-        if !on.is_empty() {
+        if !affected.is_empty() {
             tenants.push(tenant.name());
-            names.extend(on.iter().map(|member| member.name.clone()));
+            names.extend(affected.iter().map(|member| member.name.clone()));
         }
     }
     let summary = format!(
         "Data is damaged on member {}",
         Vec::from_iter(names).join(", ")
     );
-    of_tenants("damaged", &summary, tenants)
+    tenant_problem("damaged", &summary, tenants)
 }
 
 /// The tenants that some members have no usable copy of, and those that no running one has.
@@ -75,7 +84,7 @@ fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
     let members = node.state.tenants.members();
     let running = [node.cluster.net.connected(), vec![node.identity.member]].concat();
     let (mut repairable, mut lost, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
-    for (id, on) in node.quarantines() {
+    for (id, affected) in node.quarantines() {
         let Some(tenant) = node
             .state
             .tenants
@@ -85,13 +94,14 @@ fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
             continue;
         };
         if members.iter().all(|member| {
-            on.contains(&member.id) || !member.is_started() || !running.contains(&member.id)
+            affected.contains(&member.id) || !member.is_started() || !running.contains(&member.id)
         }) {
             lost.push(tenant.name());
         } else {
             repairable.push(tenant.name());
             names.extend(
-                on.iter()
+                affected
+                    .iter()
                     .filter_map(|id| Some(members.get(*id)?.name.clone())),
             );
         }
@@ -101,8 +111,8 @@ fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
         Vec::from_iter(names).join(", ")
     );
     [
-        of_tenants("quarantined", &summary, repairable),
-        of_tenants(
+        tenant_problem("quarantined", &summary, repairable),
+        tenant_problem(
             "no_good_copy",
             "No running member has a usable copy of the data",
             lost,
@@ -111,47 +121,81 @@ fn quarantines(node: &Node, only: Option<TenantId>) -> [pb::HealthProblem; 2] {
 }
 
 /// The tenants that are too large for the free disk space.
-fn disk_short(node: &Node, among: &[Arc<Tenant>]) -> pb::HealthProblem {
-    let refused = among.iter().filter(|t| !node.store.has_room_for(t));
+fn disk_short(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
+    let refused = candidates.iter().filter(|t| !node.store.has_room_for(t));
     let names = refused.map(|tenant| tenant.name()).collect();
-    of_tenants(
+    tenant_problem(
         "disk_short",
         "Disk space is short, so puts are refused",
         names,
     )
 }
 
+/// The tenants with a client certificate that needs renewal, each with the first such expiry.
+fn overdue_expiries(node: &Node, candidates: &[Arc<Tenant>]) -> Vec<(u64, Arc<str>)> {
+    let of_tenant = |tenant: &Arc<Tenant>| {
+        let traffic = node.admission.traffic.find(tenant.id)?;
+        let expiry = traffic.certificates.first_overdue_expiry()?;
+        let is_deleted = node.state.tenants.registry().get(tenant.id)?.is_deleted();
+        (!is_deleted).then(|| (expiry, tenant.name()))
+    };
+    candidates.iter().filter_map(of_tenant).collect()
+}
+
+/// The tenants with a client certificate that needs renewal. The problem names no user or serial
+/// number, because the platform's administrators read it.
+fn overdue_certificates(node: &Node, candidates: &[Arc<Tenant>]) -> pb::HealthProblem {
+    let names = overdue_expiries(node, candidates)
+        .into_iter()
+        .map(|(_, name)| name);
+    tenant_problem(
+        "client_certificate_expires",
+        "A client certificate in use needs renewal",
+        names.collect(),
+    )
+}
+
+/// The only problem that a tenant's own metrics show: certificates that need renewal.
+pub(crate) fn own_gauges(node: &Node, tenant: &Arc<Tenant>) -> ProblemGauges {
+    let problem = overdue_certificates(node, std::slice::from_ref(tenant));
+    ProblemGauges {
+        kind: problem.kind,
+        tenants: problem.tenants,
+        count: problem.count,
+    }
+}
+
 /// The states in which tenants refuse writes because their keys move.
 fn transfers(tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 5] {
-    let those = |has: &dyn Fn(&Serving) -> bool| {
-        let found = tenants.iter().filter(|tenant| has(&tenant.serving));
+    let names_where = |predicate: &dyn Fn(&Serving) -> bool| {
+        let found = tenants.iter().filter(|tenant| predicate(&tenant.serving));
         found.map(|tenant| tenant.name()).collect()
     };
     [
-        of_tenants(
+        tenant_problem(
             "importing",
             "An import is not finished",
-            those(&|it| it.is(ServingState::Copying) || it.is(ServingState::Following)),
+            names_where(&Serving::has_unfinished_import),
         ),
-        of_tenants(
+        tenant_problem(
             "rolling_back",
             "A rollback is not finished",
-            those(&|it| it.is(ServingState::RollingBack)),
+            names_where(&|it| it.is(ServingState::RollingBack)),
         ),
-        of_tenants(
+        tenant_problem(
             "awaiting_rollback",
             "A rollback must follow the reset",
-            those(&|it| it.is(ServingState::AwaitingRollback)),
+            names_where(&|it| it.is(ServingState::AwaitingRollback)),
         ),
-        of_tenants(
+        tenant_problem(
             "fenced",
             "A migration has set a fence",
-            those(&|it| it.is(ServingState::FencedForMigration)),
+            names_where(&|it| it.is(ServingState::FencedForMigration)),
         ),
-        of_tenants(
+        tenant_problem(
             "fenced_for_move",
             "A move has set a fence",
-            those(&|it| it.is(ServingState::FencedForMove)),
+            names_where(&|it| it.is(ServingState::FencedForMove)),
         ),
     ]
 }
@@ -174,37 +218,37 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
     let damaged = damage(node, &tenants);
     let registry = node.state.tenants.registry();
     tenants.retain(|t| registry.get(t.id).is_some_and(|r| !r.is_deleted()));
-    let those = |has: &dyn Fn(&Tenant) -> bool| -> Vec<Arc<str>> {
+    let names_where = |predicate: &dyn Fn(&Tenant) -> bool| -> Vec<Arc<str>> {
         tenants
             .iter()
-            .filter(|tenant| tenant.id != TenantId::DEFAULT && has(tenant))
+            .filter(|tenant| tenant.id != TenantId::DEFAULT && predicate(tenant))
             .map(|tenant| tenant.name())
             .collect()
     };
     let soon = unix_now().saturating_add(NOTICE_SECS);
     let expiry = |tenant: &Tenant| registry.get(tenant.id)?.first_ca_expiry();
-    let expiring = those(&|tenant| expiry(tenant).is_some_and(|at| at < soon));
+    let expiring = names_where(&|tenant| expiry(tenant).is_some_and(|at| at < soon));
     drop(registry);
-    let alarmed = |kind| those(&|tenant| tenant.alarms.has(kind));
-    let nearly_full = those(&|tenant| {
+    let alarmed = |kind| names_where(&|tenant| tenant.alarms.has(kind));
+    let nearly_full = names_where(&|tenant| {
         let is_near = |quota| tenant.size_bytes() > quota / 10 * 9;
         tenant.quota_bytes().is_some_and(is_near) && !tenant.alarms.has(AlarmKind::NoSpace)
     });
     let mut all = vec![
         damaged,
-        of_tenants(
+        tenant_problem(
             "corrupt",
             "The alarm CORRUPT is raised",
             alarmed(AlarmKind::Corrupt),
         ),
-        of_tenants(
+        tenant_problem(
             "no_space",
             "The alarm NOSPACE is raised",
             alarmed(AlarmKind::NoSpace),
         ),
-        of_tenants("near_quota", "Over 90 % of the quota is used", nearly_full),
+        tenant_problem("near_quota", "Over 90 % of the quota is used", nearly_full),
         disk_short(node, &tenants),
-        of_tenants(
+        tenant_problem(
             "ca_expires",
             "A client CA is valid for less than 30 days",
             expiring,
@@ -214,14 +258,18 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
             "There are tenants, but no backup key",
             lacks_key,
         ),
-        root_key(node),
-        open_upgrade(node),
-        of_tenants(
+        overdue_certificates(node, &tenants),
+        root_key_problem(node),
+        rewrap_problem(node),
+        reload_problem(node),
+        unfinalized_upgrade(node),
+        differing_settings(node),
+        tenant_problem(
             "second_copy",
             "Another cluster accepts writes, too,",
             tenants_with(node, MoveProblem::SecondCopy),
         ),
-        of_tenants(
+        tenant_problem(
             "lost_on_target",
             "The target of a move has lost its copy of the data",
             tenants_with(node, MoveProblem::LostOnTarget),
@@ -230,15 +278,16 @@ fn problems(node: &Node) -> Vec<pb::HealthProblem> {
     all.extend(quarantines(node, None));
     all.extend(sickness(node));
     all.extend(transfers(&tenants));
-    all.extend(of_leader(node));
+    all.extend(leader_problems(node));
+    all.extend(backup_gaps(node, &tenants));
     all
 }
 
-/// What is wrong with this member. It concerns all tenants.
+/// The problems of this member's own health, which concern all tenants.
 pub(crate) fn sickness(node: &Node) -> [pb::HealthProblem; 3] {
     let verdict = node.verdict();
     let summary = format!("Member {} is {verdict}", node.config.name);
-    let needed = format!(
+    let hang_summary = format!(
         "A disk of member {} hangs, and the majority may depend on it",
         node.config.name
     );
@@ -251,14 +300,14 @@ pub(crate) fn sickness(node: &Node) -> [pb::HealthProblem; 3] {
         problem("member_unavailable", &summary, verdict.is_unavailable()),
         problem(
             "disk_hangs",
-            &needed,
+            &hang_summary,
             node.has_hung_disk() && !verdict.is_unavailable(),
         ),
     ]
 }
 
-/// The member goes on serving, but could not start again.
-fn root_key(node: &Node) -> pb::HealthProblem {
+/// Whether the root key is unavailable. The member goes on serving, but could not start again.
+fn root_key_problem(node: &Node) -> pb::HealthProblem {
     let fails = node
         .encryption
         .as_ref()
@@ -267,7 +316,36 @@ fn root_key(node: &Node) -> pb::HealthProblem {
     problem("root_key_unavailable", &summary, fails)
 }
 
-fn open_upgrade(node: &Node) -> pb::HealthProblem {
+fn rewrap_problem(node: &Node) -> pb::HealthProblem {
+    let keys = node.encryption.as_ref();
+    let summary = format!(
+        "The keyring of member {} cannot follow the rotations of its root key",
+        node.config.name
+    );
+    problem(
+        "rewrap_fails",
+        &summary,
+        keys.is_some_and(|keys| keys.has_rewrap_failed()),
+    )
+}
+
+fn reload_problem(node: &Node) -> pb::HealthProblem {
+    let failures = node.security.reload_failures.describe();
+    let summary = format!(
+        "Member {} cannot load {}",
+        node.config.name,
+        failures.join(", and ")
+    );
+    problem("reload_fails", &summary, !failures.is_empty())
+}
+
+fn differing_settings(node: &Node) -> pb::HealthProblem {
+    let settings = node.differing_settings();
+    let summary = format!("The members' settings differ: {}", settings.join(", "));
+    problem("settings_differ", &summary, !settings.is_empty())
+}
+
+fn unfinalized_upgrade(node: &Node) -> pb::HealthProblem {
     let is_old = |started_at| unix_now().saturating_sub(started_at) > UPGRADE_REMINDER_SECS;
     problem(
         "upgrade_not_finalized",
@@ -277,7 +355,7 @@ fn open_upgrade(node: &Node) -> pb::HealthProblem {
 }
 
 /// The problems of the tasks that only a leader runs.
-fn of_leader(node: &Node) -> [pb::HealthProblem; 3] {
+fn leader_problems(node: &Node) -> [pb::HealthProblem; 5] {
     let (leads, findings) = (node.raft.status.leads(), node.cluster.findings.lock());
     let failed = |kind, what: &str, error: Option<&str>| {
         let summary = format!("{what}: {}", error.unwrap_or_default());
@@ -287,7 +365,7 @@ fn of_leader(node: &Node) -> [pb::HealthProblem; 3] {
         failed(
             "not_verified",
             "The last verification was incomplete",
-            findings.failure.as_deref(),
+            findings.verification_failure.as_deref(),
         ),
         failed(
             "backup_fails",
@@ -297,16 +375,48 @@ fn of_leader(node: &Node) -> [pb::HealthProblem; 3] {
         problem(
             "backup_unknown",
             "The leader knows no complete backup yet",
-            leads && node.config.backup.is_some() && findings.backup_age.is_none(),
+            // Without a timeline, a follower knows that no leader has begun a backup.
+            (leads || !node.state.tenants.has_timeline())
+                && node.config.backup.is_some()
+                && findings.backup_age.is_none(),
+        ),
+        failed(
+            "backup_unreadable",
+            "The verification of the backup has failed",
+            findings.backup_verification_failure.as_deref(),
+        ),
+        problem(
+            "backup_not_renewed",
+            "A full backup is older than twice --backup-full-interval",
+            leads && findings.is_backup_renewal_overdue,
+        ),
+    ]
+}
+
+/// What the continuous backup lacks although no upload fails.
+fn backup_gaps(node: &Node, tenants: &[Arc<Tenant>]) -> [pb::HealthProblem; 2] {
+    let summary = format!(
+        "The cluster has a continuous backup, but member {} has no --backup-url",
+        node.config.name
+    );
+    let importing = tenants
+        .iter()
+        .filter(|tenant| node.config.backup.is_some() && tenant.serving.has_unfinished_import());
+    [
+        problem("no_backup_url", &summary, node.lacks_backup_url()),
+        tenant_problem(
+            "backup_lacks_import",
+            "The backup lacks the keys of an unfinished import",
+            importing.map(|tenant| tenant.name()).collect(),
         ),
     ]
 }
 
 /// The problems for the metrics. A reader who may not see tenants gets only their number.
-pub(crate) fn gauges(node: &Node, sees_tenants: bool) -> Vec<ProblemGauges> {
+pub(crate) fn gauges(node: &Node, may_see_tenants: bool) -> Vec<ProblemGauges> {
     let gauges = problems(node).into_iter().map(|problem| ProblemGauges {
         kind: problem.kind,
-        tenants: if sees_tenants {
+        tenants: if may_see_tenants {
             problem.tenants
         } else {
             Vec::new()
@@ -323,13 +433,14 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
         "holdfast_peer_certificate_not_after_seconds",
     ]);
     let mut certificates = Vec::new();
-    for (what, ends) in [
+    for (what, expiries) in [
         ("the server certificate", server),
         ("a peer certificate or CA", peer),
     ] {
-        let ends = ends.into_iter().filter(|end| *end > 0.0);
-        certificates
-            .extend(ends.map(|end| (end as u64, format!("{what} of {}", node.config.name))));
+        let expiries = expiries.into_iter().filter(|expiry| *expiry > 0.0);
+        certificates.extend(
+            expiries.map(|expiry| (expiry as u64, format!("{what} of {}", node.config.name))),
+        );
     }
     let first_ca = client_ca_expiry::earliest(node, 1).into_iter().next();
     certificates.extend(first_ca.map(|ca| {
@@ -341,6 +452,10 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
     let (certificate_expires_at_unix, certificate) =
         certificates.into_iter().min().unwrap_or_default();
     let tenants = node.state.tenants.all();
+    let (overdue_expiry, overdue_tenant) = overdue_expiries(node, &tenants)
+        .into_iter()
+        .min()
+        .unwrap_or_default();
     let sum = |value: fn(&Tenant) -> u64| {
         tenants
             .iter()
@@ -348,7 +463,8 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
             .fold(0, u64::saturating_add)
     };
     let backup_age = node.cluster.findings.lock().backup_age;
-    let verified_at = node.cluster.findings.lock().completed_at;
+    let backup_verified_age = node.cluster.findings.lock().backup_verified_age;
+    let verified_at = node.cluster.findings.lock().verified_at;
     let space = node.state.tenants.store().space();
     pb::PlatformHealth {
         problems: problems(node)
@@ -359,7 +475,7 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
         data_bytes: sum(Tenant::size_bytes),
         quota_bytes: sum(|tenant| tenant.quota_bytes().unwrap_or(0)),
         tenants_without_quota: sum(|tenant| tenant.quota_bytes().is_none().into()),
-        // An import can give a tenant any revision.
+        // The sum may wrap, because an import can give a tenant any revision.
         revisions: tenants
             .iter()
             .map(|tenant| tenant.revision())
@@ -369,8 +485,13 @@ pub(crate) fn report(node: &Node, metrics: &Registry) -> pb::PlatformHealth {
         pending_erasures: node.state.tenants.pending_erasures() as u64,
         disk_free_bytes: node.store.disks.store_space().ok().map(|space| space.free),
         backup_age_seconds: backup_age.map(|age| age.as_secs()),
+        backup_verified_age_seconds: backup_verified_age.map(|age| age.as_secs()),
+        has_backup_url: node.config.backup.is_some(),
+        connected_peers: node.cluster.net.connected(),
         certificate,
         certificate_expires_at_unix,
+        client_certificate_tenant: overdue_tenant.to_string(),
+        client_certificate_expires_at_unix: overdue_expiry,
         backup_key_id: match node.backup_keys.as_ref().map(|keys| keys.reread()?.id()) {
             Some(Ok(id)) => id.to_string(),
             Some(Err(_)) => "unreadable".to_owned(),

@@ -28,7 +28,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// What the endpoints need from the node.
 pub(crate) trait Probe: Send + Sync {
-    /// Alarms of the client's tenant.
+    /// The alarms that fail the health checks of this client's tenant.
     fn alarms(&self) -> Vec<AlarmKind>;
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
@@ -44,13 +44,14 @@ pub(crate) trait Probe: Send + Sync {
     fn versions(&self) -> Versions;
     /// All metrics as text.
     fn metrics_text(&self) -> String;
-    /// The metrics that count the checks; `None` for tenants, which could fake the platform's.
+    /// The metrics that count the checks. `None` for other tenants than `default`, whose checks
+    /// could distort the platform's metrics.
     fn metrics(&self) -> Option<&Metrics>;
     /// The state of raft.
     fn raft(&self) -> RaftState;
     /// Whether to log the result of a check: when it changes, and then periodically. `failure` is
     /// `None` after a success.
-    fn is_news(&self, check: &'static str, failure: Option<&str>) -> bool;
+    fn should_log(&self, check: &'static str, failure: Option<&str>) -> bool;
 }
 
 /// Content of `/version`.
@@ -83,7 +84,7 @@ pub(crate) struct RaftState {
 ///
 /// # Errors
 ///
-/// The response, if this function already decides it.
+/// The response to send instead: a refusal, or that to a preflight request.
 #[expect(
     clippy::result_large_err,
     reason = "an answer is moved once per refused request"
@@ -257,12 +258,12 @@ pub(crate) async fn respond(probe: &dyn Probe, parts: &Parts) -> Response<Bytes>
     match page {
         Page::Version => version(&probe.versions()),
         Page::Health => health(probe, query).await,
-        Page::Checks(endpoint, one) => checks(probe, endpoint, one, query).await,
-        Page::Metrics => with_type(
+        Page::Checks(endpoint, single_check) => checks(probe, endpoint, single_check, query).await,
+        Page::Metrics => with_content_type(
             "text/plain; version=0.0.4; charset=utf-8",
             probe.metrics_text(),
         ),
-        Page::Variables => with_type("application/json; charset=utf-8", variables(probe)),
+        Page::Variables => with_content_type("application/json; charset=utf-8", variables(probe)),
     }
 }
 
@@ -277,25 +278,25 @@ fn version(versions: &Versions) -> Response<Bytes> {
         json!(versions.holdfast),
         json!(versions.profile),
     );
-    with_type("application/json", body)
+    with_content_type("application/json", body)
 }
 
 async fn health(probe: &dyn Probe, query: Query<'_>) -> Response<Bytes> {
-    let reason = illness(probe, query).await;
+    let reason = unhealthy_reason(probe, query).await;
     if let Some(metrics) = probe.metrics() {
-        metrics.health_checks.health(reason.is_none());
+        metrics.health_checks.count_health(reason.is_none());
     }
     // Requests that exclude alarms have a separate state, since their results differ.
-    let asked = match query.0.is_empty() {
+    let check_name = match query.0.is_empty() {
         true => "health",
         false => "health with a query",
     };
-    let is_news = probe.is_news(asked, reason.as_deref());
+    let should_log = probe.should_log(check_name, reason.as_deref());
     let body = |health, reason| format!(r#"{{"health":"{health}","reason":{}}}"#, json!(reason));
     match reason {
-        None => with_type("text/plain; charset=utf-8", body("true", "")),
+        None => with_content_type("text/plain; charset=utf-8", body("true", "")),
         Some(reason) => {
-            if is_news {
+            if should_log {
                 tracing::warn!(%reason, "serving /health false");
             }
             plain_text(StatusCode::SERVICE_UNAVAILABLE, &body("false", &reason))
@@ -304,7 +305,7 @@ async fn health(probe: &dyn Probe, query: Query<'_>) -> Response<Bytes> {
 }
 
 /// The reason why this member is unhealthy, if any.
-async fn illness(probe: &dyn Probe, query: Query<'_>) -> Option<String> {
+async fn unhealthy_reason(probe: &dyn Probe, query: Query<'_>) -> Option<String> {
     let alarm = probe
         .alarms()
         .into_iter()
@@ -340,41 +341,41 @@ async fn linearizable_read(probe: &dyn Probe) -> Result<(), String> {
 async fn checks(
     probe: &dyn Probe,
     endpoint: &Endpoint,
-    one: Option<Check>,
+    single_check: Option<Check>,
     query: Query<'_>,
 ) -> Response<Bytes> {
-    let chosen = match &one {
+    let chosen = match &single_check {
         Some(check) => std::slice::from_ref(check),
         None => endpoint.checks,
     };
     let mut lines = String::new();
-    let mut good = true;
+    let mut all_passed = true;
     for check in chosen {
         let name = check.name();
-        if one.is_none() && query.values("exclude").any(|excluded| excluded == name) {
+        if single_check.is_none() && query.values("exclude").any(|excluded| excluded == name) {
             continue;
         }
         let result = check.run(probe).await;
         if let Some(metrics) = probe.metrics() {
             metrics
                 .health_checks
-                .health_check(endpoint.name, name, result.is_ok());
+                .record_check(endpoint.name, name, result.is_ok());
         }
-        let is_news = probe.is_news(name, result.as_ref().err().map(String::as_str));
+        let should_log = probe.should_log(name, result.as_ref().err().map(String::as_str));
         // Writing to a String cannot fail.
         let _ = match &result {
             Ok(()) if *check == Check::MemberHealth => Ok(()),
             Ok(()) => writeln!(lines, "[+]{name} ok"),
             Err(error) => {
-                if is_news {
+                if should_log {
                     tracing::warn!(endpoint = endpoint.name, check = name, %error, "health check failed");
                 }
-                good = false;
+                all_passed = false;
                 writeln!(lines, "[-]{name} failed: {error}")
             }
         };
     }
-    if !good {
+    if !all_passed {
         return plain_text(StatusCode::SERVICE_UNAVAILABLE, &lines);
     }
     if !query.has("verbose") {
@@ -390,6 +391,7 @@ const SECRET_FLAGS: [&str; 3] = ["discovery-password", "discovery-token", "disco
 /// Replaces the values of secret flags in a command line (CVE-2021-28235).
 fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
     const HIDDEN: &str = "***";
+    // Whether the previous argument was a secret flag without `=`, so that this one is its value.
     let mut is_secret = false;
     arguments
         .map(|argument| {
@@ -459,7 +461,7 @@ impl<'a> Query<'a> {
     }
 }
 
-fn with_type(kind: &'static str, body: String) -> Response<Bytes> {
+fn with_content_type(kind: &'static str, body: String) -> Response<Bytes> {
     let mut response = Response::new(Bytes::from(body));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -469,7 +471,7 @@ fn with_type(kind: &'static str, body: String) -> Response<Bytes> {
 /// Plain text like that of Go's `http.Error`: with a trailing newline, and without content type
 /// sniffing.
 pub(crate) fn plain_text(status: StatusCode, text: &str) -> Response<Bytes> {
-    let mut response = with_type("text/plain; charset=utf-8", format!("{text}\n"));
+    let mut response = with_content_type("text/plain; charset=utf-8", format!("{text}\n"));
     *response.status_mut() = status;
     let nosniff: (HeaderName, _) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response.headers_mut().insert(nosniff.0, nosniff.1);

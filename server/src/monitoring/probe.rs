@@ -9,8 +9,8 @@ use holdfast_auth::KeyRange;
 use holdfast_config::Profile;
 use holdfast_health::Verdict;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
-use holdfast_node::cluster::waits_for;
-use holdfast_node::raft::errors::unanswered;
+use holdfast_node::cluster::not_ready_reason;
+use holdfast_node::raft::errors::propose_error_status;
 use holdfast_node::{Node, version};
 use holdfast_state::request::{Order, Range, RevisionFilter};
 use holdfast_state::{AlarmKind, Tenant};
@@ -21,26 +21,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How often a persistent check failure is logged again.
-const TELL_AGAIN: Duration = Duration::from_secs(600);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What the pages show to the clients of one tenant.
 pub(crate) struct TenantProbe {
     pub(crate) probe: Arc<NodeProbe>,
     pub(crate) tenant: Arc<Tenant>,
     /// Whether the client may see all tenants.
-    pub(crate) sees_tenants: bool,
+    pub(crate) may_see_tenants: bool,
 }
 
 /// The last logged error of a check, and when it was logged.
-type Told = (String, Instant);
+type LoggedFailure = (String, Instant);
 
-/// What all connections share.
+/// The state of the HTTP pages that all connections share.
 pub(crate) struct NodeProbe {
     node: Arc<Node>,
     metrics: Arc<Metrics>,
     /// Failing checks, with the last logged error and its time. Without it, frequent probes would
     /// flood the log.
-    told: Mutex<BTreeMap<(TenantId, &'static str), Told>>,
+    logged_failures: Mutex<BTreeMap<(TenantId, &'static str), LoggedFailure>>,
 }
 
 impl NodeProbe {
@@ -48,12 +48,19 @@ impl NodeProbe {
         NodeProbe {
             node,
             metrics,
-            told: Mutex::default(),
+            logged_failures: Mutex::default(),
         }
     }
 }
 
 impl TenantProbe {
+    /// Whether the checks stand for a member that serves other tenants, too. Load balancers and the
+    /// kubelet connect as clients of `default`, whose alarms or quarantine must not take all
+    /// members out of service.
+    fn is_for_all_tenants(&self) -> bool {
+        self.tenant.id == TenantId::DEFAULT && self.probe.node.state.tenants.all().len() > 1
+    }
+
     /// The metrics for another tenant than `default`.
     fn own_metrics_text(&self) -> String {
         let node = &self.probe.node;
@@ -64,13 +71,15 @@ impl TenantProbe {
             revision: self.tenant.revision(),
             compacted: self.tenant.compacted(),
             client_ca: client_ca_expiry::of_tenant(node, self.tenant.id),
+            client_certificates: super::health_report::own_gauges(node, &self.tenant),
         })
     }
 
     /// Reads the key `health`, as etcd does.
     fn read(&self) -> Result<(), String> {
         if !self.tenant.index.is_loaded() || self.tenant.quarantine.is_active() {
-            // A probe must not load the index of an idle tenant, or restart a member that repairs.
+            // Succeed without a read. A probe must not load the index of an idle tenant, nor get a
+            // member restarted during a repair.
             return Ok(());
         }
         let range = Range {
@@ -126,6 +135,9 @@ fn gauges_of(tenant: &Tenant, traffic: &TenantTraffic) -> TenantGauges {
 impl Probe for TenantProbe {
     fn alarms(&self) -> Vec<AlarmKind> {
         let alarms = self.tenant.alarms.list();
+        if !alarms.is_empty() && self.is_for_all_tenants() {
+            return Vec::new();
+        }
         alarms.into_iter().map(|alarm| alarm.kind).collect()
     }
 
@@ -144,22 +156,22 @@ impl Probe for TenantProbe {
     fn linearizable_read(&self) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async {
             if !self.probe.node.lifecycle.is_ready() {
-                return Err(waits_for(&self.probe.node));
+                return Err(not_ready_reason(&self.probe.node));
             }
-            // The read would time out only after the prober has given up.
+            // Fail at once: the read would time out only after the prober has given up.
             if let verdict @ Verdict::Unavailable(_) = self.verdict() {
                 return Err(format!("this member is {verdict}"));
             }
-            // The probes of `default` are those of the member, which serves the other tenants.
             if let Err(refusal) = self.tenant.quarantine.check()
-                && (self.tenant.id != TenantId::DEFAULT
-                    || self.probe.node.state.tenants.all().len() == 1)
+                && !self.is_for_all_tenants()
             {
                 return Err(refusal.to_string());
             }
             match self.probe.node.raft.linearizable().await {
                 Ok(()) => self.read(),
-                Err(error) => Err(unanswered(&self.probe.node, error).message().to_owned()),
+                Err(error) => Err(propose_error_status(&self.probe.node, error)
+                    .message()
+                    .to_owned()),
             }
         })
     }
@@ -172,7 +184,7 @@ impl Probe for TenantProbe {
         Versions {
             server: version::COMPATIBLE.to_owned(),
             cluster: version::cluster_version(&self.probe.node.state.tenants)
-                .map(version::of_cluster),
+                .map(version::cluster_version_text),
             storage: Some(version::STORAGE.to_owned()),
             holdfast: version::HOLDFAST.to_owned(),
             profile: match self.probe.node.identity.profile {
@@ -187,14 +199,14 @@ impl Probe for TenantProbe {
         if self.tenant.id != TenantId::DEFAULT {
             return self.own_metrics_text();
         }
-        let named = if self.sees_tenants { NAMED_MAX } else { 0 };
+        let max_named = if self.may_see_tenants { NAMED_MAX } else { 0 };
         let visible = VisibleTenants {
-            tenants: match self.sees_tenants {
+            tenants: match self.may_see_tenants {
                 true => tenant_gauges(node),
                 false => Vec::new(),
             },
-            client_cas: client_ca_expiry::earliest(node, named),
-            problems: crate::monitoring::health_report::gauges(node, self.sees_tenants),
+            client_cas: client_ca_expiry::earliest(node, max_named),
+            problems: crate::monitoring::health_report::gauges(node, self.may_see_tenants),
         };
         self.probe.metrics.render(node, visible)
     }
@@ -203,17 +215,17 @@ impl Probe for TenantProbe {
         Some(&*self.probe.metrics).filter(|_| self.tenant.id == TenantId::DEFAULT)
     }
 
-    fn is_news(&self, check: &'static str, failure: Option<&str>) -> bool {
-        let mut told = self.probe.told.lock();
+    fn should_log(&self, check: &'static str, failure: Option<&str>) -> bool {
+        let mut logged_failures = self.probe.logged_failures.lock();
         let check = (self.tenant.id, check);
         let Some(failure) = failure else {
-            return told.remove(&check).is_some();
+            return logged_failures.remove(&check).is_some();
         };
-        let is_known = told
+        let is_known = logged_failures
             .get(&check)
-            .is_some_and(|(text, at)| text == failure && at.elapsed() < TELL_AGAIN);
+            .is_some_and(|(text, at)| text == failure && at.elapsed() < LOG_REPEAT_INTERVAL);
         if !is_known {
-            told.insert(check, (failure.to_owned(), Instant::now()));
+            logged_failures.insert(check, (failure.to_owned(), Instant::now()));
         }
         !is_known
     }

@@ -1,27 +1,32 @@
 //! The source's connection to the leader of the target.
 
 use holdfast_certs::{PeerConnector, PeerTls, Target};
+use holdfast_client::ChannelOptions;
+use holdfast_diagnostics::root_cause;
 use holdfast_moves::MoveError;
-use holdfast_node::Node;
 use holdfast_proto::fleet::fleet_client::FleetClient;
 use holdfast_proto::fleet::{TransferRequest, TransferResponse};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A step has no deadline, because a checksum takes as long as the tenant is large. Pings find a
 /// lost target instead.
-const PING_INTERVAL: Duration = Duration::from_secs(2);
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
+const CHANNEL: ChannelOptions = ChannelOptions {
+    connect_timeout: Duration::from_secs(3),
+    ping_interval: Some(Duration::from_secs(2)),
+    ping_timeout: Duration::from_secs(10),
+    pings_while_idle: false,
+};
 /// How long a call tries further members. A load balancer leads to the leader only by chance.
 const SEARCH_TIME: Duration = Duration::from_secs(2);
 const SEARCH_PAUSE: Duration = Duration::from_millis(50);
 const NO_FLEET: &str =
     "this member cannot move tenants: start all members with --listen-fleet-url and its TLS files";
 
+/// A client of another cluster's fleet port, which tries the URLs in turn to find the leader.
 pub(crate) struct Client {
     tls: Option<Arc<PeerTls>>,
     /// The first one is in use.
@@ -30,9 +35,9 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(node: &Node, urls: &[String]) -> Client {
+    pub(crate) fn new(tls: Option<Arc<PeerTls>>, urls: &[String]) -> Client {
         Client {
-            tls: node.fleet_tls.clone(),
+            tls,
             urls: urls.to_vec(),
             connection: None,
         }
@@ -51,7 +56,7 @@ impl Client {
         &mut self,
         request: &TransferRequest,
     ) -> Result<TransferResponse, MoveError> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut untried = self.urls.len();
         while let (Some(url), Some(_)) = (self.urls.first().cloned(), &self.tls) {
             let error = match self.call_member(&url, request).await {
@@ -67,9 +72,9 @@ impl Client {
             self.connection = None;
             self.urls.rotate_left(1);
             untried = untried.saturating_sub(1);
-            if untried == 0 && begun.elapsed() > SEARCH_TIME {
-                let cause = std::iter::successors(error.source(), |&cause| cause.source()).last();
-                let cause = cause.map_or_else(|| error.message().to_owned(), ToString::to_string);
+            if untried == 0 && started_at.elapsed() > SEARCH_TIME {
+                let cause = error.source().map(root_cause);
+                let cause = cause.unwrap_or_else(|| error.message().to_owned());
                 return Err(MoveError::Unavailable(format!(
                     "cannot reach the target's leader at {url}: {cause}"
                 )));
@@ -84,15 +89,13 @@ impl Client {
         url: &str,
         request: &TransferRequest,
     ) -> Result<TransferResponse, Status> {
+        // Connect again if the target's certificate is no longer valid.
         self.connection
             .take_if(|(connector, _)| connector.still_valid(SystemTime::now()).is_err());
         let target = Target::parse(url, true).ok().filter(Target::is_tls);
         let target = target.ok_or_else(|| Status::invalid_argument("the URL is invalid"))?;
         let (_, client) = self.connection.get_or_insert_with(|| {
-            let endpoint = Endpoint::from(target.dial_uri())
-                .connect_timeout(CONNECT_TIMEOUT)
-                .http2_keep_alive_interval(PING_INTERVAL)
-                .keep_alive_timeout(PING_TIMEOUT);
+            let endpoint = CHANNEL.endpoint(&target);
             let connector = PeerConnector::new(self.tls.clone(), target);
             (
                 connector.clone(),

@@ -1,15 +1,18 @@
-//! Runs the synchronous code of a move on this member. That code has a thread of its own, and waits
-//! here for what the runtime of `hf-move` does for it.
+//! Implements the `Leader` trait of `holdfast_moves` for this member.
+//!
+//! The logic of a move is synchronous, so that the simulator can run it. Here it runs on a blocking
+//! thread. Each proposal or network call is spawned on the runtime of `hf-move`, and the thread
+//! waits for the result.
 
 use super::client::Client;
-use super::protections::protections;
+use super::protections::{departure, protections};
 use super::{admission, problems};
 use crate::security::tls::ListenerTls;
 
-use holdfast_continuous_backup::Uploader;
+use holdfast_continuous_backup::{Uploader, time_text};
 use holdfast_login::unix_now;
 use holdfast_moves::{
-    Event, Leader, Link, MoveError, MoveProblem, PendingResponse, check_quarantine,
+    Departure, Event, Leader, Link, MoveError, MoveProblem, PendingResponse, check_quarantine,
 };
 use holdfast_node::Node;
 use holdfast_node::raft::propose::ProposeError;
@@ -25,30 +28,31 @@ use tokio::sync::{Mutex, Semaphore, oneshot, watch};
 const VERIFY_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// What all moves of a member share.
-pub(super) struct Shared {
+pub(super) struct MoveContext {
     pub(super) node: Arc<Node>,
     /// Knows the CAs of this cluster's clients.
     pub(super) client_tls: Option<Arc<ListenerTls>>,
     pub(super) uploader: Option<Arc<Uploader>>,
-    pub(super) copies: Arc<Semaphore>,
+    pub(super) copy_permits: Arc<Semaphore>,
 }
 
-impl Shared {
+impl MoveContext {
     /// The term in which this member leads and serves.
     pub(super) fn leading_term(&self) -> Option<u64> {
         let term = self.node.raft.status.term();
         (self.node.raft.status.leads() && self.node.lifecycle.is_ready()).then_some(term)
     }
 
-    /// Runs `work` on another thread. When the future is dropped, all that `work` waits for fails.
+    /// Runs `work` on a blocking thread. Dropping the future cancels it: each of its waits then
+    /// fails.
     pub(super) async fn run<T: Send + 'static>(
         self: Arc<Self>,
         term: u64,
-        work: impl FnOnce(&Task) -> T + Send + 'static,
+        work: impl FnOnce(&MoveTask) -> T + Send + 'static,
     ) -> Result<T, MoveError> {
         let (_running, cancelled) = watch::channel(());
-        let task = Task {
-            shared: self,
+        let task = MoveTask {
+            context: self,
             term,
             runtime: Handle::current(),
             cancelled,
@@ -64,35 +68,35 @@ fn stopped() -> MoveError {
     MoveError::Unavailable("the leader has changed, or is stopping".to_owned())
 }
 
-fn failed(error: ProposeError) -> MoveError {
+fn to_move_error(error: ProposeError) -> MoveError {
     match error {
         ProposeError::Refused(refusal) => refusal.into(),
         error => MoveError::Unavailable(error.to_string()),
     }
 }
 
-/// One piece of work in one term.
-pub(super) struct Task {
-    shared: Arc<Shared>,
+/// One move, or one step of it on the target, bound to the term in which it began.
+pub(super) struct MoveTask {
+    context: Arc<MoveContext>,
     term: u64,
     runtime: Handle,
     cancelled: watch::Receiver<()>,
     started_at: Instant,
 }
 
-impl Task {
-    /// Starts `work`, and returns what waits for it.
+impl MoveTask {
+    /// Spawns `work` on the runtime, and returns a function that blocks until its result.
     fn start<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, MoveError>> + Send + 'static,
     ) -> Box<dyn FnOnce() -> Result<T, MoveError>> {
         let mut cancelled = self.cancelled.clone();
-        let (sender, receiver) = oneshot::channel();
+        let (responder, receiver) = oneshot::channel();
         self.runtime.spawn(async move {
             tokio::select! {
                 biased;
                 _ = cancelled.changed() => {}
-                result = work => drop(sender.send(result)),
+                result = work => drop(responder.send(result)),
             }
         });
         Box::new(|| receiver.blocking_recv().map_err(|_| stopped())?)
@@ -101,13 +105,16 @@ impl Task {
     pub(super) fn link(&self, urls: &[String]) -> impl Link {
         TaskLink {
             task: self,
-            client: Arc::new(Mutex::new(Client::new(&self.shared.node, urls))),
+            client: Arc::new(Mutex::new(Client::new(
+                self.context.node.fleet_tls.clone(),
+                urls,
+            ))),
         }
     }
 }
 
 struct TaskLink<'a> {
-    task: &'a Task,
+    task: &'a MoveTask,
     client: Arc<Mutex<Client>>,
 }
 
@@ -119,13 +126,13 @@ impl Link for TaskLink<'_> {
     }
 }
 
-impl Leader for Task {
+impl Leader for MoveTask {
     fn tenants(&self) -> &Tenants {
-        &self.shared.node.state.tenants
+        &self.context.node.state.tenants
     }
 
     fn cluster_id(&self) -> u64 {
-        self.shared.node.identity.cluster
+        self.context.node.identity.cluster
     }
 
     fn unix_now(&self) -> u64 {
@@ -137,11 +144,20 @@ impl Leader for Task {
     }
 
     fn protections(&self) -> Protections {
-        protections(&self.shared.node, self.shared.client_tls.as_deref())
+        protections(&self.context.node, self.context.client_tls.as_deref())
+    }
+
+    fn departure(&self, tenant: &Tenant) -> Departure {
+        departure(
+            &self.context.node,
+            self.context.client_tls.as_deref(),
+            tenant,
+        )
     }
 
     fn backup(&self, tenant: TenantId, move_id: u128) -> BackupState {
-        match &self.shared.uploader {
+        match &self.context.uploader {
+            None if self.context.node.lacks_backup_url() => BackupState::Pending,
             None => BackupState::Off,
             Some(uploader) if uploader.archived_move(tenant) >= Some(move_id) => BackupState::Done,
             Some(_) => BackupState::Pending,
@@ -150,15 +166,15 @@ impl Leader for Task {
 
     fn pause(&self, time: Duration) -> Result<(), MoveError> {
         std::thread::sleep(time);
-        let runs =
-            self.cancelled.has_changed().is_ok() && self.shared.leading_term() == Some(self.term);
-        runs.then_some(()).ok_or_else(stopped)
+        let may_continue =
+            self.cancelled.has_changed().is_ok() && self.context.leading_term() == Some(self.term);
+        may_continue.then_some(()).ok_or_else(stopped)
     }
 
     fn linearize(&self, uid: TenantUid) -> Result<(), MoveError> {
-        let node = self.shared.node.clone();
+        let node = self.context.node.clone();
         self.start(async move {
-            node.raft.linearizable().await.map_err(failed)?;
+            node.raft.linearizable().await.map_err(to_move_error)?;
             let id = node
                 .state
                 .tenants
@@ -168,8 +184,8 @@ impl Leader for Task {
             match id.and_then(|id| node.state.tenants.get(id)) {
                 Some(tenant) => {
                     check_quarantine(&tenant)?;
-                    let applied = node.until_applied(&tenant).await;
-                    check_quarantine(&tenant).and(applied.map_err(failed))
+                    let applied = node.wait_until_applied(&tenant).await;
+                    check_quarantine(&tenant).and(applied.map_err(to_move_error))
                 }
                 None => Ok(()),
             }
@@ -177,18 +193,18 @@ impl Leader for Task {
     }
 
     fn commit(&self, tenant: TenantId, command: Command) -> Result<(), MoveError> {
-        let (node, term) = (self.shared.node.clone(), self.term);
+        let (node, term) = (self.context.node.clone(), self.term);
         self.start(async move {
             node.raft
                 .propose_in_term(term, tenant, &command)
                 .await
                 .map(drop)
-                .map_err(failed)
+                .map_err(to_move_error)
         })()
     }
 
     fn verify(&self, tenant: TenantId) -> Result<(), MoveError> {
-        let node = self.shared.node.clone();
+        let node = self.context.node.clone();
         self.start(async move {
             match node.verify_tenant(tenant).await {
                 Ok(true) => Ok(()),
@@ -196,7 +212,8 @@ impl Leader for Task {
                     "the tenant is damaged on a member: see `holdfastctl status`".to_owned(),
                 )),
                 Err(reason) => {
-                    // Each attempt reads all of the tenant on the other members.
+                    // Pause before the retry, because each attempt reads all of the tenant on the
+                    // other members.
                     tokio::time::sleep(VERIFY_RETRY_PAUSE).await;
                     Err(MoveError::Unavailable(format!(
                         "the tenant has the alarm CORRUPT, and its copies cannot be compared: \
@@ -207,11 +224,11 @@ impl Leader for Task {
         })()
     }
 
-    fn turn_to_copy(&self) -> Result<Box<dyn Any>, MoveError> {
-        let turn = self.shared.copies.clone().acquire_owned();
-        Ok(Box::new(self
-            .start(async move { turn.await.map_err(|_| stopped()) })(
-        )?))
+    fn acquire_copy_permit(&self) -> Result<Box<dyn Any>, MoveError> {
+        let permit = self.context.copy_permits.clone().acquire_owned();
+        Ok(Box::new(self.start(async move {
+            permit.await.map_err(|_| stopped())
+        })()?))
     }
 
     fn admit(
@@ -220,17 +237,17 @@ impl Leader for Task {
         record: &TenantRecord,
         copy: Option<&Tenant>,
     ) -> Result<(), MoveError> {
-        let Shared {
+        let MoveContext {
             node, client_tls, ..
-        } = &*self.shared;
+        } = &*self.context;
         admission::check_room(node, offer, record, copy)
             .and_then(|()| admission::check_cas(node, client_tls.as_deref(), record))
             .map_err(MoveError::Refused)
     }
 
     fn make_room(&self, copy: &Tenant, bytes: u64) -> Result<(), MoveError> {
-        let node = self.shared.node.clone();
-        if !node.store.has_room_for(copy) || node.store.takes_no_more() {
+        let node = self.context.node.clone();
+        if !node.store.has_room_for(copy) || node.store.is_exhausted() {
             return Err(MoveError::Refused(admission::DISK_SHORT.to_owned()));
         }
         self.start(async move {
@@ -240,21 +257,29 @@ impl Leader for Task {
     }
 
     fn notify(&self, tenant: &Tenant, event: Event<'_>) {
-        let (cluster, name) = (&self.shared.node.cluster, tenant.name());
+        let (cluster, name) = (&self.context.node.cluster, tenant.name());
         match event {
             Event::Aborted(reason) => tracing::warn!(tenant = %name, reason, "aborting a move"),
             Event::Left(urls) => {
                 tracing::info!(tenant = %name, target = urls.join(","), "moved a tenant");
-                cluster.audit.moved(tenant, "has moved to another cluster");
+                cluster
+                    .audit
+                    .record_move(tenant, "has moved to another cluster");
             }
             Event::Arrived(source) => {
                 tracing::info!(tenant = %name, source = format!("{source:x}"), "received a tenant");
                 cluster
                     .audit
-                    .moved(tenant, &format!("has arrived from cluster {source:x}"));
+                    .record_move(tenant, &format!("has arrived from cluster {source:x}"));
+            }
+            Event::Restored(source, time_ms) => {
+                let (source, time) = (format!("{source:x}"), time_text(time_ms));
+                tracing::warn!(tenant = %name, source, time, "restored a tenant of a lost cluster");
+                let what = format!("was restored from the backup of cluster {source} as of {time}");
+                cluster.audit.record_move(tenant, &what);
             }
             Event::SecondCopy => {
-                problems::note(&self.shared.node, tenant, Some(MoveProblem::SecondCopy))
+                problems::record(&self.context.node, tenant, Some(MoveProblem::SecondCopy))
             }
         }
     }

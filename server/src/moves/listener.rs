@@ -1,7 +1,8 @@
-//! The listener for other clusters. Only certificates of `--fleet-trusted-ca-file` get a connection.
+//! The listener for other clusters. Only certificates of `--fleet-trusted-ca-file` get a
+//! connection.
 
 use super::client::status;
-use super::leader::Shared;
+use super::leader::MoveContext;
 use holdfast_certs::{CertificateIdentity, PeerTls, ServerStream};
 use holdfast_consensus::ENTRY_BYTES_MAX;
 use holdfast_proto::fleet::fleet_server::{Fleet, FleetServer};
@@ -27,9 +28,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a connection is pinged, and its certificate is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn serve(socket: TcpListener, tls: Arc<PeerTls>, shared: Arc<Shared>) {
-    let service = FleetServer::new(Receiver(shared)).max_decoding_message_size(ENTRY_BYTES_MAX);
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+pub(super) async fn serve(socket: TcpListener, tls: Arc<PeerTls>, context: Arc<MoveContext>) {
+    let service =
+        FleetServer::new(FleetService(context)).max_decoding_message_size(ENTRY_BYTES_MAX);
+    let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut handshakes = VecDeque::<JoinHandle<()>>::new();
     loop {
         sleep(ACCEPT_PAUSE).await;
@@ -42,18 +44,19 @@ pub(super) async fn serve(socket: TcpListener, tls: Arc<PeerTls>, shared: Arc<Sh
         {
             oldest.abort();
         }
-        let (tls, service, places) = (tls.clone(), service.clone(), places.clone());
+        let (tls, service, connection_slots) =
+            (tls.clone(), service.clone(), connection_slots.clone());
         handshakes.push_back(tokio::spawn(async move {
             let _ = stream.set_nodelay(true);
             let handshake = timeout(
                 HANDSHAKE_TIMEOUT,
                 holdfast_certs::accept(tls.listener(), stream),
             );
-            match (handshake.await, places.try_acquire_owned()) {
-                (Ok(Ok((stream, Some(peer)))), Ok(place)) => {
+            match (handshake.await, connection_slots.try_acquire_owned()) {
+                (Ok(Ok((stream, Some(peer)))), Ok(slot)) => {
                     tokio::spawn(async move {
                         serve_connection(stream, &peer, &tls, service).await;
-                        drop(place);
+                        drop(slot);
                     });
                 }
                 // The source reports the reason to its administrator.
@@ -67,29 +70,29 @@ async fn serve_connection(
     stream: ServerStream<TcpStream>,
     peer: &CertificateIdentity,
     tls: &PeerTls,
-    service: FleetServer<Receiver>,
+    service: FleetServer<FleetService>,
 ) {
     let connection = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(CHECK_INTERVAL)
         .max_concurrent_streams(1)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
-    let distrusted = async {
+    let certificate_invalid = async {
         while tls.still_valid(peer, SystemTime::now()).is_ok() {
             sleep(CHECK_INTERVAL).await;
         }
     };
     tokio::select! {
         _ = connection => {}
-        () = distrusted => {}
+        () = certificate_invalid => {}
     }
 }
 
 /// The handler of `holdfast.fleet.v1.Fleet`.
-struct Receiver(Arc<Shared>);
+struct FleetService(Arc<MoveContext>);
 
 #[tonic::async_trait]
-impl Fleet for Receiver {
+impl Fleet for FleetService {
     async fn transfer(
         &self,
         request: Request<TransferRequest>,

@@ -1,6 +1,8 @@
 //! Moves tenants between clusters, on the thread `hf-move` (`docs/internals/moves.md`).
 //!
-//! The crate `holdfast_moves` decides. This module gives it threads, connections and settings.
+//! The crate `holdfast_moves` has the logic. This module gives it threads, connections and
+//! settings. The *source* is the cluster that a tenant leaves, the *target* the one that receives
+//! it, and the *fleet* all clusters that trust each other for moves.
 
 mod admission;
 mod client;
@@ -11,7 +13,7 @@ mod protections;
 mod tasks;
 
 pub(crate) use client::{Client, status};
-pub(crate) use protections::protections;
+pub(crate) use protections::departure;
 
 use crate::security::tls::ListenerTls;
 use holdfast_config::Config;
@@ -27,9 +29,18 @@ pub(crate) const MOVES_MAX: usize = 16;
 /// Histories that are copied at once. Each can keep a core busy on both sides.
 const COPIES_MAX: usize = 2;
 
-/// The file descriptors of all connections between clusters. One is for ended moves.
+/// The file descriptors of all connections between clusters. The additional one is for inquiries
+/// about ended moves.
 pub(crate) const DESCRIPTORS_MAX: u64 =
     (MOVES_MAX + 1 + listener::HANDSHAKES_MAX + listener::CONNECTIONS_MAX) as u64;
+
+/// See [`holdfast_state::Move::id`].
+pub(crate) fn new_move_id() -> u128 {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u128::from(now.as_secs()) << 64
+        | u128::from(now.subsec_nanos()) << 32
+        | u128::from(rand::random::<u32>())
+}
 
 /// Binds `--listen-fleet-url`, if it is given.
 pub(crate) fn bind(config: &Config) -> Result<Option<TcpListener>, String> {
@@ -56,21 +67,21 @@ pub(crate) fn start(
         .enable_all()
         .thread_name("hf-move-task")
         .build()?;
-    let shared = Arc::new(leader::Shared {
+    let context = Arc::new(leader::MoveContext {
         node: node.clone(),
         client_tls,
         uploader,
-        copies: Arc::new(Semaphore::new(COPIES_MAX)),
+        copy_permits: Arc::new(Semaphore::new(COPIES_MAX)),
     });
     if let Some((socket, tls)) = socket.zip(node.fleet_tls.clone()) {
         let _context = runtime.enter();
         socket.set_nonblocking(true)?;
         tracing::info!(address = %socket.local_addr()?, "listening for other clusters");
 
-        runtime.spawn(listener::serve(socket.try_into()?, tls, shared.clone()));
+        runtime.spawn(listener::serve(socket.try_into()?, tls, context.clone()));
     }
-    runtime.spawn(tasks::send_all(shared.clone()));
-    runtime.spawn(tasks::follow_up_all(shared));
+    runtime.spawn(tasks::send_all(context.clone()));
+    runtime.spawn(tasks::follow_up_all(context));
     let mut shutdown = node.lifecycle.shutdown.subscribe();
     let run = move || {
         let _ = runtime.block_on(shutdown.wait_for(|stops| *stops));

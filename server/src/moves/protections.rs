@@ -1,11 +1,16 @@
-//! Describes what this member's settings give to tenants, for the comparison before a move.
+//! Describes the *protections* that this member's settings give to tenants: encryption, audit,
+//! backups, trusted CAs and limits. A move compares those of source and target, so that a tenant
+//! loses none unnoticed.
 
 use crate::security::tls::ListenerTls;
 use bytes::Bytes;
+use holdfast_auth::{RevocationTarget, bounds};
 use holdfast_config::Profile;
+use holdfast_moves::Departure;
 use holdfast_node::Node;
 use holdfast_proto::fleet::Protections;
-use holdfast_state::TenantLimit;
+use holdfast_state::{Tenant, TenantLimit};
+use holdfast_storage::level::SECOND_LEVEL;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 
@@ -15,7 +20,7 @@ pub(crate) fn protections(node: &Node, listener: Option<&ListenerTls>) -> Protec
         .map(|it| it.tls.trust_digests())
         .unwrap_or_default();
     let hashes = |all: Vec<Vec<u8>>| all.into_iter().map(Bytes::from).collect();
-    // A file that has become unreadable equals no other.
+    // An unreadable rules file gets a random hash, so that it equals no other.
     let rules = config
         .audit
         .rules_file
@@ -56,10 +61,59 @@ pub(crate) fn protections(node: &Node, listener: Option<&ListenerTls>) -> Protec
     }
 }
 
+/// The protections that the target must match for `tenant`, and the revocations that the tenant
+/// takes along.
+///
+/// Certificate revocation lists of the tenant's own CAs become revocations in its state, if they
+/// fit. The target then needs neither those lists, nor the lists of other tenants' CAs.
+pub(crate) fn departure(node: &Node, listener: Option<&ListenerTls>, tenant: &Tenant) -> Departure {
+    let (mut protections, mut revocations) = (protections(node, listener), Vec::new());
+    if let Some(listener) = listener.filter(|_| !protections.other_crls.is_empty()) {
+        let (tenants, auth) = (&node.state.tenants, tenant.auth_copy());
+        let free_entries = match tenants.members().level() >= SECOND_LEVEL {
+            true => bounds::REVOKED_CERTIFICATES.saturating_sub(auth.revocations().len()),
+            false => 0,
+        };
+        let records = Vec::from_iter(
+            tenants
+                .registry()
+                .iter()
+                .map(|(id, record)| (id, record.clone())),
+        );
+        for (id, record) in records {
+            for list in record
+                .client_cas
+                .iter()
+                .flat_map(|ca| listener.tls.crls_signed_by(&ca.certificate))
+            {
+                // The list of another tenant's CA adds no revocation, and so is always dropped.
+                let own = list.revoked.into_iter().filter(|_| id == tenant.id);
+                let targets = own.map(|it| RevocationTarget::Certificate {
+                    serial: it.hex.into(),
+                    issuer: Some(it.issuer_sha256),
+                });
+                let missing = Vec::from_iter(targets.filter(|target| !auth.has_revoked(target)));
+                if revocations.len() + missing.len() <= free_entries
+                    && missing.iter().all(|it| it.check().is_ok())
+                {
+                    revocations.extend(missing);
+                    protections
+                        .other_crls
+                        .retain(|digest| *digest != list.digest);
+                }
+            }
+        }
+    }
+    Departure {
+        protections,
+        revocations,
+    }
+}
+
 /// The limits that refuse requests. The target itself checks that data and leases fit.
 fn limits(node: &Node) -> HashMap<String, u64> {
     use TenantLimit::{AutoCompactionSeconds, Bytes, TotalKeyBytes, UserQuotaBytes, Weight};
-    let of_member = [
+    let member_limits = [
         (
             "--max-request-bytes",
             Some(node.config.max_request_bytes as u64),
@@ -80,7 +134,7 @@ fn limits(node: &Node) -> HashMap<String, u64> {
     let defaults = defaults
         .iter()
         .map(|(limit, max)| (limit.name(), Some(*max)));
-    of_member
+    member_limits
         .into_iter()
         .chain(defaults)
         .filter_map(|(name, max)| Some((name.to_owned(), max?)))

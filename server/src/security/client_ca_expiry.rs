@@ -7,25 +7,27 @@ use holdfast_node::Node;
 use holdfast_storage::TenantId;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// The same as in the alert `HoldfastTenantCaEnds`: 30 days.
+/// How long before a CA's expiry the warnings begin: 30 days, as in the alert
+/// `HoldfastTenantCaEnds`.
 pub(crate) const NOTICE_SECS: u64 = 30 * 86_400;
 /// Maximum tenants that are named in the metrics, and in the log each hour.
 pub(crate) const NAMED_MAX: usize = 100;
 
-/// The `named` tenants whose CAs expire first, and then the next expiry among all others.
-pub(crate) fn earliest(node: &Node, named: usize) -> Vec<ClientCaExpiry> {
+/// The expiries of the `max_named` tenants whose CAs expire first, and then the earliest among all
+/// other tenants, without a name.
+pub(crate) fn earliest(node: &Node, max_named: usize) -> Vec<ClientCaExpiry> {
     let registry = node.state.tenants.registry();
     let live = registry.iter().filter(|(_, record)| !record.is_deleted());
     let mut all: Vec<_> = live
         .filter_map(|(_, record)| Some((record.first_ca_expiry()?, &record.name)))
         .collect();
-    if all.len() > named {
-        all.select_nth_unstable(named);
+    if all.len() > max_named {
+        all.select_nth_unstable(max_named);
     }
-    let first = all.into_iter().zip(0..=named);
+    let first = all.into_iter().zip(0..=max_named);
     first
-        .map(|((not_after, name), place)| ClientCaExpiry {
-            tenant: (place < named).then(|| name.clone()),
+        .map(|((not_after, name), rank)| ClientCaExpiry {
+            tenant: (rank < max_named).then(|| name.clone()),
             not_after,
         })
         .collect()

@@ -2,35 +2,45 @@
 //! name to which it connects.
 
 use super::tenant_domain::tenant_label;
-use holdfast_auth::Caller;
+use holdfast_auth::{Caller, CertificateIds};
 use holdfast_certs::CertificateIdentity;
 use holdfast_config::Profile;
 use holdfast_login::ConnectionIdentity;
+use holdfast_login::oidc::TenantSelection;
 use holdfast_login::tenant_identity::certified_tenant;
 use holdfast_node::Node;
 use holdfast_shares::Account;
-use holdfast_state::Tenant;
+use holdfast_state::{Tenant, TenantUid};
 use holdfast_storage::TenantId;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
-/// Whose connection it is.
+/// The tenant and the user of a connection.
 pub(crate) struct ClientIdentity {
     pub(crate) tenant: Arc<Tenant>,
-    /// The tenant's name at that time, which may have decided the tenant.
+    /// The tenant's name when the client connected, by which it may have selected the tenant.
     pub(crate) tenant_name: Arc<str>,
     /// Whether a certificate of the platform's CA has named the tenant.
     pub(crate) is_by_platform_ca: bool,
+    /// Whether the tenant was selected only by its name in the host name, and not by its UID or a
+    /// certificate.
+    is_by_name: bool,
     user: CertifiedUser,
     /// What the certificate is called in accounts; `None` without one.
     certificate: Option<String>,
+    pub(crate) certificate_ids: Option<CertificateIds>,
+    /// Whether the certificate was revoked before the client connected. The connection is accepted
+    /// so that the client learns the reason, but must not use up the limits of its user or tenant.
+    was_revoked: bool,
 }
 
 /// What the certificate says about the user.
 enum CertifiedUser {
     /// The certificate names this user of the tenant, or none.
     OfTenant(Option<Arc<str>>),
-    /// Only the host name decided the tenant. The certificate, if there is one, names nobody there.
+    /// Only the host name decided the tenant. The certificate, if there is one, names no user of
+    /// that tenant.
     NeedsLogin,
 }
 
@@ -41,8 +51,11 @@ impl ClientIdentity {
             tenant: node.state.default_tenant.clone(),
             tenant_name: node.state.default_tenant.name(),
             is_by_platform_ca: false,
+            is_by_name: false,
             user: CertifiedUser::OfTenant(Some(user)),
             certificate: None,
+            certificate_ids: None,
+            was_revoked: false,
         }
     }
 
@@ -70,9 +83,9 @@ impl ClientIdentity {
                 host.name, certified.name
             ));
         }
-        let is_by_platform_ca =
-            by_certificate.is_some() && certificate.is_some_and(|shown| shown.ca_owner.is_none());
-        let certificate = certificate.map(|certificate| {
+        let is_by_platform_ca = by_certificate.is_some()
+            && certificate.is_some_and(|presented| presented.ca_owner.is_none());
+        let account_name = certificate.map(|certificate| {
             let name = user.as_deref().or(certificate.common_name.as_deref());
             let fingerprint = || format!("{:.16}", certificate.fingerprint_sha256);
             name.map_or_else(fingerprint, str::to_owned)
@@ -80,30 +93,49 @@ impl ClientIdentity {
         let is_certified = by_certificate.is_some();
         let found = by_certificate
             .or(by_host)
-            .unwrap_or_else(|| NamedTenant::now(node.state.default_tenant.clone()));
+            .unwrap_or_else(|| NamedTenant::with_current_name(node.state.default_tenant.clone()));
         // A certificate that names no tenant names a user of `default`: root there is not root of
         // the tenant to whose host name it connects.
         let user = match is_certified || found.tenant.id == TenantId::DEFAULT {
             true => CertifiedUser::OfTenant(user),
             false => CertifiedUser::NeedsLogin,
         };
+        let certificate_ids = certificate.map(|certificate| ids_of(certificate, &user));
+        let was_revoked = certificate_ids
+            .as_ref()
+            .is_some_and(|ids| found.tenant.auth().is_certificate_revoked(ids));
         Ok(ClientIdentity {
             tenant: found.tenant,
             tenant_name: found.name,
             is_by_platform_ca,
+            is_by_name: found.is_by_name,
             user,
-            certificate,
+            certificate: account_name,
+            certificate_ids,
+            was_revoked,
         })
     }
 
-    /// Whether the client's certificate is of the tenant. Otherwise it only knows a host name.
+    /// Whether the tenant has revoked the certificate, now or when the client connected.
+    pub(crate) fn is_revoked(&self) -> bool {
+        let is_listed = |ids| self.tenant.auth().is_certificate_revoked(ids);
+        self.was_revoked || self.certificate_ids.as_ref().is_some_and(is_listed)
+    }
+
+    /// Whether the client has a valid certificate of the tenant, and knows more than a host name.
     pub(crate) fn is_of_tenant(&self) -> bool {
-        matches!(self.user, CertifiedUser::OfTenant(_))
+        matches!(self.user, CertifiedUser::OfTenant(_)) && !self.was_revoked
     }
 
     /// The account of the connection until a token names a user. A client that has yet to log in is
     /// not in the tenant's account, so that it cannot use up the tenant's shares and limits.
     pub(crate) fn account(&self, node: &Node, address: Option<SocketAddr>) -> Arc<Account> {
+        if self.was_revoked {
+            return node
+                .admission
+                .accounts
+                .of_client(None, Some("revoked"), address);
+        }
         let auth = self.tenant.auth().clone();
         if auth.is_enabled()
             && let CertifiedUser::OfTenant(Some(name)) = &self.user
@@ -118,42 +150,65 @@ impl ClientIdentity {
                 .accounts
                 .of_user(&self.tenant, name.clone(), &caller);
         }
+        // A client that is no user counts for its tenant only while authentication is off.
         let tenant = (self.is_of_tenant() && !auth.is_enabled()).then_some(&*self.tenant);
-        // A tenant can issue any number of certificates, so they count together.
-        let is_issued =
+        // A tenant can issue any number of certificates, so those without a user share one account
+        // name.
+        let is_issued_by_tenant =
             tenant.is_none() && self.is_of_tenant() && self.tenant.id != TenantId::DEFAULT;
-        let issuer = is_issued.then(|| format!("of tenant {}", self.tenant_name));
+        let issuer = is_issued_by_tenant.then(|| format!("of tenant {}", self.tenant_name));
         let name = issuer.as_deref().or(self.certificate.as_deref());
         node.admission.accounts.of_client(tenant, name, address)
     }
 
-    /// Whether the client has shown a certificate.
+    /// Whether the client has shown a certificate that was not revoked.
     pub(crate) fn has_certificate(&self) -> bool {
-        self.certificate.is_some()
+        self.certificate.is_some() && !self.was_revoked
     }
 
     /// The authentication state of the connection.
-    pub(crate) fn authentication(&self, profile: Profile) -> ConnectionIdentity {
-        match &self.user {
+    pub(crate) fn authentication(&self, node: &Node) -> ConnectionIdentity {
+        let selection = TenantSelection::new(&node.state.tenants, &self.tenant, self.is_by_name);
+        let identity = match &self.user {
             CertifiedUser::OfTenant(user) => {
-                ConnectionIdentity::new(user.clone(), profile == Profile::Etcd)
+                ConnectionIdentity::new(user.clone(), node.identity.profile == Profile::Etcd)
             }
             CertifiedUser::NeedsLogin => ConnectionIdentity::by_host_name(),
-        }
+        };
+        identity.with_selection(selection)
     }
 }
 
+fn ids_of(certificate: &CertificateIdentity, user: &CertifiedUser) -> CertificateIds {
+    let chain = certificate
+        .serials
+        .iter()
+        .map(|it| (&*it.hex, &it.issuer_sha256));
+    let user = match user {
+        CertifiedUser::OfTenant(name) => name.as_deref(),
+        CertifiedUser::NeedsLogin => None,
+    };
+    let issued_at = certificate
+        .issued_at
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    CertificateIds::new(chain, user, issued_at.as_secs())
+}
+
+/// The tenant that a certificate or a host name selects.
 struct NamedTenant {
     tenant: Arc<Tenant>,
     /// The name by which it was found.
     name: Arc<str>,
+    is_by_name: bool,
 }
 
 impl NamedTenant {
-    /// A tenant that was found by something else than its name.
-    fn now(tenant: Arc<Tenant>) -> NamedTenant {
+    /// A tenant that was not found by its name, with the name that it has now.
+    fn with_current_name(tenant: Arc<Tenant>) -> NamedTenant {
         NamedTenant {
             name: tenant.name(),
+            is_by_name: false,
             tenant,
         }
     }
@@ -179,17 +234,17 @@ fn named_by_certificate(
         Err(error) if names_user => return Err(error.to_string()),
         Err(_) => None,
     };
-    let (in_uri, user) = match named {
+    let (tenant_in_uri, user) = match named {
         Some(named) => (named.tenant, names_user.then(|| named.user.into())),
         None => (None, None),
     };
     let id = certified_tenant(
         &node.state.tenants.registry(),
         certificate.ca_owner,
-        in_uri.as_deref(),
+        tenant_in_uri.as_deref(),
     )?;
     let found = id.map(|id| tenant(node, id)).transpose()?;
-    Ok((found.map(NamedTenant::now), user))
+    Ok((found.map(NamedTenant::with_current_name), user))
 }
 
 /// The tenant whose host name is `host`, if it is one below `--tenant-domain`.
@@ -200,6 +255,19 @@ fn named_by_host(node: &Node, host: Option<&str>) -> Result<Option<NamedTenant>,
     let Some(name) = tenant_label(host, domain) else {
         return Ok(None);
     };
+    // A label in the form of a UID never means a name. Otherwise a tenant of that name would get
+    // the clients of one that was deleted or has moved.
+    if let Some(uid) = TenantUid::parse_any_case(name) {
+        let id = node
+            .state
+            .tenants
+            .registry()
+            .with_uid(uid)
+            .map(|(id, _)| id);
+        let id =
+            id.ok_or_else(|| format!("the client connects to {host}, but no tenant has this UID"))?;
+        return Ok(Some(NamedTenant::with_current_name(tenant(node, id)?)));
+    }
     let name = name.to_ascii_lowercase();
     let id = node.state.tenants.registry().named(&name).map(|(id, _)| id);
     let id = id
@@ -207,5 +275,6 @@ fn named_by_host(node: &Node, host: Option<&str>) -> Result<Option<NamedTenant>,
     Ok(Some(NamedTenant {
         tenant: tenant(node, id)?,
         name: name.into(),
+        is_by_name: true,
     }))
 }

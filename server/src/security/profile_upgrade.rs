@@ -14,15 +14,15 @@ use std::sync::Arc;
 /// Reasons why this member and its cluster cannot switch to profile `strict`. Reads files.
 pub(crate) fn obstacles(node: &Node) -> Vec<String> {
     let config = &node.config;
-    let mut found = Vec::new();
+    let mut obstacles = Vec::new();
     if !node.state.default_tenant.auth().is_enabled() {
-        found.push("authentication is off: add users, and enable it (auth enable)".to_owned());
+        obstacles.push("authentication is off: add users, and enable it (auth enable)".to_owned());
     }
     if config.profile_is_given && config.profile == Profile::Etcd {
-        found.push("this member is started with --profile=etcd: remove that flag".to_owned());
+        obstacles.push("this member is started with --profile=etcd: remove that flag".to_owned());
     }
-    let mut note = |result: Result<(), String>| found.extend(result.err());
-    note(
+    let mut add_error = |result: Result<(), String>| obstacles.extend(result.err());
+    add_error(
         config
             .check_profile(Profile::Strict)
             .map_err(|error| error.to_string()),
@@ -33,7 +33,7 @@ pub(crate) fn obstacles(node: &Node) -> Vec<String> {
         let urls: Vec<_> = urls
             .filter_map(|url| holdfast_config::ListenUrl::parse_peer(url).ok())
             .collect();
-        note(
+        add_error(
             config
                 .check_peer_security(Profile::Strict, &urls)
                 .map_err(|error| error.to_string()),
@@ -41,16 +41,16 @@ pub(crate) fn obstacles(node: &Node) -> Vec<String> {
         match tls::peer_tls(config, Profile::Strict) {
             Ok(Some(tls)) => {
                 let warnings = tls.listener().report().warnings;
-                found.extend(warnings.iter().map(ToString::to_string));
+                obstacles.extend(warnings.iter().map(ToString::to_string));
             }
             Ok(None) => {}
-            Err(error) => found.push(error.to_string()),
+            Err(error) => obstacles.push(error.to_string()),
         }
     }
     if let Err(error) = ListenerTls::load(config, Profile::Strict, Arc::default()) {
-        found.push(error.to_string());
+        obstacles.push(error.to_string());
     }
-    found
+    obstacles
 }
 
 /// Changes of behaviour that may affect users.
@@ -78,7 +78,7 @@ pub(crate) fn changes(node: &Node) -> Vec<String> {
 ///
 /// # Errors
 /// The file `identity` cannot be read or written.
-pub(crate) fn keep_profile(node: &Node, data_dir: &DataDir) -> Result<bool, IdentityError> {
+pub(crate) fn persist_profile(node: &Node, data_dir: &DataDir) -> Result<bool, IdentityError> {
     if node.identity.profile == Profile::Strict || !node.state.default_tenant.leases.are_owned() {
         return Ok(false);
     }

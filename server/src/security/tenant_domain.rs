@@ -1,28 +1,33 @@
-//! Host names of tenants. With `--tenant-domain etcd.example.com`, `acme.etcd.example.com` is the
-//! host name of tenant `acme`.
+//! Host names of tenants. With `--tenant-domain etcd.example.com`, `acme.etcd.example.com` and
+//! `<its UID>.etcd.example.com` are the host names of tenant `acme`.
 
 use holdfast_connections::headers::named_hosts;
+use holdfast_state::TenantUid;
 
-/// The tenant whose host name is `host`: the only label before `domain`, in any case. `host` may end
-/// with a dot.
+/// The tenant whose host name is `host`: the only label before `domain`, in any case. `host` may
+/// end with a dot.
 pub(crate) fn tenant_label<'a>(host: &'a str, domain: &str) -> Option<&'a str> {
     let host = host.strip_suffix('.').unwrap_or(host);
     let (label, rest) = host.split_once('.')?;
     (!label.is_empty() && rest.eq_ignore_ascii_case(domain)).then_some(label)
 }
 
-/// Whether a request is for the host name of another tenant than `tenant`. Proxies that use one
+/// Whether a request is for the host name of another tenant than this one. Proxies that use one
 /// connection for several host names send such requests.
 pub(crate) fn is_misdirected(
     uri: &http::Uri,
     headers: &http::HeaderMap,
     domain: &str,
-    tenant: &str,
+    name: &str,
+    uid: TenantUid,
 ) -> bool {
     named_hosts(uri, headers)
         .flatten()
         .filter_map(|host| tenant_label(host, domain))
-        .any(|label| !label.eq_ignore_ascii_case(tenant))
+        .any(|label| match TenantUid::parse_any_case(label) {
+            Some(named) => named != uid,
+            None => !label.eq_ignore_ascii_case(name),
+        })
 }
 
 #[cfg(test)]
@@ -51,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn every_host_of_a_request_counts() {
+    fn a_request_is_misdirected_if_any_of_its_hosts_names_another_tenant() {
         let request = |uri: &str, hosts: &[&str]| {
             let request = http::Request::get(uri);
             let request = hosts
@@ -63,6 +68,16 @@ mod tests {
         for (uri, hosts, misdirected) in [
             ("/", &[][..], false),
             ("/", &[own], false),
+            (
+                "/",
+                &["0000000000000000000000000000000A.etcd.example.com"],
+                false,
+            ),
+            (
+                "/",
+                &["0000000000000000000000000000000b.etcd.example.com"],
+                true,
+            ),
             ("/", &["ACME.etcd.example.com.:2379"], false),
             ("/", &["10.0.0.1:2379"], false),
             ("/", &["b.etcd.example.com"], true),
@@ -75,7 +90,13 @@ mod tests {
             ("https://acme@b.etcd.example.com/", &[], true),
         ] {
             let request = request(uri, hosts);
-            let found = is_misdirected(request.uri(), request.headers(), DOMAIN, "acme");
+            let found = is_misdirected(
+                request.uri(),
+                request.headers(),
+                DOMAIN,
+                "acme",
+                TenantUid(0xa),
+            );
             assert_eq!(found, misdirected, "{uri} {hosts:?}");
         }
     }

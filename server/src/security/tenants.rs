@@ -10,7 +10,12 @@ use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// The pause between two scans for revocations. A scan visits all connected tenants, and any tenant
+/// can cause one.
+const REVOCATION_SCAN_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the connections of all tenants share.
 #[derive(Default)]
@@ -21,13 +26,13 @@ pub(crate) struct TenantConnections {
     changes: Mutex<HashMap<TenantId, watch::Sender<()>>>,
 }
 
-/// The records that are in effect.
-type Known = BTreeMap<TenantId, Arc<TenantRecord>>;
+/// The tenant records that the listeners have adopted.
+type AdoptedRecords = BTreeMap<TenantId, Arc<TenantRecord>>;
 
 impl TenantConnections {
     /// Begins with the current tenants. Must be called before clients are accepted.
-    pub(crate) fn start(&self, node: &Node) -> Known {
-        let known: Known = {
+    pub(crate) fn start(&self, node: &Node) -> AdoptedRecords {
+        let known: AdoptedRecords = {
             let registry = node.state.tenants.registry();
             let all = registry.iter();
             all.map(|(id, record)| (id, record.clone())).collect()
@@ -43,11 +48,35 @@ impl TenantConnections {
     }
 
     /// Follows the changes of the tenants until the node stops.
-    pub(crate) async fn follow(&self, node: &Node, known: Known) {
+    pub(crate) async fn follow(&self, node: &Node, known: AdoptedRecords) {
         tokio::join!(
             self.follow_registry(node, known),
-            self.follow_quarantines(node)
+            self.follow_quarantines(node),
+            self.follow_revocations(node)
         );
+    }
+
+    /// Makes connections check whether their certificate is revoked, and close. This only frees
+    /// resources: their calls and streams are refused as soon as the revocation is applied.
+    async fn follow_revocations(&self, node: &Node) {
+        let mut changes = node.state.auth_changes.clone();
+        let mut seen_revisions = HashMap::new();
+        while changes.changed().await.is_ok() {
+            let earlier = std::mem::take(&mut seen_revisions);
+            let connected = Vec::from_iter(self.changes.lock().keys().copied());
+            for tenant in connected
+                .into_iter()
+                .filter_map(|id| node.state.tenants.get(id))
+            {
+                let auth = tenant.auth().clone();
+                seen_revisions.insert(tenant.id, auth.revision());
+                if auth.revocations().len() > 0 && earlier.get(&tenant.id) != Some(&auth.revision())
+                {
+                    self.notify(tenant.id);
+                }
+            }
+            tokio::time::sleep(REVOCATION_SCAN_PAUSE).await;
+        }
     }
 
     async fn follow_quarantines(&self, node: &Node) {
@@ -59,34 +88,35 @@ impl TenantConnections {
         }
     }
 
-    async fn follow_registry(&self, node: &Node, mut known: Known) {
+    async fn follow_registry(&self, node: &Node, mut known: AdoptedRecords) {
         let mut changes = node.state.tenant_changes.clone();
         // The first value may be a change since `start`.
         changes.mark_changed();
         let mut seen = 0;
         while changes.changed().await.is_ok() {
-            let (changed, now) = changed(&mut known, seen, node);
-            seen = now;
-            // First the CAs that tenants have given up: others may have them now.
+            let (changed, change_count) = take_changes(&mut known, seen, node);
+            seen = change_count;
+            // First remove the CAs that tenants have given up, because other tenants may have
+            // registered them since.
             for change in &changed {
                 let kept = change.kept_cas().collect::<Vec<_>>();
-                self.report(change, self.cas.set(change.id.0, kept));
+                self.log_ca_errors(change, self.cas.set(change.id.0, kept));
             }
             for change in &changed {
                 if let Some(record) = &change.after {
                     let cas = certificates(&record.client_cas);
-                    self.report(change, self.cas.set(change.id.0, cas));
+                    self.log_ca_errors(change, self.cas.set(change.id.0, cas));
                 }
                 self.notify(change.id);
                 if change.after.is_none() {
                     node.admission.traffic.remove(change.id);
                 }
             }
-            node.state.tenants_known.send_replace(seen);
+            node.state.adopted_tenant_changes.send_replace(seen);
         }
     }
 
-    fn report(&self, change: &Change, errors: Vec<CaError>) {
+    fn log_ca_errors(&self, change: &RecordChange, errors: Vec<CaError>) {
         let tenant = change.after.as_ref().map(|record| &record.name);
         for error in errors {
             tracing::warn!(tenant, %error, "a client CA of a tenant cannot be used");
@@ -103,7 +133,7 @@ impl TenantConnections {
         if let Some(sender) = changes.get(&tenant)
             && sender.send(()).is_err()
         {
-            // It has no connection.
+            // The tenant has no connection any more.
             changes.remove(&tenant);
         }
     }
@@ -114,14 +144,15 @@ fn certificates(cas: &[ClientCa]) -> impl Iterator<Item = (u64, &[u8])> {
 }
 
 /// A tenant that was created, changed or removed.
-struct Change {
+struct RecordChange {
     id: TenantId,
     before: Option<Arc<TenantRecord>>,
     after: Option<Arc<TenantRecord>>,
 }
 
-impl Change {
-    /// The CAs whose keys the tenant had before. A renewed CA must not be missing for a moment.
+impl RecordChange {
+    /// The tenant's new CAs whose keys it had before. These stay trusted throughout, so that a
+    /// renewed CA is not missing for a moment.
     fn kept_cas(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let cas = |record: &Option<Arc<TenantRecord>>| {
             let cas = record.as_ref().map(|record| record.client_cas.clone());
@@ -135,10 +166,10 @@ impl Change {
     }
 }
 
-/// The tenants that differ from `known`, which is updated, and the number of changes by now. `known`
-/// has the first `seen` of them.
-fn changed(known: &mut Known, seen: u64, node: &Node) -> (Vec<Change>, u64) {
-    let (changed, now) = {
+/// Updates `known`, which reflects the first `seen` changes of the registry. Returns the tenants
+/// that differed, and the registry's current number of changes.
+fn take_changes(known: &mut AdoptedRecords, seen: u64, node: &Node) -> (Vec<RecordChange>, u64) {
+    let (changed, change_count) = {
         let registry = node.state.tenants.registry();
         let recent = registry.changed_since(seen);
         let ids = recent.unwrap_or_else(|| {
@@ -155,7 +186,7 @@ fn changed(known: &mut Known, seen: u64, node: &Node) -> (Vec<Change>, u64) {
             .collect();
         (changed, registry.changes())
     };
-    let changes = changed.into_iter().map(|(id, after)| Change {
+    let changes = changed.into_iter().map(|(id, after)| RecordChange {
         id,
         before: match &after {
             Some(record) => known.insert(id, record.clone()),
@@ -163,15 +194,16 @@ fn changed(known: &mut Known, seen: u64, node: &Node) -> (Vec<Change>, u64) {
         },
         after,
     });
-    (changes.collect(), now)
+    (changes.collect(), change_count)
 }
 
-/// Why a connection must end; `None` if it can continue. Clients may connect to a suspended tenant,
-/// to learn from their requests that it is: `was_frozen`.
-pub(crate) fn end_of(
+/// Why a connection must be closed; `None` if it can continue. A suspension closes only older
+/// connections. With `was_suspended`, the client has connected during it, and learns of it from its
+/// requests.
+pub(crate) fn close_reason(
     node: &Node,
     client: &ClientIdentity,
-    was_frozen: bool,
+    was_suspended: bool,
 ) -> Option<&'static str> {
     let tenant = &client.tenant;
     let accepts_platform_ca = || {
@@ -182,7 +214,7 @@ pub(crate) fn end_of(
     };
     if node.state.tenants.get(tenant.id).is_none() {
         Some("its tenant was removed")
-    } else if tenant.serving.is(ServingState::Suspended) && !was_frozen {
+    } else if tenant.serving.is(ServingState::Suspended) && !was_suspended {
         Some("its tenant was suspended")
     } else if tenant.name() != client.tenant_name {
         Some("its tenant was renamed")

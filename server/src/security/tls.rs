@@ -4,12 +4,12 @@
 use crate::metrics::Metrics;
 use holdfast_certs::{
     CRL_GRACE, ClientAuth, CrlExpiry, CrlUnknown, EkuPolicy, IssueError, OwnedCas, PeerPolicy,
-    PeerTls, PeerTlsSettings, Polled, Reloaded, ServerTls, ServerTlsSettings, TlsError, TlsVersion,
-    utc,
+    PeerTls, PeerTlsSettings, ReloadOutcome, ServerTls, ServerTlsSettings, TlsError, TlsLoadReport,
+    TlsVersion, utc,
 };
 use holdfast_config::{CertificateFiles, Config, Host, Profile, TransportSecurity};
 use parking_lot::Mutex;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
@@ -34,10 +34,10 @@ pub(crate) struct ListenerTls {
     pub(crate) tls: ServerTls,
     /// Number of reloads; each makes open connections check their certificate again.
     pub(crate) reloads: watch::Sender<u64>,
-    /// [`holdfast_certs::OwnedCas::generation`]; each makes open connections check the owner of
-    /// their CA.
+    /// [`holdfast_certs::OwnedCas::generation`]. Each change makes open connections check that
+    /// their CA still belongs to the same tenant.
     pub(crate) owner_changes: watch::Sender<u64>,
-    last_look: Mutex<SystemTime>,
+    polled_at: Mutex<SystemTime>,
 }
 
 impl ListenerTls {
@@ -84,6 +84,7 @@ impl ListenerTls {
             settings.crl_unknown = CrlUnknown::Accept;
             settings.crl_expiry = CrlExpiry::Ignore;
         } else {
+            settings.crl_unknown = CrlUnknown::RefuseIfAnyCaHasList;
             settings.crl_expiry = CrlExpiry::EnforceAfter(CRL_GRACE);
         }
         let tls = ServerTls::load_with_owned_cas(settings, tenant_cas)?;
@@ -94,40 +95,42 @@ impl ListenerTls {
             tls,
             reloads: watch::Sender::new(0),
             owner_changes: watch::Sender::new(0),
-            last_look: Mutex::new(SystemTime::now()),
+            polled_at: Mutex::new(SystemTime::now()),
         })))
     }
 
     /// Reloads changed files; invalid ones are ignored. Open connections check their certificate
     /// again after a reload, when a revocation list expires, when the system clock was changed, and
     /// when CAs with an owner have changed.
-    pub(crate) fn poll(&self, metrics: &Metrics, clock_was_set: bool) {
+    pub(crate) fn poll(&self, metrics: &Metrics, clock_was_set: bool) -> ReloadOutcome {
         let now = SystemTime::now();
-        let before = std::mem::replace(&mut *self.last_look.lock(), now);
-        let list_ended = self.tls.next_change(before).is_some_and(|end| end <= now);
-        if list_ended || clock_was_set {
+        let before = std::mem::replace(&mut *self.polled_at.lock(), now);
+        let has_crl_expired = self.tls.next_change(before).is_some_and(|end| end <= now);
+        if has_crl_expired || clock_was_set {
             self.reloads.send_modify(|count| *count += 1);
         }
-        // Once per poll, however many CAs change.
+        // Notify once per poll, however many CAs have changed.
         let owners = self.tls.owned_cas().generation();
         self.owner_changes
             .send_if_modified(|seen| std::mem::replace(seen, owners) != owners);
-        match self.tls.watch_poll() {
-            Polled::Unchanged => {}
-            Polled::Reloaded(report) => {
+        let polled = self.tls.reload_if_changed();
+        match &polled {
+            ReloadOutcome::Unchanged => {}
+            ReloadOutcome::Reloaded(report) => {
                 for warning in &report.warnings {
                     tracing::warn!("{warning}");
                 }
                 tracing::info!(generation = report.generation, "reloaded TLS files");
-                metrics.certificates.certificates_reloaded(true);
-                clients_expire(&report, metrics);
+                metrics.certificates.count_reload(true);
+                export_client_expiries(report, metrics);
                 self.reloads.send_modify(|count| *count += 1);
             }
-            Polled::Failed(error) => {
+            ReloadOutcome::Failed(error) => {
                 tracing::error!(%error, "cannot reload TLS files; keeping the current ones");
-                metrics.certificates.certificates_reloaded(false);
+                metrics.certificates.count_reload(false);
             }
         }
+        polled
     }
 }
 
@@ -139,8 +142,8 @@ pub(crate) fn peer_tls(
 ) -> Result<Option<Arc<PeerTls>>, TlsSetupError> {
     let security = &config.peer_tls;
     let files = match (&security.certificate, security.auto_tls) {
-        (Some(files), auto) => {
-            tell_if_ignored(auto, "--peer-auto-tls");
+        (Some(files), is_auto_tls) => {
+            warn_if_ignored(is_auto_tls, "--peer-auto-tls");
             files.clone()
         }
         (None, true) => {
@@ -198,10 +201,11 @@ pub(crate) fn peer_tls(
 }
 
 /// Reloads changed TLS files for connections between members; invalid ones are ignored.
-pub(crate) fn poll_peers(tls: &PeerTls, metrics: &Metrics) {
-    match tls.listener().watch_poll() {
-        Polled::Unchanged => {}
-        Polled::Reloaded(report) => {
+pub(crate) fn poll_peers(tls: &PeerTls, metrics: &Metrics) -> ReloadOutcome {
+    let polled = tls.listener().reload_if_changed();
+    match &polled {
+        ReloadOutcome::Unchanged => {}
+        ReloadOutcome::Reloaded(report) => {
             for warning in &report.warnings {
                 tracing::warn!("{warning}");
             }
@@ -209,14 +213,15 @@ pub(crate) fn poll_peers(tls: &PeerTls, metrics: &Metrics) {
                 generation = report.generation,
                 "reloaded TLS files for peer connections"
             );
-            metrics.certificates.certificates_reloaded(true);
-            peers_expire(&report, metrics);
+            metrics.certificates.count_reload(true);
+            export_peer_expiries(report, metrics);
         }
-        Polled::Failed(error) => {
+        ReloadOutcome::Failed(error) => {
             tracing::error!(%error, "cannot reload TLS files for peer connections; keeping the current ones");
-            metrics.certificates.certificates_reloaded(false);
+            metrics.certificates.count_reload(false);
         }
     }
+    polled
 }
 
 /// Loads the TLS settings for connections between clusters; `None` if tenants cannot move.
@@ -224,44 +229,54 @@ pub(crate) fn fleet_tls(config: &Config) -> Result<Option<Arc<PeerTls>>, TlsSetu
     let Some(fleet) = &config.fleet else {
         return Ok(None);
     };
-    let mut settings =
-        PeerTlsSettings::any_of_ca(&fleet.cert_file, &fleet.key_file, &fleet.trusted_ca_file);
+    load_fleet_tls(&fleet.cert_file, &fleet.key_file, &fleet.trusted_ca_file).map(Some)
+}
+
+/// Loads a certificate of the fleet, its key, and the fleet's CAs.
+pub(crate) fn load_fleet_tls(
+    cert_file: &Path,
+    key_file: &Path,
+    trusted_ca_file: &Path,
+) -> Result<Arc<PeerTls>, TlsSetupError> {
+    let mut settings = PeerTlsSettings::any_of_ca(cert_file, key_file, trusted_ca_file);
     settings.eku = EkuPolicy::default();
     let tls = PeerTls::load(settings)?;
     for warning in &tls.listener().report().warnings {
         tracing::warn!("{warning}");
     }
-    Ok(Some(Arc::new(tls)))
+    Ok(Arc::new(tls))
 }
 
 /// Reloads changed TLS files for connections between clusters; invalid ones are ignored.
-pub(crate) fn poll_fleet(tls: &PeerTls, metrics: &Metrics) {
-    match tls.listener().watch_poll() {
-        Polled::Unchanged => {}
-        Polled::Reloaded(_) => {
+pub(crate) fn poll_fleet(tls: &PeerTls, metrics: &Metrics) -> ReloadOutcome {
+    let polled = tls.listener().reload_if_changed();
+    match &polled {
+        ReloadOutcome::Unchanged => {}
+        ReloadOutcome::Reloaded(_) => {
             tracing::info!("reloaded TLS files for the fleet");
-            metrics.certificates.certificates_reloaded(true);
+            metrics.certificates.count_reload(true);
         }
-        Polled::Failed(error) => {
+        ReloadOutcome::Failed(error) => {
             tracing::error!(%error, "cannot reload TLS files for the fleet; keeping the current ones");
-            metrics.certificates.certificates_reloaded(false);
+            metrics.certificates.count_reload(false);
         }
     }
+    polled
 }
 
 /// How long before the expiry of a revocation list an hourly warning starts. Most are replaced much
 /// earlier.
-const LIST_ENDS_SOON: Duration = Duration::from_secs(24 * 3600);
+const CRL_WARNING_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Warns that a revocation list has expired or soon will. After a grace period, connections checked
 /// against it are rejected, unless that is disabled.
-pub(crate) fn warn_of_lists(of: &'static str, report: &Reloaded) {
+pub(crate) fn warn_of_crl_expiry(of: &'static str, report: &TlsLoadReport) {
     let Some(end) = report.crl_next_update else {
         return;
     };
-    let left = end.duration_since(SystemTime::now()).unwrap_or_default();
-    if left < LIST_ENDS_SOON {
-        let hours = left.as_secs() / 3600;
+    let remaining = end.duration_since(SystemTime::now()).unwrap_or_default();
+    if remaining < CRL_WARNING_PERIOD {
+        let hours = remaining.as_secs() / 3600;
         let grace_days = CRL_GRACE.as_secs() / (24 * 3600);
         tracing::warn!(
             of,
@@ -273,44 +288,49 @@ pub(crate) fn warn_of_lists(of: &'static str, report: &Reloaded) {
 }
 
 /// Messages about certificates and revocation lists that have expired or soon will.
-pub(crate) fn endings(clients: Option<&ListenerTls>, members: Option<&PeerTls>) -> Vec<String> {
+pub(crate) fn expiry_warnings(
+    clients: Option<&ListenerTls>,
+    members: Option<&PeerTls>,
+) -> Vec<String> {
     let now = SystemTime::now();
-    let mut endings = Vec::new();
+    let mut warnings = Vec::new();
     if let Some(clients) = clients {
         let report = clients.tls.report();
         if now + report.notice > report.not_after {
             let until = utc(report.not_after);
-            endings.push(format!(
+            warnings.push(format!(
                 "the server certificate for clients expires on {until}"
             ));
         }
-        let list_ends = clients.tls.next_change(now);
-        if let Some(end) = list_ends.filter(|end| now + LIST_ENDS_SOON > *end) {
+        let crl_expiry = clients.tls.next_change(now);
+        if let Some(end) = crl_expiry.filter(|end| now + CRL_WARNING_PERIOD > *end) {
             let from = utc(end);
-            endings.push(format!(
+            warnings.push(format!(
                 "client certificates are rejected from {from} on, unless the certificate revocation list is replaced"
             ));
         }
     }
     if let Some(members) = members {
-        endings.extend(members.listener().ending(now));
+        warnings.extend(members.listener().expiry_warnings(now));
     }
-    endings
+    warnings
 }
 
 /// Updates the metrics with the expiry of the current certificate for clients.
-pub(crate) fn clients_expire(report: &Reloaded, metrics: &Metrics) {
-    metrics.certificates.certificate_expires(report.not_after);
+pub(crate) fn export_client_expiries(report: &TlsLoadReport, metrics: &Metrics) {
     metrics
         .certificates
-        .revocation_lists_end("clients", report.crl_next_update);
+        .set_certificate_expiry(report.not_after);
+    metrics
+        .certificates
+        .set_crl_expiry("clients", report.crl_next_update);
 }
 
 /// Updates the metrics with the expiry of the current certificates for members.
-pub(crate) fn peers_expire(report: &Reloaded, metrics: &Metrics) {
+pub(crate) fn export_peer_expiries(report: &TlsLoadReport, metrics: &Metrics) {
     metrics
         .certificates
-        .revocation_lists_end("members", report.crl_next_update);
+        .set_crl_expiry("members", report.crl_next_update);
     let (client, ca) = (report.outgoing_not_after, report.ca_not_after);
     metrics
         .peers
@@ -324,8 +344,8 @@ fn version(version: holdfast_config::TlsVersion) -> TlsVersion {
     }
 }
 
-fn tell_if_ignored(auto: bool, flag: &str) {
-    if auto {
+fn warn_if_ignored(is_auto_tls: bool, flag: &str) {
+    if is_auto_tls {
         tracing::warn!(
             flag,
             "this flag has no effect, because a certificate file is given"
@@ -338,7 +358,7 @@ fn certificate(
     security: &TransportSecurity,
 ) -> Result<Option<CertificateFiles>, TlsSetupError> {
     if let Some(files) = &security.certificate {
-        tell_if_ignored(security.auto_tls, "--auto-tls");
+        warn_if_ignored(security.auto_tls, "--auto-tls");
         return Ok(Some(files.clone()));
     }
     if !security.auto_tls {
@@ -358,26 +378,27 @@ fn self_signed(
     config: &Config,
     security: &TransportSecurity,
     hosts: &[String],
-    what: &str,
+    folder: &str,
 ) -> Result<CertificateFiles, TlsSetupError> {
-    let dir: PathBuf = config.data_dir.join("fixtures").join(what);
-    let made = holdfast_certs::self_signed(hosts, security.self_signed_cert_validity_years, &dir)?;
-    for warning in &made.warnings {
+    let dir: PathBuf = config.data_dir.join("fixtures").join(folder);
+    let issued =
+        holdfast_certs::self_signed(hosts, security.self_signed_cert_validity_years, &dir)?;
+    for warning in &issued.warnings {
         tracing::warn!("{warning}");
     }
     Ok(CertificateFiles {
-        cert_file: made.cert_file,
-        key_file: made.key_file,
+        cert_file: issued.cert_file,
+        key_file: issued.key_file,
     })
 }
 
 fn host(url: &holdfast_config::ListenUrl) -> Option<String> {
-    match &url.place {
-        holdfast_config::Place::Tcp { host, .. } => Some(match host {
+    match &url.endpoint {
+        holdfast_config::UrlEndpoint::Tcp { host, .. } => Some(match host {
             Host::Ip(ip) => ip.to_string(),
             Host::Name(name) => name.clone(),
         }),
-        holdfast_config::Place::Socket { .. } => None,
+        holdfast_config::UrlEndpoint::Socket { .. } => None,
     }
 }
 

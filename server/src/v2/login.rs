@@ -1,7 +1,7 @@
 //! Basic authentication. The password is exchanged for a token by the handler of `Authenticate`.
 
-use super::store::Handlers;
-use crate::grpc::is_good_for;
+use super::store::GrpcHandlers;
+use crate::grpc::has_reusable_token;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
@@ -10,14 +10,15 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tonic::Status;
 
-/// The last login of a connection. Clients send their password with every request.
+/// Caches the last login of a connection. v2 clients send their password with every request, and
+/// hashing it each time would be too slow.
 #[derive(Default)]
 pub(crate) struct LastLogin(Mutex<Option<Box<Login>>>);
 
 struct Login {
     /// Secret, so that the duration of a comparison says nothing about the password.
     salt: [u8; 32],
-    /// Of the salt and the header. The password is not kept.
+    /// The SHA-256 of the salt and the credentials. The password is not kept.
     digest: [u8; 32],
     token: HeaderValue,
 }
@@ -30,7 +31,8 @@ fn digest(salt: &[u8], credentials: &[u8]) -> [u8; 32] {
 }
 
 impl LastLogin {
-    /// Other credentials end the login, so that guesses cannot avoid the back-off here.
+    /// The cached token, if the credentials match. A mismatch clears the cache, so that passwords
+    /// cannot be guessed here without the back-off of logins.
     fn token_for(&self, credentials: &[u8]) -> Option<HeaderValue> {
         let mut last = self.0.lock();
         last.take_if(|last| last.digest != digest(&last.salt, credentials));
@@ -48,15 +50,17 @@ impl LastLogin {
     }
 }
 
-/// Makes the calls of `handlers` those of the user whom the header `Authorization` names.
+/// Authenticates the header `Authorization`, and sets the token that `handlers` sends with its
+/// calls.
 pub(super) async fn authorize(
-    handlers: &mut Handlers,
+    handlers: &mut GrpcHandlers,
     last: &LastLogin,
     header: &HeaderValue,
 ) -> Result<(), Status> {
     let credentials = match header.as_bytes().split_at_checked("Basic ".len()) {
         Some((scheme, credentials)) if scheme.eq_ignore_ascii_case(b"Basic ") => credentials,
         _ => {
+            // Anything but a password is passed on as a token.
             handlers.set_token(Some(header.clone()));
             return Ok(());
         }
@@ -70,14 +74,14 @@ pub(super) async fn authorize(
     let login = parse(credentials).ok_or_else(malformed)?;
     if let Some(token) = last.token_for(credentials) {
         handlers.set_token(Some(token));
-        let who = connection.identify(&handlers.metadata);
-        if who.is_ok_and(|who| is_good_for(&who, &login.name)) {
+        let identity = connection.identify(&handlers.metadata);
+        if identity.is_ok_and(|identity| has_reusable_token(&identity, &login.name)) {
             return Ok(());
         }
         handlers.set_token(None);
     }
-    let answer: pb::AuthenticateResponse = handlers.unary(Rpc::Authenticate, login).await?;
-    let mut token = HeaderValue::try_from(answer.token).map_err(|_| malformed())?;
+    let response: pb::AuthenticateResponse = handlers.unary(Rpc::Authenticate, login).await?;
+    let mut token = HeaderValue::try_from(response.token).map_err(|_| malformed())?;
     token.set_sensitive(true);
     last.remember(credentials, token.clone());
     handlers.set_token(Some(token));

@@ -1,4 +1,5 @@
-//! The v2 API: like the JSON gateway, a front of the gRPC handlers on the client's own connection.
+//! Serves etcd's v2 API. Like the JSON gateway, it translates each request into calls of the gRPC
+//! handlers on the client's own connection, so the same permissions, limits and audit apply.
 
 mod login;
 mod store;
@@ -9,9 +10,9 @@ use crate::calls::connection::Connection;
 use crate::gateway::browsers;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_connections::answer_body::AnswerBody;
 use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
 use holdfast_connections::request_body::{CountedBody, RequestBody};
+use holdfast_connections::response_body::ResponseBody;
 use holdfast_v2_api::Body;
 use http::Response;
 use http::header::AUTHORIZATION;
@@ -19,54 +20,57 @@ use http::request::Parts;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use std::sync::Arc;
-use store::{Counted, Handlers};
+use store::{CountedBytes, GrpcHandlers};
 use tonic::Status;
 
-/// A byte of a value may take three in a form.
+/// Percent-encoding can turn one byte of a value into three.
 const FORM_BYTES_PER_BYTE: usize = 3;
 
-/// Responds to a request whose path the v2 API serves, and that is no attack of a web page.
+/// Responds to a request whose path the v2 API serves. The caller has done the checks of
+/// [`browsers::refuse`].
 pub(crate) async fn respond(
     connection: &Arc<Connection>,
     last_login: &LastLogin,
     prefix: &str,
     parts: &Parts,
     body: RequestBody,
-) -> Response<AnswerBody> {
+) -> Response<ResponseBody> {
     let memory = connection.memory.clone();
     let has_login = parts.headers.contains_key(AUTHORIZATION);
     if let Some(refusal) = browsers::refuse_certificate(connection, parts, has_login) {
-        return refusal.map(|page| AnswerBody::page(memory, page));
+        return refusal.map(|page| ResponseBody::page(memory, page));
     }
     let response = translate(connection, last_login, prefix, parts, body).await;
     let response = response.unwrap_or_else(holdfast_v2_api::refusal);
     let (head, body) = response.into_parts();
     let lines = match body {
-        Body::Whole(page) => match reserved(&memory, page) {
-            Ok(page) => return Response::from_parts(head, AnswerBody::page(memory, page)),
-            // A write has been executed, so its status must not say otherwise.
+        Body::Whole(page) => match count_until_sent(&memory, page) {
+            Ok(page) => return Response::from_parts(head, ResponseBody::page(memory, page)),
+            // The write has been executed, so keep its status, and fail only the body.
             Err(status) if !parts.method.is_safe() => stream::iter([Err(status)]).boxed(),
             Err(status) => {
                 return holdfast_v2_api::refusal(status).map(|body| match body {
-                    Body::Whole(page) => AnswerBody::page(memory, page),
-                    Body::Events(_) => AnswerBody::page(memory, Bytes::new()),
+                    Body::Whole(page) => ResponseBody::page(memory, page),
+                    Body::Events(_) => ResponseBody::page(memory, Bytes::new()),
                 });
             }
         },
         Body::Events(lines) => {
             let memory = memory.clone();
-            lines.map(move |line| reserved(&memory, line)).boxed()
+            lines
+                .map(move |line| count_until_sent(&memory, line))
+                .boxed()
         }
     };
     let frames = StreamBody::new(lines.map_ok(Frame::data));
-    Response::from_parts(head, AnswerBody::stream(memory, Ok(frames)).into_body())
+    Response::from_parts(head, ResponseBody::stream(memory, Ok(frames)).into_body())
 }
 
 /// Reserves memory for a text until it is sent. JSON can be six times as long as the values in it.
-fn reserved(memory: &Arc<ConnectionMemory>, text: Bytes) -> Result<Bytes, Status> {
+fn count_until_sent(memory: &Arc<ConnectionMemory>, text: Bytes) -> Result<Bytes, Status> {
     let counted = CountedRequest::new(memory.clone());
     counted.add(text.len())?;
-    Ok(Bytes::from_owner(Counted {
+    Ok(Bytes::from_owner(CountedBytes {
         bytes: text,
         _counted: counted,
     }))
@@ -79,9 +83,9 @@ async fn translate(
     parts: &Parts,
     body: RequestBody,
 ) -> Result<holdfast_v2_api::Response, Status> {
-    let inbound = Arc::new(CountedRequest::new(connection.memory.clone()));
-    inbound.begin(&parts.headers)?;
-    inbound.add(
+    let request_memory = Arc::new(CountedRequest::new(connection.memory.clone()));
+    request_memory.count_headers(&parts.headers)?;
+    request_memory.add(
         parts
             .uri
             .path_and_query()
@@ -92,10 +96,14 @@ async fn translate(
         .config
         .max_request_bytes
         .saturating_mul(FORM_BYTES_PER_BYTE);
-    let form = read_form(CountedBody::new(body, inbound.clone(), false), bytes_max).await?;
+    let form = read_form(
+        CountedBody::new(body, request_memory.clone(), false),
+        bytes_max,
+    )
+    .await?;
     // The decoded fields are two more copies.
-    inbound.add(2 * form.len())?;
-    let mut handlers = Handlers::new(connection.clone(), inbound);
+    request_memory.add(2 * form.len())?;
+    let mut handlers = GrpcHandlers::new(connection.clone(), request_memory);
     if let Some(authorization) = parts.headers.get(AUTHORIZATION) {
         login::authorize(&mut handlers, last_login, authorization).await?;
     }

@@ -1,12 +1,12 @@
-//! Calls the gRPC handlers for the translation, and decodes their responses.
+//! The store behind the v2 API: calls the gRPC handlers, and decodes their responses.
 
 use crate::calls::connection::Connection;
 use crate::grpc::dispatch;
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream};
-use holdfast_connections::answer_body::AnswerBody;
 use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
-use holdfast_connections::request_body::Input;
+use holdfast_connections::request_body::CallInput;
+use holdfast_connections::response_body::ResponseBody;
 use holdfast_grpc_api::status;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_v2_api::{Store, WatchStream};
@@ -23,21 +23,24 @@ const PREFIX_BYTES: usize = 5;
 /// The memory of a translated event besides its key and values, until the next response is read.
 const EVENT_BYTES: usize = 512;
 
-/// The handlers of a connection, as the caller of one request uses them.
-pub(super) struct Handlers {
+/// Calls the gRPC handlers of a connection with the credentials of one v2 request.
+pub(super) struct GrpcHandlers {
     pub(super) connection: Arc<Connection>,
     /// The headers for the handlers.
     pub(super) metadata: HeaderMap,
     /// Counts the v2 request, and the listing that it builds.
-    inbound: Arc<CountedRequest>,
+    request_memory: Arc<CountedRequest>,
 }
 
-impl Handlers {
-    pub(super) fn new(connection: Arc<Connection>, inbound: Arc<CountedRequest>) -> Handlers {
-        Handlers {
+impl GrpcHandlers {
+    pub(super) fn new(
+        connection: Arc<Connection>,
+        request_memory: Arc<CountedRequest>,
+    ) -> GrpcHandlers {
+        GrpcHandlers {
             connection,
             metadata: HeaderMap::new(),
-            inbound,
+            request_memory,
         }
     }
 
@@ -47,30 +50,31 @@ impl Handlers {
             .extend(token.map(|token| (AUTHORIZATION, token)));
     }
 
-    async fn call(&self, rpc: Rpc, request: impl Message) -> Result<Responses, Status> {
+    async fn call(&self, rpc: Rpc, request: impl Message) -> Result<ResponseReader, Status> {
         let connection = &self.connection;
         dispatch::admit(connection, rpc, &self.metadata)?;
         let length = request.encoded_len();
         if length > dispatch::message_bytes_max(connection, rpc) {
             return Err(status::too_large());
         }
-        let inbound = Arc::new(CountedRequest::new(connection.memory.clone()));
-        inbound.begin(&self.metadata)?;
-        inbound.add(length)?;
+        let request_memory = Arc::new(CountedRequest::new(connection.memory.clone()));
+        request_memory.count_headers(&self.metadata)?;
+        request_memory.add(length)?;
         let message = Bytes::from(request.encode_to_vec());
         drop(request);
         let metadata = MetadataMap::from_headers(self.metadata.clone());
         let input = match rpc {
             Rpc::Watch => {
                 let messages = stream::iter([Ok(message)]).boxed();
-                Input::Many(Request::from_parts(metadata, Extensions::new(), messages))
+                CallInput::Stream(Request::from_parts(metadata, Extensions::new(), messages))
             }
-            _ => Input::One(Request::from_parts(metadata, Extensions::new(), message)),
+            _ => CallInput::Message(Request::from_parts(metadata, Extensions::new(), message)),
         };
-        let response = dispatch::serve(connection, rpc, input, inbound).await;
-        match Status::from_header_map(response.headers()) {
+        let mut response = dispatch::serve(connection, rpc, input, request_memory).await;
+        // Unlike the headers, this status still has its typed cause, which the translation needs.
+        match response.extensions_mut().remove::<Status>() {
             Some(refusal) => Err(refusal),
-            None => Ok(Responses {
+            None => Ok(ResponseReader {
                 body: response.into_body(),
                 rest: Bytes::new(),
                 memory: connection.memory.clone(),
@@ -87,13 +91,13 @@ impl Handlers {
     }
 }
 
-impl Store for Handlers {
+impl Store for GrpcHandlers {
     fn cluster_id(&self) -> u64 {
         self.connection.node().identity.cluster
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), Status> {
-        self.inbound.add(bytes)
+        self.request_memory.add(bytes)
     }
 
     async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
@@ -120,7 +124,7 @@ impl Store for Handlers {
 
     async fn watch(&self, request: pb::WatchRequest) -> Result<WatchStream, Status> {
         let responses = self.call(Rpc::Watch, request).await?;
-        let next = |(mut responses, last): (Responses, Option<CountedRequest>)| async move {
+        let next = |(mut responses, last): (ResponseReader, Option<CountedRequest>)| async move {
             drop(last);
             let response: pb::WatchResponse = responses.next().await?;
             let decoded = CountedRequest::new(responses.memory.clone());
@@ -141,32 +145,33 @@ impl Store for Handlers {
 }
 
 /// The messages in the body of a handler's response.
-struct Responses {
-    body: AnswerBody,
+struct ResponseReader {
+    body: ResponseBody,
     /// What is left of the body's last frame.
     rest: Bytes,
     memory: Arc<ConnectionMemory>,
 }
 
 /// Bytes that are counted until all slices of them are dropped.
-pub(super) struct Counted {
+pub(super) struct CountedBytes {
     pub(super) bytes: Bytes,
     pub(super) _counted: CountedRequest,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for CountedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Responses {
-    /// The end of the body is an error: a unary call has one message, and a watch has no end.
+impl ResponseReader {
+    /// Decodes the next message. The end of the body is an error: a unary call has one message, and
+    /// a watch has no end.
     async fn next<M: Message + Default>(&mut self) -> Result<M, Status> {
         let length = (&self.take(PREFIX_BYTES).await?[1..]).get_u32() as usize;
         let counted = CountedRequest::new(self.memory.clone());
         counted.add(length)?;
-        let message = Bytes::from_owner(Counted {
+        let message = Bytes::from_owner(CountedBytes {
             bytes: self.take(length).await?.into(),
             _counted: counted,
         });

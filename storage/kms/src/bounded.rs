@@ -6,12 +6,14 @@ use std::io::{self, Read};
 use std::{path::Path, thread, time::Duration};
 use zeroize::Zeroizing;
 
-/// For files and responses. The longest are bundles of CAs, and Vault's list of key versions.
+/// The maximum size of a file or a response. The longest is Vault's list of key versions.
 pub(crate) const INPUT_BYTES_MAX: usize = 1 << 20;
-/// For a connection and its few requests. kube-apiserver gives a plugin 3 seconds for each.
+/// The timeout for a connection and its few requests. kube-apiserver gives a plugin 3 seconds for
+/// each.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Follows links and accepts any mode, because Kubernetes and systemd choose both.
+/// Reads a file with a secret. It follows links and accepts any mode, because Kubernetes and
+/// systemd decide how secrets are mounted.
 pub(crate) fn read_file(path: &Path) -> io::Result<Zeroizing<String>> {
     // Opening a pipe could block for ever.
     let metadata = fs::metadata(path)?;

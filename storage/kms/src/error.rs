@@ -1,30 +1,65 @@
 //! The error of all operations.
 
 use aws_lc_rs::error::Unspecified;
+use holdfast_diagnostics::root_cause;
 use std::{error::Error, fmt::Display};
 
-/// Enough for the resource name of a cloud provider's key, or for an error that contains one.
-const FOREIGN_CHARACTERS_MAX: usize = 400;
+/// The maximum length of text from a service in a message. It is enough for the resource name of a
+/// cloud provider's key, or for an error that contains one.
+const UNTRUSTED_TEXT_CHARS_MAX: usize = 400;
 
 /// Why a key was not wrapped or unwrapped. The message names the sources, and has no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct KmsError {
     message: String,
-    is_transient: bool,
+    persistence: Persistence,
+}
+
+/// Whether a failure ends by itself, from the most to the least likely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Persistence {
+    Transient,
+    Uncertain,
+    Permanent,
 }
 
 impl KmsError {
     /// Whether a retry may succeed: the service is sealed or stopped, or the token is missing or
     /// expired.
     pub fn is_transient(&self) -> bool {
-        self.is_transient
+        self.persistence == Persistence::Transient
+    }
+
+    /// Whether the key is known to be wrong, deleted or retired. A missing file is neither
+    /// transient nor permanent: its path may be wrong, or its disk may be mounted later.
+    pub fn is_permanent(&self) -> bool {
+        self.persistence == Persistence::Permanent
+    }
+
+    pub(crate) fn uncertain(message: impl Display) -> Self {
+        Self {
+            message: message.to_string(),
+            persistence: Persistence::Uncertain,
+        }
+    }
+
+    /// The failure of several attempts, of which one success would have been enough.
+    pub(crate) fn of_all(failures: &[Self], message: String) -> Self {
+        let min_persistence = failures.iter().map(|failure| failure.persistence).min();
+        Self {
+            message,
+            persistence: min_persistence.unwrap_or(Persistence::Permanent),
+        }
     }
 
     pub(crate) fn new(is_transient: bool, message: impl Display) -> Self {
         Self {
             message: message.to_string(),
-            is_transient,
+            persistence: match is_transient {
+                true => Persistence::Transient,
+                false => Persistence::Permanent,
+            },
         }
     }
 
@@ -36,7 +71,7 @@ impl KmsError {
         Self::new(true, message)
     }
 
-    pub(crate) fn connection(error: impl Error) -> Self {
+    pub(crate) fn connection(error: impl Error + 'static) -> Self {
         Self::transient(root_cause(&error)).context("the connection failed")
     }
 
@@ -45,7 +80,10 @@ impl KmsError {
     }
 
     pub(crate) fn context(self, context: impl Display) -> Self {
-        Self::new(self.is_transient, format!("{context}: {self}"))
+        Self {
+            message: format!("{context}: {self}"),
+            ..self
+        }
     }
 }
 
@@ -55,10 +93,6 @@ impl From<Unspecified> for KmsError {
     }
 }
 
-pub(crate) fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), root_cause)
-}
-
 /// Makes text from a service or a wrapped key safe for logs and terminals.
 pub(crate) fn printable(text: &str) -> String {
     let words = text.split(|character: char| !character.is_ascii_graphic());
@@ -66,6 +100,6 @@ pub(crate) fn printable(text: &str) -> String {
     words
         .join(" ")
         .chars()
-        .take(FOREIGN_CHARACTERS_MAX)
+        .take(UNTRUSTED_TEXT_CHARS_MAX)
         .collect()
 }

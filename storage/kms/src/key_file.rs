@@ -2,7 +2,7 @@
 
 use crate::bounded::read_file;
 use crate::error::{KmsError, printable};
-use crate::wrapped::{Provider, Wrapped};
+use crate::wrapped::{Provider, WrappedKey};
 use aws_lc_rs::hmac;
 use aws_lc_rs::key_wrap::{AES_256, AesKek, KeyWrapPadded};
 use std::{fs::File, io, path::Path};
@@ -36,10 +36,11 @@ impl RootKey {
 fn read(path: &Path) -> Result<Vec<RootKey>, KmsError> {
     const EXPECTED: &str =
         "expected lines of 64 hexadecimal digits, as from `openssl rand -hex 32`";
-    let text = read_file(path).map_err(KmsError::permanent)?;
+    let text = read_file(path).map_err(KmsError::uncertain)?;
     let keys: Option<Vec<_>> = text.split_ascii_whitespace().map(RootKey::parse).collect();
+    // An agent may have written only a part of the file so far.
     keys.filter(|keys| !keys.is_empty())
-        .ok_or_else(|| KmsError::permanent(EXPECTED))
+        .ok_or_else(|| KmsError::uncertain(EXPECTED))
 }
 
 pub(crate) fn current_id(path: &Path) -> Result<String, KmsError> {
@@ -63,19 +64,19 @@ fn sync(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(crate) fn wrap(path: &Path, key: &[u8; 32]) -> Result<Wrapped, KmsError> {
+pub(crate) fn wrap(path: &Path, key: &[u8; 32]) -> Result<WrappedKey, KmsError> {
     let root = read(path)?.swap_remove(0);
     sync(path).map_err(KmsError::permanent)?;
     // The library asks for room for padding.
     let mut output = [0; PAYLOAD_BYTES + 7];
-    Ok(Wrapped {
+    Ok(WrappedKey {
         provider: Provider::File,
         key_id: root.id(),
         payload: root.cipher()?.wrap_with_padding(key, &mut output)?.to_vec(),
     })
 }
 
-pub(crate) fn unwrap_key(path: &Path, wrapped: &Wrapped) -> Result<Vec<u8>, KmsError> {
+pub(crate) fn unwrap_key(path: &Path, wrapped: &WrappedKey) -> Result<Vec<u8>, KmsError> {
     let keys = read(path)?;
     let Some(root) = keys.iter().find(|key| key.id() == wrapped.key_id) else {
         let ids: Vec<_> = keys.iter().map(RootKey::id).collect();

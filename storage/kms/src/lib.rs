@@ -24,10 +24,11 @@ pub use holdfast_config::KeySource;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use bounded::block_on;
 use std::path::Path;
-use wrapped::{Provider, Wrapped};
+use wrapped::{Provider, WrappedKey};
 use zeroize::Zeroizing;
 
-/// Keyrings and backups have one or two wrapped keys. Each further one can cost a timeout.
+/// The maximum number of wrapped copies that are tried, because each can cost a timeout. Keyrings
+/// and backups have one or two.
 const CANDIDATES_MAX: usize = 8;
 
 /// The configured sources. The first one wraps, and all unwrap.
@@ -67,7 +68,7 @@ impl RootKeys {
         let copies = || wrapped.iter().take(CANDIDATES_MAX);
         let mut failures = Vec::new();
         for source in &self.sources {
-            let valid = copies().filter_map(|bytes| Wrapped::decode(bytes).ok());
+            let valid = copies().filter_map(|bytes| WrappedKey::decode(bytes).ok());
             let candidates: Vec<_> = valid
                 .filter(|copy| copy.provider == Provider::of(source))
                 .collect();
@@ -89,10 +90,20 @@ impl RootKeys {
         failures.extend(self.first().err());
         let needed: Vec<_> = copies().map(|bytes| describe(bytes)).collect();
         let reasons: Vec<_> = failures.iter().map(KmsError::to_string).collect();
-        Err(KmsError::new(
-            failures.iter().any(KmsError::is_transient),
+        Err(KmsError::of_all(
+            &failures,
             format!("{} is needed; {}", needed.join(" or "), reasons.join("; ")),
         ))
+    }
+
+    /// Whether the first source is a service that has a successor of the key in `wrapped`. An
+    /// unrelated key is no successor, because a wrong service may be answering.
+    ///
+    /// # Errors
+    /// The source is unavailable or has no key, or `wrapped` is invalid.
+    pub fn has_rotated(&self, wrapped: &[u8]) -> Result<bool, KmsError> {
+        let source = self.first()?;
+        has_rotated_in(source, &WrappedKey::decode(wrapped)?).map_err(|error| error.context(source))
     }
 
     /// Whether the first source would now wrap with the same key and version. It changes nothing.
@@ -101,13 +112,13 @@ impl RootKeys {
     /// The source is unavailable or has no key, or `wrapped` is invalid.
     pub fn is_current(&self, wrapped: &[u8]) -> Result<bool, KmsError> {
         let source = self.first()?;
-        is_current_in(source, &Wrapped::decode(wrapped)?).map_err(|error| error.context(source))
+        is_current_in(source, &WrappedKey::decode(wrapped)?).map_err(|error| error.context(source))
     }
 }
 
 /// Names the root key that unwraps `wrapped`, in one line without secrets.
 pub fn describe(wrapped: &[u8]) -> String {
-    match Wrapped::decode(wrapped) {
+    match WrappedKey::decode(wrapped) {
         Ok(wrapped) => wrapped.to_string(),
         Err(error) => format!("an unknown key ({error})"),
     }
@@ -134,13 +145,13 @@ fn wrap_with(source: &KeySource, key: &[u8; 32]) -> Result<Vec<u8>, KmsError> {
         )),
     };
     let bytes = wrapped?.encode()?;
-    let unwrapped = unwrap_with(source, &Wrapped::decode(&bytes)?)?;
+    let unwrapped = unwrap_with(source, &WrappedKey::decode(&bytes)?)?;
     verify_slices_are_equal(unwrapped.as_slice(), key)
         .map_err(|_| KmsError::permanent("unwrapping returned another key than was wrapped"))?;
     Ok(bytes)
 }
 
-fn unwrap_with(source: &KeySource, wrapped: &Wrapped) -> Result<Zeroizing<[u8; 32]>, KmsError> {
+fn unwrap_with(source: &KeySource, wrapped: &WrappedKey) -> Result<Zeroizing<[u8; 32]>, KmsError> {
     let plaintext = Zeroizing::new(match source {
         KeySource::File(path) => key_file::unwrap_key(path, wrapped)?,
         KeySource::Vault(transit) => block_on(|| vault::unwrap_key(transit, wrapped))?,
@@ -151,8 +162,24 @@ fn unwrap_with(source: &KeySource, wrapped: &Wrapped) -> Result<Zeroizing<[u8; 3
     key.map_err(|_| KmsError::permanent("the unwrapped key does not have 32 bytes"))
 }
 
-fn is_current_in(source: &KeySource, wrapped: &Wrapped) -> Result<bool, KmsError> {
-    // Also for a key of another provider, so that a wrong new source shows.
+fn has_rotated_in(source: &KeySource, wrapped: &WrappedKey) -> Result<bool, KmsError> {
+    match (source, wrapped.provider) {
+        (KeySource::Vault(transit), Provider::Vault) => {
+            block_on(|| vault::has_newer_version(transit, wrapped))
+        }
+        // Key ids have no order, so the plugin must still have the old key.
+        (KeySource::Plugin(socket), Provider::Plugin)
+            if block_on(|| plugin::current_id(socket))? != wrapped.key_id =>
+        {
+            unwrap_with(source, wrapped).map(|_| true)
+        }
+        _ => Ok(false),
+    }
+}
+
+fn is_current_in(source: &KeySource, wrapped: &WrappedKey) -> Result<bool, KmsError> {
+    // The source is queried even if the key is from another provider, so that a misconfigured new
+    // source is reported.
     let current_id = match source {
         KeySource::File(path) => key_file::current_id(path)?,
         KeySource::Vault(transit) => block_on(|| vault::current_id(transit))?,

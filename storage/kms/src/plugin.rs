@@ -4,7 +4,7 @@
 
 use crate::bounded::INPUT_BYTES_MAX;
 use crate::error::{KmsError, printable};
-use crate::wrapped::{Provider, Wrapped};
+use crate::wrapped::{Provider, WrappedKey};
 use http::uri::PathAndQuery;
 use prost::Message;
 use std::{collections::BTreeMap, error::Error, mem, path::Path};
@@ -79,7 +79,7 @@ pub(crate) async fn current_id(socket: &Path) -> Result<String, KmsError> {
     Ok(status.key_id)
 }
 
-pub(crate) async fn wrap(socket: &Path, key: &[u8; 32]) -> Result<Wrapped, KmsError> {
+pub(crate) async fn wrap(socket: &Path, key: &[u8; 32]) -> Result<WrappedKey, KmsError> {
     current_id(socket).await?;
     let request = EncryptRequest {
         plaintext: key.to_vec(),
@@ -92,14 +92,14 @@ pub(crate) async fn wrap(socket: &Path, key: &[u8; 32]) -> Result<Wrapped, KmsEr
             "the plugin must return a ciphertext and a key id",
         ));
     }
-    Ok(Wrapped {
+    Ok(WrappedKey {
         provider: Provider::Plugin,
         key_id,
         payload: response.encode_to_vec(),
     })
 }
 
-pub(crate) async fn unwrap_key(socket: &Path, wrapped: &Wrapped) -> Result<Vec<u8>, KmsError> {
+pub(crate) async fn unwrap_key(socket: &Path, wrapped: &WrappedKey) -> Result<Vec<u8>, KmsError> {
     let stored =
         EncryptResponse::decode(wrapped.payload.as_slice()).map_err(|_| KmsError::damaged())?;
     let request = DecryptRequest {
@@ -113,10 +113,15 @@ pub(crate) async fn unwrap_key(socket: &Path, wrapped: &Wrapped) -> Result<Vec<u
     let response = call::<_, DecryptResponse>(socket, DECRYPT, request).await;
     response
         .map(|response| response.plaintext)
-        .map_err(|error| health.err().unwrap_or(error))
+        .map_err(|error| match health {
+            Err(unhealthy) => unhealthy,
+            // The plugin has this key, and may report a cached health during an outage.
+            Ok(id) if id == wrapped.key_id && error.is_permanent() => KmsError::uncertain(error),
+            Ok(_) => error,
+        })
 }
 
-/// Plugins write it to their logs.
+/// A random id for a request, which plugins write to their logs.
 fn request_id() -> Result<String, KmsError> {
     let mut random = [0_u8; 8];
     aws_lc_rs::rand::fill(&mut random)?;

@@ -2,7 +2,7 @@
 
 use crate::bounded::read_file;
 use crate::error::KmsError;
-use crate::wrapped::{Provider, Wrapped};
+use crate::wrapped::{Provider, WrappedKey};
 use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::encoding::{AsDer, PublicKeyX509Der};
 use aws_lc_rs::rsa::{
@@ -18,7 +18,7 @@ const EXPECTED_PRIVATE: &str =
     "expected a private RSA key without a passphrase, as from `openssl genpkey -algorithm RSA`";
 
 fn read_der(path: &Path, expected: &str) -> Result<Zeroizing<Vec<u8>>, KmsError> {
-    let text = read_file(path).map_err(KmsError::permanent)?;
+    let text = read_file(path).map_err(KmsError::uncertain)?;
     let block = pem::parse(text.as_bytes()).map_err(|_| KmsError::permanent(expected))?;
     Ok(Zeroizing::new(block.into_contents()))
 }
@@ -28,21 +28,21 @@ fn id_of(public: &PublicEncryptingKey) -> Result<String, KmsError> {
     Ok(hex::encode(&digest(&SHA256, der.as_ref()).as_ref()[..8]))
 }
 
-pub(crate) fn wrap(public_pem: &Path, key: &[u8; 32]) -> Result<Wrapped, KmsError> {
+pub(crate) fn wrap(public_pem: &Path, key: &[u8; 32]) -> Result<WrappedKey, KmsError> {
     let public = PublicEncryptingKey::from_der(read_der(public_pem, EXPECTED_PUBLIC)?.as_slice())
         .map_err(|_| KmsError::permanent(EXPECTED_PUBLIC))?;
     let key_id = id_of(&public)?;
     let cipher = OaepPublicEncryptingKey::new(public)?;
     let mut output = vec![0; cipher.ciphertext_size()];
     let payload = cipher.encrypt(&OAEP_SHA256_MGF1SHA256, key, &mut output, None)?;
-    Ok(Wrapped {
+    Ok(WrappedKey {
         provider: Provider::Recovery,
         key_id,
         payload: payload.to_vec(),
     })
 }
 
-pub(crate) fn unwrap_key(private_pem: &Path, wrapped: &Wrapped) -> Result<Vec<u8>, KmsError> {
+pub(crate) fn unwrap_key(private_pem: &Path, wrapped: &WrappedKey) -> Result<Vec<u8>, KmsError> {
     let der = read_der(private_pem, EXPECTED_PRIVATE)?;
     let private = PrivateDecryptingKey::from_pkcs8(&der)
         .map_err(|_| KmsError::permanent(EXPECTED_PRIVATE))?;

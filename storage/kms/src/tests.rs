@@ -27,7 +27,7 @@ fn key_file(folder: &TempDir, digits: &[&str]) -> RootKeys {
 
 fn forged(provider: Provider, key_id: &str, payload: &[u8]) -> Vec<u8> {
     let (key_id, payload) = (key_id.to_owned(), payload.to_vec());
-    Wrapped {
+    WrappedKey {
         provider,
         key_id,
         payload,
@@ -41,7 +41,7 @@ fn wrapped_by_vault() -> Vec<u8> {
 }
 
 #[track_caller]
-fn fails<T>(outcome: Result<T, KmsError>, is_transient: bool, reason: &str) {
+fn assert_fails<T>(outcome: Result<T, KmsError>, is_transient: bool, reason: &str) {
     let error = outcome.map(|_| ()).unwrap_err();
     let message = error.to_string();
     assert!(
@@ -93,21 +93,22 @@ fn the_first_line_wraps_and_all_lines_unwrap() {
     let keys = key_file(&folder, &["1"]);
     let old = [keys.wrap(&KEY).unwrap()];
     assert_eq!(keys.is_current(&old[0]), Ok(true));
+    // A rotation adds a new first line. The old key unwraps until its line is removed.
     key_file(&folder, &["2", "1"]);
     assert_eq!(keys.is_current(&old[0]), Ok(false));
     assert_eq!(*keys.unwrap_key(&old).unwrap(), KEY);
     key_file(&folder, &["2"]);
-    fails(
+    assert_fails(
         keys.unwrap_key(&old),
         false,
         "file key 997d11a8c321c9e3 is needed",
     );
-    fails(
+    assert_fails(
         keys.unwrap_key(&old),
         false,
         "/key: the file has only dc10339dc5d49de9",
     );
-    fails(
+    assert_fails(
         RootKeys::new(&[]).unwrap_key(&old),
         false,
         "no key was given",
@@ -128,7 +129,7 @@ fn the_format_is_stable_and_every_change_is_detected() {
     for at in 0..wrapped.len() {
         let mut changed = wrapped.clone();
         changed[at] ^= 1;
-        fails(
+        assert_fails(
             keys.unwrap_key(&[changed, wrapped[..at].to_vec()]),
             false,
             "is needed",
@@ -151,10 +152,10 @@ fn a_mounted_secret_is_read_and_invalid_files_are_refused() {
         wrap(link.clone()).unwrap();
     }
     for text in ["", &("1".repeat(64) + "\nsecret")] {
-        fails(wrap(write(&folder, "key", text)), false, "64 hexadecimal");
+        assert_fails(wrap(write(&folder, "key", text)), false, "64 hexadecimal");
     }
-    fails(wrap("/dev/zero".into()), false, "regular file");
-    fails(wrap(folder.path().join("none")), false, "No such file");
+    assert_fails(wrap("/dev/zero".into()), false, "regular file");
+    assert_fails(wrap(folder.path().join("none")), false, "No such file");
 }
 
 #[test]
@@ -164,7 +165,7 @@ fn a_recovery_key_unwraps_after_other_sources_have_failed() {
     let pair = PrivateDecryptingKey::generate(KeySize::Rsa2048).unwrap();
     let public = save("PUBLIC KEY", pair.public_key().as_der().unwrap().as_ref());
     let private = save("PRIVATE KEY", pair.as_der().unwrap().as_ref());
-    fails(wrap_for_recovery(&private, &KEY), false, "a public RSA key");
+    assert_fails(wrap_for_recovery(&private, &KEY), false, "a public RSA key");
     let wrapped = [
         forged(Provider::Plugin, "a", b"\x0a\x01x"),
         wrap_for_recovery(&public, &KEY).unwrap(),
@@ -174,12 +175,12 @@ fn a_recovery_key_unwraps_after_other_sources_have_failed() {
         KeySource::Recovery(private),
     ];
     assert_eq!(*RootKeys::new(&sources).unwrap_key(&wrapped).unwrap(), KEY);
-    fails(
+    assert_fails(
         RootKeys::new(&sources[..1]).unwrap_key(&wrapped),
         true,
         "kms key a or recovery key",
     );
-    fails(
+    assert_fails(
         RootKeys::new(&sources[1..]).wrap(&KEY),
         false,
         "only unwraps",
@@ -216,7 +217,7 @@ async fn requests_follow_the_configuration_alone_and_work_inside_a_runtime() {
         assert!(parts.iter().all(|part| request.contains(part)), "{request}");
     }
     fs::remove_file(folder.path().join("token")).unwrap();
-    fails(keys.unwrap_key(&wrapped), true, "token-file: No such file");
+    assert_fails(keys.unwrap_key(&wrapped), true, "token-file: No such file");
 }
 
 #[test]
@@ -235,10 +236,11 @@ fn outages_of_vault_are_transient_and_wrong_keys_are_not() {
         (307, "", true, "redirects are not followed"),
         (400, WRONG_KEY, false, "authentication failed"),
         (200, r#"{"data":{"plaintext":"AAAA"}}"#, false, "32 bytes"),
-        (200, long.as_str(), false, "longer than"),
+        (200, long.as_str(), true, "longer than"),
+        (200, "a maintenance page", true, "no valid"),
     ] {
         let (keys, _) = fake_vault(&folder, "", &[(status, body)]);
-        fails(keys.unwrap_key(&[wrapped_by_vault()]), is_transient, reason);
+        assert_fails(keys.unwrap_key(&[wrapped_by_vault()]), is_transient, reason);
     }
 }
 
@@ -248,8 +250,8 @@ fn a_deleted_transit_key_is_not_created_and_its_successor_is_not_current() {
     let missing = (404, r#"{"errors":[]}"#);
     let responses = [missing, missing, (200, LATEST), (400, WRONG_KEY)];
     let (keys, requests) = fake_vault(&folder, "", &responses);
-    fails(keys.wrap(&KEY), false, "does not exist");
-    fails(
+    assert_fails(keys.wrap(&KEY), false, "does not exist");
+    assert_fails(
         keys.is_current(&wrapped_by_vault()),
         false,
         "does not exist",
@@ -259,6 +261,7 @@ fn a_deleted_transit_key_is_not_created_and_its_successor_is_not_current() {
             .try_iter()
             .all(|request| request.starts_with("GET "))
     );
+    // The key was created again with the same name and version, so it cannot unwrap.
     assert_eq!(keys.is_current(&wrapped_by_vault()), Ok(false));
 }
 
@@ -269,5 +272,6 @@ fn a_wrapped_key_is_returned_only_if_it_unwraps() {
     let responses = [(200, LATEST), (200, ciphertext), (200, PLAINTEXT)];
     let (keys, _) = fake_vault(&folder, "", &responses.repeat(2));
     assert_eq!(keys.wrap(&KEY), Ok(wrapped_by_vault()));
-    fails(keys.wrap(&[1; 32]), false, "another key");
+    // This Vault always decrypts to `KEY`.
+    assert_fails(keys.wrap(&[1; 32]), false, "another key");
 }

@@ -1,12 +1,15 @@
 //! The transit engine of Vault and OpenBao. The payload is its ciphertext, `vault:v<version>:…`.
 
 use crate::bounded::{INPUT_BYTES_MAX, read_file};
-use crate::error::{KmsError, printable, root_cause};
-use crate::wrapped::{Provider, Wrapped};
+use crate::error::{KmsError, printable};
+use crate::wrapped::{Provider, WrappedKey};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use holdfast_certs::{ClientTls, ClientTlsSettings, TlsVersion};
 use holdfast_config::TransitKey;
+use holdfast_diagnostics::root_cause;
 use reqwest::{Certificate, Client, StatusCode, redirect};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use zeroize::Zeroizing;
 
 pub(crate) async fn current_id(transit: &TransitKey) -> Result<String, KmsError> {
@@ -14,15 +17,24 @@ pub(crate) async fn current_id(transit: &TransitKey) -> Result<String, KmsError>
     Ok(key_id(transit, vault.latest_version().await?))
 }
 
-pub(crate) async fn wrap(transit: &TransitKey, key: &[u8; 32]) -> Result<Wrapped, KmsError> {
+pub(crate) async fn has_newer_version(
+    transit: &TransitKey,
+    wrapped: &WrappedKey,
+) -> Result<bool, KmsError> {
+    let version = str::from_utf8(&wrapped.payload).ok().and_then(version_of);
+    let version = version.ok_or_else(KmsError::damaged)?;
+    Ok(Vault::log_in(transit).await?.latest_version().await? > version)
+}
+
+pub(crate) async fn wrap(transit: &TransitKey, key: &[u8; 32]) -> Result<WrappedKey, KmsError> {
     let vault = Vault::log_in(transit).await?;
     // `encrypt` would create a missing key, and so hide its deletion or a mistake in its name.
     vault.latest_version().await?;
     let request = json!({ "plaintext": STANDARD.encode(key) });
-    let mut response = vault.on_key("encrypt", Some(request)).await?;
+    let mut response = vault.call_key_operation("encrypt", Some(request)).await?;
     let ciphertext = take_text(&mut response, "/data/ciphertext")?;
     let version = version_of(&ciphertext).ok_or_else(|| invalid("ciphertext"))?;
-    Ok(Wrapped {
+    Ok(WrappedKey {
         provider: Provider::Vault,
         key_id: key_id(transit, version),
         payload: ciphertext.as_bytes().to_vec(),
@@ -31,13 +43,13 @@ pub(crate) async fn wrap(transit: &TransitKey, key: &[u8; 32]) -> Result<Wrapped
 
 pub(crate) async fn unwrap_key(
     transit: &TransitKey,
-    wrapped: &Wrapped,
+    wrapped: &WrappedKey,
 ) -> Result<Vec<u8>, KmsError> {
     let ciphertext = str::from_utf8(&wrapped.payload).map_err(|_| KmsError::damaged())?;
     version_of(ciphertext).ok_or_else(KmsError::damaged)?;
     let vault = Vault::log_in(transit).await?;
     let request = json!({ "ciphertext": ciphertext });
-    let mut response = vault.on_key("decrypt", Some(request)).await?;
+    let mut response = vault.call_key_operation("decrypt", Some(request)).await?;
     let plaintext = take_text(&mut response, "/data/plaintext")?;
     STANDARD
         .decode(plaintext.as_bytes())
@@ -53,8 +65,10 @@ fn version_of(ciphertext: &str) -> Option<u64> {
     version.parse().ok()
 }
 
+/// The error for a response without a valid `field`. It is transient, because a proxy may respond
+/// in Vault's place, for example with a maintenance page.
 fn invalid(field: &str) -> KmsError {
-    KmsError::permanent(format!("Vault's response has no valid {field}"))
+    KmsError::transient(format!("Vault's response has no valid {field}"))
 }
 
 fn take_text(response: &mut Value, pointer: &str) -> Result<Zeroizing<String>, KmsError> {
@@ -92,12 +106,16 @@ impl<'a> Vault<'a> {
     }
 
     async fn latest_version(&self) -> Result<u64, KmsError> {
-        let response = self.on_key("keys", None).await?;
+        let response = self.call_key_operation("keys", None).await?;
         let version = response["data"]["latest_version"].as_u64();
         version.ok_or_else(|| invalid("latest_version"))
     }
 
-    async fn on_key(&self, operation: &str, body: Option<Value>) -> Result<Value, KmsError> {
+    async fn call_key_operation(
+        &self,
+        operation: &str,
+        body: Option<Value>,
+    ) -> Result<Value, KmsError> {
         let path = format!("{}/{operation}/{}", self.transit.mount, self.transit.name);
         self.send(&path, body).await
     }
@@ -120,7 +138,7 @@ impl<'a> Vault<'a> {
         let mut bytes = Zeroizing::new(Vec::<u8>::new());
         while let Some(chunk) = response.chunk().await.map_err(KmsError::connection)? {
             if bytes.len() + chunk.len() > INPUT_BYTES_MAX {
-                return Err(KmsError::permanent("Vault's response is longer than 1 MiB"));
+                return Err(KmsError::transient("Vault's response is longer than 1 MiB"));
             }
             bytes.extend_from_slice(&chunk);
         }
@@ -159,17 +177,19 @@ fn client(transit: &TransitKey) -> Result<Client, KmsError> {
         // Plain HTTP must stay on this machine, and needs none of the system's CAs.
         client = client.no_proxy().tls_certs_only(Vec::<Certificate>::new());
     } else if let Some(path) = &transit.ca_file {
-        let text =
-            read_file(path).map_err(|error| KmsError::permanent(error).context("ca-file"))?;
-        let cas = Certificate::from_pem_bundle(text.as_bytes()).unwrap_or_default();
-        if cas.is_empty() {
-            return Err(KmsError::permanent("ca-file has no valid certificate"));
-        }
-        client = client.tls_certs_only(cas);
+        let tls = ClientTls::load(&ClientTlsSettings {
+            ca_file: Some(path.clone()),
+            min_version: TlsVersion::Tls12,
+            alpn: vec!["http/1.1".to_owned()],
+            ..ClientTlsSettings::default()
+        });
+        // The agent that writes the token may also write this file.
+        let tls = tls.map_err(|error| KmsError::transient(error).context("ca-file"))?;
+        client = client.tls_backend_preconfigured(Arc::unwrap_or_clone(tls.config()));
     }
     client
         .build()
-        .map_err(|error| KmsError::permanent(root_cause(&error)))
+        .map_err(|error| KmsError::uncertain(root_cause(&error)))
 }
 
 /// The errors are transient, because an agent may write the token after the member has started.

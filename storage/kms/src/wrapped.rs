@@ -9,6 +9,7 @@ const VERSION: u8 = 1;
 /// annotations.
 const WRAPPED_BYTES_MAX: usize = 40 << 10;
 
+/// The kind of root key. The numbers are part of the format.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Provider {
     File = 1,
@@ -30,14 +31,15 @@ impl Provider {
     }
 }
 
-pub(crate) struct Wrapped {
+/// A key that a root key has encrypted. Each provider defines its own `payload`.
+pub(crate) struct WrappedKey {
     pub(crate) provider: Provider,
     /// Names the root key and its version.
     pub(crate) key_id: String,
     pub(crate) payload: Vec<u8>,
 }
 
-impl Wrapped {
+impl WrappedKey {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, KmsError> {
         let mut bytes = vec![VERSION, self.provider as u8];
         bytes.extend((self.key_id.len() as u16).to_le_bytes());
@@ -71,7 +73,7 @@ impl Wrapped {
     }
 }
 
-impl fmt::Display for Wrapped {
+impl fmt::Display for WrappedKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let provider = match self.provider {
             Provider::File => "file",

@@ -12,15 +12,16 @@ use std::{
 };
 
 const LOCK_FILE: &str = "store.lock";
-const DESCRIPTORS: &str = "/proc/self/fd";
+const DESCRIPTORS_DIR: &str = "/proc/self/fd";
 
-/// Exists as long as anything can use the files.
-pub(super) struct Anchor {
+/// The open and locked directory of a store. Every user of the store's files holds a reference, so
+/// that the descriptor in their paths stays valid.
+pub(super) struct DirectoryAnchor {
     directory: File,
     lock: File,
 }
 
-impl Drop for Anchor {
+impl Drop for DirectoryAnchor {
     fn drop(&mut self) {
         // Closing is not enough: a child process that another thread is starting has a copy of the
         // descriptor, which holds the lock a moment longer. If unlocking fails, the lock ends with
@@ -29,9 +30,9 @@ impl Drop for Anchor {
     }
 }
 
-impl Anchor {
+impl DirectoryAnchor {
     /// Opens and locks an existing directory.
-    pub(super) fn take(dir: &Path) -> Result<Arc<Anchor>, OpenError> {
+    pub(super) fn open_and_lock(dir: &Path) -> Result<Arc<DirectoryAnchor>, OpenError> {
         let directory = File::open(dir).map_err(OpenError::io(dir))?;
         let path = dir.join(LOCK_FILE);
         let lock = OpenOptions::new()
@@ -41,7 +42,7 @@ impl Anchor {
             .open(&path)
             .map_err(OpenError::io(&path))?;
         match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Arc::new(Anchor { directory, lock })),
+            Ok(()) => Ok(Arc::new(DirectoryAnchor { directory, lock })),
             Err(Errno::WOULDBLOCK) => Err(OpenError::Locked {
                 path: dir.to_owned(),
             }),
@@ -51,20 +52,20 @@ impl Anchor {
 
     /// The directory's path through its descriptor, or `dir` if there is no `/proc`.
     pub(super) fn path(&self, dir: &Path) -> PathBuf {
-        let path = Path::new(DESCRIPTORS).join(self.directory.as_raw_fd().to_string());
+        let path = Path::new(DESCRIPTORS_DIR).join(self.directory.as_raw_fd().to_string());
         if path.is_dir() { path } else { dir.to_owned() }
     }
 }
 
 /// Replaces the descriptor in a path by the real directory, for messages.
-pub(super) fn shown(path: &Path) -> PathBuf {
-    let Ok(rest) = path.strip_prefix(DESCRIPTORS) else {
+pub(super) fn real_path(path: &Path) -> PathBuf {
+    let Ok(rest) = path.strip_prefix(DESCRIPTORS_DIR) else {
         return path.to_owned();
     };
     let mut rest = rest.components();
     let descriptor = rest
         .next()
-        .map(|number| Path::new(DESCRIPTORS).join(number));
+        .map(|number| Path::new(DESCRIPTORS_DIR).join(number));
     match descriptor.map(std::fs::read_link) {
         Some(Ok(directory)) => directory.join(rest),
         _ => path.to_owned(),

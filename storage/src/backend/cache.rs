@@ -1,7 +1,8 @@
 //! A cache of recently used rows, kept as encoded records and limited by bytes.
 //!
-//! A row from the engine costs about ten times as much as one from here. But most members read few
-//! rows, and memory is what they are compared by. So the cache is small, except while it saves much.
+//! Reading a row from the engine costs about ten times as much as a cache hit. But most members
+//! read few rows, and should use little memory. So the cache has two sizes: it starts small, grows
+//! when many reads miss it, and shrinks again when reads become rare.
 
 use super::record;
 use crate::types::{Revision, Row, TenantId};
@@ -29,7 +30,8 @@ const SHARD_BYTES_MIN: u64 = 512 << 10;
 const GROW_MISSES_PER_SECOND: u64 = 5_000;
 /// The shortest time for which misses are counted.
 const GROW_PERIOD: Duration = Duration::from_millis(100);
-/// It shrinks after a period with fewer than [`SHRINK_READS`] reads of single rows.
+/// The cache shrinks after a period of this length with fewer than [`SHRINK_READS`] reads of single
+/// rows.
 const SHRINK_PERIOD: Duration = Duration::from_secs(30);
 const SHRINK_READS: u64 = 30_000;
 
@@ -37,15 +39,15 @@ const SHRINK_READS: u64 = 30_000;
 /// snapshot by an old one. The low half of the generation suffices: it rises by one with each
 /// snapshot.
 #[derive(Clone, PartialEq, Eq)]
-struct Key {
+struct CacheKey {
     generation: u32,
     tenant: TenantId,
     revision: Revision,
 }
 
-impl Key {
-    fn new(generation: u64, tenant: TenantId, revision: Revision) -> Key {
-        Key {
+impl CacheKey {
+    fn new(generation: u64, tenant: TenantId, revision: Revision) -> CacheKey {
+        CacheKey {
             generation: generation as u32,
             tenant,
             revision,
@@ -53,7 +55,7 @@ impl Key {
     }
 }
 
-impl Hash for Key {
+impl Hash for CacheKey {
     /// One write is fastest. It omits the generation, because nearly all keys have the same.
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let Revision { main, sub } = self.revision;
@@ -82,13 +84,13 @@ impl BuildHasher for KeyHasher {
     }
 }
 
-type Records = Cache<Key, Bytes, RecordBytes, KeyHasher>;
+type Records = Cache<CacheKey, Bytes, RecordBytes, KeyHasher>;
 
 #[derive(Clone)]
 struct RecordBytes;
 
-impl Weighter<Key, Bytes> for RecordBytes {
-    fn weight(&self, _: &Key, record: &Bytes) -> u64 {
+impl Weighter<CacheKey, Bytes> for RecordBytes {
+    fn weight(&self, _: &CacheKey, record: &Bytes) -> u64 {
         (RECORD_OVERHEAD_BYTES + record.len()) as u64
     }
 }
@@ -100,13 +102,13 @@ fn records(bytes: u64, is_deterministic: bool) -> Option<Arc<Records>> {
     options
         .estimated_items_capacity(items)
         .weight_capacity(bytes);
-    let most = if is_deterministic {
+    let max_shards = if is_deterministic {
         1
     } else {
         4 * std::thread::available_parallelism().map_or(1, usize::from)
     };
-    let shards = usize::try_from(bytes / SHARD_BYTES_MIN).unwrap_or(most);
-    options.shards(shards.clamp(1, most));
+    let shards = usize::try_from(bytes / SHARD_BYTES_MIN).unwrap_or(max_shards);
+    options.shards(shards.clamp(1, max_shards));
     // This fails only if one of the two capacities is missing.
     let options = options.build().ok().filter(|_| bytes > 0)?;
     Some(Arc::new(Cache::with_options(
@@ -117,7 +119,7 @@ fn records(bytes: u64, is_deterministic: bool) -> Option<Arc<Records>> {
     )))
 }
 
-fn row(records: Option<&Records>, key: Key) -> Option<Row> {
+fn row(records: Option<&Records>, key: CacheKey) -> Option<Row> {
     // Cached records are always valid.
     record::decode_sharing(key.revision, &records?.get(&key)?).ok()
 }
@@ -131,7 +133,7 @@ pub(super) struct RowCache {
     is_grown: AtomicBool,
     /// Reads of single rows in this period: those that missed, or all while the cache is grown.
     reads: AtomicU64,
-    period_begun: Mutex<Duration>,
+    period_started_at: Mutex<Duration>,
 }
 
 impl RowCache {
@@ -145,15 +147,16 @@ impl RowCache {
             is_deterministic,
             is_grown: AtomicBool::new(false),
             reads: AtomicU64::new(0),
-            period_begun: Mutex::default(),
+            period_started_at: Mutex::default(),
         }
     }
 
-    /// Looks up a row that is read alone.
+    /// Looks up a single row. Only such reads count for the size of the cache.
     pub(super) fn get(&self, generation: u64, tenant: TenantId, revision: Revision) -> Option<Row> {
-        let key = Key::new(generation, tenant, revision);
+        let key = CacheKey::new(generation, tenant, revision);
         let row = row(self.records.load().as_deref(), key);
-        // Under load, threads soon stop to write this shared counter.
+        // The count is capped, so that under load the threads soon stop writing to this shared
+        // counter.
         let is_counted = row.is_none() || self.is_grown.load(Relaxed);
         if is_counted && self.reads.load(Relaxed) < SHRINK_READS {
             self.reads.fetch_add(1, Relaxed);
@@ -170,7 +173,9 @@ impl RowCache {
         out: &mut Vec<Option<Row>>,
     ) {
         let records = self.records.load();
-        let keys = revisions.iter().map(|at| Key::new(generation, tenant, *at));
+        let keys = revisions
+            .iter()
+            .map(|at| CacheKey::new(generation, tenant, *at));
         out.extend(keys.map(|key| row(records.as_deref(), key)));
     }
 
@@ -183,13 +188,13 @@ impl RowCache {
         record: Bytes,
     ) {
         if let Some(cache) = &*self.records.load() {
-            cache.insert(Key::new(generation, tenant, revision), record);
+            cache.insert(CacheKey::new(generation, tenant, revision), record);
         }
     }
 
     pub(super) fn remove(&self, generation: u64, tenant: TenantId, revision: Revision) {
         if let Some(cache) = &*self.records.load() {
-            cache.remove(&Key::new(generation, tenant, revision));
+            cache.remove(&CacheKey::new(generation, tenant, revision));
         }
     }
 
@@ -200,10 +205,12 @@ impl RowCache {
         }
     }
 
-    /// Grows or shrinks if that is due at `now`. The cache is then empty.
+    /// Grows or shrinks the cache if the reads of the past period call for it. A resized cache is
+    /// empty.
     pub(super) fn adapt(&self, now: Duration) {
-        let (mut begun, was_grown) = (self.period_begun.lock(), self.is_grown.load(Relaxed));
-        let elapsed = now.saturating_sub(*begun);
+        let (mut started_at, was_grown) =
+            (self.period_started_at.lock(), self.is_grown.load(Relaxed));
+        let elapsed = now.saturating_sub(*started_at);
         let period = if was_grown {
             SHRINK_PERIOD
         } else {
@@ -212,7 +219,7 @@ impl RowCache {
         if elapsed < period || !self.enabled() || self.grown_bytes <= self.bytes {
             return;
         }
-        *begun = now;
+        *started_at = now;
         let reads = self.reads.swap(0, Relaxed);
         let (is_grown, bytes) = match was_grown {
             true if reads < SHRINK_READS => (false, self.bytes),
@@ -267,9 +274,12 @@ mod tests {
             cache.adapt(Duration::from_secs(second));
             kept_mib(&cache)
         };
+        // Reads of many rows do not count, and 4,000 misses in a second are too few to grow the
+        // cache.
         cache.get_many(0, TENANT, &[absent; 10_000], &mut Vec::new());
         assert_eq!(kept_after(4_000, 1), 1);
         assert_eq!(kept_after(6_000, 2), 4);
+        // The cache shrinks only after a whole period with few reads.
         assert_eq!(kept_after(0, 20), 4);
         assert_eq!(kept_after(40_000, 40), 4);
         assert_eq!(kept_after(20_000, 80), 1);
@@ -277,7 +287,7 @@ mod tests {
 
     #[test]
     fn a_client_cannot_predict_the_hash_of_a_revision() {
-        let key = Key::new(0, TENANT, Revision::first(7));
+        let key = CacheKey::new(0, TENANT, Revision::first(7));
         let hash = |is_deterministic| KeyHasher::new(is_deterministic).hash_one(&key);
         assert_ne!(hash(false), hash(false));
         assert_eq!(hash(true), hash(true));

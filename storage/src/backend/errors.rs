@@ -1,6 +1,6 @@
 //! Errors of the store, one enum per operation.
 
-use super::anchor::shown;
+use super::anchor::real_path;
 use crate::keyring::CipherError;
 use crate::types::{Revision, TenantId};
 use std::{
@@ -35,7 +35,7 @@ pub enum OpenError {
         /// The newest format this program knows.
         supported: u32,
     },
-    /// The keyring does not fit the store, which is never set aside for that.
+    /// The keyring does not match the store. This is not damage, so the store is not moved aside.
     #[error("store {}: {reason}; put back this member's own keyring files, or replace the member", path.display())]
     Key {
         /// The file or directory.
@@ -63,13 +63,13 @@ impl OpenError {
     }
 
     /// Resolves the path now, because it cannot be resolved after the store is closed.
-    pub(super) fn shown(mut self) -> OpenError {
+    pub(super) fn with_real_path(mut self) -> OpenError {
         let (OpenError::Io { path, .. }
         | OpenError::Locked { path }
         | OpenError::Key { path, .. }
         | OpenError::NewerFormat { path, .. }
         | OpenError::Damaged { path, .. }) = &mut self;
-        *path = shown(path);
+        *path = real_path(path);
         self
     }
 
@@ -80,7 +80,7 @@ impl OpenError {
         }
     }
 
-    /// Tells a missing or invalid file from a failure to read it.
+    /// Classifies an I/O error: a missing or invalid file is damage, and any other failure is not.
     pub(super) fn unreadable(path: &Path, error: io::Error) -> OpenError {
         if let Some(cause) = error
             .get_ref()
@@ -177,14 +177,14 @@ impl ReadError {
 pub enum PersistError {
     /// The disk is full, or only its reserve is left. Nothing was written, and a later call can
     /// succeed.
-    #[error("no space left for the store in {}", shown(path).display())]
+    #[error("no space left for the store in {}", real_path(path).display())]
     NoSpace {
         /// The store's directory.
         path: PathBuf,
     },
     /// A write or sync failed, so the contents of the files are unknown. The process must stop. The
     /// raft log has all changes since the last checkpoint.
-    #[error("store in {} stopped writing: {reason}", shown(path).display())]
+    #[error("store in {} stopped writing: {reason}", real_path(path).display())]
     Stopped {
         /// The store's directory.
         path: PathBuf,

@@ -7,7 +7,7 @@
 //! `"HFCURR" | version u16 | generation u64 | installed u8 | crc32c u32`, big endian. `installed`
 //! is 1 from the switch until the raft log has recorded the snapshot.
 
-use super::{anchor::shown, errors::OpenError};
+use super::{anchor::real_path, errors::OpenError};
 use std::{
     io,
     path::{Path, PathBuf},
@@ -21,7 +21,7 @@ const DIR_PREFIX: &str = "generation-";
 
 /// The content of the file `current`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Current {
+pub(super) struct CurrentGeneration {
     pub(super) generation: u64,
     /// The contents came as a snapshot that the raft log may not have recorded.
     pub(super) installed: bool,
@@ -29,7 +29,7 @@ pub(super) struct Current {
 
 /// Why `current` could not be read.
 #[derive(Debug)]
-pub(super) enum Unreadable {
+pub(super) enum CurrentFileError {
     Io(io::Error),
     Damaged,
     Newer(u16),
@@ -40,16 +40,16 @@ pub(super) struct NotSwitched {
     pub(super) path: PathBuf,
     pub(super) source: io::Error,
     /// Whether the switch may have happened all the same, now or after a crash.
-    pub(super) maybe: bool,
+    pub(super) may_have_switched: bool,
 }
 
-impl Current {
+impl CurrentGeneration {
     /// Reads the file in `dir`.
-    pub(super) fn read(dir: &Path) -> Result<Option<Current>, Unreadable> {
+    pub(super) fn read(dir: &Path) -> Result<Option<CurrentGeneration>, CurrentFileError> {
         match std::fs::read(Self::path(dir)) {
-            Ok(bytes) => Current::decode(&bytes).map(Some),
+            Ok(bytes) => CurrentGeneration::decode(&bytes).map(Some),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(Unreadable::Io(e)),
+            Err(e) => Err(CurrentFileError::Io(e)),
         }
     }
 
@@ -61,10 +61,10 @@ impl Current {
     pub(super) fn write(self, dir: &Path) -> Result<(), NotSwitched> {
         let path = Self::path(dir);
         let next = dir.join(CURRENT_FILE_NEW);
-        let failure = |maybe, source| NotSwitched {
+        let failure = |may_have_switched, source| NotSwitched {
             path: path.clone(),
             source,
-            maybe,
+            may_have_switched,
         };
         holdfast_files::write_synced(&next, &self.encode(), 0o666)
             .map_err(|e| failure(false, e))?;
@@ -81,28 +81,30 @@ impl Current {
         out
     }
 
-    fn decode(bytes: &[u8]) -> Result<Current, Unreadable> {
-        let (body, crc) = bytes.split_last_chunk::<4>().ok_or(Unreadable::Damaged)?;
+    fn decode(bytes: &[u8]) -> Result<CurrentGeneration, CurrentFileError> {
+        let (body, crc) = bytes
+            .split_last_chunk::<4>()
+            .ok_or(CurrentFileError::Damaged)?;
         let version = body
             .strip_prefix(&MAGIC)
             .and_then(|rest| rest.split_first_chunk::<2>());
         let (version, rest) = match version {
             Some(parts) if crc32c::crc32c(body) == u32::from_be_bytes(*crc) => parts,
-            _ => return Err(Unreadable::Damaged),
+            _ => return Err(CurrentFileError::Damaged),
         };
         match (u16::from_be_bytes(*version), rest.split_first_chunk::<8>()) {
-            (newer, _) if newer > VERSION => Err(Unreadable::Newer(newer)),
-            (VERSION, Some((generation, [installed @ (0 | 1)]))) => Ok(Current {
+            (newer, _) if newer > VERSION => Err(CurrentFileError::Newer(newer)),
+            (VERSION, Some((generation, [installed @ (0 | 1)]))) => Ok(CurrentGeneration {
                 generation: u64::from_be_bytes(*generation),
                 installed: *installed == 1,
             }),
-            _ => Err(Unreadable::Damaged),
+            _ => Err(CurrentFileError::Damaged),
         }
     }
 }
 
 /// The directory of a generation inside the store's directory `dir`.
-pub(super) fn home(dir: &Path, generation: u64) -> PathBuf {
+pub(super) fn directory_of(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("{DIR_PREFIX}{generation}"))
 }
 
@@ -131,11 +133,11 @@ pub(super) fn remove_if_exists(path: &Path) -> io::Result<()> {
 
 /// Removes all generations but `current`: replaced and unfinished ones. Returns the highest number
 /// found, so that none is reused while files of it may remain.
-pub(super) fn clear(dir: &Path, current: u64) -> Result<u64, OpenError> {
+pub(super) fn remove_unused(dir: &Path, current: u64) -> Result<u64, OpenError> {
     let found = list(dir).map_err(OpenError::io(dir))?;
     let stale: Vec<u64> = found.iter().copied().filter(|n| *n != current).collect();
     if !stale.is_empty() {
-        tracing::info!(path = %shown(dir).display(), generations = stale.len(), "removing unused generations of the store");
+        tracing::info!(path = %real_path(dir).display(), generations = stale.len(), "removing unused generations of the store");
     }
     for generation in stale {
         discard(dir, generation);
@@ -145,15 +147,15 @@ pub(super) fn clear(dir: &Path, current: u64) -> Result<u64, OpenError> {
 
 /// Removes a generation. If that fails, it is retried when the store is next opened.
 pub(super) fn discard(dir: &Path, generation: u64) {
-    let path = home(dir, generation);
+    let path = directory_of(dir, generation);
     match remove_if_exists(&path) {
         // Not logged as info: this happens after each rejected snapshot, and other members decide
         // how many there are.
         Ok(()) => {
-            tracing::debug!(path = %shown(&path).display(), generation, "removed an unused generation of the store")
+            tracing::debug!(path = %real_path(&path).display(), generation, "removed an unused generation of the store")
         }
         Err(error) => {
-            tracing::warn!(path = %shown(&path).display(), generation, %error, "cannot remove an unused generation of the store; retrying at the next start")
+            tracing::warn!(path = %real_path(&path).display(), generation, %error, "cannot remove an unused generation of the store; retrying at the next start")
         }
     }
 }
@@ -163,36 +165,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_current_reads_back_and_no_damage_passes() {
+    fn the_current_file_round_trips_and_any_damage_is_detected() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Current::read(dir.path()).unwrap(), None);
+        assert_eq!(CurrentGeneration::read(dir.path()).unwrap(), None);
         for installed in [true, false] {
-            let current = Current {
+            let current = CurrentGeneration {
                 generation: 7,
                 installed,
             };
             assert!(current.write(dir.path()).is_ok());
-            assert_eq!(Current::read(dir.path()).unwrap(), Some(current));
+            assert_eq!(CurrentGeneration::read(dir.path()).unwrap(), Some(current));
             let bytes = current.encode();
             for at in 0..bytes.len() {
                 let mut bad = bytes.clone();
                 bad[at] ^= 0x10;
-                std::fs::write(Current::path(dir.path()), bad).unwrap();
+                std::fs::write(CurrentGeneration::path(dir.path()), bad).unwrap();
                 assert!(matches!(
-                    Current::read(dir.path()),
-                    Err(Unreadable::Damaged)
+                    CurrentGeneration::read(dir.path()),
+                    Err(CurrentFileError::Damaged)
                 ));
                 assert!(matches!(
-                    Current::decode(&bytes[..at]),
-                    Err(Unreadable::Damaged)
+                    CurrentGeneration::decode(&bytes[..at]),
+                    Err(CurrentFileError::Damaged)
                 ));
             }
         }
-        let mut newer = Current::default().encode();
+        let mut newer = CurrentGeneration::default().encode();
         newer[7] = 2;
         let body = newer.len() - 4;
         let crc = crc32c::crc32c(&newer[..body]).to_be_bytes();
         newer[body..].copy_from_slice(&crc);
-        assert!(matches!(Current::decode(&newer), Err(Unreadable::Newer(2))));
+        assert!(matches!(
+            CurrentGeneration::decode(&newer),
+            Err(CurrentFileError::Newer(2))
+        ));
     }
 }

@@ -1,9 +1,10 @@
-//! The rows behind the index, shared by all tenants, and the state machine's small records.
+//! The store: the rows that the indexes of all tenants refer to, and the state machine's small
+//! records.
 //!
-//! A change passes through three places. First it is *staged*: in memory and visible at once. Then
-//! it is *persisted*: written to the engine without a sync. At last a *checkpoint* syncs it, and the
-//! raft log may be cut up to there. The raft log is what makes a change durable; a store opens at its
-//! last checkpoint, and is brought up to date by replay.
+//! A change passes through three stages. First it is *staged*: in memory and visible at once. Then
+//! it is *persisted*: written to the engine without a sync. Finally a *checkpoint* syncs it, and
+//! the raft log may be cut up to there. The raft log is what makes a change durable; a store opens
+//! at its last checkpoint, and is brought up to date by replay.
 //!
 //! One thread, the persister, calls [`Store::persist`], [`Store::checkpoint`] and
 //! [`Store::reclaim`]. They wait for the disk, so threads that answer requests must not call them.
@@ -21,8 +22,8 @@ mod conversion;
 mod engine;
 mod errors;
 mod files;
+mod generation_storage;
 mod generations;
-mod home;
 mod open;
 mod persist;
 mod reclaim;
@@ -51,10 +52,10 @@ use crate::types::{Change, LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
 use cache::RowCache;
 use engine::Engine;
-use home::Home;
+use generation_storage::GenerationStorage;
 use parking_lot::Mutex;
 use persist::{Persister, Writer};
-use staged::{Lookup, Seen, Staged};
+use staged::{Lookup, StagedChanges, StagedRead};
 use std::{path::Path, sync::Arc, time::Duration};
 
 /// Staged changes are sealed at this size, so that no large vector grows while readers wait.
@@ -65,9 +66,10 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub struct StoreOptions {
     /// Bytes of rows kept in memory after they were used or persisted; 0 for none.
     pub cache_bytes: u64,
-    /// The same while many reads of single rows need it; see [`Store::adapt_cache`].
+    /// The size of the cache while many reads of single rows need it; see [`Store::adapt_cache`].
     pub grown_cache_bytes: u64,
-    /// Bytes after which a tenant's rows continue in a new segment. Reclaiming copies this much at once.
+    /// Bytes after which a tenant's rows continue in a new segment. Reclaiming copies this much at
+    /// once.
     pub segment_bytes: u64,
     /// Bytes after which staged changes become one batch. One [`Store::stage`] call is never
     /// split, but it is encoded in pieces of about this size.
@@ -104,11 +106,11 @@ impl Default for StoreOptions {
 /// What [`Store::open`] found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Opened {
-    /// The last log entry whose changes are completely in the store. Replay begins behind it. If
+    /// The last log entry whose changes are completely in the store. Replay begins after it. If
     /// the raft log begins later than the next entry, the store cannot be brought up to date. The
     /// caller must then refuse to start, or fetch a snapshot.
     pub applied: LogPosition,
-    /// The contents came as a snapshot ([`Store::install`]), and [`Store::installed_recorded`] has
+    /// The contents came as a snapshot ([`Store::install`]), and [`Store::confirm_install`] has
     /// not confirmed yet that the raft log knows it. If the log does not hold the entry at
     /// `applied`, it must be restarted there.
     pub installed: bool,
@@ -116,9 +118,9 @@ pub struct Opened {
 
 /// The store of one replica: rows and records of all its tenants.
 pub struct Store {
-    home: Arc<Home>,
+    generation_storage: Arc<GenerationStorage>,
     options: StoreOptions,
-    staged: Staged,
+    staged: StagedChanges,
     cache: RowCache,
     persister: Mutex<Persister>,
 }
@@ -126,7 +128,7 @@ pub struct Store {
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Store")
-            .field("home", &self.home.path())
+            .field("home", &self.generation_storage.path())
             .field("generation", &self.staged.generation())
             .field("staged_bytes", &self.staged.bytes())
             .finish_non_exhaustive()
@@ -139,9 +141,9 @@ impl Store {
     /// # Errors
     /// See [`OpenError`].
     pub fn open(dir: &Path, options: StoreOptions) -> Result<(Store, Opened), OpenError> {
-        let (home, writer, opened) = open::open(dir, &options)?;
+        let (generation_storage, writer, opened) = open::open(dir, &options)?;
         let writer = Writer::Files(Box::new(writer));
-        let store = Store::assemble(Arc::new(home), writer, &opened, options);
+        let store = Store::assemble(Arc::new(generation_storage), writer, &opened, options);
         Ok((store, opened))
     }
 
@@ -157,19 +159,25 @@ impl Store {
         let holder = memory.hold()?;
         let current = memory.current();
         let (engine, applied) = memory.generation(current.generation, &holder);
-        let home = Home::memory(memory.clone(), holder, current.generation);
+        let generation_storage =
+            GenerationStorage::memory(memory.clone(), holder, current.generation);
         let opened = Opened {
             applied,
             installed: current.installed,
         };
         let writer = Writer::Memory(engine);
-        let store = Store::assemble(Arc::new(home), writer, &opened, options);
+        let store = Store::assemble(Arc::new(generation_storage), writer, &opened, options);
         Ok((store, opened))
     }
 
-    fn assemble(home: Arc<Home>, writer: Writer, opened: &Opened, options: StoreOptions) -> Store {
+    fn assemble(
+        generation_storage: Arc<GenerationStorage>,
+        writer: Writer,
+        opened: &Opened,
+        options: StoreOptions,
+    ) -> Store {
         Store {
-            staged: Staged::new(
+            staged: StagedChanges::new(
                 writer.engine(),
                 opened.applied,
                 options.max_batch_bytes.min(CHUNK_BYTES),
@@ -177,7 +185,7 @@ impl Store {
             cache: RowCache::new(
                 options.cache_bytes,
                 options.grown_cache_bytes,
-                home.is_memory(),
+                generation_storage.is_memory(),
             ),
             persister: Mutex::new(Persister {
                 persisted: opened.applied,
@@ -186,7 +194,7 @@ impl Store {
                 recorded: false,
                 retired: Vec::new(),
             }),
-            home,
+            generation_storage,
             options,
         }
     }
@@ -210,15 +218,15 @@ impl Store {
         }
     }
 
-    /// Like [`Store::stage`], for a command of an earlier entry. Any thread may call it, but only one
-    /// for each tenant.
+    /// Like [`Store::stage`], for a command of an earlier entry. Any thread may call it, but only
+    /// one for each tenant.
     pub fn stage_between_entries(&self, changes: Vec<Change>) {
         self.uncache_dropped(&changes);
         self.staged.stage(None, changes);
     }
 
-    /// [`Store::staged_bytes`] without the large calls of [`Store::stage_between_entries`]. Only the
-    /// threads that make those calls should wait for them.
+    /// [`Store::staged_bytes`] without the large calls of [`Store::stage_between_entries`]. Only
+    /// the threads that make those calls should wait for them.
     pub fn staged_entry_bytes(&self) -> usize {
         self.staged.entry_bytes()
     }
@@ -239,8 +247,8 @@ impl Store {
         self.staged.position()
     }
 
-    /// Lets the cache of rows grow or shrink with the load. Call it several times a second. `now` is
-    /// the time since any fixed moment. It may take milliseconds.
+    /// Lets the cache of rows grow or shrink with the load. Call it several times a second. `now`
+    /// is the time since any fixed moment. It may take milliseconds.
     pub fn adapt_cache(&self, now: Duration) {
         self.cache.adapt(now);
     }
@@ -255,8 +263,8 @@ impl Store {
             return Ok(Some(row));
         }
         match self.staged.find(tenant, revision) {
-            Seen::Row(row) => Ok(row),
-            Seen::Ask(engine) => self.fetch(&engine, tenant, revision),
+            StagedRead::Row(row) => Ok(row),
+            StagedRead::FromEngine(engine) => self.fetch(&engine, tenant, revision),
         }
     }
 
@@ -294,6 +302,8 @@ impl Store {
             if out.iter().all(Option::is_some) {
                 return Ok(());
             }
+            // Rows from the cache get a placeholder, so that only the others are looked up in the
+            // staged changes.
             let mut lookups: Vec<Option<Lookup>> = out
                 .iter()
                 .map(|row| row.is_some().then_some(Lookup::Absent))
@@ -304,13 +314,13 @@ impl Store {
                 continue;
             }
             let (mut count, mut bytes) = (0, 0);
-            for ((place, lookup), &revision) in out.iter_mut().zip(lookups).zip(revisions) {
+            for ((slot, lookup), &revision) in out.iter_mut().zip(lookups).zip(revisions) {
                 if bytes > bytes_max {
                     break;
                 }
                 count += 1;
-                if place.is_none() {
-                    *place = match lookup {
+                if slot.is_none() {
+                    *slot = match lookup {
                         Some(Lookup::Found(row)) => Some(row),
                         Some(Lookup::Dropped) => None,
                         // Between the two lookups the row may have moved from staged to the engine,
@@ -355,9 +365,14 @@ impl Store {
         RowHeaders::new(self.rows_between(tenant, Revision::first(0), i64::MAX))
     }
 
-    fn rows_between(&self, tenant: TenantId, from: Revision, through_main: i64) -> scan::Merge {
+    fn rows_between(
+        &self,
+        tenant: TenantId,
+        from: Revision,
+        through_main: i64,
+    ) -> scan::MergedRows {
         let (capture, snapshot) = self.staged.capture_range(tenant, from, through_main);
-        scan::Merge::new(&snapshot, capture, tenant, from, through_main)
+        scan::MergedRows::new(&snapshot, capture, tenant, from, through_main)
     }
 
     /// The state records whose key begins with `prefix`, in key order.
@@ -415,7 +430,7 @@ impl Store {
     /// See [`PersistError`]: what was not moved stays staged.
     pub fn persist(&self) -> Result<Persisted, PersistError> {
         let mut persister = self.persister.lock();
-        self.sweep(&mut persister);
+        self.remove_retired_engines(&mut persister);
         persister.persist(&self.staged, &self.cache, &self.options)
     }
 
@@ -426,8 +441,8 @@ impl Store {
     /// See [`PersistError`]; the raft log must not be cut then.
     pub fn checkpoint(&self) -> Result<LogPosition, PersistError> {
         let mut persister = self.persister.lock();
-        self.sweep(&mut persister);
-        if let Err(error) = self.note_recorded(&mut persister) {
+        self.remove_retired_engines(&mut persister);
+        if let Err(error) = self.clear_installed_flag(&mut persister) {
             tracing::warn!(%error, "cannot record that the raft log has the installed snapshot; retrying later");
         }
         persister.checkpoint()

@@ -2,35 +2,42 @@
 
 use super::{
     Opened, StoreOptions,
-    anchor::Anchor,
+    anchor::DirectoryAnchor,
     errors::OpenError,
     files::{self, FileWriter},
-    generations::{self, Current, Unreadable},
-    home::Home,
+    generation_storage::GenerationStorage,
+    generations::{self, CurrentFileError, CurrentGeneration},
 };
 use std::{path::Path, sync::Arc};
 
 /// The result of opening a directory.
-type Parts = (Home, FileWriter, Opened);
+type Parts = (GenerationStorage, FileWriter, Opened);
 
 pub(super) fn open(dir: &Path, options: &StoreOptions) -> Result<Parts, OpenError> {
     std::fs::create_dir_all(dir).map_err(OpenError::io(dir))?;
-    let anchor = Anchor::take(dir)?;
+    let anchor = DirectoryAnchor::open_and_lock(dir)?;
     // Resolve the paths in errors now, while the descriptor is open.
-    open_at(&anchor.path(dir), &anchor, options).map_err(OpenError::shown)
+    open_at(&anchor.path(dir), &anchor, options).map_err(OpenError::with_real_path)
 }
 
-fn open_at(dir: &Path, anchor: &Arc<Anchor>, options: &StoreOptions) -> Result<Parts, OpenError> {
-    let current = match Current::read(dir) {
+fn open_at(
+    dir: &Path,
+    anchor: &Arc<DirectoryAnchor>,
+    options: &StoreOptions,
+) -> Result<Parts, OpenError> {
+    let current = match CurrentGeneration::read(dir) {
         Ok(Some(current)) => current,
-        Ok(None) => begin_first(dir, options, anchor)?,
-        Err(Unreadable::Io(e)) => return Err(OpenError::io(Current::path(dir))(e)),
-        Err(Unreadable::Damaged) => {
-            return Err(OpenError::damaged(&Current::path(dir), "is malformed"));
+        Ok(None) => create_first_generation(dir, options, anchor)?,
+        Err(CurrentFileError::Io(e)) => return Err(OpenError::io(CurrentGeneration::path(dir))(e)),
+        Err(CurrentFileError::Damaged) => {
+            return Err(OpenError::damaged(
+                &CurrentGeneration::path(dir),
+                "is malformed",
+            ));
         }
-        Err(Unreadable::Newer(found)) => {
+        Err(CurrentFileError::Newer(found)) => {
             return Err(OpenError::NewerFormat {
-                path: Current::path(dir),
+                path: CurrentGeneration::path(dir),
                 found: found.into(),
                 supported: generations::VERSION.into(),
             });
@@ -38,39 +45,46 @@ fn open_at(dir: &Path, anchor: &Arc<Anchor>, options: &StoreOptions) -> Result<P
     };
     // Which contents are in use must be durable before others are removed.
     sync_dir(dir)?;
-    let path = generations::home(dir, current.generation);
+    let path = generations::directory_of(dir, current.generation);
     let (writer, applied) = files::open(&path, current.generation, options, anchor)?;
-    let newest = generations::clear(dir, current.generation)?;
+    let newest = generations::remove_unused(dir, current.generation)?;
     let opened = Opened {
         applied,
         installed: current.installed,
     };
     Ok((
-        Home::directory(dir, Arc::clone(anchor), newest),
+        GenerationStorage::directory(dir, Arc::clone(anchor), newest),
         writer,
         opened,
     ))
 }
 
 /// Creates generation 0, unless an interrupted start has done that, and makes it the current one.
-fn begin_first(
+fn create_first_generation(
     dir: &Path,
     options: &StoreOptions,
-    anchor: &Arc<Anchor>,
-) -> Result<Current, OpenError> {
+    anchor: &Arc<DirectoryAnchor>,
+) -> Result<CurrentGeneration, OpenError> {
     match generations::list(dir).map_err(OpenError::io(dir))?[..] {
         [] => {
             // It gets its name when it is complete.
             let new = dir.join("generation.new");
             generations::remove_if_exists(&new)
                 .and_then(|()| files::create(&new, options, anchor))
-                .and_then(|()| holdfast_files::rename_synced(&new, &generations::home(dir, 0)))
+                .and_then(|()| {
+                    holdfast_files::rename_synced(&new, &generations::directory_of(dir, 0))
+                })
                 .map_err(OpenError::io(&new))?;
         }
         [0] => {}
-        _ => return Err(OpenError::damaged(&Current::path(dir), "is missing")),
+        _ => {
+            return Err(OpenError::damaged(
+                &CurrentGeneration::path(dir),
+                "is missing",
+            ));
+        }
     }
-    let first = Current::default();
+    let first = CurrentGeneration::default();
     first
         .write(dir)
         .map_err(|failure| OpenError::io(failure.path)(failure.source))?;

@@ -8,13 +8,14 @@ use super::{
     errors::PersistError,
     files::{FileWriter, KEY_BYTES_MAX},
     record,
-    staged::{Chunk, Staged},
+    staged::{Chunk, StagedChanges},
 };
 use crate::planted::{Defect, is_planted};
 use crate::types::{LogPosition, Revision};
 use std::sync::Arc;
 
-/// The rows of a larger batch would only replace the contents of the small cache.
+/// The rows of a larger batch are cached only if the cache has grown. They would evict all other
+/// rows from the small cache.
 const CACHED_BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// The result of one [`super::Store::persist`].
@@ -34,7 +35,8 @@ pub(super) struct Persister {
     pub(super) writer: Writer,
     /// The contents came as a snapshot that the raft log may not have recorded.
     pub(super) installed: bool,
-    /// The raft log has recorded the snapshot, but there was no disk space to note that.
+    /// The raft log has recorded the snapshot, but there was no disk space to clear the flag
+    /// `installed` in the file `current`.
     pub(super) recorded: bool,
     /// Replaced engines that may still have readers.
     pub(super) retired: Vec<Engine>,
@@ -47,6 +49,7 @@ pub(super) enum Writer {
 }
 
 impl<'a> Batch<'a> {
+    /// Combines chunks into one batch. Rows that the same batch drops are left out.
     fn new(group: &'a [Arc<Chunk>], persisted: LogPosition) -> Batch<'a> {
         let mut batch = Batch {
             position: persisted,
@@ -107,7 +110,8 @@ impl Writer {
             Writer::Files(writer) => {
                 writer.stop(reason);
             }
-            // In memory, a switch never has an unknown result.
+            // Only a switch of generations with an unknown result stops a writer, which cannot
+            // happen in memory.
             Writer::Memory(_) => {}
         }
     }
@@ -121,7 +125,7 @@ impl Writer {
     }
 
     /// Prepares received contents to replace those of `old`, whose erasures they continue.
-    pub(super) fn succeed(&mut self, old: &Writer) {
+    pub(super) fn take_over_from(&mut self, old: &Writer) {
         if let (Writer::Files(new), Writer::Files(old)) = (self, old) {
             new.purpose = old.purpose;
             old.erasures()
@@ -171,7 +175,7 @@ fn write_to_memory(engine: &MemoryEngine, batch: &Batch<'_>) -> Result<(), Persi
 impl Persister {
     pub(super) fn persist(
         &mut self,
-        staged: &Staged,
+        staged: &StagedChanges,
         cache: &RowCache,
         options: &StoreOptions,
     ) -> Result<Persisted, PersistError> {
@@ -209,8 +213,8 @@ impl Persister {
         let mut count = fitting.count().max(1);
         let mut batch = Batch::new(&chunks[..count], self.persisted);
         let mut written = self.writer.write(&batch, options);
-        // Drops must not wait behind rows that do not fit. Those are often the tombstones of the same
-        // keys, which a batch that includes their drops need not write.
+        // Drops must not wait behind rows that do not fit. Those are often the tombstones of the
+        // same keys, which a batch that includes their drops need not write.
         if let Err(PersistError::NoSpace { .. }) = written
             && let Some(last) = chunks.iter().rposition(|chunk| chunk.has_drops())
         {
@@ -223,7 +227,7 @@ impl Persister {
         }
         written?;
         self.persisted = batch.position;
-        settle_cache(&batch, cache, self.writer.engine().generation());
+        update_cache(&batch, cache, self.writer.engine().generation());
         Ok((count, batch.rows.len() + batch.drops.len()))
     }
 
@@ -238,7 +242,7 @@ impl Persister {
 
 /// Leaves the written rows in the cache, and removes the dropped ones, which a read or an earlier
 /// batch may have put back.
-fn settle_cache(batch: &Batch<'_>, cache: &RowCache, generation: u64) {
+fn update_cache(batch: &Batch<'_>, cache: &RowCache, generation: u64) {
     if !cache.enabled() {
         return;
     }

@@ -1,12 +1,12 @@
-//! Returns the space of dropped rows, and erases removed tenants. Only the persister thread may call
-//! these methods, except [`Store::space`] and [`Store::pending_erasures`].
-//! An engine in memory leaves nothing to do.
+//! Frees the disk space of dropped rows, and erases removed tenants. Only the persister thread may
+//! call these methods, except [`Store::space`] and [`Store::pending_erasures`]. They do nothing in
+//! an in-memory store.
 
 use super::{Defragmentation, PersistError, Reclaimed, Store, StoreSpace, persist::Writer};
 use crate::types::TenantId;
 
 impl Store {
-    /// How the disk is used; nothing in memory.
+    /// How the store uses its disk. All sizes are 0 for an in-memory store.
     pub fn space(&self) -> StoreSpace {
         self.staged.engine().space()
     }
@@ -52,12 +52,12 @@ impl Store {
         }
     }
 
-    /// The tenants of [`crate::Change::EraseTenant`] whose last file was removed since the last call.
-    /// It removes their keys. After a crash, one may be reported again.
+    /// The tenants of [`crate::Change::EraseTenant`] whose last file was removed since the last
+    /// call. It removes their keys. After a crash, one may be reported again.
     pub fn take_erased(&self) -> Vec<TenantId> {
         let persister = &mut *self.persister.lock();
-        // Held, so that no snapshot begins to use a key during its removal.
-        let incoming = self.home.incoming.lock();
+        // The lock is held so that no snapshot begins to use a key during its removal.
+        let incoming = self.generation_storage.incoming.lock();
         if *incoming > 0 && self.keyring().is_some() {
             return Vec::new();
         }
@@ -67,8 +67,8 @@ impl Store {
         }
     }
 
-    /// The number of the others. They need checkpoints, and the end of older reads. One may count twice
-    /// for a moment.
+    /// The number of erasures that are not finished. They wait for checkpoints, and for the end of
+    /// older reads. An erasure may count twice for a moment.
     pub fn pending_erasures(&self) -> usize {
         self.staged.erasures() + self.space().erasures
     }

@@ -7,6 +7,7 @@
 
 use crate::types::{Revision, Row};
 use bytes::{BufMut, Bytes, BytesMut};
+use holdfast_codec::{ByteReader, ByteWriter, FormatError, varint_len, zigzag};
 
 const RECORD_VERSION: u8 = 1;
 const FLAG_TOMBSTONE: u8 = 1;
@@ -59,7 +60,7 @@ pub(crate) fn encode(row: &Row) -> Bytes {
     let numbers = [
         row.create_revision as u64,
         row.version as u64,
-        ((row.lease << 1) ^ (row.lease >> 63)) as u64,
+        zigzag(row.lease),
         row.key.len() as u64,
         row.value.len() as u64,
         row.writer,
@@ -74,7 +75,7 @@ pub(crate) fn encode(row: &Row) -> Bytes {
     out.put_u8(RECORD_VERSION);
     out.put_u8(flags | if row.tombstone { FLAG_TOMBSTONE } else { 0 });
     for number in numbers {
-        put_varint(&mut out, *number);
+        out.put_varint(*number);
     }
     out.extend_from_slice(&row.key);
     out.extend_from_slice(&row.value);
@@ -159,14 +160,18 @@ fn decode_head(record: &[u8]) -> Result<Head, &'static str> {
         return Err("unknown record flags");
     }
     let mut rest = rest;
-    let create_revision = take_positive(&mut rest)?;
-    let version = take_positive(&mut rest)?;
-    let lease = take_varint(&mut rest)?;
-    let key_len = take_varint(&mut rest)?;
-    let value_len = take_varint(&mut rest)?;
+    let reason = |error| match error {
+        FormatError::Truncated => "record is truncated",
+        _ => "number out of range",
+    };
+    let create_revision = rest.take_varint_as().map_err(reason)?;
+    let version = rest.take_varint_as().map_err(reason)?;
+    let lease = rest.take_signed_varint().map_err(reason)?;
+    let key_len = rest.take_varint().map_err(reason)?;
+    let value_len = rest.take_varint().map_err(reason)?;
     let writer = match flags & FLAG_WRITER {
         0 => 0,
-        _ => match take_varint(&mut rest)? {
+        _ => match rest.take_varint().map_err(reason)? {
             0 => return Err("record has writer 0"),
             writer => writer,
         },
@@ -177,45 +182,13 @@ fn decode_head(record: &[u8]) -> Result<Head, &'static str> {
     Ok(Head {
         create_revision,
         version,
-        lease: ((lease >> 1) as i64) ^ -((lease & 1) as i64),
+        lease,
         tombstone: flags & FLAG_TOMBSTONE != 0,
         writer,
         value_len,
         key_start: record.len() - rest.len(),
         key_len: usize::try_from(key_len).map_err(|_| "key length out of range")?,
     })
-}
-
-fn varint_len(value: u64) -> usize {
-    (u64::BITS - (value | 1).leading_zeros()).div_ceil(7) as usize
-}
-
-pub(crate) fn put_varint(out: &mut BytesMut, mut value: u64) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value as u8);
-}
-
-fn take_varint(input: &mut &[u8]) -> Result<u64, &'static str> {
-    let mut value = 0u64;
-    for shift in (0..64).step_by(7) {
-        let (&byte, rest) = input.split_first().ok_or("record is truncated")?;
-        *input = rest;
-        if shift == 63 && byte > 1 {
-            break;
-        }
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(value);
-        }
-    }
-    Err("number out of range")
-}
-
-fn take_positive(input: &mut &[u8]) -> Result<i64, &'static str> {
-    i64::try_from(take_varint(input)?).map_err(|_| "number out of range")
 }
 
 #[cfg(test)]
@@ -264,17 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_takes_no_more_room_than_it_fills() {
-        let numbers = (0..64).flat_map(|bit| [(1u64 << bit) - 1, 1 << bit]);
-        for number in numbers.chain([u64::MAX]) {
-            let mut out = BytesMut::new();
-            put_varint(&mut out, number);
-            assert_eq!(varint_len(number), out.len(), "{number}");
-        }
-    }
-
-    #[test]
-    fn no_cut_or_altered_frame_is_taken_for_a_row() {
+    fn a_truncated_or_altered_record_is_refused() {
         let record = encode(&row());
         for end in 0..record.len() {
             assert!(decode(row().revision, &record.slice(..end)).is_err());

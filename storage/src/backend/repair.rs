@@ -98,7 +98,7 @@ impl Store {
     /// # Errors
     /// [`InstallError::Open`] if there is no room for it.
     pub fn incoming_tenant(&self, cluster: u64) -> Result<Installer, InstallError> {
-        let mut generation = IncomingGeneration::begin(&self.home, &self.options)?;
+        let mut generation = IncomingGeneration::begin(&self.generation_storage, &self.options)?;
         let incoming = &mut generation.store.persister.get_mut().writer;
         if let (Writer::Files(own), Writer::Files(incoming)) =
             (&mut self.persister.lock().writer, incoming)
@@ -131,7 +131,8 @@ impl Store {
         if self.generation() != generation {
             return Err(RepairError::Replaced);
         }
-        // Staged changes would hide the copy, and the store's position must not be before the copy's.
+        // Staged changes would hide the copy, and the store's position must not be before the
+        // copy's.
         persister.persist(&self.staged, &self.cache, &self.options)?;
         match (&mut persister.writer, &copy.writer) {
             (Writer::Files(own), Writer::Files(copy)) => own.adopt(tenant, copy, &records)?,

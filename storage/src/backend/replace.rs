@@ -2,11 +2,11 @@
 
 use super::{
     OpenError, Opened, PersistError, Store, StoreOptions, StoreView,
-    anchor::shown,
-    generations::Current,
-    home::Home,
+    anchor::real_path,
+    generation_storage::GenerationStorage,
+    generations::CurrentGeneration,
     persist::{Persister, Writer},
-    staged::Capture,
+    staged::StagedSnapshot,
 };
 use crate::disk::is_disk_full;
 use crate::level::SECOND_LEVEL;
@@ -17,7 +17,7 @@ use std::{fmt, io, path::PathBuf, sync::Arc};
 #[derive(Debug, thiserror::Error)]
 pub enum ReplaceError {
     /// The switch could not be written. The present contents stay in use.
-    #[error("{}: {source}", shown(path).display())]
+    #[error("{}: {source}", real_path(path).display())]
     NotSwitched {
         /// The file.
         path: PathBuf,
@@ -26,7 +26,7 @@ pub enum ReplaceError {
     },
     /// It is unknown whether the switch is on disk. The present contents stay in use, but accept no
     /// more writes. A restart may use either contents, so the process must stop.
-    #[error("{}: {source}; it is unknown whether the store or the received snapshot is used after a restart", shown(path).display())]
+    #[error("{}: {source}; it is unknown whether the store or the received snapshot is used after a restart", real_path(path).display())]
     Unknown {
         /// The file.
         path: PathBuf,
@@ -51,7 +51,7 @@ pub struct IncomingStore {
 impl IncomingStore {
     /// The received contents, to be read before the installation.
     pub fn view(&self) -> StoreView {
-        let capture = Capture {
+        let capture = StagedSnapshot {
             chunks: Vec::new(),
             position: self.info.position,
         };
@@ -78,7 +78,7 @@ pub(crate) struct IncomingGeneration {
 
 /// Removes a generation when dropped, unless it is in use.
 struct GenerationGuard {
-    home: Arc<Home>,
+    generation_storage: Arc<GenerationStorage>,
     generation: u64,
     in_use: bool,
 }
@@ -92,22 +92,22 @@ impl fmt::Debug for GenerationGuard {
 impl Drop for GenerationGuard {
     fn drop(&mut self) {
         if !self.in_use {
-            self.home.discard(self.generation);
+            self.generation_storage.discard(self.generation);
         }
-        *self.home.incoming.lock() -= 1;
+        *self.generation_storage.incoming.lock() -= 1;
     }
 }
 
 impl IncomingGeneration {
     pub(super) fn begin(
-        home: &Arc<Home>,
+        generation_storage: &Arc<GenerationStorage>,
         options: &StoreOptions,
     ) -> Result<IncomingGeneration, OpenError> {
-        let generation = home.reserve();
-        *home.incoming.lock() += 1;
+        let generation = generation_storage.reserve();
+        *generation_storage.incoming.lock() += 1;
         // From here on, the guard removes the files if anything fails.
         let guard = GenerationGuard {
-            home: Arc::clone(home),
+            generation_storage: Arc::clone(generation_storage),
             generation,
             in_use: false,
         };
@@ -116,8 +116,13 @@ impl IncomingGeneration {
             cache_bytes: 0,
             ..options.clone()
         };
-        let writer = home.begin(generation, &options)?;
-        let store = Store::assemble(Arc::clone(home), writer, &Opened::default(), options);
+        let writer = generation_storage.begin(generation, &options)?;
+        let store = Store::assemble(
+            Arc::clone(generation_storage),
+            writer,
+            &Opened::default(),
+            options,
+        );
         Ok(IncomingGeneration { store, guard })
     }
 
@@ -148,13 +153,13 @@ impl Store {
             // The directory's level may have risen since the start.
             options.level = options.level.max(SECOND_LEVEL);
         }
-        let generation = IncomingGeneration::begin(&self.home, &options)?;
+        let generation = IncomingGeneration::begin(&self.generation_storage, &options)?;
         Ok(Installer::begin(generation, expected_cluster))
     }
 
     /// Replaces everything by a received snapshot: rows, records, staged changes and the applied
     /// position, which may decrease. On return, this holds for all new reads and after a crash;
-    /// [`Opened::installed`] reports it until [`Store::installed_recorded`]. Each concurrent read
+    /// [`Opened::installed`] reports it until [`Store::confirm_install`]. Each concurrent read
     /// sees either the old or the new contents. Views and scans that began earlier continue with
     /// the old ones. A later [`Store::persist`] removes the old files when they have no more
     /// readers.
@@ -170,18 +175,18 @@ impl Store {
             writer,
             mut guard,
         } = incoming;
-        if !Arc::ptr_eq(&self.home, &guard.home) {
+        if !Arc::ptr_eq(&self.generation_storage, &guard.generation_storage) {
             // Close the engine before its files are removed.
             drop(writer);
             return Err(ReplaceError::OtherStore);
         }
         let mut persister = self.persister.lock();
-        let current = Current {
+        let current = CurrentGeneration {
             generation: guard.generation,
             installed: true,
         };
-        if let Err(failure) = self.home.switch(current) {
-            if !failure.maybe {
+        if let Err(failure) = self.generation_storage.switch(current) {
+            if !failure.may_have_switched {
                 drop(writer);
                 return Err(ReplaceError::NotSwitched {
                     path: failure.path,
@@ -199,7 +204,7 @@ impl Store {
         }
         guard.in_use = true;
         let old = std::mem::replace(&mut persister.writer, writer);
-        persister.writer.succeed(&old);
+        persister.writer.take_over_from(&old);
         persister.persisted = info.position;
         self.staged
             .replace(persister.writer.engine(), info.position, || {
@@ -220,37 +225,42 @@ impl Store {
     }
 
     /// Sets [`Opened::installed`] for the next start, in a copy of a store that has it set.
-    pub(crate) fn note_installed(&self) -> io::Result<()> {
-        let current = Current {
+    pub(crate) fn mark_installed(&self) -> io::Result<()> {
+        let current = CurrentGeneration {
             generation: self.staged.generation(),
             installed: true,
         };
-        self.home.switch(current).map_err(|failure| failure.source)
+        self.generation_storage
+            .switch(current)
+            .map_err(|failure| failure.source)
     }
 
-    /// Clears the note that the contents came as a snapshot, because the raft log has durably
-    /// recorded it. Does nothing if there is no such note.
+    /// Clears [`Opened::installed`] on disk, because the raft log has durably recorded the
+    /// snapshot. Does nothing if the flag is not set.
     ///
     /// # Errors
     /// [`ReplaceError::NotSwitched`]: after a restart [`Opened::installed`] may still be set, which
     /// is harmless. A full disk is not an error: the next checkpoints retry.
-    pub fn installed_recorded(&self) -> Result<(), ReplaceError> {
+    pub fn confirm_install(&self) -> Result<(), ReplaceError> {
         let mut persister = self.persister.lock();
         persister.recorded = persister.installed;
-        self.note_recorded(&mut persister)
+        self.clear_installed_flag(&mut persister)
     }
 
-    /// Clears the note of an installed snapshot, if the raft log has recorded it and the note still
-    /// exists.
-    pub(super) fn note_recorded(&self, persister: &mut Persister) -> Result<(), ReplaceError> {
+    /// Clears [`Opened::installed`] on disk, if it is still set and the raft log has recorded the
+    /// snapshot.
+    pub(super) fn clear_installed_flag(
+        &self,
+        persister: &mut Persister,
+    ) -> Result<(), ReplaceError> {
         if !persister.recorded {
             return Ok(());
         }
-        let current = Current {
+        let current = CurrentGeneration {
             generation: self.staged.generation(),
             installed: false,
         };
-        match self.home.switch(current) {
+        match self.generation_storage.switch(current) {
             Err(failure) if is_disk_full(&failure.source) => {
                 tracing::warn!(path = %failure.path.display(), "disk full: cannot record that the raft log has the installed snapshot; retrying later");
                 return Ok(());
@@ -266,13 +276,13 @@ impl Store {
     }
 
     /// Closes replaced engines that have no more readers, and removes their files.
-    pub(super) fn sweep(&self, persister: &mut Persister) {
+    pub(super) fn remove_retired_engines(&self, persister: &mut Persister) {
         let retired = &mut persister.retired;
         while let Some(at) = retired.iter().position(|engine| engine.handles() == 1) {
             let engine = retired.swap_remove(at);
             let generation = engine.generation();
             drop(engine);
-            self.home.discard(generation);
+            self.generation_storage.discard(generation);
         }
     }
 }

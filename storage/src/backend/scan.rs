@@ -1,14 +1,15 @@
 //! Reads over many rows, merged from the staged changes and the engine.
 //!
-//! The engine's snapshot is taken together with the staged changes, and the persister unpins only
-//! what it has written. So each row is in the capture, in the snapshot, or in both (then the staged
-//! one counts).
+//! While a scan runs, the persister moves rows from the staged changes to the engine. A scan must
+//! neither miss nor repeat such a row. So it takes snapshots of both under one lock, and the
+//! persister releases only rows that it has written. Each row is then in at least one of the two
+//! snapshots. If it is in both, the staged one is used.
 
 use super::{
     engine::{RowIter, Snapshot},
     errors::{Damage, ReadError},
     record::{self, RowHeader},
-    staged::{Capture, Chunk},
+    staged::{Chunk, StagedSnapshot},
 };
 use crate::RecordKind;
 use crate::types::{LogPosition, Revision, Row, TenantId};
@@ -17,15 +18,16 @@ use holdfast_threads::CpuYielder;
 use std::{collections::BTreeSet, iter::Peekable, sync::Arc};
 
 /// The location of a row in the merge.
-pub(super) enum Found {
+pub(super) enum RowSource {
     Staged(Arc<Chunk>, usize),
     Persisted(Revision, Bytes),
 }
 
 /// One tenant's rows between two revisions, in order.
-pub(super) struct Merge {
+pub(super) struct MergedRows {
     tenant: TenantId,
     chunks: Vec<Arc<Chunk>>,
+    /// The staged rows in order: the revision, the index of the chunk, and the index in the chunk.
     staged: Peekable<std::vec::IntoIter<(Revision, u32, u32)>>,
     persisted: RowIter,
     /// The next persisted row, read ahead.
@@ -34,28 +36,29 @@ pub(super) struct Merge {
     done: bool,
 }
 
-impl Merge {
+impl MergedRows {
     pub(super) fn new(
         snapshot: &Snapshot,
-        capture: Capture,
+        capture: StagedSnapshot,
         tenant: TenantId,
         from: Revision,
         through_main: i64,
-    ) -> Merge {
+    ) -> MergedRows {
         // Newer chunks first, so that of equal revisions the newer one is kept.
         let mut order: Vec<(Revision, u32, u32)> = Vec::new();
-        for (s, chunk) in capture.chunks.iter().enumerate().rev() {
+        for (chunk_index, chunk) in capture.chunks.iter().enumerate().rev() {
             let range = chunk.range(tenant, from, through_main);
             let Some(first) = range.first() else { continue };
             let offset = chunk.rows.get(&tenant).map_or(0, |t| {
                 t.rows.partition_point(|r| r.revision < first.revision)
             });
-            order.extend(
-                range
-                    .iter()
-                    .enumerate()
-                    .map(|(i, row)| (row.revision, s as u32, (offset + i) as u32)),
-            );
+            order.extend(range.iter().enumerate().map(|(row_index, row)| {
+                (
+                    row.revision,
+                    chunk_index as u32,
+                    (offset + row_index) as u32,
+                )
+            }));
         }
         order.sort_by_key(|&(revision, chunk, _)| (revision, std::cmp::Reverse(chunk)));
         order.dedup_by_key(|&mut (revision, _, _)| revision);
@@ -63,7 +66,7 @@ impl Merge {
             main: through_main,
             sub: u32::MAX,
         };
-        Merge {
+        MergedRows {
             tenant,
             chunks: capture.chunks,
             staged: order.into_iter().peekable(),
@@ -75,7 +78,9 @@ impl Merge {
     }
 
     fn dropped(&self, revision: Revision) -> bool {
-        self.chunks.iter().any(|s| s.drops(self.tenant, revision))
+        self.chunks
+            .iter()
+            .any(|chunk| chunk.drops(self.tenant, revision))
     }
 
     fn read_ahead(&mut self) -> Result<(), ReadError> {
@@ -85,26 +90,30 @@ impl Merge {
         Ok(())
     }
 
-    fn step(&mut self) -> Result<Option<(Revision, Found)>, ReadError> {
+    /// Finds the row with the lowest revision in either source, skipping dropped ones.
+    fn step(&mut self) -> Result<Option<(Revision, RowSource)>, ReadError> {
         loop {
             self.read_ahead()?;
             let staged = self.staged.peek().copied();
             let (revision, found) = match (staged, &self.ahead) {
                 (None, None) => return Ok(None),
-                (Some((revision, s, i)), ahead)
+                (Some((revision, chunk_index, row_index)), ahead)
                     if ahead.as_ref().is_none_or(|(r, _)| revision <= *r) =>
                 {
                     self.staged.next();
                     if ahead.as_ref().is_some_and(|(r, _)| *r == revision) {
                         self.ahead = None;
                     }
-                    let Some(chunk) = self.chunks.get(s as usize) else {
+                    let Some(chunk) = self.chunks.get(chunk_index as usize) else {
                         continue;
                     };
-                    (revision, Found::Staged(Arc::clone(chunk), i as usize))
+                    (
+                        revision,
+                        RowSource::Staged(Arc::clone(chunk), row_index as usize),
+                    )
                 }
                 _ => match self.ahead.take() {
-                    Some((revision, record)) => (revision, Found::Persisted(revision, record)),
+                    Some((revision, record)) => (revision, RowSource::Persisted(revision, record)),
                     None => return Ok(None),
                 },
             };
@@ -114,6 +123,7 @@ impl Merge {
         }
     }
 
+    /// Returns the next row, converted by `staged` or `persisted` according to its source.
     fn advance<T>(
         &mut self,
         staged: impl FnOnce(&Row) -> T,
@@ -127,7 +137,7 @@ impl Merge {
                 self.done = true;
                 return None;
             }
-            Ok(Some((revision, Found::Staged(chunk, at)))) => chunk
+            Ok(Some((revision, RowSource::Staged(chunk, at)))) => chunk
                 .rows
                 .get(&self.tenant)
                 .and_then(|t| t.rows.get(at))
@@ -135,7 +145,7 @@ impl Merge {
                 .ok_or_else(|| {
                     Damage::of_row(self.tenant, revision, "it is missing in memory").into()
                 }),
-            Ok(Some((_, Found::Persisted(revision, record)))) => persisted(revision, &record)
+            Ok(Some((_, RowSource::Persisted(revision, record)))) => persisted(revision, &record)
                 .map_err(|reason| Damage::of_row(self.tenant, revision, reason).into()),
             Err(error) => Err(error),
         };
@@ -146,10 +156,10 @@ impl Merge {
 }
 
 /// The rows of a [`super::Store::scan`]. Ends after the first error.
-pub struct RowScan(Merge);
+pub struct RowScan(MergedRows);
 
 impl RowScan {
-    pub(super) fn new(merge: Merge) -> RowScan {
+    pub(super) fn new(merge: MergedRows) -> RowScan {
         RowScan(merge)
     }
 }
@@ -164,14 +174,14 @@ impl Iterator for RowScan {
 
 /// The headers of a [`super::Store::row_headers`]. Ends after the first error.
 pub struct RowHeaders {
-    merge: Merge,
+    merge: MergedRows,
     yielder: CpuYielder,
 }
 
 impl RowHeaders {
-    pub(super) fn new(merge: Merge) -> RowHeaders {
+    pub(super) fn new(merge: MergedRows) -> RowHeaders {
         RowHeaders {
-            merge: Merge {
+            merge: MergedRows {
                 with_values: false,
                 ..merge
             },
@@ -199,7 +209,7 @@ pub struct StoreView {
 }
 
 impl StoreView {
-    pub(super) fn new(snapshot: Snapshot, capture: Capture) -> StoreView {
+    pub(super) fn new(snapshot: Snapshot, capture: StagedSnapshot) -> StoreView {
         StoreView {
             snapshot,
             chunks: capture.chunks,
@@ -207,7 +217,7 @@ impl StoreView {
         }
     }
 
-    /// The position of the view: it has all changes up to there and none behind it.
+    /// The position of the view: it has all changes up to there and none after it.
     pub fn position(&self) -> LogPosition {
         self.position
     }
@@ -220,11 +230,11 @@ impl StoreView {
 
     /// The rows of `tenant` from `from` through transaction `through_main`, in revision order.
     pub fn scan(&self, tenant: TenantId, from: Revision, through_main: i64) -> RowScan {
-        let capture = Capture {
+        let capture = StagedSnapshot {
             chunks: self.chunks.clone(),
             position: self.position,
         };
-        RowScan(Merge::new(
+        RowScan(MergedRows::new(
             &self.snapshot,
             capture,
             tenant,
@@ -265,8 +275,8 @@ impl StoreView {
         Ok(records)
     }
 
-    /// Whether a tenant has a record of a quarantine, or known damage. Its rows may then be wrong or
-    /// incomplete. Records that cannot be read count as damage.
+    /// Whether a tenant has a record of a quarantine, or known damage. Its rows may then be wrong
+    /// or incomplete. Records that cannot be read count as damage.
     pub fn is_quarantined(&self, tenant: TenantId) -> bool {
         let records = self.meta(&RecordKind::Quarantine.prefix(tenant));
         !records.is_ok_and(|records| records.is_empty())
@@ -288,8 +298,12 @@ impl StoreView {
             tenants.insert(tenant);
             from = tenant.0.checked_add(1);
         }
-        tenants.extend(self.chunks.iter().flat_map(|s| s.rows.keys().copied()));
-        if self.chunks.iter().all(|s| !s.has_drops()) {
+        tenants.extend(
+            self.chunks
+                .iter()
+                .flat_map(|chunk| chunk.rows.keys().copied()),
+        );
+        if self.chunks.iter().all(|chunk| !chunk.has_drops()) {
             return Ok(tenants.into_iter().collect());
         }
         // A tenant whose last rows are dropped, but still on disk, has no rows.

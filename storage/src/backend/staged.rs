@@ -1,4 +1,5 @@
-//! Changes that are applied but not yet in the engine: pinned in memory, visible to every read at once.
+//! Changes that are applied but not yet in the engine: pinned in memory, visible to every read at
+//! once.
 //!
 //! They are kept in chunks. The newest one grows under the lock. It is sealed when it is
 //! large, or when a reader needs a stable view. A sealed chunk never changes, so the
@@ -31,6 +32,7 @@ const CHANGES_UNDER_LOCK_MAX: usize = 10_000;
 /// chunk instead.
 const COPY_ROWS_MAX: usize = 64;
 
+/// Consecutive staged changes, up to the log position `position`.
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
     pub(super) position: LogPosition,
@@ -40,7 +42,8 @@ pub(super) struct Chunk {
     /// `None` removes the record.
     pub(super) meta: BTreeMap<Bytes, Option<Bytes>>,
     pub(super) bytes: usize,
-    /// Whether it has only the changes of one large command between entries.
+    /// Whether the chunk has only one large command from a backlog; see
+    /// [`super::Store::stage_between_entries`].
     is_bulk: bool,
 }
 
@@ -87,11 +90,11 @@ pub(super) enum Lookup {
 }
 
 /// The result of a lookup that does not read the engine.
-pub(super) enum Seen {
-    /// The answer.
+pub(super) enum StagedRead {
+    /// The staged row, or `None` if its removal is staged.
     Row(Option<Row>),
     /// The row is not staged: read it from this engine.
-    Ask(Engine),
+    FromEngine(Engine),
 }
 
 fn row_bytes(row: &Row) -> usize {
@@ -100,7 +103,7 @@ fn row_bytes(row: &Row) -> usize {
 
 impl Chunk {
     /// Adds changes, and returns the memory that they take.
-    fn take(&mut self, changes: Vec<Change>) -> usize {
+    fn add(&mut self, changes: Vec<Change>) -> usize {
         let mut added = 0;
         for change in changes {
             match change {
@@ -135,6 +138,7 @@ impl Chunk {
     }
 
     fn push_all(&mut self, tenant: TenantId, mut rows: Vec<Row>) {
+        // If these are the tenant's first rows in the chunk, their vector is taken over as it is.
         let is_first = self.drops.is_empty() && !self.rows.contains_key(&tenant);
         if let (true, [first, .., last]) = (is_first, &rows[..]) {
             let (first, last) = (first.revision, last.revision);
@@ -237,7 +241,8 @@ impl State {
     }
 }
 
-pub(super) struct Staged {
+/// The staged changes of a store, and the engine below them.
+pub(super) struct StagedChanges {
     state: RwLock<State>,
     /// The engine's generation, for lookups in the cache.
     generation: AtomicU64,
@@ -245,19 +250,19 @@ pub(super) struct Staged {
     /// The part of `bytes` in bulk chunks.
     bulk_bytes: AtomicUsize,
     seal_at_bytes: usize,
-    lowered_lock: Mutex<()>,
-    lowered: Condvar,
+    bytes_lowered_lock: Mutex<()>,
+    bytes_lowered: Condvar,
 }
 
 /// The staged changes at one moment, oldest first.
-pub(super) struct Capture {
+pub(super) struct StagedSnapshot {
     pub(super) chunks: Vec<Arc<Chunk>>,
     pub(super) position: LogPosition,
 }
 
-impl Staged {
-    pub(super) fn new(engine: Engine, applied: LogPosition, seal_at_bytes: usize) -> Staged {
-        Staged {
+impl StagedChanges {
+    pub(super) fn new(engine: Engine, applied: LogPosition, seal_at_bytes: usize) -> StagedChanges {
+        StagedChanges {
             generation: AtomicU64::new(engine.generation()),
             state: RwLock::new(State {
                 engine,
@@ -271,11 +276,12 @@ impl Staged {
             bytes: AtomicUsize::new(0),
             bulk_bytes: AtomicUsize::new(0),
             seal_at_bytes,
-            lowered_lock: Mutex::new(()),
-            lowered: Condvar::new(),
+            bytes_lowered_lock: Mutex::new(()),
+            bytes_lowered: Condvar::new(),
         }
     }
 
+    /// `position` is `None` for a command from a backlog, which does not advance the log position.
     pub(super) fn stage(&self, position: Option<LogPosition>, changes: Vec<Change>) {
         let has_many_rows = |change: &Change| matches!(change, Change::PutRows(..));
         if changes.len() > CHANGES_UNDER_LOCK_MAX || changes.iter().any(has_many_rows) {
@@ -283,7 +289,7 @@ impl Staged {
         }
         let mut state = self.state.write();
         let active = &mut state.active;
-        let added = active.take(changes);
+        let added = active.add(changes);
         active.position = active.position.max(position.unwrap_or_default());
         // Counted under the lock: the persister may unpin a sealed chunk as soon as the lock is
         // free.
@@ -299,7 +305,7 @@ impl Staged {
             is_bulk: position.is_none(),
             ..Chunk::default()
         };
-        let added = chunk.take(changes);
+        let added = chunk.add(changes);
         let mut state = self.state.write();
         state.seal();
         chunk.position = position.unwrap_or_default().max(state.active.position);
@@ -342,17 +348,17 @@ impl Staged {
         self.state.read().engine.clone()
     }
 
-    pub(super) fn find(&self, tenant: TenantId, revision: Revision) -> Seen {
+    pub(super) fn find(&self, tenant: TenantId, revision: Revision) -> StagedRead {
         let state = self.state.read();
         match find_in(&state, tenant, revision) {
-            Lookup::Found(row) => Seen::Row(Some(row)),
-            Lookup::Dropped => Seen::Row(None),
-            Lookup::Absent => Seen::Ask(state.engine.clone()),
+            Lookup::Found(row) => StagedRead::Row(Some(row)),
+            Lookup::Dropped => StagedRead::Row(None),
+            Lookup::Absent => StagedRead::FromEngine(state.engine.clone()),
         }
     }
 
-    /// [`Staged::find`] for many revisions under one lock: fills the empty elements of `out`, and
-    /// returns the engine to read the absent ones from.
+    /// [`StagedChanges::find`] for many revisions under one lock: fills the empty elements of
+    /// `out`, and returns the engine to read the absent ones from.
     pub(super) fn find_many(
         &self,
         tenant: TenantId,
@@ -360,33 +366,33 @@ impl Staged {
         out: &mut [Option<Lookup>],
     ) -> Engine {
         let state = self.state.read();
-        for (place, &revision) in out.iter_mut().zip(revisions) {
-            if place.is_none() {
-                *place = Some(find_in(&state, tenant, revision));
+        for (slot, &revision) in out.iter_mut().zip(revisions) {
+            if slot.is_none() {
+                *slot = Some(find_in(&state, tenant, revision));
             }
         }
         state.engine.clone()
     }
 
     /// Replaces the engine by one that holds everything up to `position`, and drops all staged
-    /// changes. `at_that_moment` runs while no reader has access.
+    /// changes. `while_locked` runs while no reader has access.
     pub(super) fn replace(
         &self,
         engine: Engine,
         position: LogPosition,
-        at_that_moment: impl FnOnce(),
+        while_locked: impl FnOnce(),
     ) {
         let active = Chunk {
             position,
             ..Chunk::default()
         };
-        let gone = {
+        let released = {
             let mut state = self.state.write();
             self.generation
                 .store(engine.generation(), Ordering::Release);
             self.bytes.store(0, Ordering::Relaxed);
             self.bulk_bytes.store(0, Ordering::Relaxed);
-            at_that_moment();
+            while_locked();
             std::mem::replace(
                 &mut *state,
                 State {
@@ -397,9 +403,11 @@ impl Staged {
                 },
             )
         };
-        drop(self.lowered_lock.lock());
-        self.lowered.notify_all();
-        drop(gone);
+        // Taking the lock keeps a waiter from missing the notification between its check and its
+        // wait.
+        drop(self.bytes_lowered_lock.lock());
+        self.bytes_lowered.notify_all();
+        drop(released);
     }
 
     /// Seals what is staged and returns all sealed chunks, oldest first.
@@ -411,43 +419,47 @@ impl Staged {
 
     /// Everything staged at this moment, with a snapshot of the engine taken under the same lock.
     /// So the snapshot holds nothing newer than the capture.
-    pub(super) fn capture(&self) -> (Capture, Snapshot) {
+    pub(super) fn capture(&self) -> (StagedSnapshot, Snapshot) {
         let mut state = self.state.write();
         state.seal();
-        let capture = Capture {
+        let capture = StagedSnapshot {
             chunks: state.sealed.clone(),
             position: state.active.position,
         };
         (capture, state.engine.snapshot())
     }
 
-    /// Like [`Staged::capture`], for one tenant's revision range. Irrelevant chunks are left out,
-    /// and a few rows of the growing chunk are copied instead of sealing it.
+    /// Like [`StagedChanges::capture`], for one tenant's revision range. Irrelevant chunks are left
+    /// out, and a few rows of the growing chunk are copied instead of sealing it.
     pub(super) fn capture_range(
         &self,
         tenant: TenantId,
         from: Revision,
         through_main: i64,
-    ) -> (Capture, Snapshot) {
-        let wanted = |chunk: &Chunk| {
+    ) -> (StagedSnapshot, Snapshot) {
+        let is_relevant = |chunk: &Chunk| {
             !chunk.range(tenant, from, through_main).is_empty() || chunk.has_drops()
         };
         {
             let state = self.state.read();
-            let few = state.active.range(tenant, from, through_main);
-            if few.len() <= COPY_ROWS_MAX && state.active.drops.len() <= COPY_ROWS_MAX {
-                let mut chunks: Vec<_> =
-                    state.sealed.iter().filter(|s| wanted(s)).cloned().collect();
-                if wanted(&state.active) {
+            let active_rows = state.active.range(tenant, from, through_main);
+            if active_rows.len() <= COPY_ROWS_MAX && state.active.drops.len() <= COPY_ROWS_MAX {
+                let mut chunks: Vec<_> = state
+                    .sealed
+                    .iter()
+                    .filter(|s| is_relevant(s))
+                    .cloned()
+                    .collect();
+                if is_relevant(&state.active) {
                     chunks.push(Arc::new(Chunk {
                         position: state.active.position,
-                        rows: few_rows(tenant, few),
+                        rows: copy_rows(tenant, active_rows),
                         drops: state.active.drops.clone(),
                         erased: state.active.erased.clone(),
                         ..Chunk::default()
                     }));
                 }
-                let capture = Capture {
+                let capture = StagedSnapshot {
                     chunks,
                     position: state.active.position,
                 };
@@ -455,30 +467,30 @@ impl Staged {
             }
         }
         let (mut capture, taken) = self.capture();
-        capture.chunks.retain(|s| wanted(s));
+        capture.chunks.retain(|s| is_relevant(s));
         (capture, taken)
     }
 
     /// Drops the `count` oldest sealed chunks, which are now in the engine.
     pub(super) fn unpin(&self, count: usize) {
-        let gone: Vec<_> = {
+        let released: Vec<_> = {
             let mut state = self.state.write();
             let count = count.min(state.sealed.len());
-            let gone: Vec<_> = state.sealed.drain(..count).collect();
-            if let Some(newest) = gone.last() {
+            let released: Vec<_> = state.sealed.drain(..count).collect();
+            if let Some(newest) = released.last() {
                 state.persisted = newest.position;
             }
-            let bytes = gone.iter().map(|s| s.bytes).sum();
+            let bytes = released.iter().map(|s| s.bytes).sum();
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-            let bulk = gone.iter().filter(|chunk| chunk.is_bulk);
+            let bulk = released.iter().filter(|chunk| chunk.is_bulk);
             self.bulk_bytes
                 .fetch_sub(bulk.map(|chunk| chunk.bytes).sum(), Ordering::Relaxed);
-            gone
+            released
         };
-        drop(self.lowered_lock.lock());
-        self.lowered.notify_all();
+        drop(self.bytes_lowered_lock.lock());
+        self.bytes_lowered.notify_all();
         // Freeing thousands of rows takes time and must not happen under the lock.
-        drop(gone);
+        drop(released);
     }
 
     pub(super) fn wait_below(&self, limit: usize, timeout: Duration) -> bool {
@@ -486,9 +498,13 @@ impl Staged {
             return true;
         }
         let deadline = Instant::now() + timeout;
-        let mut guard = self.lowered_lock.lock();
+        let mut guard = self.bytes_lowered_lock.lock();
         while self.bytes() > limit {
-            if self.lowered.wait_until(&mut guard, deadline).timed_out() {
+            if self
+                .bytes_lowered
+                .wait_until(&mut guard, deadline)
+                .timed_out()
+            {
                 return self.bytes() <= limit;
             }
         }
@@ -496,7 +512,7 @@ impl Staged {
     }
 }
 
-fn few_rows(tenant: TenantId, rows: &[Row]) -> TenantMap<TenantRows> {
+fn copy_rows(tenant: TenantId, rows: &[Row]) -> TenantMap<TenantRows> {
     let mut map = TenantMap::default();
     if let (Some(first), Some(last)) = (rows.first(), rows.last()) {
         let rows = TenantRows {

@@ -7,9 +7,12 @@ use std::{
 };
 
 /// Names allowed in a directory that is not initialised yet (beside hidden files): a fresh volume's
-/// `lost+found`, key material, and what an interrupted first startup leaves.
-const HARMLESS: [&str; 9] = [
+/// `lost+found`, the files of RKE2 and k3s, key material, and what an interrupted first startup
+/// leaves.
+const ALLOWED_IN_NEW_DIRECTORY: [&str; 11] = [
     "lost+found",
+    "config",
+    "name",
     "LOCK",
     "FORMAT.new",
     "certs",
@@ -21,13 +24,17 @@ const HARMLESS: [&str; 9] = [
 ];
 
 /// Files that a member reads. Without `FORMAT`, they are the remains of another member.
-const OF_A_MEMBER: [&str; 10] = [
+/// `db` is etcd's database.
+const MEMBER_FILES: [&str; 13] = [
     crate::keyring::KEYRING_FILES[0],
     crate::keyring::KEYRING_FILES[1],
     super::IDENTITY_FILE,
     super::LOG_DIR_FILE,
     super::FORCED_FILE,
     super::RESTORING_FILE,
+    "db",
+    "peers",
+    "upgrade-started",
     "member-key",
     "token-key",
     "audit-key",
@@ -52,7 +59,7 @@ pub(super) fn refuse_etcd(root: &Path) -> Result<(), DataDirError> {
 /// A directory of root with one of this process's groups is accepted, because Kubernetes provides
 /// volumes that way (`fsGroup`), and root could do everything anyway. Returns a warning then, since
 /// other members of the group have access.
-pub(super) fn owner(path: &Path) -> Result<Option<String>, DataDirError> {
+pub(super) fn check_owner(path: &Path) -> Result<Option<String>, DataDirError> {
     let metadata = path.metadata().map_err(io_error(path))?;
     let (owner, group) = (metadata.uid(), metadata.gid());
     let user = rustix::process::geteuid().as_raw();
@@ -84,8 +91,11 @@ pub(super) fn refuse_foreign(root: &Path, accepts_files: bool) -> Result<(), Dat
         let name = entry.map_err(io_error(root))?.file_name();
         let is_file = root.join(&name).is_file();
         let name = name.to_string_lossy();
-        let is_accepted = accepts_files && is_file && !OF_A_MEMBER.contains(&name.as_ref());
-        if !is_accepted && !name.starts_with('.') && !HARMLESS.contains(&name.as_ref()) {
+        let is_accepted = accepts_files && is_file && !MEMBER_FILES.contains(&name.as_ref());
+        if !is_accepted
+            && !name.starts_with('.')
+            && !ALLOWED_IN_NEW_DIRECTORY.contains(&name.as_ref())
+        {
             return Err(DataDirError::Foreign {
                 path: root.to_owned(),
                 found: name.into_owned(),
@@ -95,6 +105,7 @@ pub(super) fn refuse_foreign(root: &Path, accepts_files: bool) -> Result<(), Dat
     Ok(())
 }
 
+/// Refuses a directory with the sticky bit, such as `/tmp`.
 pub(super) fn refuse_shared(path: &Path) -> Result<(), DataDirError> {
     let mode = path.metadata().map_err(io_error(path))?.mode();
     if mode & 0o1000 != 0 {
@@ -106,7 +117,7 @@ pub(super) fn refuse_shared(path: &Path) -> Result<(), DataDirError> {
 }
 
 /// Refuses a directory with data but without its format version.
-pub(super) fn refuse_half(root: &Path) -> Result<(), DataDirError> {
+pub(super) fn refuse_data_without_format(root: &Path) -> Result<(), DataDirError> {
     for sub in ["log", "store"] {
         let path = root.join(sub);
         if has_entries(&path)? {

@@ -1,7 +1,7 @@
 //! The folders `store.damaged-<n>`: stores that a start could not use, and has moved aside.
 
 use super::errors::{DataDirError, io_error};
-use super::{DataDir, make};
+use super::{DataDir, create_directory};
 use holdfast_files::{rename_synced, sync_dir};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -58,7 +58,8 @@ impl DataDir {
         Ok(found)
     }
 
-    /// Replaces the closed store by an empty folder, and returns its new path.
+    /// Moves the closed store aside, and creates an empty folder in its place. Returns the path of
+    /// the moved store.
     ///
     /// # Errors
     /// It cannot be renamed, for example because it is a mount point or a link to another disk.
@@ -70,7 +71,7 @@ impl DataDir {
             .filter(|_| !store.is_symlink());
         let aside = aside.ok_or_else(|| io_error(&store)(io::ErrorKind::CrossesDevices.into()))?;
         rename_synced(&store, &aside).map_err(io_error(&store))?;
-        make(&store)?;
+        create_directory(&store)?;
         sync_dir(&self.root).map_err(io_error(&self.root))?;
         Ok(aside)
     }

@@ -1,10 +1,12 @@
 //! Encrypts a plain data directory by copying it.
 //!
 //! The root, the log and the store may be on three disks, so each gets its own folder for the copy.
-//! The name of the one in the root is the phase. Its first renaming is the commit.
+//! The name of the folder in the root records the phase: [`COPYING`], then [`REMOVING`], then
+//! [`MOVING`]. The first rename is the commit. After a crash before it, the next start removes the
+//! copies. After a crash later, the next start finishes the remaining phases.
 
 use super::errors::{DataDirError, io_error};
-use super::{DataDir, exists, make, place};
+use super::{DataDir, create_directory, exists, file_id};
 use crate::backend::{Opened, Store, StoreOptions};
 use crate::disk::{Disk, Purpose, RealDisk, space_at};
 use crate::keyring::{Keyring, LockedKeyring, Secret, Wrapping};
@@ -26,12 +28,13 @@ const MOVING: &str = "encrypted.moving";
 /// Bounds the memory for entries or rows.
 const BATCH_BYTES: usize = 8 << 20;
 
-/// A part that comes back after the conversion would be refused, because it is plain.
+/// The reason to refuse a directory with an unmounted disk. The missing part would stay plain, and
+/// the member would refuse it once it is mounted again.
 const INCOMPLETE: &str = "its log or its store is missing. Check that all disks are mounted, and that the member starts without the key";
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 /// Called between two changes of files, so that tests can interrupt there.
-type Step<'a> = &'a mut dyn FnMut() -> io::Result<()>;
+type StepHook<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
 /// Why a data directory was not encrypted.
 #[derive(Debug, thiserror::Error)]
@@ -84,6 +87,7 @@ pub fn encrypt(
     finish().map_err(|cause| EncryptError::Unfinished { path, cause })
 }
 
+/// The directories of the log, the store and the root, each of which gets a folder for its copy.
 fn parts(dir: &DataDir) -> [PathBuf; 3] {
     [dir.log.clone(), dir.store_dir(), dir.root.clone()]
 }
@@ -111,11 +115,11 @@ pub(super) fn copy(
     let has_store = !names(&dir.store_dir())?.is_empty();
     let has_log = names(&dir.log)?.iter().any(|name| is_log_file(name));
     // A restored directory has no log yet.
-    if DataDir::is_founded(&dir.root) && !has_store {
+    if DataDir::has_member(&dir.root) && !has_store {
         return Err(INCOMPLETE.into());
     }
     for part in parts(dir) {
-        make(&part.join(COPYING))?;
+        create_directory(&part.join(COPYING))?;
         sync_dir(&part)?;
     }
     let for_root = dir.root.join(COPYING);
@@ -168,9 +172,10 @@ fn copy_data(dir: &DataDir, keyring: Arc<Keyring>) -> Result<(), Cause> {
     copy_store(&store, &opened, &new_store)
 }
 
-/// Only an estimate, because short rows grow by more. A full disk makes the copy fail, too.
+/// Checks that the copies fit. This is only an estimate, because encryption enlarges short rows by
+/// more. A full disk makes the copy fail, too.
 fn check_space(plain: [(PathBuf, u64); 2]) -> Result<(), Cause> {
-    let is_one_disk = place(&plain[0].0)?.0 == place(&plain[1].0)?.0;
+    let is_one_disk = file_id(&plain[0].0)?.0 == file_id(&plain[1].0)?.0;
     for (path, own) in &plain {
         let bytes = if is_one_disk {
             plain[0].1 + plain[1].1
@@ -228,19 +233,19 @@ fn copy_store(from: &Store, opened: &Opened, to: &Store) -> Result<(), Cause> {
     to.persist()?;
     to.checkpoint()?;
     if opened.installed {
-        to.note_installed()?;
+        to.mark_installed()?;
     }
     Ok(())
 }
 
-pub(super) fn commit(dir: &DataDir, step: Step<'_>) -> io::Result<()> {
+pub(super) fn commit(dir: &DataDir, step: StepHook<'_>) -> io::Result<()> {
     step()?;
     fs::rename(dir.root.join(COPYING), dir.root.join(REMOVING))?;
     recover(dir, step)
 }
 
 /// Puts committed copies in place, and removes others. It needs no key.
-pub(super) fn recover(dir: &DataDir, step: Step<'_>) -> io::Result<()> {
+pub(super) fn recover(dir: &DataDir, step: StepHook<'_>) -> io::Result<()> {
     let [log, store, root] = parts(dir);
     let (removing, moving) = (root.join(REMOVING), root.join(MOVING));
     if removing.try_exists()? {
@@ -276,7 +281,7 @@ pub(super) fn recover(dir: &DataDir, step: Step<'_>) -> io::Result<()> {
     Ok(())
 }
 
-fn remove(folder: &Path, is_removed: fn(&str) -> bool, step: Step<'_>) -> io::Result<()> {
+fn remove(folder: &Path, is_removed: fn(&str) -> bool, step: StepHook<'_>) -> io::Result<()> {
     for name in names(folder)?.iter().filter(|name| is_removed(name)) {
         step()?;
         let path = folder.join(name);
@@ -289,7 +294,7 @@ fn remove(folder: &Path, is_removed: fn(&str) -> bool, step: Step<'_>) -> io::Re
     step()
 }
 
-fn move_files(from: &Path, to: &Path, step: Step<'_>) -> io::Result<()> {
+fn move_files(from: &Path, to: &Path, step: StepHook<'_>) -> io::Result<()> {
     for name in names(from)? {
         step()?;
         rename_synced(&from.join(&name), &to.join(&name))?;
@@ -300,7 +305,8 @@ fn move_files(from: &Path, to: &Path, step: Step<'_>) -> io::Result<()> {
     step()
 }
 
-/// For readers that change nothing, and would find only a part of the log.
+/// Refuses a directory whose encryption is unfinished. For read-only callers, which cannot finish
+/// it and would find only a part of the log.
 pub(super) fn refuse_unfinished(root: &Path) -> Result<(), DataDirError> {
     match exists(&root.join(REMOVING))? || exists(&root.join(MOVING))? {
         true => Err(DataDirError::Encrypting {

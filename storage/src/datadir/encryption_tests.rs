@@ -69,7 +69,7 @@ fn plain(base: &Path) -> DataDir {
     );
     store.persist().unwrap();
     store.checkpoint().unwrap();
-    store.note_installed().unwrap();
+    store.mark_installed().unwrap();
     for file in ["data/seed", "data/seed.new", "wal/spare-00000009.log"] {
         fs::write(base.join(file), SECRET).unwrap();
     }
@@ -156,12 +156,14 @@ fn a_failure_damaged_plaintext_or_a_lost_keyring_leave_the_directory_as_it_was()
         assert!(error.contains(text), "{error}");
     };
     drop(plain(base));
+    // Refused: a file that cannot be written, and a damaged store that would stay unencrypted.
     refused("missing/seed", "stays as it was");
     fs::create_dir(base.join("data/store.damaged-1")).unwrap();
     refused("seed", "store.damaged-1");
     fs::remove_dir(base.join("data/store.damaged-1")).unwrap();
     check(base, false);
     attempt("seed").unwrap();
+    // Refused: a second encryption, also after the keyring was lost.
     refused("seed", "has a keyring");
     let move_keyring = |from: &Path, to: &Path| {
         for name in KEYRING_FILES {
@@ -181,8 +183,8 @@ fn a_directory_whose_log_or_store_is_not_mounted_stays_plain() {
         let (part, away) = (base.path().join(part), base.path().join("away"));
         let store_dir = plain(base.path()).store_dir();
         let store = || Store::open(&store_dir, StoreOptions::default()).unwrap().0;
-        // With that note, it would look like a restored directory.
-        store().installed_recorded().unwrap();
+        // With the flag `installed`, a store without a log would be accepted.
+        store().confirm_install().unwrap();
         fs::rename(&part, &away).unwrap();
         let refused = encrypt(
             &open(base.path()),
@@ -193,7 +195,7 @@ fn a_directory_whose_log_or_store_is_not_mounted_stays_plain() {
         assert!(refused.unwrap_err().to_string().contains("are mounted"));
         fs::remove_dir_all(&part).unwrap();
         fs::rename(&away, &part).unwrap();
-        store().note_installed().unwrap();
+        store().mark_installed().unwrap();
         check(base.path(), false);
     }
 }

@@ -156,7 +156,7 @@ pub(super) fn io_error(path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
 
 /// Why the member of a data directory could not be determined.
 #[derive(Debug, thiserror::Error)]
-pub enum LookError {
+pub enum InspectError {
     /// The directory is in use, or cannot be read.
     #[error(transparent)]
     Directory(#[from] DataDirError),
@@ -165,7 +165,7 @@ pub enum LookError {
     Identity(#[from] super::IdentityError),
     /// The directory has no identity file.
     #[error("{} is not the data directory of a member", path.display())]
-    Nobodys {
+    NoIdentity {
         /// The directory.
         path: PathBuf,
     },

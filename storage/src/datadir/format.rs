@@ -24,13 +24,15 @@ impl DataDir {
         Ok(read_level(&self.root)?.unwrap_or(FIRST_LEVEL))
     }
 
-    /// Durably closes the directory to programs that do not know `level`. It never lowers the level.
+    /// Durably closes the directory to programs that do not know `level`. It never lowers the
+    /// level.
     ///
     /// # Errors
     /// A file cannot be read or written.
     pub fn raise_level(&self, level: u32) -> Result<(), DataDirError> {
         if read_level(&self.root)? < Some(level) {
-            // A file that only serves a reminder must not keep the directory open.
+            // Errors are ignored: this file only serves a reminder, and must not prevent the level
+            // from rising.
             let _ = self.remove_file(UPGRADE_FILE);
             write_level(&self.root, level)?;
         }
@@ -42,7 +44,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn note_upgrade(&self, now: u64) -> Result<u64, DataDirError> {
+    pub fn record_upgrade_start(&self, now: u64) -> Result<u64, DataDirError> {
         // The time only serves a reminder, so a damaged one is replaced.
         let text = std::fs::read_to_string(self.root.join(UPGRADE_FILE)).unwrap_or_default();
         match text.trim_end().parse() {

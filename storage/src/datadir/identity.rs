@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_reads_back_and_no_damage_passes() {
+    fn an_identity_round_trips_and_any_damage_is_detected() {
         let identity = Identity {
             cluster_id: 0xcdf8_181e_3275_8ad8,
             member_id: 1,

@@ -56,7 +56,7 @@ impl Locks {
     /// Locks a directory inside a locked one. It may be a link to another node's directory, or
     /// another node may use it as its `--wal-dir`. If directories cannot be locked, the outer one
     /// has already caused the warning.
-    pub(super) fn take_inner(&mut self, dir: &Path) -> Result<(), DataDirError> {
+    pub(super) fn lock_inner(&mut self, dir: &Path) -> Result<(), DataDirError> {
         if let Ok(lock) = lock_directory(dir)? {
             self.0.push(lock);
         }
@@ -72,7 +72,8 @@ pub(super) fn lock_directory(dir: &Path) -> Result<Result<Lock, Errno>, DataDirE
         Ok(()) => Ok(Ok(Lock(directory))),
         Err(Errno::WOULDBLOCK) => Err(DataDirError::InUse {
             path: dir.to_owned(),
-            pid: holder(&directory).or_else(|| written_pid(File::open(dir.join(LOCK_FILE)).ok()?)),
+            pid: pid_of_lock_holder(&directory)
+                .or_else(|| pid_in_file(File::open(dir.join(LOCK_FILE)).ok()?)),
         }),
         Err(error) => Ok(Err(error)),
     }
@@ -94,7 +95,7 @@ fn lock_file(dir: &Path) -> Result<Lock, DataDirError> {
         Err(Errno::WOULDBLOCK) => {
             return Err(DataDirError::InUse {
                 path: dir.to_owned(),
-                pid: written_pid(file),
+                pid: pid_in_file(file),
             });
         }
         Err(e) => return Err(io_error(&path)(e.into())),
@@ -112,7 +113,7 @@ fn lock_file(dir: &Path) -> Result<Lock, DataDirError> {
 }
 
 /// The process id in a lock file, `None` if the holder has not written it yet.
-fn written_pid(file: File) -> Option<u32> {
+fn pid_in_file(file: File) -> Option<u32> {
     let mut text = String::new();
     file.take(32).read_to_string(&mut text).ok()?;
     text.trim().parse().ok()
@@ -120,17 +121,17 @@ fn written_pid(file: File) -> Option<u32> {
 
 /// The process that holds the lock on a file, from `/proc/locks`. `None` on other systems than
 /// Linux, or if the holder is in another container.
-fn holder(file: &File) -> Option<u32> {
+fn pid_of_lock_holder(file: &File) -> Option<u32> {
     let metadata = file.metadata().ok()?;
     let (device, inode) = (metadata.dev(), metadata.ino());
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-    let place = format!("{major:02x}:{minor:02x}:{inode}");
+    let file_id = format!("{major:02x}:{minor:02x}:{inode}");
     let locks = std::fs::read_to_string("/proc/locks").ok()?;
     locks.lines().find_map(|line| {
         // "7: FLOCK  ADVISORY  WRITE 4711 fe:00:1234 0 EOF"
         let fields: Vec<&str> = line.split_whitespace().collect();
         match fields[..] {
-            [_, "FLOCK", _, _, pid, at, ..] if at == place => pid.parse().ok(),
+            [_, "FLOCK", _, _, pid, at, ..] if at == file_id => pid.parse().ok(),
             _ => None,
         }
     })

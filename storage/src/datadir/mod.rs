@@ -26,7 +26,7 @@ mod tests;
 
 pub use damaged_stores::DamagedStore;
 pub use encryption::{EncryptError, encrypt};
-pub use errors::{DataDirError, LookError};
+pub use errors::{DataDirError, InspectError};
 pub use identity::{Identity, IdentityError, Profile};
 pub use peers_file::PeersFile;
 
@@ -61,14 +61,14 @@ pub struct DataDir {
     warnings: Vec<String>,
     /// Device and inode of the directory and of the log's directory. Disks that were prepared alike
     /// have equal inodes, so the device is needed, too.
-    places: [(u64, u64); 2],
+    file_ids: [(u64, u64); 2],
     _locks: Locks,
 }
 
 impl DataDir {
     /// Whether a member was created here. Changes nothing. [`DataDir::open`] may still refuse the
     /// directory.
-    pub fn is_founded(path: &Path) -> bool {
+    pub fn has_member(path: &Path) -> bool {
         path.join(IDENTITY_FILE).exists()
     }
 
@@ -83,7 +83,7 @@ impl DataDir {
     /// # Errors
     /// The path is not a directory, or cannot be created or synced.
     pub fn create_empty(path: &Path) -> Result<(), DataDirError> {
-        make(path)?;
+        create_directory(path)?;
         sync_parents(path)
     }
 
@@ -92,7 +92,7 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError::InUse`] with the id of that process.
     pub fn check_free(path: &Path) -> Result<(), DataDirError> {
-        if Self::is_founded(path) {
+        if Self::has_member(path) {
             // The lock is released immediately.
             drop(locks::lock_directory(path)?);
         }
@@ -111,12 +111,12 @@ impl DataDir {
     ///
     /// # Errors
     /// The directory is in use, belongs to no member, or cannot be read.
-    pub fn look(path: &Path) -> Result<(Identity, PathBuf), LookError> {
+    pub fn inspect(path: &Path) -> Result<(Identity, PathBuf), InspectError> {
         Self::check_free(path)?;
         Self::check_format(path)?;
         encryption::refuse_unfinished(path)?;
         let identity = Identity::read(&path.join(IDENTITY_FILE))?;
-        let identity = identity.ok_or_else(|| LookError::Nobodys {
+        let identity = identity.ok_or_else(|| InspectError::NoIdentity {
             path: path.to_owned(),
         })?;
         let log = known_log_dir(path)?.unwrap_or_else(|| path.join("log"));
@@ -140,8 +140,8 @@ impl DataDir {
     /// Bitnami's save the output of `member add` there.
     ///
     /// # Errors
-    /// Those of [`DataDir::open`].
-    pub fn open_for_joining(path: &Path, wal_dir: Option<&Path>) -> Result<DataDir, DataDirError> {
+    /// As for [`DataDir::open`].
+    pub fn open_among_files(path: &Path, wal_dir: Option<&Path>) -> Result<DataDir, DataDirError> {
         Self::open_with(path, wal_dir, true)
     }
 
@@ -151,9 +151,9 @@ impl DataDir {
         accepts_files: bool,
     ) -> Result<DataDir, DataDirError> {
         let mut warnings = Vec::new();
-        make(path)?;
+        create_directory(path)?;
         checks::refuse_etcd(path)?;
-        warnings.extend(checks::owner(path)?);
+        warnings.extend(checks::check_owner(path)?);
         let formatted = exists(&path.join(FORMAT_FILE))?;
         if !formatted {
             checks::refuse_foreign(path, accepts_files)?;
@@ -165,18 +165,18 @@ impl DataDir {
         let mut locks = Locks::default();
         warnings.extend(locks.take(path)?);
         if found.is_none() {
-            checks::refuse_half(path)?;
+            checks::refuse_data_without_format(path)?;
             sync_parents(path)?;
             write_level(path, FIRST_LEVEL)?;
         }
         let log = match wal_dir {
             Some(dir) => {
-                make(dir)?;
-                warnings.extend(checks::owner(dir)?);
+                create_directory(dir)?;
+                warnings.extend(checks::check_owner(dir)?);
                 checks::refuse_shared(dir)?;
                 warnings.extend(checks::repair_mode(dir)?);
                 warnings.extend(locks.take(dir)?);
-                if !DataDir::is_founded(path) {
+                if !DataDir::has_member(path) {
                     sync_parents(dir)?;
                 }
                 absolute(dir)?
@@ -185,20 +185,20 @@ impl DataDir {
         };
         remember_log_dir(path, wal_dir.map(|_| log.as_path()))?;
         for sub in [&log, &path.join("store"), &path.join("snap")] {
-            make(sub)?;
-            warnings.extend(checks::owner(sub)?);
+            create_directory(sub)?;
+            warnings.extend(checks::check_owner(sub)?);
             warnings.extend(checks::repair_mode(sub)?);
         }
         if wal_dir.is_none() {
-            locks.take_inner(&log)?;
+            locks.lock_inner(&log)?;
         }
-        locks.take_inner(&path.join("store"))?;
-        let places = [place(path)?, place(&log)?];
+        locks.lock_inner(&path.join("store"))?;
+        let file_ids = [file_id(path)?, file_id(&log)?];
         let dir = DataDir {
             root: path.to_owned(),
             log,
             warnings,
-            places,
+            file_ids,
             _locks: locks,
         };
         encryption::recover(&dir, &mut || Ok(())).map_err(io_error(path))?;
@@ -212,7 +212,7 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError::Moved`].
     pub fn check_in_place(&self) -> Result<(), DataDirError> {
-        for (path, opened) in [&self.root, &self.log].into_iter().zip(self.places) {
+        for (path, opened) in [&self.root, &self.log].into_iter().zip(self.file_ids) {
             let is_other = match path.metadata() {
                 Ok(found) => (found.dev(), found.ino()) != opened,
                 // Any other error may be temporary.
@@ -269,11 +269,12 @@ impl DataDir {
     ///
     /// # Errors
     /// The file cannot be written or removed.
-    pub fn note_forced(&self, was_forced: bool) -> Result<(), DataDirError> {
-        self.set_mark(FORCED_FILE, was_forced)
+    pub fn set_forced(&self, was_forced: bool) -> Result<(), DataDirError> {
+        self.set_marker_file(FORCED_FILE, was_forced)
     }
 
-    /// Whether the restore of a backup has begun here. Unless there is an identity, it has not ended.
+    /// Whether the restore of a backup has begun here. Unless there is an identity, it has not
+    /// ended.
     pub fn is_restoring(&self) -> bool {
         self.root.join(RESTORING_FILE).exists()
     }
@@ -282,8 +283,8 @@ impl DataDir {
     ///
     /// # Errors
     /// The file cannot be written or removed.
-    pub fn note_restoring(&self, is_restoring: bool) -> Result<(), DataDirError> {
-        self.set_mark(RESTORING_FILE, is_restoring)
+    pub fn set_restoring(&self, is_restoring: bool) -> Result<(), DataDirError> {
+        self.set_marker_file(RESTORING_FILE, is_restoring)
     }
 
     /// Removes the identity, if there is one, after a restore has failed.
@@ -294,7 +295,7 @@ impl DataDir {
         self.remove_file(IDENTITY_FILE)
     }
 
-    fn set_mark(&self, name: &str, is_set: bool) -> Result<(), DataDirError> {
+    fn set_marker_file(&self, name: &str, is_set: bool) -> Result<(), DataDirError> {
         match is_set {
             true => write_atomic(&self.root, name, b""),
             false => self.remove_file(name),
@@ -321,7 +322,7 @@ impl DataDir {
     }
 }
 
-fn make(path: &Path) -> Result<(), DataDirError> {
+fn create_directory(path: &Path) -> Result<(), DataDirError> {
     let made = std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -335,11 +336,12 @@ fn make(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Makes the name of a directory durable, whoever has created it, and those of its parents.
+/// Syncs the parents of a directory, so that its whole path is durable even if another program has
+/// created it.
 fn sync_parents(path: &Path) -> Result<(), DataDirError> {
     let whole = path.canonicalize().map_err(io_error(path))?;
-    let (device, _) = place(&whole)?;
-    let is_on_its_disk = |parent: &&Path| place(parent).is_ok_and(|(other, _)| other == device);
+    let (device, _) = file_id(&whole)?;
+    let is_on_its_disk = |parent: &&Path| file_id(parent).is_ok_and(|(other, _)| other == device);
     for parent in whole.ancestors().skip(1).take_while(is_on_its_disk) {
         match File::open(parent).and_then(|opened| opened.sync_all()) {
             // Using a directory does not need the permission to read it, but syncing does.
@@ -350,7 +352,7 @@ fn sync_parents(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-fn place(path: &Path) -> Result<(u64, u64), DataDirError> {
+fn file_id(path: &Path) -> Result<(u64, u64), DataDirError> {
     let found = path.metadata().map_err(io_error(path))?;
     Ok((found.dev(), found.ino()))
 }
@@ -378,6 +380,7 @@ fn known_log_dir(root: &Path) -> Result<Option<PathBuf>, DataDirError> {
     }
 }
 
+/// Records the first `--wal-dir`, and refuses any later change of the log's directory.
 fn remember_log_dir(root: &Path, given: Option<&Path>) -> Result<(), DataDirError> {
     let known = known_log_dir(root)?;
     let own = root.join("log");

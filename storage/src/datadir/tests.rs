@@ -69,15 +69,15 @@ fn open_permissions_are_repaired_with_a_warning() {
 }
 
 #[test]
-fn a_second_process_is_refused_by_the_first_ones_id() {
+fn a_second_process_is_refused_with_the_pid_of_the_first() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("d");
     fs::create_dir(&path).unwrap();
     set_mode(&path, 0o700);
     // A flock belongs to the open file, so this one acts like that of another process.
     fs::write(path.join("LOCK"), "4711\n").unwrap();
-    let holder = File::open(path.join("LOCK")).unwrap();
-    holder.lock().unwrap();
+    let lock_file = File::open(path.join("LOCK")).unwrap();
+    lock_file.lock().unwrap();
     let error = open(&path).unwrap_err();
     assert!(matches!(
         error,
@@ -91,7 +91,7 @@ fn a_second_process_is_refused_by_the_first_ones_id() {
         path.display()
     );
     assert!(error.to_string().starts_with(&expected), "{error}");
-    holder.unlock().unwrap();
+    lock_file.unlock().unwrap();
     let data = open(&path).unwrap();
     // Also within one process.
     let error = open(&path).unwrap_err();
@@ -101,7 +101,7 @@ fn a_second_process_is_refused_by_the_first_ones_id() {
 }
 
 #[test]
-fn whoever_unlinks_the_lock_files_is_refused_all_the_same() {
+fn a_directory_stays_locked_if_its_lock_files_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let (path, wal) = (dir.path().join("d"), dir.path().join("wal"));
     let in_use = |path: &Path, wal: Option<&Path>| match DataDir::open(path, wal) {
@@ -135,11 +135,11 @@ fn whoever_unlinks_the_lock_files_is_refused_all_the_same() {
     data.check_in_place().unwrap();
     let moved = dir.path().join("moved");
     fs::rename(&inner, &moved).unwrap();
-    let gone = |result| matches!(result, Err(DataDirError::Moved { path }) if path == inner);
-    assert!(gone(data.check_in_place()));
+    let is_moved = |result| matches!(result, Err(DataDirError::Moved { path }) if path == inner);
+    assert!(is_moved(data.check_in_place()));
     assert_eq!(in_use(&moved, None), moved);
     open(&inner).unwrap().check_in_place().unwrap();
-    assert!(gone(data.check_in_place()));
+    assert!(is_moved(data.check_in_place()));
 }
 
 #[test]
@@ -163,6 +163,7 @@ fn a_newer_a_damaged_and_a_missing_format_are_refused() {
     drop(open(&path).unwrap());
     let format = path.join("FORMAT");
     let good = fs::read(&format).unwrap();
+    // A newer, an obsolete and a malformed `FORMAT` file.
     fs::write(&format, "holdfast-data 9\n").unwrap();
     set_mode(&path, 0o750);
     let error = open(&path).unwrap_err().to_string();
@@ -184,6 +185,7 @@ fn a_newer_a_damaged_and_a_missing_format_are_refused() {
     // The directories are empty: an interrupted first startup.
     drop(open(&path).unwrap());
     assert_eq!(fs::read(&format).unwrap(), good);
+    // Without `FORMAT`, a directory that has data is refused.
     fs::remove_file(&format).unwrap();
     fs::write(path.join("log").join("1"), "entries").unwrap();
     assert!(matches!(
@@ -193,7 +195,7 @@ fn a_newer_a_damaged_and_a_missing_format_are_refused() {
 }
 
 #[test]
-fn what_is_not_ours_is_refused_untouched() {
+fn a_foreign_directory_is_refused_and_not_changed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "x").unwrap();
@@ -225,6 +227,7 @@ fn what_is_not_ours_is_refused_untouched() {
         assert!(!path.join("LOCK").exists());
     }
 
+    // A new volume with only `lost+found` counts as empty.
     let volume = dir.path().join("volume");
     fs::create_dir_all(volume.join("lost+found")).unwrap();
     open(&volume).unwrap();
@@ -235,7 +238,7 @@ fn a_joining_member_keeps_unrelated_files() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("new_member_envs");
     fs::write(&file, "x").unwrap();
-    drop(DataDir::open_for_joining(dir.path(), None).unwrap());
+    drop(DataDir::open_among_files(dir.path(), None).unwrap());
     assert_eq!(fs::read_to_string(file).unwrap(), "x");
 }
 
@@ -246,6 +249,8 @@ fn a_joining_member_refuses_the_data_of_etcd_and_of_other_members() {
         "wal/0.wal",
         "FORMAT",
         "identity",
+        "db",
+        "peers",
         "member-key",
         "log/0.log",
         "store/current",
@@ -254,7 +259,7 @@ fn a_joining_member_refuses_the_data_of_etcd_and_of_other_members() {
         let file = dir.path().join(name);
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, "holdfast-data 2\n").unwrap();
-        let opened = DataDir::open_for_joining(dir.path(), None);
+        let opened = DataDir::open_among_files(dir.path(), None);
         assert!(opened.is_err(), "{name}");
     }
 }
@@ -293,7 +298,7 @@ fn a_directory_that_cannot_be_written_is_named() {
 }
 
 #[test]
-fn the_logs_own_directory_must_stay() {
+fn a_changed_or_shared_wal_dir_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (path, wal) = (dir.path().join("d"), dir.path().join("wal"));
     let data = DataDir::open(&path, Some(&wal)).unwrap();
@@ -312,6 +317,7 @@ fn the_logs_own_directory_must_stay() {
         "{error}"
     );
 
+    // A log that has entries in the data directory cannot be replaced by `--wal-dir` either.
     let inside = dir.path().join("inside");
     drop(open(&inside).unwrap());
     fs::write(inside.join("log").join("1"), "entries").unwrap();

@@ -1,4 +1,5 @@
-//! An in-memory disk that fails as badly as a real one may, and reproducibly.
+//! An in-memory disk for tests and the simulator. It reproducibly injects the worst failures that a
+//! real disk may have: lost and torn writes, failed syncs, and lack of space.
 
 use super::{Disk, DiskFile, DiskSpace};
 use parking_lot::Mutex;
@@ -42,22 +43,23 @@ enum NameChange {
     Remove(String),
 }
 
+/// One file: `current` is what readers see, and `durable` what certainly survives a crash.
 #[derive(Debug, Default)]
 struct Inode {
     durable: Vec<u8>,
     current: Vec<u8>,
-    unsynced: Vec<Unsynced>,
+    unsynced: Vec<UnsyncedChange>,
     /// Bytes whose first write failed to sync. Like ext4, the disk treats their blocks as unused.
     /// So they stay zero whatever is written there, until the file is truncated before them.
     unusable: Vec<Range<usize>>,
 }
 
 #[derive(Debug)]
-struct Unsynced {
+struct UnsyncedChange {
     change: Change,
     /// A sync of this change failed. As on Linux, the page then counts as clean, and no later sync
     /// writes it.
-    given_up: bool,
+    is_lost: bool,
 }
 
 #[derive(Debug)]
@@ -207,9 +209,9 @@ impl State {
 impl Inode {
     fn change(&mut self, change: Change) {
         change.apply(&mut self.current, |_| true);
-        self.unsynced.push(Unsynced {
+        self.unsynced.push(UnsyncedChange {
             change,
-            given_up: false,
+            is_lost: false,
         });
     }
 
@@ -237,20 +239,22 @@ impl Inode {
     }
 
     /// Marks all unsynced changes as lost, because a sync failed.
-    fn give_up(&mut self) {
+    fn lose_unsynced(&mut self) {
         for unsynced in &mut self.unsynced {
             if let Change::Write { offset, bytes } = &unsynced.change
-                && !unsynced.given_up
+                && !unsynced.is_lost
             {
                 let new = self.durable.len().max(*offset)..offset + bytes.len();
                 self.unusable.extend((!new.is_empty()).then_some(new));
             }
-            unsynced.given_up = true;
+            unsynced.is_lost = true;
         }
     }
 
+    /// Each unsynced change is lost (0), cut short (1), kept only in some sectors (2), or kept
+    /// whole.
     fn crash(&mut self, pick: &mut dyn FnMut(u64) -> u64) {
-        for Unsynced { change, .. } in std::mem::take(&mut self.unsynced) {
+        for UnsyncedChange { change, .. } in std::mem::take(&mut self.unsynced) {
             match (pick(4), &change) {
                 (0, _) => {}
                 (1, Change::Write { offset, bytes }) => {
@@ -358,7 +362,7 @@ impl Disk for MemDisk {
         Ok(())
     }
 
-    fn remove_by_and_by(&self, name: &str) -> io::Result<()> {
+    fn remove_gradually(&self, name: &str) -> io::Result<()> {
         let file = self.open(name)?;
         file.set_len(file.len()? / 2)?;
         self.remove(name)
@@ -477,12 +481,12 @@ impl DiskFile for MemFile {
             let mut inode = inode.lock();
             let inode = &mut *inode;
             if outcome.is_err() {
-                inode.give_up();
+                inode.lose_unsynced();
                 return outcome;
             }
-            for Unsynced { change, given_up } in std::mem::take(&mut inode.unsynced) {
-                if given_up {
-                    inode.unsynced.push(Unsynced { change, given_up });
+            for UnsyncedChange { change, is_lost } in std::mem::take(&mut inode.unsynced) {
+                if is_lost {
+                    inode.unsynced.push(UnsyncedChange { change, is_lost });
                 } else {
                     inode.make_durable(&change, |_| true);
                     // A write that a failed sync lost must not reappear over a later one.

@@ -41,7 +41,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
 
     /// Removes a large file that is not needed any more, in steps, so that other disk operations
     /// are not delayed. After a crash a shorter file may remain.
-    fn remove_by_and_by(&self, name: &str) -> io::Result<()> {
+    fn remove_gradually(&self, name: &str) -> io::Result<()> {
         self.remove(name)
     }
 
@@ -92,17 +92,17 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// wait for all of them.
     fn write_zeros(&self, from: u64, to: u64) -> io::Result<()> {
         static CHUNK: [u8; 256 * 1024] = [0; 256 * 1024];
-        const BACKLOG_BYTES: u64 = 4 * 1024 * 1024;
+        const UNSYNCED_BYTES_MAX: u64 = 4 * 1024 * 1024;
         let mut at = from;
-        let mut backlog = 0;
+        let mut unsynced_bytes = 0;
         while at < to {
             let size = (to - at).min(CHUNK.len() as u64);
             self.write_at(&CHUNK[..size as usize], at)?;
             at += size;
-            backlog += size;
-            if backlog >= BACKLOG_BYTES && at < to {
+            unsynced_bytes += size;
+            if unsynced_bytes >= UNSYNCED_BYTES_MAX && at < to {
                 self.sync_data()?;
-                backlog = 0;
+                unsynced_bytes = 0;
             }
         }
         Ok(())

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The size of one removal step. Removing 64 MiB at once delays other syncs by some ten
 /// milliseconds (ext4).
-const REMOVED_AT_ONCE_BYTES: u64 = 1 << 20;
+const REMOVAL_STEP_BYTES: u64 = 1 << 20;
 const REMOVAL_PAUSE: Duration = Duration::from_millis(1);
 
 /// A directory of the operating system. Files are opened close-on-exec and created with mode 0600.
@@ -45,7 +45,7 @@ impl RealDisk {
 
 /// The minimum number of free inodes. Below it the disk counts as full, because operations that
 /// free space create files, too.
-const FILES_MIN: u64 = 32;
+const FREE_INODES_MIN: u64 = 32;
 
 /// The space in the file system of `path`.
 pub fn space_at(path: &Path) -> io::Result<DiskSpace> {
@@ -54,10 +54,10 @@ pub fn space_at(path: &Path) -> io::Result<DiskSpace> {
 
 fn space_in(stat: &StatVfs) -> DiskSpace {
     // File systems without a fixed number of inodes, such as btrfs, report 0.
-    let has_file = stat.f_files == 0 || stat.f_favail > FILES_MIN;
+    let has_free_inodes = stat.f_files == 0 || stat.f_favail > FREE_INODES_MIN;
     DiskSpace {
         total: stat.f_blocks.saturating_mul(stat.f_frsize),
-        free: match has_file {
+        free: match has_free_inodes {
             true => stat.f_bavail.saturating_mul(stat.f_frsize),
             false => 0,
         },
@@ -97,11 +97,11 @@ impl Disk for RealDisk {
         Ok(unlinkat(&self.directory, name, AtFlags::empty())?)
     }
 
-    fn remove_by_and_by(&self, name: &str) -> io::Result<()> {
+    fn remove_gradually(&self, name: &str) -> io::Result<()> {
         let file = self.open_file(name, OFlags::WRONLY)?;
         let mut left = file.metadata()?.len();
-        while left > REMOVED_AT_ONCE_BYTES {
-            left -= REMOVED_AT_ONCE_BYTES;
+        while left > REMOVAL_STEP_BYTES {
+            left -= REMOVAL_STEP_BYTES;
             file.set_len(left)?;
             std::thread::sleep(REMOVAL_PAUSE);
         }
@@ -184,7 +184,7 @@ mod tests {
         assert_eq!((disk.len("a").unwrap(), disk.len("c").unwrap()), (3, 0));
         assert!(!disk.exists("b").unwrap());
         disk.remove("a").unwrap();
-        disk.remove_by_and_by("c").unwrap();
+        disk.remove_gradually("c").unwrap();
         assert_eq!(disk.list().unwrap(), [] as [&str; 0]);
         for name in ["a", "b", "c"] {
             let left = std::fs::read(path.join(name)).unwrap();
@@ -193,15 +193,15 @@ mod tests {
     }
 
     #[test]
-    fn files_of_any_size_are_removed_by_and_by() {
+    fn gradual_removal_works_for_files_of_any_size() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
-        for bytes in [0, 1, REMOVED_AT_ONCE_BYTES, 5 * REMOVED_AT_ONCE_BYTES / 2] {
+        for bytes in [0, 1, REMOVAL_STEP_BYTES, 5 * REMOVAL_STEP_BYTES / 2] {
             disk.create("a").unwrap().set_len(bytes).unwrap();
-            disk.remove_by_and_by("a").unwrap();
+            disk.remove_gradually("a").unwrap();
             assert!(!disk.exists("a").unwrap());
         }
-        let missing = disk.remove_by_and_by("a").unwrap_err();
+        let missing = disk.remove_gradually("a").unwrap_err();
         assert_eq!(missing.kind(), io::ErrorKind::NotFound);
     }
 }

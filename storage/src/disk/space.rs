@@ -1,4 +1,8 @@
 //! Reserves the last disk space for the most important purposes.
+//!
+//! A member whose disk is completely full could neither vote nor free space. So each write has a
+//! [`Purpose`], and must leave that purpose's reserve free. The less important the purpose, the
+//! larger its reserve.
 
 use std::io;
 
@@ -69,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_gives_room_back_is_refused_last() {
+    fn writes_that_free_space_are_refused_last() {
         let order = [
             Purpose::Optional,
             Purpose::Growth,

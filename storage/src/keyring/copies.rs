@@ -5,7 +5,7 @@
 //! endian. Zeros follow as the reserve.
 
 use crate::disk::{Disk, DiskFile, is_disk_full};
-use bytes::{Buf, BufMut};
+use holdfast_codec::{ByteReader, ByteWriter};
 use std::io;
 use std::path::PathBuf;
 
@@ -65,6 +65,8 @@ impl<D: Disk> Files for D {
         };
         let end = bytes.len() as u64;
         let length = file.len()?.min(FILE_BYTES_MAX);
+        // Grow the reserve before it runs out. A full disk is no error as long as `bytes` still
+        // fit.
         if length < end + RESERVE_BYTES
             && let Err(error) = file
                 .write_zeros(length, end + 2 * RESERVE_BYTES)
@@ -77,7 +79,7 @@ impl<D: Disk> Files for D {
             }
         }
         file.write_at(bytes, 0)?;
-        // Removed keys must not stay behind the end.
+        // Removed keys must not stay after the end.
         file.write_zeros(end, length)?;
         file.sync_data()?;
         self.sync_dir()
@@ -88,49 +90,50 @@ impl<D: Disk> Files for D {
     }
 }
 
+/// The contents of one file. The higher sequence number is the newer version.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Version {
+struct FileVersion {
     sequence: u64,
     payload: Vec<u8>,
 }
 
-impl Version {
+impl FileVersion {
     fn encode(&self) -> Vec<u8> {
         let mut rest = self.sequence.to_le_bytes().to_vec();
-        rest.put_u32_le(self.payload.len() as u32);
-        rest.put_slice(&self.payload);
+        rest.put_blob_u32(&self.payload);
         [&MAGIC[..], &crc32c::crc32c(&rest).to_le_bytes(), &rest].concat()
     }
 
-    fn decode(file: &[u8]) -> Option<Version> {
+    fn decode(file: &[u8]) -> Option<FileVersion> {
         let mut rest = file.get(MAGIC.len() + 4..)?;
-        let sequence = rest.try_get_u64_le().ok().filter(|it| *it < u64::MAX / 2)?;
-        let length = rest.try_get_u32_le().ok()? as usize;
-        let version = Version {
+        let sequence = rest.take_u64_le().ok().filter(|it| *it < u64::MAX / 2)?;
+        let version = FileVersion {
             sequence,
-            payload: rest.get(..length)?.to_vec(),
+            payload: rest.take_blob_u32().ok()?.to_vec(),
         };
         file.starts_with(&version.encode()).then_some(version)
     }
 }
 
-pub(super) struct Copies {
+pub(super) struct KeyringFiles {
     files: Box<dyn Files>,
-    newest: Version,
-    /// The file that has `newest`, unless this process has synced it in both.
-    only_in: Option<usize>,
+    newest: FileVersion,
+    /// The index of the file that certainly has `newest`. `None` once this process has synced
+    /// `newest` in both files.
+    newest_only_in: Option<usize>,
     /// Whether the files differed when they were read.
     pub(super) differed: bool,
 }
 
-impl Copies {
-    /// Also returns the payload, unless no keyring was ever completed here. Changes nothing.
-    pub(super) fn read(disk: impl Disk) -> Result<(Copies, Option<Vec<u8>>), KeyringError> {
+impl KeyringFiles {
+    /// Reads both files, and changes nothing. Also returns the newest payload, or `None` if no
+    /// keyring was ever completed here.
+    pub(super) fn read(disk: impl Disk) -> Result<(KeyringFiles, Option<Vec<u8>>), KeyringError> {
         let found = KEYRING_FILES.map(|name| Files::read(&disk, name));
         let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         let [first, second] = found
             .each_ref()
-            .map(|file| Version::decode(file.as_ref().ok()?));
+            .map(|file| FileVersion::decode(file.as_ref().ok()?));
         let (at, differed) = (usize::from(second > first), first != second);
         let newest = first.max(second);
         if newest.is_none() {
@@ -149,10 +152,10 @@ impl Copies {
             }
         }
         let payload = newest.as_ref().map(|newest| newest.payload.clone());
-        let copies = Copies {
+        let copies = KeyringFiles {
             files: Box::new(disk),
-            only_in: newest.is_some().then_some(at),
-            newest: newest.unwrap_or(Version {
+            newest_only_in: newest.is_some().then_some(at),
+            newest: newest.unwrap_or(FileVersion {
                 sequence: 0,
                 payload: Vec::new(),
             }),
@@ -165,13 +168,14 @@ impl Copies {
         self.files.path_of(KEYRING_FILES[0])
     }
 
-    /// Syncs the newest version in both files. The one that has it may have it only in the page
-    /// cache, so it comes first. Writing the same bytes again cannot tear it.
-    pub(super) fn settle(&mut self) -> Result<(), KeyringError> {
-        if let Some(at) = self.only_in {
+    /// Writes and syncs the newest version in both files. The file that has this version comes
+    /// first, because it may have it only in the page cache. Writing the same bytes again cannot
+    /// tear that file.
+    pub(super) fn sync_both(&mut self) -> Result<(), KeyringError> {
+        if let Some(at) = self.newest_only_in {
             self.write(at, &self.newest)?;
             self.write(1 - at, &self.newest)?;
-            self.only_in = None;
+            self.newest_only_in = None;
         }
         Ok(())
     }
@@ -184,20 +188,21 @@ impl Copies {
                 source: io::ErrorKind::FileTooLarge.into(),
             });
         }
-        self.settle()?;
-        let next = Version {
+        self.sync_both()?;
+        let next = FileVersion {
             sequence: self.newest.sequence + 1,
             payload,
         };
-        self.only_in = Some(1);
+        // While one file is overwritten, only the other is known to be whole.
+        self.newest_only_in = Some(1);
         self.write(0, &next)?;
-        (self.newest, self.only_in) = (next, Some(0));
+        (self.newest, self.newest_only_in) = (next, Some(0));
         self.write(1, &self.newest)?;
-        self.only_in = None;
+        self.newest_only_in = None;
         Ok(())
     }
 
-    fn write(&self, at: usize, version: &Version) -> Result<(), KeyringError> {
+    fn write(&self, at: usize, version: &FileVersion) -> Result<(), KeyringError> {
         let name = KEYRING_FILES[at];
         self.files
             .overwrite(name, &version.encode())

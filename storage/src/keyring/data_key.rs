@@ -79,6 +79,7 @@ impl KeyId {
     }
 }
 
+/// A key that is derived from a [`DataKey`] and a salt.
 struct Subkey {
     salt: Salt,
     cipher: LessSafeKey,
@@ -89,9 +90,9 @@ pub struct DataKey {
     id: KeyId,
     pub(super) secret: Secret,
     /// The subkey that encrypts, and its next nonce.
-    sealing: Mutex<Option<(Arc<Subkey>, usize)>>,
-    opening: RwLock<VecDeque<Arc<Subkey>>>,
-    hashing: OnceLock<Secret>,
+    sealing_subkey: Mutex<Option<(Arc<Subkey>, usize)>>,
+    cached_subkeys: RwLock<VecDeque<Arc<Subkey>>>,
+    hash_key: OnceLock<Secret>,
 }
 
 impl fmt::Debug for DataKey {
@@ -105,9 +106,9 @@ impl DataKey {
         DataKey {
             id,
             secret,
-            sealing: Mutex::default(),
-            opening: RwLock::default(),
-            hashing: OnceLock::new(),
+            sealing_subkey: Mutex::default(),
+            cached_subkeys: RwLock::default(),
+            hash_key: OnceLock::new(),
         }
     }
 
@@ -125,13 +126,13 @@ impl DataKey {
     }
 
     /// Appends the ciphertext of the concatenated `parts` to `out`. It can be decrypted only with
-    /// the same `place`, which must differ between all kinds of data under this key.
+    /// the same `associated_data`, which must differ between all kinds of data under this key.
     ///
     /// # Errors
     /// [`CipherError::Library`]; `out` must then be discarded.
     pub fn seal(
         &self,
-        place: &[u8],
+        associated_data: &[u8],
         parts: &[&[u8]],
         out: &mut Vec<u8>,
     ) -> Result<(), CipherError> {
@@ -145,7 +146,7 @@ impl DataKey {
         parts.iter().for_each(|part| out.extend_from_slice(part));
         let tag = subkey.cipher.seal_in_place_separate_tag(
             nonce(counter),
-            Aad::from(place),
+            Aad::from(associated_data),
             &mut out[start..],
         )?;
         out.extend_from_slice(tag.as_ref());
@@ -156,7 +157,7 @@ impl DataKey {
     ///
     /// # Errors
     /// [`CipherError`]
-    pub fn open(&self, place: &[u8], sealed: &[u8]) -> Result<Vec<u8>, CipherError> {
+    pub fn open(&self, associated_data: &[u8], sealed: &[u8]) -> Result<Vec<u8>, CipherError> {
         let split = || {
             let (salt, rest) = sealed
                 .strip_prefix(&self.id.0.to_le_bytes())?
@@ -165,10 +166,11 @@ impl DataKey {
         };
         let (salt, (counter, body)) = split().ok_or(CipherError::NotAuthentic)?;
         let mut plain = body.to_vec();
-        let opened =
-            self.subkey(salt)?
-                .cipher
-                .open_in_place(nonce(*counter), Aad::from(place), &mut plain);
+        let opened = self.subkey(salt)?.cipher.open_in_place(
+            nonce(*counter),
+            Aad::from(associated_data),
+            &mut plain,
+        );
         let length = opened.map_err(|_| CipherError::NotAuthentic)?.len();
         plain.truncate(length);
         Ok(plain)
@@ -181,15 +183,15 @@ impl DataKey {
             std::array::from_fn(|at| tag.as_ref()[at])
         };
         sign(
-            self.hashing
+            self.hash_key
                 .get_or_init(|| Secret::new(sign(&self.secret, &b"holdfast names"[..]))),
             name,
         )
     }
 
     fn next_nonce(&self, length: usize) -> Result<(Arc<Subkey>, [u8; 4]), CipherError> {
-        let mut sealing = self.sealing.lock();
-        let (subkey, next) = match &mut *sealing {
+        let mut sealing_subkey = self.sealing_subkey.lock();
+        let (subkey, next) = match &mut *sealing_subkey {
             Some(current) if current.1 < COUNTER_MAX => current,
             other => {
                 let mut salt = Salt::default();
@@ -203,7 +205,12 @@ impl DataKey {
     }
 
     fn subkey(&self, salt: &Salt) -> Result<Arc<Subkey>, CipherError> {
-        if let Some(known) = self.opening.read().iter().find(|known| known.salt == *salt) {
+        if let Some(known) = self
+            .cached_subkeys
+            .read()
+            .iter()
+            .find(|known| known.salt == *salt)
+        {
             return Ok(Arc::clone(known));
         }
         let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(self.secret.as_slice());
@@ -212,7 +219,7 @@ impl DataKey {
             salt: *salt,
             cipher: LessSafeKey::new(key),
         });
-        let mut cached = self.opening.write();
+        let mut cached = self.cached_subkeys.write();
         cached.truncate(CACHED_SUBKEYS_MAX - 1);
         cached.push_front(Arc::clone(&subkey));
         Ok(subkey)
@@ -237,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ciphertext_is_valid_only_unchanged_and_in_its_place() {
+    fn a_ciphertext_is_valid_only_unchanged_and_with_its_associated_data() {
         let key = DataKey::ephemeral().unwrap();
         let whole = sealed(&key);
         assert_eq!(whole.len(), 2 + SEALED_OVERHEAD_BYTES);

@@ -1,12 +1,15 @@
-//! A member's data keys: one for each tenant, one for its other data, and short-lived ones for the log.
+//! A member's data keys: one for each tenant, one for its other data, and short-lived ones for the
+//! log.
 //!
-//! They are encrypted with the *keyring key*, which is stored only as root keys have wrapped it. It
-//! stays in memory, so adding and removing data keys needs no key service.
+//! The data keys are encrypted with the *keyring key*. On disk, that key exists only wrapped
+//! (encrypted) by root keys, which a key service holds. The unwrapped key stays in memory, so
+//! adding and removing data keys needs no key service.
 //!
 //! **Architecture Invariant: a key is synced in both files before it can be used.**
 //!
-//! The files' payload is `rotated at u64 | count u32 | (length u32 | wrapped key)… | ciphertext`. That
-//! authenticates the bytes before it, and has `last id u32 | (id u32 | owner u8 | tenant u32 | key)…`.
+//! The files' payload is `rotated at u64 | count u32 | (length u32 | wrapped key)… | ciphertext`.
+//! The ciphertext authenticates the bytes before it. Its plaintext is `last id u32 | (id u32 |
+//! owner u8 | tenant u32 | key)…`.
 
 mod copies;
 mod data_key;
@@ -20,7 +23,8 @@ use crate::disk::Disk;
 use crate::types::TenantId;
 use arc_swap::ArcSwap;
 use bytes::{Buf, BufMut};
-use copies::Copies;
+use copies::KeyringFiles;
+use holdfast_codec::{ByteReader, ByteWriter};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,18 +47,21 @@ pub enum KeyOwner {
 /// The keyring key as it is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wrapping {
-    /// Opaque here. Each is sufficient with its root key or recovery key.
+    /// The keyring key, wrapped once for each root key or recovery key. Any one of them unlocks the
+    /// keyring. This crate does not interpret the bytes.
     pub wrapped_keys: Vec<Vec<u8>>,
     /// When the keyring key was created, in seconds since 1970.
     pub rotated_at: u64,
 }
 
+/// One state of the keyring. A change replaces it as a whole.
 #[derive(Clone)]
 struct Keys {
     keyring_key: Arc<DataKey>,
     wrapping: Wrapping,
     last_id: u32,
     by_id: BTreeMap<KeyId, (KeyOwner, Arc<DataKey>)>,
+    /// The key that encrypts new data of each owner.
     newest: BTreeMap<KeyOwner, Arc<DataKey>>,
     /// Owners whose removal has failed, so that the files may lack their keys.
     unsynced: BTreeSet<KeyOwner>,
@@ -88,8 +95,7 @@ impl Keys {
         let mut head = self.wrapping.rotated_at.to_le_bytes().to_vec();
         head.put_u32_le(self.wrapping.wrapped_keys.len() as u32);
         for wrapped in &self.wrapping.wrapped_keys {
-            head.put_u32_le(wrapped.len() as u32);
-            head.put_slice(wrapped);
+            head.put_blob_u32(wrapped);
         }
         let mut plain = Zeroizing::new(Vec::with_capacity(4 + self.by_id.len() * ENTRY_BYTES));
         plain.put_u32_le(self.last_id);
@@ -110,7 +116,7 @@ impl Keys {
     }
 
     fn decode_entries(&mut self, mut plain: &[u8]) -> Option<()> {
-        self.last_id = plain.try_get_u32_le().ok()?;
+        self.last_id = plain.take_u32_le().ok()?;
         while !plain.is_empty() {
             let mut entry = plain.split_off(..ENTRY_BYTES)?;
             let id = KeyId(entry.get_u32_le());
@@ -127,11 +133,9 @@ impl Keys {
 }
 
 fn decode_wrapping(rest: &mut &[u8]) -> Option<Wrapping> {
-    let rotated_at = rest.try_get_u64_le().ok()?;
-    let wrapped_keys = (0..rest.try_get_u32_le().ok()?).map(|_| {
-        let length = rest.try_get_u32_le().ok()? as usize;
-        Some(rest.split_off(..length)?.to_vec())
-    });
+    let rotated_at = rest.take_u64_le().ok()?;
+    let wrapped_keys =
+        (0..rest.take_u32_le().ok()?).map(|_| Some(rest.take_blob_u32().ok()?.to_vec()));
     Some(Wrapping {
         wrapped_keys: wrapped_keys.collect::<Option<_>>()?,
         rotated_at,
@@ -166,7 +170,7 @@ pub(crate) fn for_test() -> Arc<Keyring> {
 
 /// A keyring whose key is not known yet.
 pub struct LockedKeyring {
-    copies: Copies,
+    copies: KeyringFiles,
     wrapping: Wrapping,
     payload: Vec<u8>,
     head_bytes: usize,
@@ -178,7 +182,7 @@ impl LockedKeyring {
     /// # Errors
     /// Neither file is readable and valid.
     pub fn read(disk: impl Disk) -> Result<Option<LockedKeyring>, KeyringError> {
-        let (copies, Some(payload)) = Copies::read(disk)? else {
+        let (copies, Some(payload)) = KeyringFiles::read(disk)? else {
             return Ok(None);
         };
         let mut rest = &payload[..];
@@ -209,7 +213,7 @@ impl LockedKeyring {
         keys.decode_entries(&plain)
             .ok_or_else(|| KeyringError::Damaged(self.copies.path()))?;
         if self.copies.differed {
-            self.copies.settle()?;
+            self.copies.sync_both()?;
         }
         Ok(Keyring {
             keys: ArcSwap::from_pointee(keys),
@@ -222,7 +226,7 @@ impl LockedKeyring {
 /// After an error of a change, the keys in memory are as before.
 pub struct Keyring {
     keys: ArcSwap<Keys>,
-    copies: Mutex<Copies>,
+    copies: Mutex<KeyringFiles>,
 }
 
 impl fmt::Debug for Keyring {
@@ -241,7 +245,7 @@ impl Keyring {
         key: Secret,
         wrapping: Wrapping,
     ) -> Result<Keyring, KeyringError> {
-        let (copies, existing) = Copies::read(disk)?;
+        let (copies, existing) = KeyringFiles::read(disk)?;
         if existing.is_some() {
             return Err(KeyringError::Io {
                 path: copies.path(),
@@ -279,12 +283,12 @@ impl Keyring {
     pub fn open(
         &self,
         owner: KeyOwner,
-        place: &[u8],
+        associated_data: &[u8],
         sealed: &[u8],
     ) -> Result<Vec<u8>, CipherError> {
         let id = KeyId::of(sealed).ok_or(CipherError::NotAuthentic)?;
         match self.keys.load().by_id.get(&id) {
-            Some((found, key)) if *found == owner => key.open(place, sealed),
+            Some((found, key)) if *found == owner => key.open(associated_data, sealed),
             Some(_) => Err(CipherError::NotAuthentic),
             None => Err(CipherError::UnknownKey),
         }
@@ -405,6 +409,7 @@ impl Keyring {
         })
     }
 
+    /// Changes a copy of the keys, syncs it in both files, and only then shows it to readers.
     fn change(
         &self,
         change: impl FnOnce(&mut Keys) -> Result<(), CipherError>,
@@ -413,6 +418,7 @@ impl Keyring {
         let mut keys = Keys::clone(&self.keys.load());
         change(&mut keys)?;
         if let Err(error) = copies.replace(keys.encode()?) {
+            // The old keys stay in use, but a file may already lack the removed ones.
             let mut old = Keys::clone(&self.keys.load());
             let removed = old
                 .newest

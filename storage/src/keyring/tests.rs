@@ -37,12 +37,15 @@ fn sealed(keyring: &Keyring, owner: KeyOwner) -> Vec<u8> {
 
 /// Ciphertexts that must stay readable, and those that must not.
 #[derive(Default)]
-struct Promises {
+struct Expectations {
     readable: Vec<(KeyOwner, Vec<u8>)>,
     erased: Vec<(KeyOwner, Vec<u8>)>,
 }
 
-impl Promises {
+impl Expectations {
+    /// Makes a change, and records what must hold afterwards. `kind` 0 adds the tenant with the
+    /// number `step`, 1 adds a log key, 2 rotates the keyring key, and 3 removes all tenants below
+    /// `step`.
     fn change(&mut self, keyring: &Keyring, kind: u8, step: u8) -> Result<(), KeyringError> {
         let tenant = TenantId(step.into());
         let owner = match kind {
@@ -82,7 +85,7 @@ proptest! {
         steps in proptest::collection::vec((0..4_u8, 0..4_u8, 1..10_u64, 0..4_u8), 1..30),
         mut seed: u64,
     ) {
-        let (disk, mut promises, mut running) = (MemDisk::new(), Promises::default(), None);
+        let (disk, mut promises, mut running) = (MemDisk::new(), Expectations::default(), None);
         for (step, (kind, fault, nth, end)) in (1..).zip(steps) {
             match fault {
                 0 => disk.fail_sync(nth),
@@ -93,6 +96,7 @@ proptest! {
             if let Some(keyring) = &running {
                 let _may_fail = promises.change(keyring, kind, step);
             }
+            // The step ends with a power failure (0), a kill (1), or the process keeps running.
             running = running.filter(|_| end > 1);
             if end == 0 {
                 disk.crash(&mut |below| {
@@ -107,7 +111,7 @@ proptest! {
 
 #[test]
 fn a_full_disk_permits_changes_until_the_reserve_is_used() {
-    let (disk, mut promises) = (MemDisk::new(), Promises::default());
+    let (disk, mut promises) = (MemDisk::new(), Expectations::default());
     let keyring = start(&disk).unwrap();
     disk.set_capacity(Some(2 * disk.len(KEYRING_FILES[0]).unwrap()));
     assert!(
@@ -124,7 +128,7 @@ fn a_full_disk_permits_changes_until_the_reserve_is_used() {
 
 #[test]
 fn one_damaged_file_is_repaired_but_only_with_the_right_key() {
-    let (disk, mut promises) = (MemDisk::new(), Promises::default());
+    let (disk, mut promises) = (MemDisk::new(), Expectations::default());
     promises.change(&start(&disk).unwrap(), 0, 1).unwrap();
     for name in KEYRING_FILES {
         disk.replace(name, b"damaged".to_vec());
@@ -137,6 +141,7 @@ fn one_damaged_file_is_repaired_but_only_with_the_right_key() {
         start(&disk).unwrap();
         promises.check(&disk);
     }
+    // An existing keyring is never created again, and two damaged files are an error.
     assert!(Keyring::create(disk.clone(), key(0).0, key(0).1).is_err());
     KEYRING_FILES
         .iter()
@@ -147,7 +152,7 @@ fn one_damaged_file_is_repaired_but_only_with_the_right_key() {
 #[test]
 fn a_key_whose_removal_has_failed_is_synced_before_its_next_use() {
     for nth in 1..=2 {
-        let (disk, mut promises) = (MemDisk::new(), Promises::default());
+        let (disk, mut promises) = (MemDisk::new(), Expectations::default());
         let keyring = start(&disk).unwrap();
         promises.change(&keyring, 0, 1).unwrap();
         disk.fail_sync(nth);

@@ -7,11 +7,11 @@ use std::ops::{Bound, RangeBounds};
 /// Ordered, because a revocation deletes the keys in that order. Most leases have no key or one
 /// key, and need no set.
 #[derive(Clone, Debug, Default)]
-pub(super) enum Attached {
+pub(super) enum AttachedKeys {
     #[default]
     None,
     One(Box<[u8]>),
-    /// Boxed to keep a lease small, of which there are a million without keys.
+    /// Boxed to keep every lease small: a tenant may have a million leases without keys.
     Many(Box<KeySet>),
 }
 
@@ -21,17 +21,17 @@ pub(super) struct KeySet {
     bytes: usize,
 }
 
-impl Attached {
+impl AttachedKeys {
     pub(super) fn insert(&mut self, key: &[u8]) {
         match self {
-            Attached::None => *self = Attached::One(key.into()),
-            Attached::One(one) if **one == *key => {}
-            Attached::One(one) => {
+            AttachedKeys::None => *self = AttachedKeys::One(key.into()),
+            AttachedKeys::One(one) if **one == *key => {}
+            AttachedKeys::One(one) => {
                 let bytes = one.len() + key.len();
                 let keys = BTreeSet::from([std::mem::take(one), key.into()]);
-                *self = Attached::Many(Box::new(KeySet { keys, bytes }));
+                *self = AttachedKeys::Many(Box::new(KeySet { keys, bytes }));
             }
-            Attached::Many(set) => {
+            AttachedKeys::Many(set) => {
                 if set.keys.insert(key.into()) {
                     set.bytes += key.len();
                 }
@@ -41,18 +41,18 @@ impl Attached {
 
     pub(super) fn remove(&mut self, key: &[u8]) {
         match self {
-            Attached::None => {}
-            Attached::One(one) => {
+            AttachedKeys::None => {}
+            AttachedKeys::One(one) => {
                 if **one == *key {
-                    *self = Attached::None;
+                    *self = AttachedKeys::None;
                 }
             }
-            Attached::Many(set) => {
+            AttachedKeys::Many(set) => {
                 if set.keys.remove(key) {
                     set.bytes -= key.len();
                 }
                 if set.keys.is_empty() {
-                    *self = Attached::None;
+                    *self = AttachedKeys::None;
                 }
             }
         }
@@ -60,25 +60,25 @@ impl Attached {
 
     pub(super) fn len(&self) -> usize {
         match self {
-            Attached::None => 0,
-            Attached::One(_) => 1,
-            Attached::Many(set) => set.keys.len(),
+            AttachedKeys::None => 0,
+            AttachedKeys::One(_) => 1,
+            AttachedKeys::Many(set) => set.keys.len(),
         }
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         match self {
-            Attached::None => false,
-            Attached::One(one) => **one == *key,
-            Attached::Many(set) => set.keys.contains(key),
+            AttachedKeys::None => false,
+            AttachedKeys::One(one) => **one == *key,
+            AttachedKeys::Many(set) => set.keys.contains(key),
         }
     }
 
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Attached::None => 0,
-            Attached::One(one) => one.len(),
-            Attached::Many(set) => set.bytes,
+            AttachedKeys::None => 0,
+            AttachedKeys::One(one) => one.len(),
+            AttachedKeys::Many(set) => set.bytes,
         }
     }
 
@@ -87,12 +87,12 @@ impl Attached {
         start: Bound<&[u8]>,
     ) -> impl DoubleEndedIterator<Item = &[u8]> {
         let (one, many) = match self {
-            Attached::None => (None, None),
-            Attached::One(one) => {
+            AttachedKeys::None => (None, None),
+            AttachedKeys::One(one) => {
                 let is_after = RangeBounds::<[u8]>::contains(&(start, Bound::Unbounded), &**one);
                 (is_after.then_some(one), None)
             }
-            Attached::Many(set) => (
+            AttachedKeys::Many(set) => (
                 None,
                 Some(set.keys.range::<[u8], _>((start, Bound::Unbounded))),
             ),
@@ -104,9 +104,9 @@ impl Attached {
 
     pub(super) fn into_sorted(self) -> impl Iterator<Item = Bytes> {
         let (one, many) = match self {
-            Attached::None => (None, BTreeSet::new()),
-            Attached::One(one) => (Some(one), BTreeSet::new()),
-            Attached::Many(set) => (None, set.keys),
+            AttachedKeys::None => (None, BTreeSet::new()),
+            AttachedKeys::One(one) => (Some(one), BTreeSet::new()),
+            AttachedKeys::Many(set) => (None, set.keys),
         };
         one.into_iter().chain(many).map(Bytes::from)
     }

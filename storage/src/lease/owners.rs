@@ -60,7 +60,7 @@ impl Owners {
         self.by_id.get(&id).map_or(0, |(_, leases)| leases.len())
     }
 
-    /// An owner's leases with ids greater than `last`, in order; all without it.
+    /// An owner's leases with ids greater than `last`, in order. All of them if `last` is `None`.
     pub(super) fn leases_after(&self, id: OwnerId, last: Option<i64>) -> impl Iterator<Item = i64> {
         let start = last.map_or(Bound::Unbounded, Bound::Excluded);
         let found = self.by_id.get(&id).into_iter();

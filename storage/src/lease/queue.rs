@@ -6,16 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The time of a lease that is not queued.
 pub(super) const NEVER: Millis = Millis(u64::MAX);
 
-/// One queue for each owner, so that nobody waits behind the leases of others. They are trees,
-/// which never need a pause to grow or to remove stale entries.
+/// Leases ordered by time, with one queue for each owner, so that one owner's many leases cannot
+/// delay those of another. The queues are trees, which never need a pause to grow or to remove
+/// stale entries.
 #[derive(Default)]
-pub(super) struct Queue {
+pub(super) struct DeadlineQueue {
     by_owner: BTreeMap<OwnerId, BTreeSet<(Millis, i64)>>,
     /// The earliest time of each owner.
     earliest: BTreeSet<(Millis, OwnerId)>,
 }
 
-impl Queue {
+impl DeadlineQueue {
     /// Moves a lease from the time `at` to `to`, and updates `at`. Both may be [`NEVER`].
     pub(super) fn reschedule(&mut self, owner: OwnerId, id: i64, at: &mut Millis, to: Millis) {
         let from = std::mem::replace(at, to);

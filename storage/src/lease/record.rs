@@ -7,9 +7,9 @@
 
 use bytes::Bytes;
 
-const WITHOUT_OWNER: u8 = 1;
-const WITH_OWNER: u8 = 2;
-const LENGTH: usize = 17;
+const FORMAT_WITHOUT_OWNER: u8 = 1;
+const FORMAT_WITH_OWNER: u8 = 2;
+const FIXED_BYTES: usize = 17;
 
 /// The maximum size of an owner. It is stored for each lease, of which there may be a million.
 const OWNER_BYTES_MAX: usize = 512;
@@ -89,11 +89,11 @@ impl LeaseRecord {
     /// The value in the store.
     pub fn encode(&self) -> Bytes {
         let owner = self.owner.as_ref().map_or(&[][..], Owner::as_bytes);
-        let mut bytes = Vec::with_capacity(LENGTH + owner.len());
+        let mut bytes = Vec::with_capacity(FIXED_BYTES + owner.len());
         bytes.push(if owner.is_empty() {
-            WITHOUT_OWNER
+            FORMAT_WITHOUT_OWNER
         } else {
-            WITH_OWNER
+            FORMAT_WITH_OWNER
         });
         bytes.extend_from_slice(&self.ttl_secs.to_le_bytes());
         bytes.extend_from_slice(&self.checkpoint_secs.to_le_bytes());
@@ -108,12 +108,12 @@ impl LeaseRecord {
     pub fn decode(bytes: &[u8]) -> Result<LeaseRecord, RecordError> {
         let wrong_length = || RecordError::Length(bytes.len());
         let (&format, fields) = bytes.split_first().ok_or_else(wrong_length)?;
-        if !matches!(format, WITHOUT_OWNER | WITH_OWNER) {
+        if !matches!(format, FORMAT_WITHOUT_OWNER | FORMAT_WITH_OWNER) {
             return Err(RecordError::Format(format));
         }
         let (ttl, fields) = fields.split_first_chunk::<8>().ok_or_else(wrong_length)?;
         let (checkpoint, rest) = fields.split_first_chunk::<8>().ok_or_else(wrong_length)?;
-        let owner = if format == WITH_OWNER {
+        let owner = if format == FORMAT_WITH_OWNER {
             Some(Owner::new(rest).ok_or_else(wrong_length)?)
         } else if rest.is_empty() {
             None

@@ -1,11 +1,11 @@
 //! The table of leases.
 
 use super::Millis;
-use super::attached::Attached;
+use super::attached::AttachedKeys;
 use super::expiry_delay::ExpiryDelay;
-use super::imported::Imported;
+use super::imported::ImportedKeys;
 use super::owners::{OwnerId, Owners};
-use super::queue::{NEVER, Queue};
+use super::queue::{DeadlineQueue, NEVER};
 use super::record::{LeaseRecord, Owner, RecordError, TTL_MAX_SECS};
 use crate::planted::{Defect, is_planted};
 use bytes::Bytes;
@@ -14,12 +14,12 @@ use std::ops::Bound;
 
 /// An expired lease that still exists after this time is returned again: its revocation was
 /// proposed and lost. etcd waits as long.
-const RETRY: Millis = Millis(3_000);
+const PROPOSAL_RETRY_DELAY: Millis = Millis(3_000);
 
 /// The maximum number of one owner's leases that expire in one second after a leader change; its
 /// others are extended. Otherwise a million leases of the same TTL would expire at the same moment,
 /// and a client that renews slightly late would find its lease expired. etcd has the same rate.
-const PROMOTED_PER_SEC: usize = 750;
+const EXPIRIES_PER_SEC_MAX: usize = 750;
 
 /// All leases of one tenant. A new table is not primary: it knows the leases, but expires none.
 pub struct LeaseTable {
@@ -27,12 +27,12 @@ pub struct LeaseTable {
     /// leases.
     leases: BTreeMap<i64, Lease>,
     owners: Owners,
-    imported: Imported,
+    imported: ImportedKeys,
     /// Owners whose leases all count as expired. Empty unless this member is primary.
     deleted_owners: BTreeSet<OwnerId>,
-    expiry: Queue,
-    checkpoints: Queue,
-    checkpoint_every: Millis,
+    expiry: DeadlineQueue,
+    checkpoints: DeadlineQueue,
+    checkpoint_interval: Millis,
     /// Whether this member is the leader, which counts the time. Otherwise all queues are empty.
     primary: bool,
     delay: ExpiryDelay,
@@ -42,8 +42,8 @@ struct Lease {
     ttl_secs: i64,
     /// Remaining time at the last checkpoint, 0 for none (then it is the full TTL).
     checkpoint_secs: i64,
-    /// The remaining time that was last returned for a checkpoint, 0 after a renewal. If the log
-    /// has another one, that is from before the renewal or from an earlier leader.
+    /// The remaining time that was last proposed as a checkpoint, 0 after a renewal. A checkpoint
+    /// in the log with another value is from before the renewal, or from an earlier leader.
     proposed_secs: i64,
     deadline: Millis,
     /// When the expiry queue returns it. Never later than the deadline, except for a retry.
@@ -51,7 +51,7 @@ struct Lease {
     expiry_at: Millis,
     /// When the checkpoint queue returns it, or [`NEVER`].
     checkpoint_at: Millis,
-    keys: Attached,
+    keys: AttachedKeys,
     owner: OwnerId,
 }
 
@@ -111,17 +111,17 @@ impl TimeToLive {
 }
 
 impl LeaseTable {
-    /// An empty table. Leases with more than `checkpoint_every` left get a checkpoint at that
+    /// An empty table. Leases with more than `checkpoint_interval` left get a checkpoint at that
     /// interval.
-    pub fn new(checkpoint_every: Millis) -> LeaseTable {
+    pub fn new(checkpoint_interval: Millis) -> LeaseTable {
         LeaseTable {
             leases: BTreeMap::new(),
             owners: Owners::default(),
-            imported: Imported::default(),
+            imported: ImportedKeys::default(),
             deleted_owners: BTreeSet::new(),
-            expiry: Queue::default(),
-            checkpoints: Queue::default(),
-            checkpoint_every: checkpoint_every.max(Millis(1)),
+            expiry: DeadlineQueue::default(),
+            checkpoints: DeadlineQueue::default(),
+            checkpoint_interval: checkpoint_interval.max(Millis(1)),
             primary: false,
             delay: ExpiryDelay::default(),
         }
@@ -167,7 +167,7 @@ impl LeaseTable {
             keys: self.imported.without_lease.remove(&id).unwrap_or_default(),
             owner: self.owners.add(record.owner, id),
         };
-        lease.count_from(now, Millis(0), self.checkpoint_every);
+        lease.restart_countdown(now, Millis(0), self.checkpoint_interval);
         if self.primary {
             for (queue, at) in [
                 (&mut self.expiry, lease.expiry_at),
@@ -237,7 +237,7 @@ impl LeaseTable {
 
     /// Frees what only an import needs.
     pub fn end_import(&mut self) {
-        self.imported = Imported::default();
+        self.imported = ImportedKeys::default();
     }
 
     /// Restarts a lease's time. Returns `None` if the lease is unknown, or has expired and will be
@@ -249,8 +249,10 @@ impl LeaseTable {
         if !self.primary {
             return Err(NotPrimary);
         }
+        // An `expiry_at` after the deadline means that the lease was already returned for
+        // revocation.
         let lease = self.leases.get_mut(&id).filter(|lease| {
-            lease.deadline > self.delay.horizon(now)
+            lease.deadline > self.delay.expiry_clock(now)
                 && lease.expiry_at <= lease.deadline
                 && !self.deleted_owners.contains(&lease.owner)
         });
@@ -259,7 +261,7 @@ impl LeaseTable {
         };
         let ttl = Millis::from_secs(lease.ttl_secs);
         // After more than one interval, a checkpoint may be on its way through the log.
-        let checkpointed = ttl.since(lease.deadline.since(now)) >= self.checkpoint_every;
+        let checkpointed = ttl.since(lease.deadline.since(now)) >= self.checkpoint_interval;
         let clear_checkpoint = (lease.checkpoint_secs != 0 || checkpointed)
             && !is_planted(Defect::CheckpointNotCleared);
         // The queue keeps the earlier time and checks the lease again then, because renewals are
@@ -300,7 +302,7 @@ impl LeaseTable {
         self.keys_after(id, None)
     }
 
-    /// The keys of a lease that are greater than `last`, in order; all without it.
+    /// The keys of a lease that are greater than `last`, in order. All of them if `last` is `None`.
     pub fn keys_after(
         &self,
         id: i64,
@@ -374,11 +376,12 @@ impl LeaseTable {
         }
     }
 
-    /// Like [`LeaseTable::expire_owner`], for all owners that are deleted.
+    /// Like [`LeaseTable::expire_owner`], but replaces the whole set of deleted owners. A caller
+    /// from an OpenID Connect issuer can exist again later, and must then keep its new leases.
     pub fn expire_owners(&mut self, is_deleted: impl Fn(&[u8]) -> bool) {
         if self.primary {
             let deleted = self.owners.iter().filter(|(name, _)| is_deleted(name));
-            self.deleted_owners.extend(deleted.map(|(_, id)| id));
+            self.deleted_owners = deleted.map(|(_, id)| id).collect();
         }
     }
 
@@ -387,7 +390,7 @@ impl LeaseTable {
         self.leases.contains_key(&id)
     }
 
-    /// The leases with ids greater than `last`, in order, with their deadlines; all without it.
+    /// The ids and deadlines of the leases after `last`, in order of ids. `None` gives all leases.
     pub fn deadlines_after(&self, last: Option<i64>) -> impl Iterator<Item = (Millis, i64)> {
         let start = last.map_or(Bound::Unbounded, Bound::Excluded);
         let leases = self.leases.range((start, Bound::Unbounded));
@@ -407,13 +410,16 @@ impl LeaseTable {
     /// The owners for which [`LeaseTable::take_due`] has work: at most `max` each for expiry, for
     /// checkpoints and for their deletion. None unless this member is primary.
     pub fn due_owners(&self, now: Millis, max: usize) -> impl Iterator<Item = OwnerId> {
-        (self.expiry.due_owners(self.delay.horizon(now)).take(max))
-            .chain(
-                self.checkpoints
-                    .due_owners(self.delay.horizon(now))
-                    .take(max),
-            )
-            .chain(self.deleted_owners.iter().copied().take(max))
+        (self
+            .expiry
+            .due_owners(self.delay.expiry_clock(now))
+            .take(max))
+        .chain(
+            self.checkpoints
+                .due_owners(self.delay.expiry_clock(now))
+                .take(max),
+        )
+        .chain(self.deleted_owners.iter().copied().take(max))
     }
 
     /// Examines an owner's due leases, until the cost reaches `cost_max` or none is left. An
@@ -428,8 +434,9 @@ impl LeaseTable {
     ) -> DueLeases {
         let mut due = DueLeases::default();
         if may_revoke && self.deleted_owners.contains(&owner) {
-            // The last ones may still be queued, so the caller must not ask again at once.
-            let is_delayed = self.delay.horizon(now) < now;
+            // During a backlog, the previous revocations may still be queued. Using half of the
+            // budget keeps the caller from asking again at once.
+            let is_delayed = self.delay.expiry_clock(now) < now;
             let cost_max = if is_delayed { cost_max / 2 } else { cost_max };
             let mut leases = self.owners.leases_after(owner, None);
             while due.cost < cost_max
@@ -455,14 +462,15 @@ impl LeaseTable {
 
     /// Examines an owner's first lease in the expiry queue, if it is due.
     fn examine_expiry(&mut self, owner: OwnerId, now: Millis, due: &mut DueLeases) {
-        let first = self.expiry.first_due(owner, self.delay.horizon(now));
+        let first = self.expiry.first_due(owner, self.delay.expiry_clock(now));
         let Some((id, lease)) = first.and_then(|id| Some((id, self.leases.get_mut(&id)?))) else {
             return;
         };
         due.cost += 1;
+        // A deadline after `expiry_at` would show that the lease was renewed since it was queued.
         let next = if lease.deadline <= lease.expiry_at {
             due.expire(id, lease.keys.len());
-            now.plus(RETRY)
+            now.plus(PROPOSAL_RETRY_DELAY)
         } else {
             // A renewed lease is queued again by its new deadline.
             lease.deadline
@@ -473,7 +481,9 @@ impl LeaseTable {
 
     /// Examines an owner's first lease in the checkpoint queue, if it is due.
     fn examine_checkpoint(&mut self, owner: OwnerId, now: Millis, due: &mut DueLeases) {
-        let first = self.checkpoints.first_due(owner, self.delay.horizon(now));
+        let first = self
+            .checkpoints
+            .first_due(owner, self.delay.expiry_clock(now));
         let Some((id, lease)) = first.and_then(|id| Some((id, self.leases.get_mut(&id)?))) else {
             return;
         };
@@ -483,19 +493,19 @@ impl LeaseTable {
         let mut next = NEVER;
         if remaining == Millis(0) {
             // An expired lease needs no checkpoint.
-        } else if elapsed < self.checkpoint_every {
+        } else if elapsed < self.checkpoint_interval {
             // Renewed since it was queued: the full TTL is accurate enough.
-            next = now.plus(self.checkpoint_every.since(elapsed));
+            next = now.plus(self.checkpoint_interval.since(elapsed));
             if lease.checkpoint_secs != 0 {
                 due.checkpoints.push((id, 0));
                 // The proposal may get lost, and the old checkpoint would shorten the lease.
-                next = next.min(now.plus(RETRY));
+                next = next.min(now.plus(PROPOSAL_RETRY_DELAY));
             }
         } else {
             lease.proposed_secs = i64::try_from(remaining.0.div_ceil(1000)).unwrap_or(i64::MAX);
             due.checkpoints.push((id, lease.proposed_secs));
-            if remaining > self.checkpoint_every {
-                next = now.plus(self.checkpoint_every);
+            if remaining > self.checkpoint_interval {
+                next = now.plus(self.checkpoint_interval);
             }
         }
         self.checkpoints
@@ -535,7 +545,7 @@ impl LeaseTable {
         let mut by_owner: BTreeMap<OwnerId, Vec<(Millis, i64, &mut Lease)>> = BTreeMap::new();
         for (id, lease) in &mut self.leases {
             if !is_planted(Defect::LeasesNotExtended) {
-                lease.count_from(now, extend, self.checkpoint_every);
+                lease.restart_countdown(now, extend, self.checkpoint_interval);
             }
             lease.expiry_at = lease.deadline;
             let of_owner = by_owner.entry(lease.owner).or_default();
@@ -546,8 +556,10 @@ impl LeaseTable {
             let checkpoints = all.iter().map(|(_, id, lease)| (lease.checkpoint_at, *id));
             self.checkpoints.fill(owner, checkpoints);
             all.sort_by_key(|(end, ..)| *end);
-            for at in PROMOTED_PER_SEC..all.len() {
-                let earliest = all[at - PROMOTED_PER_SEC].0.plus(Millis(1000));
+            // Limit the rate of expiries: each lease ends at least a second after the one that is
+            // `EXPIRIES_PER_SEC_MAX` places before it.
+            for at in EXPIRIES_PER_SEC_MAX..all.len() {
+                let earliest = all[at - EXPIRIES_PER_SEC_MAX].0.plus(Millis(1000));
                 let (end, _, lease) = &mut all[at];
                 if *end < earliest {
                     *end = earliest;
@@ -565,8 +577,8 @@ impl LeaseTable {
     pub fn demote(&mut self) {
         self.primary = false;
         self.deleted_owners.clear();
-        self.expiry = Queue::default();
-        self.checkpoints = Queue::default();
+        self.expiry = DeadlineQueue::default();
+        self.checkpoints = DeadlineQueue::default();
     }
 
     /// From `now` on, renewals wait for a backlog. No further lease expires until that advances.
@@ -608,7 +620,9 @@ impl LeaseTable {
 }
 
 impl Lease {
-    fn count_from(&mut self, now: Millis, extend: Millis, checkpoint_every: Millis) {
+    /// Sets the deadline to the checkpointed time or the TTL, plus `extend`. Does not update the
+    /// queues.
+    fn restart_countdown(&mut self, now: Millis, extend: Millis, checkpoint_interval: Millis) {
         let remaining = Millis::from_secs(if self.checkpoint_secs == 0 {
             self.ttl_secs
         } else {
@@ -618,8 +632,8 @@ impl Lease {
         self.proposed_secs = 0;
         self.deadline = now.plus(remaining);
         self.expiry_at = self.deadline;
-        self.checkpoint_at = if remaining > checkpoint_every {
-            now.plus(checkpoint_every)
+        self.checkpoint_at = if remaining > checkpoint_interval {
+            now.plus(checkpoint_interval)
         } else {
             NEVER
         };

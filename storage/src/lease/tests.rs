@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-const EVERY: Millis = Millis(300_000);
+const CHECKPOINT_INTERVAL: Millis = Millis(300_000);
 const EXTEND: Millis = Millis(1_000);
 const RETRY_MS: u64 = 3_000;
 
@@ -27,7 +27,7 @@ enum Step {
     Promote,
     /// Another member leads until [`Step::Promote`].
     Demote,
-    /// The same, after a restart.
+    /// The table is rebuilt from its records, as after a restart, and then promoted.
     Reload,
 }
 
@@ -63,11 +63,12 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Clone)]
-struct Plain {
+struct ModelLease {
     ttl: i64,
-    /// The time from which a new leader counts.
+    /// The remaining seconds from which a new leader counts: the checkpoint, or else the TTL.
     effective: i64,
     deadline: u64,
+    /// An expired lease is not returned again before this time.
     quiet_until: u64,
     keys: BTreeSet<Vec<u8>>,
     owner: Option<Vec<u8>>,
@@ -75,7 +76,8 @@ struct Plain {
 
 struct Run {
     table: LeaseTable,
-    model: BTreeMap<i64, Plain>,
+    model: BTreeMap<i64, ModelLease>,
+    /// Checkpoints that are proposed but not applied, as lease id and remaining seconds.
     log: VecDeque<(i64, i64)>,
     now: u64,
     primary: bool,
@@ -130,7 +132,7 @@ impl Run {
                 assert_eq!(granted.is_err(), self.model.contains_key(&id));
                 let deadline = self.now + ttl as u64 * 1000;
                 let keys = BTreeSet::new();
-                self.model.entry(id).or_insert(Plain {
+                self.model.entry(id).or_insert(ModelLease {
                     ttl,
                     effective: ttl,
                     deadline,
@@ -215,7 +217,7 @@ impl Run {
                 self.primary = false;
             }
             Step::Reload => {
-                let mut table = LeaseTable::new(EVERY);
+                let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
                 for (id, lease) in &self.model {
                     let record = self.table.encode(*id).expect("known");
                     table.decode(*id, &record, now).expect("a record of ours");
@@ -298,7 +300,7 @@ impl Run {
                 -late
             );
             assert!(
-                late <= EVERY.0 as i64 + 1000,
+                late <= CHECKPOINT_INTERVAL.0 as i64 + 1000,
                 "lease {id} would live {late} ms longer"
             );
         }
@@ -309,7 +311,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: crate::quick_or_full(300, 4_000), ..ProptestConfig::default() })]
     #[test]
     fn random_programs_agree_with_the_model(steps in vec(step(), 1..80)) {
-        let (table, model, log) = (LeaseTable::new(EVERY), BTreeMap::new(), VecDeque::new());
+        let (table, model, log) = (LeaseTable::new(CHECKPOINT_INTERVAL), BTreeMap::new(), VecDeque::new());
         let mut run = Run { table, model, log, now: 5_000, primary: false };
         run.promote();
         for (number, step) in steps.iter().enumerate() {
@@ -329,7 +331,7 @@ proptest! {
         let mut bytes = vec![format, small(0), 1, 0, 0, 0, 0, 0, 0, small(1), 0, 0, 0, 0, 0, 0, 0];
         bytes.extend(&tail[tail.len().min(2)..]);
         bytes.truncate(17 + tail.len().saturating_sub(3));
-        let mut table = LeaseTable::new(EVERY);
+        let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
         if table.decode(1, &bytes, Millis(0)).is_ok() {
             prop_assert_eq!(table.encode(1).expect("known"), bytes);
         }
@@ -344,7 +346,7 @@ fn records_are_checked_field_by_field() {
         bytes.extend_from_slice(&checkpoint.to_le_bytes());
         bytes
     };
-    let mut table = LeaseTable::new(EVERY);
+    let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
     let mut decode = |id, bytes: &[u8]| table.decode(id, bytes, Millis(0));
     let checkpoint = |checkpoint_secs, ttl_secs| {
         Err(RecordError::Checkpoint {
@@ -380,7 +382,7 @@ fn a_record_with_an_owner_has_a_format_of_its_own() {
         bytes.extend_from_slice(owner);
         bytes
     };
-    let mut table = LeaseTable::new(EVERY);
+    let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
     let mut decode = |id, bytes: &[u8]| table.decode(id, bytes, Millis(0));
     // An empty owner means no owner, which has the other format.
     assert_eq!(decode(1, &record(2, b"")), Err(RecordError::Length(17)));
@@ -400,8 +402,8 @@ fn a_record_with_an_owner_has_a_format_of_its_own() {
 }
 
 #[test]
-fn granting_and_revoking_for_ever_takes_no_memory() {
-    let mut table = leading();
+fn repeated_grants_and_revocations_leak_no_memory() {
+    let mut table = primary_table();
     for _ in 0..50_000 {
         table.grant(1, 9_000_000_000, None, Millis(0)).unwrap();
         assert!(table.revoke(1).is_some());
@@ -411,7 +413,7 @@ fn granting_and_revoking_for_ever_takes_no_memory() {
 
 #[test]
 fn renewals_do_not_grow_the_queues() {
-    let mut table = leading();
+    let mut table = primary_table();
     table.grant(1, 10, None, Millis(0)).unwrap();
     for second in 1..10_000 {
         let now = Millis(second * 1000);
@@ -423,8 +425,8 @@ fn renewals_do_not_grow_the_queues() {
     assert_eq!(table.expired(Millis(10_009_000), 10), [1]);
 }
 
-fn leading() -> LeaseTable {
-    let mut table = LeaseTable::new(EVERY);
+fn primary_table() -> LeaseTable {
+    let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
     table.promote(Millis(0), Millis(0));
     table
 }
@@ -434,8 +436,8 @@ fn secs(secs: u64) -> Millis {
 }
 
 #[test]
-fn who_does_not_lead_ends_nothing_and_promises_nothing() {
-    let mut table = LeaseTable::new(EVERY);
+fn a_follower_neither_expires_nor_renews_leases() {
+    let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
     table.grant(1, 10, None, secs(0)).unwrap();
     table.grant(2, 1_000, None, secs(0)).unwrap();
     for round in 0..2 {
@@ -451,8 +453,8 @@ fn who_does_not_lead_ends_nothing_and_promises_nothing() {
 }
 
 #[test]
-fn leases_end_in_the_order_of_their_times_also_if_some_were_renewed() {
-    let mut table = leading();
+fn leases_expire_in_deadline_order_even_after_renewals() {
+    let mut table = primary_table();
     table.grant(1, 10, None, secs(0)).unwrap();
     table.grant(2, 30, None, secs(0)).unwrap();
     table.grant(3, 40, None, secs(0)).unwrap();
@@ -467,7 +469,7 @@ fn leases_end_in_the_order_of_their_times_also_if_some_were_renewed() {
 
 #[test]
 fn a_checkpoint_from_before_a_renewal_is_cleared_at_once() {
-    let mut table = leading();
+    let mut table = primary_table();
     table.grant(1, 3_600, None, secs(0)).unwrap();
     assert_eq!(table.due_checkpoints(secs(3_000), 10), [(1, 600)]);
     // The client renews while that checkpoint passes through the log. The entry that clears it
@@ -487,8 +489,8 @@ fn a_checkpoint_from_before_a_renewal_is_cleared_at_once() {
 }
 
 #[test]
-fn a_checkpoint_of_the_leader_before_is_cleared_at_once() {
-    let mut table = LeaseTable::new(EVERY);
+fn a_checkpoint_of_the_previous_leader_is_cleared_at_once() {
+    let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
     table.grant(1, 3_600, None, secs(0)).unwrap();
     table.promote(secs(3_000), EXTEND);
     // The previous leader had proposed it, and it was forwarded to this one.
@@ -504,7 +506,7 @@ fn a_checkpoint_of_the_leader_before_is_cleared_at_once() {
 #[test]
 fn leases_that_end_together_after_a_promotion_are_spread() {
     const LEASES: i64 = 10_000;
-    let mut table = LeaseTable::new(EVERY);
+    let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
     for id in 1..=LEASES {
         // Some expire earlier than most, and some later.
         let ttl = match id % 10 {
@@ -526,8 +528,11 @@ fn leases_that_end_together_after_a_promotion_are_spread() {
         }
         *ends.entry(life.remaining.0 / 1000).or_insert(0) += 1;
     }
-    let most = ends.values().max().unwrap();
-    assert!(*most <= 750, "{most} leases end in one second");
+    let max_per_second = ends.values().max().unwrap();
+    assert!(
+        *max_per_second <= 750,
+        "{max_per_second} leases end in one second"
+    );
     // Not later than necessary.
     assert!(*ends.keys().last().unwrap() <= 41 + 2);
 
@@ -544,14 +549,14 @@ fn leases_that_end_together_after_a_promotion_are_spread() {
 
 #[test]
 #[ignore = "tells how long it takes; run it with --release --nocapture"]
-fn how_long_a_hundred_thousand_leases_take() {
+fn measure_a_hundred_thousand_leases() {
     const LEASES: i64 = 100_000;
     let time = |what: &str, run: &mut dyn FnMut()| {
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         run();
-        println!("{what}: {:?}", begun.elapsed());
+        println!("{what}: {:?}", started_at.elapsed());
     };
-    let mut table = LeaseTable::new(EVERY);
+    let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
     for id in 1..=LEASES {
         table
             .grant(
@@ -575,9 +580,9 @@ fn how_long_a_hundred_thousand_leases_take() {
     });
     let (mut looks, mut longest) = (0, std::time::Duration::ZERO);
     loop {
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let expired = table.expired(secs(9_000), 500);
-        longest = longest.max(begun.elapsed());
+        longest = longest.max(started_at.elapsed());
         looks += 1;
         for id in &expired {
             assert!(table.revoke(*id).is_some());
@@ -619,5 +624,6 @@ fn a_lease_expires_during_an_endless_backlog_that_advances() {
         table.advance_backlog(*now, Millis(500), false);
         table.due_owners(*now, 1).next().is_some()
     });
+    // The TTL of 3 s, plus a delay of four waits of 0.5 s.
     assert_eq!(expired_at, Some(Millis(5_000)));
 }

@@ -9,22 +9,22 @@ const ENTRY_OVERHEAD_BYTES: usize = size_of::<Entry>();
 /// Consecutive entries up to the log's end, limited by their total size. The buffers are shared
 /// with the caller.
 #[derive(Debug)]
-pub(super) struct Cache {
+pub(super) struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
     limit_bytes: usize,
 }
 
-impl Cache {
-    pub(super) fn new(limit_bytes: usize) -> Cache {
-        Cache {
+impl EntryCache {
+    pub(super) fn new(limit_bytes: usize) -> EntryCache {
+        EntryCache {
             entries: VecDeque::new(),
             bytes: 0,
             limit_bytes,
         }
     }
 
-    /// Adds the entry behind the last one, dropping the oldest ones where room is needed.
+    /// Adds the entry after the last one, dropping the oldest ones where room is needed.
     pub(super) fn push(&mut self, entry: Entry) {
         self.bytes += cost(&entry);
         self.entries.push_back(entry);

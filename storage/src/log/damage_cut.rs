@@ -1,11 +1,14 @@
-//! Cuts away damage that lies before the store's checkpoint.
+//! Repairs a damaged log by cutting it at the store's checkpoint. The store has all entries up to
+//! there, so damage to them loses nothing.
 //!
-//! Damaged bytes could have held anything, so only the records after the last damage count. They
-//! are enough if they have a hard state, and if they write the log from the checkpoint on or
-//! earlier: an entry replaces all later ones, so no lost entry is still part of the log.
+//! Damaged bytes could have held any record, so only the records after the last damage are trusted.
+//! They suffice on two conditions. They must include a hard state, or a vote could be lost. And
+//! their entries must begin no later than directly after the checkpoint: an entry replaces all
+//! entries from its index on, so no lost entry is then still needed.
 //!
-//! These records are copied to one new segment. Its number leaves a gap, so that recovery reads it
-//! alone, and retires the others. Its renaming is the commit.
+//! The trusted records are copied to one new segment. Its sequence number leaves a gap, so that
+//! recovery reads only this segment, and retires the others. The rename of the new file is the
+//! commit.
 
 use super::format::{
     BatchHeader, Record, SEGMENT_HEADER_BYTES, SegmentHeader, batch_bytes, encode_batch,
@@ -14,7 +17,7 @@ use super::recovery::{list, sequences};
 use super::scan::{Scan, Tail, scan_from, scan_segment};
 use super::segment::{PAGE_BYTES, measure, segment_name, zeroed_file};
 use super::spares::temporary_name;
-use super::writer::Seeds;
+use super::writer::SeedGenerator;
 use super::{Entry, HardState, LogError, MAX_SEGMENT_BYTES, RaftLog, sync_note};
 use crate::LogPosition;
 use crate::disk::{Disk, DiskFile};
@@ -42,6 +45,8 @@ impl<D: Disk> RaftLog<D> {
         let Some(Scan { header, end, .. }) = newest else {
             return Ok(false);
         };
+        // If the file `synced` shows that records are missing at the end, a vote or an entry may be
+        // lost.
         let lacks_end = sync_note::read(disk)?
             .is_some_and(|synced| (synced.sequence, synced.offset) > (header.sequence, end));
         let is_complete = !lacks_end
@@ -56,7 +61,7 @@ impl<D: Disk> RaftLog<D> {
         let header = SegmentHeader {
             sequence,
             first_index: checkpoint.index + 1,
-            seed: Seeds(header.seed).seed(sequence),
+            seed: SeedGenerator(header.seed).seed(sequence),
             previous_end: 0,
             previous_chain: 0,
             ..header
@@ -82,13 +87,14 @@ struct KeptRecords {
     hard_state: Option<HardState>,
     /// The index after the last entry; `None` if `entries` may be incomplete.
     next_index: Option<u64>,
-    /// Those after the checkpoint, as they are stored, so possibly encrypted.
+    /// The entries after the checkpoint, as they are stored, so possibly encrypted.
     entries: Vec<Entry>,
-    /// The size of their batches, and of those of replaced ones.
+    /// The size of the batches of `entries`, including entries that were replaced later.
     entry_bytes: usize,
     /// The log has another entry at the checkpoint, or was cut after it.
     contradicts_checkpoint: bool,
-    /// It may be from before the damage, because the members are taken from the store.
+    /// The last configuration found. One from before the damage will do, because the members are
+    /// taken from the store.
     conf_state: Bytes,
 }
 
@@ -99,11 +105,14 @@ impl KeptRecords {
             .ok()
             .filter(|header| header.sequence == sequence)?;
         let previous_end = previous.map(|scan| (scan.end, scan.chain));
+        // Records are missing between the two segments, so the earlier ones are no longer trusted.
         if previous_end != Some((header.previous_end, header.previous_chain)) {
             (self.hard_state, self.next_index) = (None, None);
         }
         self.truncate(header.first_index);
         let mut scan = scan_segment(bytes, |placed| self.replay(placed.record)).ok()?;
+        // After damage, continue at the first batch that was written after the damaged bytes were
+        // synced.
         while matches!(scan.tail, Tail::Damaged { .. }) {
             (self.hard_state, self.next_index) = (None, None);
             let (next, _) = (scan.end as usize..bytes.len())
@@ -121,8 +130,10 @@ impl KeptRecords {
         Some(scan)
     }
 
-    /// Makes `index` the next one.
+    /// Drops the entries from `index` on, so that `index` is the next one.
     fn truncate(&mut self, index: u64) {
+        // The entries stay complete if `index` leaves no gap after the checkpoint or the known
+        // entries.
         let is_known =
             index.saturating_sub(1) <= self.checkpoint.index || Some(index) <= self.next_index;
         self.next_index = is_known.then_some(index);

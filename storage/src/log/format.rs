@@ -1,7 +1,11 @@
 //! Encodes and decodes segments: header, frames, batches. The parent module documents the layout.
+//!
+//! The *chain* is the running checksum: each frame's CRC continues that of the frame before it. The
+//! *seed* is a number that identifies one use of a recycled file.
 
 use super::HardState;
 use crate::LogPosition;
+use holdfast_codec::{ByteReader, ByteWriter};
 
 /// The version of encrypted segments, and the newest that this program reads. Every
 /// version keeps the first 16 bytes of the segment header and its checksum in bytes 60 to 64, so
@@ -81,19 +85,19 @@ impl SegmentHeader {
         let Some(bytes) = bytes.get(..SEGMENT_HEADER_BYTES) else {
             return Err(HeaderFault::Damaged("the segment header is cut off"));
         };
-        let mut fields = Fields(bytes);
+        let mut fields = bytes;
         let decoded = (|| {
-            let magic = fields.take(8)?;
-            let version = fields.u32()?;
+            let magic = fields.take_bytes(8).ok()?;
+            let version = fields.take_u32_le().ok()?;
             let header = SegmentHeader {
-                capacity: fields.u32()?,
-                sequence: fields.u64()?,
-                first_index: fields.u64()?,
-                seed: fields.u64()?,
-                previous_end: fields.u32()?,
-                previous_chain: fields.u32()?,
-                fingerprint: (version != PLAIN_VERSION).then_some(fields.u64()?),
-                chain: Fields(bytes.get(60..)?).u32()?,
+                capacity: fields.take_u32_le().ok()?,
+                sequence: fields.take_u64_le().ok()?,
+                first_index: fields.take_u64_le().ok()?,
+                seed: fields.take_u64_le().ok()?,
+                previous_end: fields.take_u32_le().ok()?,
+                previous_chain: fields.take_u32_le().ok()?,
+                fingerprint: (version != PLAIN_VERSION).then_some(fields.take_u64_le().ok()?),
+                chain: (&bytes[60..]).take_u32_le().ok()?,
             };
             Some((magic, version, header))
         })();
@@ -137,25 +141,28 @@ pub(super) struct BatchHeader {
 
 impl BatchHeader {
     /// Decodes the batch header at `at` and verifies its checksum, its seed and its offset. The
-    /// caller checks that the batch continues the chain. Returns the chain behind the header.
+    /// caller checks that the batch continues the chain. Returns the chain after the header.
     pub(super) fn decode(bytes: &[u8], at: usize, seed: u64) -> Option<(BatchHeader, u32)> {
         let frame = bytes.get(at..at.checked_add(BATCH_HEADER_BYTES)?)?;
-        let mut fields = Fields(frame);
-        let length = fields.u32()?;
-        let crc = fields.u32()?;
-        let kind = fields.u8()?;
+        let mut fields = frame;
+        let length = fields.take_u32_le().ok()?;
+        let crc = fields.take_u32_le().ok()?;
+        let kind = fields.take_u8().ok()?;
         // The seed is checked before the checksum, because recovery tries this at each eighth byte
         // of a file.
-        if length as usize != BATCH_PAYLOAD_BYTES || kind != TYPE_BATCH || fields.u64()? != seed {
+        if length as usize != BATCH_PAYLOAD_BYTES
+            || kind != TYPE_BATCH
+            || fields.take_u64_le().ok()? != seed
+        {
             return None;
         }
         let header = BatchHeader {
             seed,
-            offset: fields.u32()?,
-            synced: fields.u32()?,
-            previous: fields.u32()?,
-            body_bytes: fields.u32()?,
-            count: fields.u32()?,
+            offset: fields.take_u32_le().ok()?,
+            synced: fields.take_u32_le().ok()?,
+            previous: fields.take_u32_le().ok()?,
+            body_bytes: fields.take_u32_le().ok()?,
+            count: fields.take_u32_le().ok()?,
         };
         (frame_crc(0, frame) == crc && header.offset as usize == at).then_some((header, crc))
     }
@@ -248,8 +255,7 @@ impl<'a> Record<'a> {
                 buffer.extend_from_slice(&term.to_le_bytes());
                 buffer.push(*kind);
                 // A batch is at most MAX_SEGMENT_BYTES long, so the length fits.
-                buffer.extend_from_slice(&(context.len() as u32).to_le_bytes());
-                buffer.extend_from_slice(context);
+                buffer.put_blob_u32(context);
                 buffer.extend_from_slice(data);
             }
             Record::HardState(state) => encode_hard_state(buffer, state),
@@ -273,32 +279,35 @@ impl<'a> Record<'a> {
     }
 
     fn decode_payload(kind: u8, payload: &'a [u8]) -> Option<Record<'a>> {
-        let mut fields = Fields(payload);
+        let mut fields = payload;
         let record = match kind {
             TYPE_ENTRY => {
-                let (index, term, kind) = (fields.u64()?, fields.u64()?, fields.u8()?);
-                let context_bytes = fields.u32()? as usize;
+                let (index, term, kind) = (
+                    fields.take_u64_le().ok()?,
+                    fields.take_u64_le().ok()?,
+                    fields.take_u8().ok()?,
+                );
                 Record::Entry {
                     index,
                     term,
                     kind,
-                    context: fields.take(context_bytes)?,
-                    data: fields.rest(),
+                    context: fields.take_blob_u32().ok()?,
+                    data: std::mem::take(&mut fields),
                 }
             }
-            TYPE_HARD_STATE => Record::HardState(fields.hard_state()?),
+            TYPE_HARD_STATE => Record::HardState(take_hard_state(&mut fields)?),
             TYPE_MARK => Record::Mark {
-                position: fields.position()?,
-                conf_state: fields.rest(),
+                position: take_position(&mut fields)?,
+                conf_state: std::mem::take(&mut fields),
             },
             TYPE_SNAPSHOT => Record::Snapshot {
-                position: fields.position()?,
-                hard_state: fields.hard_state()?,
-                conf_state: fields.rest(),
+                position: take_position(&mut fields)?,
+                hard_state: take_hard_state(&mut fields)?,
+                conf_state: std::mem::take(&mut fields),
             },
             _ => return None,
         };
-        fields.0.is_empty().then_some(record)
+        fields.is_empty().then_some(record)
     }
 
     fn type_byte(&self) -> u8 {
@@ -317,7 +326,7 @@ pub(super) enum FrameFault {
     /// The bytes differ from those that were written.
     Corrupt(&'static str),
     /// The checksum is correct, but the content is invalid. A torn write cannot cause this.
-    Nonsense(&'static str),
+    Invalid(&'static str),
 }
 
 /// Decodes the frame at the start of `bytes`, where `chain` is the chain before it. Returns the
@@ -326,11 +335,13 @@ pub(super) fn decode_frame(
     bytes: &[u8],
     chain: u32,
 ) -> Result<(Record<'_>, usize, u32), FrameFault> {
-    let mut fields = Fields(bytes);
-    let (Some(length), Some(crc), Some(kind)) = (fields.u32(), fields.u32(), fields.u8()) else {
+    let mut fields = bytes;
+    let (Ok(length), Ok(crc), Ok(kind)) =
+        (fields.take_u32_le(), fields.take_u32_le(), fields.take_u8())
+    else {
         return Err(FrameFault::Corrupt("the record's frame is cut off"));
     };
-    let Some(payload) = fields.take(length as usize) else {
+    let Ok(payload) = fields.take_bytes(length as usize) else {
         return Err(FrameFault::Corrupt("the record's length exceeds its batch"));
     };
     let size = FRAME_BYTES + payload.len();
@@ -339,7 +350,7 @@ pub(super) fn decode_frame(
     }
     match Record::decode_payload(kind, payload) {
         Some(record) => Ok((record, size, crc)),
-        None => Err(FrameFault::Nonsense(
+        None => Err(FrameFault::Invalid(
             "the record is of an unknown type, or its content does not fit its type",
         )),
     }
@@ -353,7 +364,7 @@ fn frame_crc(chain: u32, frame: &[u8]) -> u32 {
 
 /// The location of a frame, and the chain that is needed to verify it alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placement {
+pub struct FrameLocation {
     /// Where in the file the frame starts.
     pub offset: u32,
     /// Its size.
@@ -363,14 +374,14 @@ pub struct Placement {
 }
 
 /// Appends a batch to `buffer`: its header (with `body_bytes` and `count` of the records), the
-/// records, the padding. Adds each entry's location to `entries`; returns the chain behind the
+/// records, the padding. Adds each entry's location to `entries`; returns the chain after the
 /// batch. The caller ensures that offset plus size is at most [`super::MAX_SEGMENT_BYTES`], so no
 /// number here overflows.
 pub(super) fn encode_batch<'a>(
     buffer: &mut Vec<u8>,
     header: &BatchHeader,
     records: impl Iterator<Item = Record<'a>>,
-    entries: &mut Vec<Placement>,
+    entries: &mut Vec<FrameLocation>,
 ) -> u32 {
     let start = buffer.len();
     begin_frame(buffer, BATCH_PAYLOAD_BYTES, TYPE_BATCH);
@@ -388,7 +399,7 @@ pub(super) fn encode_batch<'a>(
         begin_frame(buffer, size - FRAME_BYTES, record.type_byte());
         record.encode_payload(buffer);
         if let Record::Entry { .. } = record {
-            entries.push(Placement {
+            entries.push(FrameLocation {
                 offset: header.offset + (at - start) as u32,
                 bytes: size as u32,
                 seed: chain,
@@ -425,50 +436,17 @@ fn encode_hard_state(buffer: &mut Vec<u8>, state: &HardState) {
     buffer.extend_from_slice(&state.commit.to_le_bytes());
 }
 
-/// The bytes not yet decoded. Every method returns `None` if too few bytes are left.
-struct Fields<'a>(&'a [u8]);
+fn take_position(fields: &mut &[u8]) -> Option<LogPosition> {
+    Some(LogPosition {
+        index: fields.take_u64_le().ok()?,
+        term: fields.take_u64_le().ok()?,
+    })
+}
 
-impl<'a> Fields<'a> {
-    fn take(&mut self, bytes: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(bytes)?;
-        self.0 = rest;
-        Some(taken)
-    }
-
-    fn rest(&mut self) -> &'a [u8] {
-        std::mem::take(&mut self.0)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk::<N>()?;
-        self.0 = rest;
-        Some(*taken)
-    }
-
-    fn u8(&mut self) -> Option<u8> {
-        self.array().map(u8::from_le_bytes)
-    }
-
-    fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
-    }
-
-    fn position(&mut self) -> Option<LogPosition> {
-        Some(LogPosition {
-            index: self.u64()?,
-            term: self.u64()?,
-        })
-    }
-
-    fn hard_state(&mut self) -> Option<HardState> {
-        Some(HardState {
-            term: self.u64()?,
-            vote: self.u64()?,
-            commit: self.u64()?,
-        })
-    }
+fn take_hard_state(fields: &mut &[u8]) -> Option<HardState> {
+    Some(HardState {
+        term: fields.take_u64_le().ok()?,
+        vote: fields.take_u64_le().ok()?,
+        commit: fields.take_u64_le().ok()?,
+    })
 }

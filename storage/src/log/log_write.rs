@@ -1,4 +1,5 @@
-//! One write of the log, which any thread can carry out.
+//! One write of the log, as a value that can move to another thread. So Raft can go on reading the
+//! log while that thread waits for the disk.
 
 use super::format::Record;
 use super::state::LogState;
@@ -14,7 +15,7 @@ use std::iter::once;
 #[derive(Debug)]
 pub(super) enum Change {
     Append(Vec<Entry>, Option<HardState>),
-    /// With the configuration.
+    /// The bytes are the encoded configuration, here and in `Mark`.
     Snapshot(LogPosition, Bytes, HardState),
     Mark(LogPosition, Bytes),
 }
@@ -26,7 +27,7 @@ pub(super) enum Change {
 #[must_use]
 pub struct LogWrite<D: Disk> {
     pub(super) writer: Box<Writer<D>>,
-    /// What a new segment would begin with.
+    /// The mark and hard state that a new segment must begin with, if this write needs one.
     pub(super) state: LogState,
     pub(super) change: Change,
     /// See [`super::LogOptions::sync`].

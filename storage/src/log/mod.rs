@@ -50,8 +50,8 @@
 //! far the file had been synced when the batch was written. A header with that value exists only if
 //! the sync had succeeded. Let `B` be the end of the chain of valid batches:
 //!
-//! * A header behind `B` has *synced > B*: the missing data at `B` had been synced. **Damage.**
-//!   Headers behind `B` are found without the chain, by their seed and checksum at each multiple of
+//! * A header after `B` has *synced > B*: the missing data at `B` had been synced. **Damage.**
+//!   Headers after `B` are found without the chain, by their seed and checksum at each multiple of
 //!   8.
 //! * The first batch of a segment, its header or its length is wrong: all three were synced before
 //!   the file got its name. **Damage.**
@@ -61,7 +61,7 @@
 //!   before the gap is needed (a crash interrupted a compaction).
 //! * A record has a correct checksum and impossible content: a torn write cannot cause this.
 //!   **Damage.**
-//! * Otherwise nothing proves that the bytes at `B` were ever synced. Zeros without a header behind
+//! * Otherwise nothing proves that the bytes at `B` were ever synced. Zeros without a header after
 //!   them are a clean end. Anything else is a torn tail, which is **cut** and reported
 //!   ([`Recovered::tail_cut`]).
 //!
@@ -74,7 +74,7 @@
 //! a torn tail. Disks that honour syncs never cause such damage. [`RaftLog::close`] makes the file
 //! durable.
 //!
-//! Headers that remain behind a cut have *synced ≤* the cut, and the end never moves back before a
+//! Headers that remain after a cut have *synced ≤* the cut, and the end never moves back before a
 //! cut. So old remains are never mistaken for evidence; they are zeroed nevertheless.
 //!
 //! Recovery rewrites the bytes from the last proven sync to the end, and syncs them. They may be in
@@ -85,7 +85,7 @@
 //!
 //! # Barriers
 //!
-//! The space behind the end is not always zero. A power failure may have lost the first sector of a
+//! The space after the end is not always zero. A power failure may have lost the first sector of a
 //! batch and kept the others. A write that failed for lack of space may be partial. Such remains
 //! must never become valid again. A new batch could do that: with the same length, place and
 //! *synced* value it has the same header. Its first sector is then exactly what the remains lacked.
@@ -93,7 +93,7 @@
 //!
 //! Therefore each recovery ends by syncing a *barrier*, a batch without records, in their place.
 //! The same is done after a partial write, before the append is refused for lack of space. Every
-//! batch behind the barrier has a *synced* value that no earlier header has. So no new header
+//! batch after the barrier has a *synced* value that no earlier header has. So no new header
 //! equals an old one, and no old frame continues the chain of a new one.
 
 mod cache;
@@ -113,10 +113,10 @@ mod sync_note;
 mod writer;
 
 pub use error::LogError;
-pub use format::{FORMAT_VERSION, HeaderFault, Placement, Record, SegmentHeader};
+pub use format::{FORMAT_VERSION, FrameLocation, HeaderFault, Record, SegmentHeader};
 pub use log_write::LogWrite;
 pub use raft_log::RaftLog;
-pub use scan::{Placed, Scan, Tail, scan_segment};
+pub use scan::{LocatedRecord, Scan, Tail, scan_segment};
 pub use spares::SparePool;
 
 use crate::keyring::Keyring;
@@ -225,7 +225,7 @@ pub struct TailCut {
     pub file: PathBuf,
     /// Where the segment was cut.
     pub offset: u64,
-    /// The length of the removed remains behind it, in bytes.
+    /// The length of the removed remains after it, in bytes.
     pub bytes: u64,
     /// What was wrong with them.
     pub reason: &'static str,

@@ -1,12 +1,12 @@
 //! The raft log's operations: append, sync, compact, read.
 
-use super::cache::Cache;
+use super::cache::EntryCache;
 use super::format::{Record, decode_frame};
 use super::log_write::{Change, LogWrite};
 use super::sealed_entry;
 use super::segments::Segments;
 use super::spares::SparePool;
-use super::state::{LogState, Place};
+use super::state::{EntryLocation, LogState};
 use super::writer::Writer;
 use super::{Entry, HardState, LogBatch, LogError, MAX_CONF_STATE_BYTES};
 use crate::LogPosition;
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 
 /// The maximum length of one read from a segment. An entry returned may keep that much in memory.
-const READ_BYTES: usize = 1024 * 1024;
+const READ_BYTES_MAX: usize = 1024 * 1024;
 
 /// A raft log in a directory of its own. Entries are readable as soon as they are appended, durable
 /// after the next [`RaftLog::sync`].
@@ -26,20 +26,20 @@ const READ_BYTES: usize = 1024 * 1024;
 #[derive(Debug)]
 pub struct RaftLog<D: Disk = RealDisk> {
     pub(super) state: LogState,
-    pub(super) cache: Cache,
+    pub(super) cache: EntryCache,
     pub(super) segments: Segments<D>,
     pub(super) keyring: Option<Arc<Keyring>>,
     /// `None` while a [`LogWrite`] has it.
     pub(super) writer: Option<Box<Writer<D>>>,
     pub(super) sync: bool,
-    /// The oldest key of an entry that recovery could find. It rises only with a synced cut, because
-    /// a crash can bring back replaced entries.
+    /// The oldest encryption key of any entry that recovery could find. It rises only with a synced
+    /// cut, because a crash can bring back replaced entries.
     pub(super) oldest_key: Option<KeyId>,
 }
 
 impl<D: Disk> RaftLog<D> {
     /// Appends entries and hard state with one write, without waiting for the disk. The entries
-    /// must be consecutive, begin above the compaction mark and at most one behind the end, and
+    /// must be consecutive, begin above the compaction mark and at most one after the end, and
     /// have terms that never decrease. The first one replaces the entry of its index and all after
     /// it.
     pub fn append(&mut self, batch: LogBatch<'_>) -> Result<(), LogError> {
@@ -81,7 +81,7 @@ impl<D: Disk> RaftLog<D> {
             write.sync();
         }
         let (writer, key) = (self.writer.insert(write.writer), write.key);
-        self.segments.follow(&writer.newest);
+        self.segments.update_newest(&writer.newest);
         self.oldest_key = self.oldest_key.or(key);
         write.result.transpose()?;
         match write.change {
@@ -92,13 +92,13 @@ impl<D: Disk> RaftLog<D> {
                 }
                 let sequence = writer.newest.sequence;
                 for (entry, &placement) in entries.into_iter().zip(&writer.placed) {
-                    let place = Place {
+                    let location = EntryLocation {
                         term: entry.term,
                         sequence,
                         key,
                         placement,
                     };
-                    self.state.put_entry(entry.index, place);
+                    self.state.put_entry(entry.index, location);
                     self.cache.push(entry);
                 }
             }
@@ -198,8 +198,8 @@ impl<D: Disk> RaftLog<D> {
         writer.note.sync(&*writer.disk)
     }
 
-    /// The log will never need an older key, even after a crash. `None` in a plain log, and
-    /// during a write, whose key is not known yet.
+    /// The oldest encryption key that the log may need, even after a crash. `None` in a plain log,
+    /// and during a write, whose key is not known yet.
     pub fn oldest_needed_key(&self) -> Option<KeyId> {
         let newest = self
             .writer
@@ -227,17 +227,17 @@ impl<D: Disk> RaftLog<D> {
         self.segments.disk_bytes_from(0)
     }
 
-    /// Bytes of the segments that hold the entries behind `index`.
-    pub fn disk_bytes_behind(&self, index: u64) -> u64 {
-        match self.state.place(index.saturating_add(1)) {
-            Some(place) => self.segments.disk_bytes_from(place.sequence),
+    /// Bytes of the segments that hold the entries after `index`.
+    pub fn disk_bytes_after(&self, index: u64) -> u64 {
+        match self.state.location(index.saturating_add(1)) {
+            Some(location) => self.segments.disk_bytes_from(location.sequence),
             None => 0,
         }
     }
 
     /// The position for a cut that keeps as many entries as fit in segments of `bytes` in total.
     /// The newest segment is always kept, since it exists anyway. Returns the last index for 0.
-    pub fn reach_back_on_disk(&self, bytes: u64) -> u64 {
+    pub fn cut_index_for_disk_bytes(&self, bytes: u64) -> u64 {
         if bytes == 0 {
             return self.last_index();
         }
@@ -263,7 +263,7 @@ impl<D: Disk> RaftLog<D> {
         self.state.hard_state
     }
 
-    /// The index of the first entry: one behind the mark, whether it exists yet or not.
+    /// The index of the first entry: the mark's index plus one, whether it exists yet or not.
     pub fn first_index(&self) -> u64 {
         self.state.mark.index + 1
     }
@@ -273,7 +273,7 @@ impl<D: Disk> RaftLog<D> {
         self.state.next_index() - 1
     }
 
-    /// The term of an entry, or of the mark. `None` behind the last entry, `Compacted` before the
+    /// The term of an entry, or of the mark. `None` after the last entry, `Compacted` before the
     /// mark.
     pub fn term(&self, index: u64) -> Result<Option<u64>, LogError> {
         self.check()?;
@@ -285,13 +285,13 @@ impl<D: Disk> RaftLog<D> {
 
     /// The position for a cut that keeps the last entries up to `index`: at most `entries` of them,
     /// with at most `bytes` in total.
-    pub fn reach_back(&self, index: u64, entries: u64, bytes: u64) -> u64 {
+    pub fn cut_index_keeping(&self, index: u64, entries: u64, bytes: u64) -> u64 {
         let mut at = index;
         let mut total = 0;
         while index - at < entries
-            && let Some(place) = self.state.place(at)
+            && let Some(location) = self.state.location(at)
         {
-            total += u64::from(place.placement.bytes);
+            total += u64::from(location.placement.bytes);
             if total > bytes {
                 break;
             }
@@ -312,15 +312,17 @@ impl<D: Disk> RaftLog<D> {
         if high > self.state.next_index() {
             return Err(self.unavailable(high - 1));
         }
+        // Find the end of the entries that fit `max_bytes`.
         let mut end = low;
         let mut bytes = 0;
-        while let (true, Some(place)) = (end < high, self.state.place(end)) {
-            bytes += u64::from(place.placement.bytes);
+        while let (true, Some(location)) = (end < high, self.state.location(end)) {
+            bytes += u64::from(location.placement.bytes);
             if bytes > max_bytes && end > low {
                 break;
             }
             end += 1;
         }
+        // Entries before the index `cached` are read from disk, and the others come from the cache.
         let cached = self
             .cache
             .first_index()
@@ -338,26 +340,31 @@ impl<D: Disk> RaftLog<D> {
 
     /// Reads entry `low`, and the entries after it (before `high`) that the same read covers.
     fn read_run(&self, low: u64, high: u64, entries: &mut Vec<Entry>) -> Result<(), LogError> {
-        let Some(Place {
+        let Some(EntryLocation {
             sequence,
             placement: first,
             ..
-        }) = self.state.place(low)
+        }) = self.state.location(low)
         else {
             return Err(self.unavailable(low));
         };
         let Some(segment) = self.segments.segment(sequence) else {
             return Err(self.unavailable(low));
         };
-        let places = (low..high).map_while(|index| {
-            let place = self.state.place(index)?;
+        let frames = (low..high).map_while(|index| {
+            let location = self.state.location(index)?;
             // Within a segment, entries lie in the order of their indexes.
-            let start = place.placement.offset.checked_sub(first.offset)? as usize;
-            let reach = start + place.placement.bytes as usize;
-            let together = place.sequence == sequence && (index == low || reach <= READ_BYTES);
-            together.then_some((index, place, reach))
+            let start = location.placement.offset.checked_sub(first.offset)? as usize;
+            let frame_end = start + location.placement.bytes as usize;
+            let is_in_same_read =
+                location.sequence == sequence && (index == low || frame_end <= READ_BYTES_MAX);
+            is_in_same_read.then_some((index, location, frame_end))
         });
-        let bytes = places.clone().map(|(.., reach)| reach).max().unwrap_or(0);
+        let bytes = frames
+            .clone()
+            .map(|(.., frame_end)| frame_end)
+            .max()
+            .unwrap_or(0);
         let mut bytes = vec![0; bytes];
         let file = || self.segments.disk.path(&segment.name);
         segment
@@ -365,14 +372,14 @@ impl<D: Disk> RaftLog<D> {
             .read_at(&mut bytes, first.offset.into())
             .map_err(|source| LogError::io(file(), "read", source))?;
         let bytes = Bytes::from(bytes);
-        for (index, place, reach) in places {
-            let start = reach - place.placement.bytes as usize;
+        for (index, location, frame_end) in frames {
+            let start = frame_end - location.placement.bytes as usize;
             let damaged = |reason| LogError::Damaged {
                 file: file(),
-                offset: place.placement.offset.into(),
+                offset: location.placement.offset.into(),
                 reason,
             };
-            match decode_frame(&bytes[start..reach], place.placement.seed) {
+            match decode_frame(&bytes[start..frame_end], location.placement.seed) {
                 Ok((
                     record @ Record::Entry {
                         index: found,
@@ -382,7 +389,7 @@ impl<D: Disk> RaftLog<D> {
                         data,
                     },
                     ..,
-                )) if found == index && term == place.term => {
+                )) if found == index && term == location.term => {
                     entries.push(match &self.keyring {
                         Some(keyring) => sealed_entry::open(keyring, record)
                             .map_err(|error| damaged(format!("entry {index}: {error}")))?,
@@ -434,7 +441,7 @@ impl<D: Disk> RaftLog<D> {
         Ok(())
     }
 
-    /// Follows a sync.
+    /// Retires the segments that have no entry left. The mark or snapshot must be synced before.
     fn retire_segments(&mut self) {
         self.oldest_key = self.state.oldest_key();
         let needed = self.state.oldest_sequence();
@@ -469,7 +476,7 @@ impl<'a> From<&'a Entry> for Record<'a> {
     }
 }
 
-/// The last index stays free, so that "one behind" always exists.
+/// Refuses `u64::MAX`, so that the index after the last entry never overflows.
 fn check_index(index: u64) -> Result<(), LogError> {
     if index == u64::MAX {
         return Err(LogError::Gap {

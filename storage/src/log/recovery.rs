@@ -1,7 +1,7 @@
 //! Recovers the log from its segments, or reports why it cannot. The parent module documents the
 //! rules.
 
-use super::cache::Cache;
+use super::cache::EntryCache;
 use super::format::{
     BATCH_HEADER_BYTES, BatchHeader, HeaderFault, SEGMENT_HEADER_BYTES, SegmentHeader,
     TERMINATOR_BYTES, decode_frame, encode_batch,
@@ -12,8 +12,8 @@ use super::segment::{FreshSegment, Segment, begin_segment, segment_name, segment
 use super::segments::Segments;
 use super::spares::SparePool;
 use super::state::LogState;
-use super::sync_note::{self, SyncNote, Synced};
-use super::writer::{Seeds, Writer};
+use super::sync_note::{self, SyncedFile, SyncedPosition};
+use super::writer::{SeedGenerator, Writer};
 use super::{FORMAT_VERSION, LogError, LogOptions, MAX_SEGMENT_BYTES, RaftLog, Recovered, TailCut};
 use crate::disk::{Disk, DiskFile, Purpose};
 use crate::keyring::{CipherError, Keyring, check_fingerprint};
@@ -26,7 +26,7 @@ use std::sync::Arc;
 const MIN_SEGMENT_BYTES: u64 = 4096;
 
 /// A segment that was read back. The newest one keeps its bytes, because its end is rewritten.
-struct Read<F> {
+struct ScannedSegment<F> {
     segment: Segment<F>,
     scan: Scan,
     bytes: Vec<u8>,
@@ -37,7 +37,7 @@ fn begin_log<D: Disk>(
     disk: &D,
     spares: &SparePool<D>,
     segment_bytes: u32,
-    seeds: &Seeds,
+    seeds: &SeedGenerator,
     keyring: Option<&Keyring>,
     state: &LogState,
 ) -> Result<FreshSegment<D::File>, LogError> {
@@ -86,12 +86,12 @@ impl<D: Disk> RaftLog<D> {
         for name in names.iter().filter(|name| segment_sequence(name).is_none()) {
             spares.adopt(name)?;
         }
-        let seeds = Seeds(
+        let seeds = SeedGenerator(
             options
                 .seed
                 .unwrap_or_else(|| RandomState::new().hash_one(segment_bytes)),
         );
-        let note = SyncNote::open(&*disk)?;
+        let note = SyncedFile::open(&*disk)?;
         // The rename of a segment may be in memory only since the crash. It must be durable before
         // any batch, or the barrier, follows.
         disk.sync_dir()
@@ -114,6 +114,7 @@ impl<D: Disk> RaftLog<D> {
                 (segment, position, chain, None)
             }
         };
+        // The segments before a gap in the numbers are no longer needed.
         for &sequence in &sequences[..run.start] {
             let name = segment_name(sequence);
             let bytes = disk
@@ -143,7 +144,7 @@ impl<D: Disk> RaftLog<D> {
             buffer: Vec::new(),
             placed: Vec::new(),
         };
-        writer.note_synced();
+        writer.record_synced_position();
         segments.retire_before(state.oldest_sequence().unwrap_or(writer.newest.sequence));
         let recovered = Recovered {
             tail_cut,
@@ -153,7 +154,7 @@ impl<D: Disk> RaftLog<D> {
         let log = RaftLog {
             oldest_key: state.oldest_key(),
             state,
-            cache: Cache::new(options.cache_bytes),
+            cache: EntryCache::new(options.cache_bytes),
             segments,
             keyring: options.keyring,
             writer: Some(Box::new(writer)),
@@ -166,7 +167,7 @@ impl<D: Disk> RaftLog<D> {
     /// nothing, and needs no key.
     ///
     /// # Errors
-    /// Those of [`RaftLog::open`].
+    /// As for [`RaftLog::open`].
     pub fn end_of(disk: &D) -> Result<LogPosition, LogError> {
         let names = list(disk)?;
         let (sequences, run) = sequences(&names);
@@ -215,7 +216,7 @@ struct Recovery<'a, D: Disk> {
     disk: &'a D,
     state: Option<LogState>,
     older: VecDeque<Segment<D::File>>,
-    newest: Option<Read<D::File>>,
+    newest: Option<ScannedSegment<D::File>>,
 }
 
 impl<'a, D: Disk> Recovery<'a, D> {
@@ -234,7 +235,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
         for &sequence in sequences {
             recovery.read(sequence)?;
         }
-        recovery.check_note(sync_note::read(disk)?)?;
+        recovery.check_synced_position(sync_note::read(disk)?)?;
         let missing = recovery.state.as_ref().and_then(LogState::missing);
         if let (Some((first, last)), Some(&sequence)) = (missing, sequences.first()) {
             let reason = format!(
@@ -277,6 +278,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
             );
             return Err(damaged(length.min(header.capacity.into()), reason));
         }
+        // The offsets in the following errors are those of the header's fields.
         if header.sequence != sequence || sequence == u64::MAX || header.first_index == 0 {
             let reason = format!(
                 "the header names segment {} with first entry {}",
@@ -309,22 +311,22 @@ impl<'a, D: Disk> Recovery<'a, D> {
         let mut bytes = vec![0; length as usize];
         file.read_at(&mut bytes, 0)
             .map_err(|source| failed("read", source))?;
-        let mut impossible = None;
+        let mut replay_error = None;
         let scan = scan_segment(&bytes, |placed| {
-            if impossible.is_none()
+            if replay_error.is_none()
                 && let Err(reason) = state.replay(placed.record, &header, placed.placement)
             {
-                impossible = Some(damaged(placed.placement.offset.into(), reason));
+                replay_error = Some(damaged(placed.placement.offset.into(), reason));
             }
         })
         .map_err(refused)?;
-        if let Some(impossible) = impossible {
-            return Err(impossible);
+        if let Some(replay_error) = replay_error {
+            return Err(replay_error);
         }
         if let Tail::Damaged { offset, reason } = scan.tail {
             return Err(damaged(offset.into(), reason.to_owned()));
         }
-        self.newest = Some(Read {
+        self.newest = Some(ScannedSegment {
             segment: Segment {
                 sequence,
                 capacity: header.capacity,
@@ -352,16 +354,16 @@ impl<'a, D: Disk> Recovery<'a, D> {
         let Some(keyring) = keyring else {
             return Ok(());
         };
-        for place in state.keys().filter_map(|(_, index)| state.place(index)) {
+        for location in state.keys().filter_map(|(_, index)| state.location(index)) {
             let older = self
                 .older
                 .iter()
-                .find(|segment| segment.sequence == place.sequence);
+                .find(|segment| segment.sequence == location.sequence);
             let Segment { name, file, .. } = older.unwrap_or(&newest.segment);
-            let mut frame = vec![0; place.placement.bytes as usize];
-            file.read_at(&mut frame, place.placement.offset.into())
+            let mut frame = vec![0; location.placement.bytes as usize];
+            file.read_at(&mut frame, location.placement.offset.into())
                 .map_err(|source| LogError::io(self.disk.path(name), "read", source))?;
-            decode_frame(&frame, place.placement.seed)
+            decode_frame(&frame, location.placement.seed)
                 .map_err(|_| CipherError::NotAuthentic)
                 .and_then(|(record, ..)| sealed_entry::open(keyring, record))
                 .map_err(|error| refused(name, error.reason()))?;
@@ -370,7 +372,7 @@ impl<'a, D: Disk> Recovery<'a, D> {
     }
 
     /// Checks that the data recorded as synced is there.
-    fn check_note(&mut self, note: Option<Synced>) -> Result<(), LogError> {
+    fn check_synced_position(&mut self, note: Option<SyncedPosition>) -> Result<(), LogError> {
         let Some(synced) = note else {
             return Ok(());
         };
@@ -383,12 +385,12 @@ impl<'a, D: Disk> Recovery<'a, D> {
             }
             // An older segment is checked against the header of the next one. Another seed means
             // another use of the file, about which the record says nothing.
-            Some(Read { segment, .. })
+            Some(ScannedSegment { segment, .. })
                 if (segment.sequence, segment.seed) != (synced.sequence, synced.seed) =>
             {
                 Ok(())
             }
-            Some(Read { segment, scan, .. }) if scan.end < synced.offset => {
+            Some(ScannedSegment { segment, scan, .. }) if scan.end < synced.offset => {
                 let reason = match scan.tail {
                     Tail::Torn { reason, .. } | Tail::Damaged { reason, .. } => reason,
                     Tail::Clean => "records are missing",
@@ -399,15 +401,19 @@ impl<'a, D: Disk> Recovery<'a, D> {
                 );
                 Err(damaged(self.disk, &segment.name, scan.end.into(), reason))
             }
-            Some(Read { scan, .. }) => {
-                scan.proven = scan.proven.max(synced.offset);
+            Some(ScannedSegment { scan, .. }) => {
+                scan.proven_synced = scan.proven_synced.max(synced.offset);
                 Ok(())
             }
         }
     }
 
     /// Checks that a segment ends where the header of the next one says. It was synced up to there.
-    fn check_end_of(&self, previous: &Read<D::File>, next: &SegmentHeader) -> Result<(), LogError> {
+    fn check_end_of(
+        &self,
+        previous: &ScannedSegment<D::File>,
+        next: &SegmentHeader,
+    ) -> Result<(), LogError> {
         let Scan {
             end, chain, tail, ..
         } = &previous.scan;
@@ -438,9 +444,12 @@ struct RepairedEnd {
     tail_cut: Option<TailCut>,
 }
 
-/// Cuts off a torn tail, makes the rest durable, and writes a barrier behind it.
-fn repair_end<D: Disk>(disk: &D, newest: &Read<D::File>) -> Result<RepairedEnd, LogError> {
-    let Read {
+/// Cuts off a torn tail, makes the rest durable, and writes a barrier after it.
+fn repair_end<D: Disk>(
+    disk: &D,
+    newest: &ScannedSegment<D::File>,
+) -> Result<RepairedEnd, LogError> {
+    let ScannedSegment {
         segment,
         scan,
         bytes,
@@ -455,9 +464,10 @@ fn repair_end<D: Disk>(disk: &D, newest: &Read<D::File>) -> Result<RepairedEnd, 
         }),
         Tail::Clean | Tail::Damaged { .. } => None,
     };
-    let proven = scan.proven.min(scan.end);
+    // Bytes after the last proven sync may be only in the page cache, so they are written again.
+    let proven_synced = scan.proven_synced.min(scan.end);
     let mut last = bytes
-        .get(proven as usize..scan.end as usize)
+        .get(proven_synced as usize..scan.end as usize)
         .unwrap_or_default()
         .to_vec();
     let mut chain = scan.chain;
@@ -465,10 +475,10 @@ fn repair_end<D: Disk>(disk: &D, newest: &Read<D::File>) -> Result<RepairedEnd, 
     if scan.end as usize + BATCH_HEADER_BYTES <= bytes.len() {
         // The barrier is written together with the data before it, so it must not claim that this
         // data was synced.
-        let barrier = BatchHeader::barrier(segment.seed, scan.end, proven, scan.chain);
+        let barrier = BatchHeader::barrier(segment.seed, scan.end, proven_synced, scan.chain);
         chain = encode_batch(&mut last, &barrier, std::iter::empty(), &mut Vec::new());
     }
-    let position = proven + last.len() as u32;
+    let position = proven_synced + last.len() as u32;
     if position as usize + TERMINATOR_BYTES <= bytes.len() {
         last.extend_from_slice(&[0; TERMINATOR_BYTES]);
     }
@@ -477,7 +487,7 @@ fn repair_end<D: Disk>(disk: &D, newest: &Read<D::File>) -> Result<RepairedEnd, 
             let (end, capacity) = (scan.end.into(), segment.capacity.into());
             segment.file.write_zeros(end, capacity)?;
         }
-        segment.file.write_at(&last, proven.into())
+        segment.file.write_at(&last, proven_synced.into())
     };
     write().map_err(|source| LogError::io(&file, "write", source))?;
     let synced = segment.file.sync_data();

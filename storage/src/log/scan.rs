@@ -2,15 +2,15 @@
 //! allocates memory because of a length field, and takes time linear in the file's size.
 
 use super::format::{
-    BATCH_HEADER_BYTES, BatchHeader, FrameFault, HeaderFault, Placement, Record,
+    BATCH_HEADER_BYTES, BatchHeader, FrameFault, FrameLocation, HeaderFault, Record,
     SEGMENT_HEADER_BYTES, SegmentHeader, TERMINATOR_BYTES, decode_frame,
 };
 
 /// A record and its location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placed<'a> {
+pub struct LocatedRecord<'a> {
     /// Its location.
-    pub placement: Placement,
+    pub placement: FrameLocation,
     /// Its content.
     pub record: Record<'a>,
 }
@@ -26,7 +26,7 @@ pub struct Scan {
     pub chain: u32,
     /// The batches prove that the file was once synced up to here; at most `end` unless the tail is
     /// damaged.
-    pub proven: u32,
+    pub proven_synced: u32,
     /// What comes after the last valid batch.
     pub tail: Tail,
 }
@@ -36,7 +36,7 @@ pub struct Scan {
 pub enum Tail {
     /// No data of this use of the file.
     Clean,
-    /// An incomplete batch, or bytes behind it. Nothing proves that it was ever synced.
+    /// An incomplete batch, or bytes after it. Nothing proves that it was ever synced.
     Torn {
         /// The length of the remains, in bytes from [`Scan::end`].
         bytes: u32,
@@ -53,11 +53,11 @@ pub enum Tail {
 }
 
 /// Reads one whole segment file. Calls `visit` for the records of each valid batch, in order.
-/// Behind the last valid batch, searches for evidence that distinguishes a torn tail from damage
+/// After the last valid batch, searches for evidence that distinguishes a torn tail from damage
 /// (see [the parent module](super)).
 pub fn scan_segment<'a>(
     bytes: &'a [u8],
-    visit: impl FnMut(Placed<'a>),
+    visit: impl FnMut(LocatedRecord<'a>),
 ) -> Result<Scan, HeaderFault> {
     let header = SegmentHeader::decode(bytes)?;
     if header.capacity as usize != bytes.len() {
@@ -81,10 +81,10 @@ pub(super) fn scan_from<'a>(
     header: SegmentHeader,
     mut at: usize,
     mut chain: u32,
-    mut visit: impl FnMut(Placed<'a>),
+    mut visit: impl FnMut(LocatedRecord<'a>),
 ) -> Scan {
     let mut records = Vec::new();
-    let mut proven = at;
+    let mut proven_synced = at;
     let fault = loop {
         match read_batch(bytes, at, header.seed, chain, &mut records) {
             Ok((batch, after)) => {
@@ -92,22 +92,23 @@ pub(super) fn scan_from<'a>(
                 // The first batch was synced before the file got its name.
                 let first = at == SEGMENT_HEADER_BYTES;
                 at = batch.end();
-                proven = proven.max(if first { at } else { batch.synced as usize });
+                proven_synced = proven_synced.max(if first { at } else { batch.synced as usize });
                 chain = after;
             }
             Err(fault) => break fault,
         }
     };
-    let (later_proven, remains) = look_ahead(bytes, at, header.seed);
+    let (later_synced, remains_end) = scan_after_end(bytes, at, header.seed);
     let tail = match fault {
-        Fault::Nonsense { offset, reason } => Tail::Damaged {
+        BatchFault::Invalid { offset, reason } => Tail::Damaged {
             offset: offset as u32,
             reason,
         },
-        fault if at == SEGMENT_HEADER_BYTES || later_proven > at => {
+        // The faulty batch had been synced: it is the first one, or a later header says so.
+        fault if at == SEGMENT_HEADER_BYTES || later_synced > at => {
             let (offset, reason) = match fault {
-                Fault::End => (at, "records are missing that were synced"),
-                Fault::Corrupt { offset, reason } | Fault::Nonsense { offset, reason } => {
+                BatchFault::End => (at, "records are missing that were synced"),
+                BatchFault::Corrupt { offset, reason } | BatchFault::Invalid { offset, reason } => {
                     (offset, reason)
                 }
             };
@@ -116,13 +117,13 @@ pub(super) fn scan_from<'a>(
                 reason,
             }
         }
-        Fault::End if remains == at => Tail::Clean,
-        Fault::End => Tail::Torn {
-            bytes: (remains - at) as u32,
+        BatchFault::End if remains_end == at => Tail::Clean,
+        BatchFault::End => Tail::Torn {
+            bytes: (remains_end - at) as u32,
             reason: "a batch is missing before later ones",
         },
-        Fault::Corrupt { reason, .. } => Tail::Torn {
-            bytes: (remains.max(nonzero_end(bytes, at)) - at) as u32,
+        BatchFault::Corrupt { reason, .. } => Tail::Torn {
+            bytes: (remains_end.max(nonzero_end(bytes, at)) - at) as u32,
             reason,
         },
     };
@@ -130,18 +131,19 @@ pub(super) fn scan_from<'a>(
         header,
         end: at as u32,
         chain,
-        proven: proven.max(later_proven) as u32,
+        proven_synced: proven_synced.max(later_synced) as u32,
         tail,
     }
 }
 
-enum Fault {
+/// Why no valid batch was found at an offset.
+enum BatchFault {
     /// The terminator, or no room for another batch.
     End,
     /// A record is incomplete or corrupt.
     Corrupt { offset: usize, reason: &'static str },
     /// A record has a correct checksum and impossible content.
-    Nonsense { offset: usize, reason: &'static str },
+    Invalid { offset: usize, reason: &'static str },
 }
 
 /// Reads the batch at `at`. Puts its records into `records` if the batch is valid, and leaves that
@@ -151,12 +153,12 @@ fn read_batch<'a>(
     at: usize,
     seed: u64,
     chain: u32,
-    records: &mut Vec<Placed<'a>>,
-) -> Result<(BatchHeader, u32), Fault> {
-    let corrupt = |offset, reason| Fault::Corrupt { offset, reason };
+    records: &mut Vec<LocatedRecord<'a>>,
+) -> Result<(BatchHeader, u32), BatchFault> {
+    let corrupt = |offset, reason| BatchFault::Corrupt { offset, reason };
     match bytes.get(at..at + TERMINATOR_BYTES) {
-        None => return Err(Fault::End),
-        Some(terminator) if terminator == [0; TERMINATOR_BYTES] => return Err(Fault::End),
+        None => return Err(BatchFault::End),
+        Some(terminator) if terminator == [0; TERMINATOR_BYTES] => return Err(BatchFault::End),
         Some(_) => {}
     }
     let Some((header, after)) = BatchHeader::decode(bytes, at, seed) else {
@@ -169,14 +171,14 @@ fn read_batch<'a>(
         ));
     }
     if header.synced as usize > at {
-        return Err(Fault::Nonsense {
+        return Err(BatchFault::Invalid {
             offset: at,
             reason: "the batch header has a synced offset beyond the batch",
         });
     }
     let body = at + BATCH_HEADER_BYTES;
     let Some(mut rest) = bytes.get(body..body + header.body_bytes as usize) else {
-        return Err(Fault::Nonsense {
+        return Err(BatchFault::Invalid {
             offset: at,
             reason: "the batch is longer than its segment",
         });
@@ -187,8 +189,8 @@ fn read_batch<'a>(
     while !rest.is_empty() {
         match decode_frame(rest, chain) {
             Ok((record, size, after)) => {
-                records.push(Placed {
-                    placement: Placement {
+                records.push(LocatedRecord {
+                    placement: FrameLocation {
                         offset: offset as u32,
                         bytes: size as u32,
                         seed: chain,
@@ -203,15 +205,15 @@ fn read_batch<'a>(
             Err(fault) => {
                 records.clear();
                 return Err(match fault {
-                    FrameFault::Corrupt(reason) => Fault::Corrupt { offset, reason },
-                    FrameFault::Nonsense(reason) => Fault::Nonsense { offset, reason },
+                    FrameFault::Corrupt(reason) => BatchFault::Corrupt { offset, reason },
+                    FrameFault::Invalid(reason) => BatchFault::Invalid { offset, reason },
                 });
             }
         }
     }
     if count != header.count {
         records.clear();
-        return Err(Fault::Nonsense {
+        return Err(BatchFault::Invalid {
             offset: at,
             reason: "the batch has another number of records than its header says",
         });
@@ -219,25 +221,25 @@ fn read_batch<'a>(
     Ok((header, chain))
 }
 
-/// Checks every offset behind `from` where a batch of this use of the file may start. Returns the
+/// Checks every offset after `from` where a batch of this use of the file may start. Returns the
 /// highest *synced* value found (0 if none) and the end of the remains, at least `from`. Batch
 /// headers are verified without the chain.
-fn look_ahead(bytes: &[u8], from: usize, seed: u64) -> (usize, usize) {
-    let mut proven = 0;
-    let mut remains = from;
+fn scan_after_end(bytes: &[u8], from: usize, seed: u64) -> (usize, usize) {
+    let mut proven_synced = 0;
+    let mut remains_end = from;
     for at in (from..bytes.len()).step_by(8) {
         if let Some((header, _)) = BatchHeader::decode(bytes, at, seed) {
             // This program never writes a *synced* value beyond the batch itself.
             if header.synced <= header.offset {
-                proven = proven.max(header.synced as usize);
+                proven_synced = proven_synced.max(header.synced as usize);
             }
-            remains = remains.max(header.end().min(bytes.len()));
+            remains_end = remains_end.max(header.end().min(bytes.len()));
         }
     }
-    (proven, remains)
+    (proven_synced, remains_end)
 }
 
-/// The first offset behind `from` that eight zeros follow: an estimate of where the remains end.
+/// The first offset after `from` that eight zeros follow: an estimate of where the remains end.
 fn nonzero_end(bytes: &[u8], from: usize) -> usize {
     let rest = bytes.get(from..).unwrap_or_default();
     let words = rest

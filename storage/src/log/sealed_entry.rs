@@ -4,13 +4,14 @@
 use super::Entry;
 use super::format::Record;
 use crate::keyring::{CipherError, KeyId, KeyOwner, Keyring, SEALED_OVERHEAD_BYTES};
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
+use holdfast_codec::ByteReader;
 
-fn place(index: u64, term: u64, kind: u8) -> [u8; 17] {
-    let mut place = [kind; 17];
-    place[..8].copy_from_slice(&index.to_le_bytes());
-    place[8..16].copy_from_slice(&term.to_le_bytes());
-    place
+fn associated_data(index: u64, term: u64, kind: u8) -> [u8; 17] {
+    let mut associated_data = [kind; 17];
+    associated_data[..8].copy_from_slice(&index.to_le_bytes());
+    associated_data[8..16].copy_from_slice(&term.to_le_bytes());
+    associated_data
 }
 
 fn sealed_bytes(entry: &Entry) -> usize {
@@ -25,7 +26,7 @@ pub(super) fn seal(keyring: &Keyring, entries: &[Entry]) -> Result<(KeyId, Vec<u
         let length = (entry.context.len() as u32).to_le_bytes();
         let parts = [&length[..], &entry.context[..], &entry.data[..]];
         key.seal(
-            &place(entry.index, entry.term, entry.kind),
+            &associated_data(entry.index, entry.term, entry.kind),
             &parts,
             &mut sealed,
         )?;
@@ -66,11 +67,9 @@ pub(super) fn open(keyring: &Keyring, record: Record<'_>) -> Result<Entry, Ciphe
     else {
         return Err(CipherError::NotAuthentic);
     };
-    let mut data = Bytes::from(keyring.open(KeyOwner::Log, &place(index, term, kind), data)?);
-    let context = match data.try_get_u32_le() {
-        Ok(length) if length as usize <= data.len() => data.split_to(length as usize),
-        _ => return Err(CipherError::NotAuthentic),
-    };
+    let mut data =
+        Bytes::from(keyring.open(KeyOwner::Log, &associated_data(index, term, kind), data)?);
+    let context = data.take_blob_u32().or(Err(CipherError::NotAuthentic))?;
     Ok(Entry {
         index,
         term,

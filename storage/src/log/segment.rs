@@ -51,7 +51,8 @@ pub(super) fn spare_name(number: u64) -> String {
     format!("spare-{number:08x}{SPARE_SUFFIX}")
 }
 
-/// So many zeros delay a sync of the log by a fraction of a millisecond.
+/// Zeros are written in steps of this size, which delay a sync of the log by only a fraction of a
+/// millisecond.
 const ZERO_STEP_BYTES: u64 = 128 << 10;
 
 /// Creates a file of `bytes` zeros and syncs it. Removes the file if that fails. It is written in
@@ -108,7 +109,7 @@ pub(super) fn begin_segment<D: Disk>(
     state: &LogState,
     (purpose, room): (Purpose, usize),
 ) -> Result<FreshSegment<D::File>, LogError> {
-    let (body, count) = measure(state.checkpoint().into_iter());
+    let (body, count) = measure(state.initial_records().into_iter());
     let position = SEGMENT_HEADER_BYTES + batch_bytes(body);
     let needed = position
         .saturating_add(room)
@@ -147,7 +148,7 @@ pub(super) fn begin_segment<D: Disk>(
         body_bytes: body as u32,
         count,
     };
-    let records = state.checkpoint().into_iter();
+    let records = state.initial_records().into_iter();
     let chain = encode_batch(&mut bytes, &batch, records, &mut Vec::new());
     bytes.extend_from_slice(&[0; TERMINATOR_BYTES]);
     let written = file

@@ -17,8 +17,9 @@ pub(super) struct Segments<D: Disk> {
 }
 
 impl<D: Disk> Segments<D> {
-    /// Takes over the writer's newest segment. One write begins at most one.
-    pub(super) fn follow(&mut self, newest: &Arc<Segment<D::File>>) {
+    /// Adds the writer's newest segment, if the last write has created it. One write creates at
+    /// most one segment.
+    pub(super) fn update_newest(&mut self, newest: &Arc<Segment<D::File>>) {
         if newest.sequence != self.newest.sequence {
             self.older
                 .push_back(std::mem::replace(&mut self.newest, newest.clone()));

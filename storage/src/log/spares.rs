@@ -1,4 +1,8 @@
 //! Spare segments that are ready for use, and retired segments to recycle.
+//!
+//! A new segment must be filled with zeros and synced, and appends would wait for that. So *spare*
+//! segments are prepared in advance. A segment that a log cut has freed is *retired*. Renaming it
+//! makes it a spare again without any zeros.
 
 use super::LogError;
 use super::segment::{SPARE_SUFFIX, TEMPORARY_SUFFIX, spare_name, zeroed_file};
@@ -15,16 +19,17 @@ use std::time::Duration;
 pub struct SparePool<D: Disk> {
     disk: Arc<D>,
     segment_bytes: u32,
+    /// The number of spare segments to keep ready.
     wanted: usize,
-    files: Mutex<Files>,
+    files: Mutex<PoolFiles>,
     /// A segment was taken or retired.
     changed: Condvar,
 }
 
 /// The number of spare segments that are kept when the disk is nearly full.
-const RESERVED: usize = 1;
-/// More segments are recycled than are made. A checkpoint retires several at once, and if these were
-/// removed, new ones would have to be filled with zeros before the next checkpoint.
+const SPARES_ON_FULL_DISK: usize = 1;
+/// More segments are recycled than are made. A checkpoint retires several at once, and if these
+/// were removed, new ones would have to be filled with zeros before the next checkpoint.
 const RECYCLED_PER_WANTED: usize = 3;
 /// How often the free space is checked while there are more spare segments than wanted.
 const SURPLUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,13 +37,13 @@ const SURPLUS_INTERVAL: Duration = Duration::from_secs(1);
 const ZERO_STEP_PAUSE: Duration = Duration::from_millis(15);
 
 #[derive(Debug, Default)]
-struct Files {
+struct PoolFiles {
     /// Names of synced files of `segment_bytes` with arbitrary content.
     ready: Vec<String>,
     /// Names and lengths of files that are no longer needed.
     retired: Vec<(String, u64)>,
     next_number: u64,
-    nobody_waits: bool,
+    is_shut_down: bool,
 }
 
 impl<D: Disk> SparePool<D> {
@@ -54,17 +59,17 @@ impl<D: Disk> SparePool<D> {
 
     /// Whether [`SparePool::work`] would do anything.
     pub fn has_work(&self) -> bool {
-        self.is_wanting(&self.files.lock())
+        self.needs_work(&self.files.lock())
     }
 
-    fn is_wanting(&self, files: &Files) -> bool {
+    fn needs_work(&self, files: &PoolFiles) -> bool {
         files.ready.len() < self.wanted || !files.retired.is_empty()
     }
 
     /// Waits until there may be work. `false` after [`SparePool::end_waiting`].
     pub fn wait_for_work(&self) -> bool {
         let mut files = self.files.lock();
-        while !files.nobody_waits && !self.is_wanting(&files) {
+        while !files.is_shut_down && !self.needs_work(&files) {
             if files.ready.len() > self.wanted {
                 // The surplus must be removed if something else fills the disk.
                 self.changed.wait_for(&mut files, SURPLUS_INTERVAL);
@@ -72,26 +77,26 @@ impl<D: Disk> SparePool<D> {
             }
             self.changed.wait(&mut files);
         }
-        !files.nobody_waits
+        !files.is_shut_down
     }
 
     /// Waits for `time`, or until a segment is taken or retired.
     pub fn pause(&self, time: Duration) {
         let mut files = self.files.lock();
-        if !files.nobody_waits {
+        if !files.is_shut_down {
             self.changed.wait_for(&mut files, time);
         }
     }
 
     /// Ends all waiting for work, now and later.
     pub fn end_waiting(&self) {
-        self.files.lock().nobody_waits = true;
+        self.files.lock().is_shut_down = true;
         self.changed.notify_all();
     }
 
     /// Whether a spare segment is in reserve for a full disk.
     pub fn has_reserve(&self) -> bool {
-        self.files.lock().ready.len() >= RESERVED.min(self.wanted)
+        self.files.lock().ready.len() >= SPARES_ON_FULL_DISK.min(self.wanted)
     }
 
     /// Recycles or removes retired segments, and makes spare ones up to the wanted number if the
@@ -115,7 +120,7 @@ impl<D: Disk> SparePool<D> {
                 .is_ok_and(|space| space.has_room(Purpose::Optional, self.segment_bytes.into()));
             let mut files = self.files.lock();
             // Retired segments must be removed soon if the disk fills up.
-            let has_time = has_room && !files.ready.is_empty() && !files.nobody_waits;
+            let has_time = has_room && !files.ready.is_empty() && !files.is_shut_down;
             if has_time {
                 self.changed.wait_for(&mut files, ZERO_STEP_PAUSE);
             }
@@ -127,7 +132,7 @@ impl<D: Disk> SparePool<D> {
         loop {
             // Before each new file: under steady writes, the loop would otherwise never end, and
             // the retired segments would fill the disk.
-            self.put_away_retired()?;
+            self.recycle_or_remove_retired()?;
             let bytes = self.segment_bytes.into();
             if self.files.lock().ready.len() >= self.wanted
                 || !self.space()?.has_room(Purpose::Optional, bytes)
@@ -144,21 +149,21 @@ impl<D: Disk> SparePool<D> {
     }
 
     /// Recycles retired segments, and removes those and the spare ones that are too many.
-    fn put_away_retired(&self) -> Result<(), LogError> {
-        let most = if self.space()?.has_room(Purpose::Optional, 0) {
+    fn recycle_or_remove_retired(&self) -> Result<(), LogError> {
+        let max_spares = if self.space()?.has_room(Purpose::Optional, 0) {
             self.wanted * RECYCLED_PER_WANTED
         } else {
-            self.wanted.min(RESERVED)
+            self.wanted.min(SPARES_ON_FULL_DISK)
         };
-        self.recycle(most)?;
+        self.recycle(max_spares)?;
         {
             let mut files = self.files.lock();
-            let kept = most.min(files.ready.len());
+            let kept = max_spares.min(files.ready.len());
             let spare = files.ready.split_off(kept).into_iter();
             let spare = spare.map(|name| (name, u64::from(self.segment_bytes)));
             files.retired.extend(spare);
         }
-        self.clear()
+        self.remove_retired()
     }
 
     fn space(&self) -> Result<DiskSpace, LogError> {
@@ -205,7 +210,7 @@ impl<D: Disk> SparePool<D> {
         let ready = self.files.lock().ready.pop();
         if ready.is_none() {
             // The retired files cannot be reused. Remove them here, in case nothing calls `work`.
-            self.clear()?;
+            self.remove_retired()?;
         }
         Ok(ready)
     }
@@ -248,23 +253,23 @@ impl<D: Disk> SparePool<D> {
     }
 
     /// Removes the retired segments.
-    fn clear(&self) -> Result<(), LogError> {
-        let mut doomed = Vec::new();
+    fn remove_retired(&self) -> Result<(), LogError> {
+        let mut to_remove = Vec::new();
         loop {
             let Some((name, _)) = self.files.lock().retired.pop() else {
                 break;
             };
             let temporary = temporary_name(self.next_number());
             self.rename(&name, &temporary)?;
-            doomed.push(temporary);
+            to_remove.push(temporary);
         }
-        if !doomed.is_empty() {
+        if !to_remove.is_empty() {
             // The files may shrink only now: under its old name, a file would be a damaged segment.
             self.sync_dir()?;
         }
-        for name in doomed {
+        for name in to_remove {
             self.disk
-                .remove_by_and_by(&name)
+                .remove_gradually(&name)
                 .map_err(|source| LogError::io(self.disk.path(&name), "remove", source))?;
         }
         Ok(())

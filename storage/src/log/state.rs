@@ -2,7 +2,7 @@
 //! to records read back.
 
 use super::HardState;
-use super::format::{Placement, Record, SegmentHeader};
+use super::format::{FrameLocation, Record, SegmentHeader};
 use crate::LogPosition;
 use crate::keyring::KeyId;
 use crate::planted::{Defect, is_planted};
@@ -11,17 +11,17 @@ use std::collections::VecDeque;
 
 /// The location and the term of an entry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct EntryLocation {
     pub(super) term: u64,
     pub(super) sequence: u64,
     /// `None` in a plain log. Later entries never have older keys.
     pub(super) key: Option<KeyId>,
-    pub(super) placement: Placement,
+    pub(super) placement: FrameLocation,
 }
 
 /// The properties that consecutive entries share. There may be millions of entries, but few runs.
 #[derive(Clone, Copy, Debug)]
-struct Run {
+struct EntryRun {
     /// The index of the first one.
     first: u64,
     term: u64,
@@ -32,16 +32,17 @@ struct Run {
 /// The log without the entries' content.
 #[derive(Debug)]
 pub(super) struct LogState {
+    /// The *mark*: the last entry that a log cut or a snapshot has removed.
     pub(super) mark: LogPosition,
     pub(super) conf_state: Bytes,
     pub(super) hard_state: HardState,
-    /// The index of `places[0]`, normally `mark.index + 1`. It may be higher while segments are
+    /// The index of `frames[0]`, normally `mark.index + 1`. It may be higher while segments are
     /// read back, until a later mark shows that the missing entries were compacted.
     first: u64,
-    places: VecDeque<Placement>,
+    frames: VecDeque<FrameLocation>,
     /// In order of their indexes, without gaps: each ends where the next one begins. Empty if
-    /// `places` is.
-    runs: VecDeque<Run>,
+    /// `frames` is.
+    runs: VecDeque<EntryRun>,
 }
 
 impl LogState {
@@ -52,32 +53,32 @@ impl LogState {
             conf_state: Bytes::new(),
             hard_state: HardState::default(),
             first,
-            places: VecDeque::new(),
+            frames: VecDeque::new(),
             runs: VecDeque::new(),
         }
     }
 
-    /// The index behind the last entry.
+    /// The index after the last entry.
     pub(super) fn next_index(&self) -> u64 {
-        self.first + self.places.len() as u64
+        self.first + self.frames.len() as u64
     }
 
     pub(super) fn len(&self) -> u64 {
-        self.places.len() as u64
+        self.frames.len() as u64
     }
 
-    pub(super) fn place(&self, index: u64) -> Option<Place> {
+    pub(super) fn location(&self, index: u64) -> Option<EntryLocation> {
         let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        let placement = *self.places.get(offset)?;
+        let placement = *self.frames.get(offset)?;
         // Most callers ask for the newest entries.
         let run = match self.runs.back() {
             Some(newest) if newest.first <= index => newest,
             _ => {
-                let behind = self.runs.partition_point(|run| run.first <= index);
-                self.runs.get(behind.checked_sub(1)?)?
+                let next_run = self.runs.partition_point(|run| run.first <= index);
+                self.runs.get(next_run.checked_sub(1)?)?
             }
         };
-        Some(Place {
+        Some(EntryLocation {
             term: run.term,
             sequence: run.sequence,
             key: run.key,
@@ -96,7 +97,7 @@ impl LogState {
         if index == self.mark.index {
             return Some(self.mark.term);
         }
-        self.place(index).map(|place| place.term)
+        self.location(index).map(|location| location.term)
     }
 
     /// The oldest segment that still holds an entry.
@@ -104,7 +105,8 @@ impl LogState {
         self.runs.front().map(|run| run.sequence)
     }
 
-    /// The keys of the entries, in order, each with the first index. A key may be repeated.
+    /// The encryption keys of the entries, in order, each with the first index that uses it. A key
+    /// may be repeated.
     pub(super) fn keys(&self) -> impl Iterator<Item = (KeyId, u64)> {
         self.runs
             .iter()
@@ -131,7 +133,7 @@ impl LogState {
     }
 
     /// The records that a new segment begins with.
-    pub(super) fn checkpoint(&self) -> [Record<'_>; 2] {
+    pub(super) fn initial_records(&self) -> [Record<'_>; 2] {
         let mark = Record::Mark {
             position: self.mark,
             conf_state: &self.conf_state,
@@ -141,30 +143,30 @@ impl LogState {
 
     /// Replaces the entry of that index and all after it. The index is above the mark and at most
     /// [`Self::next_index`].
-    pub(super) fn put_entry(&mut self, index: u64, place: Place) {
+    pub(super) fn put_entry(&mut self, index: u64, location: EntryLocation) {
         match usize::try_from(index.saturating_sub(self.first)) {
-            Ok(offset) if offset < self.places.len() && is_planted(Defect::TailNotReplaced) => {
-                self.places[offset] = place.placement;
+            Ok(offset) if offset < self.frames.len() && is_planted(Defect::TailNotReplaced) => {
+                self.frames[offset] = location.placement;
                 return;
             }
-            Ok(offset) if index >= self.first => self.places.truncate(offset),
+            Ok(offset) if index >= self.first => self.frames.truncate(offset),
             _ => {
-                self.places.clear();
+                self.frames.clear();
                 self.first = index;
             }
         }
-        if self.places.is_empty() {
+        if self.frames.is_empty() {
             self.runs.clear();
         }
         while self.runs.pop_back_if(|run| run.first >= index).is_some() {}
-        self.places.push_back(place.placement);
-        let (term, sequence, key) = (place.term, place.sequence, place.key);
+        self.frames.push_back(location.placement);
+        let (term, sequence, key) = (location.term, location.sequence, location.key);
         let last = self
             .runs
             .back()
             .map(|run| (run.term, run.sequence, run.key));
         if last != Some((term, sequence, key)) {
-            self.runs.push_back(Run {
+            self.runs.push_back(EntryRun {
                 first: index,
                 term,
                 sequence,
@@ -175,10 +177,10 @@ impl LogState {
 
     /// Forgets the entries up to the position, which is at least the mark.
     pub(super) fn put_mark(&mut self, position: LogPosition, conf_state: Bytes) {
-        while self.first <= position.index && self.places.pop_front().is_some() {
+        while self.first <= position.index && self.frames.pop_front().is_some() {
             self.first += 1;
         }
-        if self.places.is_empty() {
+        if self.frames.is_empty() {
             self.runs.clear();
         }
         while self.runs.get(1).is_some_and(|run| run.first <= self.first) {
@@ -188,14 +190,14 @@ impl LogState {
         self.conf_state = conf_state;
     }
 
-    /// Forgets all entries; the log goes on behind the position.
+    /// Forgets all entries; the log goes on after the position.
     pub(super) fn put_snapshot(
         &mut self,
         position: LogPosition,
         hard_state: HardState,
         conf_state: Bytes,
     ) {
-        self.places.clear();
+        self.frames.clear();
         self.runs.clear();
         self.first = position.index + 1;
         self.mark = position;
@@ -209,7 +211,7 @@ impl LogState {
         &mut self,
         record: Record<'_>,
         segment: &SegmentHeader,
-        placement: Placement,
+        placement: FrameLocation,
     ) -> Result<(), String> {
         match record {
             Record::Entry {
@@ -231,7 +233,7 @@ impl LogState {
                 }
                 self.put_entry(
                     index,
-                    Place {
+                    EntryLocation {
                         term,
                         sequence: segment.sequence,
                         key: segment.fingerprint.and(KeyId::of(data)),
@@ -250,8 +252,8 @@ impl LogState {
                         position.index
                     ));
                 }
-                let fits = match self.place(position.index) {
-                    Some(place) => place.term == position.term,
+                let fits = match self.location(position.index) {
+                    Some(location) => location.term == position.term,
                     // The first remaining segment begins with a copy of the mark.
                     None if position.index == self.mark.index && self.mark.index > 0 => {
                         position.term == self.mark.term

@@ -1,5 +1,8 @@
 //! The file `synced` records how far the log was synced. It is written after each sync, but not
 //! synced itself.
+//!
+//! Recovery needs it for the last batches of the log, where damage looks like a torn write: if this
+//! file says that they were synced, they must not be cut off.
 
 use super::LogError;
 use crate::disk::{Disk, DiskFile};
@@ -13,13 +16,13 @@ const NOTE_BYTES: usize = 32;
 
 /// States that segment `sequence`, in the use that `seed` identifies, was synced up to `offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Synced {
+pub(super) struct SyncedPosition {
     pub(super) sequence: u64,
     pub(super) seed: u64,
     pub(super) offset: u32,
 }
 
-impl Synced {
+impl SyncedPosition {
     fn encode(&self) -> [u8; NOTE_BYTES] {
         let mut bytes = [0; NOTE_BYTES];
         bytes[0..8].copy_from_slice(&MAGIC);
@@ -31,14 +34,14 @@ impl Synced {
         bytes
     }
 
-    fn decode(bytes: &[u8; NOTE_BYTES]) -> Option<Synced> {
+    fn decode(bytes: &[u8; NOTE_BYTES]) -> Option<SyncedPosition> {
         let (magic, rest) = bytes.split_first_chunk::<8>()?;
         let (sequence, rest) = rest.split_first_chunk()?;
         let (seed, rest) = rest.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
         let (crc, _) = rest.split_first_chunk()?;
         let whole = crc32c::crc32c(&bytes[..28]) == u32::from_le_bytes(*crc);
-        (whole && *magic == MAGIC).then(|| Synced {
+        (whole && *magic == MAGIC).then(|| SyncedPosition {
             sequence: u64::from_le_bytes(*sequence),
             seed: u64::from_le_bytes(*seed),
             offset: u32::from_le_bytes(*offset),
@@ -48,7 +51,7 @@ impl Synced {
 
 /// Reads what the previous run recorded last. Returns `None` if the file is missing or incomplete,
 /// since the log can be recovered without it.
-pub(super) fn read<D: Disk>(disk: &D) -> Result<Option<Synced>, LogError> {
+pub(super) fn read<D: Disk>(disk: &D) -> Result<Option<SyncedPosition>, LogError> {
     let failed = |source| LogError::io(disk.path(NAME), "read", source);
     let file = match disk.open(NAME) {
         Ok(file) => file,
@@ -57,7 +60,7 @@ pub(super) fn read<D: Disk>(disk: &D) -> Result<Option<Synced>, LogError> {
     };
     let mut bytes = [0; NOTE_BYTES];
     match file.read_at(&mut bytes, 0) {
-        Ok(()) => Ok(Synced::decode(&bytes)),
+        Ok(()) => Ok(SyncedPosition::decode(&bytes)),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
         Err(error) => Err(failed(error)),
     }
@@ -65,24 +68,24 @@ pub(super) fn read<D: Disk>(disk: &D) -> Result<Option<Synced>, LogError> {
 
 /// The open file `synced`.
 #[derive(Debug)]
-pub(super) struct SyncNote<F> {
+pub(super) struct SyncedFile<F> {
     file: F,
 }
 
-impl<F: DiskFile> SyncNote<F> {
+impl<F: DiskFile> SyncedFile<F> {
     /// Opens the file, or creates it if it is missing.
-    pub(super) fn open<D: Disk<File = F>>(disk: &D) -> Result<SyncNote<F>, LogError> {
+    pub(super) fn open<D: Disk<File = F>>(disk: &D) -> Result<SyncedFile<F>, LogError> {
         let file = match disk.open(NAME) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(NAME),
             opened => opened,
         };
         let file = file.map_err(|source| LogError::io(disk.path(NAME), "open", source))?;
-        Ok(SyncNote { file })
+        Ok(SyncedFile { file })
     }
 
     /// Records a successful sync. Errors are ignored: the log is durable without this file, which
     /// then only proves less.
-    pub(super) fn write(&self, synced: &Synced) {
+    pub(super) fn write(&self, synced: &SyncedPosition) {
         let _ = self.file.write_at(&synced.encode(), 0);
     }
 

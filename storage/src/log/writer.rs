@@ -2,13 +2,13 @@
 
 use super::LogError;
 use super::format::{
-    BATCH_HEADER_BYTES, BatchHeader, Placement, Record, SegmentHeader, TERMINATOR_BYTES,
+    BATCH_HEADER_BYTES, BatchHeader, FrameLocation, Record, SegmentHeader, TERMINATOR_BYTES,
     batch_bytes, encode_batch,
 };
 use super::segment::{FreshSegment, Segment, begin_segment, measure};
 use super::spares::SparePool;
 use super::state::LogState;
-use super::sync_note::{SyncNote, Synced};
+use super::sync_note::{SyncedFile, SyncedPosition};
 use crate::disk::{Disk, DiskFile, Purpose};
 use crate::keyring::Keyring;
 use std::io;
@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 /// Reserved at a segment's end for a compaction mark or the record of an installed snapshot. These
 /// must fit even when the disk is full, because they free space.
-const MARK_ROOM_BYTES: u32 = 1024;
+const MARK_RESERVE_BYTES: u32 = 1024;
 /// Shorter segments, which only tests use, have no reserve.
-const MARK_ROOM_CAPACITY_MIN: u32 = 8 * 1024;
+const MARK_RESERVE_CAPACITY_MIN: u32 = 8 * 1024;
 
 /// The encode buffer is freed if a large batch made it longer than this.
 const KEPT_BUFFER_BYTES: usize = 4 * 1024 * 1024;
@@ -29,31 +29,31 @@ pub(super) struct Writer<D: Disk> {
     pub(super) disk: Arc<D>,
     pub(super) spares: Arc<SparePool<D>>,
     pub(super) segment_bytes: u32,
-    pub(super) seeds: Seeds,
+    pub(super) seeds: SeedGenerator,
     pub(super) keyring: Option<Arc<Keyring>>,
     pub(super) newest: Arc<Segment<D::File>>,
     /// Where the next batch goes, in the newest segment. All older segments are synced to their
     /// end.
     pub(super) position: u32,
-    /// The chain there.
+    /// The chain (the running checksum of all frames) at `position`.
     pub(super) chain: u32,
     /// The newest segment is synced up to here.
     pub(super) synced: u32,
     /// Records that position on disk.
-    pub(super) note: SyncNote<D::File>,
+    pub(super) note: SyncedFile<D::File>,
     /// A write or sync failed: see [`LogError::Poisoned`].
     pub(super) poisoned: bool,
     /// The last batch written, kept for its allocation.
     pub(super) buffer: Vec<u8>,
     /// Where the entries of the last batch lie in the newest segment.
-    pub(super) placed: Vec<Placement>,
+    pub(super) placed: Vec<FrameLocation>,
 }
 
 /// Generates a unique seed for each use of a file.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Seeds(pub(super) u64);
+pub(super) struct SeedGenerator(pub(super) u64);
 
-impl Seeds {
+impl SeedGenerator {
     /// SplitMix64 of base and sequence: sequence numbers are never used twice, so neither are
     /// seeds.
     pub(super) fn seed(self, sequence: u64) -> u64 {
@@ -91,8 +91,8 @@ impl<D: Disk> Writer<D> {
         let left = self.newest.capacity - self.position;
         let for_marks = match purpose {
             Purpose::Reclaim => 0,
-            _ if self.newest.capacity < MARK_ROOM_CAPACITY_MIN => 0,
-            _ => MARK_ROOM_BYTES,
+            _ if self.newest.capacity < MARK_RESERVE_CAPACITY_MIN => 0,
+            _ => MARK_RESERVE_BYTES,
         };
         if bytes > left.saturating_sub(for_marks) as usize {
             self.begin_segment((purpose, bytes), state)?;
@@ -140,7 +140,8 @@ impl<D: Disk> Writer<D> {
         if let Err(source) = self.newest.file.sync_data() {
             self.poisoned = true;
             let file = self.disk.path(&self.newest.name);
-            // Never NoSpace: callers would retry.
+            // Even a full disk is reported as `Io`: callers retry after `NoSpace`, and a repeated
+            // sync proves nothing.
             return Err(LogError::Io {
                 file,
                 operation: "sync",
@@ -148,13 +149,13 @@ impl<D: Disk> Writer<D> {
             });
         }
         self.synced = self.position;
-        self.note_synced();
+        self.record_synced_position();
         Ok(())
     }
 
     /// Records how far the newest segment is synced.
-    pub(super) fn note_synced(&self) {
-        self.note.write(&Synced {
+    pub(super) fn record_synced_position(&self) {
+        self.note.write(&SyncedPosition {
             sequence: self.newest.sequence,
             seed: self.newest.seed,
             offset: self.synced,
@@ -174,7 +175,7 @@ impl<D: Disk> Writer<D> {
             fingerprint: self.keyring.as_deref().map(Keyring::fingerprint),
             chain: 0,
         };
-        let begun = begin_segment(
+        let created = begin_segment(
             &*self.disk,
             &self.spares,
             self.segment_bytes,
@@ -186,7 +187,7 @@ impl<D: Disk> Writer<D> {
             segment,
             position,
             chain,
-        } = begun.inspect_err(|error| {
+        } = created.inspect_err(|error| {
             // Space can be freed, and a batch can be made smaller. After any other failure, only a
             // restart shows what is on disk.
             self.poisoned = !matches!(error, LogError::NoSpace { .. } | LogError::TooLarge { .. });
@@ -195,7 +196,7 @@ impl<D: Disk> Writer<D> {
         self.position = position;
         self.chain = chain;
         self.synced = position;
-        self.note_synced();
+        self.record_synced_position();
         Ok(())
     }
 
@@ -228,7 +229,7 @@ impl<D: Disk> Writer<D> {
         error
     }
 
-    /// Whether nothing was written behind the last batch: the first word of a batch is never zero.
+    /// Whether nothing was written after the last batch: the first word of a batch is never zero.
     fn is_end_untouched(&self) -> bool {
         let mut word = [0xff; TERMINATOR_BYTES];
         let read = self
@@ -256,7 +257,7 @@ impl<D: Disk> Writer<D> {
         self.position = end;
         self.chain = chain;
         self.synced = end;
-        self.note_synced();
+        self.record_synced_position();
         Ok(())
     }
 }

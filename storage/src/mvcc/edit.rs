@@ -1,22 +1,26 @@
 //! Changes the tree: puts, deletions, splits.
+//!
+//! The *rank* of a key is its position among all keys of a subtree, deleted ones included.
 
 use super::Deleted;
 use super::keys::separator;
-use super::node::{Child, INNER_MAX, Inner, LEAF_MAX, Leaf, Node, Summary};
-use super::version::{Version, due};
+use super::node::{INNER_MAX, Inner, LEAF_MAX, Leaf, Node, Subtree, Summary};
+use super::version::{Version, garbage_at};
 use crate::Revision;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
 /// The result of a put.
-pub(super) struct Inserted {
+pub(super) struct InsertResult {
     pub(super) version: Version,
     /// The previous version, if the key existed.
     pub(super) previous: Option<Version>,
     /// Whether the key was not in the index at all.
     pub(super) new_key: bool,
-    due: i64,
+    /// An upper bound on the compaction mark at which the key has garbage, for the subtrees' sums.
+    garbage_at: i64,
+    /// The new right sibling if the node was split, which the parent must add.
     split: Option<Split>,
 }
 
@@ -28,24 +32,26 @@ impl<F: FnOnce(Option<&Version>) -> Version> NextVersion for F {}
 /// The right half of a node that became too large.
 struct Split {
     separator: Box<[u8]>,
-    right: Child,
+    right: Subtree,
 }
 
-impl Child {
-    /// Puts `key` into the tree with this root. `next` makes its version from the newest one so far.
-    pub(super) fn put(&mut self, key: &[u8], next: impl NextVersion) -> Inserted {
+impl Subtree {
+    /// Puts `key` into the tree with this root. `next` makes its version from the newest one so
+    /// far.
+    pub(super) fn put(&mut self, key: &[u8], next: impl NextVersion) -> InsertResult {
         let mut inserted = self.insert(key, next);
         if let Some(split) = inserted.split.take() {
             let mut root = Inner::default();
             root.separators.push(&split.separator);
-            root.children.push(std::mem::replace(self, Child::empty()));
+            root.children
+                .push(std::mem::replace(self, Subtree::empty()));
             root.children.push(split.right);
-            *self = root.into_child();
+            *self = root.into_subtree();
         }
         inserted
     }
 
-    fn insert(&mut self, key: &[u8], next: impl NextVersion) -> Inserted {
+    fn insert(&mut self, key: &[u8], next: impl NextVersion) -> InsertResult {
         let (inserted, resized) = match &mut self.node {
             Node::Leaf(leaf) => {
                 let leaf = Arc::make_mut(leaf);
@@ -66,13 +72,15 @@ impl Child {
                 (inserted, resized)
             }
         };
+        // After a split, the sums were computed anew. Otherwise they are adjusted for this key.
         self.sum = resized.unwrap_or(Summary {
             keys: self.sum.keys + usize::from(inserted.new_key),
-            live: self.sum.live + usize::from(inserted.version.alive())
+            live: self.sum.live + usize::from(inserted.version.is_live())
                 - usize::from(inserted.previous.is_some()),
             newest: inserted.version.modified.main,
-            // Superseding a version can only lower its key's mark, so the minimum stays exact.
-            due: self.sum.due.min(inserted.due),
+            // Superseding a version can only lower its key's `garbage_at`, so the minimum stays
+            // exact.
+            garbage_at: self.sum.garbage_at.min(inserted.garbage_at),
         });
         inserted
     }
@@ -90,7 +98,7 @@ impl Child {
         }
         match &mut self.node {
             Node::Leaf(leaf) => {
-                if !window.clone().any(|at| leaf.entries.alive(at)) {
+                if !window.clone().any(|at| leaf.entries.is_live(at)) {
                     return;
                 }
                 let leaf = Arc::make_mut(leaf);
@@ -114,7 +122,7 @@ impl Child {
         }
     }
 
-    /// Like [`Child::delete`], for the live ones of these keys, which must be ascending.
+    /// Like [`Subtree::delete`], for the live ones of these keys, which must be ascending.
     pub(super) fn delete_keys(
         &mut self,
         mut keys: &[Bytes],
@@ -154,11 +162,11 @@ impl Leaf {
         next: &mut Revision,
         deleted: &mut Vec<Deleted>,
     ) {
-        let Some(previous) = self.entries.current(at).if_alive() else {
+        let Some(previous) = self.entries.current(at).if_live() else {
             return;
         };
         let tombstone = Version::tombstone(*next);
-        let due = self.entries.supersede(at, &previous, &tombstone);
+        let garbage_at = self.entries.supersede(at, &previous, &tombstone);
         deleted.push(Deleted {
             key: self.keys.to_bytes(at),
             revision: *next,
@@ -167,22 +175,22 @@ impl Leaf {
         next.sub += 1;
         sum.live -= 1;
         sum.newest = next.main;
-        sum.due = sum.due.min(due);
+        sum.garbage_at = sum.garbage_at.min(garbage_at);
     }
 
-    fn insert(&mut self, key: &[u8], next: impl NextVersion) -> Inserted {
+    fn insert(&mut self, key: &[u8], next: impl NextVersion) -> InsertResult {
         self.entries.preload_heads();
         self.entries.preload_records();
         match self.keys.search(key) {
             Ok(at) => {
                 let before = self.entries.current(at);
                 let version = next(Some(&before));
-                let due = self.entries.supersede(at, &before, &version);
-                Inserted {
+                let garbage_at = self.entries.supersede(at, &before, &version);
+                InsertResult {
                     version,
-                    previous: before.if_alive(),
+                    previous: before.if_live(),
                     new_key: false,
-                    due,
+                    garbage_at,
                     split: None,
                 }
             }
@@ -191,11 +199,11 @@ impl Leaf {
                 self.keys.insert(at, key);
                 self.entries.insert(at, &version);
                 let split = self.split_if_full(at);
-                Inserted {
+                InsertResult {
                     version,
                     previous: None,
                     new_key: true,
-                    due: due(&version, i64::MAX),
+                    garbage_at: garbage_at(&version, i64::MAX),
                     split,
                 }
             }
@@ -214,7 +222,7 @@ impl Leaf {
             });
             Split {
                 separator,
-                right: right.into_child(),
+                right: right.into_subtree(),
             }
         })
     }
@@ -233,6 +241,7 @@ impl Leaf {
 }
 
 impl Inner {
+    /// Like [`Leaf::split_if_full`]. The new node gets at least two children.
     fn split_if_full(&mut self, inserted: usize) -> Option<Split> {
         let len = self.children.len();
         (len > INNER_MAX).then(|| {
@@ -243,7 +252,7 @@ impl Inner {
             });
             Split {
                 separator,
-                right: right.into_child(),
+                right: right.into_subtree(),
             }
         })
     }

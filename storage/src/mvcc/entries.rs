@@ -1,4 +1,4 @@
-//! The packed versions of all keys in one leaf.
+//! The packed versions of all keys in one leaf of the index's B+tree.
 //!
 //! Each key has a [`Head`] for its current version, and a record. The record holds the fields of
 //! that version that do not fit into the head, and then the chain of older versions. All records of
@@ -6,23 +6,25 @@
 //! copying a leaf for a snapshot is a copy of bytes. A chain that grows too long moves to a
 //! [`History`] as a whole, and a new one begins.
 
-use super::history::{CHUNK_MAX, History, Run, chain_due, prune_chain, rounded};
+use super::history::{CHUNK_BYTES_MAX, History, Run, chain_garbage_at, prune_chain, size_class};
 use super::keys::{CAPACITY, preload};
-use super::packed::{Chain, Head, LINK_MAX, Scratch};
-use super::version::{Version, due};
+use super::packed::{Chain, Head, LINK_BYTES_MAX, Scratch};
+use super::version::{Version, garbage_at};
 use crate::Revision;
 use std::ops::Range;
 
 /// The maximum length of a chain in the buffer: some fourteen versions at four bytes each. A change
-/// moves all bytes behind it in the buffer, on average half of at most 3 KB.
-pub(super) const CHAIN_MAX: usize = if cfg!(test) { 12 } else { 48 };
-const _: () =
-    assert!(CHAIN_MAX + LINK_MAX <= u8::MAX as usize && CHAIN_MAX + LINK_MAX <= CHUNK_MAX);
+/// moves all bytes after it in the buffer, on average half of at most 3 KB.
+pub(super) const CHAIN_BYTES_MAX: usize = if cfg!(test) { 12 } else { 48 };
+const _: () = assert!(
+    CHAIN_BYTES_MAX + LINK_BYTES_MAX <= u8::MAX as usize
+        && CHAIN_BYTES_MAX + LINK_BYTES_MAX <= CHUNK_BYTES_MAX
+);
 
 /// Extra capacity when the records grow: enough for a few versions, even if the records are small.
-const SPARE: usize = 32;
+const SPARE_BYTES: usize = 32;
 
-/// Addressed by the position of the key.
+/// The versions of a leaf's keys, addressed by the position of the key in the leaf.
 #[derive(Clone, Debug)]
 pub(super) struct Entries {
     heads: Vec<Head>,
@@ -38,9 +40,9 @@ pub(super) struct Entries {
 /// The location of a record, and its current version.
 struct Record {
     current: Version,
-    /// The current version's part.
-    own: Range<usize>,
-    /// The chain, which follows it.
+    /// The fields of the current version that do not fit into its head.
+    extra_fields: Range<usize>,
+    /// The chain of older versions, which follows the extra fields.
     chain: Range<usize>,
 }
 
@@ -81,11 +83,11 @@ impl Entries {
     }
 
     /// Whether the current version is not a tombstone.
-    pub(super) fn alive(&self, position: usize) -> bool {
-        self.heads[position].alive()
+    pub(super) fn is_live(&self, position: usize) -> bool {
+        self.heads[position].is_live()
     }
 
-    /// `main` of the current version.
+    /// The main revision (etcd's `mod_revision`) of the key's current version.
     pub(super) fn newest(&self, position: usize) -> i64 {
         self.heads[position].main()
     }
@@ -95,9 +97,10 @@ impl Entries {
         self.complete(self.heads[position], position)
     }
 
+    /// Builds the key's current version from its head and, if it has any, its extra fields.
     #[inline]
     fn complete(&self, head: Head, position: usize) -> Version {
-        if head.more() {
+        if head.has_extra_fields() {
             self.record(position).current
         } else {
             head.plain()
@@ -109,9 +112,9 @@ impl Entries {
     pub(super) fn at(&self, position: usize, at: i64) -> Option<Version> {
         let head = self.heads[position];
         if head.main() <= at {
-            head.alive().then(|| self.complete(head, position))
+            head.is_live().then(|| self.complete(head, position))
         } else {
-            self.superseded_at(position, at).and_then(Version::if_alive)
+            self.superseded_at(position, at).and_then(Version::if_live)
         }
     }
 
@@ -130,8 +133,8 @@ impl Entries {
             .or_else(|| self.history(position)?.newest_at(at))
     }
 
-    /// Fills `found`, newest first, with versions written after `revision`, tombstones included.
-    /// These may be only the oldest of them, but are none only if there are none.
+    /// Fills `found`, newest first, with versions written after `revision`, tombstones included. If
+    /// there are many, it gets only the oldest of them. It stays empty only if there are none.
     pub(super) fn after(&self, position: usize, revision: Revision, found: &mut Vec<Version>) {
         found.clear();
         if let Some(history) = self.history(position) {
@@ -147,56 +150,62 @@ impl Entries {
         }
     }
 
-    /// The lowest compaction mark at which the oldest version is garbage ([`due`]), `i64::MAX` if
-    /// there is no such mark.
-    pub(super) fn due(&self, position: usize) -> i64 {
+    /// The lowest compaction mark at which the oldest version is garbage ([`garbage_at`]),
+    /// `i64::MAX` if there is no such mark.
+    pub(super) fn garbage_at(&self, position: usize) -> i64 {
         if self.lengths[position] == 0 && self.histories.is_empty() {
-            return due(&self.heads[position].plain(), i64::MAX);
+            return garbage_at(&self.heads[position].plain(), i64::MAX);
         }
         let record = self.record(position);
         let chain = self.chain(&record);
         match self.history(position) {
-            Some(history) => history.due(
+            Some(history) => history.garbage_at(
                 chain
                     .last()
                     .map_or(self.heads[position].main(), |oldest| oldest.modified.main),
             ),
-            None => chain_due(chain, self.heads[position].main())
-                .unwrap_or_else(|| due(&record.current, i64::MAX)),
+            None => chain_garbage_at(chain, self.heads[position].main())
+                .unwrap_or_else(|| garbage_at(&record.current, i64::MAX)),
         }
     }
 
-    /// Replaces the current version `old` by `new`. Returns a bound on [`Entries::due`]. The
-    /// minimum of the bound and the old value is exact, since only the first superseded version
-    /// changes it.
+    /// Replaces the key's current version `old` by `new`. If `old` was the key's only version,
+    /// returns the new [`Entries::garbage_at`]. Otherwise that value is unchanged, and the result
+    /// is `i64::MAX`. So the caller updates its sums by taking the minimum.
     pub(super) fn supersede(&mut self, position: usize, old: &Version, new: &Version) -> i64 {
-        let Record { own, chain, .. } = self.record(position);
+        let Record {
+            extra_fields,
+            chain,
+            ..
+        } = self.record(position);
         let first = chain.is_empty() && self.history(position).is_none();
+        // The new beginning of the record: the extra fields of `new`, and then the link to `old`.
         let mut front = Scratch::new();
         self.heads[position] = Head::pack(new, &mut front);
-        let own_len = front.len();
+        let extra_len = front.len();
         front.link(new, old);
-        if chain.len() + front.len() - own_len > CHAIN_MAX {
-            front.truncate(own_len);
+        // If that link makes the chain too long, `old` and the chain move to the history instead.
+        if chain.len() + front.len() - extra_len > CHAIN_BYTES_MAX {
+            front.truncate(extra_len);
             self.spill(position, old, chain.clone());
-            self.replace(position, own.start..chain.end, front.as_slice());
+            self.replace(position, extra_fields.start..chain.end, front.as_slice());
         } else {
-            self.replace(position, own, front.as_slice());
+            self.replace(position, extra_fields, front.as_slice());
         }
         if first {
-            due(old, new.modified.main)
+            garbage_at(old, new.modified.main)
         } else {
             i64::MAX
         }
     }
 
-    /// Copies `newest` and the chain behind it to the history.
+    /// Copies `newest` and the chain after it to the history.
     fn spill(&mut self, position: usize, newest: &Version, chain: Range<usize>) {
         let run = Run {
             newest: *newest,
             older: &self.records[chain],
         };
-        match self.histories.binary_search_by_key(&position, place) {
+        match self.histories.binary_search_by_key(&position, key_position) {
             Ok(at) => self.histories[at].1.push(run),
             Err(at) => {
                 let history = History::of(run);
@@ -217,12 +226,14 @@ impl Entries {
         limit: usize,
         dropped: &mut Vec<Revision>,
     ) -> bool {
-        if dropped.len() >= limit || self.due(position) > mark {
+        if dropped.len() >= limit || self.garbage_at(position) > mark {
             return false;
         }
         let newest = self.heads[position].main();
         let record = self.record(position);
-        if let Ok(at) = self.histories.binary_search_by_key(&position, place) {
+        // The oldest versions are in the history, so the chain is pruned only once the history is
+        // empty.
+        if let Ok(at) = self.histories.binary_search_by_key(&position, key_position) {
             let next = self.chain(&record).last();
             let next = next.map_or(newest, |oldest| oldest.modified.main);
             if !self.histories[at].1.prune(next, mark, limit, dropped) {
@@ -231,22 +242,24 @@ impl Entries {
             self.histories.remove(at);
         }
         let kept = prune_chain(self.chain(&record), newest, mark, limit, dropped);
-        let gone = record.chain.start + kept..record.chain.end;
-        self.replace(position, gone, &[]);
-        let over = kept == 0 && dropped.len() < limit && due(&record.current, i64::MAX) <= mark;
-        if over {
+        let pruned = record.chain.start + kept..record.chain.end;
+        self.replace(position, pruned, &[]);
+        // The current version can be garbage too, if it is a tombstone. Then the key goes.
+        let is_key_removed =
+            kept == 0 && dropped.len() < limit && garbage_at(&record.current, i64::MAX) <= mark;
+        if is_key_removed {
             dropped.push(record.current.modified);
         }
-        over
+        is_key_removed
     }
 
     /// Inserts a new key. There must be room: see [`CAPACITY`].
     pub(super) fn insert(&mut self, position: usize, version: &Version) {
-        let mut own = Scratch::new();
-        let head = Head::pack(version, &mut own);
+        let mut extra_fields = Scratch::new();
+        let head = Head::pack(version, &mut extra_fields);
         let len = self.len();
         if len == self.heads.capacity() {
-            self.heads.reserve_exact(places(len + 1) - len);
+            self.heads.reserve_exact(head_capacity(len + 1) - len);
         }
         self.heads.insert(position, head);
         self.lengths.copy_within(position..len, position + 1);
@@ -256,14 +269,14 @@ impl Entries {
                 *other += 1;
             }
         }
-        if own.len() > 0 {
+        if extra_fields.len() > 0 {
             let start = self.start(position);
-            self.replace(position, start..start, own.as_slice());
+            self.replace(position, start..start, extra_fields.as_slice());
         }
     }
 
-    /// Appends a new key with its older versions: `chain`, of at most [`CHAIN_MAX`] bytes, and the
-    /// history before it.
+    /// Appends a new key with its older versions: `chain`, of at most [`CHAIN_BYTES_MAX`] bytes,
+    /// and the history before it.
     pub(super) fn push(&mut self, version: &Version, chain: &[u8], history: Option<History>) {
         let position = self.len();
         self.insert(position, version);
@@ -325,8 +338,9 @@ impl Entries {
 
     /// Frees unused capacity.
     pub(super) fn shrink(&mut self) {
-        self.heads.shrink_to(places(self.len()));
-        self.records.shrink_to(rounded(self.records.len() + SPARE));
+        self.heads.shrink_to(head_capacity(self.len()));
+        self.records
+            .shrink_to(size_class(self.records.len() + SPARE_BYTES));
         self.histories.shrink_to_fit();
     }
 
@@ -334,7 +348,10 @@ impl Entries {
         if self.histories.is_empty() {
             return None;
         }
-        let at = self.histories.binary_search_by_key(&position, place).ok()?;
+        let at = self
+            .histories
+            .binary_search_by_key(&position, key_position)
+            .ok()?;
         Some(&self.histories[at].1)
     }
 
@@ -351,11 +368,12 @@ impl Entries {
 
     fn record(&self, position: usize) -> Record {
         let Range { start, end } = self.bounds(position);
-        let (current, own) = self.heads[position].unpack(&self.records[start..end]);
+        // `unpack` returns the length of the extra fields in bytes.
+        let (current, extra_bytes) = self.heads[position].unpack(&self.records[start..end]);
         Record {
             current,
-            own: start..start + own,
-            chain: start + own..end,
+            extra_fields: start..start + extra_bytes,
+            chain: start + extra_bytes..end,
         }
     }
 
@@ -366,11 +384,13 @@ impl Entries {
     /// Replaces a part of the record at `position` by `new`.
     fn replace(&mut self, position: usize, part: Range<usize>, new: &[u8]) {
         let len = self.records.len();
+        // The length of the buffer after the replacement.
         let changed = len - part.len() + new.len();
         self.lengths[position] =
             (usize::from(self.lengths[position]) + new.len() - part.len()) as u8;
         if changed > self.records.capacity() {
-            self.records.reserve_exact(rounded(changed + SPARE) - len);
+            self.records
+                .reserve_exact(size_class(changed + SPARE_BYTES) - len);
         }
         if changed > len {
             self.records.resize(changed, 0);
@@ -383,12 +403,12 @@ impl Entries {
 }
 
 /// The capacity for `count` heads, rounded up to an allocator's size class.
-fn places(count: usize) -> usize {
+fn head_capacity(count: usize) -> usize {
     const SIZE: usize = size_of::<Head>();
-    rounded(count * SIZE) / SIZE
+    size_class(count * SIZE) / SIZE
 }
 
-fn place((position, _): &(u16, History)) -> usize {
+fn key_position((position, _): &(u16, History)) -> usize {
     usize::from(*position)
 }
 
@@ -401,13 +421,13 @@ impl Entries {
         assert!(
             self.histories
                 .iter()
-                .all(|history| place(history) < self.len())
+                .all(|history| key_position(history) < self.len())
         );
         (0..self.len())
             .map(|position| {
                 let versions = self.versions(position);
                 assert!(versions.is_sorted_by(|a, b| a.modified < b.modified));
-                assert!(self.record(position).chain.len() <= CHAIN_MAX);
+                assert!(self.record(position).chain.len() <= CHAIN_BYTES_MAX);
                 versions.len() - 1
             })
             .sum()

@@ -1,6 +1,7 @@
-//! The logical content of a compacted store, version by version.
+//! Iterates over all versions that a compaction keeps, for HashKV. Garbage is skipped, so the
+//! result is the same on all members, however far each has pruned.
 
-use super::node::{Child, Inner, Leaf, Node};
+use super::node::{Inner, Leaf, Node, Subtree};
 use super::version::Version;
 use crate::Revision;
 
@@ -15,22 +16,25 @@ pub struct Generation<'a> {
     pub tombstone: bool,
 }
 
-/// See [`View::history_at_compaction`](super::View::history_at_compaction).
+/// An iterator over the retained versions: in key order, and each key's versions oldest first.
+/// [`View::history_at_compaction`](super::View::history_at_compaction) creates it.
 pub struct Generations<'a> {
     /// Inner nodes above the leaf with the next child to visit.
     path: Vec<(&'a Inner, usize)>,
     leaf: &'a Leaf,
     at: usize,
-    /// The last version of the current key that was returned.
+    /// The last version of the current key that was returned. That key has the position `at` in
+    /// `leaf`.
     last: Option<Revision>,
     /// Later versions of the current key, newest first: as many as were decoded at once.
     next: Vec<Version>,
     compacted: i64,
+    /// The highest main revision that is returned.
     until: i64,
 }
 
 impl<'a> Generations<'a> {
-    pub(super) fn new(root: &'a Child, compacted: i64, until: i64) -> Generations<'a> {
+    pub(super) fn new(root: &'a Subtree, compacted: i64, until: i64) -> Generations<'a> {
         let mut path = Vec::new();
         let mut node = &root.node;
         loop {
@@ -73,13 +77,15 @@ impl<'a> Generations<'a> {
     }
 
     /// The version of the current key that comes after `last`.
-    fn following(&mut self) -> Option<Version> {
+    fn next_version_of_key(&mut self) -> Option<Version> {
         let (entries, at) = (&self.leaf.entries, self.at);
+        // A key begins with the version that the compaction has kept, if there is one. All versions
+        // after the compacted revision follow.
         if self.last.is_none() {
             self.next.clear();
             let base = entries
                 .newest_at(at, self.compacted.min(self.until))
-                .filter(|version| version.alive() || version.modified.main >= self.compacted);
+                .filter(|version| version.is_live() || version.modified.main >= self.compacted);
             self.next.extend(base);
         }
         if self.next.is_empty() {
@@ -104,13 +110,13 @@ impl<'a> Iterator for Generations<'a> {
                 self.next_leaf()?;
                 continue;
             }
-            if let Some(version) = self.following() {
+            if let Some(version) = self.next_version_of_key() {
                 self.last = Some(version.modified);
                 let key = self.leaf.keys.get(self.at);
                 return Some(Generation {
                     key,
                     revision: version.modified,
-                    tombstone: !version.alive(),
+                    tombstone: !version.is_live(),
                 });
             }
             self.at += 1;

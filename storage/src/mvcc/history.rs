@@ -4,23 +4,23 @@
 //! the cost of a lookup, or of a push while a snapshot exists, must not depend on their number.
 //! This is a tree with all leaves at one depth. It grows at its right edge and shrinks at its left
 //! one, and each operation copies at most one node per level. A leaf is a [`Chain`] of up to
-//! [`CHUNK_MAX`] bytes in one allocation.
+//! [`CHUNK_BYTES_MAX`] bytes in one allocation.
 
-use super::packed::{Chain, LINK_MAX, ORIGIN, Scratch};
-use super::version::{Version, due};
+use super::packed::{Chain, LINK_BYTES_MAX, ORIGIN, Scratch};
+use super::version::{Version, garbage_at};
 use crate::Revision;
 use std::sync::Arc;
 
 /// The maximum number of branches of an inner node.
-const WIDTH: usize = if cfg!(test) { 4 } else { 32 };
+const BRANCHES_MAX: usize = if cfg!(test) { 4 } else { 32 };
 
 /// The maximum length of a chain here: three times as long as in an index leaf. It is not longer,
 /// because a lookup decodes it, in up to 0.5 us. With its length and two reference counts it fills
 /// a size class of the allocator.
-pub(super) const CHUNK_MAX: usize = if cfg!(test) { 111 } else { 175 };
-const _: () = assert!(CHUNK_MAX <= u8::MAX as usize && CHUNK_MAX > LINK_MAX);
+pub(super) const CHUNK_BYTES_MAX: usize = if cfg!(test) { 111 } else { 175 };
+const _: () = assert!(CHUNK_BYTES_MAX <= u8::MAX as usize && CHUNK_BYTES_MAX > LINK_BYTES_MAX);
 
-/// At least one version.
+/// The older versions of one key. It is never empty.
 #[derive(Clone, Debug)]
 pub(super) enum History {
     Chunk(Chunk),
@@ -41,8 +41,8 @@ pub(super) struct Branch {
     below: History,
 }
 
-/// Versions to append: `newest`, and the chain behind it, of at most [`CHUNK_MAX`] − [`LINK_MAX`]
-/// bytes.
+/// Versions to append: `newest`, and the chain after it, of at most [`CHUNK_BYTES_MAX`] −
+/// [`LINK_BYTES_MAX`] bytes.
 #[derive(Clone, Copy)]
 pub(super) struct Run<'a> {
     pub(super) newest: Version,
@@ -70,9 +70,10 @@ impl History {
         if self.push_below(run, &oldest) {
             return;
         }
+        // The tree is full, so it gets a new root above the old tree and a sibling with the run.
         let right = Branch {
             first: oldest.modified,
-            below: self.beside(run, &oldest),
+            below: self.new_sibling(run, &oldest),
         };
         let left = Branch {
             first: self.oldest().modified,
@@ -87,7 +88,7 @@ impl History {
             History::Chunk(chunk) => chunk.push(run, oldest),
             History::Tree(branches) => {
                 let branches = Arc::make_mut(branches);
-                let full = branches.len() >= WIDTH;
+                let full = branches.len() >= BRANCHES_MAX;
                 let Some(last) = branches.last_mut() else {
                     return false;
                 };
@@ -95,7 +96,7 @@ impl History {
                     return true;
                 }
                 if !full {
-                    let below = last.below.beside(run, oldest);
+                    let below = last.below.new_sibling(run, oldest);
                     branches.push(Branch {
                         first: oldest.modified,
                         below,
@@ -107,10 +108,10 @@ impl History {
     }
 
     /// A subtree of the same depth that holds only `run`.
-    fn beside(&self, run: Run<'_>, oldest: &Version) -> History {
+    fn new_sibling(&self, run: Run<'_>, oldest: &Version) -> History {
         match self {
             History::Tree(branches) if !branches.is_empty() => {
-                let below = branches[0].below.beside(run, oldest);
+                let below = branches[0].below.new_sibling(run, oldest);
                 History::Tree(Arc::new(vec![Branch {
                     first: oldest.modified,
                     below,
@@ -168,19 +169,20 @@ impl History {
         }
     }
 
-    /// [`due`] of the oldest version. `next` is the revision of the first version after all these.
-    pub(super) fn due(&self, next: i64) -> i64 {
+    /// [`garbage_at`] of the oldest version. `next` is the revision of the first version after all
+    /// these.
+    pub(super) fn garbage_at(&self, next: i64) -> i64 {
         match self {
-            History::Chunk(chunk) => chain_due(chunk.chain(), next).unwrap_or(i64::MAX),
+            History::Chunk(chunk) => chain_garbage_at(chunk.chain(), next).unwrap_or(i64::MAX),
             History::Tree(branches) => branches.first().map_or(i64::MAX, |branch| {
                 let next = branches.get(1).map_or(next, |branch| branch.first.main);
-                branch.below.due(next)
+                branch.below.garbage_at(next)
             }),
         }
     }
 
     /// Removes versions that are garbage at `mark`, oldest first, until `dropped` holds `limit` of
-    /// them. Returns true if nothing remains. `next` is as in [`History::due`].
+    /// them. Returns true if nothing remains. `next` is as in [`History::garbage_at`].
     pub(super) fn prune(
         &mut self,
         next: i64,
@@ -238,14 +240,14 @@ impl Chunk {
     fn of(parts: &[&[u8]]) -> Chunk {
         /// The size of an [`Arc`]'s reference counts, which precede its content.
         const COUNTS: usize = 16;
-        let mut bytes = [0; rounded(COUNTS + 1 + CHUNK_MAX)];
+        let mut bytes = [0; size_class(COUNTS + 1 + CHUNK_BYTES_MAX)];
         let mut end = 1;
         for part in parts {
             bytes[end..end + part.len()].copy_from_slice(part);
             end += part.len();
         }
         bytes[0] = (end - 1) as u8;
-        Chunk(bytes[..rounded(COUNTS + end) - COUNTS].into())
+        Chunk(bytes[..size_class(COUNTS + end) - COUNTS].into())
     }
 
     fn bytes(&self) -> &[u8] {
@@ -256,7 +258,8 @@ impl Chunk {
         Chain::new(ORIGIN, self.bytes())
     }
 
-    /// Returns false if there is no room.
+    /// Puts `run`, whose last version is `oldest`, in front of the chain. The chain's first link is
+    /// encoded again, relative to `oldest`. Returns false if there is no room.
     fn push(&mut self, run: Run<'_>, oldest: &Version) -> bool {
         let mut rest = self.chain();
         let Some(before) = rest.next() else {
@@ -266,7 +269,7 @@ impl Chunk {
         newest.link(&ORIGIN, &run.newest);
         joint.link(oldest, &before);
         let parts = [newest.as_slice(), run.older, joint.as_slice(), rest.rest()];
-        let fits = parts.iter().map(|part| part.len()).sum::<usize>() <= CHUNK_MAX;
+        let fits = parts.iter().map(|part| part.len()).sum::<usize>() <= CHUNK_BYTES_MAX;
         if fits {
             let chunk = Chunk::of(&parts);
             *self = chunk;
@@ -285,21 +288,21 @@ impl Chunk {
 
 /// The smallest size not less than `size` that wastes no memory: allocators have four size classes
 /// between two powers of two.
-pub(super) const fn rounded(size: usize) -> usize {
+pub(super) const fn size_class(size: usize) -> usize {
     let step = size.next_power_of_two() / 8;
     size.next_multiple_of(if step < 16 { 16 } else { step })
 }
 
-/// [`due`] of the oldest version of a chain, `None` if it is empty. `next` is the revision of the
-/// version after the chain.
-pub(super) fn chain_due(chain: Chain<'_>, mut next: i64) -> Option<i64> {
+/// [`garbage_at`] of the oldest version of a chain, `None` if it is empty. `next` is the revision
+/// of the version after the chain.
+pub(super) fn chain_garbage_at(chain: Chain<'_>, mut next: i64) -> Option<i64> {
     let mut oldest = None;
     for version in chain {
         if let Some(Version { modified, .. }) = oldest.replace(version) {
             next = modified.main;
         }
     }
-    oldest.map(|oldest| due(&oldest, next))
+    oldest.map(|oldest| garbage_at(&oldest, next))
 }
 
 /// Appends the oldest versions of a chain that are garbage at `mark` to `dropped`, oldest first,
@@ -317,17 +320,19 @@ pub(super) fn prune_chain(
     let mut newer = 0;
     for version in chain.clone() {
         // Everything older than garbage is garbage.
-        if dropped.len() > before || due(&version, next) <= mark {
+        if dropped.len() > before || garbage_at(&version, next) <= mark {
             dropped.push(version.modified);
         } else {
             newer += 1;
         }
         next = version.modified.main;
     }
+    // The chain has yielded the newest garbage first. Only the oldest is dropped, up to `limit`.
     let garbage = dropped.len() - before;
     dropped[before..].reverse();
     dropped.truncate(limit.max(before));
     let kept = newer + garbage - (dropped.len() - before);
+    // Skip the links of the kept versions, to find their length in bytes.
     rest.by_ref().take(kept).for_each(drop);
     whole - rest.rest().len()
 }
@@ -346,7 +351,7 @@ impl History {
                     0
                 }
                 History::Tree(branches) => {
-                    assert!((if root { 2 } else { 1 }..=WIDTH).contains(&branches.len()));
+                    assert!((if root { 2 } else { 1 }..=BRANCHES_MAX).contains(&branches.len()));
                     let mut depths = Vec::new();
                     for branch in branches.iter() {
                         assert!(branch.first <= branch.below.oldest().modified);

@@ -5,15 +5,17 @@ use super::{Mvcc, REVISION_MAX, Version, View};
 use crate::Revision;
 use std::collections::HashMap;
 
-/// The highest revision and version that may be imported. Backups may have twice as much, and the
-/// store twice that, so that later writes exceed neither.
+/// The highest revision and version that may be imported. The limit for backups is twice as high,
+/// and that of the store four times. So later writes to an imported tenant exceed neither.
 pub const IMPORTED_REVISION_MAX: i64 = REVISION_MAX / 4;
 
 /// Checks that rows continue the history of an index, before any of them is added.
 pub struct ImportCheck<'a> {
     view: View<'a>,
     permits_lost_history: bool,
+    /// The revision of the previous row, or at first the end of the index.
     last: Revision,
+    /// The newest version of each key among the checked rows, which are not in `view`.
     newest: HashMap<&'a [u8], Version>,
 }
 
@@ -49,7 +51,8 @@ impl<'a> ImportCheck<'a> {
         });
         let is_valid = match before {
             Some(before) => follows(&before, &version),
-            // The same as for a deleted key, which another member may not have pruned yet.
+            // An unknown key is treated like a deleted one, because another member may not have
+            // pruned its tombstone yet, and all members must agree.
             None => self.permits_lost_history || follows(&Version::tombstone(self.last), &version),
         };
         self.last = row.revision;

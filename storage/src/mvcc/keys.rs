@@ -4,9 +4,9 @@
 //! shared slice for each key. A search touches only a few neighbouring cache lines, and copying a
 //! node for a snapshot is a copy of bytes.
 
-use super::history::rounded;
+use super::history::size_class;
 use super::node::{INNER_MAX, LEAF_MAX};
-use super::prune::SCARCE;
+use super::prune::UNDERFULL_DIVISOR;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -14,14 +14,16 @@ use std::sync::Arc;
 
 /// Longer keys are stored outside the buffer and shared. So copying a node costs a bounded number
 /// of bytes, however long the clients' keys are. It also keeps every offset within `u16`.
-pub(super) const PACKED_MAX: usize = 256;
+pub(super) const PACKED_BYTES_MAX: usize = 256;
 
 /// A node holds one key more than its maximum before it is split, and a quarter more while it is
 /// merged with a small neighbour.
 pub(super) const CAPACITY: usize = 80;
-const _: () =
-    assert!(LEAF_MAX + LEAF_MAX / SCARCE <= CAPACITY && INNER_MAX + INNER_MAX / SCARCE <= CAPACITY);
-const _: () = assert!(CAPACITY * PACKED_MAX <= u16::MAX as usize);
+const _: () = assert!(
+    LEAF_MAX + LEAF_MAX / UNDERFULL_DIVISOR <= CAPACITY
+        && INNER_MAX + INNER_MAX / UNDERFULL_DIVISOR <= CAPACITY
+);
+const _: () = assert!(CAPACITY * PACKED_BYTES_MAX <= u16::MAX as usize);
 
 /// Keys in ascending order, addressed by position.
 #[derive(Clone, Debug)]
@@ -104,12 +106,16 @@ impl Keys {
     }
 
     pub(super) fn insert(&mut self, position: usize, key: &[u8]) {
-        let packed = if key.len() > PACKED_MAX { &[][..] } else { key };
+        let packed = if key.len() > PACKED_BYTES_MAX {
+            &[][..]
+        } else {
+            key
+        };
         let start = self.start(position);
         let len = self.bytes.len() + packed.len();
         if len > self.bytes.capacity() {
             // Doubling would waste a quarter of the buffer on average.
-            self.bytes.reserve_exact(rounded(len) - self.bytes.len());
+            self.bytes.reserve_exact(size_class(len) - self.bytes.len());
         }
         self.bytes.splice(start..start, packed.iter().copied());
         self.ends.copy_within(position..self.len, position + 1);
@@ -123,7 +129,7 @@ impl Keys {
                 *other += 1;
             }
         }
-        if key.len() > PACKED_MAX {
+        if key.len() > PACKED_BYTES_MAX {
             let at = self
                 .long
                 .partition_point(|(other, _)| usize::from(*other) < position);
@@ -135,7 +141,7 @@ impl Keys {
         self.insert(self.len, key);
     }
 
-    /// Appends a key that is longer than [`PACKED_MAX`], without a copy.
+    /// Appends a key that is longer than [`PACKED_BYTES_MAX`], without a copy.
     pub(super) fn push_long(&mut self, key: Arc<[u8]>) {
         let position = self.len as u16;
         self.push(&[]);
@@ -178,7 +184,7 @@ impl Keys {
             *other -= position as u16;
         }
         self.len = position;
-        self.bytes.shrink_to(rounded(start));
+        self.bytes.shrink_to(size_class(start));
         right
     }
 
@@ -239,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn long_and_short_keys_keep_their_places() {
+    fn long_and_short_keys_keep_their_order() {
         let mut keys = Keys::default();
         let mut model: Vec<Vec<u8>> = Vec::new();
         for round in 0..60usize {
@@ -268,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_separator_is_short_and_between() {
+    fn a_separator_is_the_shortest_key_between_two_keys() {
         for (left, right, expected) in [
             ("a", "b", "b"),
             ("abc", "abd", "abd"),

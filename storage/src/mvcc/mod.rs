@@ -5,6 +5,10 @@
 //! same state on every member.
 //!
 //! One writer changes the index. Readers take a [`Snapshot`] in O(1) and may keep it.
+//!
+//! A compaction only sets the *compaction mark*, etcd's compacted revision. Versions that no read
+//! or watch from the mark on can see are *garbage*, and *pruning* removes them later, in bounded
+//! steps.
 
 mod build;
 mod chains;
@@ -34,8 +38,8 @@ pub use version::Version;
 pub use view::{KeySpan, Snapshot, View};
 
 use crate::Revision;
-use node::Child;
-use prune::Pass;
+use node::Subtree;
+use prune::PrunePass;
 
 /// The revision of an empty store (docs/internals/etcd-behaviour.md §3.1).
 const FIRST_REVISION: i64 = 1;
@@ -45,7 +49,7 @@ const NEVER_COMPACTED: i64 = -1;
 
 /// One tenant's index, for its writer.
 pub struct Mvcc {
-    root: Child,
+    root: Subtree,
     revision: i64,
     compacted: i64,
     /// Total length of all keys in the index, for the memory estimate.
@@ -86,7 +90,7 @@ impl Mvcc {
     /// An empty index at revision 1, never compacted.
     pub fn new() -> Mvcc {
         Mvcc {
-            root: Child::empty(),
+            root: Subtree::empty(),
             revision: FIRST_REVISION,
             compacted: NEVER_COMPACTED,
             key_bytes: 0,
@@ -168,7 +172,7 @@ impl Mvcc {
     /// Like [`Self::prune`], but removes only what was garbage after the compaction at `mark`.
     pub fn prune_as_of(&mut self, mark: i64, max_versions: usize) -> Pruned {
         let keys = self.root.sum.keys;
-        let mut pass = Pass {
+        let mut pass = PrunePass {
             mark: mark.min(self.compacted),
             limit: max_versions,
             dropped: Vec::new(),
@@ -186,7 +190,7 @@ impl Mvcc {
 
     /// Whether nothing is left to remove at the compaction mark.
     pub fn is_pruned(&self) -> bool {
-        self.root.sum.due > self.compacted
+        self.root.sum.garbage_at > self.compacted
     }
 
     /// The number of versions of all keys. Each has a row in the backend.

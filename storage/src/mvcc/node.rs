@@ -27,8 +27,8 @@ pub(super) struct Summary {
     /// The highest `main` at which a key was changed. Readers at or above it see the current
     /// versions.
     pub(super) newest: i64,
-    /// The lowest compaction mark at which something here is garbage ([`Entries::due`]).
-    pub(super) due: i64,
+    /// The lowest compaction mark at which something here is garbage ([`Entries::garbage_at`]).
+    pub(super) garbage_at: i64,
 }
 
 impl Summary {
@@ -36,7 +36,7 @@ impl Summary {
         keys: 0,
         live: 0,
         newest: i64::MIN,
-        due: i64::MAX,
+        garbage_at: i64::MAX,
     };
 
     fn add(self, other: Summary) -> Summary {
@@ -44,19 +44,19 @@ impl Summary {
             keys: self.keys + other.keys,
             live: self.live + other.live,
             newest: self.newest.max(other.newest),
-            due: self.due.min(other.due),
+            garbage_at: self.garbage_at.min(other.garbage_at),
         }
     }
 
     /// Whether a reader at `at` sees nothing at all here.
-    pub(super) fn invisible(&self, at: i64) -> bool {
+    pub(super) fn is_empty_at(&self, at: i64) -> bool {
         self.live == 0 && self.newest <= at
     }
 }
 
 /// A subtree, with its sums. The root is one too.
 #[derive(Clone, Debug)]
-pub(super) struct Child {
+pub(super) struct Subtree {
     pub(super) node: Node,
     pub(super) sum: Summary,
 }
@@ -73,13 +73,13 @@ pub(super) struct Leaf {
     pub(super) entries: Entries,
 }
 
-/// At least one child; at least two in the root.
+/// An inner node. It has at least one child, and at least two if it is the root.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inner {
     /// One fewer than children: `separators[i]` is greater than every key of `children[i]` and not
     /// greater than any of `children[i + 1]`.
     pub(super) separators: Keys,
-    pub(super) children: Vec<Child>,
+    pub(super) children: Vec<Subtree>,
 }
 
 impl Leaf {
@@ -87,15 +87,15 @@ impl Leaf {
         (0..self.entries.len()).fold(Summary::EMPTY, |sum, at| {
             sum.add(Summary {
                 keys: 1,
-                live: usize::from(self.entries.alive(at)),
+                live: usize::from(self.entries.is_live(at)),
                 newest: self.entries.newest(at),
-                due: self.entries.due(at),
+                garbage_at: self.entries.garbage_at(at),
             })
         })
     }
 
-    pub(super) fn into_child(self) -> Child {
-        Child {
+    pub(super) fn into_subtree(self) -> Subtree {
+        Subtree {
             sum: self.summary(),
             node: Node::Leaf(Arc::new(self)),
         }
@@ -109,8 +109,8 @@ impl Inner {
             .fold(Summary::EMPTY, |sum, child| sum.add(child.sum))
     }
 
-    pub(super) fn into_child(self) -> Child {
-        Child {
+    pub(super) fn into_subtree(self) -> Subtree {
+        Subtree {
             sum: self.summary(),
             node: Node::Inner(Arc::new(self)),
         }
@@ -125,9 +125,9 @@ impl Inner {
     }
 }
 
-impl Child {
-    pub(super) fn empty() -> Child {
-        Child {
+impl Subtree {
+    pub(super) fn empty() -> Subtree {
+        Subtree {
             node: Node::Leaf(Arc::default()),
             sum: Summary::EMPTY,
         }
@@ -183,18 +183,20 @@ impl Child {
         }
     }
 
-    /// The number of keys at the ranks in `window` that a reader at `at` sees.
+    /// The number of keys that a reader at revision `at` sees among the ranks in `window`. A *rank*
+    /// is a key's position in the subtree, counting deleted keys too.
     pub(super) fn count(&self, window: Range<usize>, at: i64) -> usize {
-        if window.is_empty() || self.sum.invisible(at) {
+        if window.is_empty() || self.sum.is_empty_at(at) {
             return 0;
         }
+        // If nothing here has changed after `at`, the sums can often give the result.
         if window.start == 0 && window.end >= self.sum.keys && self.sum.newest <= at {
             return self.sum.live;
         }
         match &self.node {
             _ if self.sum.newest <= at && self.sum.live == self.sum.keys => window.len(),
             Node::Leaf(leaf) if self.sum.newest <= at => window
-                .filter(|position| leaf.entries.alive(*position))
+                .filter(|position| leaf.entries.is_live(*position))
                 .count(),
             Node::Leaf(leaf) => window
                 .filter(|position| leaf.entries.at(*position, at).is_some())
@@ -223,14 +225,14 @@ impl Child {
 }
 
 #[cfg(test)]
-impl Child {
+impl Subtree {
     /// Checks the whole tree. Returns the number of superseded versions and the total length of the
     /// keys.
     pub(super) fn check(&self) -> (usize, usize) {
         self.check_below(None, None, true).1
     }
 
-    /// Returns the depth below, and the result of [`Child::check`].
+    /// Returns the depth below, and the result of [`Subtree::check`].
     fn check_below(
         &self,
         low: Option<&[u8]>,

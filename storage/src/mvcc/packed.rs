@@ -7,9 +7,13 @@
 //!
 //! One link: the difference of the `main` revisions, times two, as a LEB128. If the lowest bit is
 //! set, a byte of flags follows, and then the fields that it names.
+//!
+//! For example, if a key was put at revisions 100 and 103 with the same lease, the link to the
+//! older version is the single byte 6.
 
 use super::version::Version;
 use crate::Revision;
+use holdfast_codec::{ByteReader, encode_varint, zigzag};
 
 /// Flags for the fields that follow, because they differ from the expected values.
 const SUB: u8 = 1;
@@ -20,21 +24,21 @@ const MAIN: u8 = 16;
 
 /// The maximum length of a link: a difference of one byte, flags, `main`, `sub`, create revision,
 /// version and lease. (A long difference takes the place of `main`.)
-pub(super) const LINK_MAX: usize = 1 + 1 + 10 + 5 + 10 + 10 + 10;
+pub(super) const LINK_BYTES_MAX: usize = 1 + 1 + 10 + 5 + 10 + 10 + 10;
 
 /// The version to which the newest link of an independent chain refers.
 pub(super) const ORIGIN: Version = Version::tombstone(Revision::first(0));
 
 /// A small buffer on the stack, with room for the rest of a [`Head`] and one link.
 pub(super) struct Scratch {
-    bytes: [u8; 2 * LINK_MAX],
+    bytes: [u8; 2 * LINK_BYTES_MAX],
     len: usize,
 }
 
 impl Scratch {
     pub(super) const fn new() -> Scratch {
         Scratch {
-            bytes: [0; 2 * LINK_MAX],
+            bytes: [0; 2 * LINK_BYTES_MAX],
             len: 0,
         }
     }
@@ -58,23 +62,20 @@ impl Scratch {
         self.len += 1;
     }
 
-    pub(super) fn number(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.byte(number as u8 | 0x80);
-            number >>= 7;
-        }
-        self.byte(number as u8);
+    pub(super) fn number(&mut self, number: u64) {
+        encode_varint(number, |byte| self.byte(byte));
     }
 
     /// Appends the link from `newer` to `older`.
     pub(super) fn link(&mut self, newer: &Version, older: &Version) {
         let main = older.modified.main;
         let mut flags = differences(&expected(newer, main), older);
-        let mut apart = newer.modified.main.wrapping_sub(main) as u64;
-        if apart >> 63 != 0 {
-            (flags, apart) = (flags | MAIN, 0);
+        let mut distance = newer.modified.main.wrapping_sub(main) as u64;
+        // A negative distance cannot be encoded, so `main` is stored as a field instead.
+        if distance >> 63 != 0 {
+            (flags, distance) = (flags | MAIN, 0);
         }
-        self.number(apart << 1 | u64::from(flags != 0));
+        self.number(distance << 1 | u64::from(flags != 0));
         if flags != 0 {
             self.fields(flags, older);
         }
@@ -85,13 +86,13 @@ impl Scratch {
         let main = version.modified.main;
         self.byte(flags);
         if flags & MAIN != 0 {
-            self.number(folded(main));
+            self.number(zigzag(main));
         }
         if flags & SUB != 0 {
             self.number(u64::from(version.modified.sub));
         }
         if flags & CREATE != 0 {
-            self.number(folded(main.wrapping_sub(version.create_revision)));
+            self.number(zigzag(main.wrapping_sub(version.create_revision)));
         }
         if flags & VERSION != 0 {
             self.number(version.version as u64);
@@ -100,15 +101,6 @@ impl Scratch {
             self.number(version.lease as u64);
         }
     }
-}
-
-/// Maps a number near zero, of either sign, to a small one (zigzag encoding).
-const fn folded(number: i64) -> u64 {
-    (number << 1 ^ number >> 63) as u64
-}
-
-const fn unfolded(number: u64) -> i64 {
-    (number >> 1) as i64 ^ -((number & 1) as i64)
 }
 
 /// The expected version before `newer`, if it was written at `main`.
@@ -122,6 +114,7 @@ fn expected(newer: &Version, main: i64) -> Version {
             version: 1,
             lease: 0,
         },
+        // Before a key's first version, the key was deleted.
         1 => Version::tombstone(modified),
         version => Version {
             create_revision: newer.create_revision,
@@ -141,34 +134,20 @@ fn differences(expected: &Version, version: &Version) -> u8 {
         | flag(version.lease != expected.lease, LEASE)
 }
 
-/// Removes a LEB128 from the front; `None` if it is incomplete.
-pub(super) fn number(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        number |= u64::from(byte & 0x7f) << shift;
-        if *byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
-}
-
 /// Removes the fields named by `flags`, except `main`, and stores them in `version`.
 fn fields(bytes: &mut &[u8], flags: u8, version: &mut Version) -> Option<()> {
     if flags & SUB != 0 {
-        version.modified.sub = number(bytes)? as u32;
+        version.modified.sub = bytes.take_varint().ok()? as u32;
     }
     if flags & CREATE != 0 {
-        let back = unfolded(number(bytes)?);
+        let back = bytes.take_signed_varint().ok()?;
         version.create_revision = version.modified.main.wrapping_sub(back);
     }
     if flags & VERSION != 0 {
-        version.version = number(bytes)? as i64;
+        version.version = bytes.take_varint().ok()? as i64;
     }
     if flags & LEASE != 0 {
-        version.lease = number(bytes)? as i64;
+        version.lease = bytes.take_varint().ok()? as i64;
     }
     Some(())
 }
@@ -181,7 +160,7 @@ pub(super) struct Chain<'a> {
 }
 
 impl<'a> Chain<'a> {
-    /// The chain that was written behind `newer`.
+    /// The chain that was written after `newer`.
     pub(super) fn new(newer: Version, bytes: &'a [u8]) -> Chain<'a> {
         Chain { newer, rest: bytes }
     }
@@ -197,7 +176,7 @@ impl Iterator for Chain<'_> {
 
     #[inline]
     fn next(&mut self) -> Option<Version> {
-        let word = number(&mut self.rest)?;
+        let word = self.rest.take_varint().ok()?;
         let mut main = self.newer.modified.main.wrapping_sub((word >> 1) as i64);
         let version = if word & 1 == 0 {
             expected(&self.newer, main)
@@ -205,7 +184,7 @@ impl Iterator for Chain<'_> {
             let (flags, rest) = self.rest.split_first()?;
             self.rest = rest;
             if flags & MAIN != 0 {
-                main = unfolded(number(&mut self.rest)?);
+                main = self.rest.take_signed_varint().ok()?;
             }
             let mut version = expected(&self.newer, main);
             fields(&mut self.rest, *flags, &mut version)?;
@@ -216,20 +195,20 @@ impl Iterator for Chain<'_> {
     }
 }
 
-/// A key's current version, as far as it is like those of most keys: written by a transaction's
-/// first change, without a lease. Any other fields precede the key's chain.
+/// The fixed-size part of a key's current version. It is complete for most keys: those written by a
+/// transaction's first change, without a lease. Any extra fields precede the key's chain.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Head {
     main: i64,
     /// `main` minus the create revision.
     age: u32,
-    /// [`Version::version`] in the lower bits, or any number but 0 if it does not fit; [`MORE`] if
-    /// other fields exist.
+    /// [`Version::version`] in the lower bits, or any number but 0 if it does not fit;
+    /// [`HAS_EXTRA_FIELDS`] if other fields exist.
     version: u32,
 }
 
 /// In [`Head::version`]: flags and other fields precede the chain.
-const MORE: u32 = 1 << 31;
+const HAS_EXTRA_FIELDS: u32 = 1 << 31;
 
 impl Head {
     /// Writes the fields that do not fit here to `rest`.
@@ -238,7 +217,7 @@ impl Head {
         let age = main.checked_sub(version.create_revision);
         let low = u32::try_from(version.version)
             .ok()
-            .filter(|low| low & MORE == 0);
+            .filter(|low| low & HAS_EXTRA_FIELDS == 0);
         let mut head = Head {
             main,
             age: age.and_then(|age| u32::try_from(age).ok()).unwrap_or(0),
@@ -246,7 +225,7 @@ impl Head {
         };
         let flags = differences(&head.plain(), version);
         if flags != 0 {
-            head.version |= MORE;
+            head.version |= HAS_EXTRA_FIELDS;
             rest.fields(flags, version);
         }
         head
@@ -256,7 +235,7 @@ impl Head {
     pub(super) fn unpack(self, record: &[u8]) -> (Version, usize) {
         let mut version = self.plain();
         let mut rest = record;
-        if self.more()
+        if self.has_extra_fields()
             && let Some((flags, fields_on)) = rest.split_first()
         {
             rest = fields_on;
@@ -269,7 +248,7 @@ impl Head {
     /// The version, if there are no other fields.
     #[inline]
     pub(super) fn plain(self) -> Version {
-        let version = i64::from(self.version & !MORE);
+        let version = i64::from(self.version & !HAS_EXTRA_FIELDS);
         Version {
             create_revision: match version {
                 0 => 0,
@@ -282,16 +261,16 @@ impl Head {
     }
 
     /// Whether other fields precede the chain.
-    pub(super) fn more(self) -> bool {
-        self.version & MORE != 0
+    pub(super) fn has_extra_fields(self) -> bool {
+        self.version & HAS_EXTRA_FIELDS != 0
     }
 
     pub(super) fn main(self) -> i64 {
         self.main
     }
 
-    /// See [`Version::alive`].
-    pub(super) fn alive(self) -> bool {
-        self.version & !MORE != 0
+    /// See [`Version::is_live`].
+    pub(super) fn is_live(self) -> bool {
+        self.version & !HAS_EXTRA_FIELDS != 0
     }
 }

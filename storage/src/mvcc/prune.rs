@@ -1,18 +1,18 @@
-//! Removes garbage from the tree.
+//! Removes garbage from the tree: the versions that a compaction has made unreadable.
 //!
 //! Each subtree knows the lowest compaction mark at which something in it is garbage. So a pass
 //! visits only subtrees with garbage, and needs no list of it, not even after a restart.
 
-use super::node::{Child, INNER_MAX, Inner, LEAF_MAX, Leaf, Node};
+use super::node::{INNER_MAX, Inner, LEAF_MAX, Leaf, Node, Subtree};
 use crate::Revision;
 use std::sync::Arc;
 
 /// A node with fewer keys or children than this share of the maximum is merged with a neighbour. A
 /// quarter, not half: the next removal must not merge a node that was just split.
-pub(super) const SCARCE: usize = 4;
+pub(super) const UNDERFULL_DIVISOR: usize = 4;
 
 /// One pass over the garbage.
-pub(super) struct Pass {
+pub(super) struct PrunePass {
     pub(super) mark: i64,
     /// The maximum number of revisions to drop.
     pub(super) limit: usize,
@@ -21,21 +21,21 @@ pub(super) struct Pass {
     pub(super) key_bytes: usize,
 }
 
-impl Child {
+impl Subtree {
     /// Removes garbage from the tree with this root, as far as `pass` allows.
-    pub(super) fn prune_root(&mut self, pass: &mut Pass) {
+    pub(super) fn prune_root(&mut self, pass: &mut PrunePass) {
         self.prune(pass);
         while let Node::Inner(inner) = &self.node {
             match inner.children.as_slice() {
-                [] => *self = Child::empty(),
+                [] => *self = Subtree::empty(),
                 [only] => *self = only.clone(),
                 _ => break,
             }
         }
     }
 
-    fn prune(&mut self, pass: &mut Pass) {
-        if self.sum.due > pass.mark || pass.dropped.len() >= pass.limit {
+    fn prune(&mut self, pass: &mut PrunePass) {
+        if self.sum.garbage_at > pass.mark || pass.dropped.len() >= pass.limit {
             return;
         }
         match &mut self.node {
@@ -49,23 +49,23 @@ impl Child {
                 for child in &mut inner.children {
                     child.prune(pass);
                 }
-                inner.mend();
+                inner.rebalance();
                 self.sum = inner.summary();
             }
         }
     }
 
-    fn scarce(&self) -> bool {
+    fn is_underfull(&self) -> bool {
         self.width()
             < match &self.node {
-                Node::Leaf(_) => LEAF_MAX / SCARCE,
-                Node::Inner(_) => INNER_MAX / SCARCE,
+                Node::Leaf(_) => LEAF_MAX / UNDERFULL_DIVISOR,
+                Node::Inner(_) => INNER_MAX / UNDERFULL_DIVISOR,
             }
     }
 }
 
 impl Leaf {
-    fn prune(&mut self, pass: &mut Pass) {
+    fn prune(&mut self, pass: &mut PrunePass) {
         let mut at = 0;
         while at < self.entries.len() {
             if self
@@ -86,7 +86,7 @@ impl Leaf {
 impl Inner {
     /// Removes empty children, then merges small ones with a neighbour (an empty inner node has no
     /// separators to merge).
-    fn mend(&mut self) {
+    fn rebalance(&mut self) {
         let mut at = 0;
         while at < self.children.len() {
             if self.children[at].width() > 0 {
@@ -101,12 +101,13 @@ impl Inner {
         let mut at = 0;
         while at < self.children.len() {
             let count = self.children.len();
-            if !self.children[at].scarce() || count == 1 {
+            if !self.children[at].is_underfull() || count == 1 {
                 at += 1;
                 continue;
             }
             let left = at.min(count - 2);
             self.join(left);
+            // A merged child may still be too small, so it is checked again.
             at = if self.children.len() < count {
                 left
             } else {
@@ -120,35 +121,35 @@ impl Inner {
     fn join(&mut self, left: usize) {
         let (before, after) = self.children.split_at_mut(left + 1);
         let (a, b) = (&mut before[left], &mut after[0]);
-        let parted = match (&mut a.node, &mut b.node) {
+        let split = match (&mut a.node, &mut b.node) {
             (Node::Leaf(x), Node::Leaf(y)) => {
                 let (x, y) = (Arc::make_mut(x), Arc::make_mut(y));
                 x.keys.append(&mut y.keys);
                 x.entries.append(&mut y.entries);
-                let parted = (x.entries.len() > LEAF_MAX).then(|| {
+                let split = (x.entries.len() > LEAF_MAX).then(|| {
                     let (separator, right) = x.split_off(x.entries.len() / 2);
-                    (separator, right.into_child())
+                    (separator, right.into_subtree())
                 });
                 a.sum = x.summary();
-                parted
+                split
             }
             (Node::Inner(x), Node::Inner(y)) => {
                 let (x, y) = (Arc::make_mut(x), Arc::make_mut(y));
                 x.separators.push(self.separators.get(left));
                 x.separators.append(&mut y.separators);
                 x.children.append(&mut y.children);
-                let parted = (x.children.len() > INNER_MAX).then(|| {
+                let split = (x.children.len() > INNER_MAX).then(|| {
                     let (separator, right) = x.split_off(x.children.len() / 2);
-                    (separator, right.into_child())
+                    (separator, right.into_subtree())
                 });
                 a.sum = x.summary();
-                parted
+                split
             }
             // All leaves are at one depth.
             (Node::Leaf(_), Node::Inner(_)) | (Node::Inner(_), Node::Leaf(_)) => return,
         };
         self.separators.remove(left);
-        if let Some((separator, right)) = parted {
+        if let Some((separator, right)) = split {
             self.separators.insert(left, &separator);
             self.children[left + 1] = right;
         } else {

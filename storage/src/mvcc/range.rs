@@ -1,32 +1,36 @@
 //! Iterates over the keys that a reader sees.
 
-use super::node::{Child, Inner, Leaf, Node};
+use super::node::{Inner, Leaf, Node, Subtree};
 use super::version::Version;
 use std::ops::Range as Ranks;
 
 /// The keys of a span at one revision, in key order; `rev()` returns them in descending order.
 ///
-/// It borrows its source. To continue later, start a new one behind the last key.
+/// It borrows its source. To continue later, start a new one after the last key.
 pub struct Range<'a> {
-    root: &'a Child,
+    root: &'a Subtree,
+    /// The revision at which the keys are read.
     at: i64,
-    /// Ranks not yet visited. Both ends shrink it, and so detect where they meet.
+    /// The ranks not yet visited: positions among all keys of the tree, deleted ones included. Both
+    /// ends shrink this range, and so detect where they meet.
     rest: Ranks<usize>,
     front: Option<Cursor<'a>>,
     back: Option<Cursor<'a>>,
 }
 
-/// A position in the tree: the leaf, and how far each inner node above it was visited (the next
-/// child for the front cursor, the number of children left for the back one). `at` is the same for
-/// the leaf's keys.
+/// A position in the tree.
 struct Cursor<'a> {
+    /// The inner nodes above the leaf. Each has the index of its next child for a front cursor, or
+    /// the number of children left for a back cursor.
     path: Vec<(&'a Inner, usize)>,
     leaf: &'a Leaf,
+    /// The index of the leaf's next key for a front cursor, or the number of keys left for a back
+    /// cursor.
     at: usize,
 }
 
 impl<'a> Range<'a> {
-    pub(super) fn new(root: &'a Child, rest: Ranks<usize>, at: i64) -> Range<'a> {
+    pub(super) fn new(root: &'a Subtree, rest: Ranks<usize>, at: i64) -> Range<'a> {
         Range {
             root,
             at,
@@ -40,7 +44,7 @@ impl<'a> Range<'a> {
 impl<'a> Cursor<'a> {
     /// Finds the key at `rank`, which must exist. `behind` is 1 for a front cursor, 0 for a back
     /// cursor.
-    fn seek(root: &'a Child, mut rank: usize, behind: usize) -> Cursor<'a> {
+    fn seek(root: &'a Subtree, mut rank: usize, behind: usize) -> Cursor<'a> {
         let mut path = Vec::with_capacity(6);
         let mut node = &root.node;
         loop {
@@ -75,7 +79,7 @@ impl<'a> Cursor<'a> {
                 continue;
             };
             *next += 1;
-            if child.sum.invisible(at) {
+            if child.sum.is_empty_at(at) {
                 rest.start = rest.end.min(rest.start + child.sum.keys);
                 if rest.start == rest.end {
                     return false;
@@ -102,7 +106,7 @@ impl<'a> Cursor<'a> {
             };
             *left = next;
             let child = &inner.children[next];
-            if child.sum.invisible(at) {
+            if child.sum.is_empty_at(at) {
                 rest.end = rest.start.max(rest.end.saturating_sub(child.sum.keys));
                 if rest.start == rest.end {
                     return false;

@@ -5,9 +5,9 @@
 //! time of single insertions, and leaves full nodes.
 
 use super::build::build;
-use super::chains::{Chains, Place};
+use super::chains::{ChainBuilder, LinkPosition};
 use super::entries::Entries;
-use super::keys::PACKED_MAX;
+use super::keys::PACKED_BYTES_MAX;
 use super::node::{LEAF_MAX, Leaf};
 use super::version::Version;
 use super::{FIRST_REVISION, Mvcc, NEVER_COMPACTED};
@@ -112,28 +112,28 @@ pub struct Restore {
     revision: i64,
     compacted: i64,
     last: Option<Revision>,
-    arena: Arena,
+    arena: KeyArena,
     slots: Vec<Slot>,
-    chains: Chains,
+    chains: ChainBuilder,
     /// The slot of a key by the key's hash; slots of equal hashes are chained.
-    table: HashMap<u64, u32, BuildHasherDefault<Hashed>>,
+    table: HashMap<u64, u32, BuildHasherDefault<IdentityHasher>>,
     hasher: RandomState,
     superseded: usize,
 }
 
 /// All distinct keys.
 #[derive(Default)]
-struct Arena {
+struct KeyArena {
     /// Short keys, concatenated.
     packed: Vec<u8>,
     /// The tree shares these, so that they are in memory only once.
     long: Vec<Arc<[u8]>>,
 }
 
-impl Arena {
+impl KeyArena {
     /// Returns the key's [`Slot::start`].
     fn push(&mut self, key: &[u8]) -> usize {
-        if key.len() > PACKED_MAX {
+        if key.len() > PACKED_BYTES_MAX {
             self.long.push(key.into());
             return self.long.len() - 1;
         }
@@ -142,22 +142,23 @@ impl Arena {
     }
 }
 
+/// One distinct key, with its versions so far.
 struct Slot {
-    /// The key's position in [`Arena::packed`] or [`Arena::long`].
+    /// The key's position in [`KeyArena::packed`] or [`KeyArena::long`].
     start: usize,
     len: u32,
     /// One more than the slot of another key with the same hash, 0 for none.
     next: u32,
     current: Version,
     /// The newest superseded version.
-    older: Option<Place>,
+    older: Option<LinkPosition>,
 }
 
 /// The table's keys are hashes already.
 #[derive(Default)]
-struct Hashed(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for Hashed {
+impl Hasher for IdentityHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -179,9 +180,9 @@ impl Restore {
             revision,
             compacted,
             last: None,
-            arena: Arena::default(),
+            arena: KeyArena::default(),
             slots: Vec::new(),
-            chains: Chains::default(),
+            chains: ChainBuilder::default(),
             table: HashMap::default(),
             hasher: RandomState::new(),
             superseded: 0,
@@ -191,10 +192,11 @@ impl Restore {
     /// Adds the next row. Rows may be garbage at the compaction mark if pruning was not finished;
     /// it will continue with them.
     pub fn row(&mut self, row: RowHeader<'_>) -> Result<(), RestoreError> {
-        let version = self.checked(&row)?;
+        let version = self.check_row(&row)?;
         let hash = self.hasher.hash_one(row.key);
         let newest = self.slots.len();
         let mut next = 0;
+        // If a slot with this hash has the key, the row supersedes that key's current version.
         if let Some(&first) = self.table.get(&hash) {
             let mut at = first;
             loop {
@@ -216,6 +218,7 @@ impl Restore {
             }
             next = first + 1;
         }
+        // A new key gets a new slot, in front of any others with the same hash.
         let (Ok(slot), Ok(len)) = (u32::try_from(newest), u32::try_from(row.key.len())) else {
             return Err(RestoreError::Malformed(row.revision));
         };
@@ -231,7 +234,7 @@ impl Restore {
         Ok(())
     }
 
-    fn checked(&self, row: &RowHeader<'_>) -> Result<Version, RestoreError> {
+    fn check_row(&self, row: &RowHeader<'_>) -> Result<Version, RestoreError> {
         let modified = row.revision;
         if self.last.is_some_and(|last| last >= modified) {
             return Err(RestoreError::Order(modified));
@@ -264,6 +267,7 @@ impl Restore {
         }
         drop(table);
         let order = in_key_order(&arena, &slots);
+        // Distribute the sorted keys evenly over as few leaves as possible.
         let groups = order.len().div_ceil(LEAF_MAX);
         let mut leaves = Vec::with_capacity(groups);
         let mut rest = order.into_iter();
@@ -295,11 +299,11 @@ impl Restore {
 }
 
 impl Slot {
-    fn long_key<'a>(&self, arena: &'a Arena) -> Option<&'a Arc<[u8]>> {
-        (self.len as usize > PACKED_MAX).then(|| &arena.long[self.start])
+    fn long_key<'a>(&self, arena: &'a KeyArena) -> Option<&'a Arc<[u8]>> {
+        (self.len as usize > PACKED_BYTES_MAX).then(|| &arena.long[self.start])
     }
 
-    fn key<'a>(&self, arena: &'a Arena) -> &'a [u8] {
+    fn key<'a>(&self, arena: &'a KeyArena) -> &'a [u8] {
         match self.long_key(arena) {
             Some(key) => key,
             None => &arena.packed[self.start..self.start + self.len as usize],
@@ -307,10 +311,10 @@ impl Slot {
     }
 }
 
-/// The slots' numbers in the order of their keys, each with the eight bytes behind the common
+/// The slots' numbers in the order of their keys, each with the eight bytes after the common
 /// prefix of all keys. Those bytes decide most comparisons without reading the keys, which are
 /// scattered in memory.
-fn in_key_order(arena: &Arena, slots: &[Slot]) -> Vec<(u64, u32)> {
+fn in_key_order(arena: &KeyArena, slots: &[Slot]) -> Vec<(u64, u32)> {
     let Some(first) = slots.first().map(|slot| slot.key(arena)) else {
         return Vec::new();
     };
@@ -341,8 +345,8 @@ fn in_key_order(arena: &Arena, slots: &[Slot]) -> Vec<(u64, u32)> {
 
 /// Whether `next` is the result of a write after `before`.
 pub(super) fn follows(before: &Version, next: &Version) -> bool {
-    if !next.alive() {
-        return before.alive();
+    if !next.is_live() {
+        return before.is_live();
     }
     let expected = Version::following(Some(before), next.modified, next.lease);
     *next == expected

@@ -126,7 +126,8 @@ impl<'a> WriteTxn<'a> {
         deleted
     }
 
-    /// Needs no ranks and counts, which take most of the time for one key.
+    /// Deletes one key. This is faster than deleting a span, because it computes no ranks and
+    /// counts.
     fn delete(&mut self, key: &[u8]) -> Option<Deleted> {
         let (previous, revision) = (self.get(key)?, self.next);
         let tombstone = |_: Option<&Version>| Version::tombstone(revision);
@@ -141,8 +142,8 @@ impl<'a> WriteTxn<'a> {
         })
     }
 
-    /// Adds a row that [`super::ImportCheck`] has accepted, and returns the version that it replaces.
-    /// Such a transaction must have no other writes.
+    /// Adds a row that [`super::ImportCheck`] has accepted, and returns the version that it
+    /// replaces. Such a transaction must have no other writes.
     pub fn import(&mut self, row: RowHeader<'_>) -> Option<Version> {
         self.mvcc.import(row)
     }

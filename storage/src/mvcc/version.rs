@@ -26,13 +26,13 @@ impl Version {
         }
     }
 
-    pub(super) const fn alive(&self) -> bool {
+    pub(super) const fn is_live(&self) -> bool {
         self.version != 0
     }
 
     /// The put that follows `before`, the key's newest version, if it has one.
     pub(super) fn following(before: Option<&Version>, modified: Revision, lease: i64) -> Version {
-        match before.filter(|before| before.alive()) {
+        match before.filter(|before| before.is_live()) {
             Some(before) => Version {
                 create_revision: before.create_revision,
                 modified,
@@ -48,8 +48,8 @@ impl Version {
         }
     }
 
-    pub(super) fn if_alive(self) -> Option<Version> {
-        self.alive().then_some(self)
+    pub(super) fn if_live(self) -> Option<Version> {
+        self.is_live().then_some(self)
     }
 }
 
@@ -59,8 +59,11 @@ impl Version {
 /// A version is garbage once a newer one is at or below the mark. A tombstone is garbage once it is
 /// itself below the mark. A tombstone exactly at the mark is kept, so that a watch that starts
 /// there still sees it (docs/internals/etcd-behaviour.md §3.6).
-pub(super) fn due(oldest: &Version, next: i64) -> i64 {
-    if oldest.alive() {
+///
+/// For example, a put at revision 5 that is superseded at 9 is garbage from mark 9 on. A tombstone
+/// at 9 is garbage from mark 10 on.
+pub(super) fn garbage_at(oldest: &Version, next: i64) -> i64 {
+    if oldest.is_live() {
         next
     } else {
         next.min(oldest.modified.main.saturating_add(1))

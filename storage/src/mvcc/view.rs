@@ -1,7 +1,7 @@
 //! Reads of the writer's state, of a transaction's state, and of snapshots.
 
 use super::generations::Generations;
-use super::node::Child;
+use super::node::Subtree;
 use super::range::Range;
 use super::version::Version;
 use std::ops::Bound;
@@ -48,7 +48,7 @@ impl<'a> KeySpan<'a> {
     }
 
     /// The ranks of the span's keys in a tree.
-    pub(super) fn ranks(&self, root: &Child) -> Ranks<usize> {
+    pub(super) fn ranks(&self, root: &Subtree) -> Ranks<usize> {
         let start = match self.start {
             Bound::Unbounded => 0,
             Bound::Included(key) => root.rank(key).0,
@@ -76,7 +76,7 @@ impl<'a> KeySpan<'a> {
 /// not pruned yet below the compaction mark.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    pub(super) root: &'a Child,
+    pub(super) root: &'a Subtree,
     pub(super) revision: i64,
     pub(super) compacted: i64,
 }
@@ -95,7 +95,7 @@ impl<'a> View<'a> {
     /// The current version of a key, `None` if it does not exist.
     pub fn get(self, key: &[u8]) -> Option<Version> {
         let (leaf, at) = self.root.find(key)?;
-        leaf.entries.current(at).if_alive()
+        leaf.entries.current(at).if_live()
     }
 
     /// The version of a key as of revision `at`, `None` if it did not exist then.
@@ -141,7 +141,7 @@ impl<'a> View<'a> {
 /// writer copies each node before its first change.
 #[derive(Clone)]
 pub struct Snapshot {
-    pub(super) root: Child,
+    pub(super) root: Subtree,
     pub(super) revision: i64,
     pub(super) compacted: i64,
 }

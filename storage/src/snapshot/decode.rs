@@ -72,17 +72,19 @@ pub enum SnapshotError {
 /// Decodes a stream. Only complete, checked blocks are decoded.
 #[derive(Debug, Default)]
 pub struct SnapshotDecoder {
+    /// Received bytes that are not a complete block yet.
     input: BytesMut,
+    /// Verified bytes that are not a complete record yet.
     payload: BytesMut,
     /// Offset of the block in `input`.
     offset: u64,
     crc: u32,
-    begun: bool,
+    has_started: bool,
     info: Option<SnapshotInfo>,
     /// The last row.
     last: Option<(TenantId, Revision)>,
-    ended: bool,
-    failed: bool,
+    has_ended: bool,
+    has_failed: bool,
     yielder: CpuYielder,
 }
 
@@ -103,12 +105,12 @@ impl SnapshotDecoder {
     /// [`SnapshotError`]; the records appended so far must then be discarded, and every further
     /// call fails.
     pub fn push(&mut self, piece: &[u8], out: &mut Vec<SnapshotItem>) -> Result<(), SnapshotError> {
-        if self.failed {
+        if self.has_failed {
             return Err(self.damaged("an earlier block was damaged"));
         }
         self.input.extend_from_slice(piece);
-        let result = self.blocks(out);
-        self.failed = result.is_err();
+        let result = self.decode_blocks(out);
+        self.has_failed = result.is_err();
         result
     }
 
@@ -119,7 +121,7 @@ impl SnapshotDecoder {
     pub fn finish(self) -> Result<SnapshotInfo, SnapshotError> {
         let offset = self.offset + self.input.len() as u64;
         match self.info {
-            Some(info) if self.ended && !self.failed && self.input.is_empty() => Ok(info),
+            Some(info) if self.has_ended && !self.has_failed && self.input.is_empty() => Ok(info),
             _ => Err(SnapshotError::Incomplete { offset }),
         }
     }
@@ -131,8 +133,9 @@ impl SnapshotDecoder {
         }
     }
 
-    fn blocks(&mut self, out: &mut Vec<SnapshotItem>) -> Result<(), SnapshotError> {
-        if !self.begun {
+    /// Verifies the complete blocks in `input`, and decodes their payloads.
+    fn decode_blocks(&mut self, out: &mut Vec<SnapshotItem>) -> Result<(), SnapshotError> {
+        if !self.has_started {
             let start = self.input.len().min(MAGIC.len());
             if self.input.get(..start) != MAGIC.get(..start) {
                 return Err(SnapshotError::NotASnapshot);
@@ -151,7 +154,7 @@ impl SnapshotDecoder {
                 }
             }
             self.offset = 8;
-            self.begun = true;
+            self.has_started = true;
         }
         while let Some((head, _)) = self.input.split_first_chunk::<4>() {
             let head = *head;
@@ -159,7 +162,7 @@ impl SnapshotDecoder {
             if len == 0 || len > BLOCK_PAYLOAD_BYTES {
                 return Err(self.damaged("invalid block length"));
             }
-            if self.ended {
+            if self.has_ended {
                 return Err(self.damaged("unexpected data after the end"));
             }
             if self.input.len() < BLOCK_HEAD_BYTES + len {
@@ -174,13 +177,14 @@ impl SnapshotDecoder {
                 return Err(self.damaged("checksum does not match"));
             }
             self.payload.extend_from_slice(&payload);
-            self.records(out)?;
+            self.decode_records(out)?;
             self.offset += (BLOCK_HEAD_BYTES + len) as u64;
         }
         Ok(())
     }
 
-    fn records(&mut self, out: &mut Vec<SnapshotItem>) -> Result<(), SnapshotError> {
+    /// Decodes and checks the complete records in `payload`. A record may span several blocks.
+    fn decode_records(&mut self, out: &mut Vec<SnapshotItem>) -> Result<(), SnapshotError> {
         if self.info.is_none() {
             match take_head(&mut self.payload) {
                 Ok(None) => return Ok(()),
@@ -189,7 +193,7 @@ impl SnapshotDecoder {
             }
         }
         loop {
-            if self.ended {
+            if self.has_ended {
                 return match self.payload.is_empty() {
                     true => Ok(()),
                     false => Err(self.damaged("unexpected data after the end")),
@@ -206,11 +210,11 @@ impl SnapshotDecoder {
                                     return Err(self
                                         .damaged("row of a tenant that the header does not list"));
                                 }
-                                let place = Some((*tenant, row.revision));
-                                if self.last >= place {
+                                let row_key = Some((*tenant, row.revision));
+                                if self.last >= row_key {
                                     return Err(self.damaged("rows are not in order"));
                                 }
-                                self.last = place;
+                                self.last = row_key;
                                 info.rows += 1;
                             }
                         }
@@ -223,7 +227,7 @@ impl SnapshotDecoder {
                     if counted != Some((meta, rows)) {
                         return Err(self.damaged("number of records does not match"));
                     }
-                    self.ended = true;
+                    self.has_ended = true;
                 }
                 Err(reason) => return Err(self.damaged(reason)),
             }
@@ -233,6 +237,7 @@ impl SnapshotDecoder {
 
 /// Removes the header, `None` if it is incomplete.
 fn take_head(payload: &mut BytesMut) -> Result<Option<SnapshotInfo>, &'static str> {
+    // Index, term and cluster id take 24 bytes. The number of tenants and their ids follow.
     let Some(&count) = payload.get(24..).and_then(|p| p.first_chunk::<4>()) else {
         return Ok(None);
     };
@@ -270,7 +275,7 @@ enum Record {
     End { meta: u64, rows: u64 },
 }
 
-/// Removes the next record, `None` if it is incomplete.
+/// Removes the next record, `None` if it is incomplete. The offsets follow the layout in [`super`].
 fn take_record(payload: &mut BytesMut) -> Result<Option<Record>, &'static str> {
     let u32_at = |payload: &BytesMut, at: usize| {
         let bytes = payload.get(at..at + 4)?.try_into().ok()?;

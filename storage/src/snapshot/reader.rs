@@ -1,4 +1,4 @@
-//! Writes a snapshot stream.
+//! Reads a view of the store, and encodes it as a snapshot stream.
 
 use super::{BLOCK_PAYLOAD_BYTES, MAGIC, TAG_END, TAG_META, TAG_ROW, VERSION};
 use crate::{
@@ -18,18 +18,19 @@ pub struct SnapshotReader {
     tenants: std::vec::IntoIter<TenantId>,
     current: Option<(TenantId, RowScan)>,
     meta: std::vec::IntoIter<(Bytes, Bytes)>,
+    /// Encoded records that are in no block yet.
     pending: BytesMut,
     crc: u32,
-    begun: bool,
-    ended: bool,
+    has_started: bool,
+    has_ended: bool,
     meta_count: u64,
     row_count: u64,
     yielder: CpuYielder,
 }
 
 impl SnapshotReader {
-    /// Begins a stream. A tenant in quarantine has neither rows nor queued commands in it, and its
-    /// record says so.
+    /// Begins a stream. The rows and queued commands of a tenant in quarantine are left out. Its
+    /// quarantine record gets an empty value, which tells the receiver that they are missing.
     ///
     /// # Errors
     /// [`ReadError`] if the tenants or state records cannot be read.
@@ -88,8 +89,8 @@ impl SnapshotReader {
             meta: meta.into_iter(),
             pending,
             crc: 0,
-            begun: false,
-            ended: false,
+            has_started: false,
+            has_ended: false,
             meta_count: 0,
             row_count: 0,
             yielder: CpuYielder::default(),
@@ -139,8 +140,8 @@ impl SnapshotReader {
     fn block(&mut self) -> Bytes {
         let len = self.pending.len().min(BLOCK_PAYLOAD_BYTES);
         let mut out = BytesMut::with_capacity(len + 16);
-        if !self.begun {
-            self.begun = true;
+        if !self.has_started {
+            self.has_started = true;
             out.extend_from_slice(&MAGIC);
             out.put_u16(VERSION);
         }
@@ -159,17 +160,17 @@ impl Iterator for SnapshotReader {
     type Item = Result<Bytes, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while !self.ended && self.pending.len() < BLOCK_PAYLOAD_BYTES {
+        while !self.has_ended && self.pending.len() < BLOCK_PAYLOAD_BYTES {
             match self.append() {
                 Ok(true) => self.yielder.tick(),
                 Ok(false) => {
-                    self.ended = true;
+                    self.has_ended = true;
                     self.pending.put_u8(TAG_END);
                     self.pending.put_u64(self.meta_count);
                     self.pending.put_u64(self.row_count);
                 }
                 Err(error) => {
-                    self.ended = true;
+                    self.has_ended = true;
                     self.pending.clear();
                     return Some(Err(error));
                 }

@@ -115,7 +115,7 @@ fn verify<C: AsRef<[u8]>>(
 }
 
 #[test]
-fn a_snapshot_is_of_its_moment_and_installs_as_it_was() {
+fn a_snapshot_omits_later_changes_and_installs_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let store = source(&dir.path().join("from"));
     let view = store.view();
@@ -164,7 +164,7 @@ fn a_snapshot_is_of_its_moment_and_installs_as_it_was() {
 }
 
 #[test]
-fn every_damage_is_found_and_leaves_the_present_store() {
+fn a_damaged_stream_is_refused_and_leaves_the_store_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let store = source(&dir.path().join("from"));
     let blocks = chunks(&store);
@@ -200,6 +200,7 @@ fn every_damage_is_found_and_leaves_the_present_store() {
         "snapshot has version 9, this program knows versions up to 1"
     );
 
+    // An incomplete stream, and one of another cluster, leave an existing store as it was.
     let target = dir.path().join("to");
     let (present, _) = Store::open(&target, options()).unwrap();
     let position = LogPosition { index: 5, term: 1 };

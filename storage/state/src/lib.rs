@@ -6,6 +6,26 @@
 //!
 //! Estimates of cost may differ between members. They decide only whether a command is admitted and
 //! which thread applies it, never its result. An entry that cannot be decoded stops the member.
+//!
+//! Terms used throughout the crate:
+//!
+//! * A *row* is one version of a key, or its deletion. Rows are in the store; a tenant's *index* in
+//!   memory maps keys to their revisions.
+//!
+//! * A *state record* is any other stored item, such as a lease, a user or a member.
+//!
+//! * A compaction makes old rows unreadable on all members at once. *Pruning* removes them later,
+//!   on each member at its own pace.
+//!
+//! * The *platform* is what no tenant owns: the members, the registry of tenants, and the token
+//!   keys. The users of the tenant `default` administer it.
+//!
+//! * A tenant's *backlog* has its committed commands that wait for another thread ([`Backlogs`]).
+//!
+//! * An *arm* is the success or the failure branch of a transaction, and a *step* is one of its
+//!   operations.
+//!
+//! * The *hub* delivers the events of applied commands to watches. The *inbox* is its queue.
 
 mod command;
 mod kv;
@@ -22,10 +42,10 @@ mod transfer;
 pub mod watch;
 
 pub use command::{
-    Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_of_bytes,
+    Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_from_bytes,
 };
-pub use kv::bounds::{ANSWER_BYTES_MAX, APPLIED_ROWS_MAX, ROW_OVERHEAD_BYTES};
-pub use kv::own_puts::OwnPuts;
+pub use kv::bounds::{APPLIED_ROWS_MAX, RESPONSE_BYTES_MAX, ROW_OVERHEAD_BYTES};
+pub use kv::own_puts::TxnPuts;
 pub use leases::owners::GrantReservation;
 pub use leases::reservation::LeaseReservation;
 pub use leases::rules::LeaseUse;
@@ -33,7 +53,7 @@ pub use leases::{LeaseLife, TenantLeases};
 pub use machine::{
     Applied, ApplyError, Backlogs, CommandPosition, Dispatched, INLINE_COST_MAX, IncomingState,
     InstallFault, Machine, MachineOptions, Outcome, Repair, RepairError, RepairedState, WriteCost,
-    applying_tenant, check_auth_counts, check_stored_level, found_anew,
+    applying_tenant, check_auth_counts, check_stored_level, reset_to_new_cluster,
 };
 pub use membership::token_key::{KID_BYTES_MAX, TokenKeyRecord};
 pub use membership::{
@@ -53,9 +73,9 @@ pub use registry::{
     Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError, TenantLimit,
     TenantLimits, TenantMode, TenantRecord, TenantUid, registry_record_tenant,
 };
-pub use request::answer::{
-    ALARMS_MAX, Alarm, AlarmKind, Answer, AnswerSize, DeferredAnswer, DeleteAnswer, PutAnswer,
-    RangeAnswer, Refusal, StepAnswer, TxnAnswer,
+pub use request::response::{
+    ALARMS_MAX, Alarm, AlarmKind, CommandResponse, DeferredResponse, DeleteResponse, PutResponse,
+    RangeResponse, Refusal, ResponseSize, StepResponse, TxnResponse,
 };
 pub use request::validate::{validate_put, validate_txn};
 pub use serving::state::ServingState;
@@ -84,5 +104,6 @@ pub use transfer::import::{
 };
 pub use transfer::reset::ResetTenant;
 pub use transfer::rollback::{Rollback, RollbackPart, RollbackPhase, RollbackStep, staging_id};
+pub use transfer::steps::{RowHash, RowSteps, final_steps};
 pub use transfer::transfers::Transfers;
 pub use transfer::validator::{InvalidContents, Validator};

@@ -9,7 +9,7 @@ use holdfast_storage::{LogPosition, TenantId};
 use std::sync::Arc;
 
 #[test]
-fn a_client_cannot_raise_alarms_without_end() {
+fn the_number_of_alarms_is_limited() {
     let dir = tempfile::tempdir().unwrap();
     let (store, opened) = Store::open(dir.path(), StoreOptions::default()).unwrap();
     let options = MachineOptions {

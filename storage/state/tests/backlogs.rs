@@ -1,8 +1,8 @@
-//! Queued commands have the results that they would have had at once.
+//! A command that waits in its tenant's backlog has the same result as if it were applied at once.
 
 use crate::group::{Group, founder};
 use crate::replica::{received, replica};
-use crate::tenants::{create, made, put, root};
+use crate::tenants::{create, create_tenant, put, root};
 use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_state::request::{Compare, DeleteRange, Operand, Relation, Txn};
 use holdfast_state::{
@@ -46,9 +46,9 @@ fn by_server(machine: &mut Machine, id: TenantId, command: Command) {
 /// A machine that queues all commands, a tenant, and its root.
 fn queueing() -> (Machine, TenantId, Caller) {
     let mut group = Group::found(&[founder(1), founder(2)]);
-    let id = made(&mut group, "a");
+    let id = create_tenant(&mut group, "a");
     let mut machine = replica(group.machine());
-    machine.queue_after(0);
+    machine.set_inline_cost_max(0);
     (machine, id, root(&mut group, id))
 }
 
@@ -77,6 +77,8 @@ fn stored_commands_see_the_platform_as_of_their_place_in_the_log() {
         mode: TenantMode::Frozen,
     };
 
+    // The tenant's commands are all queued, while those of the platform between them are applied at
+    // once.
     dispatch(
         &mut machine,
         id,
@@ -98,6 +100,8 @@ fn stored_commands_see_the_platform_as_of_their_place_in_the_log() {
     by_server(&mut machine, TenantId::DEFAULT, Command::Tenant(freeze));
     dispatch(&mut machine, id, &root, &[put("frozen", 0)]);
 
+    // Only the put "stored" succeeds: it follows the removal of member 2, which clears the alarm,
+    // and precedes the freeze. The user "late" exceeds the new limit.
     let restarted = replica(&machine);
     machine.backlogs().run_all(NOW).unwrap();
     for machine in [replica(&restarted), restarted, machine] {
@@ -113,6 +117,7 @@ fn a_snapshot_does_not_take_a_tenant_back() {
     let (mut leader, id, root) = queueing();
     let mut far_behind = replica(&leader);
     dispatch(&mut leader, id, &root, &[put("1", 0)]);
+    // This member applies the first put, which the leader's snapshot has only as a queued command.
     let mut faster = replica(&leader);
     dispatch(&mut leader, id, &root, &[put("2", 0)]);
     let install = |to: &mut Machine| {
@@ -139,6 +144,7 @@ fn a_command_of_the_platform_waits_only_for_queued_changes_of_its_own_users() {
     assert!(machine.can_dispatch(&create));
     by_server(&mut machine, TenantId::DEFAULT, add_user("u"));
     assert!(!machine.can_dispatch(&create));
+    // The first run applies only the put, and the second one the change of users.
     machine
         .backlogs()
         .run_next(|id| id == TenantId::DEFAULT, || NOW, |_, _| {})
@@ -175,6 +181,7 @@ fn leases_outlast_a_stuck_backlog() {
     by_server(&mut machine, id, put("k", 0));
     let tenant = machine.tenants().get(id).unwrap();
     let is_due = |millis| !tenant.due_lease_owners(Millis(millis)).is_empty();
+    // The lease's 5 s are over, but it does not expire during the backlog, nor for 2 s after it.
     assert!(!is_due(60_000));
     machine.backlogs().run_all(Millis(60_000)).unwrap();
     assert_eq!((is_due(61_999), is_due(62_000)), (false, true));
@@ -201,7 +208,7 @@ fn a_verification_waits_for_a_lagging_tenant_and_omits_its_later_commands() {
 #[test]
 fn indexes_load_after_a_start_and_those_with_waiting_requests_first() {
     let mut group = Group::found(&[founder(1)]);
-    let ids = ["a", "b", "c"].map(|name| made(&mut group, name));
+    let ids = ["a", "b", "c"].map(|name| create_tenant(&mut group, name));
     let before = group.machine();
     for id in ids {
         by_server(before, id, Command::LeaseGrant { id: 7, ttl: 5 });

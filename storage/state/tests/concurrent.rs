@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_state::request::{Op, Order, Put, Range, RevisionFilter, SortTarget, Txn};
-use holdfast_state::{Command, Machine, MachineOptions, RangeAnswer, StepAnswer, Tenant, Tenants};
+use holdfast_state::{
+    Command, Machine, MachineOptions, RangeResponse, StepResponse, Tenant, Tenants,
+};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
@@ -29,7 +31,7 @@ fn range(keys: KeyRange, order: Order) -> Range {
 /// once. A read of the current state must never fail because its revision was compacted: it did not
 /// request one.
 #[test]
-fn a_read_of_the_present_never_fails_however_fast_the_past_goes_away() {
+fn a_read_of_the_current_revision_survives_concurrent_compactions() {
     let dir = tempfile::tempdir().unwrap();
     let options = StoreOptions {
         cache_bytes: 0,
@@ -52,30 +54,31 @@ fn a_read_of_the_present_never_fails_however_fast_the_past_goes_away() {
     write(&mut machine, &tenant, 0);
 
     thread::scope(|scope| {
-        let reads: [fn(&Tenants, &Tenant) -> RangeAnswer; 5] =
+        let reads: [fn(&Tenants, &Tenant) -> RangeResponse; 5] =
             [read_all, read_by_value, read_in_txn, read_point, hash];
         let readers = reads.map(|read| {
             let (done, tenants, tenant) = (&done, &tenants, &tenant);
             scope.spawn(move || {
                 let mut last = 0;
                 while !done.load(Ordering::Relaxed) {
-                    let answer = read(tenants, tenant);
-                    assert!(answer.revision >= last, "the past came back");
-                    last = answer.revision;
-                    if answer.rows.is_empty() {
+                    let response = read(tenants, tenant);
+                    assert!(response.revision >= last, "the past came back");
+                    last = response.revision;
+                    // `read_point` and `hash` return no rows to check.
+                    if response.rows.is_empty() {
                         continue;
                     }
-                    assert_eq!(answer.rows.len() as i64, KEYS);
+                    assert_eq!(response.rows.len() as i64, KEYS);
                     assert!(
-                        answer
+                        response
                             .rows
                             .iter()
-                            .all(|row| row.revision.main <= answer.revision)
+                            .all(|row| row.revision.main <= response.revision)
                     );
                     // A round is one transaction, so that a state has one round's values.
-                    let first = &answer.rows[0].value;
+                    let first = &response.rows[0].value;
                     assert!(
-                        answer.rows.iter().all(|row| row.value == first),
+                        response.rows.iter().all(|row| row.value == first),
                         "a torn state"
                     );
                 }
@@ -94,13 +97,13 @@ fn a_read_of_the_present_never_fails_however_fast_the_past_goes_away() {
     });
 }
 
-fn read_all(tenants: &Tenants, tenant: &Tenant) -> RangeAnswer {
+fn read_all(tenants: &Tenants, tenant: &Tenant) -> RangeResponse {
     tenants
         .range(tenant, &range(KeyRange::All, Order::Natural))
         .unwrap()
 }
 
-fn read_by_value(tenants: &Tenants, tenant: &Tenant) -> RangeAnswer {
+fn read_by_value(tenants: &Tenants, tenant: &Tenant) -> RangeResponse {
     let order = Order::Sorted {
         target: SortTarget::Value,
         descending: false,
@@ -108,35 +111,36 @@ fn read_by_value(tenants: &Tenants, tenant: &Tenant) -> RangeAnswer {
     tenants.range(tenant, &range(KeyRange::All, order)).unwrap()
 }
 
-fn read_point(tenants: &Tenants, tenant: &Tenant) -> RangeAnswer {
+fn read_point(tenants: &Tenants, tenant: &Tenant) -> RangeResponse {
     let point = KeyRange::Point("k07".into());
-    let mut answer = tenants
+    let mut response = tenants
         .range(tenant, &range(point, Order::Natural))
         .unwrap();
-    assert_eq!(answer.rows.len(), 1);
-    answer.rows.clear();
-    answer
+    assert_eq!(response.rows.len(), 1);
+    response.rows.clear();
+    response
 }
 
-fn hash(tenants: &Tenants, tenant: &Tenant) -> RangeAnswer {
-    RangeAnswer {
+fn hash(tenants: &Tenants, tenant: &Tenant) -> RangeResponse {
+    RangeResponse {
         revision: tenants.hash_kv(tenant, 0).unwrap().revision,
-        ..RangeAnswer::default()
+        ..RangeResponse::default()
     }
 }
 
-fn read_in_txn(tenants: &Tenants, tenant: &Tenant) -> RangeAnswer {
+fn read_in_txn(tenants: &Tenants, tenant: &Tenant) -> RangeResponse {
     let txn = Txn {
         success: vec![Op::Range(range(KeyRange::All, Order::Natural))],
         ..Txn::default()
     };
-    let mut answer = tenants.read_txn(tenant, &txn, u64::MAX).unwrap();
-    match answer.steps.pop() {
-        Some(StepAnswer::Range(range)) => range,
+    let mut response = tenants.read_txn(tenant, &txn, u64::MAX).unwrap();
+    match response.steps.pop() {
+        Some(StepResponse::Range(range)) => range,
         other => panic!("{other:?}"),
     }
 }
 
+/// Overwrites all keys in one transaction, sometimes compacts, and removes the compacted rows.
 fn write(machine: &mut Machine, tenant: &Tenant, round: i64) {
     let value = Bytes::from(format!("{round:05}"));
     let success = (0..KEYS).map(|key| {

@@ -5,7 +5,7 @@ use crate::group::{Group, founder};
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_state::request::{DeleteRange, Put};
-use holdfast_state::{Answer, Command, Dispatched, Outcome};
+use holdfast_state::{Command, CommandResponse, Dispatched, Outcome};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
 
@@ -53,6 +53,8 @@ fn the_puts_of_an_entry_keep_few_bytes_before_the_others_are_queued() {
     let many = vec![put(Vec::new(), true); 100];
     let mut group = group();
     let results = dispatch(group.machine(), TenantId::DEFAULT, &Caller::Server, &many);
+    // Each put writes the stored 1 MiB again, at a cost of about 512. So 20 of them use up the
+    // entry's budget of 10,000.
     assert_eq!(results.iter().filter_map(Dispatched::applied).count(), 20);
     let put = Command::Put(Put {
         key: "other".into(),
@@ -69,20 +71,20 @@ fn the_puts_of_an_entry_keep_few_bytes_before_the_others_are_queued() {
 }
 
 #[test]
-fn rows_that_nobody_awaits_are_not_kept_and_the_state_is_the_same() {
+fn omitting_unawaited_responses_does_not_change_the_state() {
     let delete = Command::DeleteRange(DeleteRange {
         keys: KeyRange::Point("k".into()),
         previous: true,
     });
     let hashes = [true, false].map(|is_awaited| {
         let mut group = group();
-        group.machine().keep_answers(is_awaited);
+        group.machine().keep_responses(is_awaited);
         let outcomes = apply_together(&mut group, std::slice::from_ref(&delete));
-        let [Ok(Answer::Delete(answer))] = &outcomes[..] else {
+        let [Ok(CommandResponse::Delete(response))] = &outcomes[..] else {
             panic!("{outcomes:?}");
         };
-        assert_eq!(answer.deleted, 1);
-        assert_eq!(answer.previous.len(), usize::from(is_awaited));
+        assert_eq!(response.deleted, 1);
+        assert_eq!(response.previous.len(), usize::from(is_awaited));
         let tenants = group.machine().tenants().clone();
         let tenant = tenants.get(TenantId::DEFAULT).unwrap();
         tenants.hash_kv(&tenant, 0).unwrap()

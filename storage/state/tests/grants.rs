@@ -1,15 +1,16 @@
 //! Callers see and change only what they were granted at that position in the log. The test checks
-//! the answers and the written rows, not the requests.
+//! the responses and the written rows, not the requests.
 
 use crate::model::{AuthModel, all_keys};
 use crate::node::{NOW, Node};
-use crate::strategies::auth::{Who, auth_change, set_up, who};
+use crate::strategies::auth::{CallerChoice, auth_change, set_up, who};
 use crate::strategies::{LEASES, command, compare, put, range};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange, Permission, PermissionKind, Policy, Verb};
 use holdfast_state::request::{Op, Range, Txn};
 use holdfast_state::{
-    Answer, Command, Outcome, RangeAnswer, StepAnswer, TxnAnswer, validate_put, validate_txn,
+    Command, CommandResponse, Outcome, RangeResponse, StepResponse, TxnResponse, validate_put,
+    validate_txn,
 };
 use holdfast_storage::{Revision, Row, TenantId};
 use proptest::collection::vec;
@@ -23,10 +24,10 @@ const TENANT: TenantId = TenantId::DEFAULT;
 enum Step {
     /// One entry. Requests of clients in it passed the server's check, which used the state before
     /// the entry.
-    Entry(Vec<(Who, Command)>),
-    Read(Who, Range),
-    ReadTxn(Who, Txn),
-    LeaseKeys(Who, i64),
+    Entry(Vec<(CallerChoice, Command)>),
+    Read(CallerChoice, Range),
+    ReadTxn(CallerChoice, Txn),
+    LeaseKeys(CallerChoice, i64),
     Restart,
 }
 
@@ -34,8 +35,8 @@ fn step() -> impl Strategy<Value = Step> {
     let command = prop_oneof![
         8 => (who(), command()),
         // Ensures that there is data, and that permissions change between the commands.
-        4 => (Just(Who::Server), put().prop_map(Command::Put)),
-        1 => (Just(Who::Server), auth_change().prop_map(Command::Auth)),
+        4 => (Just(CallerChoice::Server), put().prop_map(Command::Put)),
+        1 => (Just(CallerChoice::Server), auth_change().prop_map(Command::Auth)),
     ];
     let reads = (
         vec(compare(), 0..3),
@@ -57,31 +58,31 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// All rows that an answer shows.
+/// All rows that a response shows.
 fn shown(outcome: &Outcome) -> Vec<&Row> {
     match outcome {
-        Ok(Answer::Put(put)) => put.previous.iter().collect(),
-        Ok(Answer::Delete(delete)) => delete.previous.iter().collect(),
-        Ok(Answer::Txn(txn)) => shown_in_txn(txn),
+        Ok(CommandResponse::Put(put)) => put.previous.iter().collect(),
+        Ok(CommandResponse::Delete(delete)) => delete.previous.iter().collect(),
+        Ok(CommandResponse::Txn(txn)) => shown_in_txn(txn),
         _ => vec![],
     }
 }
 
-fn shown_in_txn(txn: &TxnAnswer) -> Vec<&Row> {
+fn shown_in_txn(txn: &TxnResponse) -> Vec<&Row> {
     txn.steps
         .iter()
         .flat_map(|step| match step {
-            StepAnswer::Range(range) => range.rows.iter().collect(),
-            StepAnswer::Put(put) => put.previous.iter().collect::<Vec<_>>(),
-            StepAnswer::Delete(delete) => delete.previous.iter().collect(),
-            StepAnswer::Txn(inner) => shown_in_txn(inner),
+            StepResponse::Range(range) => range.rows.iter().collect(),
+            StepResponse::Put(put) => put.previous.iter().collect::<Vec<_>>(),
+            StepResponse::Delete(delete) => delete.previous.iter().collect(),
+            StepResponse::Txn(inner) => shown_in_txn(inner),
         })
         .collect()
 }
 
 /// Counters that show whether the test has tested anything.
 #[derive(Default)]
-struct Seen {
+struct Coverage {
     shown: usize,
     changed: usize,
     denied: usize,
@@ -91,10 +92,12 @@ struct Run {
     node: Node,
     auth: AuthModel,
     owners: BTreeMap<i64, Bytes>,
-    seen: Seen,
+    coverage: Coverage,
 }
 
 impl Run {
+    /// Applies one entry, and checks each command against the rows of the revision that it has
+    /// written.
     fn entry(&mut self, commands: Vec<(Caller, Command)>) {
         let tenant = self.node.tenant(TENANT);
         let before = tenant.revision();
@@ -137,6 +140,7 @@ impl Run {
         );
     }
 
+    /// Checks that the caller may read each returned row, and may write each changed row.
     fn check<'r>(
         &mut self,
         caller: &Caller,
@@ -150,7 +154,7 @@ impl Run {
                 changed.peek().is_none(),
                 "{command:?} was refused and changed something"
             );
-            self.seen.denied += 1;
+            self.coverage.denied += 1;
             return;
         }
         let who = self.auth.who(caller, false);
@@ -160,7 +164,7 @@ impl Run {
                 who.may(Verb::Read, &row.key),
                 "{caller:?} saw {row:?} by {command:?}"
             );
-            self.seen.shown += usize::from(!who.admin);
+            self.coverage.shown += usize::from(!who.admin);
         }
         // Revoking a lease deletes its keys, even if permissions have changed since they were
         // attached.
@@ -175,21 +179,21 @@ impl Run {
         for row in changed {
             let may = owns || who.may(Verb::Write, &row.key);
             assert!(may, "{caller:?} changed {row:?} by {command:?}");
-            self.seen.changed += usize::from(!who.admin);
+            self.coverage.changed += usize::from(!who.admin);
         }
     }
 
-    fn check_range(&mut self, caller: &Caller, range: &Range, answer: &RangeAnswer) {
+    fn check_range(&mut self, caller: &Caller, range: &Range, response: &RangeResponse) {
         let who = self.auth.who(caller, false).unwrap();
-        for row in &answer.rows {
+        for row in &response.rows {
             assert!(
                 who.may(Verb::Read, &row.key),
                 "{caller:?} saw {row:?} by {range:?}"
             );
-            self.seen.shown += usize::from(!who.admin);
+            self.coverage.shown += usize::from(!who.admin);
         }
         // A count reveals something about all keys that it counts.
-        let counted = answer.count > 0;
+        let counted = response.count > 0;
         let all = || all_keys().filter(|key| range.keys.contains(key));
         assert!(
             !counted || all().all(|key| who.may(Verb::Read, &key)),
@@ -208,7 +212,7 @@ impl Run {
                     let valid = match &command {
                         Command::Put(put) => validate_put(put).is_ok(),
                         Command::Txn(txn) => validate_txn(txn).is_ok(),
-                        // They would block the other commands.
+                        // Alarms would block the other commands.
                         Command::RaiseAlarm(_) => false,
                         _ => true,
                     };
@@ -228,8 +232,8 @@ impl Run {
                     return;
                 };
                 let tenants = self.node.machine().tenants().clone();
-                if let Ok(answer) = tenants.range(&tenant, range.request()) {
-                    self.check_range(&caller, range.request(), &answer);
+                if let Ok(response) = tenants.range(&tenant, range.request()) {
+                    self.check_range(&caller, range.request(), &response);
                 }
             }
             Step::ReadTxn(who, txn) => {
@@ -238,11 +242,11 @@ impl Run {
                     return;
                 };
                 let tenants = self.node.machine().tenants().clone();
-                if let Ok(answer) = tenants.read_txn(&tenant, txn.request(), u64::MAX) {
+                if let Ok(response) = tenants.read_txn(&tenant, txn.request(), u64::MAX) {
                     let who = self.auth.who(&caller, false).unwrap();
-                    for row in shown_in_txn(&answer) {
+                    for row in shown_in_txn(&response) {
                         assert!(who.may(Verb::Read, &row.key), "{caller:?} saw {row:?}");
-                        self.seen.shown += usize::from(!who.admin);
+                        self.coverage.shown += usize::from(!who.admin);
                     }
                 }
             }
@@ -261,7 +265,7 @@ impl Run {
                             who.may(Verb::Read, &key),
                             "{caller:?} saw {key:?} on lease {id}"
                         );
-                        self.seen.shown += usize::from(!who.admin);
+                        self.coverage.shown += usize::from(!who.admin);
                     }
                 }
             }
@@ -272,14 +276,16 @@ impl Run {
 
 fn revision_after(outcome: &Outcome) -> Option<i64> {
     Some(match outcome.as_ref().ok()? {
-        Answer::Put(answer) => answer.revision,
-        Answer::Delete(answer) => answer.revision,
-        Answer::Txn(answer) => answer.revision,
-        Answer::Compacted { revision }
-        | Answer::LeaseGranted { revision, .. }
-        | Answer::LeaseRevoked { revision }
-        | Answer::Done { revision, .. } => *revision,
-        Answer::Members(_) | Answer::Tenant(..) | Answer::Deferred(_) => return None,
+        CommandResponse::Put(response) => response.revision,
+        CommandResponse::Delete(response) => response.revision,
+        CommandResponse::Txn(response) => response.revision,
+        CommandResponse::Compacted { revision }
+        | CommandResponse::LeaseGranted { revision, .. }
+        | CommandResponse::LeaseRevoked { revision }
+        | CommandResponse::Done { revision, .. } => *revision,
+        CommandResponse::Members(_)
+        | CommandResponse::Tenant(..)
+        | CommandResponse::Deferred(_) => return None,
     })
 }
 
@@ -313,8 +319,8 @@ fn wide_grants() -> impl Iterator<Item = AuthChange> {
 }
 
 #[test]
-fn what_is_shown_and_changed_lies_inside_what_was_granted() {
-    let mut total = Seen::default();
+fn callers_read_and_write_only_keys_that_they_were_granted() {
+    let mut total = Coverage::default();
     let cases = crate::quick_or_full(32, 128);
     let scaled = |count| count * cases as usize / 128;
     let config = ProptestConfig {
@@ -332,7 +338,7 @@ fn what_is_shown_and_changed_lies_inside_what_was_granted() {
                 node: Node::with_lease_ownership(lease_ownership),
                 auth: AuthModel::new(),
                 owners: BTreeMap::new(),
-                seen: Seen::default(),
+                coverage: Coverage::default(),
             };
             let wide = wide_grants().map(Command::Auth);
             let by_server = first.into_iter().chain(wide);
@@ -342,9 +348,9 @@ fn what_is_shown_and_changed_lies_inside_what_was_granted() {
                 run.step(step);
             }
             let mut total = total_seen.borrow_mut();
-            total.shown += run.seen.shown;
-            total.changed += run.seen.changed;
-            total.denied += run.seen.denied;
+            total.shown += run.coverage.shown;
+            total.changed += run.coverage.changed;
+            total.denied += run.coverage.denied;
             Ok(())
         })
         .unwrap();

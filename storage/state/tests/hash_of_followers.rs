@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+/// The revision whose hash is compared.
 const CHECKED: i64 = 300;
 
 /// Thousands of changes, with compactions before and behind the revision that is compared.
@@ -44,7 +45,8 @@ fn history() -> Vec<Command> {
 }
 
 #[test]
-fn a_revision_has_one_hash_on_all_members_while_they_go_on() {
+fn a_revision_has_the_same_hash_on_members_that_apply_at_different_paces() {
+    // The hash depends on the compacted revision, so record one for each of the three compactions.
     let mut leader = Group::found(&[founder(1)]);
     let mut expected: BTreeMap<i64, KvHash> = BTreeMap::new();
     for command in history() {
@@ -60,6 +62,7 @@ fn a_revision_has_one_hash_on_all_members_while_they_go_on() {
     }
     assert_eq!(expected.len(), 3, "{expected:?}");
 
+    // Hash a follower again and again while another thread applies and prunes the same history.
     let mut follower = Group::found(&[founder(1)]);
     let tenants = follower.machine().tenants().clone();
     let tenant = tenants.get(TenantId::DEFAULT).unwrap();

@@ -4,13 +4,17 @@ use crate::world::{World, delete, put, put_of, span, watch};
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_state::Command;
 use holdfast_state::request::{DeleteRange, Op, Txn};
-use holdfast_state::watch::{DeliveryKind, Event, Inbox, Message, Transaction, WatchRequest};
+use holdfast_state::watch::{
+    CancelReason, DeliveryKind, Event, Inbox, Message, Transaction, WatchRequest,
+};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Row, TenantId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
+/// One random action. The first number of a stream's action is the stream's position. A round is
+/// one `Hub::step`.
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Vec<Command>),
@@ -168,10 +172,11 @@ proptest! {
 fn canceled(compacted: i64) -> DeliveryKind {
     DeliveryKind::Canceled {
         compacted,
-        reason: String::new(),
+        reason: CancelReason::Final(String::new()),
     }
 }
 
+/// The deliveries of a stream, each as watch id, revision and content.
 fn kinds(world: &World, at: usize) -> Vec<(i64, i64, DeliveryKind)> {
     let deliveries = world.streams[at].history.iter();
     deliveries
@@ -180,13 +185,14 @@ fn kinds(world: &World, at: usize) -> Vec<(i64, i64, DeliveryKind)> {
 }
 
 #[test]
-fn cancel_answers_for_known_watches_only_and_ids_are_given_out_again_only_when_asked() {
+fn only_known_watches_are_canceled_and_ids_are_reused_only_on_request() {
     let mut world = World::new(1);
     let stream = world.streams[0].id;
     let with_id = |id| WatchRequest {
         id,
         ..watch(KeyRange::All)
     };
+    // The id 0 lets the hub choose one.
     for id in [0, 1, 0, 1, -1, -7] {
         world.create(0, with_id(id));
     }
@@ -225,13 +231,15 @@ fn cancel_answers_for_known_watches_only_and_ids_are_given_out_again_only_when_a
 }
 
 #[test]
-fn starts_at_the_edges_of_what_can_be_asked_for() {
+fn watches_handle_boundary_start_revisions() {
     let mut world = World::new(1);
     for n in 0..5 {
         world.apply(&[put("a", n.to_string())]);
     }
     world.apply(&[Command::Compact { revision: 4 }]);
     world.prune();
+    // The negative starts are rejected, and 1 and 3 are compacted. Start 4 gets three events, and
+    // the last watch never begins.
     for start in [i64::MIN, -1, 1, 3, 4, i64::MAX] {
         world.create(
             0,
@@ -256,6 +264,8 @@ fn starts_at_the_edges_of_what_can_be_asked_for() {
     assert!(matches!(&found[8], (2, 6, DeliveryKind::Events { events, .. }) if events.len() == 3));
     world.apply(&[put("a", "x"), delete(KeyRange::All)]);
     world.check_all();
+    // A progress request gets a response only after the watch that starts in the future is
+    // canceled.
     let stream = world.streams[0].id;
     world.inbox().push(Message::Progress { stream });
     world.settle();
@@ -277,7 +287,7 @@ fn starts_at_the_edges_of_what_can_be_asked_for() {
 }
 
 #[test]
-fn progress_is_told_to_idle_watches_that_asked_and_to_synced_streams() {
+fn progress_is_sent_to_idle_watches_that_requested_it_and_to_synced_streams() {
     let mut world = World::new(1);
     let stream = world.streams[0].id;
     let progress = |world: &World| {
@@ -324,7 +334,7 @@ fn progress_is_told_to_idle_watches_that_asked_and_to_synced_streams() {
 }
 
 #[test]
-fn a_large_answer_is_split_for_those_who_asked() {
+fn a_large_response_is_fragmented_only_on_request() {
     let mut world = World::new(1);
     world.create(
         0,

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange};
-use holdfast_shares::{Account, Class, Ledger, Pool, TenantAccount};
+use holdfast_shares::{Account, AccountClass, Ledger, Pool, TenantAccount};
 use holdfast_state::watch::{
     Delivery, DeliveryKind, Event, History, Hub, HubLimits, Inbox, Message, StreamId, Transaction,
     Wake, WatchRequest, WatchSink,
@@ -108,9 +108,9 @@ impl WatchSink for Sink {
     }
 }
 
-struct Nobody;
+struct NoWake;
 
-impl Wake for Nobody {
+impl Wake for NoWake {
     fn wake(&self) {}
 }
 
@@ -144,19 +144,20 @@ impl World {
             hub: Hub::new(
                 inbox.clone(),
                 history.clone(),
-                Arc::new(Nobody),
+                Arc::new(NoWake),
                 encode,
                 limits,
                 Instant::now(),
             ),
             inbox,
             history,
-            alice: Account::new(tenant.clone(), Class::User, "alice".into()),
-            bob: Account::new(tenant.clone(), Class::User, "bob".into()),
+            alice: Account::new(tenant.clone(), AccountClass::User, "alice".into()),
+            bob: Account::new(tenant.clone(), AccountClass::User, "bob".into()),
             tenant,
         }
     }
 
+    /// Opens a stream of an account, with one watch from revision `start` for each range.
     fn open(
         &self,
         stream: u64,
@@ -214,9 +215,10 @@ impl World {
 }
 
 #[test]
-fn who_is_far_behind_does_not_hold_up_who_is_not() {
+fn watches_far_behind_do_not_delay_one_that_is_nearly_current() {
     let mut world = World::new(REVISIONS);
-    // Ten rounds of them for each of the fifty parts in which the history is read.
+    // A catch-up round serves 512 watches and 1,000 revisions, so these watches need 10 × 50
+    // rounds.
     world.open(1, &world.alice, vec![key("nothing"); 5_120], 1);
     let almost = world.open(2, &world.alice, vec![key("x")], REVISIONS - 9);
     let mut rounds = 0;
@@ -262,8 +264,9 @@ fn many_watches_delay_only_their_own_account_and_get_the_right_events() {
 fn an_account_whose_backlog_overflows_gets_each_event_once() {
     let mut world = World::new(1);
     let slow_lane = world.hub.slow_lane();
-    // So many that the tenant's backlog is used, too.
-    let users = [(); 5].map(|()| Account::new(world.tenant.clone(), Class::User, "carol".into()));
+    // With more than four accounts, the hub also queues the work for the whole tenant.
+    let users =
+        [(); 5].map(|()| Account::new(world.tenant.clone(), AccountClass::User, "carol".into()));
     let users = (1..).zip(users.iter().chain([&world.alice]));
     let sinks: Vec<_> = users
         .map(|(stream, user)| world.open(stream, user, vec![key("x"); 2], 0))
@@ -295,7 +298,7 @@ fn an_account_whose_backlog_overflows_gets_each_event_once() {
 fn a_catch_up_that_is_split_for_a_small_account_has_every_event() {
     let mut world = World::new(1_000);
     let tenant = TenantAccount::new(Ledger::new(|_| 2_000, Duration::default));
-    let account = Account::new(tenant, Class::User, "carol".into());
+    let account = Account::new(tenant, AccountClass::User, "carol".into());
     let sink = world.open(1, &account, vec![key("x")], 1);
     for _ in 0..1_000 {
         world.step();

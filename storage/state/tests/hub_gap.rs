@@ -1,4 +1,5 @@
-//! A change is in the index, but not yet in the store, when a stream creates its first watch.
+//! A race at a tenant's first watch: a write is in the index, but not yet in the store. No event
+//! was collected for it, because there was no watch. The hub must wait, and read it from the store.
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange};
@@ -90,14 +91,14 @@ impl WatchSink for Sink {
     }
 }
 
-struct Nobody;
+struct NoWake;
 
-impl Wake for Nobody {
+impl Wake for NoWake {
     fn wake(&self) {}
 }
 
 #[test]
-fn what_is_applied_while_the_first_watch_is_made_is_not_lost() {
+fn a_write_during_the_creation_of_the_first_watch_is_delivered() {
     let inbox = Arc::new(Inbox::default());
     let history = Arc::new(Puts {
         published: AtomicI64::new(9),
@@ -112,7 +113,7 @@ fn what_is_applied_while_the_first_watch_is_made_is_not_lost() {
     let mut hub = Hub::new(
         inbox.clone(),
         history.clone(),
-        Arc::new(Nobody),
+        Arc::new(NoWake),
         encode,
         limits,
         now,
@@ -142,6 +143,7 @@ fn what_is_applied_while_the_first_watch_is_made_is_not_lost() {
         assert!(hub.step(now), "the watch is not up to date");
     }
     assert_eq!(*sink.0.lock(), ["8", "9"]);
+    // Revision 10 reaches the store.
     history.published.store(10, Ordering::SeqCst);
     hub.step(now);
     assert!(!hub.step(now));

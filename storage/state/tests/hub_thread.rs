@@ -26,6 +26,7 @@ const ROOM: usize = 8;
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<Delivery>,
+    /// Whether the hub found the queue full, and waits for `Message::Room`.
     starved: bool,
 }
 
@@ -74,7 +75,7 @@ impl Wake for Silent {
     fn wake(&self) {}
 }
 
-/// The event's revision, as text.
+/// The event's revision and key, as text.
 fn encode(row: &Row, _: Option<&Row>) -> Bytes {
     format!(
         "{} {}",
@@ -183,7 +184,7 @@ fn expected<'a>(
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-fn nothing_is_lost_or_doubled_whatever_the_timing() {
+fn concurrent_watches_get_each_event_exactly_once() {
     let dir = tempfile::tempdir().unwrap();
     let options = StoreOptions {
         reserve_bytes: Some(0),
@@ -261,6 +262,8 @@ fn nothing_is_lost_or_doubled_whatever_the_timing() {
                 })
                 .collect();
             let creator = requests.clone();
+            // One thread for each stream creates the watches as the writes advance, and keeps
+            // requesting progress.
             scope.spawn(move || {
                 for (n, request) in creator.into_iter().enumerate() {
                     let wait_for = n as i64 * last_revision / 50;
@@ -284,6 +287,8 @@ fn nothing_is_lost_or_doubled_whatever_the_timing() {
                 scope.spawn(move || read(stream, &sink, inbox, requests, rows, last_revision)),
             );
         }
+        // This thread writes. Every watch matches the last key, which tells the readers when to
+        // stop.
         for n in 0..WRITES {
             let main = n as i64 + 2;
             let key = if n + 1 == WRITES {

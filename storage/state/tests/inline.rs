@@ -53,7 +53,8 @@ fn sorted_by(target: SortTarget) -> Op {
     )
 }
 
-/// Dispatches each pair of arms behind a compare that holds, in a tenant with 5,000 keys.
+/// Runs one transaction for each case (name, success branch, failure branch) in a tenant with 5,000
+/// keys. Checks whether it is applied at once (`is_inline`) or queued.
 fn check(is_inline: bool, cases: Vec<(&str, Vec<Op>, Vec<Op>)>) {
     let mut group = Group::found(&[founder(1)]);
     let fill = Txn {

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_state::request::{DeleteRange, Order, Put, Range, RevisionFilter};
 use holdfast_state::{
-    Alarm, AlarmKind, Answer, Command, DeferredAnswer, InstallFault, Machine, MachineOptions,
-    Member, Outcome, Refusal, Tenant,
+    Alarm, AlarmKind, Command, CommandResponse, DeferredResponse, InstallFault, Machine,
+    MachineOptions, Member, Outcome, Refusal, Tenant,
 };
 use holdfast_storage::backend::{MemoryStore, Store};
 use holdfast_storage::lease::{Millis, NotPrimary};
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-const T: TenantId = TenantId::DEFAULT;
+const TENANT: TenantId = TenantId::DEFAULT;
 
 fn member() -> Member {
     Member {
@@ -50,7 +50,7 @@ fn open(disk: &MemoryStore) -> Machine {
 fn apply(machine: &mut Machine, commands: &[Command]) -> Vec<Outcome> {
     let mut entry = Vec::new();
     for command in commands {
-        command.encode(T, &Caller::Server, &mut entry);
+        command.encode(TENANT, &Caller::Server, &mut entry);
     }
     let mut outcomes = Vec::new();
     let position = LogPosition {
@@ -98,7 +98,7 @@ fn range(keys: KeyRange, revision: i64) -> Range {
 }
 
 fn tenant(machine: &Machine) -> Arc<Tenant> {
-    machine.tenants().get(T).unwrap()
+    machine.tenants().get(TENANT).unwrap()
 }
 
 /// Removes compacted rows from the index and from the store.
@@ -108,13 +108,13 @@ fn prune(machine: &mut Machine) {
     assert!(done);
     let mut rows = Vec::new();
     let store = machine.tenants().store().clone();
-    store.get_many(T, &dropped, &mut rows).unwrap();
+    store.get_many(TENANT, &dropped, &mut rows).unwrap();
     let bytes = rows.iter().flatten().collect();
     machine.drop_rows(&tenant, dropped, bytes);
 }
 
 /// Everything that a client, or another member, can see of a state.
-fn told(machine: &Machine, tenant: &Tenant) -> String {
+fn visible_state(machine: &Machine, tenant: &Tenant) -> String {
     let tenants = machine.tenants();
     let rows: Vec<_> = (tenant.compacted().max(1)..=tenant.revision())
         .map(|at| tenants.range(tenant, &range(KeyRange::All, at)).unwrap())
@@ -145,7 +145,7 @@ fn told(machine: &Machine, tenant: &Tenant) -> String {
 }
 
 #[test]
-fn everything_is_as_on_the_member_that_sent_it() {
+fn an_installed_state_equals_that_of_its_sender() {
     let disk = MemoryStore::default();
     let mut machine = open(&disk);
     apply(
@@ -159,7 +159,10 @@ fn everything_is_as_on_the_member_that_sent_it() {
     machine.promote_leases(Millis(0), Millis(0));
     let tenant = tenant(&machine);
     let mut ahead = replica(&machine);
-    assert_eq!(told(&machine, &tenant), told(&ahead, &self::tenant(&ahead)));
+    assert_eq!(
+        visible_state(&machine, &tenant),
+        visible_state(&ahead, &self::tenant(&ahead))
+    );
 
     apply(
         &mut ahead,
@@ -189,8 +192,8 @@ fn everything_is_as_on_the_member_that_sent_it() {
     prune(&mut ahead);
     let incoming = received(machine.tenants().store(), ahead.tenants().store());
     machine.install(incoming, Millis(0)).unwrap();
-    let expected = told(&ahead, &self::tenant(&ahead));
-    assert_eq!(told(&machine, &tenant), expected);
+    let expected = visible_state(&ahead, &self::tenant(&ahead));
+    assert_eq!(visible_state(&machine, &tenant), expected);
     assert!(Arc::ptr_eq(&tenant, &self::tenant(&machine)));
     assert!(tenant.alarms.has(AlarmKind::NoSpace));
 
@@ -198,6 +201,7 @@ fn everything_is_as_on_the_member_that_sent_it() {
     assert!(tenant.due_lease_owners(Millis(u64::MAX)).is_empty());
     assert_eq!(tenant.leases.renew(2, Millis(0)), Err(NotPrimary));
 
+    // Both machines must stay equal after further commands, and after a restart.
     let more = [
         Command::ClearAlarm(Alarm {
             member: 5,
@@ -207,24 +211,24 @@ fn everything_is_as_on_the_member_that_sent_it() {
         delete("kept"),
     ];
     assert_eq!(apply(&mut machine, &more), apply(&mut ahead, &more));
-    let expected = told(&ahead, &self::tenant(&ahead));
-    assert_eq!(told(&machine, &tenant), expected);
+    let expected = visible_state(&ahead, &self::tenant(&ahead));
+    assert_eq!(visible_state(&machine, &tenant), expected);
 
     machine.tenants().store().persist().unwrap();
     drop((machine, tenant));
     let machine = open(&disk);
-    assert_eq!(told(&machine, &self::tenant(&machine)), expected);
+    assert_eq!(visible_state(&machine, &self::tenant(&machine)), expected);
 }
 
 #[test]
-fn what_is_old_or_has_no_members_changes_nothing() {
+fn an_old_snapshot_or_one_without_members_is_refused() {
     let disk = MemoryStore::default();
     let mut machine = open(&disk);
     apply(&mut machine, &[put("a", "1", 0)]);
     let old = received(machine.tenants().store(), machine.tenants().store());
     apply(&mut machine, &[put("a", "2", 0)]);
     let same = received(machine.tenants().store(), machine.tenants().store());
-    let before = told(&machine, &tenant(&machine));
+    let before = visible_state(&machine, &tenant(&machine));
     for incoming in [old, same] {
         let refused = machine.install(incoming, Millis(0));
         assert!(matches!(refused, Err(InstallFault::Old { applied: 2, .. })));
@@ -239,13 +243,13 @@ fn what_is_old_or_has_no_members_changes_nothing() {
     let incoming = received(machine.tenants().store(), nobody.tenants().store());
     let refused = machine.install(incoming, Millis(0));
     assert!(matches!(refused, Err(InstallFault::NoMembers)));
-    assert_eq!(told(&machine, &tenant(&machine)), before);
+    assert_eq!(visible_state(&machine, &tenant(&machine)), before);
 }
 
-/// A put is pruned. Then a state is received that still has it. Then the put's tombstone is to be
-/// pruned.
+/// A put is pruned. Then a snapshot is installed that still has the put. If the tombstone that was
+/// pruned before were now dropped from the new store, a restart would bring the key back.
 #[test]
-fn what_was_removed_from_the_state_before_is_not_removed_from_the_one_received() {
+fn rows_pruned_before_an_install_are_not_dropped_from_the_new_store() {
     let disk = MemoryStore::default();
     let mut machine = open(&disk);
     apply(&mut machine, &[put("a", "1", 0)]);
@@ -272,8 +276,8 @@ fn what_was_removed_from_the_state_before_is_not_removed_from_the_one_received()
     let mut machine = open(&disk);
     let read = |machine: &Machine| {
         let tenant = self::tenant(machine);
-        let answer = machine.tenants().range(&tenant, &range(point("a"), 0));
-        answer.unwrap().rows
+        let response = machine.tenants().range(&tenant, &range(point("a"), 0));
+        response.unwrap().rows
     };
     assert_eq!(read(&machine), []);
     prune(&mut machine);
@@ -284,7 +288,7 @@ fn what_was_removed_from_the_state_before_is_not_removed_from_the_one_received()
 
 const KEYS: usize = 60;
 
-/// Transactions that write one value to all keys: a state with two values is invalid.
+/// Writes one value to all keys, with one put for each key, in one entry.
 fn write_all(machine: &mut Machine, value: usize) {
     let puts: Vec<Command> = (0..KEYS)
         .map(|key| put(&format!("k{key:02}"), value.to_string(), 0))
@@ -363,7 +367,7 @@ fn read(kind: usize, tenants: &holdfast_state::Tenants, tenant: &Tenant) {
             for key in 0..KEYS {
                 let piece = range(point(&format!("k{key:02}")), snapshot.revision());
                 match tenants.range_in(tenant.id, &snapshot, &piece, u64::MAX) {
-                    Ok(answer) => found.extend(answer.rows),
+                    Ok(response) => found.extend(response.rows),
                     Err(Refusal::Compacted) => return,
                     Err(other) => panic!("{other}"),
                 }
@@ -388,19 +392,19 @@ fn read(kind: usize, tenants: &holdfast_state::Tenants, tenant: &Tenant) {
     }
 }
 
-fn check_rows(answer: holdfast_state::RangeAnswer) {
-    assert_eq!(answer.rows.len(), KEYS);
-    for row in &answer.rows {
-        assert!(row.revision.main <= answer.revision);
+fn check_rows(response: holdfast_state::RangeResponse) {
+    assert_eq!(response.rows.len(), KEYS);
+    for row in &response.rows {
+        assert!(row.revision.main <= response.revision);
     }
     // Each command is one revision, and the last ones have written each key once, in turn.
-    let newest = answer.rows.iter().map(|row| row.revision.main).max();
-    assert_eq!(newest, Some(answer.revision));
+    let newest = response.rows.iter().map(|row| row.revision.main).max();
+    assert_eq!(newest, Some(response.revision));
 }
 
 #[test]
 #[ignore = "tells how long it takes; run it with --nocapture"]
-fn how_long_a_million_rows_take() {
+fn measure_the_install_of_a_million_rows() {
     let mut machine = open(&MemoryStore::default());
     apply(&mut machine, &[put("a", "1", 0)]);
     let mut ahead = replica(&machine);
@@ -413,28 +417,28 @@ fn how_long_a_million_rows_take() {
     for round in 0..2 {
         apply(&mut ahead, &[put("a", "2", 0)]);
         let incoming = received(machine.tenants().store(), ahead.tenants().store());
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let state =
             holdfast_state::IncomingState::read(incoming, machine.options(), Millis(0)).unwrap();
-        println!("{round}: building took {:?}", begun.elapsed());
+        println!("{round}: building took {:?}", started_at.elapsed());
         let (tenants, tenant) = (machine.tenants().clone(), tenant(&machine));
         let stop = AtomicBool::new(false);
         thread::scope(|scope| {
             let longest = scope.spawn(|| {
                 let mut longest = Duration::ZERO;
                 while !stop.load(Ordering::SeqCst) {
-                    let begun = Instant::now();
+                    let started_at = Instant::now();
                     tenants.range(&tenant, &range(point("a"), 0)).unwrap();
-                    longest = longest.max(begun.elapsed());
+                    longest = longest.max(started_at.elapsed());
                 }
                 longest
             });
             thread::sleep(Duration::from_millis(50));
-            let begun = Instant::now();
+            let started_at = Instant::now();
             machine.install_state(state, Millis(0)).unwrap();
             println!(
                 "{round}: putting it in place, freeing included, took {:?}",
-                begun.elapsed()
+                started_at.elapsed()
             );
             stop.store(true, Ordering::SeqCst);
             println!(
@@ -445,8 +449,9 @@ fn how_long_a_million_rows_take() {
     }
 }
 
-/// Deletes a key and compacts its value away, which the deletion's answer still lacks.
-fn deferred_and_compacted(machine: &mut Machine) -> DeferredAnswer {
+/// Deletes a key, and compacts its value away. Returns the deletion's *deferred* response, whose
+/// previous value is still to be read from the store.
+fn deferred_and_compacted(machine: &mut Machine) -> DeferredResponse {
     machine.defer_rows_after(0);
     let delete = Command::DeleteRange(DeleteRange {
         keys: point("a"),
@@ -455,13 +460,13 @@ fn deferred_and_compacted(machine: &mut Machine) -> DeferredAnswer {
     let compact = Command::Compact { revision: 4 };
     let commands = [put("a", "1", 0), delete, put("b", "2", 0), compact];
     match apply(machine, &commands).swap_remove(1) {
-        Ok(Answer::Deferred(deferred)) => *deferred,
+        Ok(CommandResponse::Deferred(deferred)) => *deferred,
         outcome => panic!("not deferred: {outcome:?}"),
     }
 }
 
 #[test]
-fn the_rows_of_a_deferred_answer_are_pruned_only_after_it() {
+fn the_rows_of_a_deferred_response_are_not_pruned_while_it_exists() {
     let mut machine = open(&MemoryStore::default());
     let deferred = deferred_and_compacted(&mut machine);
     let tenant = tenant(&machine);
@@ -472,39 +477,40 @@ fn the_rows_of_a_deferred_answer_are_pruned_only_after_it() {
         Some((Vec::new(), false))
     );
 
-    let Ok(Answer::Delete(answer)) = machine.tenants().complete(&tenant, &deferred, u64::MAX)
+    let Ok(CommandResponse::Delete(response)) =
+        machine.tenants().complete(&tenant, &deferred, u64::MAX)
     else {
         panic!("no answer");
     };
-    assert_eq!(answer.previous[0].value, "1");
+    assert_eq!(response.previous[0].value, "1");
     drop(deferred);
     assert!(!tenant.index.has_pinned_rows());
     assert_eq!(tenant.index.prune(usize::MAX).0.len(), 2);
 }
 
 #[test]
-fn a_deferred_answer_is_lost_if_its_rows_are_unpinned_and_pruned() {
+fn a_deferred_response_is_lost_if_its_rows_are_unpinned_and_pruned() {
     let mut machine = open(&MemoryStore::default());
     let deferred = deferred_and_compacted(&mut machine);
     let tenant = tenant(&machine);
     tenant.index.unpin_rows(4);
     prune(&mut machine);
-    let answer = machine.tenants().complete(&tenant, &deferred, u64::MAX);
-    assert_eq!(answer, Err(Refusal::AnswerLost));
+    let response = machine.tenants().complete(&tenant, &deferred, u64::MAX);
+    assert_eq!(response, Err(Refusal::ResponseLost));
 }
 
 #[test]
-fn a_deferred_answer_takes_no_rows_from_a_received_state() {
+fn a_deferred_response_takes_no_rows_from_a_received_state() {
     let mut machine = open(&MemoryStore::default());
     let deferred = deferred_and_compacted(&mut machine);
     let mut ahead = replica(&machine);
     apply(&mut ahead, &[put("c", "3", 0)]);
     let incoming = received(machine.tenants().store(), ahead.tenants().store());
     machine.install(incoming, Millis(0)).unwrap();
-    let answer = machine
+    let response = machine
         .tenants()
         .complete(&tenant(&machine), &deferred, u64::MAX);
-    assert_eq!(answer, Err(Refusal::AnswerLost));
+    assert_eq!(response, Err(Refusal::ResponseLost));
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Single cases of watches while a received state replaces the machine's. `revocation.rs` tests
-//! random ones.
+//! Watches on a member that installs a snapshot. The *gap* is the part of the history that the
+//! snapshot skips. These are single cases; `revocation.rs` tests random ones.
 
 use crate::world::{World, delete, put, watch};
 use holdfast_auth::{AuthChange, Caller, KeyRange, Permission, PermissionKind};
@@ -67,32 +67,33 @@ fn install(world: &mut World, commands: &[Command]) {
     world.install(&entries, true);
 }
 
-/// The deliveries since the creation, as text, by watch.
-fn told(world: &World) -> Vec<String> {
-    let mut told: Vec<String> = Vec::new();
+/// The deliveries as text, ordered by watch. `1: 3.0 P a=2|2.0 1` means that watch 1 got a put of
+/// `a=2` at revision 3.0, which replaced the value 1 of revision 2.0.
+fn delivered(world: &World) -> Vec<String> {
+    let mut delivered: Vec<String> = Vec::new();
     for delivery in &world.streams[0].history {
         let id = delivery.watch_id;
         match &delivery.kind {
             DeliveryKind::Events { events, .. } => {
                 let texts = events.iter().map(|event| String::from_utf8_lossy(event));
-                told.extend(texts.map(|text| format!("{id}: {text}")));
+                delivered.extend(texts.map(|text| format!("{id}: {text}")));
             }
-            DeliveryKind::Canceled { compacted, reason } => told.push(format!(
+            DeliveryKind::Canceled { compacted, reason } => delivered.push(format!(
                 "{id}: ends at {}, compacted {compacted}: {reason}",
                 delivery.revision
             )),
-            DeliveryKind::Progress => told.push(format!("{id}: {}", delivery.revision)),
+            DeliveryKind::Progress => delivered.push(format!("{id}: {}", delivery.revision)),
             DeliveryKind::Created => {}
             DeliveryKind::Rejected { reason } => panic!("{reason}"),
         }
     }
-    told.sort_by_key(|text| text.split(':').next().map(str::to_owned));
-    told
+    delivered.sort_by_key(|text| text.split(':').next().map(str::to_owned));
+    delivered
 }
 
 /// Queued events come first, then those of the gap from the store, then later ones.
 #[test]
-fn what_lies_in_the_gap_comes_once_and_in_its_place() {
+fn events_skipped_by_a_snapshot_are_delivered_once_and_in_order() {
     let mut world = World::new(1);
     world.apply(&[put("a", "1")]);
     // One watch is current, and one is behind, when the state is replaced.
@@ -112,7 +113,7 @@ fn what_lies_in_the_gap_comes_once_and_in_its_place() {
     world.apply(&[put("b", "5")]);
     world.check_all();
     assert_eq!(
-        told(&world),
+        delivered(&world),
         [
             "0: 3.0 P a=2|none",
             "0: 4.0 P a=3|none",
@@ -130,13 +131,13 @@ fn what_lies_in_the_gap_comes_once_and_in_its_place() {
     let stream = world.streams[0].id;
     world.inbox().push(Message::Progress { stream });
     world.check_all();
-    assert!(told(&world).contains(&"-1: 7".to_owned()));
+    assert!(delivered(&world).contains(&"-1: 7".to_owned()));
 }
 
 /// A watch that had received everything before the gap continues, whatever was compacted. One that
 /// lacks compacted events ends.
 #[test]
-fn only_who_lacks_what_was_compacted_in_the_gap_ends() {
+fn a_snapshot_ends_only_watches_that_lack_compacted_events() {
     let mut world = World::new(1);
     world.create(0, watch(KeyRange::Point("idle".into())));
     world.step();
@@ -163,7 +164,7 @@ fn only_who_lacks_what_was_compacted_in_the_gap_ends() {
         "0: 8.0 P idle=3|none",
         "1: ends at 0, compacted 6: ",
     ];
-    assert_eq!(told(&world), expected);
+    assert_eq!(delivered(&world), expected);
     // Now the compaction mark is beyond what the first watch had received.
     install(
         &mut world,
@@ -174,15 +175,15 @@ fn only_who_lacks_what_was_compacted_in_the_gap_ends() {
         ],
     );
     world.check_all();
-    let told = told(&world);
+    let delivered = delivered(&world);
     assert!(
-        told.contains(&"0: ends at 0, compacted 10: ".to_owned()),
-        "{told:?}"
+        delivered.contains(&"0: ends at 0, compacted 10: ".to_owned()),
+        "{delivered:?}"
     );
 }
 
 #[test]
-fn who_may_no_longer_watch_gets_nothing_of_the_gap() {
+fn a_watch_that_lost_its_permission_gets_no_events_of_the_gap() {
     let mut world = world();
     let (ann, root) = (user(&world, "ann"), user(&world, "root"));
     world.create_by(0, watch(KeyRange::All), ann);
@@ -197,7 +198,7 @@ fn who_may_no_longer_watch_gets_nothing_of_the_gap() {
     world.apply(&[put("a", "4")]);
     world.check_all();
     assert_eq!(
-        told(&world),
+        delivered(&world),
         [
             "0: 2.0 P a=1|none".to_owned(),
             format!("0: ends at 2, compacted 0: {DENIED}"),
@@ -230,7 +231,7 @@ fn a_permission_that_was_taken_and_given_back_in_the_gap_ends_the_watch() {
     );
     world.check_all();
     assert_eq!(
-        told(&world),
+        delivered(&world),
         [
             "0: 2.0 P a=1|none".to_owned(),
             format!("0: ends at 2, compacted 0: {UNSURE}"),
@@ -247,15 +248,15 @@ fn a_permission_that_was_taken_and_given_back_in_the_gap_ends_the_watch() {
     };
     world.create_by(0, again, ann);
     world.check_all();
-    let told = told(&world);
-    assert!(told.ends_with(&[
+    let delivered = delivered(&world);
+    assert!(delivered.ends_with(&[
         "7: 3.0 P a=2|none".to_owned(),
         "7: 4.0 P a=3|none".to_owned()
     ]));
 }
 
 #[test]
-fn without_a_change_of_users_and_roles_nobody_is_ended() {
+fn a_snapshot_without_auth_changes_ends_no_watch() {
     let mut world = world();
     let ann = user(&world, "ann");
     world.create_by(0, watch(KeyRange::All), ann);
@@ -263,5 +264,8 @@ fn without_a_change_of_users_and_roles_nobody_is_ended() {
     install(&mut world, &[put("a", "1")]);
     world.apply(&[put("a", "2")]);
     world.check_all();
-    assert_eq!(told(&world), ["0: 2.0 P a=1|none", "0: 3.0 P a=2|none"]);
+    assert_eq!(
+        delivered(&world),
+        ["0: 2.0 P a=1|none", "0: 3.0 P a=2|none"]
+    );
 }

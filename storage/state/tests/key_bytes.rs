@@ -23,6 +23,7 @@ fn write(node: &mut Node, limit: u64, command: Command) -> Result<(), Refusal> {
 #[test]
 fn keys_count_from_their_admission_until_they_are_pruned() {
     let node = &mut Node::new();
+    // A command in flight has reserved one of the five bytes.
     let in_flight = node.tenant(ID).reserve_key_bytes(&put("a", 0), 5).unwrap();
     assert_eq!(write(node, 5, put("12345", 0)), FULL);
     drop(in_flight);
@@ -31,13 +32,16 @@ fn keys_count_from_their_admission_until_they_are_pruned() {
         keys: KeyRange::All,
         previous: false,
     });
+    // A key that the index has can be written and deleted even above the limit.
     for command in [put("12345", 0), delete.clone(), put("12345", 0), delete] {
         write(node, 1, command).unwrap();
     }
+    // The deleted key still counts, also after a restart.
     node.machine().tenants().store().persist().unwrap();
     node.restart();
     assert_eq!(write(node, 5, put("a", 0)), FULL);
     write(node, 6, put("a", 0)).unwrap();
+    // Compaction and pruning free its bytes.
     let revision = node.tenant(ID).revision();
     write(node, 5, Command::Compact { revision }).unwrap();
     assert!(node.prune(ID, 100, true));
@@ -48,10 +52,12 @@ fn keys_count_from_their_admission_until_they_are_pruned() {
 fn a_rollback_may_stage_the_limit_or_what_the_tenant_has() {
     let node = &mut Node::new();
     write(node, 6, put("123456", 0)).unwrap();
+    // Each staged key has one byte. With the limit 1, the tenant's present 6 bytes are allowed.
     for (id, limit, bytes) in [(1, 8, 8), (2, 1, 6)] {
         let mut stage = |part, keys| write(node, limit, Command::Import(stage(id, part, keys)));
         stage(0, 0..3).unwrap();
         stage(1, 3..bytes).unwrap();
+        // A repeated part is not counted again.
         stage(1, 3..bytes).unwrap();
         assert_eq!(stage(2, 9..10), FULL);
     }

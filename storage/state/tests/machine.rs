@@ -3,12 +3,13 @@
 
 use crate::model::Model;
 use crate::node::{NOW, Node, TENANTS, row_bytes};
-use crate::strategies::auth::{Who, auth_change, set_up, who};
+use crate::strategies::auth::{CallerChoice, auth_change, set_up, who};
 use crate::strategies::{LEASES, command, compare, range, revision};
 use holdfast_auth::{Caller, Denied};
 use holdfast_state::request::{Op, Range, Txn};
 use holdfast_state::{
-    Answer, Command, LeaseUse, Outcome, Refusal, TokenKeyRecord, validate_put, validate_txn,
+    Command, CommandResponse, LeaseUse, Outcome, Refusal, TokenKeyRecord, validate_put,
+    validate_txn,
 };
 use holdfast_storage::mvcc::Snapshot;
 use holdfast_storage::{Revision, Row, TenantId};
@@ -185,16 +186,19 @@ fn check_auth(node: &Node, id: TenantId, model: &Model) {
     }
 }
 
+/// One random action. The first number of a variant is an index into `TENANTS`.
 #[derive(Clone, Debug)]
 enum Step {
-    Apply(Vec<(usize, Who, Command)>),
+    Apply(Vec<(usize, CallerChoice, Command)>),
     Read(usize, Range),
     ReadTxn(usize, Txn),
     Hash(usize, i64),
     Persist,
     Checkpoint,
     Restart,
+    /// Prunes at most this many versions from the index, and perhaps drops their rows.
     Prune(usize, usize, bool),
+    /// Takes a snapshot of the index, on which later reads are repeated.
     Hold(usize),
 }
 
@@ -228,7 +232,8 @@ fn any_command() -> impl Strategy<Value = Command> {
         |(kid, made_at, member, retires_at, retire_older_at)| Command::PublishTokenKey {
             key: TokenKeyRecord {
                 kid: format!("k{kid}"),
-                // One of these has the same id, but another key.
+                // The key follows from the id, so two records of one id conflict only by their
+                // member.
                 public_key: [kid / 89; 32],
                 made_at,
                 member,
@@ -247,6 +252,7 @@ fn any_command() -> impl Strategy<Value = Command> {
 /// The token keys, by id.
 type TokenKeys = BTreeMap<String, TokenKeyRecord>;
 
+/// The model of `Command::PublishTokenKey`.
 fn publish(keys: &mut TokenKeys, command: &Command) -> Result<(), Refusal> {
     let Command::PublishTokenKey {
         key,
@@ -311,7 +317,7 @@ fn admissible(command: &Command) -> bool {
 }
 
 /// A snapshot, its tenant, and the model at that moment.
-type Held = (usize, Snapshot, Model);
+type HeldSnapshot = (usize, Snapshot, Model);
 
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
 fn run(lease_ownership: bool, set_up: [Vec<Command>; 2], steps: Vec<Step>) {
@@ -328,7 +334,7 @@ fn run(lease_ownership: bool, set_up: [Vec<Command>; 2], steps: Vec<Step>) {
             assert_eq!(outcome, models[at].apply(command), "{command:?}");
         }
     }
-    let mut held: Option<Held> = None;
+    let mut held: Option<HeldSnapshot> = None;
     for step in steps {
         match step {
             Step::Apply(mut commands) => {
@@ -347,7 +353,7 @@ fn run(lease_ownership: bool, set_up: [Vec<Command>; 2], steps: Vec<Step>) {
                 for ((id, caller, command), outcome) in entry.iter().zip(outcomes) {
                     let at = TENANTS.iter().position(|other| other == id).unwrap();
                     let mut expected: Outcome = models[at].apply_by(caller, command);
-                    if let Ok(Answer::Done { .. }) = expected
+                    if let Ok(CommandResponse::Done { .. }) = expected
                         && let Err(refusal) = publish(&mut token_keys, command)
                     {
                         expected = Err(refusal);
@@ -400,6 +406,8 @@ fn run(lease_ownership: bool, set_up: [Vec<Command>; 2], steps: Vec<Step>) {
         let found = node.machine().tenants().token_keys();
         assert!(found.iter().eq(token_keys.values()));
     }
+    // Finally, prune everything. The store must have exactly the rows that the model keeps, also
+    // after a restart.
     drop(held);
     node.machine().tenants().store().persist().unwrap();
     node.restart();
@@ -477,7 +485,7 @@ proptest! {
     })]
 
     #[test]
-    fn every_answer_is_that_of_one_etcd_per_tenant(
+    fn every_response_matches_a_model_of_one_etcd_per_tenant(
         lease_ownership in any::<bool>(),
         first in prop_oneof![1 => Just(vec![]), 3 => set_up()],
         second in prop_oneof![1 => Just(vec![]), 1 => set_up()],

@@ -6,15 +6,15 @@ use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_state::request::{
     DeleteRange, Op, Order, Put, Range, RevisionFilter, SortTarget, Txn,
 };
-use holdfast_state::{APPLIED_ROWS_MAX, Answer, Command, Refusal};
+use holdfast_state::{APPLIED_ROWS_MAX, Command, CommandResponse, Refusal};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, Revision, TenantId};
 
 /// etcd accepts any id but 0.
 const LEASES: [i64; 6] = [1, 2, 3, -4, i64::MIN, i64::MAX];
 
-/// A tenant must not notice another one: the same commands get the same answers with and without a
-/// second tenant.
+/// A tenant must not notice another one: the same commands get the same responses with and without
+/// a second tenant.
 #[test]
 fn tenants_do_not_influence_each_other() {
     let put = |key: String, value: &str| {
@@ -36,11 +36,11 @@ fn tenants_do_not_influence_each_other() {
             (TENANTS[1], Command::Compact { revision: n }),
             (TENANTS[1], Command::LeaseGrant { id: n, ttl: 5 }),
         ];
-        let answers = alone.apply(std::slice::from_ref(&mine));
+        let responses = alone.apply(std::slice::from_ref(&mine));
         let mut entry = other.to_vec();
         entry.insert(n as usize % 4, mine);
         let shared_answers = shared.apply(&entry);
-        assert_eq!(answers[0], shared_answers[n as usize % 4]);
+        assert_eq!(responses[0], shared_answers[n as usize % 4]);
     }
     let hash = |node: &Node| {
         let tenants = node.machine.as_ref().unwrap().tenants();
@@ -160,7 +160,7 @@ fn hostile_commands_leave_a_state_that_restores() {
             (Command::Put(put), outcome) if put.key.is_empty() => {
                 assert_eq!(*outcome, Err(Refusal::EmptyKey));
             }
-            (Command::LeaseGrant { .. }, Ok(Answer::LeaseGranted { ttl, .. })) => {
+            (Command::LeaseGrant { .. }, Ok(CommandResponse::LeaseGranted { ttl, .. })) => {
                 assert!(
                     (1..=9_000_000_000).contains(ttl),
                     "the answer names the granted time"
@@ -241,11 +241,11 @@ fn a_key_that_is_sorted_by_value_keeps_its_lease() {
             count_only: false,
             filter: RevisionFilter::default(),
         };
-        let answer = tenants
+        let response = tenants
             .range(&node.tenant(TenantId::DEFAULT), &range)
             .unwrap();
-        assert!(answer.rows[0].value.is_empty());
-        answer.rows[0].lease
+        assert!(response.rows[0].value.is_empty());
+        response.rows[0].lease
     };
     for keys in [KeyRange::Point("x".into()), KeyRange::All] {
         assert_eq!(lease(keys.clone(), Order::Natural), 0);
@@ -347,7 +347,8 @@ fn a_transaction_that_writes_may_not_count_many_old_keys_many_times() {
                 "{is_deleted}"
             );
         }
-        // Members differ in their deleted keys, so only the others count when it is applied.
+        // Members prune deleted keys at their own pace, so applying counts only the keys that
+        // exist.
         let outcomes = node.apply(&[(TenantId::DEFAULT, Command::Txn(many))]);
         assert_eq!(outcomes[0].is_ok(), is_deleted);
     }
@@ -383,6 +384,8 @@ fn the_ranges_of_a_transaction_count_the_keys_that_it_puts() {
         txn
     };
     let check = |txn| tenant.check_apply_limits(&Command::Txn(txn), None);
+    // The range has 1,000 of the new keys, and the limit is about 1,048,576 visits. The next two
+    // ranges have none of them.
     assert_eq!(check(puts_and_reads(1_040, "k2", "l")), Ok(()));
     assert_eq!(check(puts_and_reads(600, "a", "k")), Ok(()));
     assert_eq!(check(puts_and_reads(600, "k2", "k1")), Ok(()));

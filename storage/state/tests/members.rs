@@ -6,7 +6,7 @@ use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, Denied, UserId};
 use holdfast_state::request::Put;
 use holdfast_state::{
-    Alarm, AlarmKind, Answer, Command, Member, MembershipFault, Refusal, RestoreError,
+    Alarm, AlarmKind, Command, CommandResponse, Member, MembershipFault, Refusal, RestoreError,
     TokenKeyRecord,
 };
 use holdfast_storage::level::newest_level;
@@ -30,6 +30,8 @@ fn tenant_record(tenant: TenantId) -> Change {
     record(b't', &tenant.0.to_be_bytes(), &value)
 }
 
+/// A state record. The kinds are `m` for a member, `d` for a removed id, `t` for a tenant, and `v`
+/// for the format level.
 fn record(kind: u8, id: &[u8], value: &[u8]) -> Change {
     let key = [&[kind][..], id].concat();
     Change::PutMeta(key.into(), Bytes::copy_from_slice(value))
@@ -55,7 +57,7 @@ fn the_founding_members_are_in_the_store_from_the_beginning() {
     assert_eq!(group.members().get(2), Some(&founder(2)));
 }
 
-/// It knows no members until it receives a snapshot.
+/// A joining member knows no members until it receives a snapshot.
 #[test]
 fn a_member_that_joins_begins_without_members() {
     let mut joiner = Group::found(&[]);
@@ -66,7 +68,7 @@ fn a_member_that_joins_begins_without_members() {
 }
 
 #[test]
-fn records_that_are_no_members_stop_the_start() {
+fn invalid_member_records_stop_the_start() {
     let member = {
         let group = Group::found(&[founder(1)]);
         let found = group
@@ -143,7 +145,7 @@ fn a_store_of_a_higher_level_stops_the_start() {
 }
 
 #[test]
-fn who_cannot_found_a_group_stops_the_start() {
+fn invalid_initial_members_stop_the_start() {
     let learner = Member {
         is_learner: true,
         ..founder(1)
@@ -162,7 +164,10 @@ fn a_wiped_member_does_not_come_back_under_its_id() {
     assert!(group.apply(&publish(2, 8)).is_ok());
     let as_it_was = group.members();
     assert_eq!(group.apply(&publish(2, 9)), Err(Refusal::MemberInstance));
-    assert_eq!(group.apply(&publish(2, 8)), Ok(Answer::Members(as_it_was)));
+    assert_eq!(
+        group.apply(&publish(2, 8)),
+        Ok(CommandResponse::Members(as_it_was))
+    );
     assert!(group.apply(&Command::MemberRemove { id: 2 }).is_ok());
     assert_eq!(group.apply(&publish(2, 8)), Err(Refusal::MemberNotFound));
     assert_eq!(
@@ -194,9 +199,9 @@ fn token_key(kid: &str, member: u64) -> Command {
     }
 }
 
-/// Nobody can repair its disk any more, and the disk has the keys.
+/// No repair can clear the alarms of a removed member, and its disk still has the private keys.
 #[test]
-fn alarms_and_token_keys_go_with_their_member() {
+fn removing_a_member_removes_its_alarms_and_token_keys() {
     let mut group = Group::with_store(&[tenant_record(OTHER)], &[founder(1), founder(2)]).unwrap();
     for kid in [
         token_key("one", 1),
@@ -231,7 +236,7 @@ fn alarms_and_token_keys_go_with_their_member() {
             .map(|key| key.kid.clone())
             .collect();
         assert_eq!(keys, ["one"]);
-        // It proposed this before it learned of its removal.
+        // Member 2 has proposed these commands before it learned of its removal.
         let late = Command::RaiseAlarm(alarm(2, AlarmKind::Corrupt));
         assert_eq!(group.apply(&late), Err(Refusal::MemberNotFound));
         assert_eq!(
@@ -244,7 +249,7 @@ fn alarms_and_token_keys_go_with_their_member() {
 /// A faulty leader may propose a key of a member that never existed, which no removal would remove.
 /// It may also propose so many keys that others find no room.
 #[test]
-fn token_keys_belong_to_members_who_have_so_many_at_most() {
+fn token_keys_need_an_existing_member_and_are_limited_per_member() {
     let mut group = Group::found(&[founder(1), founder(2)]);
     assert_eq!(
         group.apply(&token_key("nobody's", 99)),
@@ -348,6 +353,7 @@ fn only_root_of_tenant_default_changes_members() {
         let by_root = group.apply_by(TenantId::DEFAULT, &root, change);
         assert!(by_root.is_ok(), "{change:?}: {by_root:?}");
     }
+    // Not even root may publish a member's attributes: only the server does.
     assert_eq!(
         group.apply_by(TenantId::DEFAULT, &root, &publish(1, 4)),
         denied

@@ -1,4 +1,5 @@
-//! One member is made the only one of its group, while the log still has entries of the old group.
+//! `--force-new-cluster`: one member becomes the only one of its group, while the log still has
+//! entries of the old, abandoned group.
 
 use crate::group::{Group, add, founder, publish};
 use bytes::Bytes;
@@ -15,20 +16,20 @@ fn forced() -> Group {
     group
 }
 
-fn is_alone(group: &Group) {
+fn assert_sole_member(group: &Group) {
     let members = group.members();
     assert_eq!(members.voters(), [1]);
     assert_eq!(members.len(), 1);
 }
 
 /// Whether the store has the record of the abandoned group.
-fn is_noted(group: &Group) -> bool {
+fn has_abandoned_record(group: &Group) -> bool {
     let is_note = |change: &Change| matches!(change, Change::PutMeta(key, _) if key[..] == *b"f");
     group.snapshot().iter().any(is_note)
 }
 
 #[test]
-fn what_the_log_says_of_members_brings_nobody_back() {
+fn membership_entries_of_the_abandoned_group_add_no_member() {
     for restarts in [false, true] {
         let mut group = forced();
         let apply = |group: &mut Group, command: &Command| {
@@ -36,7 +37,7 @@ fn what_the_log_says_of_members_brings_nobody_back() {
                 group.restart(&[]);
             }
             let outcome = group.apply(command);
-            is_alone(group);
+            assert_sole_member(group);
             outcome
         };
         let group = &mut group;
@@ -59,7 +60,7 @@ fn what_the_log_says_of_members_brings_nobody_back() {
 }
 
 #[test]
-fn what_it_says_of_anything_else_holds() {
+fn other_entries_of_the_abandoned_group_are_applied() {
     let mut group = forced();
     let put = Command::Put(Put {
         key: "k".into(),
@@ -82,9 +83,9 @@ fn what_it_says_of_anything_else_holds() {
     assert_eq!(own.peer_urls, ["http://elsewhere"]);
 }
 
-/// Like a removed member.
+/// Its alarms and token keys are refused, like those of the removed member 2.
 #[test]
-fn who_was_to_be_added_leaves_nothing_behind() {
+fn a_member_added_by_the_abandoned_group_counts_as_removed() {
     let mut group = forced();
     let _ = group.apply(&add(4, "http://d", false));
     for member in [2, 4] {
@@ -109,13 +110,13 @@ fn who_was_to_be_added_leaves_nothing_behind() {
 }
 
 #[test]
-fn changes_of_its_own_come_into_force() {
+fn membership_changes_of_a_later_term_take_effect() {
     let mut group = forced();
     let _ = group.apply(&add(4, "http://d", false));
     group.term = 5;
     assert!(group.apply(&add(7, "http://g", false)).is_ok());
     assert_eq!(group.members().voters(), [1, 7]);
-    assert!(!is_noted(&group));
+    assert!(!has_abandoned_record(&group));
     group.restart(&[]);
     assert!(group.apply(&add(8, "http://h", true)).is_ok());
     assert_eq!(group.members().learners(), [8]);
@@ -124,47 +125,47 @@ fn changes_of_its_own_come_into_force() {
 }
 
 #[test]
-fn the_flag_may_stay() {
+fn force_new_cluster_can_be_repeated_at_each_start() {
     let mut group = forced();
     let _ = group.apply(&add(4, "http://d", false));
     group.restart(&[]);
     group.machine().force_sole_member(1, 4).unwrap();
     let _ = group.apply(&add(5, "http://e", false));
-    is_alone(&group);
+    assert_sole_member(&group);
     group.term = 5;
     assert!(group.apply(&add(7, "http://g", false)).is_ok());
     // A member that was added since is still in the log when the member is forced again.
     group.restart(&[]);
     group.machine().force_sole_member(1, 5).unwrap();
     let _ = group.apply(&add(8, "http://h", false));
-    is_alone(&group);
+    assert_sole_member(&group);
 }
 
 /// It has a vote from then on, and needs no other member.
 #[test]
-fn a_learner_may_go_on_alone() {
+fn a_learner_can_be_forced_to_be_the_sole_voter() {
     let mut group = Group::found(&[founder(2)]);
     assert!(group.apply(&add(1, "http://a", true)).is_ok());
     group.machine().force_sole_member(1, 1).unwrap();
-    is_alone(&group);
+    assert_sole_member(&group);
     let promoted = group.apply(&Command::MemberPromote { id: 1 });
     assert_eq!(promoted, Err(Refusal::NotLearner));
-    is_alone(&group);
+    assert_sole_member(&group);
 }
 
 #[test]
-fn who_is_no_member_goes_nowhere() {
+fn forcing_an_unknown_member_is_refused() {
     let mut group = Group::found(&[founder(1), founder(2)]);
     assert!(group.apply(&Command::MemberRemove { id: 2 }).is_ok());
     for id in [2, 9] {
         let forced = group.machine().force_sole_member(id, 1);
         assert_eq!(forced, Err(Refusal::MemberNotFound));
-        assert!(!is_noted(&group));
+        assert!(!has_abandoned_record(&group));
     }
 }
 
 #[test]
-fn a_damaged_note_stops_the_start() {
+fn a_damaged_record_of_the_abandoned_group_stops_the_start() {
     for (value, expected) in [
         (&[][..], "unknown format"),
         (&[2, 0, 0, 0, 0, 0, 0, 0, 0], "unknown format"),

@@ -2,7 +2,7 @@
 //! joins.
 
 use crate::group::{Group, founder};
-use holdfast_state::{Answer, Command, Member, MemberVersion, Membership, Refusal};
+use holdfast_state::{Command, CommandResponse, Member, MemberVersion, Membership, Refusal};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -107,6 +107,7 @@ impl Model {
             }
             other => panic!("not of the members: {other:?}"),
         }
+        // The cluster's format level rises when all members have published a higher one.
         while self
             .members
             .iter()
@@ -195,8 +196,8 @@ proptest! {
             model.check(&after);
             // A check beforehand has the same result.
             prop_assert_eq!(before.after(command), outcome.clone().map(|_| (*after).clone()));
-            if let Ok(answer) = outcome {
-                prop_assert_eq!(answer, Answer::Members(after));
+            if let Ok(response) = outcome {
+                prop_assert_eq!(response, CommandResponse::Members(after));
             } else {
                 prop_assert!(std::ptr::eq(&*before, &*after));
             }
@@ -206,6 +207,8 @@ proptest! {
                 model.check(&group.members());
             }
         }
+        // A member that joins by a snapshot has the same membership, and responds alike from then
+        // on.
         let mut joined = Group::with_store(&group.snapshot(), &[]).unwrap();
         prop_assert_eq!(joined.members(), group.members());
         for (command, _) in &steps {

@@ -1,7 +1,7 @@
 //! Moves between two state machines, with a restart after each step.
 
 use crate::group::{Group, founder};
-use crate::tenants::{made, put, root};
+use crate::tenants::{create_tenant, put, root};
 use holdfast_auth::{AuthChange, AuthState, Caller, Denied, KeyRange};
 use holdfast_state::request::DeleteRange;
 use holdfast_state::{
@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 const MOVE: u128 = 7;
 
+/// The source or the target cluster of a move, with the UID of the moved tenant.
 struct Side {
     group: Group,
     uid: TenantUid,
@@ -52,17 +53,20 @@ impl Side {
         Ok(self.record().move_phase().unwrap())
     }
 
+    /// Applies a command as the tenant's root.
     fn write(&mut self, command: Command) -> Result<(), Refusal> {
         let id = self.tenant().id;
         let root = root(&mut self.group, id);
         self.group.apply_by(id, &root, &command).map(drop)
     }
 
+    /// Applies a command as the server itself.
     fn internal(&mut self, command: Command) -> Result<(), Refusal> {
         let id = self.tenant().id;
         self.group.apply_by(id, &Caller::Server, &command).map(drop)
     }
 
+    /// Applies a step twice, as after a retry, and restarts. `Adopt` cannot be repeated.
     fn import(&mut self, step: ImportStep) {
         for _ in 0..if step == ImportStep::Adopt { 1 } else { 2 } {
             self.internal(Command::Import(step.clone())).unwrap();
@@ -70,6 +74,7 @@ impl Side {
         self.restart();
     }
 
+    /// Imports the rows that this side lacks, and compares their checksum with the source's.
     fn follow(&mut self, export: &Export) {
         let after = self.tenant().revision();
         export
@@ -85,8 +90,8 @@ impl Side {
 /// A source that follows, and its empty target.
 fn sides() -> (Side, Side) {
     let (mut group, mut other) = (Group::found(&[founder(1)]), Group::found(&[founder(1)]));
-    let id = made(&mut group, "acme");
-    made(&mut other, "neighbour");
+    let id = create_tenant(&mut group, "acme");
+    create_tenant(&mut other, "neighbour");
     let uid = group.machine().tenants().registry().get(id).unwrap().uid;
     let (mut source, mut target) = (Side { group, uid }, Side { group: other, uid });
     source.step(MOVE, MoveStep::Start(Box::default())).unwrap();
@@ -122,6 +127,7 @@ fn a_copy_gets_deletions_that_were_compacted_while_it_was_made() {
     source.write(put("kept", 5)).unwrap();
     let revision = source.tenant().revision();
     source.write(Command::Compact { revision }).unwrap();
+    // The first export keeps the compacted rows from being pruned, until it is dropped.
     source.tenant().index.unpin_rows(revision);
     assert_eq!(source.tenant().index.prune(10_000).0, []);
     target.follow(&first);
@@ -129,6 +135,7 @@ fn a_copy_gets_deletions_that_were_compacted_while_it_was_made() {
     drop(first);
     assert_ne!(source.tenant().index.prune(10_000).0, []);
 
+    // Complete the move. The target serves only after `Open`, with the source's users and lease.
     source.step(MOVE, MoveStep::Fence).unwrap();
     let last = source.export();
     assert_ne!(target.export().hash_state(), last.hash_state());
@@ -154,6 +161,7 @@ fn a_fenced_source_changes_nothing_until_it_is_reopened() {
         .write(Command::LeaseGrant { id: 5, ttl: 60 })
         .unwrap();
     let away = Err(TenantError::Away.into());
+    // `Reopen` and `Restart` have no effect on a fenced source, and `Abort` keeps the fence.
     for step in [
         MoveStep::Fence,
         MoveStep::Reopen,
@@ -162,7 +170,7 @@ fn a_fenced_source_changes_nothing_until_it_is_reopened() {
     ] {
         source.step(MOVE, step).unwrap();
         assert_eq!(source.record().serving_state(), ServingState::FencedForMove);
-        source.group.machine().queue_after(0);
+        source.group.machine().set_inline_cost_max(0);
         assert_eq!(source.write(put("key", 0)), away);
         assert_eq!(source.internal(Command::LeaseRevoke { id: 5 }), away);
         assert!(
@@ -172,6 +180,7 @@ fn a_fenced_source_changes_nothing_until_it_is_reopened() {
                 .permits(RequestKind::LinearizableRead)
         );
     }
+    // After the abort, `Reopen` works, and a late `Fence` does not.
     source.step(MOVE, MoveStep::Reopen).unwrap();
     assert_eq!(source.step(MOVE, MoveStep::Fence), Ok(MovePhase::Aborted));
     source.write(put("key", 5)).unwrap();
@@ -180,6 +189,7 @@ fn a_fenced_source_changes_nothing_until_it_is_reopened() {
 #[test]
 fn a_copy_is_either_opened_or_discarded() {
     let (mut source, mut target) = sides();
+    // A discarded copy cannot be opened, undeleted, or received again by the same move.
     target.step(MOVE, MoveStep::Discard(9)).unwrap();
     assert_eq!(
         target.step(MOVE, MoveStep::Open(source.record())),
@@ -198,6 +208,7 @@ fn a_copy_is_either_opened_or_discarded() {
             .is_err()
     );
 
+    // A later move replaces the copy, and only that move can open it.
     target
         .step(MOVE + 1, MoveStep::Receive(source.record()))
         .unwrap();
@@ -212,6 +223,7 @@ fn a_copy_is_either_opened_or_discarded() {
         !target.tenant().serving.permits(RequestKind::Connect),
         "this member has not applied the users"
     );
+    // An opened copy can be neither discarded nor replaced.
     assert_eq!(
         target.step(MOVE + 1, MoveStep::Discard(9)),
         Ok(MovePhase::Received)
@@ -279,7 +291,7 @@ fn a_write_in_the_entry_of_a_forced_abort_gets_a_raised_revision() {
 }
 
 #[test]
-fn each_path_leaves_room_for_the_next_one() {
+fn each_copy_path_bounds_counters_below_the_limit_of_the_next() {
     let paths = [
         CopyPath::Migrate,
         CopyPath::Move,
@@ -301,6 +313,7 @@ fn each_path_leaves_room_for_the_next_one() {
 #[test]
 fn a_record_of_another_tenant_or_of_the_cluster_is_refused_on_every_path() {
     for path in CopyPath::ALL {
+        // The keys of a record of tenant 9, of the format level, and of the registry.
         for key in [&b"y\0\0\0\x09"[..], b"v", b"t\0\0\0\x02"] {
             let checked = Validator(path).stored_records(TenantId(2), &[(key.into(), "x".into())]);
             assert!(

@@ -1,7 +1,7 @@
 //! Damage closes one tenant, whose commands wait for its repair.
 
 use crate::group::{Group, founder, publish};
-use crate::tenants::{made, put};
+use crate::tenants::{create_tenant, put};
 use holdfast_auth::{AuthChange, Caller};
 use holdfast_state::request::{Op, Put, Txn};
 use holdfast_state::watch::History;
@@ -25,7 +25,7 @@ fn member(level: u32) -> Group {
         version.level = level;
     }
     group.apply(&published).unwrap();
-    assert_eq!(made(&mut group, "a"), A);
+    assert_eq!(create_tenant(&mut group, "a"), A);
     group.dispatch(A, &[put("old", 0)]);
     group.reopen();
     group
@@ -59,6 +59,7 @@ impl Group {
         self.machine.as_ref().unwrap().tenants().clone()
     }
 
+    /// The tenant `a`.
     fn a(&self) -> Arc<Tenant> {
         self.tenants().get(A).unwrap()
     }
@@ -121,7 +122,7 @@ fn a_command_that_meets_damage_is_applied_whole_and_once_when_the_error_has_pass
         let [mut own, mut good] = [level; 2].map(member);
         own.flip();
         own.a().load_index().unwrap();
-        own.machine().queue_after(inline_cost);
+        own.machine().set_inline_cost_max(inline_cost);
         for group in [&mut own, &mut good] {
             group.dispatch(A, &[put("before", 0), write_then_read(), put("after", 0)]);
             group.apply(&put("of default", 0)).unwrap();
@@ -130,12 +131,14 @@ fn a_command_that_meets_damage_is_applied_whole_and_once_when_the_error_has_pass
             own.tenants().snapshot(&own.a()).err(),
             Some(Refusal::Quarantined)
         );
+        // Revision 4 would be the first half of the transaction, which must not reach the store.
         assert_eq!(
             own.tenants().store().get(A, Revision::first(4)).unwrap(),
             None
         );
         assert_eq!(own.machine().backlogs().bytes(), 0);
         own.reopen();
+        // The repair from the member's own files fails until the damage is undone.
         let repair = own.begin();
         assert!(matches!(
             repair.reload(true, NOW),
@@ -154,10 +157,12 @@ fn a_copy_must_have_the_applied_commands_and_no_later_entry_than_the_member() {
     own.flip();
     own.dispatch(A, &[write_then_read()]);
     let repair = own.begin();
+    // The other member lacks a command that this one has applied.
     assert!(matches!(
         repair.install(&own.copy_from(&good), NOW),
         Err(RepairError::Behind)
     ));
+    // Now the other member is one entry ahead of this one.
     good.dispatch(A, &[put("applied", 0)]);
     good.dispatch(A, &[write_then_read()]);
     good.dispatch(A, &[put("in the copy", 0)]);
@@ -166,6 +171,7 @@ fn a_copy_must_have_the_applied_commands_and_no_later_entry_than_the_member() {
         repair.install(&copy, NOW),
         Err(RepairError::Ahead)
     ));
+    // Once this member has received that entry, the copy fits.
     own.dispatch(A, &[put("in the copy", 0)]);
     for group in [&mut own, &mut good] {
         group.dispatch(A, &[put("after the copy", 0)]);
@@ -183,6 +189,7 @@ fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy(
         group.dispatch(A, &[put("new", 0)]);
     }
     own.machine().record_quarantines();
+    // `receiver` installs a snapshot of `own`, which omits the quarantined tenant.
     let reader = SnapshotReader::new(own.tenants().store().view(), 7).unwrap();
     let snapshot = receive(receiver.tenants().store().incoming(None).unwrap(), reader);
     let snapshot =
@@ -195,10 +202,12 @@ fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy(
             .view_for_repair(&receiver.a(), 0)
             .is_none()
     );
+    // `own` drops the command that waits for the repair.
     let repair = own.begin();
     let keys = repair.waiting_commands().unwrap();
     assert_eq!(keys.len(), 1);
     own.machine().drop_waiting_commands(repair, keys);
+    // Neither can now repair the tenant from its own files.
     for mut group in [own, receiver] {
         group.reopen();
         let repair = group.begin();
@@ -243,7 +252,7 @@ fn a_thread_names_the_tenant_only_while_it_applies_its_command() {
     let (mut own, mut entry, mut seen) = (member(2), Vec::new(), None);
     put("k", 0).encode(A, &Caller::Server, &mut entry);
     let machine = own.machine();
-    machine.queue_after(0);
+    machine.set_inline_cost_max(0);
     machine
         .dispatch(
             LogPosition { index: 9, term: 1 },

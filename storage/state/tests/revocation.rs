@@ -2,7 +2,7 @@
 //! interleaving.
 
 use crate::model::all_keys;
-use crate::strategies::auth::{Who, auth_change, set_up, who};
+use crate::strategies::auth::{CallerChoice, auth_change, set_up, who};
 use crate::strategies::keys;
 use crate::world::{World, delete, put, put_of, watch};
 use bytes::Bytes;
@@ -22,6 +22,8 @@ enum Change {
     Revoke(usize, usize),
 }
 
+/// One random action. A round is one `Hub::step`. Streams and watches are chosen by their position
+/// in a list.
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Vec<Change>),
@@ -30,9 +32,10 @@ enum Step {
     /// Withdraws the permission of one of the watches, in one of several ways, and changes one of
     /// its keys before and after that. All this is one entry, applied before the next round or in
     /// the middle of it.
-    Strike(Option<usize>, usize, u8),
-    /// Creates a watch that starts in the past, and strikes its caller in the round that serves it.
-    Ambush(usize, i64, KeyRange, Who, usize, u8),
+    WithdrawPermission(Option<usize>, usize, u8),
+    /// Creates a watch that starts in the past, and withdraws its permission in the round that
+    /// serves it.
+    WithdrawDuringCatchUp(usize, i64, KeyRange, CallerChoice, usize, u8),
     /// More events than can wait for the hub: they are dropped, and read from the store.
     Flood,
     /// A received state replaces the machine's. In between there are these changes, perhaps one of
@@ -45,11 +48,15 @@ enum Step {
         Option<i64>,
         bool,
     ),
-    Create(usize, Option<i64>, KeyRange, Who, [bool; 2]),
+    /// Creates a watch: stream, start relative to the current revision, keys, caller, and the flags
+    /// `previous` and `fragment`.
+    Create(usize, Option<i64>, KeyRange, CallerChoice, [bool; 2]),
     Cancel(usize, i64),
     Progress(usize),
+    /// Gives a stream room for this many responses.
     Room(usize, usize),
     Close(usize),
+    /// Compacts this many revisions before the current one.
     Compact(i64),
     Round,
     Tick,
@@ -84,9 +91,9 @@ fn step() -> impl Strategy<Value = Step> {
         12 => vec(change(), 1..5).prop_map(Step::Apply),
         8 => (0..12usize, vec(change(), 1..5)).prop_map(|(after, changes)| Step::ApplyWithin(after, changes)),
         8 => (prop_oneof![2 => (0..9usize).prop_map(Some), 1 => Just(None)], 0..9usize, 0..6u8)
-            .prop_map(|(after, watch, how)| Step::Strike(after, watch, how)),
+            .prop_map(|(after, watch, how)| Step::WithdrawPermission(after, watch, how)),
         8 => (stream(), 1..25i64, keys(), who(), 1..7usize, 0..6u8)
-            .prop_map(|(at, back, keys, who, after, how)| Step::Ambush(at, back, keys, who, after, how)),
+            .prop_map(|(at, back, keys, who, after, how)| Step::WithdrawDuringCatchUp(at, back, keys, who, after, how)),
         14 => (stream(), start, keys(), who(), any::<[bool; 2]>())
             .prop_map(|(at, start, keys, who, flags)| Step::Create(at, start, keys, who, flags)),
         1 => (stream(), 0..5i64).prop_map(|(at, id)| Step::Cancel(at, id)),
@@ -147,8 +154,14 @@ fn watches(world: &World) -> Vec<(KeyRange, Caller)> {
     pairs.collect()
 }
 
-/// See [`Step::Strike`]. Afterwards the caller may or may not have the same permissions.
-fn strike(world: &World, keys: &KeyRange, caller: &Caller, how: u8) -> Vec<(Caller, Command)> {
+/// See [`Step::WithdrawPermission`]. Afterwards the caller may or may not have the same
+/// permissions.
+fn withdraw_permission(
+    world: &World,
+    keys: &KeyRange,
+    caller: &Caller,
+    how: u8,
+) -> Vec<(Caller, Command)> {
     let auth = &world.model.auth;
     let Some(key) = all_keys().find(|key| keys.contains(key)) else {
         return vec![(Caller::Server, put("d", "it watches nothing"))];
@@ -211,7 +224,7 @@ fn permitted(world: &World, caller: &Caller, keys: KeyRange) -> Option<KeyRange>
     wanted.find(|keys| auth.may_watch(caller, keys).is_ok())
 }
 
-/// A part of the flood: half of what can wait.
+/// A put of a large value. Two such puts exceed the 64 MiB that the hub's inbox holds.
 fn large(size: &Bytes) -> Command {
     Command::Put(Put {
         value: size.clone(),
@@ -232,23 +245,23 @@ fn run(first: &[Command], steps: Vec<Step>) {
                 let commands = commands(&world, changes);
                 world.apply_within(after, commands);
             }
-            Step::Strike(after, watch, how) => {
+            Step::WithdrawPermission(after, watch, how) => {
                 let watches = watches(&world);
                 let Some((keys, caller)) = watches.get(watch % watches.len().max(1)) else {
                     continue;
                 };
-                let commands = strike(&world, keys, caller, how);
+                let commands = withdraw_permission(&world, keys, caller, how);
                 match after {
                     Some(after) => world.apply_within(after, commands),
                     None => world.apply_by(&commands),
                 }
             }
-            Step::Ambush(at, back, keys, who, after, how) => {
+            Step::WithdrawDuringCatchUp(at, back, keys, who, after, how) => {
                 let caller = who.resolve(&world.model.auth);
                 let Some(keys) = permitted(&world, &caller, keys) else {
                     continue;
                 };
-                let commands = strike(&world, &keys, &caller, how);
+                let commands = withdraw_permission(&world, &keys, &caller, how);
                 let request = WatchRequest {
                     start: (world.model.revision - back).max(1),
                     ..watch(keys)
@@ -273,7 +286,7 @@ fn run(first: &[Command], steps: Vec<Step>) {
                 if let Some((watch, how)) = struck
                     && let Some((keys, caller)) = watches.get(watch % watches.len().max(1))
                 {
-                    entries.push(strike(&world, keys, caller, how));
+                    entries.push(withdraw_permission(&world, keys, caller, how));
                 }
                 if let Some(back) = compact {
                     let revision = world.model.revision - back;
@@ -349,7 +362,7 @@ proptest! {
     })]
 
     #[test]
-    fn nor_when_the_inbox_overflows(
+    fn a_revoked_watch_ends_even_if_the_inbox_overflows(
         first in set_up(),
         mut steps in vec(step(), 20..60),
         flood in 5..60usize,
@@ -371,7 +384,7 @@ proptest! {
     /// Each watch gets the events of a gap exactly once and in order, or ends: because of a
     /// compaction, or because its permission in the gap is unknown.
     #[test]
-    fn nor_is_anything_lost_or_told_to_others_when_a_received_state_takes_the_place_of_another(
+    fn a_snapshot_neither_loses_events_nor_leaks_them_to_revoked_watches(
         first in prop_oneof![2 => set_up(), 1 => Just(Vec::new())],
         steps in vec(prop_oneof![12 => step(), 1 => install()], 20..120),
     ) {

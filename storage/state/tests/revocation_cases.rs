@@ -1,11 +1,14 @@
-//! Single cases of revocation, one for each way to lose the permission for a watch.
+//! Single cases of revocation: one for each way to lose the permission for a watch, then the limit
+//! of the queue that takes such changes to the watch hub, and a revoked certificate.
 
+use crate::node::Node;
 use crate::world::{World, main_of, put, span, watch};
 use holdfast_auth::{
-    Affected, AuthChange, AuthState, Caller, KeyRange, Permission, PermissionKind, UserId,
+    Affected, AuthChange, AuthState, Caller, CertificateIds, Denied, KeyRange, Permission,
+    PermissionKind, Revocation, RevocationTarget, UserId,
 };
-use holdfast_state::Command;
-use holdfast_state::watch::{AuthNotice, DeliveryKind, Inbox, Message, Rights};
+use holdfast_state::watch::{AuthNotice, DeliveryKind, Inbox, Message, PermissionChange};
+use holdfast_state::{Command, Refusal};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 
@@ -72,14 +75,16 @@ fn enabled() -> World {
     world
 }
 
+/// The user ann, logged in with a token, or else identified by a certificate.
 fn ann(world: &World, with_token: bool) -> Caller {
     world.model.auth.user("ann", with_token).unwrap()
 }
 
-/// The delivered events and ends, as text, by watch.
-fn told(world: &World) -> Vec<String> {
+/// The deliveries as text, ordered by watch. `0: 2 3` means that watch 0 got the events of
+/// revisions 2 and 3 in one response.
+fn delivered(world: &World) -> Vec<String> {
     let deliveries = world.streams[0].history.iter();
-    let told = deliveries.filter_map(|delivery| match &delivery.kind {
+    let delivered = deliveries.filter_map(|delivery| match &delivery.kind {
         DeliveryKind::Events { events, .. } => {
             let texts = events.iter().map(|event| String::from_utf8_lossy(event));
             let mains: Vec<_> = texts.map(|text| main_of(&text).to_string()).collect();
@@ -92,16 +97,16 @@ fn told(world: &World) -> Vec<String> {
         DeliveryKind::Rejected { reason } => Some(format!("rejected: {reason}")),
         DeliveryKind::Created | DeliveryKind::Progress => None,
     });
-    let mut told: Vec<String> = told.collect();
+    let mut delivered: Vec<String> = delivered.collect();
     // The order in which watches get the same event does not matter.
-    told.sort_by_key(|text| text.split(':').next().map(str::to_owned));
-    told
+    delivered.sort_by_key(|text| text.split(':').next().map(str::to_owned));
+    delivered
 }
 
 /// The hub receives the effects of an entry in the order of its commands. Events before the change
 /// are delivered, later ones are not, and granting the permission again does not restore the watch.
 #[test]
-fn within_one_entry_the_end_stands_between_the_events() {
+fn a_revocation_within_an_entry_ends_the_watch_between_its_events() {
     let mut world = enabled();
     let caller = ann(&world, true);
     world.create_by(0, watch(KeyRange::Point("a".into())), caller);
@@ -116,11 +121,11 @@ fn within_one_entry_the_end_stands_between_the_events() {
     ]);
     world.check_all();
     let ended = format!("0: ends at 2: {DENIED}");
-    assert_eq!(told(&world), ["0: 2", &ended, "1: 2", "1: 3", "1: 4"]);
+    assert_eq!(delivered(&world), ["0: 2", &ended, "1: 2", "1: 3", "1: 4"]);
 }
 
 #[test]
-fn a_deleted_user_watches_nothing_and_its_name_made_anew_is_somebody_else() {
+fn deleting_a_user_ends_its_watches_even_if_the_name_is_reused() {
     let mut world = enabled();
     let caller = ann(&world, false);
     world.create_by(0, watch(span("a", "b")), caller.clone());
@@ -138,11 +143,11 @@ fn a_deleted_user_watches_nothing_and_its_name_made_anew_is_somebody_else() {
         format!("0: ends at 1: {DENIED}"),
         format!("rejected: {DENIED}"),
     ];
-    assert_eq!(told(&world), expected);
+    assert_eq!(delivered(&world), expected);
 }
 
 /// A new password ends watches that were opened with a token, not those opened with a certificate.
-/// Other roles end neither, as long as they grant the keys.
+/// Granting the user a further role ends neither kind of watch.
 #[test]
 fn a_new_password_ends_the_watches_of_older_tokens() {
     let mut world = enabled();
@@ -163,11 +168,11 @@ fn a_new_password_ends_the_watches_of_older_tokens() {
     world.apply(&[Command::Auth(change), put("a", "y")]);
     world.check_all();
     let ended = format!("0: ends at 2: {INVALID}");
-    assert_eq!(told(&world), ["0: 2", &ended, "1: 2", "1: 3"]);
+    assert_eq!(delivered(&world), ["0: 2", &ended, "1: 2", "1: 3"]);
 }
 
 #[test]
-fn a_role_that_is_taken_away_ends_what_only_it_granted() {
+fn revoking_a_role_ends_the_watches_that_needed_it() {
     let mut world = enabled();
     let role = Command::Auth(AuthChange::RoleAdd { name: "s".into() });
     world.apply(&[role, grant("s", span("b", "d")), grant_role("ann", "s")]);
@@ -180,11 +185,11 @@ fn a_role_that_is_taken_away_ends_what_only_it_granted() {
     world.apply(&[revoke_role("ann", "s"), put("bb", "x"), put("b", "x")]);
     world.check_all();
     let ends = |id| format!("{id}: ends at 1: {DENIED}");
-    assert_eq!(told(&world), [ends(0), "1: 3".to_owned(), ends(2)]);
+    assert_eq!(delivered(&world), [ends(0), "1: 3".to_owned(), ends(2)]);
 }
 
 #[test]
-fn switching_authentication_on_ends_what_nobody_opened() {
+fn enabling_authentication_ends_anonymous_watches() {
     let mut world = world();
     world.create(0, watch(KeyRange::Point("a".into())));
     world.step();
@@ -200,7 +205,7 @@ fn switching_authentication_on_ends_what_nobody_opened() {
         format!("0: ends at 2: {NAMELESS}"),
         format!("rejected: {NAMELESS}"),
     ];
-    assert_eq!(told(&world), expected);
+    assert_eq!(delivered(&world), expected);
     // Authentication is disabled again: everyone may watch. Old tokens are invalid once it is
     // enabled again.
     let caller = ann(&world, true);
@@ -220,13 +225,13 @@ fn switching_authentication_on_ends_what_nobody_opened() {
         format!("2: ends at 4: {INVALID}"),
         format!("rejected: {NAMELESS}"),
     ];
-    assert_eq!(told(&world), expected);
+    assert_eq!(delivered(&world), expected);
 }
 
-/// An external caller has no record, but a change of the roles that it names must affect it
-/// nevertheless.
+/// An external caller, whom another issuer authenticates, has no user record: its token lists its
+/// roles. A change of those roles must affect it nevertheless. Listing `root` grants nothing.
 #[test]
-fn a_change_of_a_role_reaches_those_who_hold_it_by_their_token() {
+fn a_change_of_a_role_affects_external_callers_with_that_role() {
     let mut world = enabled();
     let caller = |roles: &[&str]| Caller::External {
         subject: "ext".into(),
@@ -242,13 +247,14 @@ fn a_change_of_a_role_reaches_those_who_hold_it_by_their_token() {
         format!("0: ends at 2: {DENIED}"),
         format!("rejected: {DENIED}"),
     ];
-    assert_eq!(told(&world), expected);
+    assert_eq!(delivered(&world), expected);
 }
 
-/// A stream without room lacks events from before the change. After the change, they are not
-/// delivered from the store.
+/// A watch whose stream was full catches up from the store. If its permission is withdrawn
+/// meanwhile, the catch-up must not deliver later writes, although the store has them. `check_all`
+/// fails on such an event.
 #[test]
-fn a_slow_stream_gets_nothing_from_after_the_end() {
+fn a_slow_stream_gets_no_events_from_after_the_revocation() {
     let mut world = enabled();
     let caller = ann(&world, true);
     world.create_by(0, watch(KeyRange::Point("a".into())), caller);
@@ -257,7 +263,8 @@ fn a_slow_stream_gets_nothing_from_after_the_end() {
     world.apply(&[put("a", "owed")]);
     world.step();
     // The stream has room again. In the middle of the round that serves it, the permission is
-    // withdrawn and the secret is written.
+    // withdrawn and the secret is written. `after` is the number of the hub's queries to the state
+    // before that happens, so each iteration tries another interleaving.
     for after in 0..6 {
         let again = [
             Command::Auth(AuthChange::RoleDelete { name: "r".into() }),
@@ -269,9 +276,12 @@ fn a_slow_stream_gets_nothing_from_after_the_end() {
         );
         world.streams[0].sink.give_room(usize::MAX);
         world.check_all();
-        let told = told(&world);
-        let ends = told.iter().filter(|text| text.contains(DENIED)).count();
-        assert_eq!(ends, after + 1, "{told:?}");
+        let delivered = delivered(&world);
+        let ends = delivered
+            .iter()
+            .filter(|text| text.contains(DENIED))
+            .count();
+        assert_eq!(ends, after + 1, "{delivered:?}");
         // Repeat from the beginning.
         let role = Command::Auth(AuthChange::RoleAdd { name: "r".into() });
         world.apply(&[role, grant("r", span("a", "c")), grant_role("ann", "r")]);
@@ -288,7 +298,7 @@ fn a_slow_stream_gets_nothing_from_after_the_end() {
 /// The number of changes that wait for the hub is limited. Above the limit it is unknown whom they
 /// affect, so all watches end.
 #[test]
-fn more_changes_than_can_wait_end_all_watches() {
+fn an_overflow_of_auth_changes_ends_all_watches() {
     let mut world = enabled();
     let caller = ann(&world, false);
     world.create_by(0, watch(span("a", "b")), caller.clone());
@@ -297,8 +307,10 @@ fn more_changes_than_can_wait_end_all_watches() {
         name: "root".into(),
         password: None,
     });
-    // Each counts for the users and roles that it keeps in memory.
+    // Tell the checker that an overflow is expected.
     world.model.overflowed = true;
+    // A queued change weighs at least 4: 1, plus the two users and the role that it keeps in
+    // memory. So 28,000 changes exceed the inbox's limit of 100,000.
     for _ in 0..70 {
         world.apply(&vec![many.clone(); 400]);
     }
@@ -307,21 +319,23 @@ fn more_changes_than_can_wait_end_all_watches() {
     world.settle();
     let lost = "rpc error: code = Unavailable desc = etcdserver: too many changes of users and roles, watch again";
     let ended = format!("0: ends at 1: {lost}");
-    assert_eq!(told(&world), std::slice::from_ref(&ended));
+    assert_eq!(delivered(&world), std::slice::from_ref(&ended));
     // Watches that were requested after the changes continue.
     world.apply(&[put("a", "y")]);
     world.settle();
-    assert_eq!(told(&world), [ended, "1: 3".to_owned()]);
+    assert_eq!(delivered(&world), [ended, "1: 3".to_owned()]);
 }
 
+/// Checks the bound, and that an overflow does not drop all changes. The previous test checks the
+/// position at which the watches then end.
 #[test]
-fn what_waits_of_changes_is_bounded_and_keeps_its_place() {
+fn queued_auth_changes_are_bounded_and_keep_their_position() {
     let inbox = Inbox::default();
     let notice = |revision| {
         Message::Auth(AuthNotice {
             tenant: TenantId::DEFAULT,
             revision,
-            rights: Rights::Changed {
+            rights: PermissionChange::Changed {
                 affected: Affected::Some {
                     users: vec![(UserId(2), None); 1_000],
                     roles: Vec::new(),
@@ -339,4 +353,38 @@ fn what_waits_of_changes_is_bounded_and_keeps_its_place() {
         );
     }
     assert!(inbox.load().rights > 0);
+}
+
+#[test]
+fn a_revoked_certificate_is_refused_from_that_position_in_the_log_also_after_a_restart() {
+    let write = |serial| {
+        let ids = CertificateIds::new([(serial, &[0; 32])].into_iter(), None, 0);
+        (
+            TenantId::DEFAULT,
+            Caller::Anonymous.with_certificate(Some(&ids)),
+            put("a", "v"),
+        )
+    };
+    let revocation = Revocation {
+        target: RevocationTarget::Certificate {
+            serial: "bad".into(),
+            issuer: None,
+        },
+        revoked_at: 0,
+        revoked_by: Arc::default(),
+    };
+    let revoke = (
+        TenantId::DEFAULT,
+        Caller::Server,
+        Command::Auth(AuthChange::Revoke([revocation].into())),
+    );
+    let mut node = Node::new();
+    let mut outcomes = node.apply_by(&[write("bad"), revoke, write("bad"), write("900d")]);
+    node.restart();
+    outcomes.extend(node.apply_by(&[write("bad")]));
+    let revoked = || Some(Refusal::Denied(Denied::Revoked));
+    assert_eq!(
+        Vec::from_iter(outcomes.into_iter().map(Result::err)),
+        [None, None, revoked(), None, revoked()]
+    );
 }

@@ -1,9 +1,11 @@
-//! Rollbacks and fences, with a restart after each command.
+//! Rollbacks and fences, with a restart after each command. A rollback *stages* the new contents in
+//! parts, and its *commit* makes them replace the old ones. A *fence* stops the writes of a tenant
+//! that migrates.
 
 use crate::node::{Node, TENANTS};
-use holdfast_auth::{AuthChange, AuthState, Caller, UserId};
+use holdfast_auth::{AuthChange, AuthState, Caller, Revocation, RevocationTarget, UserId};
 use holdfast_state::{
-    Alarm, AlarmKind, Answer, Command, ImportError, ImportStep, Refusal, RollbackPart,
+    Alarm, AlarmKind, Command, CommandResponse, ImportError, ImportStep, Refusal, RollbackPart,
     RollbackStep, TenantChange, TenantError,
 };
 use holdfast_storage::lease::{LeaseRecord, Millis};
@@ -18,7 +20,8 @@ fn apply(node: &mut Node, step: ImportStep) -> Result<(), Refusal> {
     outcome.map(drop)
 }
 
-/// The keys have the lease `id`.
+/// Stages part `number` of the rollback `id`. Its keys have a lease with the same id, which takes
+/// at most five keys.
 pub(crate) fn stage(id: u64, number: u64, keys: std::ops::Range<u32>) -> ImportStep {
     let row = |key: u32| Row {
         revision: Revision::first(0),
@@ -48,6 +51,7 @@ fn commit(id: u64, parts: u64, leases_max: u64) -> ImportStep {
     })
 }
 
+/// Continues a committed rollback to its end, as the leader does. Reads must fail until then.
 fn complete(node: &mut Node) {
     while node.tenant(ID).serving.transfers().rollback.is_running() {
         let tenant = node.tenant(ID);
@@ -63,6 +67,7 @@ fn complete(node: &mut Node) {
     }
 }
 
+/// The ids under which the store has rows. Staged parts have an id of their own.
 fn has_rows(node: &mut Node) -> Vec<TenantId> {
     node.machine().tenants().store().tenants().unwrap()
 }
@@ -75,6 +80,8 @@ fn readers_see_the_old_or_the_new_contents() {
     apply(node, commit(1, 1, 9)).unwrap();
     complete(node);
     assert_eq!(node.tenant(ID).leases.key_count(1), 5);
+    // Rollback 3 replaces the staged rollback 2, and repeats a part. Readers still see the old
+    // contents.
     for step in [
         stage(2, 0, 0..9),
         stage(3, 0, 0..2),
@@ -90,6 +97,7 @@ fn readers_see_the_old_or_the_new_contents() {
         assert_eq!(apply(node, step), Err(ImportError::RollingBack.into()));
     }
     complete(node);
+    // A repeated commit does not start the rollback again.
     apply(node, commit(3, 2, 9)).unwrap();
     assert!(node.tenant(ID).serving.transfers().import.is_none());
     assert_eq!(contents(node), (3, vec![3]));
@@ -100,6 +108,8 @@ fn readers_see_the_old_or_the_new_contents() {
 fn staged_parts_keep_to_the_limits_and_leave_nothing_behind() {
     let node = &mut Node::new();
     apply(node, stage(1, 0, 0..1_000)).unwrap();
+    // Refused: too many bytes, a skipped part, a wrong number of parts, a wrong id, too many
+    // leases.
     for (step, refusal) in [
         (stage(1, 1, 0..1_000), Refusal::NoSpace),
         (stage(1, 2, 0..1), ImportError::NotStaged.into()),
@@ -111,6 +121,7 @@ fn staged_parts_keep_to_the_limits_and_leave_nothing_behind() {
     }
     apply(node, ImportStep::Rollback(RollbackStep::Discard(1))).unwrap();
     assert_eq!(has_rows(node), []);
+    // Removing the tenant also removes its staged parts.
     apply(node, stage(2, 0, 0..1)).unwrap();
     let delete = TenantChange::Delete {
         name: "other".to_owned(),
@@ -236,6 +247,7 @@ fn a_commit_replaces_the_users_and_closes_the_tenant_or_changes_nothing() {
         assert!(node.tenant(ID).serving.transfers().import.is_none());
     };
     apply(node, stage(1, 0, 0..3)).unwrap();
+    // Refused: no users are staged, and then only their first bytes.
     refuses(node, commit_with_access(1, 1, 4), ImportError::NotStaged);
     apply(node, stage_access(1, &backup[..10])).unwrap();
     let truncated = ImportError::InvalidAccess("auth record is truncated".to_owned());
@@ -243,12 +255,14 @@ fn a_commit_replaces_the_users_and_closes_the_tenant_or_changes_nothing() {
     for _ in 0..2 {
         apply(node, stage_access(2, &backup[10..])).unwrap();
     }
+    // Refused: the proposer has checked other parts, or has seen an older auth revision.
     refuses(node, commit_with_access(3, 2, 4), ImportError::NotStaged);
     refuses(
         node,
         commit_with_access(3, 3, 3),
         ImportError::AccessChanged,
     );
+    // The commit succeeds, and can be repeated. Only root keeps its id.
     for _ in 0..2 {
         apply(node, commit_with_access(3, 3, 4)).unwrap();
         assert_eq!(user_ids(node, ID), ["both 5", "earlier 6", "root 2"]);
@@ -291,16 +305,25 @@ fn users_are_not_rolled_back_before_the_upgrade_is_finalized() {
 #[test]
 fn a_reset_tenant_keeps_its_record_and_is_closed_until_a_rollback() {
     let node = &mut Node::new();
+    let revoked = |serial: u32| Revocation {
+        target: RevocationTarget::Certificate {
+            serial: serial.to_string().into(),
+            issuer: None,
+        },
+        revoked_at: 1,
+        revoked_by: "root".into(),
+    };
     let reset = |node: &mut Node, id| {
         let change = TenantChange::Reset {
             id,
             last_revision: 1 << 50,
+            revocations: (1..=1_500).map(revoked).collect(),
         };
         node.apply(&[(TenantId::DEFAULT, Command::Tenant(change))])
             .remove(0)
     };
     let before = node.machine().tenants().registry().get(ID).cloned();
-    let Ok(Answer::Tenant(id, record)) = reset(node, ID) else {
+    let Ok(CommandResponse::Tenant(id, record)) = reset(node, ID) else {
         panic!("the reset is refused")
     };
     assert_eq!(Some(record), before);
@@ -325,6 +348,7 @@ fn a_reset_tenant_keeps_its_record_and_is_closed_until_a_rollback() {
     ] {
         let tenant = node.tenant(id);
         assert_eq!(node.machine().tenants().snapshot(&tenant).err(), closed);
+        assert_eq!(tenant.auth().revocations().len(), 1_500);
         assert!(tenant.revision() > 1 << 50 && tenant.compacted() == tenant.revision());
         drop(tenant);
         let mut outcomes = node.apply_by(&[(id, root.clone(), Command::Import(step))]);

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
 use holdfast_state::request::{Order, Put, Range, RevisionFilter};
 use holdfast_state::{
-    Answer, Command, Refusal, Registration, ServingState, TenantChange, TenantError, TenantLimit,
-    TenantLimits, TenantMode, TenantUid,
+    Command, CommandResponse, Refusal, Registration, ServingState, TenantChange, TenantError,
+    TenantLimit, TenantLimits, TenantMode, TenantUid,
 };
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
@@ -36,9 +36,9 @@ pub(crate) fn put(key: &str, lease: i64) -> Command {
     })
 }
 
-pub(crate) fn made(group: &mut Group, name: &str) -> TenantId {
+pub(crate) fn create_tenant(group: &mut Group, name: &str) -> TenantId {
     match group.apply(&create(name)) {
-        Ok(Answer::Tenant(id, record)) => {
+        Ok(CommandResponse::Tenant(id, record)) => {
             assert_eq!(record.name, name);
             id
         }
@@ -85,8 +85,8 @@ fn clean(group: &mut Group) -> usize {
 #[test]
 fn a_new_tenant_belongs_to_its_root() {
     let mut group = Group::found(&[founder(1)]);
-    let a = made(&mut group, "a");
-    let b = made(&mut group, "b");
+    let a = create_tenant(&mut group, "a");
+    let b = create_tenant(&mut group, "b");
     let root = root(&mut group, a);
     assert!(group.apply_by(a, &root, &put("k", 0)).is_ok());
     let nobody = group.apply_by(a, &Caller::Anonymous, &put("k", 0));
@@ -109,7 +109,7 @@ fn a_new_tenant_belongs_to_its_root() {
 #[test]
 fn a_suspended_tenant_keeps_its_leases() {
     let mut group = Group::found(&[founder(1)]);
-    let a = made(&mut group, "a");
+    let a = create_tenant(&mut group, "a");
     group.machine().promote_leases(Millis(0), Millis(0));
     let caller = root(&mut group, a);
     let grant = Command::LeaseGrant { id: 5, ttl: 10 };
@@ -121,12 +121,14 @@ fn a_suspended_tenant_keeps_its_leases() {
         })
     };
     let tenant = group.machine().tenants().get(a).unwrap();
+    // A read-only tenant refuses writes, but its leases expire.
     group.apply(&mode(TenantMode::ReadOnly)).unwrap();
     let refused = group.apply_by(a, &caller, &put("k", 5));
     assert_eq!(refused, Err(TenantError::Suspended.into()));
     let owner = tenant.due_lease_owners(Millis(11_000))[0];
     let expired = |now| tenant.take_due_leases(owner, Millis(now), 10).expired;
     assert_eq!(expired(11_000), [5]);
+    // The leases of a frozen tenant do not expire.
     group.apply(&mode(TenantMode::Frozen)).unwrap();
     assert!(tenant.serving.is(ServingState::Suspended));
     assert!(expired(20_000).is_empty());
@@ -137,7 +139,10 @@ fn a_suspended_tenant_keeps_its_leases() {
 #[test]
 fn the_data_of_a_removed_tenant_vanishes() {
     let mut group = Group::found(&[founder(1)]);
-    let (a, b) = (made(&mut group, "a"), made(&mut group, "b"));
+    let (a, b) = (
+        create_tenant(&mut group, "a"),
+        create_tenant(&mut group, "b"),
+    );
     for id in [a, b] {
         let caller = root(&mut group, id);
         let grant = Command::LeaseGrant { id: 7, ttl: 1_000 };
@@ -161,6 +166,7 @@ fn the_data_of_a_removed_tenant_vanishes() {
     assert!(group.machine().tenants().get(a).is_none());
     let refused = group.apply_by(a, &caller, &put("6", 0));
     assert_eq!(refused, Err(TenantError::NotFound.into()));
+    // Counts a tenant's rows and state records. Each letter below is a kind of record.
     let of = |group: &Group, id: TenantId| {
         let all = group.snapshot().into_iter();
         let found = all.filter(|change| match change {
@@ -173,7 +179,7 @@ fn the_data_of_a_removed_tenant_vanishes() {
         found.count()
     };
     let kept = of(&group, b);
-    // A member that was restarted, or received a snapshot, continues.
+    // The removal of the data continues after a restart.
     group.restart(&[]);
     assert!(of(&group, a) > 5);
     assert_eq!(clean(&mut group), 1);
@@ -182,13 +188,16 @@ fn the_data_of_a_removed_tenant_vanishes() {
     group.restart(&[]);
     assert_eq!(clean(&mut group), 0);
     assert_eq!(keys(&mut group, b), ["1", "2", "3", "4", "5"]);
-    assert!(made(&mut group, "a") > b);
+    assert!(create_tenant(&mut group, "a") > b);
 }
 
 #[test]
 fn each_tenant_has_its_own_quota() {
     let mut group = Group::found(&[founder(1)]);
-    let (a, b) = (made(&mut group, "a"), made(&mut group, "b"));
+    let (a, b) = (
+        create_tenant(&mut group, "a"),
+        create_tenant(&mut group, "b"),
+    );
     let limit = |set, reset| {
         Command::Tenant(TenantChange::Limit {
             name: "a".to_owned(),
@@ -211,7 +220,7 @@ fn each_tenant_has_its_own_quota() {
 #[test]
 fn client_cas_are_not_replaced_if_users_have_changed_since_the_authorization() {
     let mut group = Group::found(&[founder(1)]);
-    let a = made(&mut group, "a");
+    let a = create_tenant(&mut group, "a");
     let authorized_now = |group: &mut Group| {
         let registration = Registration {
             generation: 1,
@@ -244,14 +253,14 @@ fn client_cas_are_not_replaced_if_users_have_changed_since_the_authorization() {
 #[test]
 fn leases_of_all_tenants_get_owners_at_once() {
     let mut group = Group::found(&[founder(1)]);
-    let a = made(&mut group, "a");
+    let a = create_tenant(&mut group, "a");
     let owned = |group: &mut Group, id: TenantId| {
         let tenant = group.machine().tenants().get(id).unwrap();
         tenant.leases.are_owned()
     };
     assert!(!owned(&mut group, a));
     group.apply(&Command::EnableLeaseOwnership).unwrap();
-    let b = made(&mut group, "b");
+    let b = create_tenant(&mut group, "b");
     for _ in 0..2 {
         for id in [TenantId::DEFAULT, a, b] {
             assert!(owned(&mut group, id), "{id}");
@@ -263,7 +272,7 @@ fn leases_of_all_tenants_get_owners_at_once() {
 #[test]
 fn an_index_is_loaded_only_for_commands_that_need_it() {
     let mut group = Group::found(&[founder(1)]);
-    let a = made(&mut group, "a");
+    let a = create_tenant(&mut group, "a");
     let apply = |group: &mut Group, command| group.apply_by(a, &Caller::Server, &command);
     let tenant = group.machine().tenants().get(a).unwrap();
     apply(&mut group, Command::LeaseGrant { id: 1, ttl: 9 }).unwrap();
@@ -271,6 +280,7 @@ fn an_index_is_loaded_only_for_commands_that_need_it() {
         apply(&mut group, command).unwrap();
     }
     apply(&mut group, Command::Compact { revision: 4 }).unwrap();
+    // The index stays loaded until it is pruned, the pruned rows are dropped, and no pin is left.
     assert!(group.machine().unload_index(&tenant).is_none());
     let (dropped, _) = tenant.index.prune(10);
     assert!(group.machine().unload_index(&tenant).is_none());
@@ -282,6 +292,7 @@ fn an_index_is_loaded_only_for_commands_that_need_it() {
     drop(pin);
     assert!(group.machine().unload_index(&tenant).is_some());
 
+    // These commands need no index.
     apply(&mut group, Command::LeaseGrant { id: 2, ttl: 9 }).unwrap();
     apply(&mut group, Command::LeaseCheckpoint(vec![(1, 5)])).unwrap();
     apply(&mut group, Command::LeaseRevoke { id: 2 }).unwrap();
@@ -289,6 +300,7 @@ fn an_index_is_loaded_only_for_commands_that_need_it() {
     assert_eq!(repeated, Err(Refusal::Compacted));
     assert_eq!((tenant.revision(), tenant.keys()), (4, 2));
     assert!(!tenant.index.is_loaded());
+    // Revoking a lease with a key loads the index.
     apply(&mut group, Command::LeaseRevoke { id: 1 }).unwrap();
     assert_eq!(keys(&mut group, a), ["k"]);
 }
@@ -296,7 +308,7 @@ fn an_index_is_loaded_only_for_commands_that_need_it() {
 #[test]
 fn an_index_whose_rows_are_missing_begins_a_quarantine() {
     let mut group = Group::found(&[founder(1)]);
-    let a = made(&mut group, "a");
+    let a = create_tenant(&mut group, "a");
     group.apply_by(a, &Caller::Server, &put("k", 0)).unwrap();
     let machine = group.machine();
     let (tenant, position) = (machine.tenants().get(a).unwrap(), machine.position());

@@ -20,7 +20,7 @@ fn put(key: i64, value: &'static str) -> Command {
     })
 }
 
-/// The hashes, and the number of the smallest steps that they take.
+/// Runs the verification in its smallest steps. Returns the hashes and the number of steps.
 fn finish(node: &mut Node) -> (TenantHashes, usize) {
     let verification = node.machine().tenants().verification().unwrap();
     (1..1_000)
@@ -51,16 +51,19 @@ fn hashes_depend_neither_on_later_entries_nor_on_pruning_nor_on_a_loaded_index()
     assert!(steps > 22, "each row takes a step, but there are {steps}");
     assert_eq!(expected.values().flatten().count(), 2);
 
+    // The hashes stay the same at each stage of pruning.
     while !node.prune(OTHER, 3, true) {
         node.apply(&[VERIFY]);
         assert_eq!(finish(&mut node).0, expected);
     }
+    // They are the same with an unloaded index, which stays unloaded.
     let tenant = node.tenant(OTHER);
     assert!(node.machine().unload_index(&tenant).is_some());
     node.apply(&[VERIFY]);
     assert_eq!(finish(&mut node).0, expected);
     assert!(!tenant.index.is_loaded());
 
+    // Entries after the `Verify` command do not change them.
     node.apply(&[VERIFY]);
     let later = [
         put(0, "later"),
@@ -91,6 +94,7 @@ fn users_roles_and_leases_count_and_an_invalid_record_fails_only_its_tenant() {
         assert_eq!(TENANTS.map(|id| before[&id] == after[&id]), [true, false]);
         before = after;
     }
+    // Damage the record of the lease.
     let key = [&b"l"[..], &OTHER.0.to_be_bytes(), &1_i64.to_be_bytes()].concat();
     let store = node.machine().tenants().store().clone();
     store.stage(

@@ -2,7 +2,7 @@
 //! appends the first ones may survive, and never anything else.
 
 use super::view::{
-    Chance, View, at, batch, blank_entry, entry, hard_state, new_keyring, open, open_with,
+    TestRng, View, at, batch, blank_entry, entry, hard_state, new_keyring, open, open_with,
 };
 use bytes::Bytes;
 use holdfast_storage::disk::MemDisk;
@@ -28,7 +28,7 @@ enum Step {
     Compact(u64),
     /// Install a snapshot this far ahead of the end.
     Snapshot(u64),
-    /// Install a snapshot that ends this far behind the mark, among unrelated entries.
+    /// Install a snapshot that ends this far after the mark, among unrelated entries.
     SnapshotInside(u64),
     /// Let the spare pool work.
     Spares,
@@ -38,7 +38,7 @@ enum Step {
     Crash(u64),
     /// The nth sync from now fails, which ends the process.
     FailSync(u64),
-    /// The nth write from now fails half-way.
+    /// The nth write from now fails half-way; with `true`, because the disk is full.
     FailWrite(u64, bool),
     /// The disk accepts only this many more bytes, or has space again.
     Capacity(Option<u64>),
@@ -113,8 +113,8 @@ impl Run {
     fn reopen(&mut self, crash: Option<u64>) {
         self.disk.set_capacity(None);
         if let Some(seed) = crash {
-            let mut chance = Chance(seed);
-            self.disk.crash(&mut |bound| chance.below(bound));
+            let mut rng = TestRng(seed);
+            self.disk.crash(&mut |bound| rng.below(bound));
         }
         // A pending fault may hit the recovery, which then fails, too.
         let (log, _) = (0..3)
@@ -123,8 +123,8 @@ impl Run {
                     Ok(opened) => Some(opened),
                     Err(LogError::Io { .. } | LogError::NoSpace { .. }) if attempt < 2 => {
                         if let Some(seed) = crash {
-                            let mut chance = Chance(seed ^ 1);
-                            self.disk.crash(&mut |bound| chance.below(bound));
+                            let mut rng = TestRng(seed ^ 1);
+                            self.disk.crash(&mut |bound| rng.below(bound));
                         }
                         None
                     }
@@ -144,7 +144,7 @@ impl Run {
     }
 
     /// Records the outcome of a change to `view`; `durable` if success means that it is synced.
-    fn settle(&mut self, outcome: Result<(), LogError>, view: View, durable: bool) {
+    fn record_outcome(&mut self, outcome: Result<(), LogError>, view: View, durable: bool) {
         match outcome {
             Ok(()) if durable => self.allowed = vec![view],
             Ok(()) => self.allowed.push(view),
@@ -159,7 +159,7 @@ impl Run {
         }
     }
 
-    /// Adds a key, and removes all that the log gives up.
+    /// Adds an encryption key, and removes the keys that the log no longer needs.
     fn rotate_key(&self) {
         if let Some(keyring) = &self.keyring {
             keyring.add_log_key().expect("add");
@@ -196,11 +196,11 @@ impl Run {
                     entries: &entries,
                     hard_state,
                 });
-                self.settle(appended, view, false);
+                self.record_outcome(appended, view, false);
             }
             Step::Sync => {
                 let synced = self.log.sync();
-                self.settle(synced, view, true);
+                self.record_outcome(synced, view, true);
             }
             Step::Compact(share) => {
                 let drop = (view.entries.len() as u64 * share).div_ceil(256) as usize;
@@ -210,7 +210,7 @@ impl Run {
                 view.mark = at(last.index, last.term);
                 view.conf_state = Bytes::from(vec![share as u8; share as usize]);
                 let compacted = self.log.compact_to(view.mark, view.conf_state.clone());
-                self.settle(compacted, view, true);
+                self.record_outcome(compacted, view, true);
             }
             Step::Snapshot(_) | Step::SnapshotInside(_) => {
                 let index = match *step {
@@ -227,7 +227,7 @@ impl Run {
                 let installed =
                     self.log
                         .install_snapshot(view.mark, view.conf_state.clone(), view.hard_state);
-                self.settle(installed, view, true);
+                self.record_outcome(installed, view, true);
                 let now = self.now();
                 self.term = now.entries.last().map_or(now.mark.term, |e| e.term).max(1);
             }
@@ -256,7 +256,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: crate::quick_or_full(600, 6000), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_crash_takes_nothing_that_was_synced(steps in prop::collection::vec(step(), 1..80), last in any::<u64>()) {
+    fn a_crash_loses_nothing_that_was_synced(steps in prop::collection::vec(step(), 1..80), last in any::<u64>()) {
         let mut run = Run::new(last.is_multiple_of(5).then(new_keyring));
         for step in &steps {
             run.rotate_key();

@@ -1,13 +1,13 @@
 //! Files that were changed from outside. The log must open completely, or refuse with the file and
-//! an offset at or before the change. If the crash took the evidence, too, the last batch may be
-//! cut off.
+//! an offset at or before the change. Only if the file `synced` (the *note*) is lost too may the
+//! last batch be cut off.
 
-use super::view::{Chance, View, at, batch, entries, hard_state, open, segment_names};
+use super::view::{TestRng, View, at, batch, entries, hard_state, open, segment_names};
 use bytes::Bytes;
 use holdfast_storage::disk::{Disk, MemDisk};
 use holdfast_storage::log::{HeaderFault, LogBatch, LogError, RaftLog, scan_segment};
 
-const NOTE: &str = "synced";
+const SYNCED_FILE: &str = "synced";
 
 /// A log of several segments and runs, each batch synced, and its state after each batch.
 fn sample() -> (MemDisk, Vec<View>) {
@@ -41,7 +41,7 @@ fn sample() -> (MemDisk, Vec<View>) {
 
 /// Opens a copy of the disk in which one file was changed, and checks the result. `allowed` are the
 /// acceptable states, the complete log among them. A refusal must name the file and an offset not
-/// behind `at` (except for the padding of a batch).
+/// after `at` (except for the padding of a batch).
 fn opens_or_refuses(
     disk: &MemDisk,
     name: &str,
@@ -110,9 +110,10 @@ fn any_changed_byte_is_harmless_or_refused() {
 }
 
 #[test]
-fn without_the_note_damage_costs_at_most_the_last_batch() {
+fn without_the_synced_file_damage_loses_at_most_the_last_batch() {
     let (disk, views) = sample();
-    disk.remove(NOTE).expect("the power cut took the note");
+    disk.remove(SYNCED_FILE)
+        .expect("the power cut took the note");
     let names = segment_names(&disk);
     for name in &names {
         let allowed = match name == names.last().expect("some") {
@@ -129,22 +130,22 @@ fn without_the_note_damage_costs_at_most_the_last_batch() {
 }
 
 #[test]
-fn a_changed_note_is_no_evidence_and_does_no_harm() {
+fn a_damaged_synced_file_is_ignored() {
     let (disk, views) = sample();
-    let bytes = disk.contents(NOTE).expect("there");
+    let bytes = disk.contents(SYNCED_FILE).expect("there");
     for at in 0..bytes.len() {
         let mut changed = bytes.clone();
         changed[at] ^= 0xff;
         assert!(opens_or_refuses(
             &disk,
-            NOTE,
+            SYNCED_FILE,
             at,
             changed,
             &views[views.len() - 1..]
         ));
         assert!(opens_or_refuses(
             &disk,
-            NOTE,
+            SYNCED_FILE,
             at,
             bytes[..at].to_vec(),
             &views[views.len() - 1..]
@@ -176,6 +177,7 @@ fn the_last_records_cut_at_any_byte_are_cut_or_refused() {
     let name = segment_names(&disk).pop().expect("newest");
     let bytes = disk.contents(&name).expect("there");
     let end = scan_segment(&bytes, |_| {}).expect("whole").end as usize;
+    // The last batch has a header of 40 bytes, and three entries of 230 bytes.
     let last_batch = end - (40 + 3 * 230_usize).next_multiple_of(8);
     for at in last_batch - 700..end {
         let mut changed = bytes.clone();
@@ -198,7 +200,7 @@ fn the_last_records_cut_at_any_byte_are_cut_or_refused() {
     }
     // Without the note, only data that a later batch confirms is known to have been there. (A batch
     // without a single remaining byte looks as if it had never been written.)
-    disk.remove(NOTE).expect("remove");
+    disk.remove(SYNCED_FILE).expect("remove");
     for at in last_batch + 1..end {
         let mut changed = bytes.clone();
         changed[at..].fill(0);
@@ -217,7 +219,7 @@ fn damaged_sectors_and_random_scribbles_are_refused() {
     let (disk, views) = sample();
     let whole = &views[views.len() - 1..];
     let names = segment_names(&disk);
-    let mut chance = Chance(11);
+    let mut rng = TestRng(11);
     for name in &names {
         let bytes = disk.contents(name).expect("there");
         for sector in (0..bytes.len()).step_by(512) {
@@ -227,13 +229,13 @@ fn damaged_sectors_and_random_scribbles_are_refused() {
         }
     }
     for _ in 0..2000 {
-        let name = &names[chance.below(names.len() as u64) as usize];
+        let name = &names[rng.below(names.len() as u64) as usize];
         let mut changed = disk.contents(name).expect("there");
-        let from = chance.below(changed.len() as u64) as usize;
-        let bytes = 1 + chance.below(600) as usize;
+        let from = rng.below(changed.len() as u64) as usize;
+        let bytes = 1 + rng.below(600) as usize;
         let to = changed.len().min(from + bytes);
         for byte in &mut changed[from..to] {
-            *byte = chance.below(256) as u8;
+            *byte = rng.below(256) as u8;
         }
         opens_or_refuses(&disk, name, to, changed, whole);
     }
@@ -248,6 +250,7 @@ fn batches_swapped_or_doubled_are_refused() {
     scan_segment(&bytes, |placed| starts.push(placed.placement)).expect("whole");
     // All batches of three entries without hard state have the same length.
     let size = (40 + 3 * 230_usize).next_multiple_of(8);
+    // Find the first batch after the segment header by the length field of its own header, 31.
     let first = 64
         + bytes[64..]
             .windows(4)
@@ -345,16 +348,16 @@ fn scanning_any_bytes_ends_without_panic() {
     let (disk, _) = sample();
     let name = segment_names(&disk).pop().expect("newest");
     let bytes = disk.contents(&name).expect("there");
-    let mut chance = Chance(5);
+    let mut rng = TestRng(5);
     for _ in 0..3000 {
         let mut changed = bytes.clone();
-        for _ in 0..chance.below(6) {
-            let at = chance.below(changed.len() as u64 - 8) as usize;
-            let absurd = [0, 1, 0x7fff_ffff, u32::MAX, 4096, 31][chance.below(6) as usize];
+        for _ in 0..rng.below(6) {
+            let at = rng.below(changed.len() as u64 - 8) as usize;
+            let absurd = [0, 1, 0x7fff_ffff, u32::MAX, 4096, 31][rng.below(6) as usize];
             changed[at..at + 4].copy_from_slice(&absurd.to_le_bytes());
         }
-        changed.truncate(chance.below(2 * changed.len() as u64) as usize);
-        // This tests the scan behind the header, so the header is made valid again.
+        changed.truncate(rng.below(2 * changed.len() as u64) as usize);
+        // This tests the scan after the header, so the header is made valid again.
         if changed.len() >= 64 {
             let length = changed.len() as u32;
             changed[12..16].copy_from_slice(&length.to_le_bytes());

@@ -101,6 +101,7 @@ fn a_crash_undoes_the_latest_names_and_the_same_choices_give_the_same_disk() {
         let contents: Vec<Vec<u8>> = names.iter().map(content).collect();
         (names.join(" "), contents.concat())
     };
+    // The names and contents after a crash that keeps 0, 1, 2 or all 3 unsynced directory changes.
     let expected = [("a b", "ab"), ("b", "a"), ("", ""), ("c", "")];
     for (survive, (names, contents)) in (0..).zip(expected) {
         let expected = (names.to_owned(), contents.as_bytes().to_vec());
@@ -151,7 +152,7 @@ fn a_crash_tears_writes_at_any_byte_or_sector() {
 }
 
 #[test]
-fn what_a_failed_sync_gave_up_no_later_sync_writes() {
+fn a_later_sync_does_not_write_the_data_of_a_failed_sync() {
     let disk = MemDisk::new();
     let file = disk.create("a").expect("create");
     disk.sync_dir().expect("sync");

@@ -14,6 +14,8 @@ fn a_wrong_or_missing_key_is_no_torn_tail_and_changes_nothing() {
     log.append(batch(&entries(1..4, 1, 100))).expect("append");
     own.add_log_key().expect("add");
     own.remove_log_keys_before(KeyId(u32::MAX)).expect("remove");
+    // No keyring, another keyring, the own one without the entries' key, and a keyring for a plain
+    // log.
     for (disk, keyring) in [
         (&disk, None),
         (&disk, Some(new_keyring())),
@@ -31,7 +33,7 @@ fn a_wrong_or_missing_key_is_no_torn_tail_and_changes_nothing() {
 }
 
 #[test]
-fn a_cut_gives_up_a_key_although_the_segment_stays() {
+fn a_cut_releases_an_encryption_key_although_the_segment_stays() {
     let (disk, keyring, all) = (MemDisk::new(), new_keyring(), entries(1..7, 1, 103));
     let newest = || keyring.key_of(KeyOwner::Log).expect("key").id();
     let (mut log, _) = open_with(&disk, Some(keyring.clone())).expect("open");

@@ -99,7 +99,7 @@ fn each_operation_survives_a_restart() {
 
 #[test]
 fn a_snapshot_replaces_unrelated_entries_on_both_sides_of_it() {
-    // Entries of a failed leader: with a later term than the snapshot, before and behind its
+    // Entries of a failed leader: with a later term than the snapshot, before and after its
     // position, in several segments, synced or not. The position itself may exist, with another
     // term.
     for (cached, synced) in [(0, true), (usize::MAX, false)] {
@@ -173,7 +173,7 @@ fn a_real_directory_holds_the_log() {
 }
 
 #[test]
-fn what_does_not_fit_the_log_is_refused_and_changes_nothing() {
+fn an_invalid_operation_is_refused_and_changes_nothing() {
     let disk = MemDisk::new();
     let (mut log, _) = open(&disk).expect("open");
     log.append(batch(&entries(1..10, 2, 10))).expect("append");
@@ -181,6 +181,7 @@ fn what_does_not_fit_the_log_is_refused_and_changes_nothing() {
     let before = View::of(&log);
     let refused = |result: Result<(), LogError>| result.expect_err("refused").to_string();
 
+    // Invalid appends.
     let gap = log.append(batch(&[entry(11, 2, 1)]));
     assert!(matches!(
         gap,
@@ -211,6 +212,7 @@ fn what_does_not_fit_the_log_is_refused_and_changes_nothing() {
             found: 1
         })
     ));
+    // Invalid compactions and snapshots.
     assert!(refused(log.compact_to(at(6, 1), Bytes::new())).contains("term 2"));
     let beyond = log.compact_to(at(10, 2), Bytes::new());
     assert!(matches!(
@@ -226,6 +228,7 @@ fn what_does_not_fit_the_log_is_refused_and_changes_nothing() {
     log.compact_to(at(2, 2), Bytes::new())
         .expect("a mark before the mark is no news");
 
+    // Reads outside the log.
     assert!(matches!(
         log.term(3),
         Err(LogError::Compacted { index: 3, first: 5 })
@@ -293,7 +296,7 @@ fn an_append_is_one_write_and_a_sync_one_sync() {
     assert_eq!((disk.writes(), disk.syncs()), (before.0 + 1, before.1));
     log.sync().expect("sync");
     log.sync().expect("nothing to do");
-    // The second write is the note beside the log.
+    // The second write is that of the file `synced`.
     assert_eq!((disk.writes(), disk.syncs()), (before.0 + 2, before.1 + 1));
 }
 
@@ -418,7 +421,7 @@ fn a_write_cut_short_by_a_full_disk_leaves_no_trace() {
 }
 
 #[test]
-fn after_a_failed_sync_or_write_nothing_works() {
+fn a_failed_sync_or_write_poisons_the_log() {
     let break_sync = |disk: &MemDisk, log: &mut RaftLog<MemDisk>| {
         disk.fail_sync(1);
         log.sync()
@@ -427,8 +430,8 @@ fn after_a_failed_sync_or_write_nothing_works() {
         disk.fail_write(1, ErrorKind::Other);
         log.append(batch(&[entry(2, 1, 10)]))
     };
-    type Break = fn(&MemDisk, &mut RaftLog<MemDisk>) -> Result<(), LogError>;
-    for broken in [break_sync as Break, break_write] {
+    type FailureFn = fn(&MemDisk, &mut RaftLog<MemDisk>) -> Result<(), LogError>;
+    for broken in [break_sync as FailureFn, break_write] {
         let disk = MemDisk::new();
         let (mut log, _) = open(&disk).expect("open");
         log.append(batch(&[entry(1, 1, 10)])).expect("append");
@@ -448,7 +451,7 @@ fn after_a_failed_sync_or_write_nothing_works() {
 }
 
 #[test]
-fn without_sync_only_changes_of_segment_wait_for_the_medium() {
+fn with_sync_off_only_a_new_segment_is_synced() {
     let disk = MemDisk::new();
     let options = LogOptions {
         sync: false,
@@ -504,7 +507,7 @@ fn the_spare_pool_keeps_segments_ready_and_clears_up() {
 /// Everything that waits for the log also waits for the zeros of a new segment, if none was made
 /// before.
 #[test]
-fn a_segment_that_is_made_while_somebody_waits_is_short() {
+fn a_segment_that_is_created_while_an_append_waits_is_short() {
     let disk = MemDisk::new();
     let options = LogOptions {
         segment_bytes: 32 << 20,

@@ -21,6 +21,8 @@ fn only_hard_state(hard_state: HardState) -> LogBatch<'static> {
 /// The power fails. All names survive; of the unsynced writes those, in order, whose bit is set.
 fn crash_keeping(disk: &MemDisk, mut writes: u32) {
     let mut names = true;
+    // `MemDisk::crash` first asks how many names survive, and then for each write: 0 loses it, 3
+    // keeps it.
     disk.crash(&mut |bound| {
         if std::mem::take(&mut names) {
             return bound - 1;
@@ -39,6 +41,7 @@ fn crash_keeping_sectors(disk: &MemDisk, mut sectors: u32) {
         if std::mem::take(&mut names) {
             return bound - 1;
         }
+        // For each write, choice 2 of 4 makes `MemDisk::crash` ask for each of its sectors.
         if bound == 4 {
             return 2;
         }
@@ -98,7 +101,7 @@ fn a_refused_append_at_the_end_of_a_segment_is_not_taken_for_damage_later() {
 #[test]
 fn a_lost_batch_is_not_completed_by_the_beginning_of_another() {
     let (lost, successor) = (hard_state(5, 2, 1), hard_state(5, 3, 1));
-    // Some of these lengths put a sector border behind the bytes with which both batches begin.
+    // Some of these lengths put a sector border after the bytes with which both batches begin.
     for bytes in (180..300).step_by(8) {
         for (first, second) in (0..16).flat_map(|first| (0..16).map(move |second| (first, second)))
         {
@@ -262,7 +265,7 @@ fn copy_on_write() -> (CopyOnWrite, RaftLog<CopyOnWrite>) {
 }
 
 #[test]
-fn a_full_disk_that_takes_nothing_leaves_the_log_usable() {
+fn a_write_that_a_full_disk_refuses_entirely_leaves_the_log_usable() {
     let (disk, mut log) = copy_on_write();
     *disk.free.lock() = Some(0);
     for _ in 0..2 {
@@ -282,7 +285,7 @@ fn a_full_disk_that_takes_nothing_leaves_the_log_usable() {
 #[test]
 fn a_batch_that_may_be_on_a_full_disk_stops_the_log() {
     let (disk, mut log) = copy_on_write();
-    // Enough for the important half, but not for a barrier to invalidate it.
+    // Enough for the batch up to its trailing zeros, but not for a barrier to invalidate it.
     *disk.free.lock() = Some(120);
     let error = log
         .append(batch(&[blank_entry(2, 1, 200)]))

@@ -133,9 +133,9 @@ pub(crate) fn segment_names(disk: &MemDisk) -> Vec<String> {
 }
 
 /// SplitMix64, for repeatable random numbers.
-pub(crate) struct Chance(pub(crate) u64);
+pub(crate) struct TestRng(pub(crate) u64);
 
-impl Chance {
+impl TestRng {
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -29,9 +29,9 @@ pub(crate) fn certificate(input: &mut Input<'_>, sign: impl FnOnce(&[u8]) -> Vec
     let (mut subject, mut names) = (Vec::new(), Vec::new());
     let usage = input.u8();
     while !input.is_empty() {
-        let (place, tag) = (input.u8(), input.u8());
+        let (position, tag) = (input.u8(), input.u8());
         let bytes = input.short();
-        if place == 0 {
+        if position == 0 {
             subject.extend(common_name(tag, bytes));
         } else {
             names.extend(element(tag, bytes));
@@ -64,6 +64,7 @@ pub(crate) fn authority(key: &[u8], sign: impl FnOnce(&[u8]) -> Vec<u8>) -> Vec<
     signed(&common_name(UTF8_STRING, b"ca"), key, &extensions, sign)
 }
 
+/// Encodes and signs a certificate (RFC 5280, section 4.1).
 fn signed(
     subject: &[u8],
     key: &[u8],
@@ -76,6 +77,7 @@ fn signed(
         element(UTC_TIME, b"490101000000Z"),
     ]
     .concat();
+    // Version, serial number, signature algorithm, issuer, validity, subject and public key.
     let mut content = [
         element(0xa0, &element(INTEGER, &[2])),
         element(INTEGER, &[1]),

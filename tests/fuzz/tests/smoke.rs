@@ -55,9 +55,9 @@ fn run(name: &str, target: Target, what: &str, input: &[u8]) -> bool {
 }
 
 /// A deterministic random number generator (xorshift64*).
-struct Numbers(u64);
+struct XorShift(u64);
 
-impl Numbers {
+impl XorShift {
     fn below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -69,34 +69,34 @@ impl Numbers {
 
 /// Mutates `input`: flips bits, inserts or removes bytes, truncates it, or appends the end of
 /// another input.
-fn mutated(input: &[u8], other: &[u8], numbers: &mut Numbers) -> Vec<u8> {
+fn mutated(input: &[u8], other: &[u8], random: &mut XorShift) -> Vec<u8> {
     let mut out = input.to_vec();
-    for _ in 0..=numbers.below(3) {
-        let at = numbers.below(out.len());
-        match numbers.below(8) {
+    for _ in 0..=random.below(3) {
+        let at = random.below(out.len());
+        match random.below(8) {
             0 => out.truncate(at),
             1 => {
                 out.truncate(at);
-                out.extend_from_slice(&other[numbers.below(other.len())..]);
+                out.extend_from_slice(&other[random.below(other.len())..]);
             }
-            2 => out.insert(at, [0, 1, 0x7f, 0x80, 0xff][numbers.below(5)]),
+            2 => out.insert(at, [0, 1, 0x7f, 0x80, 0xff][random.below(5)]),
             3 if !out.is_empty() => {
                 out.remove(at);
             }
             4 => {
-                let end = (at + 1 + numbers.below(16)).min(out.len());
+                let end = (at + 1 + random.below(16)).min(out.len());
                 let piece = out[at..end].to_vec();
-                let to = numbers.below(out.len());
+                let to = random.below(out.len());
                 out.splice(to..to, piece);
             }
             5 => {
                 if let Some(byte) = out.get_mut(at) {
-                    *byte = byte.wrapping_add([1, 0xff][numbers.below(2)]);
+                    *byte = byte.wrapping_add([1, 0xff][random.below(2)]);
                 }
             }
             _ => {
                 if let Some(byte) = out.get_mut(at) {
-                    *byte ^= 1 << numbers.below(8);
+                    *byte ^= 1 << random.below(8);
                 }
             }
         }
@@ -124,12 +124,12 @@ fn smoke(name: &str) {
         mutations *= FULL_FACTOR;
     }
     let mut accepted = 0;
-    let mut numbers = Numbers(0x9e37_79b9_7f4a_7c15);
+    let mut random = XorShift(0x9e37_79b9_7f4a_7c15);
     for (file, input) in &corpus {
         accepted += usize::from(run(name, target, file, input));
         for _ in 0..mutations {
-            let (_, other) = &corpus[numbers.below(corpus.len())];
-            let input = mutated(input, other, &mut numbers);
+            let (_, other) = &corpus[random.below(corpus.len())];
+            let input = mutated(input, other, &mut random);
             run(name, target, &format!("a mutation of {file}"), &input);
         }
     }
@@ -174,7 +174,7 @@ smoke_tests![
 
 /// The targets accept all seeds except these.
 #[test]
-fn of_the_seeds_only_these_are_refused() {
+fn the_targets_accept_all_seeds_except_the_listed_ones() {
     let refused: Vec<String> = seeds::all()
         .filter(|(name, _, input)| !target(name).expect("a target")(input))
         .map(|(target, name, _)| format!("{target}/{name}"))

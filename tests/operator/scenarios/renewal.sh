@@ -16,10 +16,11 @@ for file in first/tls.crt 23*.crt; do eventually expires_within 0 "$file"; done
 for port in 2379 2380 2382; do served "$port" | openssl x509 -checkend 0 -noout; done
 fetch shop
 has_key shop
-eventually not as first get owner
+eventually refuses 'Error: the client certificate .* expired' as first get owner
 wait_for_clusters
 [[ $(processes) == "$before" ]]
 
 # Later scenarios stop the operator, which these certificates would not survive.
 configure
-eventually not is_short_lived 2379
+is_long_lived() { served 2379 | openssl x509 -checkend 90 -noout; }
+eventually is_long_lived

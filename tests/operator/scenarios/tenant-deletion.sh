@@ -24,7 +24,7 @@ order_tenant shop
 await_tenant shop
 has_key shop later
 k -n apps delete tenant shop
-eventually not on main-0 tenant get "$name"
+eventually refuses 'tenant not found' on main-0 tenant get "$name"
 refuses NotFound k get service "$name"
 order_tenant shop
 await_tenant shop

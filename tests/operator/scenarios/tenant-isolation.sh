@@ -53,4 +53,4 @@ as_root_of_main() {
         --cert=main-certificates/root.crt --key=main-certificates/root.key tenant list
 }
 as_root_of_main main
-not as_root_of_main second
+refuses 'server does not trust the CA' as_root_of_main second

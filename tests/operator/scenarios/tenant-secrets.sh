@@ -41,4 +41,4 @@ refuses NotFound k get "$store"
 
 # Keys that would vanish with a pod are not created, and neither is their tenant.
 refuses 'would be lost' on main-0 tenant create by-hand --out /tmp/by-hand
-not on main-0 tenant get by-hand
+refuses 'tenant not found' on main-0 tenant get by-hand

@@ -19,12 +19,19 @@ reports NoQuorum hfc main
 for pod in main-1 main-2; do eventually container "$pod"; done
 refuses_writes() { not on main-1 put a b --command-timeout=1s && not on main-2 put a b --command-timeout=1s; }
 throughout 15 refuses_writes
+# Those writes also fail if a member is only slow. Its log shows whether it has founded a cluster.
+has_not_served() {
+    local log
+    log=$(k logs "$1") && [[ $log == *'"level"'* && $log != *'ready to serve client requests'* ]]
+}
+for pod in main-1 main-2; do eventually has_not_served "$pod"; done
 
 # The operator does not force the survivor either.
 chmod 0700 "$(volume data-main-0)/data"
 k delete pod main-0
 eventually prints '^0$' metric main-0 etcd_server_has_leader
-throughout 10 not on main-0 put a b --command-timeout=1s
+has_no_quorum() { not on main-0 put a b --command-timeout=1s && prints '^0$' metric main-0 etcd_server_has_leader; }
+throughout 10 has_no_quorum
 reports 'NoQuorum.*never forces one.*Lost quorum' hfc main
 [[ $(field .data secret holdfast-ca) == "$cas" ]]
 

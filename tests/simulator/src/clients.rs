@@ -1,10 +1,13 @@
 //! Simulated clients: their requests, and checks of the responses.
+//!
+//! A parameter `at` is a position in `World::clients`, and `slot` one in `World::nodes`. The oracle
+//! has all committed entries with their expected outcomes.
 
-use crate::network::{Fate, Packet};
-use crate::node::{Input, Process, Waiting};
+use crate::network::{Packet, SendOutcome};
+use crate::node::{Input, Process, TicketOwner};
+use crate::oracle::hash_of;
 use crate::plan::{Micros, Plan, SECOND};
 use crate::random::Random;
-use crate::truth::hash_of;
 use crate::world::{Event, World};
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, TokenEpochs};
@@ -17,9 +20,10 @@ use std::collections::VecDeque;
 
 /// A client. It has one request at a time, and sends several to the same member.
 pub(crate) struct Client {
-    place: usize,
+    slot: usize,
     pub(crate) user: &'static str,
     by_certificate: bool,
+    /// The ID of the request in flight.
     pub(crate) waiting: Option<u64>,
     /// When the request times out, or the next one is due.
     until: Micros,
@@ -33,8 +37,9 @@ pub(crate) struct Client {
 pub(crate) struct Request {
     client: usize,
     kind: RequestKind,
-    /// The last entry that any response had reflected when the request was sent.
-    floor: u64,
+    /// The highest log index that any response had reflected when the request was sent. For
+    /// linearizability, a read must see that entry, and a command must come after it.
+    min_index: u64,
 }
 
 enum RequestKind {
@@ -45,16 +50,16 @@ enum RequestKind {
 
 pub(crate) const USERS: [&str; 4] = ["root", "ann", "ben", "cay"];
 
-const PATIENCE: Micros = 4 * SECOND;
+const REQUEST_TIMEOUT: Micros = 4 * SECOND;
 
 impl Client {
-    pub(crate) fn new(at: usize, places: usize, random: &mut Random, plan: &Plan) -> Client {
+    pub(crate) fn new(at: usize, node_count: usize, random: &mut Random, plan: &Plan) -> Client {
         let mut script = VecDeque::new();
         if at == 0 && plan.auth {
             script = crate::workload::founding_users(plan.keys);
         }
         Client {
-            place: random.below(places as u64) as usize,
+            slot: random.below(node_count as u64) as usize,
             user: USERS[if plan.auth { at % USERS.len() } else { 0 }],
             by_certificate: random.percent(40),
             waiting: None,
@@ -75,39 +80,39 @@ impl World {
         }
         if let Some(request) = client.waiting.take() {
             self.requests.remove(&request);
-            self.truth().counters.unknown += 1;
-            return self.rest(at, true);
+            self.oracle().counters.unknown += 1;
+            return self.pause_client(at, true);
         }
-        if self.calm {
+        if self.faults_ended {
             return;
         }
-        let place = self.clients[at].place;
-        if !self.nodes[place].runs() || self.nodes[place].retired {
-            return self.rest(at, true);
+        let slot = self.clients[at].slot;
+        if !self.nodes[slot].runs() || self.nodes[slot].retired {
+            return self.pause_client(at, true);
         }
         let scripted = self.clients[at].script.pop_front();
         match scripted {
-            Some(command) => self.ask(at, &command),
-            None => self.ask_something(at),
+            Some(command) => self.send_command(at, &command),
+            None => self.send_random_request(at),
         }
         if self.clients[at].waiting.is_none() {
-            self.rest(at, false);
+            self.pause_client(at, false);
         }
     }
 
     /// Pauses before the next request, which may go to another member.
-    fn rest(&mut self, at: usize, moves: bool) {
+    fn pause_client(&mut self, at: usize, moves: bool) {
         if moves || self.random.percent(10) {
-            self.clients[at].place = self.random.below(self.nodes.len() as u64) as usize;
+            self.clients[at].slot = self.random.below(self.nodes.len() as u64) as usize;
         }
-        let delay = self.random.around(self.plan.think);
+        let delay = self.random.around(self.plan.think_time);
         self.clients[at].until = self.now + delay;
         self.schedule(delay, Event::Client(at));
     }
 
     /// Returns the caller that a member would determine for a user.
-    pub(crate) fn log_in(&self, place: usize, user: &str, by_certificate: bool) -> Caller {
-        let Some(process) = &self.nodes[place].process else {
+    pub(crate) fn log_in(&self, slot: usize, user: &str, by_certificate: bool) -> Caller {
+        let Some(process) = &self.nodes[slot].process else {
             return Caller::Anonymous;
         };
         let auth = process.tenant.auth();
@@ -124,16 +129,16 @@ impl World {
         }
     }
 
-    pub(crate) fn some_caller(&mut self, place: usize) -> Caller {
+    pub(crate) fn random_caller(&mut self, slot: usize) -> Caller {
         let user = *self.random.pick(&USERS);
         let by_certificate = self.random.percent(50);
-        self.log_in(place, user, by_certificate)
+        self.log_in(slot, user, by_certificate)
     }
 
-    pub(crate) fn place_and_caller(&self, at: usize) -> (usize, Caller) {
+    pub(crate) fn slot_and_caller(&self, at: usize) -> (usize, Caller) {
         let client = &self.clients[at];
-        let caller = self.log_in(client.place, client.user, client.by_certificate);
-        (client.place, caller)
+        let caller = self.log_in(client.slot, client.user, client.by_certificate);
+        (client.slot, caller)
     }
 
     fn request(&mut self, at: usize, kind: RequestKind) -> u64 {
@@ -142,20 +147,20 @@ impl World {
         let request = Request {
             client: at,
             kind,
-            floor: self.floor,
+            min_index: self.min_index,
         };
         self.requests.insert(id, request);
         let client = &mut self.clients[at];
         client.waiting = Some(id);
-        client.until = self.now + PATIENCE;
-        self.schedule(PATIENCE, Event::Client(at));
+        client.until = self.now + REQUEST_TIMEOUT;
+        self.schedule(REQUEST_TIMEOUT, Event::Client(at));
         id
     }
 
     /// Sends a command. Like the server, authorizes it first.
-    pub(crate) fn ask(&mut self, at: usize, command: &Command) {
-        let (place, caller) = self.place_and_caller(at);
-        let Some(process) = &self.nodes[place].process else {
+    pub(crate) fn send_command(&mut self, at: usize, command: &Command) {
+        let (slot, caller) = self.slot_and_caller(at);
+        let Some(process) = &self.nodes[slot].process else {
             return;
         };
         let authorized =
@@ -166,179 +171,188 @@ impl World {
         // Sometimes propose a refused command, as if permissions had changed after the check. The
         // state machine must then refuse it.
         if authorized.is_err() && !self.random.percent(25) {
-            self.truth().counters.denied_at_edge += 1;
+            self.oracle().counters.denied_at_edge += 1;
             return;
         }
         let mut data = Vec::new();
         command.encode(TenantId::DEFAULT, &caller, &mut data);
         let hash = hash_of(&data);
         if is_unique(command) {
-            self.truth().expect_once(hash);
+            self.oracle().expect_once(hash);
         }
         let request = self.request(at, RequestKind::Command { hash });
         self.trace(|world| {
             format!(
                 "client {at} asks member {} for {command:?}, request {request}",
-                world.nodes[place].id
+                world.nodes[slot].id
             )
         });
-        self.propose(place, data, Waiting::Request(request));
+        self.propose(slot, data, TicketOwner::Request(request));
     }
 
-    pub(crate) fn propose(&mut self, place: usize, data: Vec<u8>, waiting: Waiting) {
-        let Some(process) = &mut self.nodes[place].process else {
+    pub(crate) fn propose(&mut self, slot: usize, data: Vec<u8>, waiting: TicketOwner) {
+        let Some(process) = &mut self.nodes[slot].process else {
             return;
         };
         let tickets = vec![process.ticket(waiting)];
-        self.give(place, Input::Propose { data, tickets });
+        self.push_input(slot, Input::Propose { data, tickets });
     }
 
     /// Sends a linearizable read to the client's member.
-    pub(crate) fn ask_range(&mut self, at: usize, range: Range) {
-        let (place, caller) = self.place_and_caller(at);
+    pub(crate) fn send_range(&mut self, at: usize, range: Range) {
+        let (slot, caller) = self.slot_and_caller(at);
         let request = self.request(at, RequestKind::Read { range, caller });
         self.trace(|world| {
             format!(
                 "client {at} reads on member {}, request {request}",
-                world.nodes[place].id
+                world.nodes[slot].id
             )
         });
-        let Some(process) = &mut self.nodes[place].process else {
+        let Some(process) = &mut self.nodes[slot].process else {
             return;
         };
-        let ticket = process.ticket(Waiting::Request(request));
-        self.give(place, Input::Read(ticket));
+        let ticket = process.ticket(TicketOwner::Request(request));
+        self.push_input(slot, Input::Read(ticket));
     }
 
     /// Does a serializable read, which may return stale data.
-    pub(crate) fn read_here(&mut self, at: usize, range: &Range) {
-        let (place, caller) = self.place_and_caller(at);
-        if self.nodes[place].busy_until > self.now {
+    pub(crate) fn read_serializable(&mut self, at: usize, range: &Range) {
+        let (slot, caller) = self.slot_and_caller(at);
+        if self.nodes[slot].busy_until > self.now {
             return;
         }
-        let Some(mut process) = self.nodes[place].process.take() else {
+        let Some(mut process) = self.nodes[slot].process.take() else {
             return;
         };
-        self.read(place, &mut process, range, &caller);
-        self.truth().counters.serializable_reads += 1;
-        self.nodes[place].process = Some(process);
+        self.read(slot, &mut process, range, &caller);
+        self.oracle().counters.serializable_reads += 1;
+        self.nodes[slot].process = Some(process);
     }
 
     /// Sends a keep-alive for a lease to the leader.
-    pub(crate) fn ask_keep_alive(&mut self, at: usize, lease: i64) {
-        let place = self.clients[at].place;
+    pub(crate) fn send_keep_alive(&mut self, at: usize, lease: i64) {
+        let slot = self.clients[at].slot;
         let request = self.request(at, RequestKind::KeepAlive);
-        let node = &self.nodes[place];
+        let node = &self.nodes[slot];
         let leader = node
             .process
             .as_ref()
             .map_or(0, |p| p.replica.core.status().leader());
-        let Some(to) = self.place_of(leader) else {
+        let Some(to) = self.slot_of(leader) else {
             return;
         };
         let packet = Packet::KeepAlive { lease, request };
-        if to == place {
+        if to == slot {
             let from = leader;
-            return self.give(place, Input::Packet { from, packet });
+            return self.push_input(slot, Input::Packet { from, packet });
         }
         let fate = self
             .network
-            .send(place, to, packet, self.now, &mut self.random);
-        if let Fate::Arrives(at, travelling) = fate {
-            self.schedule(at - self.now, Event::Arrive(travelling));
+            .send(slot, to, packet, self.now, &mut self.random);
+        if let SendOutcome::Arrives(at, in_transit) = fate {
+            self.schedule(at - self.now, Event::Arrive(in_transit));
         }
     }
 
     /// Handles the result of a request on a member.
-    pub(crate) fn completed(
+    pub(crate) fn complete_request(
         &mut self,
-        place: usize,
+        slot: usize,
         process: &mut Process,
         id: u64,
         result: Result<Done<Applied>, Failure>,
     ) {
-        let member = self.nodes[place].id;
+        let member = self.nodes[slot].id;
         // The client has timed out and no longer waits.
         let Some(request) = self.requests.remove(&id) else {
             return;
         };
-        self.trace(|_| format!("member {member} answers request {id}: {}", brief(&result)));
+        self.trace(|_| {
+            format!(
+                "member {member} answers request {id}: {}",
+                describe_result(&result)
+            )
+        });
         let ok = result.is_ok();
         match (request.kind, result) {
             (RequestKind::Command { hash }, Ok(Done::Applied(Applied { outcome, .. }))) => {
-                self.acknowledged(member, hash, request.floor, &outcome);
+                self.check_acknowledged(member, hash, request.min_index, &outcome);
             }
             (RequestKind::Read { range, caller }, Ok(Done::Readable)) => {
                 let applied = process.applied();
-                if applied < request.floor {
-                    let floor = request.floor;
-                    self.violated(|| {
+                if applied < request.min_index {
+                    let min_index = request.min_index;
+                    self.report_violation(|| {
                         format!(
-                            "a linearizable read on member {member} saw entry {applied}, when {floor} was answered before"
+                            "a linearizable read on member {member} saw entry {applied}, when {min_index} was answered before"
                         )
                     });
                 }
-                self.read(place, process, &range, &caller);
-                self.floor = self.floor.max(applied);
-                self.truth().counters.linearizable_reads += 1;
+                self.read(slot, process, &range, &caller);
+                self.min_index = self.min_index.max(applied);
+                self.oracle().counters.linearizable_reads += 1;
             }
-            (_, Ok(_)) => self.violated(|| format!("request {id} got an answer to another kind")),
-            (_, Err(_)) => self.truth().counters.unknown += 1,
+            (_, Ok(_)) => {
+                self.report_violation(|| format!("request {id} got the wrong kind of response"));
+            }
+            (_, Err(_)) => self.oracle().counters.unknown += 1,
         }
-        self.truth().counters.answered += u64::from(ok);
+        self.oracle().counters.answered += u64::from(ok);
         self.clients[request.client].waiting = None;
-        self.rest(request.client, !ok);
+        self.pause_client(request.client, !ok);
     }
 
-    /// Checks the response to a command.
-    fn acknowledged(&mut self, member: u64, hash: u64, floor: u64, outcome: &Outcome) {
-        let mut truth = self.truth.lock();
-        let place = truth.places(hash).iter().copied().find(|(index, at)| {
-            let fixed = truth.entry(*index);
-            *index > floor
-                && fixed.is_some_and(|f| f.outcomes[*at as usize].1.as_ref() == Some(outcome))
+    /// Checks the response to a command: the log must have the command after `min_index`, with the
+    /// same outcome.
+    fn check_acknowledged(&mut self, member: u64, hash: u64, min_index: u64, outcome: &Outcome) {
+        let mut oracle = self.oracle.lock();
+        let position = oracle.positions(hash).iter().copied().find(|(index, at)| {
+            let entry = oracle.entry(*index);
+            *index > min_index
+                && entry.is_some_and(|f| f.outcomes[*at as usize].1.as_ref() == Some(outcome))
         });
-        let Some((index, _)) = place else {
-            let places = format!("{:?}", truth.places(hash));
-            return truth.violated(|| {
+        let Some((index, _)) = position else {
+            let positions = format!("{:?}", oracle.positions(hash));
+            return oracle.report_violation(|| {
                 format!(
-                    "member {member} answered {outcome:?} to a command that is in the log at {places}, asked for after entry {floor}"
+                    "member {member} answered {outcome:?} to a command that is in the log at {positions}, asked for after entry {min_index}"
                 )
             });
         };
-        drop(truth);
-        self.floor = self.floor.max(index);
+        drop(oracle);
+        self.min_index = self.min_index.max(index);
     }
 
     /// Reads a range from a member's state and checks the result.
-    fn read(&self, place: usize, process: &mut Process, range: &Range, caller: &Caller) {
-        let member = self.nodes[place].id;
+    fn read(&self, slot: usize, process: &mut Process, range: &Range, caller: &Caller) {
+        let member = self.nodes[slot].id;
         let applied = process.applied();
         let auth = process.tenant.auth().clone();
         let authorized = auth.authorize(caller, Some(Policy::KeyScoped), range.clone());
-        let answer = match authorized {
+        let response = match authorized {
             Ok(authorized) => process
                 .replica
                 .tenants
                 .range(&process.tenant, authorized.request()),
             Err(denied) => Err(Refusal::Denied(denied)),
         };
-        let mut truth = self.truth.lock();
-        let Some(fixed) = truth.entry(applied.max(1)) else {
+        let mut oracle = self.oracle.lock();
+        let Some(entry) = oracle.entry(applied.max(1)) else {
             return;
         };
-        // The first queued command may be in the middle of its entry.
+        // With a backlog, the entry of the first queued command may be partly applied. So the
+        // revision may lie between those of the last complete entry and of that entry.
         let partial = process
             .tenant
             .lag
             .oldest_index()
-            .and_then(|index| truth.entry(index));
+            .and_then(|index| oracle.entry(index));
         let revision = process
             .tenant
             .revision()
-            .clamp(fixed.revision, partial.unwrap_or(fixed).revision);
-        let compacted = fixed.compacted;
-        let rights = &truth.auth_at(applied).auth;
+            .clamp(entry.revision, partial.unwrap_or(entry).revision);
+        let compacted = entry.compacted;
+        let rights = &oracle.auth_at(applied).auth;
         let expected = match rights.rights(caller, false) {
             Err(denied) => Err(Refusal::Denied(denied)),
             Ok(rights) if !rights.allows(holdfast_auth::Verb::Read, &range.keys) => {
@@ -346,13 +360,13 @@ impl World {
             }
             Ok(_) if range.revision > revision => Err(Refusal::FutureRevision),
             Ok(_) if range.revision > 0 && range.revision < compacted => Err(Refusal::Compacted),
-            Ok(_) => Ok(truth.model.range(range, revision)),
+            Ok(_) => Ok(oracle.model.range(range, revision)),
         };
-        truth.counters.old_reads += u64::from(range.revision > 0);
-        if answer != expected {
-            truth.violated(|| {
+        oracle.counters.old_reads += u64::from(range.revision > 0);
+        if response != expected {
+            oracle.report_violation(|| {
                 format!(
-                    "member {member} at entry {applied} reads {answer:?} for {range:?}, and should read {expected:?}"
+                    "member {member} at entry {applied} reads {response:?} for {range:?}, and should read {expected:?}"
                 )
             });
         }
@@ -361,23 +375,23 @@ impl World {
     /// Ends a request that will never get a response.
     pub(crate) fn lost_request(&mut self, id: u64) {
         if let Some(request) = self.requests.remove(&id) {
-            self.truth().counters.unknown += 1;
+            self.oracle().counters.unknown += 1;
             self.clients[request.client].waiting = None;
-            self.rest(request.client, true);
+            self.pause_client(request.client, true);
         }
     }
 
     /// Ends a request whose response needs no check.
     pub(crate) fn end_request(&mut self, id: u64) {
         if let Some(request) = self.requests.remove(&id) {
-            self.truth().counters.answered += 1;
+            self.oracle().counters.answered += 1;
             self.clients[request.client].waiting = None;
-            self.rest(request.client, false);
+            self.pause_client(request.client, false);
         }
     }
 }
 
-fn brief(result: &Result<Done<Applied>, Failure>) -> String {
+fn describe_result(result: &Result<Done<Applied>, Failure>) -> String {
     match result {
         Ok(Done::Applied(Applied { outcome, .. })) => format!("{outcome:?}"),
         Ok(Done::Readable) => "may read".to_owned(),

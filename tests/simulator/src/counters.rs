@@ -2,7 +2,7 @@
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Number of events, in one or several runs.
+        /// Counts of events and the virtual time, of one or several runs.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct Counters {
             $($(#[$doc])* pub $name: u64,)*
@@ -137,7 +137,7 @@ counters! {
     moves,
     /// Aborted moves.
     aborts,
-    /// Those that were forced.
+    /// Aborts of moves that were forced.
     forced_aborts,
     /// Restored clusters.
     restores,

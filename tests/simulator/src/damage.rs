@@ -1,5 +1,7 @@
 //! Damages the rows of neighbours, and repairs them. A repair makes one step in each round of
 //! background work, so that commands, crashes, snapshots and elections come between its steps.
+//!
+//! A *neighbour* is a tenant other than `default`.
 
 use crate::node::{CLUSTER, Input, Process};
 use crate::upkeep::sorted;
@@ -11,16 +13,18 @@ use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::snapshot::SnapshotReader;
 
 /// A repair in progress.
-pub(crate) struct Attempt {
+pub(crate) struct RepairAttempt {
     repair: Repair,
     step: Step,
-    /// At the begin.
+    /// The term and the compacted revision when the repair started.
     term: u64,
     compacted: i64,
 }
 
+/// The last completed step of a repair: it has begun, another member's copy was received, or that
+/// copy was installed.
 enum Step {
-    Begun,
+    Started,
     Copied(IncomingStore),
     Installed(Box<RepairedState>),
 }
@@ -31,54 +35,56 @@ impl World {
         self.plan.neighbours && self.plan.voters > 1 && self.seed % 2 == 1
     }
 
-    pub(crate) fn damage_and_repair(&mut self, place: usize) {
+    pub(crate) fn damage_and_repair(&mut self, slot: usize) {
         let has_damage = self.has_damage();
-        let Some(mut process) = self.nodes[place].process.take_if(|_| has_damage) else {
+        let Some(mut process) = self.nodes[slot].process.take_if(|_| has_damage) else {
             return;
         };
-        // So one member usually has a good copy.
-        self.damage_and_detect(&mut process, if place == 0 { 1 } else { 20 });
+        // The first member is rarely damaged, so that a good copy usually exists.
+        self.damage_and_detect(&mut process, if slot == 0 { 1 } else { 20 });
         process.repair = match process.repair.take() {
             None => self.begin_repair(&mut process),
             Some(attempt) if self.random.percent(40) => Some(attempt),
             Some(attempt) => self.continue_repair(&mut process, attempt),
         };
         let repaired = process.repair.as_ref().map(|it| it.repair.tenant.id);
-        self.nodes[place].process = Some(process);
-        self.wake(place);
-        if let Some(tenant) = repaired.filter(|_| !self.calm) {
-            self.disturb_repair(place, tenant);
+        self.nodes[slot].process = Some(process);
+        self.wake(slot);
+        if let Some(tenant) = repaired.filter(|_| !self.faults_ended) {
+            self.disturb_repair(slot, tenant);
         }
     }
 
-    /// Repairs are too short for the random faults to meet many of them.
-    fn disturb_repair(&mut self, place: usize, tenant: TenantId) {
+    /// Injects a fault during a repair. Repairs are so short that random faults rarely hit one.
+    fn disturb_repair(&mut self, slot: usize, tenant: TenantId) {
         match (self.random.below(10), self.leader()) {
-            (0, _) if self.plan.crashes => self.crash(place),
+            (0, _) if self.plan.crashes => self.crash(slot),
             (1, Some(leader)) if self.plan.transfers => {
                 let to = self.random.pick(&self.nodes).id;
-                self.give(leader, Input::Transfer(to));
+                self.push_input(leader, Input::Transfer(to));
             }
             (2..=5, Some(leader)) => {
-                let revision = self.truth().neighbours.revision(tenant);
+                let revision = self.oracle().neighbours.revision(tenant);
                 self.propose_if_leader(leader, tenant, &Command::Compact { revision });
             }
             _ => {}
         }
     }
 
+    /// Damages each neighbour with a chance of `percent`. Sometimes also scrubs a neighbour, and
+    /// quarantines it if the scrub finds damage.
     fn damage_and_detect(&mut self, process: &mut Process, percent: u64) {
         let tenants = process.replica.tenants.clone();
-        let may_damage = !self.calm && tenants.members().level() >= SECOND_LEVEL;
+        let may_damage = !self.faults_ended && tenants.members().level() >= SECOND_LEVEL;
         for tenant in sorted(&tenants).into_iter().skip(1) {
             if may_damage && self.random.percent(percent) {
                 let is_done = tenants
                     .store()
                     .inject_damage(tenant.id, |_| self.random.percent(50));
-                self.truth().counters.damages += u64::from(is_done);
+                self.oracle().counters.damages += u64::from(is_done);
             }
-            // Otherwise a command or the load of the index finds it.
-            if (self.calm || self.random.percent(15))
+            // Otherwise the damage is detected later, by a command or when the index is loaded.
+            if (self.faults_ended || self.random.percent(15))
                 && let Err(error) = tenants.store().scrub(tenant.id)
             {
                 tenant
@@ -94,7 +100,7 @@ impl World {
             .record_quarantines();
     }
 
-    fn begin_repair(&mut self, process: &mut Process) -> Option<Attempt> {
+    fn begin_repair(&mut self, process: &mut Process) -> Option<RepairAttempt> {
         let tenant = process.replica.tenants.quarantined().pop()?;
         let machine = process.replica.core.machine().machine();
         let repair = machine.begin_repair(&tenant)?;
@@ -103,18 +109,23 @@ impl World {
             machine.drop_waiting_commands(repair, keys);
             return None;
         }
-        Some(Attempt {
+        Some(RepairAttempt {
             repair,
-            step: Step::Begun,
+            step: Step::Started,
             term: process.replica.core.status().term(),
-            compacted: self.truth().neighbours.compacted(tenant.id),
+            compacted: self.oracle().neighbours.compacted(tenant.id),
         })
     }
 
-    fn continue_repair(&mut self, process: &mut Process, attempt: Attempt) -> Option<Attempt> {
+    /// Makes the next step. Returns `None` when the repair has finished or was abandoned.
+    fn continue_repair(
+        &mut self,
+        process: &mut Process,
+        attempt: RepairAttempt,
+    ) -> Option<RepairAttempt> {
         let repair = &attempt.repair;
         let step = match attempt.step {
-            Step::Begun => Step::Copied(self.copy(process, repair)?),
+            Step::Started => Step::Copied(self.copy(process, repair)?),
             Step::Copied(copy) => match repair.install(&copy, process.clock()) {
                 Ok(state) => Step::Installed(Box::new(state)),
                 Err(RepairError::Ahead) => Step::Copied(copy),
@@ -122,7 +133,9 @@ impl World {
                     return None;
                 }
                 Err(error) => {
-                    self.violated(|| format!("a member has sent an unusable copy: {error}"));
+                    self.report_violation(|| {
+                        format!("a member has sent an unusable copy: {error}")
+                    });
                     return None;
                 }
             },
@@ -133,17 +146,17 @@ impl World {
                     .machine()
                     .finish_repair(repair, *state)
                     .ok()?;
-                let truth = &mut *self.truth();
-                let compacted = truth.neighbours.compacted(repair.tenant.id);
-                truth.counters.repairs += 1;
-                truth.counters.repairs_across_terms +=
+                let oracle = &mut *self.oracle();
+                let compacted = oracle.neighbours.compacted(repair.tenant.id);
+                oracle.counters.repairs += 1;
+                oracle.counters.repairs_across_terms +=
                     u64::from(process.replica.core.status().term() != attempt.term);
-                truth.counters.repairs_across_compactions +=
+                oracle.counters.repairs_across_compactions +=
                     u64::from(compacted > attempt.compacted);
                 return None;
             }
         };
-        Some(Attempt { step, ..attempt })
+        Some(RepairAttempt { step, ..attempt })
     }
 
     /// The copy of a random member, if it runs and can read one. It may lag.
@@ -169,7 +182,7 @@ impl World {
         installer.finish().ok()
     }
 
-    /// Whether a member has a tenant in quarantine that another one has a current copy of.
+    /// Whether a member has a quarantined tenant of which another member has a current copy.
     pub(crate) fn awaits_repair(&self, process: &Process) -> bool {
         let has_copy = |other: &Process, id: TenantId| {
             let tenants = &other.replica.tenants;

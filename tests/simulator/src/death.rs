@@ -1,31 +1,32 @@
-//! How processes end.
+//! Ends simulated processes: after an error, a removal from the cluster, a kill or a power cut.
 
 use crate::network::Packet;
-use crate::node::{Input, Waiting};
+use crate::node::{Input, TicketOwner};
 use crate::plan::SECOND;
 use crate::world::{Event, World};
 
 impl World {
     /// Ends a process after an error.
-    pub(crate) fn failed(&mut self, place: usize, error: &str) {
-        let node = &self.nodes[place];
+    pub(crate) fn fail_process(&mut self, slot: usize, error: &str) {
+        let node = &self.nodes[slot];
         let id = node.id;
         self.trace(|_| format!("member {id} ends: {error}"));
+        // Only an injected disk error excuses the failure of a process.
         if node.faults == 0 {
-            return self.violated(|| format!("member {id} ended: {error}"));
+            return self.report_violation(|| format!("member {id} ended: {error}"));
         }
-        self.nodes[place].faults -= 1;
-        self.truth().counters.disk_failures += 1;
+        self.nodes[slot].faults -= 1;
+        self.oracle().counters.disk_failures += 1;
         let power = self.random.percent(50);
-        self.end_process(place, power);
+        self.end_process(slot, power);
         let delay = self.random.around(SECOND);
-        self.schedule(delay, Event::Start(place));
+        self.schedule(delay, Event::Start(slot));
     }
 
     /// Permanently stops a member that has applied its own removal, once all others know of it.
     /// Until then, they may need its vote.
-    pub(crate) fn leave(&mut self, place: usize) {
-        let id = self.nodes[place].id;
+    pub(crate) fn leave(&mut self, slot: usize) {
+        let id = self.nodes[slot].id;
         let known = self.nodes.iter().all(|node| match &node.process {
             Some(process) => {
                 // A member that has just started may have an old member list, without this member.
@@ -36,16 +37,16 @@ impl World {
         });
         if known {
             self.trace(|_| format!("member {id} has left"));
-            self.end_process(place, false);
-            self.nodes[place].retired = true;
+            self.end_process(slot, false);
+            self.nodes[slot].retired = true;
         } else {
-            self.schedule(SECOND, Event::Leave(place));
+            self.schedule(SECOND, Event::Leave(slot));
         }
     }
 
     /// Ends a process by a kill or a power failure. Its disk remains.
-    pub(crate) fn end_process(&mut self, place: usize, power: bool) {
-        let node = &mut self.nodes[place];
+    pub(crate) fn end_process(&mut self, slot: usize, power: bool) {
+        let node = &mut self.nodes[slot];
         let Some(process) = node.process.take() else {
             return;
         };
@@ -56,7 +57,7 @@ impl World {
             .waiting
             .values()
             .filter_map(|waiting| match waiting {
-                Waiting::Request(request) => Some(*request),
+                TicketOwner::Request(request) => Some(*request),
                 _ => None,
             })
             .collect();
@@ -65,18 +66,18 @@ impl World {
             let random = &mut self.random;
             node.disk.crash(&mut |n| random.below(n));
             node.store.crash(&mut |n| random.below(n));
-            self.truth().counters.power_cuts += 1;
+            self.oracle().counters.power_cuts += 1;
         } else {
-            self.truth().counters.kills += 1;
+            self.oracle().counters.kills += 1;
         }
         // Report failed snapshot transfers: the sender notices that the connection is closed.
-        let id = self.nodes[place].id;
+        let id = self.nodes[slot].id;
         for input in unread {
             if let Input::Packet {
                 from,
                 packet: Packet::Snapshot { .. },
             } = input
-                && let Some(sender) = self.place_of(from)
+                && let Some(sender) = self.slot_of(from)
             {
                 self.lost_snapshot(sender, id);
             }
@@ -87,15 +88,17 @@ impl World {
         for request in waiting {
             self.lost_request(request);
         }
+        // All its connections break. Some peers notice that, and after a kill some also learn that
+        // the process has ended.
         for other in 0..self.nodes.len() {
-            self.network.break_link(place, other);
-            self.network.break_link(other, place);
-            if other != place && !self.network.is_blocked(other, place) {
+            self.network.break_link(slot, other);
+            self.network.break_link(other, slot);
+            if other != slot && !self.network.is_blocked(other, slot) {
                 if self.random.percent(70) {
-                    self.tell(other, Input::Unreachable(id));
+                    self.schedule_input(other, Input::Unreachable(id));
                 }
                 if !power && self.random.percent(50) {
-                    self.tell(other, Input::Gone(id));
+                    self.schedule_input(other, Input::Gone(id));
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Sends and delivers packets.
 
-use crate::network::{Fate, Packet, Travelling};
+use crate::network::{InTransit, Packet, SendOutcome};
 use crate::node::Input;
 use crate::plan::MILLISECOND;
 use crate::world::{Event, World};
@@ -21,48 +21,48 @@ fn own_term(message: &[u8]) -> u64 {
 impl World {
     pub(crate) fn send(&mut self, from: usize, to: u64, mut packet: Packet) {
         if let Packet::Message(bytes) = &packet {
-            let told = &mut self.nodes[from].told_term;
-            *told = (*told).max(own_term(bytes));
+            let sent = &mut self.nodes[from].last_sent_term;
+            *sent = (*sent).max(own_term(bytes));
         }
-        let Some(to) = self.place_of(to) else {
+        let Some(to) = self.slot_of(to) else {
             return;
         };
         if let Packet::Snapshot { chunks, .. } = &mut packet {
-            self.truth().counters.snapshots_sent += 1;
+            self.oracle().counters.snapshots_sent += 1;
             self.trace(|world| {
                 let (from, to) = (world.nodes[from].id, world.nodes[to].id);
                 format!("member {from} sends a snapshot to member {to}")
             });
-            if !self.calm && self.random.percent(6) {
-                self.spoil(chunks);
+            if !self.faults_ended && self.random.percent(6) {
+                self.corrupt_snapshot(chunks);
             }
         }
         let (id, peer) = (self.nodes[from].id, self.nodes[to].id);
         let is_snapshot = matches!(packet, Packet::Snapshot { .. });
-        let is_answer = matches!(packet, Packet::SnapshotSent { .. });
+        let is_response = matches!(packet, Packet::SnapshotSent { .. });
         match self
             .network
             .send(from, to, packet, self.now, &mut self.random)
         {
-            Fate::Arrives(at, travelling) => {
+            SendOutcome::Arrives(at, in_transit) => {
                 let delay = at - self.now;
-                self.schedule(delay, Event::Arrive(travelling));
+                self.schedule(delay, Event::Arrive(in_transit));
             }
-            Fate::Lost => {
-                self.truth().counters.lost_messages += 1;
+            SendOutcome::Lost => {
+                self.oracle().counters.lost_messages += 1;
                 if is_snapshot {
                     self.lost_snapshot(from, peer);
-                } else if is_answer {
+                } else if is_response {
                     self.lost_snapshot(to, id);
                 } else if self.random.percent(10) {
-                    self.tell(from, Input::Unreachable(peer));
+                    self.schedule_input(from, Input::Unreachable(peer));
                 }
             }
         }
     }
 
     /// Truncates a snapshot, or flips one of its bits.
-    fn spoil(&mut self, chunks: &mut Vec<Bytes>) {
+    fn corrupt_snapshot(&mut self, chunks: &mut Vec<Bytes>) {
         if self.random.percent(50) || chunks.is_empty() {
             chunks.pop();
             return;
@@ -76,25 +76,26 @@ impl World {
         }
     }
 
+    /// Tells the sender in slot `from` that its snapshot for the member with ID `to` has failed.
     pub(crate) fn lost_snapshot(&mut self, from: usize, to: u64) {
-        self.truth().counters.snapshots_broken += 1;
+        self.oracle().counters.snapshots_broken += 1;
         let packet = Packet::SnapshotSent { ok: false };
-        self.tell(from, Input::Packet { from: to, packet });
+        self.schedule_input(from, Input::Packet { from: to, packet });
     }
 
     /// Delivers a local event to a member, after a short delay.
-    pub(crate) fn tell(&mut self, place: usize, input: Input) {
+    pub(crate) fn schedule_input(&mut self, slot: usize, input: Input) {
         let delay = self.random.around(5 * MILLISECOND);
-        self.schedule(delay, Event::Tell { place, input });
+        self.schedule(delay, Event::LocalInput { slot, input });
     }
 
-    pub(crate) fn arrive(&mut self, travelling: Travelling) {
-        let arrives = self.network.arrives(&travelling);
-        let Travelling {
+    pub(crate) fn arrive(&mut self, in_transit: InTransit) {
+        let arrives = self.network.arrives(&in_transit);
+        let InTransit {
             from, to, packet, ..
-        } = travelling;
+        } = in_transit;
         if !arrives || !self.nodes[to].runs() {
-            self.truth().counters.lost_messages += 1;
+            self.oracle().counters.lost_messages += 1;
             // The sender of a snapshot always learns that the transfer ended, at least by the
             // closed connection.
             match packet {
@@ -104,8 +105,8 @@ impl World {
             }
             return;
         }
-        self.truth().counters.messages += 1;
+        self.oracle().counters.messages += 1;
         let from = self.nodes[from].id;
-        self.give(to, Input::Packet { from, packet });
+        self.push_input(to, Input::Packet { from, packet });
     }
 }

@@ -6,11 +6,16 @@
 //! paused and replaced. Meanwhile, clients write, read, watch, use leases and lose permissions. Each
 //! response is checked at once.
 //!
-//! * `Truth` has every entry that any member applied. `Model` is a simple etcd that determines the
+//! * `Oracle` has every entry that any member applied. `Model` is a simple etcd that determines the
 //!   expected outcome of each entry.
 //! * The seed determines everything: the same seed, build and number of steps give the same run.
 //!   [`run`] executes one.
 //! * [`fleet`] simulates two clusters that move a tenant.
+//!
+//! A member is addressed either by its Raft ID (`id`) or by its position in `World::nodes`
+//! (`slot`). A `Node` is what survives a crash, such as the disks; a `Process` is one run of it.
+//! The `incarnation` counts the starts of a node, so that events scheduled for an earlier process
+//! are ignored.
 
 mod clients;
 mod counters;
@@ -25,10 +30,10 @@ mod model;
 mod neighbours;
 mod network;
 mod node;
+mod oracle;
 mod plan;
 mod random;
 mod settle;
-mod truth;
 mod upkeep;
 mod watch;
 mod watchers;
@@ -43,7 +48,7 @@ use world::World;
 /// Result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// Number of events.
+    /// How often each kind of event occurred, and the virtual time that passed.
     pub counters: Counters,
     /// The first violation, if there was one.
     pub violation: Option<String>,
@@ -70,11 +75,11 @@ pub fn run(seed: u64, steps: u64, trace: bool) -> Report {
             rounds += process.replica.core.status().read_rounds();
         }
     }
-    let mut truth = world.truth();
-    truth.counters.virtual_ms = now / 1000;
-    truth.counters.read_rounds += rounds;
+    let mut oracle = world.oracle();
+    oracle.counters.virtual_ms = now / 1000;
+    oracle.counters.read_rounds += rounds;
     Report {
-        counters: truth.counters.clone(),
-        violation: truth.violation.clone(),
+        counters: oracle.counters.clone(),
+        violation: oracle.violation.clone(),
     }
 }

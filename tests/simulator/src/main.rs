@@ -99,7 +99,7 @@ fn main() -> ExitCode {
         eprintln!("seed {} panicked", SEED.get());
         hook(info);
     }));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let next = AtomicU64::new(arguments.seeds.start);
     let (runs, failed) = (AtomicU64::new(0), AtomicBool::new(false));
     let total = Mutex::new((Counters::default(), Vec::<(u64, String)>::new()));
@@ -126,7 +126,7 @@ fn main() -> ExitCode {
             });
         }
     });
-    let took = begun.elapsed().as_secs_f64();
+    let took = started_at.elapsed().as_secs_f64();
     let (counters, violations) = total.into_inner().unwrap_or_else(PoisonError::into_inner);
     let runs = runs.into_inner();
     println!(

@@ -1,6 +1,6 @@
 //! The administrator, who adds, promotes and removes members.
 
-use crate::node::{Input, Waiting};
+use crate::node::{Input, TicketOwner};
 use crate::plan::SECOND;
 use crate::world::{Event, World, server_command};
 use holdfast_replica::{ChangeValidator, member_change};
@@ -28,6 +28,8 @@ const MEMBERS_MAX: usize = 6;
 const NODES_MAX: usize = 20;
 
 impl World {
+    /// Proposes at most one membership change. In order of priority: removes a member that will
+    /// never run again, promotes a learner, or removes or adds a member at random.
     pub(crate) fn administrate(&mut self) {
         let delay = self.random.around(SECOND);
         self.schedule(delay, Event::Admin);
@@ -40,7 +42,7 @@ impl World {
         let members = process.replica.tenants.members();
         let mut active = process.replica.core.progress();
         active.retain(|progress| progress.active);
-        let judge = ChangeValidator {
+        let validator = ChangeValidator {
             me: self.nodes[leader].id,
             members: &members,
             active,
@@ -51,22 +53,22 @@ impl World {
             .iter()
             .map(|member| member.id)
             .filter(|id| {
-                self.place_of(*id)
-                    .is_some_and(|place| self.nodes[place].incarnation == 0)
+                self.slot_of(*id)
+                    .is_some_and(|slot| self.nodes[slot].incarnation == 0)
             })
             .collect();
         let lost = members.iter().map(|member| member.id).find(|id| {
-            self.place_of(*id)
-                .is_some_and(|place| self.nodes[place].retired)
+            self.slot_of(*id)
+                .is_some_and(|slot| self.nodes[slot].retired)
         });
         let learners = members.learners();
         let ready = learners.iter().copied().find(|id| {
             let promotion = Command::MemberPromote { id: *id };
-            judge.check(&promotion).is_ok()
+            validator.check(&promotion).is_ok()
         });
         for id in absent {
-            if let Some(place) = self.place_of(id) {
-                self.start(place);
+            if let Some(slot) = self.slot_of(id) {
+                self.start(slot);
             }
         }
         let command = if let Some(id) = lost {
@@ -75,7 +77,7 @@ impl World {
             && self.random.percent(70)
         {
             Command::MemberPromote { id }
-        } else if self.calm {
+        } else if self.faults_ended {
             return;
         } else if members.len() > 1 && self.random.percent(40) {
             let all: Vec<u64> = members.iter().map(|member| member.id).collect();
@@ -96,7 +98,7 @@ impl World {
         } else {
             return;
         };
-        let (Ok(()), Some(change)) = (judge.check(&command), member_change(&command)) else {
+        let (Ok(()), Some(change)) = (validator.check(&command), member_change(&command)) else {
             return;
         };
         if let Command::MemberAdd { id, .. } = command {
@@ -108,9 +110,9 @@ impl World {
         let Some(process) = &mut self.nodes[leader].process else {
             return;
         };
-        let ticket = process.ticket(Waiting::Internal);
+        let ticket = process.ticket(TicketOwner::Internal);
         let data = server_command(&command);
-        self.give(
+        self.push_input(
             leader,
             Input::Change {
                 change,
@@ -123,11 +125,11 @@ impl World {
     /// The leader according to its own state. If several members consider themselves leader, the
     /// one with the latest term.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let term = |place: usize| {
-            let status = self.nodes[place].process.as_ref()?.replica.core.status();
+        let term = |slot: usize| {
+            let status = self.nodes[slot].process.as_ref()?.replica.core.status();
             status.leads().then(|| status.term())
         };
-        let leaders = (0..self.nodes.len()).filter_map(|place| Some((term(place)?, place)));
-        leaders.max().map(|(_, place)| place)
+        let leaders = (0..self.nodes.len()).filter_map(|slot| Some((term(slot)?, slot)));
+        leaders.max().map(|(_, slot)| slot)
     }
 }

@@ -1,8 +1,8 @@
-//! Other tenants beside the default one. What they do must change nothing there: the model of each
-//! tenant sees only that tenant's commands, and all outcomes must be those of the models.
+//! Tenants other than `default`, to check isolation. Each tenant has its own model, which sees only
+//! that tenant's commands. So any effect on another tenant is a mismatch with its model.
 
 use crate::model::{Expected, Model};
-use crate::node::{Input, Waiting};
+use crate::node::{Input, TicketOwner};
 use crate::plan::SECOND;
 use crate::world::{Event, World};
 use holdfast_auth::{Caller, KeyRange};
@@ -11,7 +11,7 @@ use holdfast_state::{Command, TenantChange, TenantError, TenantLimits, TenantMod
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
 
-/// All of them have this name, one after the other.
+/// The name of every neighbour. Only one exists at a time, so the name is reused.
 const NAME: &str = "neighbour";
 
 /// The tenants other than the default one, in the model.
@@ -20,7 +20,7 @@ pub(crate) struct Neighbours {
     models: BTreeMap<TenantId, Model>,
     /// The number of the newest one.
     last: u32,
-    /// Whether the newest one exists and is deleted; `None` if it does not exist.
+    /// Whether the newest neighbour is deleted but not yet purged; `None` if it does not exist.
     deleted: Option<bool>,
 }
 
@@ -102,17 +102,17 @@ impl World {
     /// Lets the leader propose something for another tenant.
     pub(crate) fn neighbour(&mut self) {
         // A repair needs rows, and commands that arrive meanwhile.
-        let is_busy = self.has_damage() && !self.calm;
-        let delay = self.random.around(self.plan.think) / if is_busy { 8 } else { 1 };
+        let is_busy = self.has_damage() && !self.faults_ended;
+        let delay = self.random.around(self.plan.think_time) / if is_busy { 8 } else { 1 };
         self.schedule(delay.min(SECOND), Event::Neighbour);
-        if self.calm {
+        if self.faults_ended {
             return;
         }
-        let newest = self.truth().neighbours.newest();
+        let newest = self.oracle().neighbours.newest();
         let (tenant, command) = match self.random.below(40) {
             0..=3 => (
                 TenantId::DEFAULT,
-                Command::Tenant(self.some_tenant_change(newest)),
+                Command::Tenant(self.random_tenant_change(newest)),
             ),
             4 => (newest, Command::LeaseGrant { id: 7, ttl: 5 }),
             5 => (newest, Command::LeaseRevoke { id: 7 }),
@@ -127,30 +127,30 @@ impl World {
                 };
                 (newest, Command::DeleteRange(delete))
             }
-            13..=20 => (newest, Command::Txn(self.some_txn(0))),
-            _ => (newest, Command::Put(self.some_put(0))),
+            13..=20 => (newest, Command::Txn(self.random_txn(0))),
+            _ => (newest, Command::Put(self.random_put(0))),
         };
-        let place = self.random.below(self.nodes.len() as u64) as usize;
-        self.propose_if_leader(place, tenant, &command);
+        let slot = self.random.below(self.nodes.len() as u64) as usize;
+        self.propose_if_leader(slot, tenant, &command);
     }
 
     /// Only the leader may propose commands without a client.
-    pub(crate) fn propose_if_leader(&mut self, place: usize, tenant: TenantId, command: &Command) {
+    pub(crate) fn propose_if_leader(&mut self, slot: usize, tenant: TenantId, command: &Command) {
         let mut data = Vec::new();
         command.encode(tenant, &Caller::Server, &mut data);
-        let Some(process) = &mut self.nodes[place].process else {
+        let Some(process) = &mut self.nodes[slot].process else {
             return;
         };
         let status = process.replica.core.status().clone();
         if !status.leads() {
             return;
         }
-        let ticket = process.ticket(Waiting::Internal);
-        self.truth().counters.neighbour_commands += 1;
+        let ticket = process.ticket(TicketOwner::Internal);
+        self.oracle().counters.neighbour_commands += 1;
         let term = status.term();
         let tickets = vec![ticket];
-        self.give(
-            place,
+        self.push_input(
+            slot,
             Input::ProposeInTerm {
                 term,
                 data,
@@ -159,7 +159,7 @@ impl World {
         );
     }
 
-    fn some_tenant_change(&mut self, newest: TenantId) -> TenantChange {
+    fn random_tenant_change(&mut self, newest: TenantId) -> TenantChange {
         let name = NAME.to_owned();
         match self.random.below(10) {
             0..=4 => TenantChange::Create {

@@ -24,7 +24,7 @@ pub(crate) enum Packet {
 }
 
 /// A packet in transit.
-pub(crate) struct Travelling {
+pub(crate) struct InTransit {
     pub(crate) from: usize,
     pub(crate) to: usize,
     /// The connection that carries the packet. If it is replaced, the packet is lost.
@@ -43,7 +43,7 @@ struct Link {
 
 /// The network. Members are identified by their index.
 pub(crate) struct Network {
-    places: usize,
+    slot_count: usize,
     links: Vec<Link>,
     datagrams: bool,
     drop_permille: u64,
@@ -51,19 +51,19 @@ pub(crate) struct Network {
 }
 
 /// What happens to a sent packet.
-pub(crate) enum Fate {
-    Arrives(Micros, Travelling),
+pub(crate) enum SendOutcome {
+    Arrives(Micros, InTransit),
     Lost,
 }
 
 /// More than the number of members in any run.
-const PLACES_MAX: usize = 32;
+const SLOTS_MAX: usize = 32;
 
 impl Network {
     pub(crate) fn new(plan: &Plan) -> Network {
         Network {
-            places: PLACES_MAX,
-            links: vec![Link::default(); PLACES_MAX * PLACES_MAX],
+            slot_count: SLOTS_MAX,
+            links: vec![Link::default(); SLOTS_MAX * SLOTS_MAX],
             datagrams: plan.datagrams,
             drop_permille: plan.drop_permille,
             latency: plan.latency,
@@ -71,7 +71,7 @@ impl Network {
     }
 
     fn link(&mut self, from: usize, to: usize) -> &mut Link {
-        &mut self.links[from * self.places + to]
+        &mut self.links[from * self.slot_count + to]
     }
 
     /// Sends a packet.
@@ -82,19 +82,19 @@ impl Network {
         packet: Packet,
         now: Micros,
         random: &mut Random,
-    ) -> Fate {
+    ) -> SendOutcome {
         let (datagrams, drop_permille, latency) =
             (self.datagrams, self.drop_permille, self.latency);
         let link = self.link(from, to);
         if link.blocked || (datagrams && random.permille(drop_permille)) {
-            return Fate::Lost;
+            return SendOutcome::Lost;
         }
         let is_long = matches!(packet, Packet::Snapshot { .. });
-        let mut takes = latency / 2 + random.around(latency) + link.extra_latency;
+        let mut transit_time = latency / 2 + random.around(latency) + link.extra_latency;
         if is_long {
-            takes += random.around(50 * MILLISECOND);
+            transit_time += random.around(50 * MILLISECOND);
         }
-        let mut arrival = now + takes;
+        let mut arrival = now + transit_time;
         if datagrams {
             if random.percent(5) {
                 arrival += random.around(500 * MILLISECOND);
@@ -104,20 +104,20 @@ impl Network {
             arrival = arrival.max(link.last_arrival + 1);
             link.last_arrival = arrival;
         }
-        let travelling = Travelling {
+        let in_transit = InTransit {
             from,
             to,
             connection: link.connection,
             packet,
         };
-        Fate::Arrives(arrival, travelling)
+        SendOutcome::Arrives(arrival, in_transit)
     }
 
     /// Whether an arriving packet is delivered: its link is open and its connection still exists.
-    pub(crate) fn arrives(&mut self, travelling: &Travelling) -> bool {
+    pub(crate) fn arrives(&mut self, in_transit: &InTransit) -> bool {
         let datagrams = self.datagrams;
-        let link = self.link(travelling.from, travelling.to);
-        !link.blocked && (datagrams || link.connection == travelling.connection)
+        let link = self.link(in_transit.from, in_transit.to);
+        !link.blocked && (datagrams || link.connection == in_transit.connection)
     }
 
     /// Breaks a connection; packets in transit are lost.
@@ -153,7 +153,7 @@ impl Network {
     }
 
     /// Ends all partitions. Random losses continue.
-    pub(crate) fn reunite(&mut self) {
+    pub(crate) fn end_partitions(&mut self) {
         for link in &mut self.links {
             link.blocked = false;
             link.extra_latency = 0;

@@ -1,8 +1,12 @@
 //! A simulated member: its process, and what survives the process.
+//!
+//! Long commands are queued in their tenant's *backlog*, and applied later. An entry is
+//! *dispatched* when each of its commands is applied or queued. A *ticket* identifies a proposal or
+//! read whose result the Raft core will report.
 
 use crate::network::Packet;
+use crate::oracle::Oracle;
 use crate::plan::{MILLISECOND, Micros, Plan};
-use crate::truth::Truth;
 use crate::upkeep::sorted;
 use crate::watch::encode;
 use bytes::Bytes;
@@ -11,7 +15,7 @@ use holdfast_consensus::{
     Completed, CoreOptions, Io, LogJob, MemberChange, Members, Observer, Outgoing, Ticket,
 };
 use holdfast_replica::{
-    Applier, DiskRoom, Expiry, Renewal, Replica, ReplicaHooks, ReplicaOptions, of_raft,
+    Applier, DiskRoom, LeaseExpiry, Renewal, Replica, ReplicaHooks, ReplicaOptions, to_raft_members,
 };
 use holdfast_state::watch::{HubLimits, Wake};
 use holdfast_state::{
@@ -32,33 +36,34 @@ use std::time::{Duration, Instant};
 
 pub(crate) const CLUSTER: u64 = 0x5175;
 
-/// Reports the actions of a member's state machine to `Truth`.
-pub(crate) struct Witness {
+/// Reports the actions of a member's state machine to `Oracle`.
+pub(crate) struct ApplyObserver {
     member: u64,
     /// Time of the member's clock in milliseconds.
     clock: Arc<AtomicU64>,
-    truth: Arc<Mutex<Truth>>,
+    oracle: Arc<Mutex<Oracle>>,
     /// Percentage of entries whose commands are queued.
     long_apply_percent: u64,
+    /// The last entry that `default` had applied before the snapshot that is being installed.
     before_install: u64,
     /// Index of the last dispatched entry.
     applied: Arc<AtomicU64>,
 }
 
 /// The state machine of a member, with its observer.
-pub(crate) type Replicated = Applier<Witness>;
+pub(crate) type Replicated = Applier<ApplyObserver>;
 
 /// The whole state is compared after this many entries.
-const HASH_EVERY: u64 = 24;
+const HASH_INTERVAL_ENTRIES: u64 = 24;
 
-impl Witness {
+impl ApplyObserver {
     /// Compares the hash of each tenant without a backlog with that of other members at the same entry.
     pub(crate) fn compare(&self, machine: &Machine) {
         let index = machine.position().index;
         if index <= 1 {
             return;
         }
-        let mut truth = self.truth.lock();
+        let mut oracle = self.oracle.lock();
         let tenants = machine.tenants();
         for tenant in sorted(tenants)
             .into_iter()
@@ -67,16 +72,17 @@ impl Witness {
             let hash = match tenants.hash_kv(&tenant, 0) {
                 Ok(hash) => hash,
                 Err(Refusal::Damaged(_))
-                    if tenant.id != TenantId::DEFAULT && truth.counters.damages > 0 =>
+                    if tenant.id != TenantId::DEFAULT && oracle.counters.damages > 0 =>
                 {
                     continue;
                 }
                 Err(error) => {
-                    return truth.violated(|| format!("member {}: hash: {error}", self.member));
+                    return oracle
+                        .report_violation(|| format!("member {}: hash: {error}", self.member));
                 }
             };
             let alarms = format!("{:?}", tenant.alarms.list());
-            truth.hashed(
+            oracle.check_hashes(
                 self.member,
                 index,
                 tenant.id,
@@ -86,15 +92,15 @@ impl Witness {
     }
 }
 
-impl holdfast_replica::Observer for Witness {
+impl holdfast_replica::Observer for ApplyObserver {
     fn now(&self) -> Millis {
         Millis(self.clock.load(Ordering::Relaxed))
     }
 
-    fn applying(&mut self, machine: &Machine, position: LogPosition) {
+    fn before_apply(&mut self, machine: &Machine, position: LogPosition) {
         let before = machine.position().index;
         if position.index != before + 1 && before != 0 {
-            self.truth.lock().violated(|| {
+            self.oracle.lock().report_violation(|| {
                 format!(
                     "member {} applies entry {} after entry {before}",
                     self.member, position.index
@@ -103,11 +109,11 @@ impl holdfast_replica::Observer for Witness {
         }
     }
 
-    fn needs_answers(&self) -> bool {
+    fn needs_responses(&self) -> bool {
         true
     }
 
-    fn applied(
+    fn after_apply(
         &mut self,
         machine: &Machine,
         position: LogPosition,
@@ -115,43 +121,46 @@ impl holdfast_replica::Observer for Witness {
         outcomes: &[Dispatched],
     ) {
         self.applied.store(position.index, Ordering::Relaxed);
-        self.truth
+        self.oracle
             .lock()
             .applied(self.member, position, data, outcomes);
-        if position.index.is_multiple_of(HASH_EVERY) {
+        if position.index.is_multiple_of(HASH_INTERVAL_ENTRIES) {
             self.compare(machine);
         }
     }
 
-    fn installing(&mut self, machine: &Machine) {
+    fn before_install(&mut self, machine: &Machine) {
         self.before_install = applied_by_default(machine);
     }
 
-    fn installed(&mut self, machine: &Machine, position: LogPosition, is_done: bool) {
+    fn after_install(&mut self, machine: &Machine, position: LogPosition, is_done: bool) {
         if !is_done {
             return;
         }
         self.applied.store(position.index, Ordering::Relaxed);
         let applied = machine.position().index;
-        let mut truth = self.truth.lock();
-        truth.counters.snapshots_installed += 1;
-        truth.counters.backlogs_received += u64::from(machine.backlogs().bytes() > 0);
-        truth.jumps.push((
+        let mut oracle = self.oracle.lock();
+        oracle.counters.snapshots_installed += 1;
+        oracle.counters.backlogs_received += u64::from(machine.backlogs().bytes() > 0);
+        oracle.snapshot_skips.push((
             self.member,
             self.before_install,
             applied_by_default(machine),
         ));
         if applied != position.index {
-            truth.violated(|| format!("a snapshot of {} left {applied} applied", position.index));
+            oracle.report_violation(|| {
+                format!("a snapshot of {} left {applied} applied", position.index)
+            });
         }
-        drop(truth);
+        drop(oracle);
         self.compare(machine);
     }
 
-    fn viewed(&mut self, machine: &Machine) {
+    fn on_snapshot_view(&mut self, machine: &Machine) {
         self.compare(machine);
     }
 
+    /// Forces some entries into the backlog, by a cost limit of 0 or 2.
     fn inline_cost_max(&self, position: LogPosition) -> u64 {
         // Different on each member, and when an entry is replayed.
         let mixed = crc32c(
@@ -177,14 +186,14 @@ fn applied_by_default(machine: &Machine) -> u64 {
     oldest.map_or(machine.position().index, |oldest| oldest - 1)
 }
 
-struct Silent;
+struct NoopObserver;
 
-impl Observer for Silent {
+impl Observer for NoopObserver {
     fn synced(&self, _: Duration) {}
     fn appended(&self, _: usize) {}
 }
 
-impl Wake for Silent {
+impl Wake for NoopObserver {
     fn wake(&self) {}
 }
 
@@ -243,14 +252,16 @@ pub(crate) enum Input {
         data: Vec<u8>,
         ticket: Ticket,
     },
+    /// Asks the leader to transfer its leadership to this member.
     Transfer(u64),
     Unreachable(u64),
+    /// The process of this member is known to have ended.
     Gone(u64),
 }
 
 /// A running process.
 pub(crate) struct Process {
-    pub(crate) replica: Replica<Witness, MemDisk>,
+    pub(crate) replica: Replica<ApplyObserver, MemDisk>,
     pub(crate) tenant: Arc<Tenant>,
     /// The running write of the log.
     pub(crate) log_job: Option<LogJob<MemDisk>>,
@@ -258,22 +269,22 @@ pub(crate) struct Process {
     pub(crate) log_error: Option<String>,
     clock: Arc<AtomicU64>,
     /// What each ticket belongs to.
-    pub(crate) waiting: HashMap<u32, Waiting>,
+    pub(crate) waiting: HashMap<u32, TicketOwner>,
     next_ticket: u32,
     pub(crate) incarnation: u64,
     pub(crate) hub_scheduled: bool,
     pub(crate) hub_epoch: Instant,
     /// Lease renewals in progress on the leader.
-    pub(crate) renewals: HashMap<u32, Renewing>,
+    pub(crate) renewals: HashMap<u32, PendingRenewal>,
     /// The owners of leases that must be revoked or checkpointed.
-    pub(crate) expiry: Expiry,
+    pub(crate) expiry: LeaseExpiry,
     /// The tenants for whose backlog an event is scheduled.
     pub(crate) scheduled_backlogs: BTreeSet<TenantId>,
     /// Commands and reads that wait for a backlog.
     pub(crate) delayed: Vec<(Ticket, Delayed)>,
     applied: Arc<AtomicU64>,
     pub(crate) machine_options: MachineOptions,
-    pub(crate) repair: Option<crate::damage::Attempt>,
+    pub(crate) repair: Option<crate::damage::RepairAttempt>,
 }
 
 /// What a ticket waits for after the core has completed it.
@@ -283,7 +294,7 @@ pub(crate) enum Delayed {
 }
 
 /// What a ticket belongs to.
-pub(crate) enum Waiting {
+pub(crate) enum TicketOwner {
     Request(u64),
     /// A step of a lease renewal.
     Renewal(u32),
@@ -291,7 +302,7 @@ pub(crate) enum Waiting {
 }
 
 /// A lease that the leader is renewing.
-pub(crate) struct Renewing {
+pub(crate) struct PendingRenewal {
     pub(crate) lease: i64,
     pub(crate) request: u64,
     pub(crate) step: RenewalStep,
@@ -308,7 +319,7 @@ pub(crate) enum RenewalStep {
 }
 
 impl Process {
-    pub(crate) fn ticket(&mut self, waiting: Waiting) -> Ticket {
+    pub(crate) fn ticket(&mut self, waiting: TicketOwner) -> Ticket {
         self.next_ticket += 1;
         self.waiting.insert(self.next_ticket, waiting);
         Ticket {
@@ -337,7 +348,7 @@ impl Process {
     }
 
     pub(crate) fn members(&self) -> Members {
-        of_raft(&self.replica.tenants.members())
+        to_raft_members(&self.replica.tenants.members())
     }
 
     pub(crate) fn number(&self) -> u64 {
@@ -419,7 +430,7 @@ pub(crate) struct Node {
     /// The term in which the member applied its own removal.
     pub(crate) last_term: Option<u64>,
     /// The latest term in which the member sent a message.
-    pub(crate) told_term: u64,
+    pub(crate) last_sent_term: u64,
     /// The member was removed, and will stop permanently.
     pub(crate) leaving: bool,
     /// The disk was destroyed.
@@ -450,7 +461,7 @@ impl Node {
             rate,
             retired: false,
             last_term: None,
-            told_term: 0,
+            last_sent_term: 0,
             leaving: false,
             lost: false,
             is_store_lost: false,
@@ -471,7 +482,7 @@ impl Node {
         plan: &Plan,
         seed: u64,
         now: Micros,
-        truth: &Arc<Mutex<Truth>>,
+        oracle: &Arc<Mutex<Oracle>>,
     ) -> Result<bool, String> {
         self.incarnation += 1;
         let clock = Arc::new(AtomicU64::new(self.clock(now)));
@@ -484,13 +495,14 @@ impl Node {
         };
         let (log, recovered) = RaftLog::open(self.disk.clone(), options)
             .map_err(|error| format!("the log cannot be opened: {error}"))?;
-        let (kept, told) = (log.hard_state().term, self.told_term);
-        if kept < told {
+        // A term must be on disk before the member sends a message in that term.
+        let (kept, sent) = (log.hard_state().term, self.last_sent_term);
+        if kept < sent {
             let text = format!(
-                "member {} has forgotten term {told}, of which it told others",
+                "member {} has forgotten term {sent}, of which it told others",
                 self.id
             );
-            truth.lock().violated(|| text);
+            oracle.lock().report_violation(|| text);
         }
         let options = StoreOptions {
             cache_bytes: 16 << 10,
@@ -516,18 +528,18 @@ impl Node {
             .get(TenantId::DEFAULT)
             .ok_or("there is no default tenant")?;
         let applied = Arc::new(AtomicU64::new(machine.position().index));
-        let witness = Witness {
+        let witness = ApplyObserver {
             long_apply_percent: plan.long_apply_percent,
             before_install: 0,
             applied: applied.clone(),
             member: self.id,
             clock: clock.clone(),
-            truth: truth.clone(),
+            oracle: oracle.clone(),
         };
         if opened.applied.index > 1 {
             witness.compare(&machine);
         }
-        truth.lock().counters.backlogs_restored += u64::from(machine.backlogs().bytes() > 0);
+        oracle.lock().counters.backlogs_restored += u64::from(machine.backlogs().bytes() > 0);
         let epoch = Instant::now();
         let replica = Replica::start(
             log,
@@ -536,8 +548,8 @@ impl Node {
             replica_options(plan, self.id, self.incarnation, seed, epoch),
             witness,
             ReplicaHooks {
-                log: Arc::new(Silent),
-                wake: Arc::new(Silent),
+                log: Arc::new(NoopObserver),
+                wake: Arc::new(NoopObserver),
                 encode_event: encode,
                 note_forwarded: Arc::new(|_, _, _, _| {}),
             },
@@ -555,7 +567,7 @@ impl Node {
             hub_scheduled: false,
             hub_epoch: epoch,
             renewals: HashMap::new(),
-            expiry: Expiry::default(),
+            expiry: LeaseExpiry::default(),
             scheduled_backlogs: BTreeSet::new(),
             delayed: Vec::new(),
             applied,
@@ -588,7 +600,7 @@ fn replica_options(
             heartbeat_ticks: 1,
             pre_vote: plan.pre_vote,
             advance_first_election: false,
-            patience_ticks: plan.election_ticks as u64 * 3,
+            request_timeout_ticks: plan.election_ticks as u64 * 3,
             keep_entries: plan.keep_entries,
             keep_bytes: 1 << 20,
             seed,

@@ -33,11 +33,11 @@ pub(crate) struct Plan {
     /// How often a process crashes just before such a write is synced.
     pub(crate) crash_in_sync_permille: u64,
     /// Mean time between faults; 0 for no faults.
-    pub(crate) faults_every: Micros,
+    pub(crate) fault_interval: Micros,
     /// Mean time between requests of a client.
-    pub(crate) think: Micros,
+    pub(crate) think_time: Micros,
     /// Mean interval of a member's background work.
-    pub(crate) upkeep_every: Micros,
+    pub(crate) upkeep_interval: Micros,
     pub(crate) keep_entries: u64,
     pub(crate) auth: bool,
     /// Percentage of root's requests that change users or roles.
@@ -71,9 +71,9 @@ impl Plan {
     pub(crate) fn new(random: &mut Random) -> Plan {
         let voters = *random.pick(&[1, 1, 3, 3, 3, 3, 3, 3, 5, 5]);
         let latency = *random.pick(&[200, MILLISECOND, 5 * MILLISECOND, 30 * MILLISECOND]);
-        let upkeep_every = *random.pick(&[30, 100, 300]) * MILLISECOND;
+        let upkeep_interval = *random.pick(&[30, 100, 300]) * MILLISECOND;
         // Rounds of background work between two checkpoints.
-        let looks = *random.pick(&[20, 5, 1]);
+        let rounds = *random.pick(&[20, 5, 1]);
         Plan {
             voters,
             clients: random.between(2, 6) as usize,
@@ -86,9 +86,9 @@ impl Plan {
             latency,
             sync_time: *random.pick(&[100, 2 * MILLISECOND, 10 * MILLISECOND, 40 * MILLISECOND]),
             crash_in_sync_permille: *random.pick(&[0, 0, 0, 5, 40]),
-            faults_every: *random.pick(&[0, SECOND / 5, SECOND / 2, SECOND, SECOND]),
-            think: *random.pick(&[40, 100, 200, 300, 500]) * MILLISECOND,
-            upkeep_every,
+            fault_interval: *random.pick(&[0, SECOND / 5, SECOND / 2, SECOND, SECOND]),
+            think_time: *random.pick(&[40, 100, 200, 300, 500]) * MILLISECOND,
+            upkeep_interval,
             keep_entries: *random.pick(&[0, 1, 4, 20]),
             auth: random.percent(50),
             auth_percent: *random.pick(&[5, 20, 60]),
@@ -110,8 +110,8 @@ impl Plan {
             long_apply_percent: *random.pick(&[0, 3, 10, 30]),
             checkpoints: CheckpointOptions {
                 entries: *random.pick(&[10, 1_000]),
-                interval: Millis(looks * upkeep_every / MILLISECOND),
-                interval_min: Millis(upkeep_every / MILLISECOND),
+                interval: Millis(rounds * upkeep_interval / MILLISECOND),
+                interval_min: Millis(upkeep_interval / MILLISECOND),
                 catch_up_bytes_min: *random.pick(&[u64::MAX, 100_000]),
                 behind_bytes_max: *random.pick(&[0, 0, 50_000, u64::MAX]),
             },

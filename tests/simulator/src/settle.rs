@@ -1,7 +1,7 @@
 //! The end of a run: all faults end, and the cluster must become stable, with the same state on all
 //! members.
 
-use crate::node::{Input, Witness};
+use crate::node::{ApplyObserver, Input};
 use crate::plan::{MILLISECOND, Micros, SECOND};
 use crate::upkeep::instance_of;
 use crate::world::World;
@@ -9,66 +9,67 @@ use holdfast_storage::Revision;
 use std::collections::HashSet;
 
 /// Virtual time within which the cluster must become stable.
-const SETTLED_WITHIN: Micros = 90 * SECOND;
+const SETTLE_TIMEOUT: Micros = 90 * SECOND;
 /// Longer than any lease can last, including late renewals and slow clocks.
-const LEASES_END_WITHIN: Micros = 40 * SECOND;
+const LEASE_EXPIRY_TIMEOUT: Micros = 40 * SECOND;
 
 impl World {
     /// Ends all faults and waits until all members have the same state.
     pub(crate) fn settle(&mut self) {
-        self.calm = true;
+        self.faults_ended = true;
         self.network.heal();
-        for place in 0..self.nodes.len() {
-            self.empty_disk(place);
-            let node = &mut self.nodes[place];
+        for slot in 0..self.nodes.len() {
+            self.empty_disk(slot);
+            let node = &mut self.nodes[slot];
             (node.disk_delay, node.sync_delay) = (0, 0);
             node.busy_until = node.busy_until.min(self.now);
             node.store.set_full(false);
             if node.incarnation > 0 && !node.retired {
-                self.start(place);
+                self.start(slot);
             }
-            if self.nodes[place].retired {
-                self.end_process(place, false);
+            if self.nodes[slot].retired {
+                self.end_process(slot, false);
             }
         }
-        let deadline = self.now + SETTLED_WITHIN;
-        let mut next_look = self.now;
+        let deadline = self.now + SETTLE_TIMEOUT;
+        let mut next_check_at = self.now;
         loop {
             if !self.step() {
                 return;
             }
-            if self.now < next_look {
+            if self.now < next_check_at {
                 continue;
             }
-            next_look = self.now + 200 * MILLISECOND;
-            self.revive();
+            next_check_at = self.now + 200 * MILLISECOND;
+            self.restart_members();
             if self.is_settled() {
                 break;
             }
             if self.now > deadline {
                 let report = self.describe();
-                return self
-                    .violated(|| format!("the mended cluster does not come to rest: {report}"));
+                return self.report_violation(|| {
+                    format!("the mended cluster does not come to rest: {report}")
+                });
             }
         }
         self.compare();
-        if self.plan.leases && self.truth().violation.is_none() {
-            self.outlive_leases();
+        if self.plan.leases && self.oracle().violation.is_none() {
+            self.check_leases_expire();
         }
         self.finish_watchers();
     }
 
     /// Starts all members of the cluster, and stops removed ones.
-    fn revive(&mut self) {
+    fn restart_members(&mut self) {
         // Start every member that is in any member list, since the leader's list may be outdated.
-        for place in 0..self.nodes.len() {
-            let id = self.nodes[place].id;
+        for slot in 0..self.nodes.len() {
+            let id = self.nodes[slot].id;
             let added = self.nodes.iter().any(|node| {
                 let process = node.process.as_ref();
                 process.is_some_and(|p| p.replica.tenants.members().get(id).is_some())
             });
             if added {
-                self.start(place);
+                self.start(slot);
             }
         }
         let Some(members) = self.leader().and_then(|leader| {
@@ -77,15 +78,15 @@ impl World {
         }) else {
             return;
         };
-        for place in 0..self.nodes.len() {
-            let node = &self.nodes[place];
+        for slot in 0..self.nodes.len() {
+            let node = &self.nodes[slot];
             let unaware = node.process.as_ref();
             if unaware.is_some_and(|p| p.replica.tenants.members().get(node.id).is_some())
                 && members.is_removed(node.id)
             {
                 // The member would never learn of its removal.
-                self.nodes[place].retired = true;
-                self.end_process(place, false);
+                self.nodes[slot].retired = true;
+                self.end_process(slot, false);
             }
         }
         // A member with a lost disk counts for the quorum until it is removed.
@@ -93,14 +94,15 @@ impl World {
             return;
         }
         let lost = members.iter().any(|member| {
-            self.place_of(member.id)
-                .is_some_and(|place| self.nodes[place].retired)
+            self.slot_of(member.id)
+                .is_some_and(|slot| self.nodes[slot].retired)
         });
         if lost {
             self.administrate();
         }
     }
 
+    /// Whether all members have applied all entries, and no backlog, repair or request is pending.
     fn is_settled(&self) -> bool {
         let Some(leader) = self.leader() else {
             return false;
@@ -110,10 +112,10 @@ impl World {
         };
         let members = process.replica.tenants.members();
         let applied = process.replica.core.status().applied();
-        let last = self.truth().last();
+        let last = self.oracle().last();
         members.iter().all(|member| {
-            let place = self.place_of(member.id);
-            let process = place.and_then(|place| self.nodes[place].process.as_ref());
+            let slot = self.slot_of(member.id);
+            let process = slot.and_then(|slot| self.nodes[slot].process.as_ref());
             process.is_some_and(|process| {
                 let status = process.replica.core.status();
                 status.applied() == applied
@@ -130,7 +132,7 @@ impl World {
     fn describe(&self) -> String {
         let mut text = format!(
             "last {}, requests {}",
-            self.truth().last(),
+            self.oracle().last(),
             self.requests.len()
         );
         for node in &self.nodes {
@@ -166,23 +168,27 @@ impl World {
     fn compare(&mut self) {
         for node in &mut self.nodes {
             if let Some(process) = &mut node.process {
-                process.replica.core.machine().observe(Witness::compare);
+                process
+                    .replica
+                    .core
+                    .machine()
+                    .observe(ApplyObserver::compare);
             }
         }
     }
 
     /// Waits until all leases expire, and checks that their keys are deleted. Clients no longer
     /// renew them.
-    fn outlive_leases(&mut self) {
-        let deadline = self.now + LEASES_END_WITHIN;
-        while !self.truth().model.leases.is_empty() {
+    fn check_leases_expire(&mut self) {
+        let deadline = self.now + LEASE_EXPIRY_TIMEOUT;
+        while !self.oracle().model.leases.is_empty() {
             if !self.step() {
                 return;
             }
             if self.now > deadline {
-                let left: Vec<i64> = self.truth().model.leases.keys().copied().collect();
+                let left: Vec<i64> = self.oracle().model.leases.keys().copied().collect();
                 let state = self.describe();
-                return self.violated(|| format!("leases {left:?} never end: {state}"));
+                return self.report_violation(|| format!("leases {left:?} never end: {state}"));
             }
         }
     }
@@ -203,14 +209,14 @@ impl World {
             }
         }
         self.make_room();
-        for place in 0..self.nodes.len() {
-            self.give(place, Input::Tick);
-            let Some(process) = &mut self.nodes[place].process else {
+        for slot in 0..self.nodes.len() {
+            self.push_input(slot, Input::Tick);
+            let Some(process) = &mut self.nodes[slot].process else {
                 continue;
             };
             let incarnation = process.incarnation;
             for _ in 0..50 {
-                self.hub(place, incarnation);
+                self.hub(slot, incarnation);
             }
         }
         self.compare();
@@ -221,14 +227,15 @@ impl World {
 
     /// Checks that all members soon know each member's published information.
     fn check_publications(&mut self) {
-        let deadline = self.now + SETTLED_WITHIN;
+        let deadline = self.now + SETTLE_TIMEOUT;
         while let Some((member, other)) = self.unpublished() {
             if !self.step() {
                 return;
             }
             if self.now > deadline {
-                return self
-                    .violated(|| format!("member {other} does not know who member {member} is"));
+                return self.report_violation(|| {
+                    format!("member {other} does not know who member {member} is")
+                });
             }
         }
     }
@@ -252,9 +259,9 @@ impl World {
 
     /// Checks that the store has no compacted versions that can no longer be read.
     fn check_compaction(&mut self) {
-        for place in 0..self.nodes.len() {
-            while !self.prune(place) {}
-            let Some(process) = &self.nodes[place].process else {
+        for slot in 0..self.nodes.len() {
+            while !self.prune(slot) {}
+            let Some(process) = &self.nodes[slot].process else {
                 continue;
             };
             let (tenant, store) = (&process.tenant, process.replica.tenants.store());
@@ -267,8 +274,10 @@ impl World {
                 is_old_deletion || !keys.insert(row.key.clone())
             });
             if let Some(row) = dead {
-                let id = self.nodes[place].id;
-                self.violated(|| format!("the store of member {id} keeps a dead row: {row:?}"));
+                let id = self.nodes[slot].id;
+                self.report_violation(|| {
+                    format!("the store of member {id} keeps a dead row: {row:?}")
+                });
             }
         }
     }

@@ -1,11 +1,11 @@
 //! Background work of a member: it writes rows to the store, truncates the log, removes compacted
 //! versions, revokes expired leases and publishes its information.
 
-use crate::node::{Disks, Input, Waiting};
+use crate::node::{Disks, Input, TicketOwner};
 use crate::plan::SECOND;
 use crate::world::{Event, World, server_command};
 use holdfast_auth::Caller;
-use holdfast_replica::{Publication, Replica, Unpublished};
+use holdfast_replica::{Publication, PublicationStatus, Replica};
 use holdfast_state::{MemberVersion, Tenant, Tenants};
 use holdfast_storage::backend::ReadError;
 use holdfast_storage::crc32c;
@@ -20,9 +20,9 @@ pub(crate) fn sorted(tenants: &Tenants) -> Vec<Arc<Tenant>> {
 }
 
 impl World {
-    pub(crate) fn upkeep(&mut self, place: usize, incarnation: u64) {
+    pub(crate) fn upkeep(&mut self, slot: usize, incarnation: u64) {
         let now = self.now;
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[slot];
         let Some(process) = node
             .process
             .as_ref()
@@ -33,24 +33,24 @@ impl World {
         if node.busy_until > now {
             // The pause may end earlier.
             let delay = (node.busy_until - now).min(SECOND);
-            return self.schedule(delay, Event::Upkeep { place, incarnation });
+            return self.schedule(delay, Event::Upkeep { slot, incarnation });
         }
         process.set_clock(node.clock(now));
-        let delay = self.random.around(self.plan.upkeep_every);
-        self.schedule(delay, Event::Upkeep { place, incarnation });
-        if let Err(error) = self.persist(place) {
-            return self.failed(place, &error);
+        let delay = self.random.around(self.plan.upkeep_interval);
+        self.schedule(delay, Event::Upkeep { slot, incarnation });
+        if let Err(error) = self.persist(slot) {
+            return self.fail_process(slot, &error);
         }
-        self.prune(place);
-        self.damage_and_repair(place);
-        self.unload_indexes(place);
-        self.end_leases(place);
-        self.publish(place);
+        self.prune(slot);
+        self.damage_and_repair(slot);
+        self.unload_indexes(slot);
+        self.end_leases(slot);
+        self.publish(slot);
     }
 
     /// Writes rows to the store. Sometimes also makes a checkpoint and truncates the log.
-    fn persist(&mut self, place: usize) -> Result<(), String> {
-        let node = &mut self.nodes[place];
+    fn persist(&mut self, slot: usize) -> Result<(), String> {
+        let node = &mut self.nodes[slot];
         let disks = Disks {
             is_full: node.full_disk,
         };
@@ -83,16 +83,16 @@ impl World {
                 Ok(())
             })
             .map_err(|error| error.to_string())?;
-        self.truth().counters.log_cuts += u64::from(is_cut);
+        self.oracle().counters.log_cuts += u64::from(is_cut);
         Ok(())
     }
 
     /// Removes some compacted versions, and some data of removed tenants. Returns whether none are
     /// left.
-    pub(crate) fn prune(&mut self, place: usize) -> bool {
-        let id = self.nodes[place].id;
-        let most = 1 + self.random.below(20) as usize;
-        let Some(process) = &mut self.nodes[place].process else {
+    pub(crate) fn prune(&mut self, slot: usize) -> bool {
+        let id = self.nodes[slot].id;
+        let max_rows = 1 + self.random.below(20) as usize;
+        let Some(process) = &mut self.nodes[slot].process else {
             return true;
         };
         let applier = process.replica.core.machine();
@@ -105,7 +105,7 @@ impl World {
                 is_done = false;
             }
             Err(error) => {
-                self.violated(|| format!("member {id}: a removed tenant: {error}"));
+                self.report_violation(|| format!("member {id}: a removed tenant: {error}"));
                 return true;
             }
         }
@@ -114,7 +114,7 @@ impl World {
             .into_iter()
             .filter(|it| !it.quarantine.is_active())
         {
-            let pruned = holdfast_replica::prune(&tenants, &tenant, most, |rows, bytes| {
+            let pruned = holdfast_replica::prune(&tenants, &tenant, max_rows, |rows, bytes| {
                 applier.machine().drop_rows(&tenant, rows, bytes);
             });
             is_done &= pruned.is_done;
@@ -123,14 +123,16 @@ impl World {
             }
         }
         if let Some(pruned) = unknown {
-            self.violated(|| format!("member {id}: rows are not there to be removed: {pruned:?}"));
+            self.report_violation(|| {
+                format!("member {id}: rows are not there to be removed: {pruned:?}")
+            });
         }
         is_done
     }
 
     /// Unloads indexes at random, whether or not their tenants are idle.
-    fn unload_indexes(&mut self, place: usize) {
-        let process = self.nodes[place].process.as_mut();
+    fn unload_indexes(&mut self, slot: usize) {
+        let process = self.nodes[slot].process.as_mut();
         let Some(applier) = process.map(|process| process.replica.core.machine()) else {
             return;
         };
@@ -142,12 +144,12 @@ impl World {
                 unloaded += u64::from(machine.unload_index(&tenant).is_some());
             }
         }
-        self.truth().counters.indexes_unloaded += unloaded;
+        self.oracle().counters.indexes_unloaded += unloaded;
     }
 
     /// On the leader, revokes expired leases and records the remaining time of others.
-    fn end_leases(&mut self, place: usize) {
-        let Some(process) = &mut self.nodes[place].process else {
+    fn end_leases(&mut self, slot: usize) {
+        let Some(process) = &mut self.nodes[slot].process else {
             return;
         };
         let now = process.clock();
@@ -155,18 +157,18 @@ impl World {
         let tenants = &process.replica.tenants;
         if process.expiry.is_done() {
             let status = process.replica.core.status();
-            return process.expiry.look(status, tenants, now);
+            return process.expiry.find_due(status, tenants, now);
         }
         let term = process.expiry.term();
         let (mut data, mut tickets) = (Vec::new(), Vec::new());
         for (tenant, command) in process.expiry.next_entry(tenants, now) {
             command.encode(tenant, &Caller::Server, &mut data);
-            tickets.push(process.ticket(Waiting::Internal));
+            tickets.push(process.ticket(TicketOwner::Internal));
         }
         if !tickets.is_empty() {
             // Deliver it later, as if it waited in a queue.
-            self.tell(
-                place,
+            self.schedule_input(
+                slot,
                 Input::ProposeInTerm {
                     term,
                     data,
@@ -177,8 +179,8 @@ impl World {
     }
 
     /// Publishes this member's information, until it is in the member list.
-    fn publish(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    fn publish(&mut self, slot: usize) {
+        let node = &mut self.nodes[slot];
         let id = node.id;
         let Some(process) = &mut node.process else {
             return;
@@ -198,13 +200,17 @@ impl World {
             key: [id as u8; 32],
         };
         match publication.compare(&process.replica.tenants.members()) {
-            Unpublished::Differs(command) => {
-                let tickets = vec![process.ticket(Waiting::Internal)];
+            PublicationStatus::Differs(command) => {
+                let tickets = vec![process.ticket(TicketOwner::Internal)];
                 let data = server_command(&command);
-                self.give(place, Input::Propose { data, tickets });
+                self.push_input(slot, Input::Propose { data, tickets });
             }
-            Unpublished::Wiped => self.violated(|| format!("member {id} is taken for another")),
-            Unpublished::Nothing | Unpublished::NotYetAdded | Unpublished::Removed => {}
+            PublicationStatus::Wiped => {
+                self.report_violation(|| format!("member {id} is taken for another"));
+            }
+            PublicationStatus::UpToDate
+            | PublicationStatus::NotYetAdded
+            | PublicationStatus::Removed => {}
         }
     }
 }

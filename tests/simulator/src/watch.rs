@@ -1,6 +1,6 @@
 //! Simulated watches, which check each event against the written rows.
 
-use crate::truth::{AuthPoint, Truth};
+use crate::oracle::{AuthVersion, Oracle};
 use bytes::{BufMut, Bytes};
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_state::watch::{
@@ -31,14 +31,14 @@ pub(crate) fn encode(row: &Row, replaced: Option<&Row>) -> Bytes {
     out.into()
 }
 
-fn main_of(event: &[u8]) -> i64 {
+fn main_revision(event: &[u8]) -> i64 {
     event
         .first_chunk::<8>()
         .map_or(0, |bytes| i64::from_be_bytes(*bytes))
 }
 
 /// Maximum responses that a slow client can buffer.
-const ROOM_LITTLE: usize = 3;
+const SLOW_CLIENT_CAPACITY: usize = 3;
 
 /// Receiving end of a watch stream on a member.
 pub(crate) struct Sink {
@@ -49,7 +49,9 @@ pub(crate) struct Sink {
 
 struct SinkState {
     deliveries: Vec<Delivery>,
+    /// How many more responses with events the client can buffer.
     room: usize,
+    /// Whether the server found no room, and must be notified when there is room again.
     starved: bool,
     /// The current response was refused once, to simulate a lack of memory.
     waited: bool,
@@ -75,7 +77,7 @@ impl Sink {
     }
 
     /// Sets how many responses with events the client can buffer.
-    pub(crate) fn give_room(&self, room: usize) {
+    pub(crate) fn set_capacity(&self, room: usize) {
         let mut state = self.state.lock();
         state.room = room;
         if room > 0 && std::mem::take(&mut state.starved) {
@@ -112,7 +114,7 @@ impl WatchSink for Sink {
     /// For a slow client, refuses each response once before accepting it.
     fn has_room_for(&self, _bytes: usize) -> bool {
         let mut state = self.state.lock();
-        state.waited = state.room <= ROOM_LITTLE && !state.waited;
+        state.waited = state.room <= SLOW_CLIENT_CAPACITY && !state.waited;
         state.starved |= state.waited;
         !state.waited
     }
@@ -123,20 +125,20 @@ pub(crate) struct Watch {
     pub(crate) request: WatchRequest,
     pub(crate) caller: Caller,
     /// The member's last applied entry when the watch was requested.
-    asked_at: u64,
+    requested_at: u64,
     pub(crate) id: Option<i64>,
     /// The next expected revision.
     pub(crate) next: i64,
-    /// Index of the first row in `Truth` that was not examined.
+    /// Index of the first row in `Oracle` that was not examined.
     cursor: usize,
     /// Number of received fragments of an incomplete response.
     open_parts: usize,
-    pub(crate) ended: Option<Ended>,
+    pub(crate) ended: Option<WatchEnd>,
 }
 
 /// Why a watch ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum WatchEnd {
     Compacted(i64),
     Denied,
     /// The member could not tell whether the watch was permitted all the time. The client must
@@ -145,12 +147,12 @@ pub(crate) enum Ended {
 }
 
 impl Watch {
-    pub(crate) fn new(request: WatchRequest, caller: Caller, asked_at: u64) -> Watch {
+    pub(crate) fn new(request: WatchRequest, caller: Caller, requested_at: u64) -> Watch {
         Watch {
             next: request.start,
             request,
             caller,
-            asked_at,
+            requested_at,
             id: None,
             cursor: 0,
             open_parts: 0,
@@ -168,8 +170,8 @@ impl Watch {
     }
 
     /// Finds the next row that the watch must receive.
-    fn due(&mut self, truth: &Truth) -> Option<usize> {
-        let rows = &truth.model.rows;
+    fn next_expected_row(&mut self, oracle: &Oracle) -> Option<usize> {
+        let rows = &oracle.model.rows;
         while let Some(row) = rows.get(self.cursor) {
             if row.revision.main >= self.next && self.wants(row) {
                 return Some(self.cursor);
@@ -180,21 +182,25 @@ impl Watch {
     }
 
     /// The revision after which the watch must end, because the caller lost the permission.
-    fn revoked(&self, truth: &Truth, member: u64) -> Option<i64> {
-        let after = truth.auth_log.partition_point(|p| p.index <= self.asked_at);
-        let points = &truth.auth_log[after..];
+    fn revoked(&self, oracle: &Oracle, member: u64) -> Option<i64> {
+        let after = oracle
+            .auth_log
+            .partition_point(|p| p.index <= self.requested_at);
+        let points = &oracle.auth_log[after..];
         // A permission that was granted after the request and revoked again before the watch was
         // created does not count.
-        let permitted = |point: &AuthPoint| point.auth.may_watch(&self.caller, &self.request.keys);
-        let mut before = permitted(truth.auth_at(self.asked_at));
+        let permitted =
+            |point: &AuthVersion| point.auth.may_watch(&self.caller, &self.request.keys);
+        let mut before = permitted(oracle.auth_at(self.requested_at));
         points.iter().enumerate().find_map(|(at, point)| {
             let now = permitted(point);
+            // Only a change from permitted to denied is a revocation.
             if std::mem::replace(&mut before, now) <= now {
                 return None;
             }
             // A snapshot can skip both the revocation and the next grant. Then the member notices
             // neither.
-            let passed = truth.jumps.iter().any(|(who, from, to)| {
+            let passed = oracle.snapshot_skips.iter().any(|(who, from, to)| {
                 let next = points.get(at + 1);
                 *who == member
                     && (*from + 1..=*to).contains(&point.index)
@@ -209,7 +215,7 @@ impl Watch {
     pub(crate) fn take(
         &mut self,
         delivery: &Delivery,
-        truth: &mut Truth,
+        oracle: &mut Oracle,
         member: u64,
         applied: u64,
         compacted: i64,
@@ -220,41 +226,43 @@ impl Watch {
                 if self.request.start == 0 {
                     self.next = delivery.revision + 1;
                 }
-                truth.counters.watches += 1;
+                oracle.counters.watches += 1;
                 Ok(())
             }
             DeliveryKind::Rejected { reason } => {
-                let denied = truth.auth_log.iter().any(|point| {
+                let denied = oracle.auth_log.iter().any(|point| {
                     point.index <= applied
                         && !point.auth.may_watch(&self.caller, &self.request.keys)
                 });
                 if !denied || !reason.starts_with("rpc error") {
                     return Err(format!("was rejected: {reason}"));
                 }
-                self.ended = Some(Ended::Denied);
+                self.ended = Some(WatchEnd::Denied);
                 Ok(())
             }
             DeliveryKind::Canceled {
                 compacted: mark,
                 reason,
-            } => self.canceled(*mark, reason, truth, member, compacted),
+            } => self.canceled(*mark, &reason.to_string(), oracle, member, compacted),
             DeliveryKind::Events { events, fragment } => self.events(
                 delivery.revision,
                 events,
                 *fragment,
-                truth,
+                oracle,
                 member,
                 compacted,
             ),
-            DeliveryKind::Progress => self.progress(delivery.revision, truth),
+            DeliveryKind::Progress => self.progress(delivery.revision, oracle),
         }
     }
 
+    /// Checks that a cancellation has a cause: a compaction, a snapshot or a lost permission.
+    /// `mark` is the compacted revision in the response, or 0.
     fn canceled(
         &mut self,
         mark: i64,
         reason: &str,
-        truth: &mut Truth,
+        oracle: &mut Oracle,
         member: u64,
         compacted: i64,
     ) -> Result<(), String> {
@@ -265,86 +273,92 @@ impl Watch {
                     self.next
                 ));
             }
-            truth.counters.watches_compacted += 1;
-            self.ended = Some(Ended::Compacted(mark));
+            oracle.counters.watches_compacted += 1;
+            self.ended = Some(WatchEnd::Compacted(mark));
             return Ok(());
         }
         if reason.contains("code = Unavailable") {
             // Expected only if a snapshot skipped changes of users and roles.
-            let passed = truth.jumps.iter().any(|(who, from, to)| {
-                let changed = |point: &AuthPoint| (*from + 1..=*to).contains(&point.index);
-                *who == member && *to > self.asked_at && truth.auth_log.iter().any(changed)
+            let passed = oracle.snapshot_skips.iter().any(|(who, from, to)| {
+                let changed = |point: &AuthVersion| (*from + 1..=*to).contains(&point.index);
+                *who == member && *to > self.requested_at && oracle.auth_log.iter().any(changed)
             });
             if !passed {
                 return Err(format!(
                     "ended though no snapshot passed over a change: {reason}"
                 ));
             }
-            self.ended = Some(Ended::Unsure);
+            self.ended = Some(WatchEnd::Unsure);
             return Ok(());
         }
-        let denies = |point: &AuthPoint| {
-            point.index > self.asked_at && !point.auth.may_watch(&self.caller, &self.request.keys)
+        let denies = |point: &AuthVersion| {
+            point.index > self.requested_at
+                && !point.auth.may_watch(&self.caller, &self.request.keys)
         };
-        if !truth.auth_log.iter().any(denies) {
+        if !oracle.auth_log.iter().any(denies) {
             return Err(format!("ended though nobody revoked it: {reason}"));
         }
-        truth.counters.watches_revoked += 1;
-        self.ended = Some(Ended::Denied);
+        oracle.counters.watches_revoked += 1;
+        self.ended = Some(WatchEnd::Denied);
         Ok(())
     }
 
+    /// Checks that the events are exactly the next expected rows, and that the caller may see them.
     fn events(
         &mut self,
         revision: i64,
         events: &[Bytes],
         fragment: bool,
-        truth: &mut Truth,
+        oracle: &mut Oracle,
         member: u64,
         compacted: i64,
     ) -> Result<(), String> {
-        let last = events.last().map_or(0, |event| main_of(event));
+        let last = events.last().map_or(0, |event| main_revision(event));
         if events.is_empty() || revision < last {
             return Err(format!(
                 "{} events up to {last} at {revision}",
                 events.len()
             ));
         }
-        if let Some(end) = self.revoked(truth, member)
+        if let Some(end) = self.revoked(oracle, member)
             && last > end
         {
             return Err(format!(
                 "of {:?}, asked for at entry {}, got revision {last} after its end at {end}, jumps {:?}",
-                self.caller, self.asked_at, truth.jumps
+                self.caller, self.requested_at, oracle.snapshot_skips
             ));
         }
         for event in events {
-            let main = main_of(event);
-            let Some(at) = self.due(truth) else {
+            let main = main_revision(event);
+            let Some(at) = self.next_expected_row(oracle) else {
                 return Err(format!(
                     "got an event of revision {main} that was never written"
                 ));
             };
-            let row = &truth.model.rows[at];
+            let row = &oracle.model.rows[at];
             // The value before the transaction. The creation of a key replaces nothing.
             let created = !row.tombstone && row.create_revision == row.revision.main;
-            let before = truth.model.before[at]
-                .map(|before| &truth.model.rows[before as usize])
+            let before = oracle.model.before[at]
+                .map(|before| &oracle.model.rows[before as usize])
                 .filter(|before| self.request.previous && !created && !before.tombstone);
+            // The previous value may be missing if it was compacted.
             let plain = encode(row, None);
             if *event != encode(row, before) && !(*event == plain && main <= compacted) {
                 let (main, sub) = (row.revision.main, row.revision.sub);
                 let text = String::from_utf8_lossy(event).into_owned();
-                let due = String::from_utf8_lossy(&encode(row, before)).into_owned();
-                return Err(format!("got {text:?} where {main}.{sub} was due: {due:?}"));
+                let expected = String::from_utf8_lossy(&encode(row, before)).into_owned();
+                return Err(format!(
+                    "got {text:?} where {main}.{sub} was due: {expected:?}"
+                ));
             }
             self.cursor += 1;
-            truth.counters.watch_events += 1;
+            oracle.counters.watch_events += 1;
         }
         self.open_parts = if fragment { self.open_parts + 1 } else { 0 };
+        // Only a fragment may end in the middle of a revision.
         if !fragment {
-            if let Some(at) = self.due(truth)
-                && truth.model.rows[at].revision.main == last
+            if let Some(at) = self.next_expected_row(oracle)
+                && oracle.model.rows[at].revision.main == last
             {
                 return Err(format!("got a part of revision {last}"));
             }
@@ -353,27 +367,28 @@ impl Watch {
         Ok(())
     }
 
-    fn progress(&mut self, revision: i64, truth: &Truth) -> Result<(), String> {
-        if let Some(at) = self.due(truth)
-            && truth.model.rows[at].revision.main <= revision
+    /// Checks that no event up to the revision of a progress notification is outstanding.
+    fn progress(&mut self, revision: i64, oracle: &Oracle) -> Result<(), String> {
+        if let Some(at) = self.next_expected_row(oracle)
+            && oracle.model.rows[at].revision.main <= revision
         {
-            let due = truth.model.rows[at].revision.main;
+            let expected = oracle.model.rows[at].revision.main;
             return Err(format!(
-                "was told that {revision} is reached, but is owed {due}"
+                "was told that {revision} is reached, but is owed {expected}"
             ));
         }
         Ok(())
     }
 
     /// Checks that the watch has received everything, when the cluster is stable.
-    pub(crate) fn check_complete(&mut self, truth: &Truth, member: u64) -> Result<(), String> {
-        if let Some(at) = self.due(truth) {
-            return Err(format!("never got {:?}", truth.model.rows[at].revision));
+    pub(crate) fn check_complete(&mut self, oracle: &Oracle, member: u64) -> Result<(), String> {
+        if let Some(at) = self.next_expected_row(oracle) {
+            return Err(format!("never got {:?}", oracle.model.rows[at].revision));
         }
-        if let Some(end) = self.revoked(truth, member) {
+        if let Some(end) = self.revoked(oracle, member) {
             return Err(format!(
                 "of {:?}, asked for at entry {}, goes on after its end at {end}, jumps {:?}",
-                self.caller, self.asked_at, truth.jumps
+                self.caller, self.requested_at, oracle.snapshot_skips
             ));
         }
         Ok(())

@@ -2,7 +2,9 @@
 //! requests.
 
 use crate::network::Packet;
-use crate::node::{CLUSTER, Delayed, Input, Process, RenewalStep, Renewing, Replicated, Waiting};
+use crate::node::{
+    CLUSTER, Delayed, Input, PendingRenewal, Process, RenewalStep, Replicated, TicketOwner,
+};
 use crate::plan::{MILLISECOND, Micros, SECOND};
 use crate::world::{Event, World, server_command};
 use bytes::Bytes;
@@ -17,10 +19,11 @@ use holdfast_storage::lease::Millis;
 const LONG_APPLY: Micros = 400 * MILLISECOND;
 
 impl World {
-    pub(crate) fn run(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    /// Runs one iteration for the member at position `slot` of `World::nodes`.
+    pub(crate) fn run(&mut self, slot: usize) {
+        let node = &mut self.nodes[slot];
         if node.busy_until > self.now {
-            return self.wake(place);
+            return self.wake(slot);
         }
         let Some(mut process) = node.process.take() else {
             node.inbox.clear();
@@ -34,60 +37,63 @@ impl World {
             if process.log_error.is_some() {
                 break;
             }
-            self.feed(place, &mut process, input, &mut done, &mut sent);
+            self.process_input(slot, &mut process, input, &mut done, &mut sent);
         }
         let result = process.advance(&mut done, &mut sent);
-        let result = result.and_then(|()| self.begin_log_write(place, &mut process));
-        self.schedule_backlogs(place, &mut process);
+        let result = result.and_then(|()| self.begin_log_write(slot, &mut process));
+        self.schedule_backlogs(slot, &mut process);
         let applied = process.dispatched();
         if result.is_ok() {
-            self.look(place, &mut process);
+            self.check_invariants(slot, &mut process);
         }
         for (to, packet) in sent {
-            self.send(place, to, packet);
+            self.send(slot, to, packet);
         }
+        // Pass each result to the request or renewal that waits for it. A ticket's `turn` is the
+        // incarnation of the process that issued it.
         for (ticket, result) in after_backlogs(&mut process, done) {
             if ticket.turn != process.incarnation as u32 {
-                self.violated(|| {
+                self.report_violation(|| {
                     format!("member {id}: a ticket of an earlier process was completed")
                 });
                 continue;
             }
             match process.waiting.remove(&ticket.slot) {
-                Some(Waiting::Request(request)) => {
-                    self.completed(place, &mut process, request, result);
+                Some(TicketOwner::Request(request)) => {
+                    self.complete_request(slot, &mut process, request, result);
                 }
-                Some(Waiting::Renewal(renewal)) => {
+                Some(TicketOwner::Renewal(renewal)) => {
                     // The waiting task continues later.
                     let (ok, turn) = (result.is_ok(), ticket.turn);
-                    self.tell(place, Input::RenewalStep { renewal, ok, turn });
+                    self.schedule_input(slot, Input::RenewalStep { renewal, ok, turn });
                 }
-                Some(Waiting::Internal) => {}
-                None => self.violated(|| {
+                Some(TicketOwner::Internal) => {}
+                None => self.report_violation(|| {
                     format!("member {id}: ticket {} was completed twice", ticket.slot)
                 }),
             }
         }
-        let delay = self.nodes[place].disk_delay;
+        let delay = self.nodes[slot].disk_delay;
         if delay > 0 {
-            self.nodes[place].busy_until = self.now + self.random.around(delay);
+            self.nodes[slot].busy_until = self.now + self.random.around(delay);
         }
-        self.nodes[place].process = Some(process);
+        self.nodes[slot].process = Some(process);
         if let Err(error) = result {
-            return self.failed(place, &error);
+            return self.fail_process(slot, &error);
         }
         if applied != applied_before {
-            self.wake_hub(place);
+            self.wake_hub(slot);
         }
-        if self.nodes[place].last_term.is_some() && !self.nodes[place].leaving {
-            self.nodes[place].leaving = true;
+        // A member that has applied its own removal stops soon.
+        if self.nodes[slot].last_term.is_some() && !self.nodes[slot].leaving {
+            self.nodes[slot].leaving = true;
             let delay = self.random.around(SECOND);
-            self.schedule(delay, Event::Leave(place));
+            self.schedule(delay, Event::Leave(slot));
         }
     }
 
     /// Gives each tenant with a backlog a random delay of its own, and sometimes a much longer one.
-    fn schedule_backlogs(&mut self, place: usize, process: &mut Process) {
+    fn schedule_backlogs(&mut self, slot: usize, process: &mut Process) {
         let incarnation = process.incarnation;
         for tenant in process
             .replica
@@ -96,7 +102,7 @@ impl World {
             .into_iter()
             .filter(|id| process.scheduled_backlogs.insert(*id))
         {
-            let mean = if self.calm {
+            let mean = if self.faults_ended {
                 MILLISECOND
             } else {
                 LONG_APPLY * *self.random.pick(&[1, 1, 1, 4, 4, 4, 20]) / 4
@@ -106,7 +112,7 @@ impl World {
                 delay,
                 Event::Backlog {
                     tenant,
-                    place,
+                    slot,
                     incarnation,
                 },
             );
@@ -114,8 +120,8 @@ impl World {
     }
 
     /// Applies some commands of a tenant's backlog.
-    pub(crate) fn run_backlog(&mut self, place: usize, incarnation: u64, tenant: TenantId) {
-        let node = &mut self.nodes[place];
+    pub(crate) fn run_backlog(&mut self, slot: usize, incarnation: u64, tenant: TenantId) {
+        let node = &mut self.nodes[slot];
         let (id, now, millis) = (node.id, self.now, node.clock(self.now));
         let Some(process) = node
             .process
@@ -130,7 +136,7 @@ impl World {
                 delay,
                 Event::Backlog {
                     tenant,
-                    place,
+                    slot,
                     incarnation,
                 },
             );
@@ -142,28 +148,28 @@ impl World {
                 |id| id == tenant,
                 || Millis(millis),
                 |at, applied| {
-                    let mut truth = self.truth.lock();
-                    truth.counters.queued_commands += 1;
-                    truth.counters.queued_of_removed += u64::from(is_removed);
+                    let mut oracle = self.oracle.lock();
+                    oracle.counters.queued_commands += 1;
+                    oracle.counters.queued_of_removed += u64::from(is_removed);
                     if at.effect == 0 {
-                        truth.check_outcome(id, at.index, at.offset, &applied.outcome);
+                        oracle.check_outcome(id, at.index, at.offset, &applied.outcome);
                     }
                 },
             );
             match ran {
                 Ok(Some(_)) => {}
                 Ok(None) => break,
-                Err(error) => return self.failed(place, &error.to_string()),
+                Err(error) => return self.fail_process(slot, &error.to_string()),
             }
         }
-        self.wake_hub(place);
-        self.wake(place);
+        self.wake_hub(slot);
+        self.wake(slot);
     }
 
     /// Processes one input of a member.
-    fn feed(
+    fn process_input(
         &mut self,
-        place: usize,
+        slot: usize,
         process: &mut Process,
         input: Input,
         done: &mut Completed<Replicated>,
@@ -183,7 +189,7 @@ impl World {
             Input::Packet { from, packet } => match packet {
                 Packet::Message(bytes) => {
                     if let Err(fault) = core.receive(from, bytes, done) {
-                        self.refused(place, from, &fault.to_string());
+                        self.refused(slot, from, &fault.to_string());
                     }
                 }
                 Packet::Snapshot { message, chunks } => {
@@ -197,16 +203,16 @@ impl World {
                         Ok(incoming) => match core.receive_snapshot(from, message, incoming) {
                             Ok(_) => true,
                             Err(fault) => {
-                                self.refused(place, from, &fault.to_string());
+                                self.refused(slot, from, &fault.to_string());
                                 false
                             }
                         },
                         Err(_) => {
-                            self.truth().counters.snapshots_broken += 1;
+                            self.oracle().counters.snapshots_broken += 1;
                             false
                         }
                     };
-                    let id = self.nodes[place].id;
+                    let id = self.nodes[slot].id;
                     self.trace(|_| format!("member {id} received a snapshot of {from}: {ok}"));
                     sent.push((from, Packet::SnapshotSent { ok }));
                 }
@@ -217,7 +223,7 @@ impl World {
             },
             Input::Propose { data, tickets } => {
                 if !core.status().leads() {
-                    self.truth().counters.forwards += 1;
+                    self.oracle().counters.forwards += 1;
                 }
                 core.propose(data, tickets, done);
             }
@@ -254,49 +260,56 @@ impl World {
             }
             Input::Transfer(to) => {
                 if core.transfer_leader(to).is_ok() {
-                    self.truth().counters.transfers += 1;
+                    self.oracle().counters.transfers += 1;
                 }
             }
-            Input::Unreachable(member) => core.unreachable(member),
-            Input::Gone(member) => core.gone(member),
+            Input::Unreachable(member) => core.report_unreachable(member),
+            Input::Gone(member) => core.report_process_ended(member),
         }
     }
 
-    fn refused(&self, place: usize, from: u64, fault: &str) {
-        let id = self.nodes[place].id;
-        self.truth().counters.refused_messages += 1;
+    fn refused(&self, slot: usize, from: u64, fault: &str) {
+        let id = self.nodes[slot].id;
+        self.oracle().counters.refused_messages += 1;
         self.trace(|_| format!("member {id} refuses a message of {from}: {fault}"));
         // Senders follow the protocol, so refusals are violations. Only with datagrams can a
         // message arrive after a leader change.
         if !self.plan.datagrams {
-            self.violated(|| format!("member {id} refused a message of member {from}: {fault}"));
+            self.report_violation(|| {
+                format!("member {id} refused a message of member {from}: {fault}")
+            });
         }
     }
 
     /// Checks invariants that must always hold for a member.
-    fn look(&mut self, place: usize, process: &mut Process) {
-        let id = self.nodes[place].id;
+    fn check_invariants(&mut self, slot: usize, process: &mut Process) {
+        let id = self.nodes[slot].id;
         let applied = process.dispatched();
         let status = process.replica.core.status();
         let (term, leader) = (status.term(), status.leader());
-        let mut truth = self.truth.lock();
+        let mut oracle = self.oracle.lock();
         if leader != 0 {
-            truth.leads(id, term, leader);
+            oracle.leads(id, term, leader);
         }
-        if !status.is_state_lost() && std::mem::take(&mut self.nodes[place].is_store_lost) {
-            truth.counters.stores_repaired += 1;
+        if !status.is_state_lost() && std::mem::take(&mut self.nodes[slot].is_store_lost) {
+            oracle.counters.stores_repaired += 1;
         }
         if status.is_state_lost() && leader == id {
-            truth.violated(|| format!("member {id} leads without a state"));
+            oracle.report_violation(|| format!("member {id} leads without a state"));
         }
         if status.applied() != applied && status.applied() > 1 {
-            let told = status.applied();
-            truth.violated(|| format!("member {id} has applied {applied} and says {told}"));
+            let reported = status.applied();
+            oracle.report_violation(|| {
+                format!("member {id} has applied {applied} and says {reported}")
+            });
         }
-        if truth.removed.get(&id).is_some_and(|at| *at <= applied) {
-            let last = *self.nodes[place].last_term.get_or_insert(term);
+        // A removed member must not lead any later term.
+        if oracle.removed.get(&id).is_some_and(|at| *at <= applied) {
+            let last = *self.nodes[slot].last_term.get_or_insert(term);
             if leader == id && term > last {
-                truth.violated(|| format!("member {id} leads term {term} after it was removed"));
+                oracle.report_violation(|| {
+                    format!("member {id} leads term {term} after it was removed")
+                });
             }
         }
     }
@@ -305,16 +318,18 @@ impl World {
     fn keep_alive(&self, process: &mut Process, lease: i64, request: u64) {
         let key = request as u32;
         let step = RenewalStep::Begin;
-        let renewing = Renewing {
+        let renewing = PendingRenewal {
             lease,
             request,
             step,
         };
         process.renewals.insert(key, renewing);
-        let ticket = process.ticket(Waiting::Renewal(key));
+        let ticket = process.ticket(TicketOwner::Renewal(key));
         process.replica.core.read(vec![ticket]);
     }
 
+    /// Continues a renewal after the read or proposal of its previous step. A failed renewal is
+    /// dropped, and its client times out.
     fn renewal_step(
         &mut self,
         process: &mut Process,
@@ -322,7 +337,7 @@ impl World {
         ok: bool,
         done: &mut Completed<Replicated>,
     ) {
-        let Some(Renewing {
+        let Some(PendingRenewal {
             lease,
             request,
             step,
@@ -333,7 +348,7 @@ impl World {
         let now = process.clock();
         let (status, ticket) = (
             process.replica.core.status().clone(),
-            process.ticket(Waiting::Renewal(key)),
+            process.ticket(TicketOwner::Renewal(key)),
         );
         let step = match step {
             RenewalStep::Begin => {
@@ -342,7 +357,7 @@ impl World {
                 let Ok(mut renewal) = renewal else {
                     return process.forget(ticket);
                 };
-                match renewal.record() {
+                match renewal.take_checkpoint_reset() {
                     Some(command) => {
                         let (term, data) = (renewal.term(), server_command(&command));
                         process
@@ -357,23 +372,23 @@ impl World {
                     }
                 }
             }
-            RenewalStep::Record(renewal, began) => {
+            RenewalStep::Record(renewal, started_at) => {
                 process.replica.core.read(vec![ticket]);
-                RenewalStep::Finish(renewal, began)
+                RenewalStep::Finish(renewal, started_at)
             }
-            RenewalStep::Finish(renewal, began) => {
+            RenewalStep::Finish(renewal, started_at) => {
                 process.forget(ticket);
                 if renewal.finish(&status).is_ok_and(|ttls| ttls[0] > 0) {
-                    let mut truth = self.truth();
-                    truth.renewed(lease, began);
-                    truth.counters.keep_alives += 1;
-                    drop(truth);
+                    let mut oracle = self.oracle();
+                    oracle.renewed(lease, started_at);
+                    oracle.counters.keep_alives += 1;
+                    drop(oracle);
                     self.end_request(request);
                 }
                 return;
             }
         };
-        let renewing = Renewing {
+        let renewing = PendingRenewal {
             lease,
             request,
             step,

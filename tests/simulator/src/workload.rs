@@ -1,4 +1,5 @@
-//! The requests of simulated clients.
+//! The requests of simulated clients. A parameter `at` is the client's position in
+//! `World::clients`.
 
 use crate::clients::{key, range};
 use crate::world::World;
@@ -9,7 +10,7 @@ use holdfast_state::{Alarm, AlarmKind, Command};
 use std::collections::VecDeque;
 
 const ROLES: [&str; 3] = ["low", "middle", "high"];
-const HOLDERS: [&str; 3] = ["ann", "ben", "cay"];
+const ROLE_USERS: [&str; 3] = ["ann", "ben", "cay"];
 
 /// Key ranges for the permissions of roles.
 fn areas(keys: u64) -> [KeyRange; 5] {
@@ -50,7 +51,7 @@ pub(crate) fn founding_users(keys: u64) -> VecDeque<Command> {
             }),
         });
     }
-    for (at, user) in HOLDERS.iter().enumerate() {
+    for (at, user) in ROLE_USERS.iter().enumerate() {
         changes.push(AuthChange::UserAdd {
             name: (*user).into(),
             password: None,
@@ -68,23 +69,23 @@ pub(crate) fn founding_users(keys: u64) -> VecDeque<Command> {
 
 impl World {
     /// Sends a random request.
-    pub(crate) fn ask_something(&mut self, at: usize) {
+    pub(crate) fn send_random_request(&mut self, at: usize) {
         let is_root = self.clients[at].user == ROOT;
         if is_root && self.plan.auth && self.random.percent(self.plan.auth_percent) {
-            let change = self.some_auth_change();
-            return self.ask(at, &Command::Auth(change));
+            let change = self.random_auth_change();
+            return self.send_command(at, &Command::Auth(change));
         }
         if self.plan.leases && self.random.percent(self.plan.lease_percent) {
-            return self.ask_about_leases(at);
+            return self.send_lease_request(at);
         }
         match self.random.below(100) {
             0..=34 => {
-                let command = Command::Put(self.some_put(at));
-                self.ask(at, &command);
+                let command = Command::Put(self.random_put(at));
+                self.send_command(at, &command);
             }
             35..=49 => {
-                let command = Command::Txn(self.some_txn(at));
-                self.ask(at, &command);
+                let command = Command::Txn(self.random_txn(at));
+                self.send_command(at, &command);
             }
             50..=53 => {
                 let keys = self.key_range();
@@ -92,24 +93,24 @@ impl World {
                     keys,
                     previous: self.random.percent(40),
                 });
-                self.ask(at, &command);
+                self.send_command(at, &command);
             }
             54..=70 => {
-                let range = self.some_range();
-                self.ask_range(at, range);
+                let range = self.random_range();
+                self.send_range(at, range);
             }
             71..=78 => {
-                let range = self.some_range();
-                self.read_here(at, &range);
+                let range = self.random_range();
+                self.read_serializable(at, &range);
             }
             91..=93 if self.plan.compaction && (is_root || !self.plan.auth) => {
-                let current = self.truth().model.revision as u64;
+                let current = self.oracle().model.revision as u64;
                 let back = self.random.around(20);
                 let revision = current.saturating_sub(back).max(1) as i64;
-                self.ask(at, &Command::Compact { revision });
+                self.send_command(at, &Command::Compact { revision });
             }
             99 if self.plan.alarms && (is_root || !self.plan.auth) => {
-                let raised = self.truth().model.alarms().next().copied();
+                let raised = self.oracle().model.alarms().next().copied();
                 let command = match raised {
                     Some(alarm) => Command::ClearAlarm(alarm),
                     None => Command::RaiseAlarm(Alarm {
@@ -117,16 +118,16 @@ impl World {
                         kind: AlarmKind::NoSpace,
                     }),
                 };
-                self.ask(at, &command);
+                self.send_command(at, &command);
             }
             _ => {
-                let command = Command::Put(self.some_put(at));
-                self.ask(at, &command);
+                let command = Command::Put(self.random_put(at));
+                self.send_command(at, &command);
             }
         }
     }
 
-    fn some_key(&mut self) -> Bytes {
+    fn random_key(&mut self) -> Bytes {
         key(self.random.below(self.plan.keys))
     }
 
@@ -158,13 +159,13 @@ impl World {
         value.into()
     }
 
-    pub(crate) fn some_put(&mut self, at: usize) -> Put {
+    pub(crate) fn random_put(&mut self, at: usize) -> Put {
         let lease = match self.clients[at].leases.last() {
             Some(lease) if self.random.percent(40) => *lease,
             _ => 0,
         };
         Put {
-            key: self.some_key(),
+            key: self.random_key(),
             value: self.value(at),
             lease,
             previous: self.random.percent(30),
@@ -173,7 +174,7 @@ impl World {
         }
     }
 
-    fn some_range(&mut self) -> holdfast_state::request::Range {
+    fn random_range(&mut self) -> holdfast_state::request::Range {
         let mut wanted = range(self.key_range());
         if self.random.percent(20) {
             wanted.limit = 1 + self.random.below(3);
@@ -181,21 +182,21 @@ impl World {
         wanted.keys_only = self.random.percent(10);
         wanted.count_only = self.random.percent(10);
         if self.random.percent(25) {
-            let current = self.truth().model.revision as u64;
+            let current = self.oracle().model.revision as u64;
             wanted.revision = 1 + self.random.below(current + 1) as i64;
         }
         wanted
     }
 
     /// Creates a random transaction, usually a compare-and-swap as in locks and counters.
-    pub(crate) fn some_txn(&mut self, at: usize) -> Txn {
+    pub(crate) fn random_txn(&mut self, at: usize) -> Txn {
         let first = self.random.below(self.plan.keys);
-        let place = key(first);
+        let slot = key(first);
         let known = {
-            let truth = self.truth();
-            truth
+            let oracle = self.oracle();
+            oracle
                 .model
-                .get(&place)
+                .get(&slot)
                 .map(|row| (row.revision.main, row.value.clone(), row.version))
         };
         let (modified, value, version) = known.unwrap_or_default();
@@ -205,7 +206,7 @@ impl World {
             _ => Operand::Value(value),
         };
         let compare = Compare {
-            keys: KeyRange::Point(place.clone()),
+            keys: KeyRange::Point(slot.clone()),
             relation: *self.random.pick(&[
                 Relation::Equal,
                 Relation::Equal,
@@ -214,8 +215,8 @@ impl World {
             ]),
             operand,
         };
-        let mut put = self.some_put(at);
-        put.key = place.clone();
+        let mut put = self.random_put(at);
+        put.key = slot.clone();
         let mut success = vec![Op::Put(put)];
         // Use other keys than the one that is written: a transaction may change each key only once.
         if first + 1 < self.plan.keys {
@@ -229,15 +230,15 @@ impl World {
                     previous: self.random.percent(50),
                 }));
             } else if self.random.percent(40) {
-                let mut put = self.some_put(at);
+                let mut put = self.random_put(at);
                 put.key = key(first + 1);
                 success.push(Op::Put(put));
             }
         }
-        success.push(Op::Range(range(KeyRange::Point(place.clone()))));
-        let mut failure = vec![Op::Range(range(KeyRange::Point(place)))];
+        success.push(Op::Range(range(KeyRange::Point(slot.clone()))));
+        let mut failure = vec![Op::Range(range(KeyRange::Point(slot)))];
         if self.random.percent(30) {
-            failure.push(Op::Put(self.some_put(at)));
+            failure.push(Op::Put(self.random_put(at)));
         }
         Txn {
             compares: vec![compare],
@@ -246,26 +247,26 @@ impl World {
         }
     }
 
-    fn ask_about_leases(&mut self, at: usize) {
+    fn send_lease_request(&mut self, at: usize) {
         let leases = &self.clients[at].leases;
         let lease = leases.last().copied();
         match (self.random.below(12), lease) {
-            (0..=8, Some(lease)) => self.ask_keep_alive(at, lease),
-            (9, Some(lease)) => self.ask(at, &Command::LeaseRevoke { id: lease }),
+            (0..=8, Some(lease)) => self.send_keep_alive(at, lease),
+            (9, Some(lease)) => self.send_command(at, &Command::LeaseRevoke { id: lease }),
             _ => {
                 let client = &mut self.clients[at];
                 client.sequence += 1;
                 let id = (at as i64 + 1) * 1_000_000 + client.sequence as i64;
                 client.leases.push(id);
                 let ttl = self.random.between(1, self.plan.lease_secs_max) as i64;
-                self.ask(at, &Command::LeaseGrant { id, ttl });
+                self.send_command(at, &Command::LeaseGrant { id, ttl });
             }
         }
     }
 
-    fn some_auth_change(&mut self) -> AuthChange {
+    fn random_auth_change(&mut self) -> AuthChange {
         let role = (*self.random.pick(&ROLES)).to_owned();
-        let user = (*self.random.pick(&HOLDERS)).to_owned();
+        let user = (*self.random.pick(&ROLE_USERS)).to_owned();
         let keys = self.random.pick(&areas(self.plan.keys)).clone();
         match self.random.below(12) {
             0..=2 => AuthChange::RoleRevokePermission { role, keys },

@@ -2,11 +2,11 @@
 
 use crate::clients::{Client, Request};
 use crate::members::Admin;
-use crate::network::{Network, Travelling};
+use crate::network::{InTransit, Network};
 use crate::node::{Input, Node};
+use crate::oracle::Oracle;
 use crate::plan::{MILLISECOND, Micros, Plan, SECOND, TICK};
 use crate::random::Random;
-use crate::truth::Truth;
 use crate::watchers::Watcher;
 use holdfast_state::Member;
 use holdfast_storage::TenantId;
@@ -18,32 +18,32 @@ use std::sync::Arc;
 /// A scheduled event.
 pub(crate) enum Event {
     Tick {
-        place: usize,
+        slot: usize,
         generation: u64,
     },
     Run(usize),
-    Arrive(Travelling),
+    Arrive(InTransit),
     Client(usize),
     Watcher(usize),
     /// Another tenant is used.
     Neighbour,
     Hub {
-        place: usize,
+        slot: usize,
         incarnation: u64,
     },
     Upkeep {
-        place: usize,
+        slot: usize,
         incarnation: u64,
     },
     /// A thread applies a part of a tenant's backlog.
     Backlog {
         tenant: TenantId,
-        place: usize,
+        slot: usize,
         incarnation: u64,
     },
     /// A write of the log ends.
     LogSync {
-        place: usize,
+        slot: usize,
         incarnation: u64,
     },
     Fault,
@@ -52,9 +52,9 @@ pub(crate) enum Event {
     Start(usize),
     /// A removed member stops.
     Leave(usize),
-    /// A member learns that another one ended.
-    Tell {
-        place: usize,
+    /// A member gets a delayed input that does not come over the network.
+    LocalInput {
+        slot: usize,
         input: Input,
     },
 }
@@ -71,6 +71,7 @@ pub(crate) enum Undo {
 
 struct Scheduled {
     at: Micros,
+    /// Keeps events of the same time in the order in which they were scheduled.
     order: u64,
     event: Event,
 }
@@ -106,7 +107,7 @@ pub(crate) struct World {
     pub(crate) plan: Plan,
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
-    pub(crate) truth: Arc<Mutex<Truth>>,
+    pub(crate) oracle: Arc<Mutex<Oracle>>,
     pub(crate) clients: Vec<Client>,
     pub(crate) requests: BTreeMap<u64, Request>,
     pub(crate) next_request: u64,
@@ -114,9 +115,9 @@ pub(crate) struct World {
     pub(crate) next_stream: u64,
     pub(crate) admin: Admin,
     /// The latest entry that any response reflects. Later requests must see it.
-    pub(crate) floor: u64,
+    pub(crate) min_index: u64,
     /// All faults have ended, and the cluster becomes stable.
-    pub(crate) calm: bool,
+    pub(crate) faults_ended: bool,
     pub(crate) tracing: bool,
 }
 
@@ -125,7 +126,7 @@ impl World {
         let mut random = Random::new(seed);
         let plan = Plan::new(&mut random);
         let ids: Vec<u64> = (1..=plan.voters as u64).collect();
-        let truth = Arc::new(Mutex::new(Truth::new(ids.clone(), 2 * plan.skew_permille)));
+        let oracle = Arc::new(Mutex::new(Oracle::new(ids.clone(), 2 * plan.skew_permille)));
         let mut world = World {
             now: 0,
             order: 0,
@@ -139,10 +140,10 @@ impl World {
             watchers: Vec::new(),
             next_stream: 1,
             admin: Admin::new(plan.voters as u64 + 1),
-            floor: 1,
-            calm: false,
+            min_index: 1,
+            faults_ended: false,
             tracing,
-            truth,
+            oracle,
             random,
             plan,
         };
@@ -151,14 +152,14 @@ impl World {
         for id in ids {
             world.add_node(id, founding.clone());
         }
-        for place in 0..world.nodes.len() {
+        for slot in 0..world.nodes.len() {
             let at = world.random.around(50 * MILLISECOND);
-            world.schedule(at, Event::Start(place));
+            world.schedule(at, Event::Start(slot));
         }
         for at in 0..world.plan.clients {
             let client = Client::new(at, world.nodes.len(), &mut world.random, &world.plan);
             world.clients.push(client);
-            let delay = world.random.around(world.plan.think);
+            let delay = world.random.around(world.plan.think_time);
             world.schedule(delay, Event::Client(at));
         }
         for at in 0..world.plan.watchers {
@@ -166,7 +167,7 @@ impl World {
             let delay = world.random.around(500 * MILLISECOND);
             world.schedule(delay, Event::Watcher(at));
         }
-        if world.plan.faults_every > 0 {
+        if world.plan.fault_interval > 0 {
             world.schedule(SECOND, Event::Fault);
         }
         if world.plan.neighbours {
@@ -194,12 +195,12 @@ impl World {
         });
     }
 
-    pub(crate) fn truth(&self) -> MutexGuard<'_, Truth> {
-        self.truth.lock()
+    pub(crate) fn oracle(&self) -> MutexGuard<'_, Oracle> {
+        self.oracle.lock()
     }
 
-    pub(crate) fn violated(&self, text: impl FnOnce() -> String) {
-        self.truth().violated(text);
+    pub(crate) fn report_violation(&self, text: impl FnOnce() -> String) {
+        self.oracle().report_violation(text);
     }
 
     pub(crate) fn trace(&self, text: impl FnOnce(&World) -> String) {
@@ -208,7 +209,7 @@ impl World {
         }
     }
 
-    pub(crate) fn place_of(&self, id: u64) -> Option<usize> {
+    pub(crate) fn slot_of(&self, id: u64) -> Option<usize> {
         self.nodes.iter().position(|node| node.id == id)
     }
 
@@ -219,61 +220,61 @@ impl World {
         };
         self.now = at;
         {
-            let mut truth = self.truth();
-            truth.now = at;
-            truth.counters.steps += 1;
+            let mut oracle = self.oracle();
+            oracle.now = at;
+            oracle.counters.steps += 1;
         }
         match event {
-            Event::Tick { place, generation } => self.tick(place, generation),
-            Event::Run(place) => {
-                self.nodes[place].run_scheduled = false;
-                self.run(place);
+            Event::Tick { slot, generation } => self.tick(slot, generation),
+            Event::Run(slot) => {
+                self.nodes[slot].run_scheduled = false;
+                self.run(slot);
             }
-            Event::Arrive(travelling) => self.arrive(travelling),
+            Event::Arrive(in_transit) => self.arrive(in_transit),
             Event::Client(client) => self.client(client),
             Event::Watcher(watcher) => self.watcher(watcher),
             Event::Neighbour => self.neighbour(),
-            Event::Hub { place, incarnation } => self.hub(place, incarnation),
-            Event::Upkeep { place, incarnation } => self.upkeep(place, incarnation),
+            Event::Hub { slot, incarnation } => self.hub(slot, incarnation),
+            Event::Upkeep { slot, incarnation } => self.upkeep(slot, incarnation),
             Event::Backlog {
                 tenant,
-                place,
+                slot,
                 incarnation,
-            } => self.run_backlog(place, incarnation, tenant),
-            Event::LogSync { place, incarnation } => self.sync_log(place, incarnation),
+            } => self.run_backlog(slot, incarnation, tenant),
+            Event::LogSync { slot, incarnation } => self.sync_log(slot, incarnation),
             Event::Fault => self.fault(),
             Event::Undo(undo) => self.undo(undo),
             Event::Admin => self.administrate(),
-            Event::Start(place) => self.start(place),
-            Event::Leave(place) => self.leave(place),
-            Event::Tell { place, input } => self.give(place, input),
+            Event::Start(slot) => self.start(slot),
+            Event::Leave(slot) => self.leave(slot),
+            Event::LocalInput { slot, input } => self.push_input(slot, input),
         }
-        self.truth().violation.is_none()
+        self.oracle().violation.is_none()
     }
 
     /// Starts a member's process, unless it is running or has stopped permanently.
-    pub(crate) fn start(&mut self, place: usize) {
+    pub(crate) fn start(&mut self, slot: usize) {
         let (now, seed) = (self.now, self.seed);
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[slot];
         if node.runs() || node.retired {
             return;
         }
         let id = node.id;
-        match node.start(&self.plan, seed, now, &self.truth) {
-            Ok(torn) => self.truth().counters.torn_tails += u64::from(torn),
+        match node.start(&self.plan, seed, now, &self.oracle) {
+            Ok(torn) => self.oracle().counters.torn_tails += u64::from(torn),
             Err(error) if node.faults > 0 => {
                 self.trace(|_| format!("member {id} cannot start: {error}"));
-                self.nodes[place].faults -= 1;
-                return self.schedule(TICK, Event::Start(place));
+                self.nodes[slot].faults -= 1;
+                return self.schedule(TICK, Event::Start(slot));
             }
             // The disk has no space for a log segment.
-            Err(_) if node.full_disk => return self.schedule(TICK, Event::Start(place)),
-            Err(error) => return self.violated(|| format!("member {id}: {error}")),
+            Err(_) if node.full_disk => return self.schedule(TICK, Event::Start(slot)),
+            Err(error) => return self.report_violation(|| format!("member {id}: {error}")),
         }
         self.trace(|_| format!("member {id} starts"));
         // Let the first sync fail sometimes. With a single voter, it persists the new term.
-        let is_bad = self.plan.disk_faults && !self.calm && self.random.percent(10);
-        let node = &mut self.nodes[place];
+        let is_bad = self.plan.disk_faults && !self.faults_ended && self.random.percent(10);
+        let node = &mut self.nodes[slot];
         if is_bad {
             node.faults += 1;
             node.disk.fail_sync(1);
@@ -282,14 +283,14 @@ impl World {
         node.busy_until = 0;
         let (generation, incarnation) = (node.tick_generation, node.incarnation);
         let delay = self.random.around(TICK / 2);
-        self.schedule(delay, Event::Tick { place, generation });
-        let delay = self.random.around(self.plan.upkeep_every);
-        self.schedule(delay, Event::Upkeep { place, incarnation });
-        self.wake(place);
+        self.schedule(delay, Event::Tick { slot, generation });
+        let delay = self.random.around(self.plan.upkeep_interval);
+        self.schedule(delay, Event::Upkeep { slot, incarnation });
+        self.wake(slot);
     }
 
-    fn tick(&mut self, place: usize, generation: u64) {
-        let node = &mut self.nodes[place];
+    fn tick(&mut self, slot: usize, generation: u64) {
+        let node = &mut self.nodes[slot];
         if node.tick_generation != generation || !node.runs() {
             return;
         }
@@ -299,38 +300,38 @@ impl World {
             .inbox
             .iter()
             .filter(|input| matches!(input, Input::Tick));
-        let enough = ticks.count() >= TICKS_MADE_UP;
-        self.schedule(delay, Event::Tick { place, generation });
+        let enough = ticks.count() >= CATCH_UP_TICKS_MAX;
+        self.schedule(delay, Event::Tick { slot, generation });
         if !enough {
-            self.give(place, Input::Tick);
+            self.push_input(slot, Input::Tick);
         }
     }
 
     /// Passes an input to a member. It is processed now, or when the member is no longer busy.
-    pub(crate) fn give(&mut self, place: usize, input: Input) {
-        let node = &mut self.nodes[place];
+    pub(crate) fn push_input(&mut self, slot: usize, input: Input) {
+        let node = &mut self.nodes[slot];
         if !node.runs() {
             return;
         }
         node.inbox.push_back(input);
         if node.busy_until > self.now {
-            self.wake(place);
+            self.wake(slot);
         } else {
-            self.run(place);
+            self.run(slot);
         }
     }
 
     /// Schedules a member to run when it is no longer busy.
-    pub(crate) fn wake(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    pub(crate) fn wake(&mut self, slot: usize) {
+        let node = &mut self.nodes[slot];
         if !std::mem::replace(&mut node.run_scheduled, true) {
             let delay = node.busy_until.saturating_sub(self.now);
-            self.schedule(delay, Event::Run(place));
+            self.schedule(delay, Event::Run(slot));
         }
     }
 
-    pub(crate) fn wake_hub(&mut self, place: usize) {
-        let Some(process) = &mut self.nodes[place].process else {
+    pub(crate) fn wake_hub(&mut self, slot: usize) {
+        let Some(process) = &mut self.nodes[slot].process else {
             return;
         };
         if process.hub_scheduled {
@@ -342,12 +343,12 @@ impl World {
         if self.random.percent(8) {
             delay += self.random.around(400 * MILLISECOND);
         }
-        self.schedule(delay, Event::Hub { place, incarnation });
+        self.schedule(delay, Event::Hub { slot, incarnation });
     }
 }
 
 /// Maximum ticks that a paused process catches up on.
-const TICKS_MADE_UP: usize = 16;
+const CATCH_UP_TICKS_MAX: usize = 16;
 
 pub(crate) fn member(id: u64) -> Member {
     Member {

@@ -6,7 +6,7 @@ use holdfast_simulator::{Counters, fleet, run};
 /// Seeds that found a defect in the past. 9564: the only voter stepped down with a full log, and
 /// campaigned with an entry that was not on its disk. 4618: a snapshot and unsynced entries came
 /// in one round.
-const ONCE: [u64; 2] = [9_564, 4_618];
+const REGRESSION_SEEDS: [u64; 2] = [9_564, 4_618];
 
 /// The size of a randomised or exhaustive test: `full` with `HOLDFAST_FULL=1`, otherwise `quick`.
 fn quick_or_full<T>(quick: T, full: T) -> T {
@@ -19,7 +19,7 @@ fn quick_or_full<T>(quick: T, full: T) -> T {
 #[test]
 fn no_seed_violates_anything() {
     let mut total = Counters::default();
-    for seed in (0..quick_or_full(80, 400)).chain(ONCE) {
+    for seed in (0..quick_or_full(80, 400)).chain(REGRESSION_SEEDS) {
         let report = run(seed, 2_000, false);
         assert_eq!(report.violation, None, "seed {seed}");
         total.add(&report.counters);
@@ -48,7 +48,7 @@ fn no_seed_violates_anything() {
 }
 
 #[test]
-fn a_seed_repeats_its_run() {
+fn the_same_seed_gives_the_same_run() {
     for seed in 0..quick_or_full(15, 100) {
         let (first, second) = (run(seed, 1_000, false), run(seed, 1_000, false));
         assert_eq!(first.counters, second.counters, "seed {seed}");

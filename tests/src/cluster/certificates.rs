@@ -104,6 +104,17 @@ impl Certificates {
         [self.clients.files().ca_cert, file("crt"), file("key")]
     }
 
+    /// Issues a certificate of the tenant `inside`. Later clients for the user `label` present this
+    /// certificate.
+    pub fn issue_inside(&self, label: &str, leaf: &TestLeaf) -> Issued {
+        let issued = TENANT_CA.issue(leaf).expect("a client certificate");
+        let name = format!("client-{:?}-{label}", Tenant::Inside);
+        issued
+            .write(&self.folder, &name)
+            .expect("files can be written");
+        issued
+    }
+
     /// The TLS flags of etcdctl and holdfastctl for a tenant's user.
     pub fn client_flags(&self, tenant: Tenant, user: &str) -> [String; 3] {
         let [ca, cert, key] = self.client_files(tenant, user);
@@ -131,7 +142,7 @@ impl Certificates {
 }
 
 /// A client that connects at the first request and reconnects after errors.
-pub(super) fn lazy(port: u16, tls: Option<ClientTls>) -> Raw {
+pub(super) fn lazy_client(port: u16, tls: Option<ClientTls>) -> Raw {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let target = Target::parse(&format!("{scheme}://127.0.0.1:{port}"), tls.is_some());
     let connector = TlsConnector::fixed(tls, target.expect("an endpoint"));

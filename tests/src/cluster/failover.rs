@@ -11,7 +11,7 @@ use std::{
 };
 
 /// Timeout of a write, after which the client tries the next member.
-const RETRY: Duration = Duration::from_millis(500);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How the leader is stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ fn gap(times: &[Instant], at: Instant) -> Gap {
 
 async fn write(
     client: usize,
-    stubs: Vec<Raw>,
+    clients: Vec<Raw>,
     done: Arc<AtomicBool>,
     acknowledged: Arc<Mutex<Vec<Instant>>>,
 ) {
@@ -100,8 +100,8 @@ async fn write(
     let mut count = 0_u64;
     while !done.load(Ordering::Relaxed) {
         let put = wire::put(&format!("failover/{client}"), &count.to_string());
-        let write = stubs[at % stubs.len()].put(put);
-        match tokio::time::timeout(RETRY, write).await {
+        let write = clients[at % clients.len()].put(put);
+        match tokio::time::timeout(WRITE_TIMEOUT, write).await {
             Ok(Ok(_)) => {
                 count += 1;
                 acknowledged

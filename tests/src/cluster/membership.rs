@@ -88,7 +88,7 @@ impl Raw {
 
 /// Whether a membership change failed with a temporary error, as happens for some seconds after
 /// members were started or lost. Such changes are retried.
-fn is_passing(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     let texts = [
         "unhealthy cluster",
         "not enough started members",
@@ -100,12 +100,15 @@ fn is_passing(status: &Status) -> bool {
 }
 
 /// Retries a membership change until the cluster accepts it.
-pub(super) async fn when_ready<T>(what: &str, change: impl AsyncFn() -> Result<T, Status>) -> T {
+pub(super) async fn retry_until_accepted<T>(
+    what: &str,
+    change: impl AsyncFn() -> Result<T, Status>,
+) -> T {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         match change().await {
-            Ok(answer) => return answer,
-            Err(status) if is_passing(&status) && Instant::now() < deadline => {
+            Ok(response) => return response,
+            Err(status) if is_transient(&status) && Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             Err(status) => panic!("{what}: {status}"),
@@ -117,13 +120,13 @@ impl Cluster {
     /// Adds a member to the cluster without starting it. Returns its index and id.
     pub async fn add_unstarted(&mut self, is_learner: bool) -> (usize, u64) {
         let by = self.admin(self.leader().await);
-        let index = self.enlist();
+        let index = self.add_member_slot();
         let url = self.members[index].peer_url();
-        let added = when_ready("a member is added", async || {
+        let added = retry_until_accepted("a member is added", async || {
             by.member_add(&[&url], is_learner).await
         });
         let id = added.await.member.expect("a member").id;
-        self.bootstraps.push(self.joining());
+        self.bootstraps.push(self.join_settings());
         (index, id)
     }
 
@@ -136,7 +139,7 @@ impl Cluster {
     }
 
     /// The cluster settings for a new member: all current members.
-    fn joining(&self) -> Bootstrap {
+    fn join_settings(&self) -> Bootstrap {
         Bootstrap {
             cluster: self.urls(&self.all()),
             state: "existing",
@@ -148,7 +151,7 @@ impl Cluster {
         let by = self.admin(self.leader().await);
         let deadline = Instant::now() + PATIENCE;
         while let Err(status) = by.member_promote(id).await {
-            let waits = status.message().contains("in sync with leader") || is_passing(&status);
+            let waits = status.message().contains("in sync with leader") || is_transient(&status);
             assert!(waits && Instant::now() < deadline, "promotion: {status}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -162,7 +165,7 @@ impl Cluster {
             .filter(|other| *other != index)
             .collect();
         let by = self.admin(others[0]);
-        when_ready("a member is removed", async || by.member_remove(id).await).await;
+        retry_until_accepted("a member is removed", async || by.member_remove(id).await).await;
         if self.members[index].process.is_started() {
             self.kill(index);
         }
@@ -175,14 +178,14 @@ impl Cluster {
         let id = self.id(index).await;
         self.kill(index);
         let by = self.admin(self.leader().await);
-        when_ready("a member is removed", async || by.member_remove(id).await).await;
+        retry_until_accepted("a member is removed", async || by.member_remove(id).await).await;
         self.wipe(index);
         let url = self.members[index].peer_url();
-        let added = when_ready("a member is added", async || {
+        let added = retry_until_accepted("a member is added", async || {
             by.member_add(&[&url], false).await
         });
         let id = added.await.member.expect("a member").id;
-        self.bootstraps[index] = self.joining();
+        self.bootstraps[index] = self.join_settings();
         self.restart(index);
         id
     }
@@ -196,8 +199,8 @@ impl Cluster {
     }
 
     /// Passes the current members to this member at its next start, instead of the initial ones.
-    pub fn tell_members(&mut self, index: usize) {
-        self.bootstraps[index] = self.joining();
+    pub fn use_current_members(&mut self, index: usize) {
+        self.bootstraps[index] = self.join_settings();
     }
 
     /// Deletes the data of a stopped member.

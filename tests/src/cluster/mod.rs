@@ -28,7 +28,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 /// Timeout for a member to become ready, and for an election.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster on the loopback interface with temporary data directories. Stopped and deleted on
 /// drop. If the test fails, the end of each log is printed. The index of a member never changes.
@@ -41,7 +41,7 @@ pub struct Cluster {
     /// The cluster settings passed to each member at every start.
     bootstraps: Vec<Bootstrap>,
     has_tenants: bool,
-    /// Ends the requests of the neighbour when it is dropped.
+    /// Dropping this ends the background requests of the tenant `neighbour`.
     neighbour: Option<oneshot::Sender<()>>,
     folder: TempDir,
 }
@@ -52,7 +52,7 @@ impl Cluster {
         for _ in 0..5 {
             match Self::try_start(size, options.clone()) {
                 Ok(cluster) => return cluster,
-                Err((_, exit)) if exit.lacked_port() => {}
+                Err((_, exit)) if exit.port_was_in_use() => {}
                 Err((why, _)) => panic!("the cluster did not start: {why}"),
             }
         }
@@ -72,7 +72,7 @@ impl Cluster {
             folder,
         };
         for _ in 0..size {
-            cluster.enlist();
+            cluster.add_member_slot();
         }
         let all: Vec<_> = (0..size).collect();
         let bootstrap = Bootstrap {
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// Adds a member without starting a process.
-    fn enlist(&mut self) -> usize {
+    fn add_member_slot(&mut self) -> usize {
         let index = self.members.len();
         let data = self.options.data.get(index).cloned().flatten();
         let data = data.unwrap_or_else(|| self.folder.path().join(format!("data-{index}")));
@@ -125,7 +125,7 @@ impl Cluster {
             &self.bootstraps[index],
         );
         if let Some(network) = &self.network {
-            network.is_process(index, Some(member.pid()));
+            network.set_pid(index, Some(member.pid()));
         }
         started
     }
@@ -134,18 +134,21 @@ impl Cluster {
     fn try_launch(&mut self, members: &[usize]) -> Result<(), (String, Exit)> {
         let started: Vec<_> = members.iter().map(|index| self.spawn(*index)).collect();
         for (index, started) in members.iter().zip(&started) {
-            if let Err(exit) = self.members[*index].process.wait_ready(started, START) {
-                self.is_down(*index);
+            if let Err(exit) = self.members[*index]
+                .process
+                .wait_ready(started, START_TIMEOUT)
+            {
+                self.mark_down(*index);
                 return Err((self.members[*index].explain(&exit), exit));
             }
         }
         Ok(())
     }
 
-    fn is_down(&mut self, index: usize) {
+    fn mark_down(&mut self, index: usize) {
         self.members[index].state = State::Down;
         if let Some(network) = &self.network {
-            network.is_process(index, None);
+            network.set_pid(index, None);
         }
     }
 
@@ -229,7 +232,7 @@ impl Cluster {
 
     /// Waits until all running members report the same running leader, and returns its index.
     pub async fn leader(&self) -> usize {
-        self.leader_within(START).await
+        self.leader_within(START_TIMEOUT).await
     }
 
     async fn leader_within(&self, limit: Duration) -> usize {
@@ -247,7 +250,7 @@ impl Cluster {
         let mut ids = Vec::new();
         let mut leaders = Vec::new();
         for (index, admin) in admins {
-            let status = answer(admin.status()).await.ok()?;
+            let status = with_short_timeout(admin.status()).await.ok()?;
             ids.push((*index, status.header?.member_id));
             leaders.push(status.leader);
         }
@@ -273,7 +276,7 @@ impl Cluster {
         status.header.expect("a header").member_id
     }
 
-    /// Waits until all running members serve linearizable reads and have applied the same revision.
+    /// Waits until all running members serve linearizable reads and agree on a leader.
     pub async fn wait_healthy(&self) {
         self.wait_healthy_within(Duration::from_secs(60)).await;
     }
@@ -283,7 +286,11 @@ impl Cluster {
         for index in self.running() {
             let raw = self.raw(index);
             let what = format!("{} serves linearizable reads", self.members[index].name);
-            let probe = async || answer(raw.range(wire::get("health"))).await.ok();
+            let probe = async || {
+                with_short_timeout(raw.range(wire::get("health")))
+                    .await
+                    .ok()
+            };
             eventually(limit, &what, probe).await;
         }
         self.leader_within(limit).await;
@@ -292,7 +299,7 @@ impl Cluster {
     /// Kills a member with SIGKILL.
     pub fn kill(&mut self, index: usize) {
         self.members[index].process.kill();
-        self.is_down(index);
+        self.mark_down(index);
     }
 
     /// Suspends a member with SIGSTOP.
@@ -310,7 +317,7 @@ impl Cluster {
     /// Stops a member with SIGTERM and waits until it has exited.
     pub fn terminate(&mut self, index: usize) -> Exit {
         let exit = self.members[index].process.terminate(PATIENCE);
-        self.is_down(index);
+        self.mark_down(index);
         exit
     }
 
@@ -318,7 +325,7 @@ impl Cluster {
     pub fn wait_exit(&mut self, index: usize, limit: Duration) -> bool {
         let ended = self.members[index].process.wait_exit(limit).is_some();
         if ended {
-            self.is_down(index);
+            self.mark_down(index);
         }
         ended
     }
@@ -414,9 +421,11 @@ impl Cluster {
 }
 
 /// Waits at most 2 s for a response.
-pub(crate) async fn answer<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+pub(crate) async fn with_short_timeout<T>(
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
     match tokio::time::timeout(Duration::from_secs(2), call).await {
-        Ok(answer) => answer,
+        Ok(response) => response,
         Err(_) => Err(Status::deadline_exceeded("no answer")),
     }
 }

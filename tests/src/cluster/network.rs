@@ -27,9 +27,9 @@ use tokio::{
 };
 
 /// Read size. Small, so that a limited bandwidth is distributed evenly.
-const PIECE: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 16 * 1024;
 /// Buffered chunks per direction of a connection. If the buffer is full, the sender waits.
-const UNDER_WAY: usize = 256;
+const BUFFERED_CHUNKS_MAX: usize = 256;
 /// Linux's minimum, `TCP_RTO_MIN`.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -127,7 +127,7 @@ impl Network {
     }
 
     /// Sets the current process id of a member.
-    pub(super) fn is_process(&self, member: usize, id: Option<u32>) {
+    pub(super) fn set_pid(&self, member: usize, id: Option<u32>) {
         self.shared.processes.lock().expect("no panic with it")[member] = id;
     }
 
@@ -141,7 +141,7 @@ impl Network {
     }
 
     /// Sets the faults in both directions between a member and all others.
-    pub fn surround(&self, member: usize, link: Link) {
+    pub fn set_all_links(&self, member: usize, link: Link) {
         self.change(|links| {
             for other in (0..links.len()).filter(|other| *other != member) {
                 links[member][other] = link;
@@ -156,7 +156,7 @@ impl Network {
             cut: true,
             ..Link::default()
         };
-        self.surround(member, cut);
+        self.set_all_links(member, cut);
     }
 
     /// Drops everything that a member sends.
@@ -196,7 +196,7 @@ async fn serve(
     to: usize,
     target: u16,
 ) {
-    let Some(from) = who(&shared, source.port(), port).await else {
+    let Some(from) = find_source_member(&shared, source.port(), port).await else {
         return;
     };
     let mut links = shared.links.subscribe();
@@ -219,8 +219,8 @@ async fn serve(
     let _ = onward.set_nodelay(true);
     let (near_read, near_write) = stream.into_split();
     let (far_read, far_write) = onward.into_split();
-    let there = carry(near_read, far_write, shared.links.subscribe(), from, to);
-    let back = carry(far_read, near_write, shared.links.subscribe(), to, from);
+    let there = forward_direction(near_read, far_write, shared.links.subscribe(), from, to);
+    let back = forward_direction(far_read, near_write, shared.links.subscribe(), to, from);
     let ending = links.wait_for(refused);
     tokio::select! {
         // An error in one direction closes the connection. After an end of stream, the other
@@ -232,7 +232,7 @@ async fn serve(
 
 /// The member that opened a connection. Retries, because the process id of a new process is set a
 /// moment after its start.
-async fn who(shared: &Shared, source: u16, port: u16) -> Option<usize> {
+async fn find_source_member(shared: &Shared, source: u16, port: u16) -> Option<usize> {
     for _ in 0..20 {
         let processes = shared.processes.lock().expect("no panic with it").clone();
         // The search must not delay the other connections.
@@ -252,39 +252,39 @@ fn reset(stream: &TcpStream) {
 }
 
 /// Forwards one direction of a connection until it ends.
-async fn carry(
+async fn forward_direction(
     mut reader: OwnedReadHalf,
     mut writer: OwnedWriteHalf,
     mut links: watch::Receiver<Links>,
     from: usize,
     to: usize,
 ) -> std::io::Result<()> {
-    let (sender, mut pieces) = mpsc::channel::<(Instant, Vec<u8>)>(UNDER_WAY);
+    let (sender, mut pieces) = mpsc::channel::<(Instant, Vec<u8>)>(BUFFERED_CHUNKS_MAX);
     let delays = links.clone();
     let reading = async move {
-        let mut buffer = vec![0; PIECE];
+        let mut buffer = vec![0; CHUNK_BYTES];
         loop {
             let length = reader.read(&mut buffer).await?;
-            let piece = buffer[..length].to_vec();
+            let chunk = buffer[..length].to_vec();
             let due = Instant::now() + delays.borrow()[from][to].draw_delay();
             // An empty chunk marks the end of the stream. It is delayed like any other chunk.
-            if sender.send((due, piece)).await.is_err() || length == 0 {
+            if sender.send((due, chunk)).await.is_err() || length == 0 {
                 return Ok(());
             }
         }
     };
     let writing = async move {
-        while let Some((due, piece)) = pieces.recv().await {
+        while let Some((due, chunk)) = pieces.recv().await {
             sleep_until(due).await;
             if links.wait_for(|links| !links[from][to].cut).await.is_err() {
                 break;
             }
-            if piece.is_empty() {
+            if chunk.is_empty() {
                 break;
             }
             let rate = links.borrow()[from][to].bytes_per_second;
             if let Some(rate) = rate {
-                let length = u64::try_from(piece.len()).unwrap_or(u64::MAX);
+                let length = u64::try_from(chunk.len()).unwrap_or(u64::MAX);
                 let takes = Duration::from_micros(length * 1_000_000 / rate.max(1));
                 // Wait for the transmission time, or until the bandwidth changes.
                 let _ = timeout(
@@ -293,7 +293,7 @@ async fn carry(
                 )
                 .await;
             }
-            writer.write_all(&piece).await?;
+            writer.write_all(&chunk).await?;
         }
         writer.shutdown().await
     };

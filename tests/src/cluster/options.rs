@@ -52,7 +52,8 @@ impl ClusterOptions {
         }
     }
 
-    /// The neighbour sends no requests. For tests that count writes or log entries.
+    /// The harness sends no background requests to the tenant `neighbour`. For tests that count
+    /// writes or log entries.
     pub fn idle_neighbour(mut self) -> Self {
         self.server = self.server.idle_neighbour();
         self
@@ -118,7 +119,8 @@ impl ClusterOptions {
         self
     }
 
-    /// Uses another binary than the one under test. After [`Self::etcd`], it does not encrypt.
+    /// Uses another binary than the one under test. With [`Self::etcd`], this also turns encryption
+    /// at rest off.
     pub fn binary(mut self, path: PathBuf) -> Self {
         self.server = match self.setup {
             Setup::Etcd => self.server.binary(path),

@@ -1,17 +1,18 @@
 //! The tenants of a test cluster, and their clients. They are those of `crate::tenancy`.
 
-use super::{Cluster, certificates::lazy};
+use super::{Cluster, certificates::lazy_client};
 use crate::{
     PATIENCE, Raw, eventually,
     options::Setup,
-    security::{Answer, Dial, get, sample},
+    security::{Dial, PageResponse, get, sample},
     tenancy::{change_everything, create_tenants, runtime},
     wire,
 };
 use std::{thread, time::Duration};
 use tokio::sync::oneshot;
 
-/// Between two rounds of the neighbour. Longer than on a single server, because all members work.
+/// The pause between two rounds of the neighbour's requests. It is longer than on a single server,
+/// because each request costs CPU time on all members.
 const NEIGHBOUR_PAUSE: Duration = Duration::from_secs(1);
 
 /// A tenant of a test cluster.
@@ -47,14 +48,15 @@ impl Cluster {
         }
     }
 
-    /// Uses the neighbouring tenant until the result is dropped.
+    /// Sends background requests to the tenant `neighbour` until the returned value is dropped.
     fn start_neighbour(&self) -> oneshot::Sender<()> {
         let tls = self.certificates().client(Tenant::Neighbour, "root", "h2");
         let ports: Vec<_> = self.members.iter().map(super::Member::port).collect();
         let disturb = async move {
             for port in ports.into_iter().cycle() {
                 // An error usually means that the test has stopped this member.
-                let _ = change_everything(&lazy(port, Some(tls.clone())), NEIGHBOUR_PAUSE).await;
+                let _ =
+                    change_everything(&lazy_client(port, Some(tls.clone())), NEIGHBOUR_PAUSE).await;
             }
         };
         let (end, ended) = oneshot::channel();
@@ -83,7 +85,7 @@ impl Cluster {
     pub fn client(&self, tenant: Tenant, index: usize, user: &str) -> Raw {
         let certificates = self.certificates.as_ref();
         let tls = certificates.map(|found| found.client(tenant, user, "h2"));
-        lazy(self.members[index].port(), tls)
+        lazy_client(self.members[index].port(), tls)
     }
 
     /// One [`Self::client`] for each member.
@@ -124,7 +126,7 @@ impl Cluster {
     }
 
     /// Reads an HTTP page of a member with TLS, as the platform's `root`.
-    pub async fn page(&self, index: usize, path: &str) -> Result<Answer, String> {
+    pub async fn page(&self, index: usize, path: &str) -> Result<PageResponse, String> {
         let tls = self
             .certificates()
             .client(Tenant::Default, "root", "http/1.1");

@@ -9,6 +9,8 @@ use std::{
     time::Duration,
 };
 
+/// Byte offsets of the fields of `struct control`. A *rule* is the entry of one [`Fault`];
+/// `RULE_SEEN` and `RULE_PATH` are offsets within a rule.
 const NAMES_SYNCED: u64 = 0;
 const USED: u64 = 16;
 const CAPACITY: u64 = 24;
@@ -128,6 +130,7 @@ impl Fault {
 /// An active fault, used to query how often it occurred.
 #[derive(Clone, Copy, Debug)]
 pub struct Injected {
+    /// The offset of the fault's rule in the control file.
     at: u64,
     skipped: u64,
     times: u64,
@@ -189,14 +192,15 @@ impl Control {
     }
 
     pub(super) fn inject(&self, fault: &Fault) -> Injected {
-        let places = (0..RULE_COUNT).map(|index| RULES + (index * RULE_BYTES) as u64);
-        let at = places
+        // A rule is unused if its first four bytes, the operation, are zero.
+        let offsets = (0..RULE_COUNT).map(|index| RULES + (index * RULE_BYTES) as u64);
+        let at = offsets
             .into_iter()
             .find(|at| self.number(*at) & 0xffff_ffff == 0)
             .expect("a place for one more fault");
         let bytes = fault.encode();
         self.0.write_all_at(&bytes[4..], at + 4).unwrap();
-        // Write the flag last: the library ignores the entry until it is set.
+        // Write the operation last: the library ignores the rule until that field is set.
         self.0.write_all_at(&bytes[..4], at).unwrap();
         Injected {
             at,

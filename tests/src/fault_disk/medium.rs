@@ -1,5 +1,8 @@
 //! Computes the contents of a file after a power cut: the synced data and a part of the later
 //! writes.
+//!
+//! The *medium* is a copy of the file with only its durable contents. `present` is the file as
+//! processes see it, and `marks` has the flags that the preload library recorded for each page.
 
 use rand::{RngExt, rngs::StdRng};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -34,6 +37,7 @@ impl WrittenBack {
         }
     }
 
+    /// Decides whether one unsynced change has reached the disk.
     fn takes(self, random: &mut StdRng) -> bool {
         match self {
             Self::Nothing => false,
@@ -63,6 +67,8 @@ pub(super) fn write_back(medium: &Path, marks: &[u8], present: &File, random: &m
     let synced = file.metadata().unwrap().len();
     let now = present.metadata().unwrap().len();
     let chosen = WrittenBack::choose(random);
+    // Three kinds of changes survive independently: a truncation, each written page, and a growth
+    // of the file.
     let cut = marks.iter().position(|mark| mark & CUT_OFF != 0);
     let cut = cut.map_or(now, |page| now.min(page as u64 * PAGE_BYTES));
     let mut length = synced;

@@ -153,11 +153,13 @@ impl FaultDisk {
         fs::read_to_string(self.state().join("names")).unwrap()
     }
 
+    /// The flags that the library has recorded for each page of a file.
     fn marks(&self, id: u64) -> Vec<u8> {
         // A file that was never opened has no marks.
         fs::read(self.state().join(format!("marks/{id}"))).unwrap_or_default()
     }
 
+    /// The path of the copy of a file that has only its durable contents.
     fn medium(&self, id: u64) -> PathBuf {
         self.state().join(format!("files/{id}"))
     }
@@ -166,6 +168,7 @@ impl FaultDisk {
     /// No process may be using the disk.
     pub fn power_cut(&self, seed: u64) {
         let mut random = StdRng::seed_from_u64(seed);
+        // Changes of names survive in order: all synced ones, and a random number of later ones.
         let changes = self.changes();
         let lines: Vec<_> = changes.split_inclusive('\n').collect();
         let synced = changes[..self.control.names_synced()].lines().count();
@@ -173,6 +176,7 @@ impl FaultDisk {
         let present = replay(lines.iter().copied());
         let paths: BTreeMap<u64, &str> = files(&present).collect();
         let left = replay(lines[..kept].iter().copied());
+        // Build the surviving files in a new directory, which then replaces the old one.
         let next = self.folder.join("next");
         fs::create_dir(&next).unwrap();
         for (path, node) in &left {

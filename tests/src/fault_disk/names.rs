@@ -20,6 +20,8 @@ pub(super) fn replay<'a>(changes: impl IntoIterator<Item = &'a str>) -> Names {
         let [state, kind, id, path, target] = fields[..] else {
             panic!("a change of a name has five fields: {change:?}");
         };
+        // The state `+` means that the operation succeeded. The kinds are: create, mkdir, unlink,
+        // remove a directory, link and rename.
         match (state, kind) {
             ("-", _) => {}
             ("+", "c") => drop(names.insert(path.to_owned(), Node::File(id.parse().unwrap()))),

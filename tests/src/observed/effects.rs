@@ -23,7 +23,7 @@ pub struct Model {
 /// The effect of a request on a model: its events and its response.
 pub(super) struct Effect {
     pub(super) events: Vec<Event>,
-    pub(super) answer: Option<Response>,
+    pub(super) response: Option<Response>,
 }
 
 /// Whether `key` is in the range that a request names.
@@ -105,23 +105,23 @@ impl Model {
             Request::Grant(_) | Request::Renew(_) => {
                 return Effect {
                     events: Vec::new(),
-                    answer: None,
+                    response: None,
                 };
             }
             Request::Revoke(lease) => {
                 let events = self.leased(lease).map(|kv| deletion(&kv.key, revision));
                 return Effect {
                     events: events.collect(),
-                    answer: None,
+                    response: None,
                 };
             }
         };
         let mut state = self.clone();
         let mut events = Vec::new();
-        let answer = state.execute(&op, revision, &mut events);
+        let response = state.execute(&op, revision, &mut events);
         Effect {
             events,
-            answer: Some(answer),
+            response: Some(response),
         }
     }
 

@@ -53,11 +53,11 @@ impl Marks {
         sorted.sort_by_key(|(time, mark)| (time.is_none(), *time, mark.is_return));
         let mut of = vec![(0, 0); calls.len()];
         for (index, (_, mark)) in sorted.iter().enumerate() {
-            let place = &mut of[mark.call];
+            let positions = &mut of[mark.call];
             if mark.is_return {
-                place.1 = index + 1;
+                positions.1 = index + 1;
             } else {
-                place.0 = index + 1;
+                positions.0 = index + 1;
             }
         }
         let nothing = Mark {
@@ -110,6 +110,8 @@ where
     S: Clone + Eq + Hash,
 {
     let mut marks = Marks::new(calls);
+    // A depth-first search. `order` has the calls chosen so far, each with the state before it, and
+    // `placed` has the same calls as a bit set. `tried` prevents visiting a state twice.
     let mut placed = vec![0_u64; calls.len().div_ceil(64)];
     let mut tried: HashSet<(Vec<u64>, S)> = HashSet::new();
     let mut state = initial;
@@ -117,6 +119,7 @@ where
     let mut at = marks.next[HEAD];
     while marks.next[HEAD] != HEAD {
         let mark = marks.marks[at];
+        // At the start of a call, try that call as the next one in the order.
         if at != HEAD && !mark.is_return {
             if let Some(next) = step(&state, &calls[mark.call].op) {
                 let bit = 1_u64 << (mark.call % 64);
@@ -175,13 +178,13 @@ mod tests {
     use Op::{Read, Write};
 
     #[test]
-    fn calls_in_turn_see_each_other() {
+    fn sequential_calls_must_see_earlier_writes() {
         assert!(check(vec![(1, 2, Write(1)), (3, 4, Read(1))]));
         assert!(!check(vec![(1, 2, Write(1)), (3, 4, Read(0))]));
     }
 
     #[test]
-    fn calls_at_once_have_some_order() {
+    fn concurrent_calls_may_take_effect_in_any_one_order() {
         assert!(check(vec![
             (1, 9, Write(1)),
             (2, 3, Read(0)),
@@ -205,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_without_an_answer_may_take_effect_late_or_never() {
+    fn calls_without_a_response_may_take_effect_late_or_never() {
         assert!(check(vec![
             (1, 0, Write(1)),
             (2, 3, Read(0)),
@@ -221,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_an_order() {
+    fn an_empty_history_is_linearizable() {
         assert!(check(vec![]));
     }
 }

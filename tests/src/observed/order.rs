@@ -32,23 +32,23 @@ pub fn check_order(
         operations,
         history,
         seen,
-        wrongs: Vec::new(),
-        makers: HashMap::new(),
+        violations: Vec::new(),
+        writers: HashMap::new(),
         written: written_by(operations),
     };
-    check.place_acknowledged();
-    check.sweep();
+    check.assign_acknowledged_writes();
+    check.check_revisions();
     check.check_time();
-    check.wrongs
+    check.violations
 }
 
 struct Check<'a> {
     operations: &'a [Operation],
     history: &'a History,
     seen: &'a HashMap<i64, Instant>,
-    wrongs: Vec<String>,
+    violations: Vec<String>,
     /// The call that created each revision.
-    makers: HashMap<i64, usize>,
+    writers: HashMap<i64, usize>,
     /// The call that wrote each value to each key.
     written: HashMap<(Bytes, Bytes), usize>,
 }
@@ -84,7 +84,7 @@ fn collect_puts<'a>(txn: &'a pb::TxnRequest, puts: &mut Vec<&'a pb::PutRequest>)
 }
 
 /// A response without its headers.
-fn bare(outcome: &Outcome) -> Option<Response> {
+fn without_headers(outcome: &Outcome) -> Option<Response> {
     fn strip(response: &mut Response) {
         match response {
             Response::ResponseRange(range) => range.header = None,
@@ -114,33 +114,34 @@ fn texts(events: &[Event]) -> Vec<String> {
 }
 
 impl Check<'_> {
-    fn wrong(&mut self, what: String) {
-        self.wrongs.push(what);
+    fn report(&mut self, what: String) {
+        self.violations.push(what);
     }
 
-    fn place_acknowledged(&mut self) {
+    /// Records which call created each revision, according to the responses.
+    fn assign_acknowledged_writes(&mut self) {
         for (index, operation) in self.operations.iter().enumerate() {
-            let Some((revision, wrote)) = operation.place() else {
+            let Some((revision, wrote)) = operation.position() else {
                 continue;
             };
             if revision > self.history.last_revision() {
                 let last = self.history.last_revision();
-                self.wrong(format!(
+                self.report(format!(
                     "{revision} was answered, the last is {last}: {operation:?}"
                 ));
             }
-            if wrote && let Some(other) = self.makers.insert(revision, index) {
+            if wrote && let Some(other) = self.writers.insert(revision, index) {
                 let other = &self.operations[other];
-                self.wrong(format!("two made {revision}: {operation:?} and {other:?}"));
+                self.report(format!("two made {revision}: {operation:?} and {other:?}"));
             }
         }
     }
 
     /// Checks all revisions in order, with the calls that belong to each.
-    fn sweep(&mut self) {
+    fn check_revisions(&mut self) {
         let mut readers: HashMap<i64, Vec<usize>> = HashMap::new();
         for (index, operation) in self.operations.iter().enumerate() {
-            let Some((revision, false)) = operation.place() else {
+            let Some((revision, false)) = operation.position() else {
                 continue;
             };
             let at = match &operation.request {
@@ -154,30 +155,32 @@ impl Check<'_> {
         for revision in 1..=self.history.last_revision() {
             let events = self.history.at(revision);
             if !events.is_empty() {
-                self.check_maker(revision, events, &state, &mut used);
+                self.check_writer(revision, events, &state, &mut used);
                 state.apply(events);
             }
             for index in readers.get(&revision).into_iter().flatten() {
-                self.check_answer(*index, revision, &state, &[]);
+                self.check_response(*index, revision, &state, &[]);
             }
         }
     }
 
     /// Checks that the events of a revision match the request that created it.
-    fn check_maker(
+    fn check_writer(
         &mut self,
         revision: i64,
         events: &[Event],
         before: &Model,
         used: &mut HashSet<usize>,
     ) {
-        if let Some(index) = self.makers.get(&revision).copied() {
+        if let Some(index) = self.writers.get(&revision).copied() {
             used.insert(index);
-            self.check_answer(index, revision, before, events);
+            self.check_response(index, revision, before, events);
             return;
         }
+        // No response names this revision. A put is identified by its unique value, and a deletion
+        // by its effect. Deletions without any call must be the expiry of a lease.
         let written: Vec<_> = events.iter().filter(|event| !is_delete(event)).collect();
-        let maker = match written.first() {
+        let writer = match written.first() {
             Some(event) => {
                 let kv = event.kv.as_ref().expect("an event has a key");
                 self.written
@@ -186,32 +189,34 @@ impl Check<'_> {
             }
             None => self.find_deleter(revision, events, before, used),
         };
-        let Some(index) = maker else {
+        let Some(index) = writer else {
             if written.is_empty() && self.is_lease_end(revision, events, before) {
                 return;
             }
             let events = texts(events);
-            return self.wrong(format!("nobody asked for {revision}: {events:?}"));
+            return self.report(format!("nobody asked for {revision}: {events:?}"));
         };
+        // That call must have had no response (or be a lease revocation), must be applied only
+        // once, and must explain exactly these events.
         let operation = &self.operations[index];
         if !matches!(operation.outcome, Outcome::Unknown | Outcome::Revoked) {
             let events = texts(events);
-            self.wrong(format!(
+            self.report(format!(
                 "{revision} has {events:?} of a call that was answered otherwise: {operation:?}"
             ));
         }
         if !used.insert(index) {
-            self.wrong(format!(
+            self.report(format!(
                 "executed twice, the second time as {revision}: {operation:?}"
             ));
         }
         if before.effect(&operation.request, revision).events != events {
             let events = texts(events);
-            self.wrong(format!(
+            self.report(format!(
                 "{revision} has {events:?}, which is not what was asked for: {operation:?}"
             ));
         }
-        self.makers.insert(revision, index);
+        self.writers.insert(revision, index);
     }
 
     /// A call without a response, or the revocation of a lease, that may have deleted these keys.
@@ -263,7 +268,7 @@ impl Check<'_> {
             && *seen < until
         {
             let early = until - *seen;
-            self.wrong(format!(
+            self.report(format!(
                 "lease {lease} ended {early:?} early, as {revision}"
             ));
         }
@@ -271,19 +276,19 @@ impl Check<'_> {
     }
 
     /// Checks the response and the events of a call against the state.
-    fn check_answer(&mut self, index: usize, revision: i64, state: &Model, events: &[Event]) {
+    fn check_response(&mut self, index: usize, revision: i64, state: &Model, events: &[Event]) {
         let operation = &self.operations[index];
         let effect = state.effect(&operation.request, revision);
-        let answer = bare(&operation.outcome);
-        if answer != effect.answer {
-            let expected = effect.answer;
-            self.wrong(format!(
+        let response = without_headers(&operation.outcome);
+        if response != effect.response {
+            let expected = effect.response;
+            self.report(format!(
                 "the answer at {revision} should be {expected:?}: {operation:?}"
             ));
         }
         if effect.events != events {
             let (found, expected) = (texts(events), texts(&effect.events));
-            self.wrong(format!(
+            self.report(format!(
                 "{revision} has {found:?}, not {expected:?}: {operation:?}"
             ));
         }
@@ -297,23 +302,26 @@ impl Check<'_> {
             .iter()
             .map(|(revision, at)| (*at, *revision))
             .collect();
+        // For each call: its start, its revision, whether it wrote, and its index.
         let mut calls: Vec<(Instant, i64, bool, usize)> = Vec::new();
         for (index, operation) in self.operations.iter().enumerate() {
-            if let Some((revision, wrote)) = operation.place() {
+            if let Some((revision, wrote)) = operation.position() {
                 known.push((operation.returned, revision));
                 if !operation.is_local() {
                     calls.push((operation.called, revision, wrote, index));
                 }
             }
         }
-        for (revision, index) in &self.makers {
+        for (revision, index) in &self.writers {
             let operation = &self.operations[*index];
-            if operation.place().is_none() {
+            if operation.position().is_none() {
                 calls.push((operation.called, *revision, true, *index));
             }
         }
         known.sort_unstable();
         calls.sort_unstable();
+        // `floor` is the highest revision known before a call started. A read must be at `floor` or
+        // later, and a write after it.
         let (mut next, mut floor) = (0, 0);
         for (called, revision, wrote, index) in calls {
             while known.get(next).is_some_and(|(at, _)| *at < called) {
@@ -322,7 +330,7 @@ impl Check<'_> {
             }
             if revision < floor || (wrote && revision == floor) {
                 let operation = &self.operations[index];
-                self.wrong(format!(
+                self.report(format!(
                     "{floor} was known before this call, which is at {revision}: {operation:?}"
                 ));
             }
@@ -343,14 +351,14 @@ mod tests {
     use crate::wire::{del, get, put, put_leased};
 
     /// Sequential calls with correct responses.
-    struct Story {
+    struct Scenario {
         start: Instant,
         operations: Vec<Operation>,
         history: History,
         state: Model,
     }
 
-    impl Story {
+    impl Scenario {
         fn new() -> Self {
             Self {
                 start: Instant::now(),
@@ -376,7 +384,7 @@ mod tests {
             });
         }
 
-        fn happens(&mut self, request: &Request) -> Option<pb::ResponseHeader> {
+        fn execute(&mut self, request: &Request) -> Option<pb::ResponseHeader> {
             let revision = self.history.last_revision() + 1;
             let events = self.state.effect(request, revision).events;
             self.state.apply(&events);
@@ -389,156 +397,159 @@ mod tests {
 
         fn put(&mut self, key: &str, value: &str) {
             let request = Request::Put(put(key, value));
-            let header = self.happens(&request);
-            let answer = pb::PutResponse {
+            let header = self.execute(&request);
+            let response = pb::PutResponse {
                 header,
                 prev_kv: None,
             };
-            self.add(request, Outcome::Put(answer));
+            self.add(request, Outcome::Put(response));
         }
 
         fn get(&mut self, key: &str) {
-            let answer = pb::RangeResponse {
+            let response = pb::RangeResponse {
                 header: Some(pb::ResponseHeader {
                     revision: self.history.last_revision(),
                     ..Default::default()
                 }),
                 ..self.state.range(&get(key))
             };
-            self.add(Request::Range(get(key)), Outcome::Range(answer));
+            self.add(Request::Range(get(key)), Outcome::Range(response));
         }
 
         fn delete(&mut self, key: &str) {
             let request = Request::Delete(del(key));
-            let header = self.happens(&request);
-            let answer = pb::DeleteRangeResponse {
+            let header = self.execute(&request);
+            let response = pb::DeleteRangeResponse {
                 header,
                 deleted: 1,
                 prev_kvs: Vec::new(),
             };
-            self.add(request, Outcome::Delete(answer));
+            self.add(request, Outcome::Delete(response));
         }
 
-        fn wrongs(&self) -> Vec<String> {
+        fn violations(&self) -> Vec<String> {
             check_order(&self.operations, &self.history, &HashMap::new())
         }
     }
 
-    fn good() -> Story {
-        let mut story = Story::new();
-        story.put("a", "1");
-        story.get("a");
-        story.put("a", "2");
-        story.get("a");
-        story.delete("a");
-        story.get("a");
-        story
+    fn good() -> Scenario {
+        let mut scenario = Scenario::new();
+        scenario.put("a", "1");
+        scenario.get("a");
+        scenario.put("a", "2");
+        scenario.get("a");
+        scenario.delete("a");
+        scenario.get("a");
+        scenario
     }
 
     #[test]
-    fn a_true_story_passes() {
-        assert_eq!(good().wrongs(), [""; 0]);
+    fn a_correct_history_passes() {
+        assert_eq!(good().violations(), [""; 0]);
     }
 
     #[test]
     fn a_stale_read_is_found() {
-        let mut story = good();
-        story.operations[3].outcome = story.operations[1].outcome.clone();
-        assert_ne!(story.wrongs(), [""; 0]);
+        let mut scenario = good();
+        scenario.operations[3].outcome = scenario.operations[1].outcome.clone();
+        assert_ne!(scenario.violations(), [""; 0]);
     }
 
     #[test]
-    fn a_read_of_what_is_not_there_is_found() {
-        let mut story = good();
-        if let Outcome::Range(answer) = &mut story.operations[3].outcome {
-            answer.kvs[0].value = "3".into();
+    fn a_read_with_a_wrong_result_is_found() {
+        let mut scenario = good();
+        if let Outcome::Range(response) = &mut scenario.operations[3].outcome {
+            response.kvs[0].value = "3".into();
         }
-        assert_ne!(story.wrongs(), [""; 0]);
+        assert_ne!(scenario.violations(), [""; 0]);
     }
 
     #[test]
     fn a_lost_write_is_found() {
-        let mut story = good();
+        let mut scenario = good();
         let mut history = History::default();
-        history.extend(story.history.events()[..2].to_vec());
-        story.history = history;
-        assert_ne!(story.wrongs(), [""; 0]);
+        history.extend(scenario.history.events()[..2].to_vec());
+        scenario.history = history;
+        assert_ne!(scenario.violations(), [""; 0]);
     }
 
     #[test]
     fn a_write_that_was_done_twice_is_found() {
-        let mut story = good();
-        story.happens(&Request::Put(put("a", "2")));
-        assert_ne!(story.wrongs(), [""; 0]);
-        let mut story = Story::new();
+        let mut scenario = good();
+        scenario.execute(&Request::Put(put("a", "2")));
+        assert_ne!(scenario.violations(), [""; 0]);
+        // The same for a write without a response.
+        let mut scenario = Scenario::new();
         let request = Request::Put(put("a", "1"));
-        story.happens(&request);
-        story.happens(&request);
-        story.add(request, Outcome::Unknown);
-        assert_ne!(story.wrongs(), [""; 0]);
+        scenario.execute(&request);
+        scenario.execute(&request);
+        scenario.add(request, Outcome::Unknown);
+        assert_ne!(scenario.violations(), [""; 0]);
     }
 
     #[test]
     fn a_refused_write_that_was_done_is_found() {
-        let mut story = good();
+        let mut scenario = good();
         let request = Request::Put(put("a", "3"));
-        story.happens(&request);
-        story.add(
+        scenario.execute(&request);
+        scenario.add(
             request,
             Outcome::Refused(tonic::Status::permission_denied("")),
         );
-        assert_ne!(story.wrongs(), [""; 0]);
+        assert_ne!(scenario.violations(), [""; 0]);
     }
 
     #[test]
-    fn what_nobody_asked_for_is_found() {
-        let mut story = good();
-        story.happens(&Request::Put(put("b", "3")));
-        assert_ne!(story.wrongs(), [""; 0]);
-        let mut story = Story::new();
-        story.put("a", "1");
-        story.happens(&Request::Delete(del("a")));
-        assert_ne!(story.wrongs(), [""; 0]);
-        story.add(Request::Delete(del("a")), Outcome::Unknown);
-        assert_eq!(story.wrongs(), [""; 0]);
+    fn an_event_without_a_request_is_found() {
+        let mut scenario = good();
+        scenario.execute(&Request::Put(put("b", "3")));
+        assert_ne!(scenario.violations(), [""; 0]);
+        // A deletion is also a violation, until a call without a response explains it.
+        let mut scenario = Scenario::new();
+        scenario.put("a", "1");
+        scenario.execute(&Request::Delete(del("a")));
+        assert_ne!(scenario.violations(), [""; 0]);
+        scenario.add(Request::Delete(del("a")), Outcome::Unknown);
+        assert_eq!(scenario.violations(), [""; 0]);
     }
 
     #[test]
-    fn an_order_against_time_is_found() {
-        let mut story = good();
+    fn an_order_that_contradicts_real_time_is_found() {
+        let mut scenario = good();
         // The first put starts only after the other calls have ended.
-        story.operations[0].called = story.at(100);
-        story.operations[0].returned = story.at(101);
-        assert_ne!(story.wrongs(), [""; 0]);
+        scenario.operations[0].called = scenario.at(100);
+        scenario.operations[0].returned = scenario.at(101);
+        assert_ne!(scenario.violations(), [""; 0]);
         // The put has no response, but its revision is between those of calls that ended before it
         // started.
-        story.operations[0].outcome = Outcome::Unknown;
-        assert_ne!(story.wrongs(), [""; 0]);
+        scenario.operations[0].outcome = Outcome::Unknown;
+        assert_ne!(scenario.violations(), [""; 0]);
         // If it started at the beginning, any position is valid.
-        story.operations[0].called = story.at(0);
-        assert_eq!(story.wrongs(), [""; 0]);
+        scenario.operations[0].called = scenario.at(0);
+        assert_eq!(scenario.violations(), [""; 0]);
     }
 
     #[test]
     fn a_lease_that_ended_early_is_found() {
-        let mut story = Story::new();
+        let mut scenario = Scenario::new();
         let grant = pb::LeaseGrantRequest { ttl: 25, id: 7 };
-        story.add(Request::Grant(grant), Outcome::Lease(25));
+        scenario.add(Request::Grant(grant), Outcome::Lease(25));
         let request = Request::Put(put_leased("l", "1", 7));
-        let header = story.happens(&request);
-        let answer = pb::PutResponse {
+        let header = scenario.execute(&request);
+        let response = pb::PutResponse {
             header,
             prev_kv: None,
         };
-        story.add(request, Outcome::Put(answer));
-        story.add(Request::Renew(7), Outcome::Lease(25));
-        story.happens(&Request::Revoke(7));
-        let ended = |story: &Story, seconds| {
-            let seen = [(3, story.at(seconds))].into_iter().collect();
-            check_order(&story.operations, &story.history, &seen).len()
+        scenario.add(request, Outcome::Put(response));
+        scenario.add(Request::Renew(7), Outcome::Lease(25));
+        scenario.execute(&Request::Revoke(7));
+        // The renewal started at second 20, so the lease must last until second 45.
+        let ended = |scenario: &Scenario, seconds| {
+            let seen = [(3, scenario.at(seconds))].into_iter().collect();
+            check_order(&scenario.operations, &scenario.history, &seen).len()
         };
-        assert_eq!(ended(&story, 46), 0);
-        assert_ne!(ended(&story, 44), 0);
-        assert_ne!(ended(&story, 26), 0);
+        assert_eq!(ended(&scenario, 46), 0);
+        assert_ne!(ended(&scenario, 44), 0);
+        assert_ne!(ended(&scenario, 26), 0);
     }
 }

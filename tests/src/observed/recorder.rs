@@ -68,14 +68,14 @@ pub struct Operation {
 
 impl Operation {
     /// The revision of the response, and whether the call created that revision.
-    pub(super) fn place(&self) -> Option<(i64, bool)> {
+    pub(super) fn position(&self) -> Option<(i64, bool)> {
         let at =
             |header: &Option<pb::ResponseHeader>| header.as_ref().map(|header| header.revision);
         match &self.outcome {
-            Outcome::Range(answer) => Some((at(&answer.header)?, false)),
-            Outcome::Put(answer) => Some((at(&answer.header)?, true)),
-            Outcome::Delete(answer) => Some((at(&answer.header)?, answer.deleted > 0)),
-            Outcome::Txn(answer) => Some((at(&answer.header)?, wrote(answer))),
+            Outcome::Range(response) => Some((at(&response.header)?, false)),
+            Outcome::Put(response) => Some((at(&response.header)?, true)),
+            Outcome::Delete(response) => Some((at(&response.header)?, response.deleted > 0)),
+            Outcome::Txn(response) => Some((at(&response.header)?, wrote(response))),
             _ => None,
         }
     }
@@ -86,9 +86,9 @@ impl Operation {
     }
 }
 
-fn wrote(answer: &pb::TxnResponse) -> bool {
+fn wrote(result: &pb::TxnResponse) -> bool {
     use pb::response_op::Response;
-    answer
+    result
         .responses
         .iter()
         .any(|response| match &response.response {
@@ -113,8 +113,8 @@ impl Recorder {
         limit: Duration,
     ) -> Outcome {
         let called = Instant::now();
-        let answer = tokio::time::timeout(limit, make(raw, request.clone())).await;
-        let outcome = match answer {
+        let response = tokio::time::timeout(limit, send_request(raw, request.clone())).await;
+        let outcome = match response {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(status)) if is_refusal(&status) => Outcome::Refused(status),
             Ok(Err(_)) | Err(_) => Outcome::Unknown,
@@ -137,14 +137,14 @@ impl Recorder {
     }
 
     /// Number of calls with a response.
-    pub fn answered(&self) -> usize {
+    pub fn completed(&self) -> usize {
         let operations = self.0.lock().expect("no panic with it");
-        let answered = |operation: &&Operation| !matches!(operation.outcome, Outcome::Unknown);
-        operations.iter().filter(answered).count()
+        let completed = |operation: &&Operation| !matches!(operation.outcome, Outcome::Unknown);
+        operations.iter().filter(completed).count()
     }
 }
 
-async fn make(raw: &Raw, request: Request) -> Result<Outcome, Status> {
+async fn send_request(raw: &Raw, request: Request) -> Result<Outcome, Status> {
     Ok(match request {
         Request::Range(request) => Outcome::Range(raw.range(request).await?),
         Request::Put(request) => Outcome::Put(raw.put(request).await?),

@@ -51,6 +51,7 @@ pub fn check_registers(operations: &[Operation], history: &History, prefix: &[u8
         .collect()
 }
 
+/// The key and the register operation of a call, if it writes or linearizably reads a single key.
 fn register(operation: &Operation) -> Option<(Bytes, Op)> {
     match (&operation.request, &operation.outcome) {
         (Request::Put(put), Outcome::Put(_) | Outcome::Unknown) => {
@@ -61,10 +62,10 @@ fn register(operation: &Operation) -> Option<(Bytes, Op)> {
         {
             Some((delete.key.clone(), Op::Set(None)))
         }
-        (Request::Range(range), Outcome::Range(answer))
+        (Request::Range(range), Outcome::Range(response))
             if range.range_end.is_empty() && range.revision == 0 && !range.serializable =>
         {
-            let value = answer.kvs.first().map(|kv| kv.value.clone());
+            let value = response.kvs.first().map(|kv| kv.value.clone());
             Some((range.key.clone(), Op::Get(value)))
         }
         _ => None,

@@ -1,7 +1,7 @@
 //! Reads and verifies the audit log file.
 
 use super::holdfastctl;
-use crate::{Guarded, PATIENCE, Raw, ServerOptions, eventually, soon};
+use crate::{AuthServer, PATIENCE, Raw, ServerOptions, eventually, soon};
 use holdfast_proto::etcdserverpb as pb;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -84,11 +84,11 @@ impl AuditFile {
         let keys = self.0.with_file_name("audit-keys");
         let key = self.lines()[0]["public_key"].as_str().map(str::to_owned);
         fs::write(&keys, key.unwrap()).unwrap();
-        self.verify_by(&keys, arguments)
+        self.verify_with_keys(&keys, arguments)
     }
 
     /// The same with the keys in another file.
-    pub fn verify_by(&self, keys: &Path, arguments: &[&str]) -> Verdict {
+    pub fn verify_with_keys(&self, keys: &Path, arguments: &[&str]) -> Verdict {
         let output = Command::new(holdfastctl())
             .args(["audit", "verify", "--write-out=json"])
             .arg(format!("--public-key={}", keys.display()))
@@ -131,22 +131,23 @@ impl Verdict {
 }
 
 /// A server with authentication enabled and a separate audit log.
-pub struct Audited {
+pub struct AuditedServer {
     /// The folder of log and rules.
     pub folder: TempDir,
     /// The audit log.
     pub file: AuditFile,
     /// The server and its users.
-    pub guarded: Guarded,
+    pub auth_server: AuthServer,
 }
 
-impl Audited {
+impl AuditedServer {
     /// Starts a server with these audit rules, or without rules if empty.
     pub async fn start(rules: &str, flags: &[&str]) -> Self {
         Self::start_with(ServerOptions::new(), rules, flags).await
     }
 
-    /// The same in another set-up. The neighbour is idle, so all records are those of the test.
+    /// Like [`Self::start`], with other server options. The tenant `neighbour` gets no background
+    /// requests, so all records are those of the test.
     pub async fn start_with(options: ServerOptions, rules: &str, flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let file = AuditFile::beside(folder.path());
@@ -159,25 +160,25 @@ impl Audited {
         for flag in flags {
             options = options.flag(*flag);
         }
-        let guarded = Guarded::start_with(options).await;
+        let auth_server = AuthServer::start_with(options).await;
         Self {
             folder,
             file,
-            guarded,
+            auth_server,
         }
     }
 
-    /// Replaces the audit rules and waits until the server logs `said`.
-    pub async fn reload(&self, rules: &str, said: &'static str) {
-        let server = &self.guarded.server;
+    /// Replaces the audit rules and waits until the server logs `expected`.
+    pub async fn reload(&self, rules: &str, expected: &'static str) {
+        let server = &self.auth_server.server;
         fs::write(self.folder.path().join("rules.yaml"), rules).unwrap();
         let mark = server.log().len();
         server.signal(Signal::HUP);
         let log = server.log().clone();
-        let told = tokio::task::spawn_blocking(move || log.wait_after(mark, said, PATIENCE));
+        let line = tokio::task::spawn_blocking(move || log.wait_after(mark, expected, PATIENCE));
         assert!(
-            soon("a line", told).await.unwrap().is_some(),
-            "nothing said of {said:?}"
+            soon("a line", line).await.unwrap().is_some(),
+            "nothing said of {expected:?}"
         );
     }
 }

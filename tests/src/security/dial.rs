@@ -89,7 +89,7 @@ impl Dial {
 
     /// The same with another `:authority` in the requests.
     pub async fn raw_for(&self, authority: &str) -> Result<Raw, String> {
-        let once = Once(Some(self.clone()));
+        let once = ConnectOnce(Some(self.clone()));
         let endpoint = Endpoint::from_shared(format!("http://{authority}")).unwrap();
         let endpoint = endpoint.connect_timeout(PATIENCE);
         let channel = endpoint.connect_with_connector(once).await;
@@ -109,9 +109,9 @@ pub fn causes(error: &dyn std::error::Error) -> String {
 }
 
 /// Connects only once, because an automatic reconnect would hide a closed connection.
-struct Once(Option<Dial>);
+struct ConnectOnce(Option<Dial>);
 
-impl Service<Uri> for Once {
+impl Service<Uri> for ConnectOnce {
     type Response = TokioIo<Io>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<Io>>> + Send>>;
@@ -137,14 +137,14 @@ pub type Io = MaybeTls<ClientStream<TcpStream>, TcpStream>;
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct PageResponse {
     /// The status code.
     pub status: u16,
     /// The headers and the body.
     pub text: String,
 }
 
-impl Answer {
+impl PageResponse {
     /// The value of a header; `name` is in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
         let head = self.text.split("\r\n\r\n").next()?;
@@ -163,7 +163,7 @@ impl Answer {
 }
 
 /// Sends `GET path` over HTTP/1.1 on a new connection, with the usual `Host` header.
-pub async fn get(dial: &Dial, path: &str) -> Result<Answer, String> {
+pub async fn get(dial: &Dial, path: &str) -> Result<PageResponse, String> {
     ask(
         dial,
         "GET",
@@ -179,7 +179,7 @@ pub async fn ask(
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
-) -> Result<Answer, String> {
+) -> Result<PageResponse, String> {
     let mut request = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     for (name, value) in headers {
         request.push_str(&format!("{name}: {value}\r\n"));
@@ -189,12 +189,12 @@ pub async fn ask(
         let mut io = dial.open().await?;
         let failed = |error: io::Error| error.to_string();
         let sent = io.write_all(request.as_bytes()).await;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // The server may respond before the whole request was sent.
-        let read = io.read_to_end(&mut answer).await;
-        let text = String::from_utf8_lossy(&answer).into_owned();
+        let read = io.read_to_end(&mut response).await;
+        let text = String::from_utf8_lossy(&response).into_owned();
         match text.split(' ').nth(1).and_then(|code| code.parse().ok()) {
-            Some(status) => Ok(Answer { status, text }),
+            Some(status) => Ok(PageResponse { status, text }),
             None => Err(read
                 .and(Ok(()))
                 .and(sent)

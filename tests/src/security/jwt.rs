@@ -85,7 +85,7 @@ pub fn message(header: &Value, claims: &Value) -> String {
 }
 
 /// Decodes the header and the claims of a token.
-pub fn take_apart(token: &str) -> (Value, Value) {
+pub fn decode_parts(token: &str) -> (Value, Value) {
     let mut parts = token.split('.').map(|part| {
         let bytes = URL_SAFE_NO_PAD.decode(part).unwrap();
         serde_json::from_slice(&bytes).unwrap_or_default()
@@ -122,7 +122,7 @@ pub fn write_private(folder: &Path, name: &str, text: &str) -> PathBuf {
 }
 
 /// Waits until the token of `raw` is rejected.
-pub async fn dies(raw: &Raw, what: &str) {
+pub async fn wait_until_rejected(raw: &Raw, what: &str) {
     let refused = || async { raw.range(get("a")).await.err() };
     let status = eventually(PATIENCE, what, refused).await;
     bad_token::<()>(Err(status));

@@ -10,8 +10,8 @@ mod vault;
 
 pub use crate::binary::holdfastctl;
 pub use audit::AuditFile;
-pub use dial::{Answer, Dial, Io, ask, get, sample};
-pub use jwt::{TokenKey, dies};
+pub use dial::{Dial, Io, PageResponse, ask, get, sample};
+pub use jwt::{TokenKey, wait_until_rejected};
 pub use search::{holds, snapshot};
-pub use site::{Secured, Site};
+pub use site::{Site, TlsServer};
 pub use vault::Vault;

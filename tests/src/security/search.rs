@@ -6,8 +6,8 @@ use holdfast_proto::etcdserverpb as pb;
 /// The bytes of a snapshot.
 pub async fn snapshot(raw: &Raw) -> Vec<u8> {
     let mut client = raw.maintenance.clone();
-    let answer = client.snapshot(pb::SnapshotRequest {}).await;
-    let mut stream = answer.unwrap().into_inner();
+    let response = client.snapshot(pb::SnapshotRequest {}).await;
+    let mut stream = response.unwrap().into_inner();
     let mut bytes = Vec::new();
     while let Some(piece) = stream.message().await.unwrap() {
         bytes.extend_from_slice(&piece.blob);

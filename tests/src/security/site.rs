@@ -1,6 +1,6 @@
 //! A CA and a server with its certificates.
 
-use super::{Answer, Dial, get};
+use super::{Dial, PageResponse, get};
 use crate::{FakeClock, Kind, Raw, Server, ServerOptions, free_port};
 use holdfast_certs::{
     ClientTls, ClientTlsSettings, Issued,
@@ -12,7 +12,8 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// A CA and the files of one server.
+/// A temporary directory with a CA and the certificate of one server. It issues client
+/// certificates, and starts servers that trust them.
 pub struct Site {
     dir: TempDir,
     /// The CA.
@@ -112,13 +113,13 @@ impl Site {
 
     /// Starts a server with profile `strict`: authentication is enabled, and a certificate with the
     /// name `root` gives root access.
-    pub fn strict(&self, flags: &[&str]) -> Secured<'_> {
+    pub fn strict(&self, flags: &[&str]) -> TlsServer<'_> {
         let flags: Vec<_> = flags.iter().copied().chain(["--profile=strict"]).collect();
         self.etcd(&flags)
     }
 
-    /// The same with a separate clock.
-    pub fn strict_by(&self, clock: &FakeClock) -> Secured<'_> {
+    /// Like [`Self::strict`], with a clock that the test controls.
+    pub fn strict_with_clock(&self, clock: &FakeClock) -> TlsServer<'_> {
         let environment = clock.environment();
         self.start_with(|options| {
             let variables = environment.iter();
@@ -130,7 +131,7 @@ impl Site {
     }
 
     /// Starts a server with profile `etcd`, TLS and these additional flags.
-    pub fn etcd(&self, flags: &[&str]) -> Secured<'_> {
+    pub fn etcd(&self, flags: &[&str]) -> TlsServer<'_> {
         self.start_with(|options| {
             let flags = flags.iter();
             flags.fold(options, |options, flag| options.flag(*flag))
@@ -138,19 +139,19 @@ impl Site {
     }
 
     /// Starts a server with [`Self::flags`], as changed by `more`.
-    pub fn start_with(&self, more: impl Fn(ServerOptions) -> ServerOptions) -> Secured<'_> {
+    pub fn start_with(&self, more: impl Fn(ServerOptions) -> ServerOptions) -> TlsServer<'_> {
         for _ in 0..5 {
             let (port, metrics_port) = (free_port(), free_port());
             match Server::try_start(more(self.flags(port, metrics_port))) {
                 Ok(server) => {
-                    return Secured {
+                    return TlsServer {
                         site: self,
                         server,
                         port,
                         metrics_port,
                     };
                 }
-                Err(exit) if exit.says("ddress already in use") => {}
+                Err(exit) if exit.logged("ddress already in use") => {}
                 Err(exit) => panic!("the server did not start: {exit:#?}"),
             }
         }
@@ -159,7 +160,7 @@ impl Site {
 }
 
 /// A server with TLS on both listeners.
-pub struct Secured<'a> {
+pub struct TlsServer<'a> {
     site: &'a Site,
     /// The server.
     pub server: Server,
@@ -169,7 +170,7 @@ pub struct Secured<'a> {
     pub metrics_port: u16,
 }
 
-impl Secured<'_> {
+impl TlsServer<'_> {
     /// gRPC clients with the certificate `shown`, or the connection error.
     pub async fn try_raw(&self, shown: Option<&Issued>) -> Result<Raw, String> {
         let tls = self.site.tls(shown, "h2");
@@ -197,7 +198,7 @@ impl Secured<'_> {
     }
 
     /// Reads a page of the client listener.
-    pub async fn page(&self, shown: Option<&Issued>, path: &str) -> Result<Answer, String> {
+    pub async fn page(&self, shown: Option<&Issued>, path: &str) -> Result<PageResponse, String> {
         get(&self.http(shown), path).await
     }
 

@@ -26,11 +26,16 @@ fn command(folder: &Path, arguments: &str) -> Command {
 impl Vault {
     /// Starts it, and waits until it is unsealed.
     pub fn start(port: u16) -> Self {
+        Self::start_with(port, "")
+    }
+
+    /// The same with further lines for its configuration file.
+    pub fn start_with(port: u16, settings: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         // Otherwise Vault also listens on the next port, which another test may have.
         fs::write(
             folder.path().join("server.hcl"),
-            "disable_clustering = true",
+            format!("disable_clustering = true\n{settings}"),
         )
         .unwrap();
         let arguments = format!(
@@ -38,7 +43,7 @@ impl Vault {
              -dev-root-token-id=root -dev-listen-address=127.0.0.1:{port}"
         );
         let server = Running::start(&mut command(folder.path(), &arguments));
-        server.wait_says("Root Token");
+        server.wait_for_line("Root Token");
         Self {
             server,
             folder,

@@ -27,11 +27,11 @@ fn alarm(action: Action, member_id: u64, alarm: pb::AlarmType) -> pb::AlarmReque
 }
 
 async fn alarms(raw: &Raw) -> Vec<(u64, i32)> {
-    let answer = raw
+    let response = raw
         .alarm(alarm(Action::Get, 0, pb::AlarmType::None))
         .await
         .unwrap();
-    answer
+    response
         .alarms
         .iter()
         .map(|alarm| (alarm.member_id, alarm.alarm))
@@ -59,15 +59,15 @@ async fn fill(raw: &Raw) {
     panic!("1 MB went into 52 KiB");
 }
 
-fn small() -> ServerOptions {
+fn small_quota() -> ServerOptions {
     // The smallest quota used by existing test suites (docs/internals/etcd-behaviour.md §6.1): 13
     // pages.
     ServerOptions::new().flag("--quota-backend-bytes=53248")
 }
 
 #[tokio::test]
-async fn a_full_store_raises_the_alarm_and_is_freed_by_hand() {
-    let mut server = Server::start_with(small());
+async fn a_full_store_raises_nospace_until_the_alarm_is_disarmed() {
+    let mut server = Server::start_with(small_quota());
     let raw = server.raw().await;
     raw.grant(pb::LeaseGrantRequest { ttl: 600, id: 5 })
         .await
@@ -174,7 +174,7 @@ async fn a_full_store_raises_the_alarm_and_is_freed_by_hand() {
 
 #[tokio::test]
 async fn compacted_rows_that_are_being_removed_raise_no_alarm() {
-    let slow = small().flag("--compaction-batch-limit=1");
+    let slow = small_quota().flag("--compaction-batch-limit=1");
     let server = Server::start_with(slow.flag("--compaction-sleep-interval=50ms"));
     let raw = server.raw().await;
     for index in 0..10 {
@@ -193,8 +193,8 @@ async fn compacted_rows_that_are_being_removed_raise_no_alarm() {
 }
 
 #[tokio::test]
-async fn etcd_client_lists_and_disarms() {
-    let server = Server::start_with(small());
+async fn the_etcd_client_crate_lists_and_disarms_alarms() {
+    let server = Server::start_with(small_quota());
     fill(&server.raw().await).await;
     let mut client = server.client().await;
     let listed = client
@@ -223,7 +223,7 @@ async fn etcd_client_lists_and_disarms() {
 }
 
 #[tokio::test]
-async fn alarms_by_hand() {
+async fn alarms_can_be_raised_listed_and_cleared_manually() {
     let server = Server::start();
     let raw = server.raw().await;
     let me = raw.status().await.unwrap().header.unwrap().member_id;
@@ -265,7 +265,7 @@ async fn alarms_by_hand() {
 }
 
 #[tokio::test]
-async fn a_corrupt_member_takes_no_commands() {
+async fn the_corrupt_alarm_refuses_writes_with_data_loss() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
@@ -309,7 +309,7 @@ async fn a_corrupt_member_takes_no_commands() {
 }
 
 #[tokio::test]
-async fn a_negative_quota_is_no_quota() {
+async fn a_negative_quota_disables_the_quota() {
     let server = Server::start_with(ServerOptions::new().flag("--quota-backend-bytes=-1"));
     let raw = server.raw().await;
     for index in 0..20 {
@@ -321,8 +321,8 @@ async fn a_negative_quota_is_no_quota() {
 }
 
 #[tokio::test]
-async fn health_tells_of_nospace_unless_told_to_exclude_it() {
-    let server = Server::start_with(small());
+async fn health_reports_nospace_unless_the_query_excludes_it() {
+    let server = Server::start_with(small_quota());
     let raw = server.raw().await;
     fill(&raw).await;
     let health = http_get(server.port(), "/health").await;
@@ -343,7 +343,7 @@ async fn health_tells_of_nospace_unless_told_to_exclude_it() {
         // Health checks run every few seconds while the alarm is raised.
         http_get(server.port(), "/health").await;
         let lines = server.log().lines();
-        let told = lines.iter().filter(|line| line.contains("serving /health"));
-        assert_eq!(told.count(), 1);
+        let logged = lines.iter().filter(|line| line.contains("serving /health"));
+        assert_eq!(logged.count(), 1);
     }
 }

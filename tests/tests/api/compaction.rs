@@ -20,9 +20,9 @@ async fn compaction_keeps_the_newest_version_of_each_key() {
         client.put("a", value, None).await.unwrap();
     }
     client.put("b", "1", None).await.unwrap();
-    let answer = client.compact(4, None).await.unwrap();
+    let response = client.compact(4, None).await.unwrap();
     assert_eq!(
-        answer.header().unwrap().revision(),
+        response.header().unwrap().revision(),
         5,
         "the current revision"
     );
@@ -50,7 +50,7 @@ async fn compaction_keeps_the_newest_version_of_each_key() {
 }
 
 #[tokio::test]
-async fn what_can_not_be_compacted() {
+async fn compacting_a_future_or_compacted_revision_is_out_of_range() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
@@ -155,7 +155,7 @@ async fn compaction_survives_a_restart() {
 }
 
 #[tokio::test]
-async fn a_key_lives_on_through_many_compactions() {
+async fn a_key_keeps_its_version_and_create_revision_through_many_compactions() {
     let server = Server::start();
     let raw = server.raw().await;
     for round in 0..30 {
@@ -215,14 +215,14 @@ async fn finished_compactions_are_logged_for_tools() {
     raw.put(put("a", "1")).await.unwrap();
     raw.put(put("a", "2")).await.unwrap();
     let mark = server.log().len();
-    let answer = raw
+    let response = raw
         .compaction(pb::CompactionRequest {
             revision: 3,
             physical: true,
         })
         .await
         .unwrap();
-    assert_eq!(revision(&answer.header), 3);
+    assert_eq!(revision(&response.header), 3);
     let line = server.log().wait_after(
         mark,
         "finished scheduled compaction",
@@ -232,7 +232,7 @@ async fn finished_compactions_are_logged_for_tools() {
 }
 
 #[tokio::test]
-async fn a_watch_behind_the_compacted_revision_is_told_so() {
+async fn a_watch_behind_the_compacted_revision_is_canceled_as_compacted() {
     let server = Server::start();
     let mut client = server.client().await;
     for value in ["1", "2", "3"] {

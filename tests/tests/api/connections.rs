@@ -73,8 +73,8 @@ async fn calls_that_never_send_their_body_are_bounded() {
         // Once the server has answered a request without a body, it has accepted all streams before
         // it.
         let mut send = send.clone().ready().await.unwrap();
-        let (answer, _) = send.send_request(call(server.port(), 0), true).unwrap();
-        answer.await.unwrap();
+        let (response, _) = send.send_request(call(server.port(), 0), true).unwrap();
+        response.await.unwrap();
         other.put(put("k", "v")).await.unwrap();
     };
     // Twenty thousand calls take a busy machine a while.
@@ -86,7 +86,7 @@ async fn calls_that_never_send_their_body_are_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_at_the_metrics_keep_no_client_out() {
+async fn idle_connections_to_the_metrics_listener_do_not_lock_out_clients() {
     const MAX_CONNECTIONS: usize = 20;
     holdfast_only!();
     let metrics = free_port();
@@ -94,20 +94,20 @@ async fn strangers_at_the_metrics_keep_no_client_out() {
         .flag(format!("--max-connections={MAX_CONNECTIONS}"))
         .flag(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"));
     let server = Server::start_with(options);
-    let mut strangers = Vec::new();
+    let mut idle_sockets = Vec::new();
     for _ in 0..MAX_CONNECTIONS + 10 {
         let mut socket = TcpStream::connect(("127.0.0.1", metrics)).await.unwrap();
         // The first byte of both the HTTP/2 preface and of POST.
         socket.write_all(b"P").await.unwrap();
-        strangers.push(socket);
+        idle_sockets.push(socket);
     }
     let client = server.raw().await;
     client.put(put("k", "v")).await.unwrap();
     assert_eq!(http_get(metrics, "/health").await.status, 200);
     // The server closes idle connections after a timeout.
-    for mut socket in strangers {
-        let mut answer = [0; 64];
-        let closed = tokio::time::timeout(Duration::from_secs(30), socket.read(&mut answer));
+    for mut socket in idle_sockets {
+        let mut response = [0; 64];
+        let closed = tokio::time::timeout(Duration::from_secs(30), socket.read(&mut response));
         // The connection is closed or reset.
         let _ = closed.await.expect("the server lets go");
     }
@@ -116,11 +116,11 @@ async fn strangers_at_the_metrics_keep_no_client_out() {
 /// A client that queries expired leases without reading the responses must not delay the expiry of
 /// other leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_end_whatever_other_clients_leave_unread() {
+async fn leases_expire_even_if_another_client_leaves_responses_unread() {
     const TTL: i64 = 2;
     /// More leases than the server revokes in one step.
     const LEASES: i64 = 4_000;
-    const ASKED: i64 = 200;
+    const QUERIED_LEASES: i64 = 200;
     const READS: usize = 40;
     holdfast_only!();
     let server = Server::start();
@@ -140,14 +140,14 @@ async fn leases_end_whatever_other_clients_leave_unread() {
             .parse()
             .unwrap();
         send = send.clone().ready().await.unwrap();
-        let (answer, mut body) = send.send_request(request, false).unwrap();
+        let (response, mut body) = send.send_request(request, false).unwrap();
         if let Some(message) = message {
             body.send_data(message, true).unwrap();
         }
-        (answer, body)
+        (response, body)
     };
     let mut kept = Vec::new();
-    for _ in 0..ASKED {
+    for _ in 0..QUERIED_LEASES {
         kept.push(begin("/etcdserverpb.Lease/LeaseKeepAlive", None).await);
     }
     let mut grants = JoinSet::new();
@@ -159,10 +159,11 @@ async fn leases_end_whatever_other_clients_leave_unread() {
     grants.join_all().await;
     // Wait until the leases have expired but are not revoked yet, which clients cannot observe.
     tokio::time::sleep(Duration::from_millis(TTL as u64 * 1_000 + 100)).await;
-    for ((_, body), id) in kept.iter_mut().zip(LEASES - ASKED..) {
+    for ((_, body), id) in kept.iter_mut().zip(LEASES - QUERIED_LEASES..) {
         let asked = framed(&pb::LeaseKeepAliveRequest { id });
         body.send_data(asked, false).unwrap();
     }
+    // Large responses that are never read congest the connection of these keep-alives.
     let mut unread = Vec::new();
     for _ in 0..READS {
         let read = Some(framed(&get("large")));

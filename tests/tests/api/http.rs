@@ -15,7 +15,7 @@ use holdfast_tests::{
 use std::collections::BTreeMap;
 
 #[tokio::test]
-async fn health_and_version() {
+async fn the_health_and_version_pages_respond_as_in_etcd() {
     let server = Server::start();
     let port = server.port();
     for path in [
@@ -23,9 +23,9 @@ async fn health_and_version() {
         "/health?serializable=true",
         "/health?exclude=NOSPACE",
     ] {
-        let answer = http_get(port, path).await;
+        let response = http_get(port, path).await;
         assert_eq!(
-            (answer.status, answer.body.trim()),
+            (response.status, response.body.trim()),
             (200, r#"{"health":"true","reason":""}"#)
         );
     }
@@ -39,7 +39,7 @@ async fn health_and_version() {
 }
 
 #[tokio::test]
-async fn liveness_and_readiness() {
+async fn livez_and_readyz_report_a_healthy_member() {
     let server = Server::start();
     let port = server.port();
     for path in [
@@ -52,9 +52,9 @@ async fn liveness_and_readiness() {
         "/readyz/non_learner",
         "/readyz?exclude=linearizable_read",
     ] {
-        let answer = http_get(port, path).await;
+        let response = http_get(port, path).await;
         assert_eq!(
-            (answer.status, answer.body.as_str()),
+            (response.status, response.body.as_str()),
             (200, "ok\n"),
             "{path}"
         );
@@ -83,7 +83,7 @@ async fn liveness_and_readiness() {
 }
 
 #[tokio::test]
-async fn what_there_is_not() {
+async fn unknown_paths_get_404_and_wrong_methods_get_405() {
     let server = Server::start();
     let port = server.port();
     for path in [
@@ -99,9 +99,9 @@ async fn what_there_is_not() {
     }
     for path in ["/health", "/livez", "/readyz", "/version"] {
         for method in ["POST", "PUT", "DELETE"] {
-            let answer = http_request(port, method, path, "{}").await;
+            let response = http_request(port, method, path, "{}").await;
             assert_eq!(
-                (answer.status, answer.header("allow")),
+                (response.status, response.header("allow")),
                 (405, Some("GET")),
                 "{method} {path}"
             );
@@ -172,7 +172,7 @@ const MIXIN: &[(&str, &str)] = &[
 ];
 
 #[tokio::test]
-async fn the_metrics_that_dashboards_use() {
+async fn the_metrics_of_etcds_dashboard_are_exported() {
     let server = Server::platform();
     let text = http_get(server.port(), "/metrics").await;
     assert_eq!(text.status, 200);
@@ -226,7 +226,7 @@ async fn the_metrics_that_dashboards_use() {
 }
 
 #[tokio::test]
-async fn metrics_count_what_happens() {
+async fn metrics_change_with_the_requests_that_are_served() {
     let server = Server::start_with(ServerOptions::platform().idle_neighbour());
     let raw = server.raw().await;
     let started = |method: &str| {
@@ -287,7 +287,7 @@ async fn metrics_count_what_happens() {
 }
 
 #[tokio::test]
-async fn a_listener_of_its_own_for_metrics() {
+async fn the_metrics_listener_serves_metrics_and_health_pages() {
     let port = free_port();
     let flag = format!("--listen-metrics-urls=http://127.0.0.1:{port}");
     let server = Server::start_with(ServerOptions::new().flag(flag));

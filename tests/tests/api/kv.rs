@@ -92,7 +92,7 @@ async fn versions_and_create_revisions_follow_the_life_of_a_key() {
 }
 
 #[tokio::test]
-async fn what_changes_nothing_does_not_raise_the_revision() {
+async fn a_request_that_changes_nothing_does_not_raise_the_revision() {
     let server = Server::start();
     let mut client = server.client().await;
     client.put("a", "1", None).await.unwrap();
@@ -108,9 +108,9 @@ async fn what_changes_nothing_does_not_raise_the_revision() {
     assert_eq!(empty.header().unwrap().revision(), 2);
     let lease = client.lease_grant(60, None).await.unwrap();
     assert_eq!(lease.header().unwrap().revision(), 2);
-    let (mut keeper, mut answers) = client.lease_keep_alive(lease.id()).await.unwrap();
+    let (mut keeper, mut responses) = client.lease_keep_alive(lease.id()).await.unwrap();
     keeper.keep_alive().await.unwrap();
-    answers.message().await.unwrap().unwrap();
+    responses.message().await.unwrap().unwrap();
     let revoked = client.lease_revoke(lease.id()).await.unwrap();
     assert_eq!(
         revoked.header().unwrap().revision(),
@@ -127,7 +127,7 @@ async fn what_changes_nothing_does_not_raise_the_revision() {
 }
 
 #[tokio::test]
-async fn one_txn_one_revision() {
+async fn all_writes_of_a_txn_share_one_revision() {
     let server = Server::start();
     let raw = server.raw().await;
     fill(&raw, &[("x", "1"), ("y", "1")]).await;
@@ -136,8 +136,8 @@ async fn one_txn_one_revision() {
         del_range("x", "z").op(),
         put("b", "1").op(),
     ];
-    let answer = raw.txn(always(ops)).await.unwrap();
-    assert_eq!(revision(&answer.header), 4);
+    let response = raw.txn(always(ops)).await.unwrap();
+    assert_eq!(revision(&response.header), 4);
     let all = raw.range(everything()).await.unwrap();
     let revisions: Vec<_> = all.kvs.iter().map(|kv| kv.mod_revision).collect();
     assert_eq!(
@@ -147,7 +147,7 @@ async fn one_txn_one_revision() {
 }
 
 #[tokio::test]
-async fn previous_values_come_on_request() {
+async fn previous_values_are_returned_on_request() {
     let server = Server::start();
     let mut client = server.client().await;
     let with_previous = || Some(PutOptions::new().with_prev_key());
@@ -189,8 +189,8 @@ async fn a_serializable_read_of_a_sole_member_sees_acknowledged_writes() {
     for round in 0..50 {
         client.put("a", round.to_string(), None).await.unwrap();
         let options = GetOptions::new().with_serializable();
-        let answer = client.get("a", Some(options)).await.unwrap();
-        assert_eq!(answer.kvs()[0].value_str().unwrap(), round.to_string());
+        let response = client.get("a", Some(options)).await.unwrap();
+        assert_eq!(response.kvs()[0].value_str().unwrap(), round.to_string());
     }
 }
 
@@ -225,12 +225,12 @@ async fn keys_and_values_are_any_bytes() {
     let long = vec![b'k'; 70_000];
     let large = vec![7_u8; 1_000_000];
     client.put(long.clone(), large.clone(), None).await.unwrap();
-    let answer = client.get(long, None).await.unwrap();
-    assert_eq!(answer.kvs()[0].value(), large);
+    let response = client.get(long, None).await.unwrap();
+    assert_eq!(response.kvs()[0].value(), large);
 }
 
 #[tokio::test]
-async fn ignore_value_and_ignore_lease_keep_what_was_there() {
+async fn ignore_value_and_ignore_lease_keep_the_current_value_and_lease() {
     let server = Server::start();
     let mut client = server.client().await;
     let one = client.lease_grant(600, None).await.unwrap().id();
@@ -359,8 +359,8 @@ async fn concurrent_writers_share_one_history() {
             for round in 0..PUTS {
                 let key = format!("k{}", (writer + round) % 5);
                 let value = format!("{writer}-{round}");
-                let answer = raw.put(put(&key, &value)).await.unwrap();
-                given.push((revision(&answer.header), key, value));
+                let response = raw.put(put(&key, &value)).await.unwrap();
+                given.push((revision(&response.header), key, value));
             }
             assert!(given.is_sorted(), "a writer's own revisions rise");
             given
@@ -380,9 +380,9 @@ async fn concurrent_writers_share_one_history() {
             revision: *revision,
             ..get(key)
         };
-        let answer = raw.range(request).await.unwrap();
-        assert_eq!(values(&answer), *std::slice::from_ref(value));
-        assert_eq!(answer.kvs[0].mod_revision, *revision);
+        let response = raw.range(request).await.unwrap();
+        assert_eq!(values(&response), *std::slice::from_ref(value));
+        assert_eq!(response.kvs[0].mod_revision, *revision);
     }
     let total: i64 = raw
         .range(range("k", "l"))
@@ -401,13 +401,13 @@ async fn a_read_after_a_write_sees_it_from_any_connection() {
     let (writer, reader) = (server.raw().await, server.raw().await);
     for round in 0..100 {
         writer.put(put("a", &round.to_string())).await.unwrap();
-        let answer = reader.range(get("a")).await.unwrap();
-        assert_eq!(values(&answer), [round.to_string()]);
+        let response = reader.range(get("a")).await.unwrap();
+        assert_eq!(values(&response), [round.to_string()]);
     }
 }
 
 #[tokio::test]
-async fn compressed_requests_are_taken() {
+async fn compressed_requests_are_accepted_up_to_the_decompressed_size_limit() {
     let server = Server::start();
     let raw = server.raw().await;
     let mut kv = raw.kv.clone().send_compressed(CompressionEncoding::Gzip);

@@ -22,7 +22,7 @@ fn grant(ttl: i64, id: i64) -> pb::LeaseGrantRequest {
 }
 
 #[tokio::test]
-async fn grants() {
+async fn a_grant_assigns_an_id_and_refuses_duplicate_ids_and_excessive_ttls() {
     let server = Server::start();
     let mut client = server.client().await;
     let lease = client.lease_grant(60, None).await.unwrap();
@@ -97,8 +97,8 @@ async fn revoking_deletes_the_keys_in_one_revision() {
     watch.events(4).await;
     let revoked = raw.revoke(5).await.unwrap();
     assert_eq!(revision(&revoked.header), 6);
-    let answer = watch.next().await;
-    let events: Vec<_> = answer.events.iter().map(event_text).collect();
+    let response = watch.next().await;
+    let events: Vec<_> = response.events.iter().map(event_text).collect();
     assert_eq!(events, ["-k/a@6", "-k/b@6", "-k/c@6"]);
     assert_eq!(keys(&raw.range(everything()).await.unwrap()), ["k/stays"]);
     refused(raw.revoke(5).await, Code::NotFound, NOT_FOUND);
@@ -118,7 +118,7 @@ async fn revoking_deletes_the_keys_in_one_revision() {
 }
 
 #[tokio::test]
-async fn time_to_live() {
+async fn time_to_live_returns_the_ttl_and_optionally_the_attached_keys() {
     let server = Server::start();
     let mut client = server.client().await;
     let id = client.lease_grant(600, None).await.unwrap().id();
@@ -166,7 +166,7 @@ async fn time_to_live() {
 }
 
 #[tokio::test]
-async fn keep_alive_answers_in_order() {
+async fn keep_alive_responses_have_the_order_of_their_requests() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.grant(grant(600, 1)).await.unwrap();
@@ -176,7 +176,7 @@ async fn keep_alive_answers_in_order() {
     for id in ids {
         sender.send(pb::LeaseKeepAliveRequest { id }).await.unwrap();
     }
-    let mut answers = raw
+    let mut responses = raw
         .lease
         .clone()
         .lease_keep_alive(ReceiverStream::new(requests))
@@ -184,21 +184,29 @@ async fn keep_alive_answers_in_order() {
         .unwrap()
         .into_inner();
     for id in ids {
-        let answer = soon("an answer", answers.message()).await.unwrap().unwrap();
+        let response = soon("an answer", responses.message())
+            .await
+            .unwrap()
+            .unwrap();
         let ttl = match id {
             1 => 600,
             2 => 300,
             _ => 0,
         };
         assert_eq!(
-            (answer.id, answer.ttl),
+            (response.id, response.ttl),
             (id, ttl),
             "an unknown lease has TTL 0, no error"
         );
-        assert!(answer.header.is_some());
+        assert!(response.header.is_some());
     }
     drop(sender);
-    assert!(soon("the end", answers.message()).await.unwrap().is_none());
+    assert!(
+        soon("the end", responses.message())
+            .await
+            .unwrap()
+            .is_none()
+    );
 }
 
 #[tokio::test]
@@ -214,9 +222,9 @@ async fn an_expired_lease_deletes_its_keys() {
     raw.put(put_leased("k/a", "v", 7)).await.unwrap();
     raw.put(put_leased("k/b", "v", 7)).await.unwrap();
     watch.events(2).await;
-    let answer = watch.next().await;
+    let response = watch.next().await;
     let took = started.elapsed();
-    let events: Vec<_> = answer.events.iter().map(event_text).collect();
+    let events: Vec<_> = response.events.iter().map(event_text).collect();
     assert_eq!(events, ["-k/a@4", "-k/b@4"]);
     assert!(took >= Duration::from_secs(TTL), "too early: {took:?}");
     let ttl = raw
@@ -228,7 +236,7 @@ async fn an_expired_lease_deletes_its_keys() {
 }
 
 #[tokio::test]
-async fn keep_alive_keeps_alive() {
+async fn a_renewed_lease_outlives_its_ttl() {
     // Long enough to write the keys, and for the delay between two renewals.
     const TTL: i64 = 5;
     let server = Server::start();
@@ -242,7 +250,7 @@ async fn keep_alive_keeps_alive() {
             .await
             .unwrap();
     }
-    let (mut keeper, mut answers) = client.lease_keep_alive(kept).await.unwrap();
+    let (mut keeper, mut responses) = client.lease_keep_alive(kept).await.unwrap();
     let started = Instant::now();
     let mut is_gone = false;
     while !is_gone {
@@ -250,14 +258,17 @@ async fn keep_alive_keeps_alive() {
         is_gone = client.get("left", None).await.unwrap().count() == 0;
         tokio::time::sleep(Duration::from_millis(200)).await;
         keeper.keep_alive().await.unwrap();
-        let answer = soon("an answer", answers.message()).await.unwrap().unwrap();
-        assert_eq!((answer.id(), answer.ttl()), (kept, TTL));
+        let response = soon("an answer", responses.message())
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!((response.id(), response.ttl()), (kept, TTL));
     }
     assert_eq!(client.get("kept", None).await.unwrap().count(), 1);
 }
 
 #[tokio::test]
-async fn leases_of_txns() {
+async fn a_txn_attaches_keys_to_leases_and_a_later_put_moves_them() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.grant(grant(600, 1)).await.unwrap();
@@ -387,7 +398,7 @@ async fn the_remaining_time_survives_a_restart() {
 
 /// A client that learns of the expiry registers again under the same keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_is_said_to_have_ended_when_its_keys_are_gone() {
+async fn a_lease_is_reported_as_expired_only_after_its_keys_are_deleted() {
     // Long enough to write the key of the lease.
     const TTL: i64 = 5;
     let server = Server::start();
@@ -410,7 +421,7 @@ async fn a_lease_is_said_to_have_ended_when_its_keys_are_gone() {
 }
 
 /// Sends all requests at once, and returns how many succeeded.
-async fn succeed(
+async fn count_successes(
     calls: impl Iterator<Item = impl Future<Output = bool> + Send + 'static>,
 ) -> usize {
     let calls: tokio::task::JoinSet<bool> = calls.collect();
@@ -418,9 +429,9 @@ async fn succeed(
     results.into_iter().filter(|is_ok| *is_ok).count()
 }
 
-/// Each of them fits alone, and none is applied yet when the others arrive.
+/// Each put fits the limit alone, and none is applied yet when the others arrive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn puts_that_are_sent_at_once_keep_the_limit_of_a_lease() {
+async fn concurrent_puts_cannot_exceed_the_key_limit_of_a_lease() {
     const LIMIT: usize = 1_000;
     const KEYS: usize = 100;
     holdfast_only!();
@@ -434,7 +445,7 @@ async fn puts_that_are_sent_at_once_keep_the_limit_of_a_lease() {
         let (raw, txn) = (raw.clone(), always(puts.collect()));
         async move { raw.txn(txn).await.is_ok() }
     };
-    assert_eq!(succeed((0..40).map(attach)).await, LIMIT / KEYS);
+    assert_eq!(count_successes((0..40).map(attach)).await, LIMIT / KEYS);
     let attached = raw.range(everything()).await.unwrap().kvs;
     assert_eq!(attached.len(), LIMIT);
     // A full lease does not prevent changes of its keys.
@@ -445,14 +456,14 @@ async fn puts_that_are_sent_at_once_keep_the_limit_of_a_lease() {
     // Nothing stays reserved.
     raw.revoke(1).await.unwrap();
     raw.grant(grant(600, 1)).await.unwrap();
-    assert_eq!(succeed((0..10).map(attach)).await, LIMIT / KEYS);
+    assert_eq!(count_successes((0..10).map(attach)).await, LIMIT / KEYS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn grants_that_are_sent_at_once_keep_the_limit_of_leases() {
+async fn concurrent_grants_cannot_exceed_the_lease_limit() {
     const LIMIT: usize = 10;
     holdfast_only!();
-    // One stays free for another tenant.
+    // The server keeps one lease free for another tenant.
     let limit = format!("--max-leases={}", LIMIT + 1);
     let server = Server::start_with(ServerOptions::etcd().flag(limit));
     let raw = server.raw().await;
@@ -461,7 +472,7 @@ async fn grants_that_are_sent_at_once_keep_the_limit_of_leases() {
             let raw = raw.clone();
             async move { raw.grant(grant(600, 0)).await.is_ok() }
         });
-        let granted = succeed(grants).await;
+        let granted = count_successes(grants).await;
         assert_eq!(granted, LIMIT);
         for id in raw.leases().await.unwrap() {
             raw.revoke(id).await.unwrap();

@@ -36,7 +36,8 @@ fn raise_descriptor_limit() {
     setrlimit(Resource::Nofile, raised).unwrap();
 }
 
-fn report(what: &str, server: &Server, before: u64) -> u64 {
+/// Prints and returns by how many bytes the server's peak resident memory exceeds `before`.
+fn report_growth(what: &str, server: &Server, before: u64) -> u64 {
     let peak = peak_rss_bytes(server.pid());
     let grown = peak.saturating_sub(before);
     eprintln!(
@@ -49,7 +50,7 @@ fn report(what: &str, server: &Server, before: u64) -> u64 {
 
 /// Checks the growth for Holdfast only; with a real etcd, the tests check the behaviour.
 #[track_caller]
-fn bounded(grown: u64, limit: u64) {
+fn assert_growth_below(grown: u64, limit: u64) {
     assert!(
         is_reference() || grown <= limit,
         "{} MiB, allowed are {}",
@@ -59,7 +60,7 @@ fn bounded(grown: u64, limit: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_watches_on_one_connection() {
+async fn ten_thousand_watches_on_one_connection_use_bounded_memory() {
     const STREAMS: usize = 10;
     const WATCHES: usize = 1_000;
     let server = Server::start();
@@ -86,9 +87,12 @@ async fn ten_thousand_watches_on_one_connection() {
         for (stream, watch) in streams.iter_mut().enumerate() {
             let key = format!("k/{stream}/{index}");
             raw.put(put(&key, "v")).await.unwrap();
-            let answer = watch.next().await;
-            assert_eq!((answer.watch_id, answer.events.len()), (index as i64, 1));
-            assert_eq!(answer.events[0].kv.as_ref().unwrap().key, key);
+            let response = watch.next().await;
+            assert_eq!(
+                (response.watch_id, response.events.len()),
+                (index as i64, 1)
+            );
+            assert_eq!(response.events[0].kv.as_ref().unwrap().key, key);
         }
     }
     // Watches of other keys do not slow down a put.
@@ -99,8 +103,8 @@ async fn ten_thousand_watches_on_one_connection() {
     let cpu = cpu_time(server.pid()) - cpu_before;
     assert!(cpu < Duration::from_secs(1), "{cpu:?}");
     // 16 KiB per watch is far more than a watch needs.
-    bounded(
-        report("10,000 watches", &server, before),
+    assert_growth_below(
+        report_growth("10,000 watches", &server, before),
         (STREAMS * WATCHES) as u64 * 16 * 1024,
     );
 }
@@ -130,7 +134,7 @@ async fn write_events(raw: &Raw, total: usize) -> usize {
 /// buffers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: sends 50,000 puts"]
-async fn memory_after_many_puts() {
+async fn temporary_memory_is_freed_after_many_puts() {
     const KEYS: usize = 10_000;
     const CLIENTS: usize = 50;
     let server = Server::start();
@@ -153,13 +157,13 @@ async fn memory_after_many_puts() {
     let small = async || (is_reference() || rss_bytes(server.pid()) <= limit).then_some(());
     let what = format!("at most {} MiB", limit / MIB);
     eventually(Duration::from_secs(20), &what, small).await;
-    report("many puts", &server, 0);
+    report_growth("many puts", &server, 0);
     eprintln!("{} MiB after them", rss_bytes(server.pid()) / MIB);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes 64 MiB to each of two servers"]
-async fn a_watcher_that_never_reads() {
+async fn a_watcher_that_never_reads_uses_bounded_memory() {
     let total = if full_size() { 1 << 30 } else { 64 << 20 };
     // Measure the memory of the writes alone on a separate server.
     let control = Server::start();
@@ -175,9 +179,9 @@ async fn a_watcher_that_never_reads() {
     let reading = tokio::spawn(async move {
         let mut seen = 0;
         let mut last = 1;
-        while let Some(answer) = reader.next_within(PATIENCE).await {
-            assert!(!answer.canceled, "one that reads is not cancelled");
-            for event in answer.events {
+        while let Some(response) = reader.next_within(PATIENCE).await {
+            assert!(!response.canceled, "one that reads is not cancelled");
+            for event in response.events {
                 let at = event.kv.unwrap().mod_revision;
                 assert_eq!(at, last + 1);
                 last = at;
@@ -191,18 +195,18 @@ async fn a_watcher_that_never_reads() {
     });
     let count = write_events(&raw, total).await;
     assert_eq!(reading.await.unwrap(), count, "others are served");
-    let grown = report("a watcher that never reads", &server, alone);
-    bounded(grown, 96 * MIB);
+    let grown = report_growth("a watcher that never reads", &server, alone);
+    assert_growth_below(grown, 96 * MIB);
     // Once it reads, the watcher receives all events in order, or is cancelled because of the
     // compaction.
     let mut next = 2;
     while next < count as i64 + 2 {
-        let answer = watch.next().await;
-        if answer.canceled {
-            assert!(answer.compact_revision >= next, "{answer:?}");
+        let response = watch.next().await;
+        if response.canceled {
+            assert!(response.compact_revision >= next, "{response:?}");
             break;
         }
-        for event in answer.events {
+        for event in response.events {
             assert_eq!(event.kv.unwrap().mod_revision, next);
             next += 1;
         }
@@ -211,7 +215,7 @@ async fn a_watcher_that_never_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_connections() {
+async fn a_thousand_connections_use_bounded_memory() {
     const CONNECTIONS: usize = 1_000;
     raise_descriptor_limit();
     let server = Server::start();
@@ -235,15 +239,15 @@ async fn a_thousand_connections() {
     .await;
     assert_eq!(counts.into_iter().sum::<i64>(), CONNECTIONS as i64);
     // 128 KiB per connection for HTTP/2 windows, buffers and a stream.
-    bounded(
-        report("1,000 connections", &server, before),
+    assert_growth_below(
+        report_growth("1,000 connections", &server, before),
         CONNECTIONS as u64 * 128 * 1024,
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: reads 100,000 keys seven times"]
-async fn a_range_of_a_hundred_thousand_keys_without_a_limit() {
+async fn unlimited_ranges_of_a_hundred_thousand_keys_use_bounded_memory() {
     const KEYS: usize = 100_000;
     let server = Server::start_with(ServerOptions::new().flag("--unsafe-no-fsync"));
     let raw = server.raw().await;
@@ -258,7 +262,7 @@ async fn a_range_of_a_hundred_thousand_keys_without_a_limit() {
     let before = rss_bytes(server.pid());
     let mut size = 0;
     for _ in 0..3 {
-        let answer = within(
+        let response = within(
             Duration::from_secs(60),
             "the range",
             raw.range(everything()),
@@ -266,11 +270,15 @@ async fn a_range_of_a_hundred_thousand_keys_without_a_limit() {
         .await
         .unwrap();
         assert_eq!(
-            (answer.kvs.len(), answer.count, answer.more),
+            (response.kvs.len(), response.count, response.more),
             (KEYS, KEYS as i64, false)
         );
-        assert!(answer.kvs.is_sorted_by(|left, right| left.key < right.key));
-        size = prost::Message::encoded_len(&answer) as u64;
+        assert!(
+            response
+                .kvs
+                .is_sorted_by(|left, right| left.key < right.key)
+        );
+        size = prost::Message::encoded_len(&response) as u64;
     }
     // Four large ranges in parallel, while small requests continue.
     let mut large = JoinSet::new();
@@ -284,11 +292,14 @@ async fn a_range_of_a_hundred_thousand_keys_without_a_limit() {
     let (_, delay) = put_delay(server.pid(), &small, large).await;
     assert!(delay < Duration::from_secs(1), "{delay:?}");
     // During each of the four requests, the response exists both as rows and as encoded bytes.
-    bounded(report("ranges of 100,000 keys", &server, before), size * 16);
+    assert_growth_below(
+        report_growth("ranges of 100,000 keys", &server, before),
+        size * 16,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_sockets_do_not_keep_others_out() {
+async fn idle_sockets_do_not_lock_out_other_clients() {
     const SOCKETS: usize = 2_000;
     raise_descriptor_limit();
     // The sockets must reach the server itself, and no timeout may make room for other clients.
@@ -312,8 +323,8 @@ async fn silent_sockets_do_not_keep_others_out() {
         raw.put(put("a", &round.to_string())).await.unwrap();
     }
     assert_eq!(http_get(server.port(), "/health").await.status, 200);
-    bounded(
-        report("2,000 silent sockets", &server, before),
+    assert_growth_below(
+        report_growth("2,000 silent sockets", &server, before),
         SOCKETS as u64 * 64 * 1024,
     );
 }
@@ -342,7 +353,7 @@ async fn a_hundred_watchers_of_one_prefix_all_get_everything() {
     within(Duration::from_secs(60), "all watchers", watchers.join_all()).await;
 }
 
-/// Such a put has some ten bytes and writes the whole value again.
+/// A put with `ignore_value` has only tens of bytes, but writes the whole value again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn puts_that_keep_a_large_value_are_limited_by_what_they_write() {
     const PUTS: usize = 2_000;
@@ -365,12 +376,12 @@ async fn puts_that_keep_a_large_value_are_limited_by_what_they_write() {
     for _ in 0..20 {
         raw.put(put("other", "1")).await.unwrap();
     }
-    let answers = within(Duration::from_secs(60), "answers", puts.join_all()).await;
-    let refused = answers.into_iter().filter_map(Result::err);
+    let responses = within(Duration::from_secs(60), "answers", puts.join_all()).await;
+    let refused = responses.into_iter().filter_map(Result::err);
     let codes: BTreeSet<_> = refused.map(|status| status.code() as i32).collect();
     assert_eq!(codes, BTreeSet::from([Code::ResourceExhausted as i32]));
     let size = raw.status().await.unwrap().db_size as u64;
     println!("the database has {} MiB", size / MIB);
-    bounded(size, 500 * MIB);
-    bounded(report("kept values", &server, before), 500 * MIB);
+    assert_growth_below(size, 500 * MIB);
+    assert_growth_below(report_growth("kept values", &server, before), 500 * MIB);
 }

@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use tonic::Code;
 
 #[tokio::test]
-async fn status_tells_what_tools_read() {
+async fn status_has_the_fields_that_tools_read() {
     let server = Server::start();
     let raw = server.raw().await;
     let before = raw.status().await.unwrap();
@@ -76,21 +76,21 @@ async fn the_member_list_has_one_member() {
     let me = raw.status().await.unwrap().header.unwrap().member_id;
     for linearizable in [false, true] {
         let request = pb::MemberListRequest { linearizable };
-        let answer = raw
+        let response = raw
             .cluster
             .clone()
             .member_list(request)
             .await
             .unwrap()
             .into_inner();
-        let header = answer.header.unwrap();
+        let header = response.header.unwrap();
         assert_eq!(
             (header.revision, header.member_id),
             (0, me),
             "the revision is left out"
         );
-        let [member] = &answer.members[..] else {
-            panic!("{:?}", answer.members)
+        let [member] = &response.members[..] else {
+            panic!("{:?}", response.members)
         };
         assert_eq!(
             (member.id, member.name.as_str(), member.is_learner),
@@ -125,8 +125,8 @@ async fn health_serves_the_empty_service_only() {
     let of = |service: &str| HealthCheckRequest {
         service: service.to_owned(),
     };
-    let answer = health.check(of("")).await.unwrap().into_inner();
-    assert_eq!(answer.status, i32::from(ServingStatus::Serving));
+    let response = health.check(of("")).await.unwrap().into_inner();
+    assert_eq!(response.status, i32::from(ServingStatus::Serving));
     let unknown = health.check(of("etcdserverpb.KV")).await.unwrap_err();
     assert_eq!(unknown.code(), Code::NotFound);
     let mut stream = health.watch(of("")).await.unwrap().into_inner();
@@ -138,25 +138,25 @@ async fn health_serves_the_empty_service_only() {
 }
 
 #[tokio::test]
-async fn defragment_answers_with_a_header_and_move_leader_without() {
+async fn a_defragment_response_has_a_header_and_a_move_leader_response_has_none() {
     let server = Server::platform();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     let mut maintenance = raw.maintenance.clone();
-    let answer = maintenance
+    let response = maintenance
         .defragment(pb::DefragmentRequest {})
         .await
         .unwrap()
         .into_inner();
     let status = raw.status().await.unwrap();
     // etcd has this header from 3.8.
-    assert_eq!(answer.header, status.header.filter(|_| !is_reference()));
+    assert_eq!(response.header, status.header.filter(|_| !is_reference()));
     let me = status.leader;
-    let answer = maintenance
+    let response = maintenance
         .move_leader(pb::MoveLeaderRequest { target_id: me })
         .await
         .unwrap();
-    assert!(answer.into_inner().header.is_none());
+    assert!(response.into_inner().header.is_none());
     assert_eq!(raw.range(get("a")).await.unwrap().count, 1);
 }
 
@@ -244,7 +244,7 @@ async fn history(raw: &Raw) -> History {
 }
 
 #[tokio::test]
-async fn hash_kv_is_that_of_the_model() {
+async fn hash_kv_matches_the_model() {
     let server = Server::start();
     let raw = server.raw().await;
     let empty = raw.hash_kv(0).await.unwrap();
@@ -263,9 +263,9 @@ async fn hash_kv_is_that_of_the_model() {
     );
     assert_eq!(now.hash, history.hash_kv(last, -1));
     for at in [2, 10, last - 3, last] {
-        let answer = raw.hash_kv(at).await.unwrap();
+        let response = raw.hash_kv(at).await.unwrap();
         assert_eq!(
-            (answer.hash, answer.hash_revision),
+            (response.hash, response.hash_revision),
             (history.hash_kv(at, -1), at),
             "at {at}"
         );
@@ -285,10 +285,10 @@ async fn hash_kv_is_that_of_the_model() {
         })
         .await
         .unwrap();
-        let answer = raw.hash_kv(0).await.unwrap();
-        assert_eq!(answer.compact_revision, compacted);
+        let response = raw.hash_kv(0).await.unwrap();
+        assert_eq!(response.compact_revision, compacted);
         assert_eq!(
-            answer.hash,
+            response.hash,
             history.hash_kv(last, compacted),
             "compacted at {compacted}"
         );
@@ -303,7 +303,7 @@ async fn hash_kv_is_that_of_the_model() {
 }
 
 #[tokio::test]
-async fn hash_kv_of_a_store_that_was_emptied() {
+async fn hash_kv_matches_the_model_after_all_keys_are_deleted() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
@@ -318,9 +318,9 @@ async fn hash_kv_of_a_store_that_was_emptied() {
         })
         .await
         .unwrap();
-        let answer = raw.hash_kv(0).await.unwrap();
+        let response = raw.hash_kv(0).await.unwrap();
         assert_eq!(
-            answer.hash,
+            response.hash,
             history.hash_kv(5, compacted),
             "compacted at {compacted}"
         );
@@ -333,8 +333,13 @@ async fn hash_kv_is_the_same_on_another_server_and_after_a_restart() {
     let (raw_one, raw_two) = (one.raw().await, two.raw().await);
     changes(&raw_one).await;
     changes(&raw_two).await;
-    let hash =
-        |answer: pb::HashKvResponse| (answer.hash, answer.hash_revision, answer.compact_revision);
+    let hash = |response: pb::HashKvResponse| {
+        (
+            response.hash,
+            response.hash_revision,
+            response.compact_revision,
+        )
+    };
     let first = hash(raw_one.hash_kv(0).await.unwrap());
     assert_eq!(first, hash(raw_two.hash_kv(0).await.unwrap()));
     raw_two.put(put("more", "")).await.unwrap();

@@ -9,7 +9,7 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::security::{Dial, Site, get as page};
 use holdfast_tests::{
-    Guarded, Kind, PATIENCE, Raw, Server, ServerOptions, denied, free_port, holdfast_only,
+    AuthServer, Kind, PATIENCE, Raw, Server, ServerOptions, denied, free_port, holdfast_only,
     password_of, require_program,
     wire::{get, put},
 };
@@ -62,6 +62,7 @@ fn calls(authority: &str, key: &str) -> Vec<u8> {
         header("content-type", "application/grpc"),
         header("te", "trailers"),
     ];
+    // 0x83 and 0x86 are `:method: POST` and `:scheme: http` in HPACK's static table.
     let put = [
         b"\x83\x86".to_vec(),
         header(":path", "/etcdserverpb.KV/Put"),
@@ -95,12 +96,12 @@ fn get_of(key: &str) -> Vec<u8> {
 }
 
 /// The response messages on streams 1 and 3. Fails if the server resets a stream or the connection.
-async fn answers(
+async fn read_responses(
     mut io: impl AsyncRead + AsyncWrite + Unpin,
     sent: &[u8],
 ) -> Result<[Vec<u8>; 2], String> {
     io.write_all(sent).await.unwrap();
-    let mut answers = HashMap::<u32, Vec<u8>>::new();
+    let mut responses = HashMap::<u32, Vec<u8>>::new();
     let reading = async {
         loop {
             let mut head = [0; 9];
@@ -111,7 +112,8 @@ async fn answers(
             io.read_exact(&mut payload).await.map_err(ended)?;
             let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
             match head[3] {
-                DATA => answers.entry(stream).or_default().extend(&payload),
+                DATA => responses.entry(stream).or_default().extend(&payload),
+                // RST_STREAM or GOAWAY.
                 3 | 7 => {
                     return Err(format!(
                         "frame {} for stream {stream}: {payload:?}",
@@ -120,7 +122,7 @@ async fn answers(
                 }
                 _ => {}
             }
-            if let (Some(put), Some(get)) = (answers.get(&1), answers.get(&3)) {
+            if let (Some(put), Some(get)) = (responses.get(&1), responses.get(&3)) {
                 return Ok([put.clone(), get.clone()]);
             }
         }
@@ -157,8 +159,11 @@ async fn any_authority_is_served() {
         let sent = calls(authority, "k");
         let tcp = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let unix = UnixStream::connect(&socket).await.unwrap();
-        for answers in [answers(tcp, &sent).await, answers(unix, &sent).await] {
-            let [_, range] = answers.unwrap_or_else(|error| panic!("{authority:?}: {error}"));
+        for responses in [
+            read_responses(tcp, &sent).await,
+            read_responses(unix, &sent).await,
+        ] {
+            let [_, range] = responses.unwrap_or_else(|error| panic!("{authority:?}: {error}"));
             let range = pb::RangeResponse::decode(&range[5..]).unwrap();
             assert_eq!(&*range.kvs[0].key, b"k", "{authority:?}");
         }
@@ -191,12 +196,12 @@ async fn one_port_speaks_plaintext_and_tls() {
 }
 
 #[tokio::test]
-async fn whoever_has_a_certificate_may_ask_how_the_cluster_is() {
+async fn a_certificate_with_an_unknown_name_may_only_check_the_clusters_health() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.strict(&[]);
-    let root = secured.root().await;
-    let balancer = secured.raw(&site.client("a load balancer")).await;
+    let tls_server = site.strict(&[]);
+    let root = tls_server.root().await;
+    let balancer = tls_server.raw(&site.client("a load balancer")).await;
     let mut maintenance = balancer.maintenance.clone();
     maintenance.status(pb::StatusRequest {}).await.unwrap();
     let alarms = pb::AlarmRequest::default();
@@ -220,22 +225,26 @@ async fn whoever_has_a_certificate_may_ask_how_the_cluster_is() {
     denied(maintenance.alarm(raise).await);
     root.put(put("a", "1")).await.unwrap();
     // A certificate without a name identifies no user.
-    let nobody = secured.raw(&site.nobody()).await;
+    let nobody = tls_server.raw(&site.nobody()).await;
     nobody.status().await.unwrap_err();
 }
 
 #[tokio::test]
-async fn a_token_that_is_used_lives_on() {
+async fn using_a_token_extends_its_lifetime() {
     const TTL: u64 = 5;
-    let mut guarded = Guarded::etcd().await;
-    guarded.add_user("u", &[(Kind::Readwrite, "a", "")]).await;
-    guarded.server.terminate();
+    let mut auth_server = AuthServer::etcd().await;
+    auth_server
+        .add_user("u", &[(Kind::Readwrite, "a", "")])
+        .await;
+    auth_server.server.terminate();
     let options = ServerOptions::etcd().flag(format!("--auth-token-ttl={TTL}"));
-    guarded.server.restart_with(Guarded::options(options));
-    let raw = guarded.server.raw().await;
+    auth_server
+        .server
+        .restart_with(AuthServer::options(options));
+    let raw = auth_server.server.raw().await;
     let once = raw.login("u", &password_of("u")).await.unwrap();
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(TTL + 3) {
+    let started_at = Instant::now();
+    while started_at.elapsed() < Duration::from_secs(TTL + 3) {
         once.put(put("a", "1")).await.unwrap();
         // This test needs real time to pass, but less than the lifetime of an unused token.
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -244,7 +253,7 @@ async fn a_token_that_is_used_lives_on() {
 
 #[tokio::test]
 #[ignore = "needs openssl"]
-async fn a_certificate_is_as_good_as_a_public_key_for_tokens() {
+async fn the_public_key_for_tokens_may_be_given_as_a_certificate() {
     let folder = tempfile::tempdir().unwrap();
     let openssl = Command::new(require_program("openssl"))
         .args("req -x509 -newkey rsa:2048 -nodes -subj /CN=tokens -keyout key -out crt".split(' '))
@@ -263,7 +272,7 @@ async fn a_certificate_is_as_good_as_a_public_key_for_tokens() {
         file("crt"),
         file("key")
     );
-    let guarded = Guarded::start_with(ServerOptions::new().flag(flag)).await;
-    let user = guarded.user("u", &[(Kind::Readwrite, "u", "")]).await;
+    let auth_server = AuthServer::start_with(ServerOptions::new().flag(flag)).await;
+    let user = auth_server.user("u", &[(Kind::Readwrite, "u", "")]).await;
     user.put(put("u", "1")).await.unwrap();
 }

@@ -20,8 +20,8 @@ use tonic::Code;
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 
-fn keys_of(answer: &GetResponse) -> Vec<String> {
-    answer
+fn keys_of(response: &GetResponse) -> Vec<String> {
+    response
         .kvs()
         .iter()
         .map(|kv| kv.key_str().unwrap().to_owned())
@@ -35,7 +35,7 @@ async fn fill(raw: &Raw, pairs: &[(&str, &str)]) {
 }
 
 #[tokio::test]
-async fn ranges_cover_what_key_and_end_say() {
+async fn a_range_returns_the_keys_from_key_to_range_end() {
     let server = Server::start();
     let raw = server.raw().await;
     for key in ["a", "aa", "ab", "b", "c"] {
@@ -59,10 +59,14 @@ async fn ranges_cover_what_key_and_end_say() {
                 range_end: Bytes::from_static(end),
                 ..Default::default()
             };
-            let answer = raw.range(request).await.unwrap();
-            assert_eq!(answer.count as usize, answer.kvs.len());
-            assert!(answer.kvs.is_sorted_by(|left, right| left.key < right.key));
-            answer.count
+            let response = raw.range(request).await.unwrap();
+            assert_eq!(response.count as usize, response.kvs.len());
+            assert!(
+                response
+                    .kvs
+                    .is_sorted_by(|left, right| left.key < right.key)
+            );
+            response.count
         }
     };
     assert_eq!(count(b"a", b"").await, 1, "one key");
@@ -134,9 +138,9 @@ async fn limit_cuts_the_rows_but_not_the_count() {
         (0, 4, false),
         (-1, 4, false),
     ] {
-        let answer = client.get("", limited(limit)).await.unwrap();
+        let response = client.get("", limited(limit)).await.unwrap();
         assert_eq!(
-            (answer.kvs().len(), answer.more(), answer.count()),
+            (response.kvs().len(), response.more(), response.count()),
             (rows, more, 4),
             "limit {limit}"
         );
@@ -177,6 +181,7 @@ async fn filters_are_inclusive_and_leave_the_count_alone() {
         ],
     )
     .await;
+    // The minimum and maximum mod revision, the same for the create revision, and the keys found.
     let cases: [(i64, i64, i64, i64, &[&str]); 9] = [
         (6, 0, 0, 0, &["a", "c"]),
         (0, 5, 0, 0, &["b", "d"]),
@@ -196,18 +201,18 @@ async fn filters_are_inclusive_and_leave_the_count_alone() {
             max_create_revision: max_create,
             ..everything()
         };
-        let answer = raw.range(request.clone()).await.unwrap();
-        assert_eq!(keys(&answer), expected, "{request:?}");
-        assert_eq!((answer.count, answer.more), (4, false), "{request:?}");
+        let response = raw.range(request.clone()).await.unwrap();
+        assert_eq!(keys(&response), expected, "{request:?}");
+        assert_eq!((response.count, response.more), (4, false), "{request:?}");
     }
     let limited = pb::RangeRequest {
         min_mod_revision: 5,
         limit: 2,
         ..everything()
     };
-    let answer = raw.range(limited).await.unwrap();
+    let response = raw.range(limited).await.unwrap();
     assert_eq!(
-        (keys(&answer), answer.more, answer.count),
+        (keys(&response), response.more, response.count),
         (vec!["a".into(), "c".into()], true, 4)
     );
     let exact = pb::RangeRequest {
@@ -215,15 +220,15 @@ async fn filters_are_inclusive_and_leave_the_count_alone() {
         limit: 2,
         ..everything()
     };
-    let answer = raw.range(exact).await.unwrap();
+    let response = raw.range(exact).await.unwrap();
     assert_eq!(
-        (keys(&answer), answer.more),
+        (keys(&response), response.more),
         (vec!["b".into(), "d".into()], false)
     );
 }
 
 #[tokio::test]
-async fn every_sort_order_of_every_target() {
+async fn ranges_are_sorted_by_every_target_in_every_order() {
     let server = Server::start();
     let raw = server.raw().await;
     // All attributes differ between the keys, so that every order is unambiguous.
@@ -272,9 +277,9 @@ async fn every_sort_order_of_every_target() {
                     limit,
                     ..everything()
                 };
-                let answer = raw.range(request).await.unwrap();
-                assert_eq!(answer.kvs, expected, "{target:?} {sort_order:?} {limit}");
-                assert_eq!((answer.count, answer.more), (5, limit == 2));
+                let response = raw.range(request).await.unwrap();
+                assert_eq!(response.kvs, expected, "{target:?} {sort_order:?} {limit}");
+                assert_eq!((response.count, response.more), (5, limit == 2));
             }
         }
     }
@@ -315,8 +320,8 @@ async fn keys_only_leaves_out_values() {
     let leased = PutOptions::new().with_lease(lease);
     client.put("a", "value", Some(leased)).await.unwrap();
     let options = GetOptions::new().with_keys_only();
-    let answer = client.get("a", Some(options.clone())).await.unwrap();
-    let kv = &answer.kvs()[0];
+    let response = client.get("a", Some(options.clone())).await.unwrap();
+    let kv = &response.kvs()[0];
     assert!(kv.value().is_empty());
     assert_eq!(
         (kv.create_revision(), kv.mod_revision(), kv.version()),
@@ -324,17 +329,17 @@ async fn keys_only_leaves_out_values() {
     );
     assert_eq!(kv.lease(), 0, "[3.7+] answered from the index");
     let sorted = options.with_sort(SortTarget::Value, SortOrder::Ascend);
-    let answer = client.get("a", Some(sorted)).await.unwrap();
-    assert!(answer.kvs()[0].value().is_empty());
+    let response = client.get("a", Some(sorted)).await.unwrap();
+    assert!(response.kvs()[0].value().is_empty());
     assert_eq!(
-        answer.kvs()[0].lease(),
+        response.kvs()[0].lease(),
         lease,
         "the rows were read for the sort"
     );
 }
 
 #[tokio::test]
-async fn count_only_answers_with_nothing_but_the_count() {
+async fn count_only_returns_the_count_without_keys() {
     let server = Server::start();
     let mut client = server.client().await;
     for key in ["a", "b", "c"] {
@@ -345,9 +350,9 @@ async fn count_only_answers_with_nothing_but_the_count() {
             .with_all_keys()
             .with_count_only()
             .with_limit(limit);
-        let answer = client.get("", Some(options)).await.unwrap();
+        let response = client.get("", Some(options)).await.unwrap();
         assert_eq!(
-            (answer.count(), answer.kvs().len(), answer.more()),
+            (response.count(), response.kvs().len(), response.more()),
             (3, 0, false)
         );
     }
@@ -359,7 +364,7 @@ async fn count_only_answers_with_nothing_but_the_count() {
 }
 
 #[tokio::test]
-async fn rows_that_are_equal_to_a_sort_stay_in_key_order() {
+async fn rows_with_equal_sort_values_stay_in_key_order() {
     let server = Server::start();
     let raw = server.raw().await;
     fill(&raw, &[("b", "1"), ("a", "1"), ("c", "1"), ("c", "1")]).await;
@@ -376,7 +381,7 @@ async fn rows_that_are_equal_to_a_sort_stay_in_key_order() {
         (Order::Ascend, Target::Value, ["a", "b", "c"]),
         (Order::Descend, Target::Value, ["a", "b", "c"]),
     ] {
-        let answer = raw.range(sorted(order, target)).await.unwrap();
-        assert_eq!(keys(&answer), expected, "{order:?} {target:?}");
+        let response = raw.range(sorted(order, target)).await.unwrap();
+        assert_eq!(keys(&response), expected, "{order:?} {target:?}");
     }
 }

@@ -36,7 +36,7 @@ async fn fill(raw: &Raw, count: usize) {
 }
 
 #[tokio::test]
-async fn a_stream_is_the_range_in_pieces() {
+async fn the_merged_chunks_of_a_stream_equal_the_range_response() {
     let server = Server::start();
     let raw = server.raw().await;
     fill(&raw, 2_500).await;
@@ -161,7 +161,7 @@ async fn the_revision_is_pinned_when_the_stream_opens() {
 }
 
 #[tokio::test]
-async fn what_a_stream_refuses() {
+async fn a_range_stream_refuses_custom_sort_orders_and_revision_filters() {
     let server = Server::start();
     let raw = server.raw().await;
     fill(&raw, 10).await;
@@ -239,7 +239,7 @@ async fn what_a_stream_refuses() {
 }
 
 #[tokio::test]
-async fn etcd_client_streams() {
+async fn the_etcd_client_crate_reads_a_range_stream() {
     let server = Server::start();
     fill(&server.raw().await, 500).await;
     let mut client = server.client().await;

@@ -12,8 +12,8 @@ use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
     Raw, RawWatch, Server, event_text, refused, watch_prefix,
     wire::{
-        Against, IntoOp, always, b, cmp, del, del_range, deleted, everything, exists, get, keys,
-        nested, put, put_leased, range, ranged, revision, txn, values, was_put,
+        CompareOperand, IntoOp, always, b, cmp, del, del_range, deleted, everything, exists, get,
+        keys, nested, put, put_leased, put_response, range, range_response, revision, txn, values,
     },
 };
 use tonic::Code;
@@ -43,7 +43,7 @@ fn expected<T: Ord>(result: CompareResult, left: &T, right: &T) -> bool {
 }
 
 #[tokio::test]
-async fn the_compare_chooses_the_arm() {
+async fn the_compare_selects_the_success_or_failure_branch() {
     let server = Server::start();
     let mut client = server.client().await;
     let create = || {
@@ -59,7 +59,7 @@ async fn the_compare_chooses_the_arm() {
     assert!(!second.succeeded());
     assert_eq!(second.header().unwrap().revision(), 2);
     match &second.op_responses()[..] {
-        [TxnOpResponse::Get(answer)] => assert_eq!(answer.kvs()[0].value(), b"mine"),
+        [TxnOpResponse::Get(response)] => assert_eq!(response.kvs()[0].value(), b"mine"),
         other => panic!("{other:?}"),
     }
     // The update pattern of Kubernetes.
@@ -73,7 +73,7 @@ async fn the_compare_chooses_the_arm() {
         .or_else([TxnOp::get("lock", None)]);
     let updated = client.txn(update).await.unwrap();
     match &updated.op_responses()[..] {
-        [TxnOpResponse::Put(answer)] => assert_eq!(answer.prev_key().unwrap().value(), b"mine"),
+        [TxnOpResponse::Put(response)] => assert_eq!(response.prev_key().unwrap().value(), b"mine"),
         other => panic!("{other:?}"),
     }
     let nested = Txn::new().and_then([TxnOp::txn(
@@ -86,7 +86,7 @@ async fn the_compare_chooses_the_arm() {
 }
 
 #[tokio::test]
-async fn every_compare_of_every_target() {
+async fn every_compare_operator_works_on_every_target() {
     let server = Server::start();
     let raw = server.raw().await;
     let lease = raw
@@ -101,10 +101,10 @@ async fn every_compare_of_every_target() {
     for result in RESULTS {
         for delta in [-1, 0, 1] {
             for (against, real, given) in [
-                (Against::Version(2 + delta), 2, 2 + delta),
-                (Against::Create(3 + delta), 3, 3 + delta),
-                (Against::Mod(4 + delta), 4, 4 + delta),
-                (Against::Lease(50 + delta), 50, 50 + delta),
+                (CompareOperand::Version(2 + delta), 2, 2 + delta),
+                (CompareOperand::Create(3 + delta), 3, 3 + delta),
+                (CompareOperand::Mod(4 + delta), 4, 4 + delta),
+                (CompareOperand::Lease(50 + delta), 50, 50 + delta),
             ] {
                 let compare = cmp("a", result, against.clone());
                 assert_eq!(
@@ -116,7 +116,11 @@ async fn every_compare_of_every_target() {
         }
         for value in ["", "l", "m", "mm", "n"] {
             assert_eq!(
-                holds(&raw, vec![cmp("a", result, Against::Value(b(value)))]).await,
+                holds(
+                    &raw,
+                    vec![cmp("a", result, CompareOperand::Value(b(value)))]
+                )
+                .await,
                 expected(result, &"m", &value),
                 "{result:?} {value}"
             );
@@ -125,7 +129,7 @@ async fn every_compare_of_every_target() {
 }
 
 #[tokio::test]
-async fn compares_of_a_missing_key() {
+async fn a_missing_key_compares_as_zero_and_fails_every_value_compare() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.put(put("gone", "v")).await.unwrap();
@@ -134,16 +138,20 @@ async fn compares_of_a_missing_key() {
         for result in RESULTS {
             for value in ["", "v"] {
                 assert!(
-                    !holds(&raw, vec![cmp(key, result, Against::Value(b(value)))]).await,
+                    !holds(
+                        &raw,
+                        vec![cmp(key, result, CompareOperand::Value(b(value)))]
+                    )
+                    .await,
                     "a compare of a missing key's value is false, even {result:?}"
                 );
             }
             for given in [-1, 0, 1] {
                 for against in [
-                    Against::Version(given),
-                    Against::Create(given),
-                    Against::Mod(given),
-                    Against::Lease(given),
+                    CompareOperand::Version(given),
+                    CompareOperand::Create(given),
+                    CompareOperand::Mod(given),
+                    CompareOperand::Lease(given),
                 ] {
                     assert_eq!(
                         holds(&raw, vec![cmp(key, result, against.clone())]).await,
@@ -191,39 +199,63 @@ async fn a_compare_of_a_range_must_hold_for_every_key() {
         ..compare
     };
     use CompareResult::{Equal, Greater, Less, NotEqual};
-    let value = |result, text: &str| cmp("p", result, Against::Value(b(text)));
+    let value = |result, text: &str| cmp("p", result, CompareOperand::Value(b(text)));
     assert!(holds(&raw, vec![over(value(Equal, "v"), "q")]).await);
     assert!(!holds(&raw, vec![over(value(NotEqual, "v"), "q")]).await);
-    assert!(!holds(&raw, vec![over(cmp("p", Equal, Against::Version(1)), "q")]).await);
-    assert!(holds(&raw, vec![over(cmp("p", Less, Against::Version(3)), "q")]).await);
+    assert!(
+        !holds(
+            &raw,
+            vec![over(cmp("p", Equal, CompareOperand::Version(1)), "q")]
+        )
+        .await
+    );
     assert!(
         holds(
             &raw,
-            vec![over(cmp("p", Greater, Against::Create(1)), "\0")]
+            vec![over(cmp("p", Less, CompareOperand::Version(3)), "q")]
+        )
+        .await
+    );
+    assert!(
+        holds(
+            &raw,
+            vec![over(cmp("p", Greater, CompareOperand::Create(1)), "\0")]
         )
         .await
     );
     assert!(
         !holds(
             &raw,
-            vec![over(cmp("p", Greater, Against::Create(2)), "\0")]
+            vec![over(cmp("p", Greater, CompareOperand::Create(2)), "\0")]
         )
         .await
     );
     // A range without keys is treated like a missing key.
-    assert!(holds(&raw, vec![over(cmp("x", Equal, Against::Create(0)), "y")]).await);
-    assert!(!holds(&raw, vec![over(cmp("x", Greater, Against::Create(0)), "y")]).await);
     assert!(
-        !holds(
+        holds(
             &raw,
-            vec![over(cmp("x", Equal, Against::Value(b(""))), "y")]
+            vec![over(cmp("x", Equal, CompareOperand::Create(0)), "y")]
         )
         .await
     );
     assert!(
         !holds(
             &raw,
-            vec![over(cmp("x", NotEqual, Against::Value(b("a"))), "y")]
+            vec![over(cmp("x", Greater, CompareOperand::Create(0)), "y")]
+        )
+        .await
+    );
+    assert!(
+        !holds(
+            &raw,
+            vec![over(cmp("x", Equal, CompareOperand::Value(b(""))), "y")]
+        )
+        .await
+    );
+    assert!(
+        !holds(
+            &raw,
+            vec![over(cmp("x", NotEqual, CompareOperand::Value(b("a"))), "y")]
         )
         .await
     );
@@ -234,7 +266,7 @@ async fn all_compares_must_hold() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
-    let missing = || cmp("b", CompareResult::Equal, Against::Create(0));
+    let missing = || cmp("b", CompareResult::Equal, CompareOperand::Create(0));
     assert!(holds(&raw, vec![exists("a"), missing()]).await);
     assert!(!holds(&raw, vec![exists("a"), exists("b"), missing()]).await);
     assert!(holds(&raw, vec![]).await, "no compare holds");
@@ -245,7 +277,7 @@ async fn reads_inside_a_txn_see_its_earlier_writes() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.put(put("a", "old")).await.unwrap();
-    let answer = raw
+    let result = raw
         .txn(always(vec![
             get("a").op(),
             del("missing").op(),
@@ -263,32 +295,35 @@ async fn reads_inside_a_txn_see_its_earlier_writes() {
         ]))
         .await
         .unwrap();
-    assert_eq!(revision(&answer.header), 3);
-    assert_eq!(values(ranged(&answer, 0)), ["old"]);
+    assert_eq!(revision(&result.header), 3);
+    assert_eq!(values(range_response(&result, 0)), ["old"]);
     assert_eq!(
-        revision(&ranged(&answer, 0).header),
+        revision(&range_response(&result, 0).header),
         2,
         "before the first write"
     );
     assert_eq!(
-        revision(&deleted(&answer, 1).header),
+        revision(&deleted(&result, 1).header),
         2,
         "nothing changed yet"
     );
-    assert_eq!(revision(&was_put(&answer, 2).header), 3);
-    assert_eq!(values(ranged(&answer, 3)), ["new"]);
-    assert_eq!(ranged(&answer, 3).kvs[0].mod_revision, 3);
-    assert_eq!(revision(&ranged(&answer, 3).header), 3);
+    assert_eq!(revision(&put_response(&result, 2).header), 3);
+    assert_eq!(values(range_response(&result, 3)), ["new"]);
+    assert_eq!(range_response(&result, 3).kvs[0].mod_revision, 3);
+    assert_eq!(revision(&range_response(&result, 3).header), 3);
     assert_eq!(
-        revision(&deleted(&answer, 4).header),
+        revision(&deleted(&result, 4).header),
         3,
         "something changed before"
     );
-    assert_eq!(deleted(&answer, 5).deleted, 1);
-    assert_eq!(ranged(&answer, 6).count, 0);
-    assert_eq!(keys(ranged(&answer, 7)), ["b"]);
-    assert!(was_put(&answer, 8).prev_kv.is_none());
-    for response in [&was_put(&answer, 2).header, &ranged(&answer, 3).header] {
+    assert_eq!(deleted(&result, 5).deleted, 1);
+    assert_eq!(range_response(&result, 6).count, 0);
+    assert_eq!(keys(range_response(&result, 7)), ["b"]);
+    assert!(put_response(&result, 8).prev_kv.is_none());
+    for response in [
+        &put_response(&result, 2).header,
+        &range_response(&result, 3).header,
+    ] {
         let header = response.as_ref().unwrap();
         assert_eq!(
             (header.cluster_id, header.member_id, header.raft_term),
@@ -307,16 +342,16 @@ async fn nested_compares_are_all_evaluated_before_anything_is_applied() {
         vec![put("seen", "yes").op()],
         vec![put("seen", "no").op()],
     );
-    let answer = raw
+    let response = raw
         .txn(always(vec![put("a", "1").op(), inner.clone().op()]))
         .await
         .unwrap();
-    let inner_answer = nested(&answer, 1);
+    let inner_response = nested(&response, 1);
     assert!(
-        !inner_answer.succeeded,
+        !inner_response.succeeded,
         "against the state before the whole txn"
     );
-    let header = inner_answer.header.unwrap_or_default();
+    let header = inner_response.header.unwrap_or_default();
     assert_eq!(
         header,
         pb::ResponseHeader::default(),
@@ -345,8 +380,8 @@ async fn events_of_a_txn_keep_the_order_of_its_operations() {
     ]))
     .await
     .unwrap();
-    let answer = watch.next().await;
-    let events: Vec<_> = answer.events.iter().map(event_text).collect();
+    let response = watch.next().await;
+    let events: Vec<_> = response.events.iter().map(event_text).collect();
     assert_eq!(
         events,
         ["+k/c=1@4", "+k/b=2@4", "-k/x@4", "-k/y@4", "+k/a=3@4"]
@@ -354,7 +389,7 @@ async fn events_of_a_txn_keep_the_order_of_its_operations() {
 }
 
 #[tokio::test]
-async fn ranges_at_a_revision_inside_a_write() {
+async fn a_txn_that_writes_can_read_past_revisions_but_no_future_one() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
@@ -366,13 +401,13 @@ async fn ranges_at_a_revision_inside_a_write() {
         }
         .op()
     };
-    let answer = raw
+    let response = raw
         .txn(always(vec![put("a", "3").op(), at(2), at(3), at(0)]))
         .await
         .unwrap();
-    assert_eq!(values(ranged(&answer, 1)), ["1"]);
-    assert_eq!(values(ranged(&answer, 2)), ["2"]);
-    assert_eq!(values(ranged(&answer, 3)), ["3"]);
+    assert_eq!(values(range_response(&response, 1)), ["1"]);
+    assert_eq!(values(range_response(&response, 2)), ["2"]);
+    assert_eq!(values(range_response(&response, 3)), ["3"]);
     refused(
         raw.txn(always(vec![put("a", "4").op(), at(6)])).await,
         Code::OutOfRange,
@@ -389,7 +424,7 @@ async fn txn_without_writes_is_a_read() {
         serializable: true,
         ..get("a")
     };
-    let answer = raw
+    let response = raw
         .txn(txn(
             vec![exists("a")],
             vec![get("a").op(), local.op(), range("a", "b").op()],
@@ -397,10 +432,10 @@ async fn txn_without_writes_is_a_read() {
         ))
         .await
         .unwrap();
-    assert_eq!((answer.succeeded, revision(&answer.header)), (true, 2));
-    assert_eq!(answer.responses.len(), 3);
+    assert_eq!((response.succeeded, revision(&response.header)), (true, 2));
+    assert_eq!(response.responses.len(), 3);
     for index in 0..3 {
-        assert_eq!(values(ranged(&answer, index)), ["1"]);
+        assert_eq!(values(range_response(&response, index)), ["1"]);
     }
     let future = pb::RangeRequest {
         revision: 9,
@@ -414,7 +449,7 @@ async fn txn_without_writes_is_a_read() {
 }
 
 #[tokio::test]
-async fn kubernetes_compaction_and_guaranteed_update_shapes() {
+async fn the_conditional_txns_of_kubernetes_work() {
     let server = Server::start();
     let raw = server.raw().await;
     // Kubernetes' compaction key: put if the version is as expected, otherwise read.
@@ -423,7 +458,7 @@ async fn kubernetes_compaction_and_guaranteed_update_shapes() {
             vec![cmp(
                 "compact_rev_key",
                 CompareResult::Equal,
-                Against::Version(version),
+                CompareOperand::Version(version),
             )],
             vec![put("compact_rev_key", value).op()],
             vec![get("compact_rev_key").op()],
@@ -431,14 +466,14 @@ async fn kubernetes_compaction_and_guaranteed_update_shapes() {
     };
     assert!(raw.txn(guard(0, "0")).await.unwrap().succeeded);
     let lost = raw.txn(guard(0, "9")).await.unwrap();
-    assert_eq!(ranged(&lost, 0).kvs[0].version, 1);
+    assert_eq!(range_response(&lost, 0).kvs[0].version, 1);
     // Delete if unchanged, otherwise read.
     let created = raw
         .txn(txn(
             vec![cmp(
                 "/registry/pods/a",
                 CompareResult::Equal,
-                Against::Mod(0),
+                CompareOperand::Mod(0),
             )],
             vec![put("/registry/pods/a", "pod").op()],
             vec![get("/registry/pods/a").op()],
@@ -451,16 +486,19 @@ async fn kubernetes_compaction_and_guaranteed_update_shapes() {
             vec![cmp(
                 "/registry/pods/a",
                 CompareResult::Equal,
-                Against::Mod(revision),
+                CompareOperand::Mod(revision),
             )],
             vec![del("/registry/pods/a").op()],
             vec![get("/registry/pods/a").op()],
         )
     };
     let stale = raw.txn(remove(at - 1)).await.unwrap();
-    assert_eq!(values(ranged(&stale, 0)), ["pod"]);
+    assert_eq!(values(range_response(&stale, 0)), ["pod"]);
     let removed = raw.txn(remove(at)).await.unwrap();
     assert_eq!(deleted(&removed, 0).deleted, 1);
     let missing = raw.txn(remove(at)).await.unwrap();
-    assert_eq!((missing.succeeded, ranged(&missing, 0).count), (false, 0));
+    assert_eq!(
+        (missing.succeeded, range_response(&missing, 0).count),
+        (false, 0)
+    );
 }

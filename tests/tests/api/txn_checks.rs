@@ -9,8 +9,8 @@ use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
     RawWatch, Server, ServerOptions, event_text, refused, watch_prefix,
     wire::{
-        Against, IntoOp, always, cmp, del, del_range, deleted, everything, exists, get, keys, put,
-        put_leased, ranged, revision, txn, values,
+        CompareOperand, IntoOp, always, cmp, del, del_range, deleted, everything, exists, get,
+        keys, put, put_leased, range_response, revision, txn, values,
     },
 };
 use tonic::Code;
@@ -19,7 +19,7 @@ const DUPLICATE: &str = "etcdserver: duplicate key given in txn request";
 const TOO_MANY: &str = "etcdserver: too many operations in txn request";
 
 #[tokio::test]
-async fn an_error_leaves_nothing_behind() {
+async fn a_txn_that_fails_writes_nothing() {
     let server = Server::start();
     let raw = server.raw().await;
     for value in ["1", "2", "3"] {
@@ -81,8 +81,8 @@ async fn an_error_leaves_nothing_behind() {
         refused(raw.txn(deep).await, code, &text);
         // Only the operations that will run are validated.
         let unchosen = txn(vec![exists("missing")], vec![bad], vec![get("a").op()]);
-        let answer = raw.txn(unchosen).await.unwrap();
-        assert_eq!(values(ranged(&answer, 0)), ["3"]);
+        let response = raw.txn(unchosen).await.unwrap();
+        assert_eq!(values(range_response(&response, 0)), ["3"]);
     }
     assert_eq!(raw.revision().await, 4);
     assert_eq!(keys(&raw.range(everything()).await.unwrap()), ["a"]);
@@ -102,7 +102,7 @@ async fn a_negative_revision_in_a_txn_is_compacted_only_below_the_compacted_one(
         .txn(always(vec![put("b", "1").op(), negative().op()]))
         .await
         .unwrap();
-    assert_eq!(values(ranged(&fresh, 1)), ["1"]);
+    assert_eq!(values(range_response(&fresh, 1)), ["1"]);
     raw.compact(2).await.unwrap();
     refused(
         raw.txn(always(vec![negative().op()])).await,
@@ -117,10 +117,11 @@ async fn a_negative_revision_in_a_txn_is_compacted_only_below_the_compacted_one(
 }
 
 #[tokio::test]
-async fn one_path_must_not_touch_a_put_key_twice() {
+async fn a_txn_that_may_write_a_key_twice_is_refused_as_duplicate_key() {
     let server = Server::start();
     let raw = server.raw().await;
     let p = |key: &str| put(key, "v").op();
+    // A nested transaction with these success and failure branches.
     let both = |left: Vec<pb::RequestOp>, right: Vec<pb::RequestOp>| {
         txn(vec![exists("missing")], left, right).op()
     };
@@ -183,8 +184,8 @@ async fn a_key_put_and_deleted_by_one_txn_is_gone() {
         del_range("k", "\0").op(),
         put("k2", "v").op(),
     ];
-    let answer = raw.txn(always(ops)).await.unwrap();
-    assert_eq!(deleted(&answer, 1).deleted, 1);
+    let response = raw.txn(always(ops)).await.unwrap();
+    assert_eq!(deleted(&response, 1).deleted, 1);
     assert_eq!(keys(&raw.range(everything()).await.unwrap()), ["k2"]);
     let events: Vec<_> = watch.events(3).await.iter().map(event_text).collect();
     assert_eq!(events, ["+k1=v@2", "-k1@2", "+k2=v@2"]);
@@ -245,7 +246,7 @@ async fn every_operation_is_checked_like_a_plain_request() {
             refused(raw.txn(request).await, Code::InvalidArgument, &text);
         }
     }
-    let compare = cmp("", CompareResult::Equal, Against::Version(0));
+    let compare = cmp("", CompareResult::Equal, CompareOperand::Version(0));
     refused(
         raw.txn(txn(vec![compare], vec![], vec![])).await,
         Code::InvalidArgument,
@@ -258,7 +259,8 @@ async fn the_number_of_operations_is_limited_at_every_level() {
     let server = Server::start_with(ServerOptions::new().flag("--max-txn-ops=4"));
     let raw = server.raw().await;
     let gets = |count: usize| vec![get("a").op(); count];
-    let compares = |count: usize| vec![cmp("a", CompareResult::Equal, Against::Version(0)); count];
+    let compares =
+        |count: usize| vec![cmp("a", CompareResult::Equal, CompareOperand::Version(0)); count];
     raw.txn(txn(compares(4), gets(4), gets(4))).await.unwrap();
     for request in [
         txn(compares(5), vec![], vec![]),
@@ -297,7 +299,7 @@ async fn the_default_limit_is_128_operations() {
 }
 
 #[tokio::test]
-async fn the_first_operation_that_is_wrong_decides_the_refusal() {
+async fn the_first_invalid_operation_determines_the_error() {
     let server = Server::start();
     let raw = server.raw().await;
     let empty = || pb::RequestOp { request: None };
@@ -310,7 +312,7 @@ async fn the_first_operation_that_is_wrong_decides_the_refusal() {
         .op()
     };
     let deep = |op: pb::RequestOp| always(vec![op]).op();
-    let no_compare_key = cmp("", CompareResult::Equal, Against::Version(0));
+    let no_compare_key = cmp("", CompareResult::Equal, CompareOperand::Version(0));
     for (request, text) in [
         (
             txn(vec![], vec![no_key()], vec![empty()]),

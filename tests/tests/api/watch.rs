@@ -31,7 +31,7 @@ async fn put_all(raw: &Raw, pairs: &[(&str, &str)]) {
 }
 
 #[tokio::test]
-async fn the_first_answer_is_created_and_events_follow() {
+async fn the_first_response_is_created_and_events_follow() {
     let server = Server::start();
     let mut client = server.client().await;
     client.put("a", "before", None).await.unwrap();
@@ -105,9 +105,9 @@ async fn ids_come_from_a_counter_that_skips_used_ones() {
     raw.put(put("a", "1")).await.unwrap();
     let mut seen = Vec::new();
     for _ in 0..6 {
-        let answer = watch.next().await;
-        assert_eq!(texts(&answer.events), ["+a=1@2"]);
-        seen.push(answer.watch_id);
+        let response = watch.next().await;
+        assert_eq!(texts(&response.events), ["+a=1@2"]);
+        seen.push(response.watch_id);
     }
     seen.sort_unstable();
     assert_eq!(seen, [0, 1, 2, 3, 4, 70], "each watch has the event once");
@@ -120,7 +120,7 @@ async fn ids_come_from_a_counter_that_skips_used_ones() {
 }
 
 #[tokio::test]
-async fn what_can_not_be_created_is_cancelled_at_once() {
+async fn an_invalid_watch_is_canceled_at_its_creation() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
@@ -130,24 +130,24 @@ async fn what_can_not_be_created_is_cancelled_at_once() {
         ..watch_key(key)
     };
     for request in [ended("b", "a"), ended("b", "b")] {
-        let answer = watch.create(request).await;
-        assert!(answer.canceled);
+        let response = watch.create(request).await;
+        assert!(response.canceled);
         assert_eq!(
-            (answer.watch_id, answer.cancel_reason.as_str()),
+            (response.watch_id, response.cancel_reason.as_str()),
             (-1, EMPTY_RANGE)
         );
-        assert_eq!(answer.compact_revision, 0);
+        assert_eq!(response.compact_revision, 0);
     }
     for start_revision in [-1, i64::MIN] {
-        let answer = watch
+        let response = watch
             .create(pb::WatchCreateRequest {
                 start_revision,
                 ..watch_key("a")
             })
             .await;
-        assert!(answer.canceled, "start revision {start_revision}");
+        assert!(response.canceled, "start revision {start_revision}");
         assert_eq!(
-            (answer.watch_id, answer.cancel_reason.as_str()),
+            (response.watch_id, response.cancel_reason.as_str()),
             (-1, COMPACTED)
         );
     }
@@ -159,7 +159,7 @@ async fn what_can_not_be_created_is_cancelled_at_once() {
 }
 
 #[tokio::test]
-async fn ranges_of_watches() {
+async fn a_watch_receives_the_events_of_its_key_range() {
     let server = Server::start();
     let raw = server.raw().await;
     let cases: [(&str, &str, &[&str]); 6] = [
@@ -201,7 +201,7 @@ async fn ranges_of_watches() {
 }
 
 #[tokio::test]
-async fn replay_starts_where_it_is_told() {
+async fn replay_begins_at_the_start_revision() {
     let server = Server::start();
     let raw = server.raw().await;
     put_all(&raw, &[("k/a", "1"), ("k/b", "1"), ("k/a", "2")]).await;
@@ -231,7 +231,7 @@ async fn replay_starts_where_it_is_told() {
 }
 
 #[tokio::test]
-async fn a_future_start_is_silent_until_it_is_reached() {
+async fn a_watch_of_a_future_revision_gets_no_events_before_that_revision() {
     let server = Server::start();
     let raw = server.raw().await;
     let request = pb::WatchCreateRequest {
@@ -245,7 +245,7 @@ async fn a_future_start_is_silent_until_it_is_reached() {
 }
 
 #[tokio::test]
-async fn a_start_below_the_compacted_revision_is_cancelled_with_it() {
+async fn a_watch_of_a_compacted_revision_is_canceled_with_the_compact_revision() {
     let server = Server::start();
     let raw = server.raw().await;
     put_all(&raw, &[("a", "1"), ("a", "2"), ("a", "3"), ("a", "4")]).await;
@@ -272,7 +272,7 @@ async fn a_start_below_the_compacted_revision_is_cancelled_with_it() {
 }
 
 #[tokio::test]
-async fn cancelling() {
+async fn a_cancel_ends_only_its_watch_and_an_unknown_id_is_ignored() {
     let server = Server::start();
     let raw = server.raw().await;
     let mut watch = RawWatch::open(&raw);
@@ -292,9 +292,9 @@ async fn cancelling() {
     );
     watch.cancel(id).await;
     put_all(&raw, &[("a", "unseen"), ("b", "seen")]).await;
-    let answer = watch.next().await;
+    let response = watch.next().await;
     assert_eq!(
-        (answer.watch_id, texts(&answer.events)),
+        (response.watch_id, texts(&response.events)),
         (other, vec!["+b=seen@3".to_owned()])
     );
 }
@@ -323,7 +323,7 @@ async fn a_client_that_closes_its_side_still_gets_events() {
 }
 
 #[tokio::test]
-async fn a_watch_of_etcd_client_filters() {
+async fn watch_filters_work_with_the_etcd_client_crate() {
     let server = Server::start();
     let mut client = server.client().await;
     let only = |filter| {
@@ -339,16 +339,16 @@ async fn a_watch_of_etcd_client_filters() {
         .await
         .unwrap();
     assert!(deletes.message().await.unwrap().unwrap().created());
-    let answer = deletes.message().await.unwrap().unwrap();
-    assert_eq!(answer.events().len(), 1);
-    assert_eq!(answer.events()[0].event_type(), EventType::Delete);
+    let response = deletes.message().await.unwrap().unwrap();
+    assert_eq!(response.events().len(), 1);
+    assert_eq!(response.events()[0].event_type(), EventType::Delete);
     let mut puts = client
         .watch("a", Some(only(WatchFilterType::NoDelete)))
         .await
         .unwrap();
     assert!(puts.message().await.unwrap().unwrap().created());
-    let answer = puts.message().await.unwrap().unwrap();
-    let values: Vec<_> = answer
+    let response = puts.message().await.unwrap().unwrap();
+    let values: Vec<_> = response
         .events()
         .iter()
         .map(|event| event.kv().unwrap().value())

@@ -82,7 +82,7 @@ async fn previous_values_are_those_of_the_revision_before() {
         let expected = [None, Some((b("1"), 2, 1)), Some((b("2"), 3, 2)), None];
         assert_eq!(previous, expected);
     }
-    // Compacted events can no longer be delivered.
+    // An event has no previous value if that value is compacted.
     raw.compaction(pb::CompactionRequest {
         revision: 4,
         physical: true,
@@ -96,7 +96,7 @@ async fn previous_values_are_those_of_the_revision_before() {
 }
 
 #[tokio::test]
-async fn all_events_of_a_revision_come_in_one_answer() {
+async fn all_events_of_a_revision_come_in_one_response() {
     let server = Server::start();
     let raw = server.raw().await;
     let (mut live, _) = RawWatch::on(&raw, watch_prefix("k/")).await;
@@ -115,9 +115,9 @@ async fn all_events_of_a_revision_come_in_one_answer() {
     for watch in [&mut live, &mut replayed] {
         let mut seen: BTreeMap<i64, usize> = BTreeMap::new();
         while seen.len() < 3 {
-            let answer = watch.next().await;
+            let response = watch.next().await;
             let mut here: BTreeMap<i64, usize> = BTreeMap::new();
-            for event in &answer.events {
+            for event in &response.events {
                 *here
                     .entry(event.kv.as_ref().unwrap().mod_revision)
                     .or_default() += 1;
@@ -135,7 +135,7 @@ async fn all_events_of_a_revision_come_in_one_answer() {
 }
 
 #[tokio::test]
-async fn catch_up_batches_tell_the_current_revision() {
+async fn catch_up_responses_have_the_current_revision_in_their_header() {
     const WRITES: i64 = 2_500;
     let server = Server::start();
     let raw = server.raw().await;
@@ -158,14 +158,14 @@ async fn catch_up_batches_tell_the_current_revision() {
     let (mut watch, _) = RawWatch::on(&raw, request).await;
     let mut last = 1;
     while last < current {
-        let answer = watch.next().await;
-        let header = revision(&answer.header);
+        let response = watch.next().await;
+        let header = revision(&response.header);
         assert!(
-            answer.events.len() <= 1000,
+            response.events.len() <= 1000,
             "{} revisions in one answer",
-            answer.events.len()
+            response.events.len()
         );
-        for event in &answer.events {
+        for event in &response.events {
             let at = event.kv.as_ref().unwrap().mod_revision;
             assert_eq!(at, last + 1, "in order, none missing, none twice");
             last = at;
@@ -176,16 +176,16 @@ async fn catch_up_batches_tell_the_current_revision() {
         );
     }
     raw.put(put("k/x", "v")).await.unwrap();
-    let answer = watch.next().await;
+    let response = watch.next().await;
     assert_eq!(
-        revision(&answer.header),
+        revision(&response.header),
         current + 1,
         "a synced one that of its events"
     );
 }
 
 #[tokio::test]
-async fn fragments_split_large_answers_only_on_request() {
+async fn fragments_split_large_responses_only_on_request() {
     const LIMIT: usize = 1_572_864 + 512 * 1024;
     let server = Server::start();
     let raw = server.raw().await;
@@ -202,20 +202,20 @@ async fn fragments_split_large_answers_only_on_request() {
         ..watch_prefix("k/")
     };
     let (mut whole, _) = RawWatch::on(&raw, request(false)).await;
-    let answer = whole.next().await;
-    assert_eq!(answer.events.len(), 4, "a revision in one answer");
-    assert!(!answer.fragment && prost::Message::encoded_len(&answer) > LIMIT);
+    let response = whole.next().await;
+    assert_eq!(response.events.len(), 4, "a revision in one answer");
+    assert!(!response.fragment && prost::Message::encoded_len(&response) > LIMIT);
     let (mut split, _) = RawWatch::on(&raw, request(true)).await;
     let mut events = Vec::new();
     let mut pieces = 0;
     loop {
-        let answer = split.next().await;
+        let response = split.next().await;
         pieces += 1;
-        let size = prost::Message::encoded_len(&answer);
+        let size = prost::Message::encoded_len(&response);
         assert!(size < LIMIT, "a piece of {size} bytes");
-        assert!(!answer.events.is_empty());
-        events.extend(answer.events);
-        if !answer.fragment {
+        assert!(!response.events.is_empty());
+        events.extend(response.events);
+        if !response.fragment {
             break;
         }
     }
@@ -227,9 +227,9 @@ async fn fragments_split_large_answers_only_on_request() {
     assert_eq!(keys, ["k/0", "k/1", "k/2", "k/3"]);
     // A small response has a single fragment, which is marked as the last one.
     raw.put(put("k/small", "v")).await.unwrap();
-    let answer = split.next().await;
-    assert!(!answer.fragment);
-    assert_eq!(texts(&answer.events), ["+k/small=v@4"]);
+    let response = split.next().await;
+    assert!(!response.fragment);
+    assert_eq!(texts(&response.events), ["+k/small=v@4"]);
 }
 
 #[tokio::test]
@@ -260,7 +260,7 @@ async fn leases_show_in_events() {
 }
 
 #[tokio::test]
-async fn watches_of_one_stream_and_of_many_see_the_same() {
+async fn watches_get_the_same_events_on_one_stream_and_on_separate_streams() {
     let server = Server::start();
     let raw = server.raw().await;
     let mut one = RawWatch::open(&raw);
@@ -285,10 +285,10 @@ async fn watches_of_one_stream_and_of_many_see_the_same() {
     }
     let mut seen: BTreeMap<i64, Vec<String>> = BTreeMap::new();
     while seen.len() < 50 || seen.values().any(|events| events.len() < 30) {
-        let answer = one.next().await;
-        seen.entry(answer.watch_id)
+        let response = one.next().await;
+        seen.entry(response.watch_id)
             .or_default()
-            .extend(texts(&answer.events));
+            .extend(texts(&response.events));
     }
     assert!(seen.values().all(|events| *events == expected));
 }
@@ -374,7 +374,7 @@ async fn a_slow_receiver_gets_everything_in_the_end() {
 }
 
 #[tokio::test]
-async fn resuming_after_a_restart_is_complete() {
+async fn a_watch_that_resumes_after_a_restart_misses_no_event() {
     let mut server = Server::start();
     let raw = server.raw().await;
     put_all(&raw, &[("k/a", "1"), ("k/b", "1"), ("k/a", "2")]).await;

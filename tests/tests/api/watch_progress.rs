@@ -9,27 +9,28 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     RawWatch, Server, ServerOptions, event_text, watch_key,
-    wire::{Against, IntoOp, cmp, del, get, put, revision, txn},
+    wire::{CompareOperand, IntoOp, cmp, del, get, put, revision, txn},
 };
 use std::time::Duration;
 
-/// Sends progress requests until one is answered. Also returns the events received before that.
+/// Sends progress requests until one gets a response, which has the watch id -1. Returns its
+/// revision, and the events received before it.
 async fn progress(watch: &mut RawWatch) -> (i64, Vec<String>) {
     let mut events = Vec::new();
     for _ in 0..200 {
         watch.progress().await;
-        while let Some(answer) = watch.next_within(Duration::from_millis(200)).await {
-            if answer.watch_id == -1 && answer.events.is_empty() && !answer.created {
-                return (revision(&answer.header), events);
+        while let Some(response) = watch.next_within(Duration::from_millis(200)).await {
+            if response.watch_id == -1 && response.events.is_empty() && !response.created {
+                return (revision(&response.header), events);
             }
-            events.extend(answer.events.iter().map(event_text));
+            events.extend(response.events.iter().map(event_text));
         }
     }
     panic!("no progress");
 }
 
 #[tokio::test]
-async fn progress_on_request_tells_the_current_revision() {
+async fn a_progress_request_returns_the_current_revision() {
     let server = Server::start();
     let raw = server.raw().await;
     raw.put(put("other", "1")).await.unwrap();
@@ -111,18 +112,18 @@ async fn progress_never_overtakes_a_replay() {
             })
             .await;
         let mut last = 1;
-        let mut told = 0;
-        while told < WRITES + 1 {
+        let mut notified = 0;
+        while notified < WRITES + 1 {
             watch.progress().await;
-            while let Some(answer) = watch.next_within(Duration::from_millis(100)).await {
-                for event in &answer.events {
+            while let Some(response) = watch.next_within(Duration::from_millis(100)).await {
+                for event in &response.events {
                     last = event.kv.as_ref().unwrap().mod_revision;
                 }
-                if answer.watch_id == -1 {
-                    told = revision(&answer.header);
+                if response.watch_id == -1 {
+                    notified = revision(&response.header);
                     assert!(
-                        last >= told,
-                        "progress {told} was told when {last} was sent"
+                        last >= notified,
+                        "progress {notified} was told when {last} was sent"
                     );
                     break;
                 }
@@ -133,7 +134,7 @@ async fn progress_never_overtakes_a_replay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn progress_is_true_amid_writes() {
+async fn progress_never_overtakes_the_events_of_concurrent_writes() {
     let server = Server::start();
     let raw = server.raw().await;
     let writer = {
@@ -146,28 +147,31 @@ async fn progress_is_true_amid_writes() {
         })
     };
     let (mut watch, _) = RawWatch::on(&raw, watch_key("k")).await;
-    let mut told = 0;
-    let mut answers = 0;
+    let mut notified = 0;
+    let mut responses = 0;
     while !writer.is_finished() {
         watch.progress().await;
-        while let Some(answer) = watch.next_within(Duration::from_millis(20)).await {
-            for event in &answer.events {
+        while let Some(response) = watch.next_within(Duration::from_millis(20)).await {
+            for event in &response.events {
                 let at = event.kv.as_ref().unwrap().mod_revision;
-                assert!(at > told, "the event of {at} came after progress {told}");
-            }
-            if answer.watch_id == -1 {
                 assert!(
-                    revision(&answer.header) >= told,
+                    at > notified,
+                    "the event of {at} came after progress {notified}"
+                );
+            }
+            if response.watch_id == -1 {
+                assert!(
+                    revision(&response.header) >= notified,
                     "progress does not go back"
                 );
-                told = revision(&answer.header);
-                answers += 1;
+                notified = revision(&response.header);
+                responses += 1;
                 break;
             }
         }
     }
     writer.await.unwrap();
-    assert!(answers > 0, "a synced watch is told its progress");
+    assert!(responses > 0, "a synced watch is told its progress");
 }
 
 #[tokio::test]
@@ -188,18 +192,18 @@ async fn periodic_progress_comes_to_watches_that_asked() {
     let mut notified = 0;
     // A watch without any event also gets notifications (etcd #17566).
     while notified < 3 {
-        let answer = watch.next().await;
-        assert!(answer.events.is_empty() && !answer.created && !answer.canceled);
-        assert_eq!(answer.watch_id, id, "the other watch did not ask");
-        let at = revision(&answer.header);
+        let response = watch.next().await;
+        assert!(response.events.is_empty() && !response.created && !response.canceled);
+        assert_eq!(response.watch_id, id, "the other watch did not ask");
+        let at = revision(&response.header);
         assert!((1..=2).contains(&at));
         notified += i32::from(at == 2);
     }
     raw.put(put("k", "1")).await.unwrap();
     let event = loop {
-        let answer = watch.next().await;
-        if !answer.events.is_empty() {
-            break answer;
+        let response = watch.next().await;
+        if !response.events.is_empty() {
+            break response;
         }
     };
     assert_eq!(
@@ -209,7 +213,7 @@ async fn periodic_progress_comes_to_watches_that_asked() {
 }
 
 #[tokio::test]
-async fn the_way_kubernetes_watches() {
+async fn the_list_and_watch_pattern_of_kubernetes_works() {
     let options = ServerOptions::new().flag("--watch-progress-notify-interval=200ms");
     let server = Server::start_with(options);
     let raw = server.raw().await;
@@ -220,7 +224,7 @@ async fn the_way_kubernetes_watches() {
             vec![cmp(
                 &key,
                 pb::compare::CompareResult::Equal,
-                Against::Mod(0),
+                CompareOperand::Mod(0),
             )],
             vec![put(&key, value).op()],
             vec![get(&key).op()],
@@ -232,7 +236,7 @@ async fn the_way_kubernetes_watches() {
             vec![cmp(
                 &key,
                 pb::compare::CompareResult::Equal,
-                Against::Mod(at),
+                CompareOperand::Mod(at),
             )],
             vec![put(&key, value).op()],
             vec![get(&key).op()],
@@ -267,15 +271,15 @@ async fn the_way_kubernetes_watches() {
     let mut seen = Vec::new();
     let mut progressed = 0;
     while progressed < 7 {
-        let answer = holdfast_tests::soon("an answer", stream.message())
+        let response = holdfast_tests::soon("an answer", stream.message())
             .await
             .unwrap()
             .unwrap();
-        if answer.events().is_empty() {
-            progressed = answer.header().unwrap().revision();
+        if response.events().is_empty() {
+            progressed = response.header().unwrap().revision();
             stream.request_progress().await.unwrap();
         }
-        for event in answer.events() {
+        for event in response.events() {
             let kv = event.kv().unwrap();
             let previous = event.prev_kv().map(|kv| kv.mod_revision());
             seen.push((event.event_type(), kv.mod_revision(), previous));

@@ -1,4 +1,7 @@
 //! AccessApply is one atomic, conditional and audited command, which disturbs no other user.
+//!
+//! Here, an "apply" is one such call. A `merging` request keeps the users and roles that it does
+//! not name, and a `pruning` request deletes them.
 
 use crate::{data::random, tenants::limits::limit};
 use holdfast_proto::{
@@ -6,15 +9,15 @@ use holdfast_proto::{
     etcdserverpb::LeaseGrantRequest,
 };
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite},
     PATIENCE, Raw, RawWatch, Server,
     access::{merging, pruning, role, spec, trusting, user},
     bad_token,
     cluster::{Cluster, ClusterOptions, Tenant},
-    denied, eventually, fails, holdfast_only,
-    security::{AuditFile, audit::Audited},
-    turned_away, watch_key,
+    denied, denied_or_bad_token, eventually, fails, holdfast_only,
+    security::{AuditFile, audit::AuditedServer},
+    watch_key,
     wire::{get, put},
 };
 use rand::RngExt;
@@ -36,9 +39,11 @@ fn numbered(numbers: Range<usize>, key: &str) -> AccessSpec {
     all
 }
 
-/// The roles and users in which the two states differ. Each advances the auth revision.
+/// The kill test alternates between two states. They differ in this many roles and users, and each
+/// difference advances the auth revision by one.
 const CHANGES: u64 = 250;
 
+/// The index of the state that belongs to this auth revision.
 fn parity(revision: u64) -> usize {
     (revision / CHANGES % 2) as usize
 }
@@ -74,8 +79,8 @@ async fn a_kill_during_an_apply_leaves_the_old_or_the_new_state() {
         let root = cluster.raw(leader);
         let first = root.auth_revision().await;
         let writer = tokio::spawn(alternate(root.clone(), states.clone(), first));
-        let has_begun = async || (root.auth_revision().await > first).then_some(());
-        eventually(PATIENCE, "the first apply", has_begun).await;
+        let has_started = async || (root.auth_revision().await > first).then_some(());
+        eventually(PATIENCE, "the first apply", has_started).await;
         tokio::time::sleep(Duration::from_millis(random.random_range(0..200))).await;
         let killed = if round % 2 == 0 {
             vec![leader]
@@ -89,6 +94,7 @@ async fn a_kill_during_an_apply_leaves_the_old_or_the_new_state() {
         cluster.restart_all(&killed);
         cluster.wait_healthy().await;
         let revision = cluster.raw(0).auth_revision().await;
+        // The apply that was in flight took effect completely or not at all.
         assert!(
             [acknowledged, acknowledged + CHANGES].contains(&revision),
             "{revision} after {acknowledged}"
@@ -125,6 +131,7 @@ async fn of_two_changing_applies_on_one_revision_one_is_refused() {
         let (state, revision) = roots[2].access_export().await;
         let number = 2 * round + winner;
         assert_eq!(state.users, numbered(number..number + 1, "a").users);
+        // The winner created a user and a role, and deleted those of the previous round.
         assert_eq!(revision, auth_revision + if round == 0 { 2 } else { 4 });
     }
 }
@@ -132,11 +139,11 @@ async fn of_two_changing_applies_on_one_revision_one_is_refused() {
 #[tokio::test]
 async fn only_changed_users_lose_their_tokens_watches_and_leases() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let (root, rights) = (&guarded.root, [(Readwrite, "a", "")]);
+    let auth_server = AuthServer::start().await;
+    let (root, rights) = (&auth_server.root, [(Readwrite, "a", "")]);
     let (mut clients, mut watches) = (Vec::new(), Vec::new());
     for (id, name) in (1..).zip(["kept", "narrowed", "revoked", "pruned"]) {
-        let client = guarded.user(name, &rights).await;
+        let client = auth_server.user(name, &rights).await;
         client
             .grant(LeaseGrantRequest { ttl: 3600, id })
             .await
@@ -144,6 +151,8 @@ async fn only_changed_users_lose_their_tokens_watches_and_leases() {
         watches.push(RawWatch::on(&client, watch_key("a")).await.0);
         clients.push(client);
     }
+    // `kept` is unchanged, the role of `narrowed` loses its permission, `revoked` loses its role,
+    // and `pruned` is deleted.
     let roles = vec![role("kept", &rights), role("narrowed", &[])];
     let users = vec![
         user("root", &["root"]),
@@ -162,9 +171,9 @@ async fn only_changed_users_lose_their_tokens_watches_and_leases() {
     }
     denied(clients[1].range(get("a")).await);
     bad_token(clients[2].range(get("a")).await);
-    turned_away(clients[3].range(get("a")).await);
+    denied_or_bad_token(clients[3].range(get("a")).await);
     // A changed user keeps its password.
-    denied(guarded.login("revoked").await.range(get("a")).await);
+    denied(auth_server.login("revoked").await.range(get("a")).await);
     let rest = async || root.leases().await.ok().filter(|ids| !ids.contains(&4));
     let rest = eventually(PATIENCE, "the pruned user's lease expires", rest).await;
     assert_eq!(rest.len(), 3);
@@ -173,11 +182,11 @@ async fn only_changed_users_lose_their_tokens_watches_and_leases() {
 #[tokio::test]
 async fn an_apply_that_locks_out_root_or_the_caller_is_refused() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("boss", &[]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("boss", &[]).await;
     root.user_grant_role("boss", "root").await.unwrap();
-    let boss = guarded.login("boss").await;
+    let boss = auth_server.login("boss").await;
     let before = root.access_export().await;
     let only = |name: &str, roles: &[&str]| spec(vec![], vec![user(name, roles)]);
     for request in [
@@ -197,6 +206,7 @@ async fn an_apply_that_locks_out_root_or_the_caller_is_refused() {
         }
     }
     assert_eq!(root.access_export().await, before);
+    // Another administrator may take the role from `boss`.
     root.access_apply(merging(only("boss", &[]))).await.unwrap();
 }
 
@@ -252,7 +262,7 @@ async fn wait_recorded(file: &AuditFile, names: &[&str], count: usize) {
 #[tokio::test]
 async fn each_change_of_an_apply_has_an_audit_record() {
     holdfast_only!();
-    let audited = Audited::start("", &["--oidc-allowed-origins=https://issuer.test"]).await;
+    let audited = AuditedServer::start("", &["--oidc-allowed-origins=https://issuer.test"]).await;
     for request in [
         merging(numbered(0..2, "a")),
         merging(trusting("company", "https://issuer.test")),
@@ -262,8 +272,14 @@ async fn each_change_of_an_apply_has_an_audit_record() {
         },
         pruning(numbered(0..1, "b")),
     ] {
-        audited.guarded.root.access_apply(request).await.unwrap();
+        audited
+            .auth_server
+            .root
+            .access_apply(request)
+            .await
+            .unwrap();
     }
+    // These were created, and then changed or deleted. `user0` was only created.
     let changed = ["role0", "role1", "user1", "app", "company"];
     wait_recorded(&audited.file, &changed, 2).await;
     wait_recorded(&audited.file, &["user0"], 1).await;
@@ -272,11 +288,11 @@ async fn each_change_of_an_apply_has_an_audit_record() {
 #[tokio::test]
 async fn a_thousand_users_and_roles_are_applied_with_a_record_each() {
     holdfast_only!();
-    let audited = Audited::start("", &[]).await;
-    let (root, all) = (&audited.guarded.root, numbered(0..1_000, "a"));
-    let begun = Instant::now();
+    let audited = AuditedServer::start("", &[]).await;
+    let (root, all) = (&audited.auth_server.root, numbered(0..1_000, "a"));
+    let started_at = Instant::now();
     root.access_apply(merging(all.clone())).await.unwrap();
-    eprintln!("1,000 users and 1,000 roles: {:?}", begun.elapsed());
+    eprintln!("1,000 users and 1,000 roles: {:?}", started_at.elapsed());
     assert_eq!(root.user_list().await.unwrap().len(), 1_001);
     let mut names: Vec<_> = all.roles.iter().map(|role| role.name.as_str()).collect();
     names.extend(all.users[1..].iter().map(|user| user.name.as_str()));
@@ -286,7 +302,7 @@ async fn a_thousand_users_and_roles_are_applied_with_a_record_each() {
 #[tokio::test]
 async fn long_names_are_audited_whole_and_do_not_multiply_the_records() {
     holdfast_only!();
-    let audited = Audited::start("", &["--oidc-allowed-origins=https://issuer.test"]).await;
+    let audited = AuditedServer::start("", &["--oidc-allowed-origins=https://issuer.test"]).await;
     let (mut all, subject) = (numbered(0..100, "a"), "s".repeat(256));
     all.issuers = trusting("company", "https://issuer.test").issuers;
     all.issuers[0].subjects = vec![holdfast_proto::admin::RoleBinding {
@@ -295,7 +311,7 @@ async fn long_names_are_audited_whole_and_do_not_multiply_the_records() {
     }];
     all.issuers[0].groups.clear();
     audited
-        .guarded
+        .auth_server
         .root
         .access_apply(merging(all))
         .await

@@ -7,7 +7,7 @@ use std::{
 };
 
 use holdfast_tests::{
-    CTL_TIMEOUTS, Guarded, Kind, ROOT_PASSWORD, Running, Server, holdfast_only, password_of,
+    AuthServer, CTL_TIMEOUTS, Kind, ROOT_PASSWORD, Running, Server, holdfast_only, password_of,
     security::holdfastctl, wire::put,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
@@ -52,6 +52,7 @@ fn save(server: &Server, name: &str, text: &str) {
     fs::rename(part, server.folder().join(name)).unwrap();
 }
 
+/// A random subset, in the original order.
 fn some_of<T: Copy>(random: &mut StdRng, all: &[T]) -> Vec<T> {
     all.iter()
         .copied()
@@ -59,13 +60,16 @@ fn some_of<T: Copy>(random: &mut StdRng, all: &[T]) -> Vec<T> {
         .collect()
 }
 
+/// Joins the items with commas, in random order.
 fn shuffled(random: &mut StdRng, mut items: Vec<String>) -> String {
     items.shuffle(random);
     items.join(", ")
 }
 
-/// A file in random order and in flow style, and its normal form.
+/// A random access file, unordered and in YAML's flow style, and the text that `access export` must
+/// print after that file is applied.
 fn random_file(random: &mut StdRng) -> (String, String) {
+    /// Each range as the file spells it, and as the export does.
     const RANGES: [(&str, &str); 5] = [
         (r#"from: "\0""#, r#"prefix: """#),
         ("from: /a/, to: /a0", "prefix: /a/"),
@@ -73,6 +77,7 @@ fn random_file(random: &mut StdRng) -> (String, String) {
         ("key: {base64: eAo=}", r#"key: "x\n""#),
         ("prefix: {base64: /w==}", r#"from: {base64: "/w=="}"#),
     ];
+    // Names that need quotes in YAML.
     let mut names = some_of(random, &["\"1\"", "\"a: b\"", "\"null\""]);
     names.push("shop");
     let (mut normal, mut roles) = ("roles:\n".to_owned(), Vec::new());
@@ -101,6 +106,7 @@ fn random_file(random: &mut StdRng) -> (String, String) {
             normal += &format!("    roles: [{}]\n", granted.join(", "));
         }
         normal += &format!("    limits:\n      quota-bytes: {size}Mi\n");
+        // The file repeats each role and gives the size in KiB. The export does neither.
         let twice = granted.repeat(2).into_iter().map(str::to_owned).collect();
         let (granted, size) = (shuffled(random, twice), size << 10);
         users.push(format!(
@@ -115,15 +121,17 @@ fn random_file(random: &mut StdRng) -> (String, String) {
 #[tokio::test]
 async fn after_apply_with_prune_the_export_is_the_normalised_file() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let (server, root) = (&guarded.server, &guarded.root);
+    let auth_server = AuthServer::start().await;
+    let (server, root) = (&auth_server.server, &auth_server.root);
     save(
         server,
         "token",
         &root.authenticate("root", ROOT_PASSWORD).await.unwrap(),
     );
     let access = |line: &str| ctl(server, &format!("access {line} --token-file token"), 0);
-    guarded.add_user("alice", &[(Kind::Write, "k", "")]).await;
+    auth_server
+        .add_user("alice", &[(Kind::Write, "k", "")])
+        .await;
     let seed = std::env::var("HOLDFAST_SEED").map_or(1, |seed| seed.parse::<u64>().unwrap());
     eprintln!("HOLDFAST_SEED={seed}");
     let random = &mut StdRng::seed_from_u64(seed);
@@ -148,6 +156,7 @@ fn diff_shows_what_apply_then_changes() {
     save(server, "first", &ctl(server, "access export", 0));
     assert!(ctl(server, "access diff -f first --prune", 0).starts_with("No differences"));
     save(server, "f", SHOP);
+    // The exit code 9 means that there are differences.
     let diff = ctl_json(server, "access diff -f f", 9);
     assert_eq!(
         diff["changes"][1],
@@ -161,6 +170,7 @@ fn diff_shows_what_apply_then_changes() {
     let export = ctl_json(server, "access export", 0);
     assert_eq!(export["spec"]["users"]["bob"], json!({"roles": ["shop"]}));
 
+    // The apply above has advanced the auth revision, so the same command line is now refused.
     save(server, "f", &SHOP.replace("[shop]", "[holdfast:backup]"));
     assert!(ctl(server, &apply, 1).contains("revision"));
     let lines = "  bob:\n-   roles: [shop]\n+   roles: [holdfast:backup]";
@@ -178,6 +188,7 @@ fn a_refused_file_is_named_with_its_line_and_changes_nothing() {
     holdfast_only!();
     let server = &Server::start();
     let before = ctl(server, "access export", 0);
+    // An invalid addition to the file, and the line that the error must name.
     for (more, line) in [
         ("  alice:\n    roles:\n      - shop\n      - unknown\n", 11),
         ("    limits: {unknown: 1}\n", 8),
@@ -201,7 +212,7 @@ fn a_refused_file_is_named_with_its_line_and_changes_nothing() {
 }
 
 #[test]
-fn whoami_can_i_and_who_can_explain_their_answers() {
+fn whoami_can_i_and_who_can_explain_their_results() {
     holdfast_only!();
     let server = &Server::start();
     let mut apply = command(server, "access apply -f -")
@@ -220,6 +231,7 @@ fn whoami_can_i_and_who_can_explain_their_answers() {
     let caller = ctl(server, "whoami", 0);
     let expected = "Tenant: inside\nUser: root\nRoles: [root]\nMethod: certificate\nExpires: ";
     assert!(caller.starts_with(expected), "{caller}");
+    // The exit code 10 means "no".
     for (line, code, expected) in [
         ("can-i write k --from-key", 0, "yes\nGranted by: [root]\n"),
         (
@@ -233,6 +245,11 @@ fn whoami_can_i_and_who_can_explain_their_answers() {
             "no\nPartly granted by: [shop]\nMissing: {access: read, from: /shop0, to: /z}\n",
         ),
         (
+            "who-can read / --prefix",
+            0,
+            "user bob, partly granted by [shop]\nuser root, granted by [root]\n",
+        ),
+        (
             "who-can read /shop/ --prefix",
             0,
             "user bob, granted by [shop]\nuser root, granted by [root]\n",
@@ -240,13 +257,13 @@ fn whoami_can_i_and_who_can_explain_their_answers() {
     ] {
         assert_eq!(ctl(server, line, code), expected);
     }
-    let answer = ctl_json(server, "can-i readwrite /shop/ --prefix --as bob", 10);
-    assert_eq!(answer["allowed"], false);
+    let response = ctl_json(server, "can-i readwrite /shop/ --prefix --as bob", 10);
+    assert_eq!(response["allowed"], false);
     assert_eq!(
-        answer["uncovered"],
+        response["uncovered"],
         json!([{"access": "write", "prefix": "/shop/"}])
     );
-    let root = json!({"kind": "user", "name": "root", "roles": ["root"]});
+    let root = json!({"kind": "user", "name": "root", "roles": ["root"], "partial": false});
     assert_eq!(
         ctl_json(server, "who-can write k", 0)["grantees"],
         json!([root])
@@ -258,8 +275,8 @@ fn whoami_can_i_and_who_can_explain_their_answers() {
 #[tokio::test]
 async fn a_watch_continues_with_the_new_token_in_the_file() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let (server, root) = (&guarded.server, &guarded.root);
+    let auth_server = AuthServer::start().await;
+    let (server, root) = (&auth_server.server, &auth_server.root);
     let whoami = "whoami --token-file token";
     assert!(ctl(server, whoami, 128).contains("cannot read --token-file token"));
     save(server, "token", "\n");
@@ -270,20 +287,20 @@ async fn a_watch_continues_with_the_new_token_in_the_file() {
     // With two users, the first token can become invalid while the second is in the file.
     let mut tokens = Vec::new();
     for name in ["old", "new"] {
-        guarded.add_user(name, &[(Kind::Read, "k", "")]).await;
+        auth_server.add_user(name, &[(Kind::Read, "k", "")]).await;
         tokens.push(root.authenticate(name, &password_of(name)).await.unwrap() + "\n");
     }
     save(server, "token", &tokens[0]);
     assert_eq!(ctl_json(server, whoami, 0)["user"], "old");
     let watch = Running::start(&mut command(server, "watch k --rev 1 --token-file token"));
     root.put(put("k", "first")).await.unwrap();
-    watch.wait_says("first");
+    watch.wait_for_line("first");
     save(server, "token", &tokens[1]);
     root.change_password("old", "another long password")
         .await
         .unwrap();
     root.put(put("k", "second")).await.unwrap();
-    watch.wait_says("second");
+    watch.wait_for_line("second");
     assert_eq!(
         watch.output.lines(),
         ["PUT", "k", "first", "PUT", "k", "second"]

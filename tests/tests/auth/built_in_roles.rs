@@ -1,4 +1,4 @@
-//! What each built-in role gets from every RPC, in `default` and in another tenant.
+//! Checks which RPCs each built-in role may call, in `default` and in another tenant.
 
 use super::{
     rpc_table::{Need, refusable},
@@ -9,10 +9,10 @@ use holdfast_proto::{
     etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
 };
 use holdfast_tests::{
-    Guarded, Kind, Raw, ServerOptions,
+    AuthServer, Kind, Raw, ServerOptions,
     access::{merging, spec, user},
     denied, holdfast_only,
-    security::audit::Audited,
+    security::audit::AuditedServer,
 };
 use prost::Message;
 use tonic::Status;
@@ -21,7 +21,10 @@ use tonic::Status;
 const ROLES: [(&str, &[&str]); 4] = [
     ("holdfast:backup", &["Snapshot", "Hash", "HashKV"]),
     ("holdfast:maintenance", &["Compact", "Defragment"]),
-    ("holdfast:monitoring", &["Top", "TenantGetOwn"]),
+    (
+        "holdfast:monitoring",
+        &["Top", "TenantGetOwn", "TenantCertificates"],
+    ),
     (
         "holdfast:auditor",
         &[
@@ -33,35 +36,38 @@ const ROLES: [(&str, &[&str]); 4] = [
             "GetUserLimits",
             "GetRoleLimits",
             "AccessExport",
+            "ListRevocations",
         ],
     ),
 ];
 
 #[track_caller]
-fn served_if<T: std::fmt::Debug>(is_allowed: bool, answer: Result<T, Status>) {
+fn assert_served_if<T: std::fmt::Debug>(is_allowed: bool, response: Result<T, Status>) {
     if is_allowed {
-        answer.unwrap();
+        response.unwrap();
     } else {
-        denied(answer);
+        denied(response);
     }
 }
 
 /// Makes `role` the only role of the user `u`, and logs in.
-async fn holder(guarded: &Guarded, role: &str) -> Raw {
+async fn login_with_role(auth_server: &AuthServer, role: &str) -> Raw {
     let request = merging(spec(vec![], vec![user("u", &[role])]));
-    guarded.root.access_apply(request).await.unwrap();
-    guarded.login("u").await
+    auth_server.root.access_apply(request).await.unwrap();
+    auth_server.login("u").await
 }
 
+/// Calls every RPC with each role. `is_default` says whether `options` select the tenant `default`,
+/// where the monitoring role also sees the platform.
 async fn check_table(options: ServerOptions, is_default: bool) {
-    let audited = Audited::start_with(options, "", &[]).await;
-    let guarded = &audited.guarded;
+    let audited = AuditedServer::start_with(options, "", &[]).await;
+    let auth_server = &audited.auth_server;
     for name in ["u", "somebody"] {
-        guarded.add_user(name, &[]).await;
+        auth_server.add_user(name, &[]).await;
     }
     for (role, methods) in ROLES {
-        let client = holder(guarded, role).await;
-        let before = guarded.root.access_export().await;
+        let client = login_with_role(auth_server, role).await;
+        let before = auth_server.root.access_export().await;
         let sees_platform = is_default && role == "holdfast:monitoring";
         for row in refusable() {
             eprintln!("{role}: {}", row.path);
@@ -69,16 +75,16 @@ async fn check_table(options: ServerOptions, is_default: bool) {
             let is_added = methods.contains(&method)
                 || (sees_platform
                     && matches!(method, "TenantList" | "EncryptionStatus" | "UpgradeStatus"));
-            let answer = with_code(&row, call(&client, &row).await);
+            let response = with_code(&row, call(&client, &row).await);
             match row.need {
-                Need::Nothing | Need::User => permitted(row.path, answer),
-                Need::Keys | Need::Root => served_if(is_added, answer),
+                Need::Nothing | Need::User => permitted(row.path, response),
+                Need::Keys | Need::Root => assert_served_if(is_added, response),
             }
         }
         check_variants(&client, role, sees_platform).await;
-        assert_eq!(guarded.root.access_export().await, before);
+        assert_eq!(auth_server.root.access_export().await, before);
     }
-    assert_eq!(guarded.root.revision().await, 1);
+    assert_eq!(auth_server.root.revision().await, 1);
 }
 
 /// The RPCs for which the rights depend on the request, or the response on the rights.
@@ -89,15 +95,15 @@ async fn check_variants(client: &Raw, role: &str, sees_platform: bool) {
             member_id: 0,
             alarm: AlarmType::Nospace.into(),
         };
-        served_if(role == "holdfast:maintenance", client.alarm(request).await);
+        assert_served_if(role == "holdfast:maintenance", client.alarm(request).await);
     }
     let diff = AccessApplyRequest {
         dry_run: true,
         ..merging(spec(vec![], vec![user("u", &["root"])]))
     };
-    served_if(role == "holdfast:auditor", client.access_apply(diff).await);
+    assert_served_if(role == "holdfast:auditor", client.access_apply(diff).await);
     denied(client.can_i("somebody", (Kind::Read, "a", "")).await);
-    let health = client.call_anything("/holdfast.admin.v1.Admin/Health", Default::default());
+    let health = client.call_by_path("/holdfast.admin.v1.Admin/Health", Default::default());
     let health = HealthResponse::decode(health.await.unwrap().unwrap()).unwrap();
     assert_eq!(health.platform.is_some(), sees_platform, "{role}");
     assert_eq!(client.who_am_i().await.unwrap().roles, [role]);
@@ -120,12 +126,12 @@ async fn a_built_in_role_gets_only_its_rpcs_in_default() {
 async fn no_built_in_role_can_raise_its_rights() {
     holdfast_only!();
     for options in [ServerOptions::new(), ServerOptions::platform()] {
-        let guarded = Guarded::start_with(options).await;
-        guarded.add_user("u", &[]).await;
+        let auth_server = AuthServer::start_with(options).await;
+        auth_server.add_user("u", &[]).await;
         let roles = ROLES.map(|(role, _)| role);
         for role in roles {
-            let client = holder(&guarded, role).await;
-            let before = guarded.root.access_export().await;
+            let client = login_with_role(&auth_server, role).await;
+            let before = auth_server.root.access_export().await;
             for wanted in roles
                 .into_iter()
                 .chain(["u", "root", "holdfast:platform-admin"])
@@ -145,7 +151,7 @@ async fn no_built_in_role_can_raise_its_rights() {
             let mut admin = AdminClient::new(client.carrier.clone());
             denied(admin.set_user_limits(weight("u")).await);
             denied(admin.set_role_limits(weight(role)).await);
-            assert_eq!(guarded.root.access_export().await, before);
+            assert_eq!(auth_server.root.access_export().await, before);
         }
     }
 }

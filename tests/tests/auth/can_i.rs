@@ -1,4 +1,4 @@
-//! What the server says about a user's rights agrees with what the user's requests get.
+//! The results of `CanI` and `WhoCan` must agree with the authorization of real requests.
 
 use crate::data::random;
 use holdfast_proto::{
@@ -7,7 +7,7 @@ use holdfast_proto::{
     authpb,
 };
 use holdfast_tests::{
-    Call, Guarded,
+    AuthServer, Call,
     Kind::{self, Read, Readwrite, Write},
     Permission, Raw,
     access::{merging, permission, role, spec, user},
@@ -24,7 +24,7 @@ const BETWEEN: [&str; 5] = ["0", "a0", "b0", "c0", "d0"];
 const ROLES: [&str; 4] = ["r0", "r1", "r2", "r3"];
 const USERS: [&str; 3] = ["u0", "u1", "u2"];
 
-/// A key, a range, or all keys, from the bound with the index `start`.
+/// A permission that starts at `BOUNDS[start]`: for that key, up to a later bound, or without end.
 fn random_permission(random: &mut StdRng, start: usize) -> Permission<'static> {
     let end = match random.random_range(start..=BOUNDS.len()) {
         end if end == start => "",
@@ -106,13 +106,13 @@ fn granting(state: &AccessSpec, index: usize, asked: Permission<'_>) -> Vec<Stri
 }
 
 /// The uncovered parts are exactly what was asked for and is refused.
-fn check_uncovered(answer: &CanIResponse, asked: Permission<'_>, refused: &[Probe]) {
-    assert_eq!(answer.uncovered.is_empty(), answer.allowed, "{asked:?}");
+fn check_uncovered(response: &CanIResponse, asked: Permission<'_>, refused: &[Probe]) {
+    assert_eq!(response.uncovered.is_empty(), response.allowed, "{asked:?}");
     for probe in probes() {
         assert_eq!(
-            answer.uncovered.iter().any(|part| covers(part, probe)),
+            response.uncovered.iter().any(|part| covers(part, probe)),
             covers(&permission(asked), probe) && refused.contains(&probe),
-            "{probe:?} of {asked:?}: {answer:?}"
+            "{probe:?} of {asked:?}: {response:?}"
         );
     }
 }
@@ -127,6 +127,7 @@ async fn can_i_and_who_can_agree_with_real_requests() {
     for _ in 0..if full_size() { 200 } else { 5 } {
         let state = random_spec(&mut random);
         root.access_apply(merging(state.clone())).await.unwrap();
+        // Find out by real requests which single keys each user cannot read or write.
         let mut refused = USERS.map(|_| Vec::<Probe>::new());
         for (client, refused) in clients.iter().zip(&mut refused) {
             for (kind, key) in probes() {
@@ -137,19 +138,26 @@ async fn can_i_and_who_can_agree_with_real_requests() {
         }
         for start in (0..BOUNDS.len()).cycle().take(12) {
             let asked = random_permission(&mut random, start);
-            let mut served = vec![("root".to_owned(), vec!["root".to_owned()])];
+            // What `WhoCan` must list: user, granting roles, and whether they grant only a part.
+            let mut served = vec![("root".to_owned(), vec!["root".to_owned()], false)];
             for (index, client) in clients.iter().enumerate() {
-                let answer = client.can_i("", asked).await.unwrap();
-                assert_eq!(root.can_i(USERS[index], asked).await.unwrap(), answer);
-                assert_eq!(answer.allowed, is_served(client, asked).await, "{asked:?}");
-                assert_eq!(answer.roles, granting(&state, index, asked), "{asked:?}");
-                check_uncovered(&answer, asked, &refused[index]);
-                if answer.allowed {
-                    served.push((USERS[index].to_owned(), answer.roles));
+                let response = client.can_i("", asked).await.unwrap();
+                assert_eq!(root.can_i(USERS[index], asked).await.unwrap(), response);
+                assert_eq!(
+                    response.allowed,
+                    is_served(client, asked).await,
+                    "{asked:?}"
+                );
+                assert_eq!(response.roles, granting(&state, index, asked), "{asked:?}");
+                check_uncovered(&response, asked, &refused[index]);
+                if !response.roles.is_empty() {
+                    served.push((USERS[index].to_owned(), response.roles, !response.allowed));
                 }
             }
             let grantees = root.who_can(asked).await.unwrap().grantees.into_iter();
-            let mut listed: Vec<_> = grantees.map(|who| (who.name, who.roles)).collect();
+            let mut listed: Vec<_> = grantees
+                .map(|who| (who.name, who.roles, who.partial))
+                .collect();
             listed.sort();
             assert_eq!(listed, served, "{asked:?}");
         }
@@ -157,11 +165,45 @@ async fn can_i_and_who_can_agree_with_real_requests() {
 }
 
 #[tokio::test]
+async fn who_can_lists_the_backup_role_and_readers_of_a_part() {
+    holdfast_only!();
+    let auth_server = AuthServer::start().await;
+    let users = vec![
+        user("backup", &["holdfast:backup"]),
+        user("one", &["one-key"]),
+    ];
+    let state = spec(vec![role("one-key", &[(Read, "b", "")])], users);
+    auth_server.root.access_apply(merging(state)).await.unwrap();
+    // Each listed user, and whether it has only a part of the permission.
+    for (kind, expected) in [
+        (
+            Read,
+            &[("backup", false), ("one", true), ("root", false)][..],
+        ),
+        (
+            Readwrite,
+            &[("backup", true), ("one", true), ("root", false)],
+        ),
+        (Write, &[("root", false)]),
+    ] {
+        let response = auth_server.root.who_can((kind, "a", "c")).await.unwrap();
+        let mut listed = Vec::from_iter(
+            response
+                .grantees
+                .iter()
+                .map(|who| (&*who.name, who.partial)),
+        );
+        listed.sort_unstable();
+        assert_eq!(listed, expected, "{kind:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_denial_keeps_its_message_and_has_a_header_with_the_reason() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let alice = guarded.user("alice", &[(Read, "x", "")]).await;
-    for (answer, expected) in [
+    let auth_server = AuthServer::start().await;
+    let alice = auth_server.user("alice", &[(Read, "x", "")]).await;
+    for (response, expected) in [
         (
             alice.put(put("x", "1")).await.map(drop),
             "user alice lacks the permission to write \"x\"",
@@ -178,7 +220,7 @@ async fn a_denial_keeps_its_message_and_has_a_header_with_the_reason() {
             "user alice needs the role root or holdfast:backup",
         ),
     ] {
-        let status = answer.unwrap_err();
+        let status = response.unwrap_err();
         let reason = status.metadata().get(DENIED_HEADER).expect(expected);
         assert!(reason.to_str().unwrap().starts_with(expected), "{reason:?}");
         denied::<()>(Err(status));

@@ -6,7 +6,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::{Guarded, Server, ServerOptions, require_program};
+use holdfast_tests::{AuthServer, Server, ServerOptions, require_program};
 use std::{
     env,
     io::Write,
@@ -52,10 +52,10 @@ impl Ctl<'_> {
         // The program may exit without reading its input.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said).into_owned();
-        eprintln!("etcdctl {line}\n{said}");
-        (output.status.success(), said)
+        let printed = [output.stdout, output.stderr].concat();
+        let printed = String::from_utf8_lossy(&printed).into_owned();
+        eprintln!("etcdctl {line}\n{printed}");
+        (output.status.success(), printed)
     }
 
     /// Asserts that the command succeeds and prints all of `texts`.
@@ -67,27 +67,33 @@ impl Ctl<'_> {
     /// Like [`Ctl::ok`], with standard input.
     #[track_caller]
     fn ok_given(&self, line: &str, input: &str, texts: &[&str]) {
-        let (succeeded, said) = self.run(line, input);
-        assert!(succeeded, "{}: {line}: {said}", self.program.display());
+        let (succeeded, output) = self.run(line, input);
+        assert!(succeeded, "{}: {line}: {output}", self.program.display());
         for text in texts {
-            assert!(said.contains(text), "{line}: {text:?} is not in {said:?}");
+            assert!(
+                output.contains(text),
+                "{line}: {text:?} is not in {output:?}"
+            );
         }
     }
 
     /// Asserts that the command fails and prints `text`.
     #[track_caller]
     fn fails(&self, line: &str, text: &str) {
-        let (succeeded, said) = self.run(line, "");
-        assert!(!succeeded, "{}: {line}: {said}", self.program.display());
-        assert!(said.contains(text), "{line}: {text:?} is not in {said:?}");
+        let (succeeded, output) = self.run(line, "");
+        assert!(!succeeded, "{}: {line}: {output}", self.program.display());
+        assert!(
+            output.contains(text),
+            "{line}: {text:?} is not in {output:?}"
+        );
     }
 }
 
 #[test]
 #[ignore = "needs etcdctl"]
-fn five_lines_add_a_user_a_role_and_a_range() {
+fn etcdctl_adds_a_user_a_role_and_a_permission() {
     for program in programs() {
-        let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
+        let server = Server::start_with(AuthServer::options(ServerOptions::etcd()));
         let ctl = Ctl {
             program: &program,
             server: &server,
@@ -138,9 +144,9 @@ fn five_lines_add_a_user_a_role_and_a_range() {
 
 #[test]
 #[ignore = "needs etcdctl"]
-fn the_rest_of_user_and_role_commands() {
+fn the_remaining_user_and_role_commands_of_etcdctl_work() {
     for program in programs() {
-        let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
+        let server = Server::start_with(AuthServer::options(ServerOptions::etcd()));
         let ctl = Ctl {
             program: &program,
             server: &server,
@@ -196,9 +202,9 @@ fn the_rest_of_user_and_role_commands() {
 
 #[test]
 #[ignore = "needs etcdctl"]
-fn the_other_commands_of_a_user() {
+fn other_etcdctl_commands_respect_the_permissions_of_a_user() {
     for program in programs() {
-        let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
+        let server = Server::start_with(AuthServer::options(ServerOptions::etcd()));
         let ctl = Ctl {
             program: &program,
             server: &server,
@@ -226,19 +232,22 @@ fn the_other_commands_of_a_user() {
         let create = "create(\"app/a\") = \"0\"\n\nput app/a 1\n\nget app/a\n\n";
         ctl.ok_given(&alice("txn"), create, &["SUCCESS", "OK"]);
         let foreign = "create(\"app/a\") = \"0\"\n\nput other 1\n\nget app/a\n\n";
-        let (succeeded, said) = ctl.run(&alice("txn"), foreign);
-        assert!(!succeeded && said.contains("permission denied"), "{said}");
+        let (succeeded, output) = ctl.run(&alice("txn"), foreign);
+        assert!(
+            !succeeded && output.contains("permission denied"),
+            "{output}"
+        );
         for line in [
             "compaction 1",
             "defrag",
             "alarm disarm",
             "snapshot save copy",
         ] {
-            let (succeeded, said) = ctl.run(&alice(line), "");
+            let (succeeded, output) = ctl.run(&alice(line), "");
             // `alarm disarm` first lists the alarms, and succeeds because there are none.
             if line != "alarm disarm" {
-                assert!(!succeeded, "{line}: {said}");
-                assert!(said.contains("permission denied"), "{line}: {said}");
+                assert!(!succeeded, "{line}: {output}");
+                assert!(output.contains("permission denied"), "{line}: {output}");
             }
         }
         ctl.ok(&root("compaction 1"), &[]);

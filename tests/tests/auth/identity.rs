@@ -3,9 +3,9 @@
 
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite},
-    ROOT_PASSWORD, bad_token, denied, holdfast_only, is_reference, refused, turned_away,
+    ROOT_PASSWORD, bad_token, denied, denied_or_bad_token, holdfast_only, is_reference, refused,
     unidentified,
     wire::{get, put},
 };
@@ -13,21 +13,22 @@ use tonic::{Code, Status};
 
 /// Every failed login returns the same error.
 #[track_caller]
-fn login_failed<T: std::fmt::Debug>(answer: Result<T, Status>) {
+fn login_failed<T: std::fmt::Debug>(response: Result<T, Status>) {
     refused(
-        answer,
+        response,
         Code::InvalidArgument,
         "etcdserver: authentication failed, invalid user ID or password",
     );
 }
 
 #[tokio::test]
-async fn a_token_comes_in_either_header() {
-    let guarded = Guarded::start().await;
-    guarded.add_user("u", &[(Read, "a", "")]).await;
-    let raw = guarded.anonymous();
+async fn a_token_is_accepted_in_the_token_and_authorization_headers() {
+    let auth_server = AuthServer::start().await;
+    auth_server.add_user("u", &[(Read, "a", "")]).await;
+    let raw = auth_server.anonymous();
     let token = raw.authenticate("u", "the password of u").await.unwrap();
     let bearer = format!("Bearer {token}");
+    // If both headers are present, only `token` counts.
     for entries in [
         &[("token", &*token)][..],
         &[("authorization", &*token)],
@@ -58,10 +59,10 @@ async fn a_token_comes_in_either_header() {
 
 #[tokio::test]
 async fn tokens_are_needed_for_each_call_and_not_for_the_connection() {
-    let guarded = Guarded::start().await;
-    let raw = guarded.anonymous();
-    let user = guarded.user("u", &[(Readwrite, "u", "")]).await;
-    let other = guarded.user("v", &[(Readwrite, "v", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let raw = auth_server.anonymous();
+    let user = auth_server.user("u", &[(Readwrite, "u", "")]).await;
+    let other = auth_server.user("v", &[(Readwrite, "v", "")]).await;
     for round in 0..5 {
         let value = round.to_string();
         user.put(put("u", &value)).await.unwrap();
@@ -71,13 +72,13 @@ async fn tokens_are_needed_for_each_call_and_not_for_the_connection() {
         unidentified(raw.put(put("u", &value)).await);
     }
     // The same tokens are valid on another connection.
-    let elsewhere = guarded.server.raw().await;
+    let elsewhere = auth_server.server.raw().await;
     unidentified(elsewhere.put(put("u", "1")).await);
     let token = elsewhere
         .authenticate("u", "the password of u")
         .await
         .unwrap();
-    guarded
+    auth_server
         .root
         .with_token(&token)
         .put(put("u", "1"))
@@ -86,10 +87,10 @@ async fn tokens_are_needed_for_each_call_and_not_for_the_connection() {
 }
 
 #[tokio::test]
-async fn a_token_that_is_altered_is_no_token() {
-    let guarded = Guarded::start().await;
-    guarded.add_user("u", &[(Read, "a", "")]).await;
-    let raw = guarded.anonymous();
+async fn an_altered_token_is_invalid() {
+    let auth_server = AuthServer::start().await;
+    auth_server.add_user("u", &[(Read, "a", "")]).await;
+    let raw = auth_server.anonymous();
     let token = raw.authenticate("u", "the password of u").await.unwrap();
     raw.with_token(&token).range(get("a")).await.unwrap();
     for at in (0..token.len()).step_by(7) {
@@ -115,25 +116,25 @@ async fn a_token_that_is_altered_is_no_token() {
 }
 
 #[tokio::test]
-async fn the_token_of_a_deleted_user_is_dead() {
-    let guarded = Guarded::start().await;
-    let user = guarded.user("u", &[(Readwrite, "a", "")]).await;
+async fn the_token_of_a_deleted_user_is_refused() {
+    let auth_server = AuthServer::start().await;
+    let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
     user.put(put("a", "1")).await.unwrap();
-    guarded.root.user_delete("u").await.unwrap();
-    turned_away(user.put(put("a", "2")).await);
-    turned_away(user.range(get("a")).await);
-    turned_away(user.status().await);
-    turned_away(user.user_get("u").await);
+    auth_server.root.user_delete("u").await.unwrap();
+    denied_or_bad_token(user.put(put("a", "2")).await);
+    denied_or_bad_token(user.range(get("a")).await);
+    denied_or_bad_token(user.status().await);
+    denied_or_bad_token(user.user_get("u").await);
     login_failed(user.authenticate("u", "the password of u").await);
-    assert_eq!(guarded.root.revision().await, 2);
+    assert_eq!(auth_server.root.revision().await, 2);
 }
 
 #[tokio::test]
-async fn a_login_that_fails_has_one_answer() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("u", &[(Read, "a", "")]).await;
-    let raw = guarded.anonymous();
+async fn all_failed_logins_return_the_same_error() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("u", &[(Read, "a", "")]).await;
+    let raw = auth_server.anonymous();
     for (user, password) in [
         ("u", ""),
         ("u", "the password of v"),
@@ -154,22 +155,26 @@ async fn a_login_that_fails_has_one_answer() {
 }
 
 #[tokio::test]
-async fn a_user_without_password_is_no_different_to_who_guesses() {
+async fn a_login_as_a_user_without_password_fails_like_a_wrong_password() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    guarded.root.user_add_without_password("w").await.unwrap();
+    let auth_server = AuthServer::start().await;
+    auth_server
+        .root
+        .user_add_without_password("w")
+        .await
+        .unwrap();
     for password in ["", "a long password"] {
-        login_failed(guarded.anonymous().authenticate("w", password).await);
+        login_failed(auth_server.anonymous().authenticate("w", password).await);
     }
 }
 
 #[tokio::test]
-async fn a_user_knows_its_own_roles_and_what_they_hold() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("v", &[(Read, "v", "")]).await;
-    guarded.add_user("u", &[(Read, "a", "b")]).await;
-    let user = guarded.login("u").await;
+async fn a_user_can_read_only_its_own_roles_and_their_permissions() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("v", &[(Read, "v", "")]).await;
+    auth_server.add_user("u", &[(Read, "a", "b")]).await;
+    let user = auth_server.login("u").await;
     assert_eq!(user.user_get("u").await.unwrap(), ["u"]);
     assert_eq!(user.role_get("u").await.unwrap().len(), 1);
     // "Permission denied" takes precedence over "not found".
@@ -181,20 +186,20 @@ async fn a_user_knows_its_own_roles_and_what_they_hold() {
     denied(user.role_list().await);
     // The same applies to a role granted later.
     root.user_grant_role("u", "v").await.unwrap();
-    let user = guarded.login("u").await;
+    let user = auth_server.login("u").await;
     assert_eq!(user.user_get("u").await.unwrap(), ["u", "v"]);
     assert_eq!(user.role_get("v").await.unwrap().len(), 1);
     root.user_revoke_role("u", "v").await.unwrap();
-    let user = guarded.login("u").await;
+    let user = auth_server.login("u").await;
     denied(user.role_get("v").await);
 }
 
 #[tokio::test]
-async fn a_user_administers_nothing() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("v", &[]).await;
-    let user = guarded.user("u", &[(Readwrite, "\0", "\0")]).await;
+async fn an_ordinary_user_is_denied_all_administration() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("v", &[]).await;
+    let user = auth_server.user("u", &[(Readwrite, "\0", "\0")]).await;
     let before = root.auth_revision().await;
     denied(user.user_grant_role("u", "root").await);
     denied(user.user_add("w", "a long password").await);
@@ -208,6 +213,7 @@ async fn a_user_administers_nothing() {
     denied(user.change_password("root", "mine, all of it").await);
     denied(user.change_password("v", "mine, all of it").await);
     denied(user.change_password("nobody", "mine, all of it").await);
+    // etcd denies even a change of one's own password, which Holdfast permits.
     if is_reference() {
         denied(user.change_password("u", "mine, all of it").await);
     }
@@ -218,10 +224,10 @@ async fn a_user_administers_nothing() {
 /// The error would otherwise reveal the rules for members, and the audit log would not contain a
 /// denial.
 #[tokio::test]
-async fn who_may_not_make_a_request_does_not_learn_what_is_wrong_with_it() {
+async fn permission_is_checked_before_a_request_is_validated() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let user = guarded.user("u", &[(Readwrite, "a", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
     let mut cluster = user.cluster.clone();
     let peer_ur_ls = vec!["no URL".to_owned()];
     let add = pb::MemberAddRequest {
@@ -234,16 +240,16 @@ async fn who_may_not_make_a_request_does_not_learn_what_is_wrong_with_it() {
     denied(user.role_grant("u", (Readwrite, "", "")).await);
 }
 
-/// Whoever knows the password of a user must not be able to keep it.
+/// An attacker who knows a user's password must not be able to block its reset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_cannot_prevent_a_reset_of_its_password() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
+    let auth_server = AuthServer::start().await;
     for round in 0..5 {
         let name = format!("u{round}");
-        let user = guarded.user(&name, &[(Readwrite, "a", "")]).await;
+        let user = auth_server.user(&name, &[(Readwrite, "a", "")]).await;
         let own = user.change_password(&name, "a password of my own");
-        let reset = guarded.root.change_password(&name, "a new password");
+        let reset = auth_server.root.change_password(&name, "a new password");
         let (_, reset) = tokio::join!(own, reset);
         reset.unwrap();
     }
@@ -252,13 +258,13 @@ async fn a_user_cannot_prevent_a_reset_of_its_password() {
 #[tokio::test]
 async fn a_user_changes_its_own_password() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let user = guarded.user("u", &[(Readwrite, "a", "")]).await;
-    let before = guarded.root.auth_revision().await;
+    let auth_server = AuthServer::start().await;
+    let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
+    let before = auth_server.root.auth_revision().await;
     user.change_password("u", "a password of my own")
         .await
         .unwrap();
-    assert_eq!(guarded.root.auth_revision().await, before + 1);
+    assert_eq!(auth_server.root.auth_revision().await, before + 1);
     // The token used for this request belongs to the old password.
     bad_token(user.put(put("a", "1")).await);
     bad_token(user.change_password("u", "and another one").await);

@@ -9,7 +9,7 @@
 
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite, Write},
     PATIENCE, Raw, denied, eventually, holdfast_only, refused, soon, unidentified,
     wire::{IntoOp, always, everything, get, keys, put, put_leased},
@@ -26,28 +26,29 @@ async fn lease(by: &Raw, id: i64) {
 async fn keep_alive(by: &Raw, id: i64) -> Result<i64, Status> {
     let requests = iter([pb::LeaseKeepAliveRequest { id }]);
     let one = async {
-        let answers = by.lease.clone().lease_keep_alive(requests).await?;
-        let first = answers.into_inner().next().await;
+        let responses = by.lease.clone().lease_keep_alive(requests).await?;
+        let first = responses.into_inner().next().await;
         Ok(first.expect("an answer")?.ttl)
     };
     soon("a keep-alive", one).await
 }
 
+/// Returns the sorted keys of the lease, which the response has only if `keys` is true.
 async fn time_to_live(by: &Raw, id: i64, keys: bool) -> Result<Vec<String>, Status> {
     let request = pb::LeaseTimeToLiveRequest { id, keys };
-    let answer = by.time_to_live(request).await?;
+    let response = by.time_to_live(request).await?;
     let text = |key: &bytes::Bytes| String::from_utf8(key.to_vec()).unwrap();
-    let mut keys: Vec<_> = answer.keys.iter().map(text).collect();
+    let mut keys: Vec<_> = response.keys.iter().map(text).collect();
     keys.sort();
     Ok(keys)
 }
 
 #[tokio::test]
-async fn a_lease_without_keys_is_everybodys_as_in_etcd() {
-    let guarded = Guarded::etcd().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[]).await;
-    let nobody = guarded.anonymous();
+async fn any_user_may_use_a_lease_without_keys_as_in_etcd() {
+    let auth_server = AuthServer::etcd().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[]).await;
+    let nobody = auth_server.anonymous();
     lease(&user, 10).await;
     lease(root, 11).await;
     for id in [10, 11] {
@@ -56,6 +57,7 @@ async fn a_lease_without_keys_is_everybodys_as_in_etcd() {
     }
     assert_eq!(user.leases().await.unwrap().len(), 2);
 
+    // An anonymous client may not use leases at all.
     unidentified(keep_alive(&nobody, 10).await);
     unidentified(time_to_live(&nobody, 10, false).await);
     unidentified(nobody.leases().await);
@@ -63,6 +65,7 @@ async fn a_lease_without_keys_is_everybodys_as_in_etcd() {
     let request = pb::LeaseGrantRequest { ttl: 600, id: 12 };
     unidentified(nobody.grant(request).await);
 
+    // The user may revoke even the lease of root.
     user.revoke(10).await.unwrap();
     user.revoke(11).await.unwrap();
     assert!(root.leases().await.unwrap().is_empty());
@@ -76,13 +79,13 @@ async fn a_lease_without_keys_is_everybodys_as_in_etcd() {
 
 #[tokio::test]
 async fn revoking_and_keeping_alive_need_write_on_all_attached_keys() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     lease(root, 10).await;
     for key in ["a", "b", "c"] {
         root.put(put_leased(key, "1", 10)).await.unwrap();
     }
-    let user = guarded.user("u", &[]).await;
+    let user = auth_server.user("u", &[]).await;
     let too_little: [&[holdfast_tests::Permission<'_>]; 4] = [
         &[],
         &[(Read, "a", "d")],
@@ -107,9 +110,9 @@ async fn revoking_and_keeping_alive_need_write_on_all_attached_keys() {
 
 #[tokio::test]
 async fn root_may_do_anything_with_any_lease() {
-    let guarded = Guarded::etcd().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Readwrite, "u", "")]).await;
+    let auth_server = AuthServer::etcd().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Readwrite, "u", "")]).await;
     lease(&user, 10).await;
     user.put(put_leased("u", "1", 10)).await.unwrap();
     assert_eq!(keep_alive(root, 10).await.unwrap(), 600);
@@ -124,10 +127,10 @@ async fn root_may_do_anything_with_any_lease() {
 
 #[tokio::test]
 async fn attaching_needs_write_on_all_keys_that_are_attached_already() {
-    let guarded = Guarded::etcd().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::etcd().await;
+    let root = &auth_server.root;
     lease(root, 10).await;
-    let user = guarded.user("u", &[(Write, "u", "v")]).await;
+    let user = auth_server.user("u", &[(Write, "u", "v")]).await;
     user.put(put_leased("u1", "1", 10)).await.unwrap();
     user.put(put_leased("u2", "1", 10)).await.unwrap();
     root.put(put_leased("foreign", "1", 10)).await.unwrap();
@@ -147,9 +150,9 @@ async fn attaching_needs_write_on_all_keys_that_are_attached_already() {
 }
 
 #[tokio::test]
-async fn a_missing_lease_is_not_told_to_who_may_not_put() {
-    let guarded = Guarded::start().await;
-    let user = guarded.user("u", &[(Write, "u", "")]).await;
+async fn a_denied_put_does_not_reveal_whether_its_lease_exists() {
+    let auth_server = AuthServer::start().await;
+    let user = auth_server.user("u", &[(Write, "u", "")]).await;
     denied(user.put(put_leased("a", "1", 404)).await);
     refused(
         user.put(put_leased("u", "1", 404)).await,
@@ -160,13 +163,13 @@ async fn a_missing_lease_is_not_told_to_who_may_not_put() {
 
 #[tokio::test]
 async fn cve_2023_32082_time_to_live_does_not_tell_keys_without_read() {
-    let guarded = Guarded::etcd().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::etcd().await;
+    let root = &auth_server.root;
     lease(root, 10).await;
     for key in ["open", "secret"] {
         root.put(put_leased(key, "1", 10)).await.unwrap();
     }
-    let user = guarded.user("u", &[(Read, "open", "")]).await;
+    let user = auth_server.user("u", &[(Read, "open", "")]).await;
     denied(time_to_live(&user, 10, true).await);
     assert!(time_to_live(&user, 10, false).await.unwrap().is_empty());
     root.role_grant("u", (Write, "secret", "")).await.unwrap();
@@ -186,12 +189,12 @@ async fn cve_2023_32082_time_to_live_does_not_tell_keys_without_read() {
 
 #[tokio::test]
 async fn the_list_of_leases_needs_read_on_every_attached_key() {
-    let guarded = Guarded::etcd().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::etcd().await;
+    let root = &auth_server.root;
     for id in [10, 11, 12] {
         lease(root, id).await;
     }
-    let user = guarded.user("u", &[(Read, "a", "")]).await;
+    let user = auth_server.user("u", &[(Read, "a", "")]).await;
     assert_eq!(user.leases().await.unwrap().len(), 3);
     root.put(put_leased("a", "1", 10)).await.unwrap();
     assert_eq!(user.leases().await.unwrap().len(), 3);
@@ -204,10 +207,10 @@ async fn the_list_of_leases_needs_read_on_every_attached_key() {
 }
 
 #[tokio::test]
-async fn a_lease_ends_by_itself_whatever_its_creator_may() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Write, "u", "")]).await;
+async fn a_lease_expires_regardless_of_its_creators_permissions() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Write, "u", "")]).await;
     // Long enough to write the keys of the lease.
     let request = pb::LeaseGrantRequest { ttl: 5, id: 10 };
     user.grant(request).await.unwrap();
@@ -224,30 +227,30 @@ async fn a_lease_ends_by_itself_whatever_its_creator_may() {
 
 #[tokio::test]
 async fn a_stream_of_keep_alives_checks_each_lease_by_itself() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Write, "u", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Write, "u", "")]).await;
     for (id, key) in [(10, "u"), (11, "foreign")] {
         lease(root, id).await;
         root.put(put_leased(key, "1", id)).await.unwrap();
     }
     let requests = iter([10, 10, 11].map(|id| pb::LeaseKeepAliveRequest { id }));
-    let answers = user.lease.clone().lease_keep_alive(requests).await.unwrap();
-    let mut answers = answers.into_inner();
+    let responses = user.lease.clone().lease_keep_alive(requests).await.unwrap();
+    let mut responses = responses.into_inner();
     for _ in 0..2 {
-        let answer = soon("a keep-alive", answers.message()).await.unwrap();
-        assert_eq!(answer.unwrap().ttl, 600);
+        let response = soon("a keep-alive", responses.message()).await.unwrap();
+        assert_eq!(response.unwrap().ttl, 600);
     }
-    denied(soon("a refusal", answers.message()).await);
+    denied(soon("a refusal", responses.message()).await);
 }
 
 #[tokio::test]
-async fn strict_a_lease_belongs_to_its_creator() {
+async fn in_profile_strict_a_lease_belongs_to_its_creator() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let owner = guarded.user("owner", &[(Readwrite, "o", "p")]).await;
-    let other = guarded
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let owner = auth_server.user("owner", &[(Readwrite, "o", "p")]).await;
+    let other = auth_server
         .user("other", &[(Readwrite, "o", "p"), (Readwrite, "x", "")])
         .await;
     lease(&owner, 10).await;
@@ -280,18 +283,18 @@ async fn strict_a_lease_belongs_to_its_creator() {
 }
 
 #[tokio::test]
-async fn strict_a_creator_of_the_same_name_is_another_user() {
+async fn in_profile_strict_a_recreated_user_does_not_own_the_old_users_lease() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[]).await;
     lease(&user, 10).await;
     lease(root, 11).await;
     root.user_delete("u").await.unwrap();
     root.user_add("u", &holdfast_tests::password_of("u"))
         .await
         .unwrap();
-    let user = guarded.login("u").await;
+    let user = auth_server.login("u").await;
     // The lease is refused to the new user until it has ended with the old one.
     assert!(user.revoke(10).await.is_err());
     assert!(!matches!(keep_alive(&user, 10).await, Ok(1..)));
@@ -301,15 +304,15 @@ async fn strict_a_creator_of_the_same_name_is_another_user() {
 }
 
 #[tokio::test]
-async fn strict_ownership_outlives_a_restart() {
+async fn in_profile_strict_lease_ownership_survives_a_restart() {
     holdfast_only!();
-    let mut guarded = Guarded::start().await;
-    guarded.add_user("u", &[]).await;
-    guarded.add_user("v", &[]).await;
-    lease(&guarded.login("u").await, 10).await;
-    guarded.server.kill();
-    guarded.server.restart();
-    let raw = guarded.server.raw().await;
+    let mut auth_server = AuthServer::start().await;
+    auth_server.add_user("u", &[]).await;
+    auth_server.add_user("v", &[]).await;
+    lease(&auth_server.login("u").await, 10).await;
+    auth_server.server.kill();
+    auth_server.server.restart();
+    let raw = auth_server.server.raw().await;
     let password = holdfast_tests::password_of;
     let user = raw.login("u", &password("u")).await.unwrap();
     let other = raw.login("v", &password("v")).await.unwrap();
@@ -319,15 +322,15 @@ async fn strict_ownership_outlives_a_restart() {
 }
 
 #[tokio::test]
-async fn reading_a_leased_key_needs_nothing_of_the_lease() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+async fn reading_a_leased_key_needs_no_permission_on_the_lease() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     lease(root, 10).await;
     root.put(put_leased("a", "1", 10)).await.unwrap();
     root.put(put_leased("b", "1", 10)).await.unwrap();
-    let user = guarded.user("u", &[(Readwrite, "a", "")]).await;
-    let answer = user.range(get("a")).await.unwrap();
-    assert_eq!(answer.kvs[0].lease, 10);
+    let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
+    let response = user.range(get("a")).await.unwrap();
+    assert_eq!(response.kvs[0].lease, 10);
     // Deleting a key needs only the permission on the key.
     user.delete(holdfast_tests::wire::del("a")).await.unwrap();
 }

@@ -1,7 +1,7 @@
 //! Logins: which passwords are valid, and what happens while they are hashed.
 
 use holdfast_tests::{
-    Guarded, Kind, ServerOptions, holdfast_only, password_of, refused,
+    AuthServer, Kind, ServerOptions, holdfast_only, password_of, refused,
     wire::{get, put},
 };
 use tonic::Code;
@@ -11,8 +11,8 @@ const FAILED: &str = "etcdserver: authentication failed, invalid user ID or pass
 #[tokio::test]
 async fn passwords_are_any_text_up_to_4_kib() {
     holdfast_only!();
-    let guarded = Guarded::etcd().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::etcd().await;
+    let root = &auth_server.root;
     let longest = "p".repeat(4_096);
     for (number, password) in [longest.as_str(), "πάσσwörd 密码 \n\0\u{7f}", " "]
         .into_iter()
@@ -24,8 +24,8 @@ async fn passwords_are_any_text_up_to_4_kib() {
     }
     // All bytes of the password count, unlike bcrypt, which ignores all after the 72nd.
     let almost = format!("{}q", &longest[..4_095]);
-    let answer = root.authenticate("u0", &almost).await;
-    refused(answer, Code::InvalidArgument, FAILED);
+    let response = root.authenticate("u0", &almost).await;
+    refused(response, Code::InvalidArgument, FAILED);
     let before = root.auth_revision().await;
     for length in [4_097, 100_000, 1_500_000] {
         let long = "p".repeat(length);
@@ -47,13 +47,13 @@ async fn passwords_are_any_text_up_to_4_kib() {
 }
 
 #[tokio::test]
-async fn strict_passwords_have_12_bytes_at_least() {
+async fn profile_strict_refuses_passwords_below_12_bytes() {
     holdfast_only!();
     let strict = ServerOptions::new()
         .flag("--profile=strict")
         .flag("--initial-auth=false");
-    let guarded = Guarded::start_with(strict).await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start_with(strict).await;
+    let root = &auth_server.root;
     root.user_add("u", "twelve bytes").await.unwrap();
     for short in ["", "p", "eleven byte"] {
         for status in [
@@ -72,9 +72,9 @@ async fn strict_passwords_have_12_bytes_at_least() {
 }
 
 #[tokio::test]
-async fn short_passwords_are_taken_as_in_etcd() {
-    let guarded = Guarded::etcd().await;
-    let root = &guarded.root;
+async fn short_passwords_are_accepted_as_in_etcd() {
+    let auth_server = AuthServer::etcd().await;
+    let root = &auth_server.root;
     root.user_add("u", "p").await.unwrap();
     let user = root.login("u", "p").await.unwrap();
     holdfast_tests::denied(user.range(get("a")).await);
@@ -87,11 +87,11 @@ async fn issue_9713_calls_are_answered_while_passwords_are_hashed() {
     holdfast_only!();
     // Without syncs, the count depends on hashing and not on the disk.
     let options = ServerOptions::new().flag("--unsafe-no-fsync");
-    let guarded = Guarded::start_with(options).await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start_with(options).await;
+    let root = &auth_server.root;
     let flood: Vec<_> = (0..30)
         .map(|number| {
-            let raw = guarded.anonymous();
+            let raw = auth_server.anonymous();
             let user = format!("u{number}");
             tokio::spawn(async move { raw.authenticate(&user, "a long password").await })
         })
@@ -111,18 +111,22 @@ async fn issue_9713_calls_are_answered_while_passwords_are_hashed() {
 
 /// Clients log in for each stream that they open, and open hundreds of streams after a restart.
 #[tokio::test]
-async fn whoever_has_a_good_token_gets_it_back_and_nobody_else() {
+async fn a_login_with_a_valid_token_of_the_same_user_returns_that_token() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    guarded.add_user("u", &[(Kind::Readwrite, "u", "")]).await;
-    guarded.add_user("v", &[(Kind::Readwrite, "v", "")]).await;
-    let raw = guarded.anonymous();
+    let auth_server = AuthServer::start().await;
+    auth_server
+        .add_user("u", &[(Kind::Readwrite, "u", "")])
+        .await;
+    auth_server
+        .add_user("v", &[(Kind::Readwrite, "v", "")])
+        .await;
+    let raw = auth_server.anonymous();
     let token = raw.authenticate("u", &password_of("u")).await.unwrap();
     let known = raw.with_token(&token);
     assert_eq!(known.authenticate("u", "anything").await.unwrap(), token);
     known.authenticate("v", "anything").await.unwrap_err();
     // Changing the password invalidates the token.
-    guarded
+    auth_server
         .root
         .change_password("u", "another long password")
         .await

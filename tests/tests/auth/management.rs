@@ -4,16 +4,16 @@
 use bytes::Bytes;
 use holdfast_proto::{authpb, etcdserverpb as pb};
 use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Server, ServerOptions, denied, holdfast_only, refused,
+    AuthServer, Kind, ROOT_PASSWORD, Server, ServerOptions, denied, holdfast_only, refused,
     wire::{b, get, put, revision},
 };
 use tonic::{Code, Status};
 
 /// Asserts the error `FailedPrecondition`.
 #[track_caller]
-fn failed_precondition<T: std::fmt::Debug>(answer: Result<T, Status>, text: &str) {
+fn failed_precondition<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
     refused(
-        answer,
+        response,
         Code::FailedPrecondition,
         &format!("etcdserver: {text}"),
     );
@@ -21,9 +21,9 @@ fn failed_precondition<T: std::fmt::Debug>(answer: Result<T, Status>, text: &str
 
 /// Asserts the error `InvalidArgument`.
 #[track_caller]
-fn invalid_argument<T: std::fmt::Debug>(answer: Result<T, Status>, text: &str) {
+fn invalid_argument<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
     refused(
-        answer,
+        response,
         Code::InvalidArgument,
         &format!("etcdserver: {text}"),
     );
@@ -44,16 +44,19 @@ fn texts(permissions: &[authpb::Permission]) -> Vec<String> {
 }
 
 /// A server with authentication disabled.
-fn open() -> Server {
-    Server::start_with(Guarded::options(ServerOptions::new().without_users()))
+fn server_without_auth() -> Server {
+    Server::start_with(AuthServer::options(ServerOptions::new().without_users()))
 }
 
 #[tokio::test]
 async fn every_change_raises_the_auth_revision_by_one_and_nothing_else_does() {
-    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
+    let server = Server::start_with(AuthServer::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     let nobody = raw.anonymous();
     let mut expected = 1;
+    // Runs a call and checks the auth revision. With `+`, the call succeeds and raises the
+    // revision. With `=`, it succeeds and keeps the revision. With `!`, it fails and keeps the
+    // revision.
     macro_rules! step {
         (+ $call:expr) => {
             $call.await.unwrap();
@@ -129,12 +132,12 @@ async fn every_change_raises_the_auth_revision_by_one_and_nothing_else_does() {
 }
 
 #[tokio::test]
-async fn auth_changes_answer_with_the_revision_of_the_store_and_leave_it_alone() {
-    let server = open();
+async fn auth_changes_return_the_store_revision_without_raising_it() {
+    let server = server_without_auth();
     let raw = server.raw().await;
     for count in 2..=4 {
-        let answer = raw.put(put("a", "1")).await.unwrap();
-        assert_eq!(revision(&answer.header), count);
+        let response = raw.put(put("a", "1")).await.unwrap();
+        assert_eq!(revision(&response.header), count);
     }
     let expected = raw.status().await.unwrap().header.unwrap();
     macro_rules! check {
@@ -179,8 +182,8 @@ async fn auth_changes_answer_with_the_revision_of_the_store_and_leave_it_alone()
 }
 
 #[tokio::test]
-async fn user_calls_name_what_is_wrong() {
-    let server = open();
+async fn invalid_user_calls_return_etcds_errors() {
+    let server = server_without_auth();
     let raw = server.raw().await;
     invalid_argument(
         raw.user_add("", "a long password").await,
@@ -223,8 +226,8 @@ async fn user_calls_name_what_is_wrong() {
 }
 
 #[tokio::test]
-async fn role_calls_name_what_is_wrong() {
-    let server = open();
+async fn invalid_role_calls_return_etcds_errors() {
+    let server = server_without_auth();
     let raw = server.raw().await;
     invalid_argument(raw.role_add("").await, "role name is empty");
     raw.role_add("r").await.unwrap();
@@ -265,7 +268,7 @@ async fn role_calls_name_what_is_wrong() {
 #[tokio::test]
 async fn an_unknown_kind_of_permission_is_refused() {
     holdfast_only!();
-    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
+    let server = Server::start_with(AuthServer::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     raw.role_add("r").await.unwrap();
     for kind in [-1, 3, i32::MAX] {
@@ -287,7 +290,7 @@ async fn an_unknown_kind_of_permission_is_refused() {
 #[tokio::test]
 async fn names_are_bounded_and_without_control_characters() {
     holdfast_only!();
-    let server = open();
+    let server = server_without_auth();
     let raw = server.raw().await;
     let longest = "n".repeat(256);
     raw.user_add_without_password(&longest).await.unwrap();
@@ -314,7 +317,7 @@ async fn names_are_bounded_and_without_control_characters() {
 
 #[tokio::test]
 async fn lists_are_in_order_of_names() {
-    let server = open();
+    let server = server_without_auth();
     let raw = server.raw().await;
     for name in ["m", "z", "a", "mm", "B"] {
         raw.user_add_without_password(name).await.unwrap();
@@ -332,9 +335,9 @@ async fn lists_are_in_order_of_names() {
 
 #[tokio::test]
 async fn granting_a_range_again_replaces_its_kind() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Kind::Read, "a", "c")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Kind::Read, "a", "c")]).await;
     user.range(get("a")).await.unwrap();
     denied(user.put(put("a", "1")).await);
     root.role_grant("u", (Kind::Write, "a", "c")).await.unwrap();
@@ -354,7 +357,7 @@ async fn granting_a_range_again_replaces_its_kind() {
 
 #[tokio::test]
 async fn a_role_lists_its_permissions_in_order_of_keys() {
-    let server = open();
+    let server = server_without_auth();
     let raw = server.raw().await;
     raw.role_add("r").await.unwrap();
     for permission in [
@@ -387,10 +390,10 @@ async fn a_role_lists_its_permissions_in_order_of_keys() {
 
 #[tokio::test]
 async fn one_key_can_have_several_ranges_each_revoked_by_itself() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     let ranges = [("a", ""), ("a", "b"), ("a", "c"), ("a", "\0")];
-    let user = guarded.user("u", &[]).await;
+    let user = auth_server.user("u", &[]).await;
     for (key, end) in ranges {
         root.role_grant("u", (Kind::Read, key, end)).await.unwrap();
     }
@@ -405,33 +408,43 @@ async fn one_key_can_have_several_ranges_each_revoked_by_itself() {
 }
 
 #[tokio::test]
-async fn deleting_a_role_takes_it_from_its_holders_for_good() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+async fn deleting_a_role_permanently_revokes_it_from_its_users() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     let grants = [(Kind::Readwrite, "a", "")];
-    guarded.add_user("u", &grants).await;
-    guarded.add_user("v", &grants).await;
+    auth_server.add_user("u", &grants).await;
+    auth_server.add_user("v", &grants).await;
     root.user_grant_role("v", "u").await.unwrap();
-    guarded.login("u").await.put(put("a", "1")).await.unwrap();
+    auth_server
+        .login("u")
+        .await
+        .put(put("a", "1"))
+        .await
+        .unwrap();
 
     root.role_delete("u").await.unwrap();
     assert!(root.user_get("u").await.unwrap().is_empty());
     assert_eq!(root.user_get("v").await.unwrap(), ["v"]);
-    denied(guarded.login("u").await.put(put("a", "1")).await);
-    guarded.login("v").await.put(put("a", "1")).await.unwrap();
+    denied(auth_server.login("u").await.put(put("a", "1")).await);
+    auth_server
+        .login("v")
+        .await
+        .put(put("a", "1"))
+        .await
+        .unwrap();
 
     // A new role with the name of a deleted one is not granted to its former users.
     root.role_add("u").await.unwrap();
     root.role_set("u", &grants).await;
     assert!(root.user_get("u").await.unwrap().is_empty());
-    denied(guarded.login("u").await.put(put("a", "1")).await);
+    denied(auth_server.login("u").await.put(put("a", "1")).await);
 }
 
 #[tokio::test]
 async fn deleting_a_user_leaves_its_roles() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("u", &[(Kind::Read, "a", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("u", &[(Kind::Read, "a", "")]).await;
     root.user_delete("u").await.unwrap();
     assert_eq!(root.user_list().await.unwrap(), ["root"]);
     assert_eq!(root.role_list().await.unwrap(), ["u"]);
@@ -445,10 +458,10 @@ async fn deleting_a_user_leaves_its_roles() {
 
 #[tokio::test]
 async fn a_user_without_password_cannot_log_in() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     root.user_add_without_password("w").await.unwrap();
-    // A password sent together with the option is rejected.
+    // A password sent together with `no_password` is ignored.
     let both = pb::AuthUserAddRequest {
         name: "x".to_owned(),
         password: "a long password".to_owned(),
@@ -465,9 +478,9 @@ async fn a_user_without_password_cannot_log_in() {
 }
 
 #[tokio::test]
-async fn a_hash_that_a_client_sends_is_not_believed() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+async fn a_password_hash_from_a_client_is_not_trusted() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     // A bcrypt hash of "somebody else's", as etcd's own API layer would send it.
     let hash = "JDJhJDA0JHhKUWxhbWNtV3kxYjVxWmtzY1VxQ3VVcW14Y0xJSWpyLkxPTWRvYWp0WTVYWGM3QjhScTVL";
     let add = pb::AuthUserAddRequest {
@@ -494,9 +507,9 @@ async fn a_hash_that_a_client_sends_is_not_believed() {
 
 #[tokio::test]
 async fn a_changed_password_replaces_the_old_one() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("u", &[(Kind::Read, "a", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("u", &[(Kind::Read, "a", "")]).await;
     root.change_password("u", "another long password")
         .await
         .unwrap();
@@ -509,8 +522,8 @@ async fn a_changed_password_replaces_the_old_one() {
 
 #[tokio::test]
 async fn concurrent_changes_each_count_once() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     let before = root.auth_revision().await;
     let mut tasks = Vec::new();
     for number in 0..40 {

@@ -9,17 +9,17 @@
 
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
-    Call, Guarded,
+    AuthServer, Call,
     Kind::{Read, Readwrite, Write},
     Permission, denied, holdfast_only, watch_key, watch_prefix, watch_range,
     wire::{
-        Against, IntoOp, always, b, cmp, del, del_range, everything, exists, get, keys, put, range,
-        txn, values,
+        CompareOperand, IntoOp, always, b, cmp, del, del_range, everything, exists, get, keys, put,
+        range, txn, values,
     },
 };
 
-/// A request and the exact permissions that it needs. All ranges consist of single letters before
-/// `z`.
+/// A request and the exact permissions that it needs, each as kind, key and range end. As in etcd,
+/// the end `""` means one key, and `"\0"` means all keys from there on.
 struct Case {
     name: &'static str,
     call: Call,
@@ -144,7 +144,7 @@ fn transactions() -> Vec<Case> {
         range_end: b("f"),
         ..exists("c")
     };
-    let on_value = cmp("c", CompareResult::Less, Against::Value(b("zzz")));
+    let on_value = cmp("c", CompareResult::Less, CompareOperand::Value(b("zzz")));
     let never = || exists("missing");
     let nested = always(vec![
         txn(vec![exists("d")], vec![put("e", "1").op()], vec![]).op(),
@@ -304,7 +304,8 @@ fn after(key: &str) -> &'static str {
     }
 }
 
-/// All ways to grant slightly less than `need`.
+/// Samples of permissions that just miss the given one: a neighbouring or slightly smaller range,
+/// or the same range with an insufficient kind.
 fn a_little_less((kind, key, end): Permission<'static>) -> Vec<Permission<'static>> {
     let mut less = match end {
         "" => vec![(kind, "b", ""), (kind, "b", key), (kind, "x", "\0")],
@@ -332,9 +333,9 @@ fn a_little_less((kind, key, end): Permission<'static>) -> Vec<Permission<'stati
 /// Checks for each case that the request succeeds with the needed permissions and fails with
 /// anything less.
 async fn check(cases: Vec<Case>) {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[]).await;
     let restore = always(
         ["c", "d", "e", "g"]
             .map(|key| put(key, "value").op())
@@ -343,6 +344,7 @@ async fn check(cases: Vec<Case>) {
     for Case { name, call, needs } in cases {
         root.txn(restore.clone()).await.unwrap();
         denied(call.by(&user).await);
+        // Leave out each needed permission in turn, and then replace it by ones that just miss it.
         for missing in 0..needs.len() {
             let mut less = needs.clone();
             let need = less.remove(missing);
@@ -356,6 +358,7 @@ async fn check(cases: Vec<Case>) {
                 root.role_revoke("u", instead.1, instead.2).await.unwrap();
             }
         }
+        // The exact permissions are enough, and so is access to all keys.
         for enough in [&needs[..], &[(Readwrite, "\0", "\0")]] {
             root.txn(restore.clone()).await.unwrap();
             root.role_set("u", enough).await;
@@ -390,8 +393,8 @@ async fn watching_needs_read_on_all_of_the_range() {
 /// GHSA-xg4h-6gfc-h4m8: the range end of an open-ended watch was rewritten before it was checked.
 #[tokio::test]
 async fn cve_2026_73499_an_open_end_is_not_read_as_one_key() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     root.put(put("c", "mine")).await.unwrap();
     root.put(put("z", "secret")).await.unwrap();
     let open = |key: &str| {
@@ -412,7 +415,7 @@ async fn cve_2026_73499_an_open_end_is_not_read_as_one_key() {
             )),
         ]
     };
-    let user = guarded.user("u", &[]).await;
+    let user = auth_server.user("u", &[]).await;
     for grants in [
         [(Readwrite, "c", "")],
         [(Readwrite, "c", "c\0")],
@@ -427,8 +430,8 @@ async fn cve_2026_73499_an_open_end_is_not_read_as_one_key() {
         }
         denied(Call::Watch(watch_range("", "\0")).by(&user).await);
     }
-    let answer = root.range(everything()).await.unwrap();
-    assert_eq!(values(&answer), ["mine", "secret"]);
+    let response = root.range(everything()).await.unwrap();
+    assert_eq!(values(&response), ["mine", "secret"]);
     // The same requests succeed with the permission.
     root.role_set("u", &[(Readwrite, "c", "\0")]).await;
     for call in open("c") {
@@ -437,40 +440,41 @@ async fn cve_2026_73499_an_open_end_is_not_read_as_one_key() {
 }
 
 #[tokio::test]
-async fn an_end_at_or_before_the_key_shows_nothing() {
+async fn a_range_that_ends_at_or_before_its_key_reveals_nothing() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     for key in ["a", "b", "c"] {
         root.put(put(key, "1")).await.unwrap();
     }
-    let user = guarded.user("u", &[]).await;
+    let user = auth_server.user("u", &[]).await;
     for (key, end) in [("b", "a"), ("b", "b"), ("c", "\0\0")] {
-        let answer = user.range(range(key, end)).await;
-        assert!(answer.is_ok_and(|answer| answer.kvs.is_empty() && answer.count == 0));
+        let response = user.range(range(key, end)).await;
+        assert!(response.is_ok_and(|response| response.kvs.is_empty() && response.count == 0));
     }
     // A deletion is an entry of the log, even if it deletes nothing.
-    let writer = guarded.user("w", &[(Write, "b", "")]).await;
-    for user in [&user, &guarded.user("r", &[(Read, "a", "d")]).await] {
+    let writer = auth_server.user("w", &[(Write, "b", "")]).await;
+    for user in [&user, &auth_server.user("r", &[(Read, "a", "d")]).await] {
         denied(user.delete(del_range("b", "a")).await);
         denied(user.txn(always(vec![del_range("b", "a").op()])).await);
     }
-    let answer = writer.delete(del_range("b", "a")).await;
-    assert!(answer.is_ok_and(|answer| answer.deleted == 0));
+    let response = writer.delete(del_range("b", "a")).await;
+    assert!(response.is_ok_and(|response| response.deleted == 0));
     assert_eq!(root.revision().await, 4);
 }
 
 #[tokio::test]
-async fn what_touches_or_overlaps_is_one_range() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[]).await;
+async fn adjacent_and_overlapping_permissions_cover_a_range_together() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[]).await;
     let reads = [
         Call::Range(range("b", "h")),
         Call::Stream(range("b", "h")),
         Call::Watch(watch_range("b", "h")),
         Call::Txn(always(vec![range("b", "h").op()])),
     ];
+    // Each set grants reading all of `b..h`.
     let together: [&[Permission<'_>]; 7] = [
         &[(Read, "b", "d"), (Read, "d", "h")],
         &[(Read, "d", "h"), (Readwrite, "b", "d")],
@@ -488,6 +492,7 @@ async fn what_touches_or_overlaps_is_one_range() {
         }
         denied(user.put(put("zz", "1")).await);
     }
+    // Each set leaves a gap in `b..h`, some of only one key.
     let apart: [&[Permission<'_>]; 6] = [
         &[(Read, "b", "d"), (Read, "d\0", "h")],
         &[(Read, "b", "d"), (Write, "d", "e"), (Read, "e", "h")],
@@ -506,23 +511,23 @@ async fn what_touches_or_overlaps_is_one_range() {
 }
 
 #[tokio::test]
-async fn the_roles_of_a_user_count_together() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("u", &[(Read, "b", "d")]).await;
-    guarded.add_user("v", &[(Readwrite, "d", "h")]).await;
+async fn the_permissions_of_all_roles_of_a_user_are_combined() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("u", &[(Read, "b", "d")]).await;
+    auth_server.add_user("v", &[(Readwrite, "d", "h")]).await;
     root.user_grant_role("u", "v").await.unwrap();
-    let user = guarded.login("u").await;
+    let user = auth_server.login("u").await;
     user.range(range("b", "h")).await.unwrap();
     user.put(put("d", "1")).await.unwrap();
     denied(user.put(put("c", "1")).await);
-    let other = guarded.login("v").await;
+    let other = auth_server.login("v").await;
     denied(other.range(range("b", "h")).await);
     other.range(range("d", "h")).await.unwrap();
 
     // The permissions that remain after one role is revoked.
     root.user_revoke_role("u", "v").await.unwrap();
-    let user = guarded.login("u").await;
+    let user = auth_server.login("u").await;
     denied(user.range(range("b", "h")).await);
     user.range(range("b", "d")).await.unwrap();
     // A change of a role affects all its users.
@@ -531,9 +536,9 @@ async fn the_roles_of_a_user_count_together() {
 }
 
 #[tokio::test]
-async fn keys_are_bytes_not_text() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+async fn permissions_compare_keys_as_bytes() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     root.role_add("bytes").await.unwrap();
     let permission = holdfast_proto::authpb::Permission {
         perm_type: Readwrite.into(),
@@ -569,10 +574,10 @@ async fn keys_are_bytes_not_text() {
 
 #[tokio::test]
 async fn a_refused_call_changes_nothing_and_shows_nothing() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     root.put(put("secret", "value")).await.unwrap();
-    let user = guarded.user("u", &[(Readwrite, "u", "")]).await;
+    let user = auth_server.user("u", &[(Readwrite, "u", "")]).await;
     // The error must not reveal whether the key exists.
     for key in ["secret", "nothing"] {
         for call in [
@@ -604,9 +609,9 @@ async fn a_refused_call_changes_nothing_and_shows_nothing() {
         }
     }
     assert_eq!(root.revision().await, 2);
-    let answer = root.range(everything()).await.unwrap();
+    let response = root.range(everything()).await.unwrap();
     assert_eq!(
-        (keys(&answer), values(&answer)),
+        (keys(&response), values(&response)),
         (vec!["secret".into()], vec!["value".into()])
     );
 }

@@ -7,7 +7,7 @@
 
 use holdfast_proto::mvccpb::Event;
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite},
     Raw, RawWatch, bad_token, denied, full_size, holdfast_only, reason, watch_key, watch_refusal,
     wire::{get, put, revision},
@@ -33,13 +33,13 @@ fn keep_putting(by: &Raw, stop: &Stop) -> JoinHandle<()> {
 
 /// The observations of one watch: its start revision and the revision of its last event.
 #[derive(Debug)]
-struct Seen {
-    began: i64,
+struct WatchedRange {
+    start_revision: i64,
     last: i64,
 }
 
 /// Repeatedly watches the key `a` until the watch is cancelled.
-fn keep_watching(by: &Raw, stop: &Stop) -> JoinHandle<Vec<Seen>> {
+fn keep_watching(by: &Raw, stop: &Stop) -> JoinHandle<Vec<WatchedRange>> {
     let (by, stop) = (by.clone(), Arc::clone(stop));
     tokio::spawn(async move {
         let mut all = Vec::new();
@@ -50,18 +50,21 @@ fn keep_watching(by: &Raw, stop: &Stop) -> JoinHandle<Vec<Seen>> {
                 denied(watch_refusal(&created));
                 continue;
             }
-            let began = revision(&created.header);
-            let mut last = began;
+            let start_revision = revision(&created.header);
+            let mut last = start_revision;
             loop {
-                let answer = watch.next().await;
-                let revisions = answer.events.iter().map(mod_revision);
+                let response = watch.next().await;
+                let revisions = response.events.iter().map(mod_revision);
                 last = revisions.fold(last, i64::max);
-                if answer.canceled {
-                    denied::<()>(Err(reason(&answer.cancel_reason)));
+                if response.canceled {
+                    denied::<()>(Err(reason(&response.cancel_reason)));
                     break;
                 }
             }
-            all.push(Seen { began, last });
+            all.push(WatchedRange {
+                start_revision,
+                last,
+            });
         }
         all
     })
@@ -72,23 +75,24 @@ fn mod_revision(event: &Event) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_watch_slips_in_beside_a_revocation() {
+async fn a_watch_that_races_with_a_revocation_gets_no_later_event() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[]).await;
-    let elsewhere = guarded.server.raw().await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[]).await;
+    let elsewhere = auth_server.server.raw().await;
     let token = user.authenticate("u", "the password of u").await.unwrap();
     let user = elsewhere.with_token(&token);
     let stop = Stop::default();
     let putting = keep_putting(root, &stop);
     let watching: Vec<_> = (0..4).map(|_| keep_watching(&user, &stop)).collect();
-    // Each permission was granted between two revisions: not before the first one and not after the
-    // second one.
+    // Each window is a pair of revisions that encloses one period with the permission. Every watch
+    // must start and get its last event within one window.
     let mut windows = Vec::new();
     let mut before = root.revision().await;
     for _ in 0..if full_size() { 500 } else { 60 } {
         root.role_grant("u", (Read, "a", "")).await.unwrap();
+        // Give the watchers time to use the permission.
         for _ in 0..3 {
             root.range(get("a")).await.unwrap();
         }
@@ -103,7 +107,7 @@ async fn no_watch_slips_in_beside_a_revocation() {
     for watcher in watching {
         for seen in watcher.await.unwrap() {
             count += 1;
-            let fits = |(from, to): &(i64, i64)| *from <= seen.began && seen.last <= *to;
+            let fits = |(from, to): &(i64, i64)| *from <= seen.start_revision && seen.last <= *to;
             assert!(
                 windows.iter().any(fits),
                 "{seen:?} is in none of {windows:?}"
@@ -117,17 +121,17 @@ async fn no_watch_slips_in_beside_a_revocation() {
 /// A login reads the stored password before the slow hashing starts. Its token must not be valid if
 /// the password has changed in the meantime.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_login_that_races_with_a_change_of_the_password_gets_no_living_token() {
+async fn a_login_that_races_with_a_password_change_gets_no_valid_token() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("u", &[(Readwrite, "a", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("u", &[(Readwrite, "a", "")]).await;
     let mut old = "the password of u".to_owned();
     let mut raced = 0;
     for round in 0..if full_size() { 50 } else { 6 } {
         let logins: Vec<_> = (0..3)
             .map(|_| {
-                let (raw, password) = (guarded.anonymous(), old.clone());
+                let (raw, password) = (auth_server.anonymous(), old.clone());
                 tokio::spawn(async move { raw.authenticate("u", &password).await })
             })
             .collect();
@@ -147,13 +151,13 @@ async fn a_login_that_races_with_a_change_of_the_password_gets_no_living_token()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rights_are_those_of_one_moment_under_many_changes() {
+async fn unchanged_permissions_hold_during_concurrent_auth_changes() {
     // etcd rejects a request that overlaps any auth change, and expects the client to retry:
     // `revision of auth store is old`.
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Readwrite, "u", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Readwrite, "u", "")]).await;
     let stop = Stop::default();
     let changing = {
         let (root, stop) = (root.clone(), Arc::clone(&stop));

@@ -9,10 +9,10 @@
 
 use holdfast_proto::{etcdserverpb as pb, mvccpb};
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite, Write},
-    Raw, RawWatch, Server, ServerOptions, denied, eventually, full_size, holdfast_only,
-    is_reference, reason, soon, turned_away, unidentified, watch_key, watch_range,
+    Raw, RawWatch, Server, ServerOptions, denied, denied_or_bad_token, eventually, full_size,
+    holdfast_only, is_reference, reason, soon, unidentified, watch_key, watch_range,
     wire::{IntoOp, always, b, everything, put, revision},
 };
 use std::{
@@ -28,27 +28,31 @@ use tonic::{Code, Status};
 
 /// The ways in which a user loses access to its own watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Loss {
+enum AccessLoss {
     Permission,
+    /// The permission is replaced by one that only allows writing.
     KindOfPermission,
+    /// The role is revoked from the user.
     Role,
     DeletedRole,
+    /// The user is deleted.
     User,
+    /// The password is changed.
     Password,
 }
 
-const LOSSES: [Loss; 6] = [
-    Loss::Permission,
-    Loss::KindOfPermission,
-    Loss::Role,
-    Loss::DeletedRole,
-    Loss::User,
-    Loss::Password,
+const LOSSES: [AccessLoss; 6] = [
+    AccessLoss::Permission,
+    AccessLoss::KindOfPermission,
+    AccessLoss::Role,
+    AccessLoss::DeletedRole,
+    AccessLoss::User,
+    AccessLoss::Password,
 ];
 
-impl Loss {
+impl AccessLoss {
     /// Revokes the access of user `u`. Returns the revision in the response.
-    async fn happen(self, root: &Raw) -> i64 {
+    async fn inflict(self, root: &Raw) -> i64 {
         let header = match self {
             Self::Permission => root.role_revoke("u", "a", "b").await.unwrap().header,
             Self::KindOfPermission => {
@@ -70,7 +74,7 @@ impl Loss {
     #[track_caller]
     fn check(self, status: Status) {
         match self {
-            Self::User | Self::Password => turned_away::<()>(Err(status)),
+            Self::User | Self::Password => denied_or_bad_token::<()>(Err(status)),
             _ => denied::<()>(Err(status)),
         }
     }
@@ -79,12 +83,12 @@ impl Loss {
 /// Clients that write keys below `a` until they are stopped or denied.
 struct Load {
     stop: Arc<AtomicBool>,
-    writers: Vec<JoinHandle<Written>>,
+    writers: Vec<JoinHandle<WriterResult>>,
 }
 
 /// The result of one writer: the revisions of its puts, and the error that ended it.
 #[derive(Debug)]
-struct Written {
+struct WriterResult {
     revisions: Vec<i64>,
     refusal: Option<Status>,
 }
@@ -96,13 +100,13 @@ impl Load {
         let write = |writer: usize| {
             let (by, stop, value) = (by.clone(), Arc::clone(&stop), value.clone());
             tokio::spawn(async move {
-                let mut written = Written {
+                let mut written = WriterResult {
                     revisions: Vec::new(),
                     refusal: None,
                 };
                 while !stop.load(Ordering::Relaxed) {
                     match by.put(put(&format!("a{writer}"), &value)).await {
-                        Ok(answer) => written.revisions.push(revision(&answer.header)),
+                        Ok(response) => written.revisions.push(revision(&response.header)),
                         Err(status) => {
                             written.refusal = Some(status);
                             break;
@@ -117,7 +121,7 @@ impl Load {
     }
 
     /// Waits until all writers have been denied.
-    async fn refused(self) -> Vec<Written> {
+    async fn refused(self) -> Vec<WriterResult> {
         let mut all = Vec::new();
         for writer in self.writers {
             let written = soon("a refusal of the writer", writer).await.unwrap();
@@ -134,7 +138,7 @@ impl Load {
         }
     }
 
-    async fn stop(self) -> Vec<Written> {
+    async fn stop(self) -> Vec<WriterResult> {
         self.stop.store(true, Ordering::Relaxed);
         let mut all = Vec::new();
         for writer in self.writers {
@@ -146,15 +150,15 @@ impl Load {
 
 /// Reads a watch to its end. Returns the revisions of its events, and the status in the cancel
 /// reason.
-async fn to_the_end(watch: &mut RawWatch) -> (Vec<i64>, Status) {
+async fn read_until_canceled(watch: &mut RawWatch) -> (Vec<i64>, Status) {
     let mut seen = Vec::new();
     loop {
-        let answer = watch.next().await;
-        seen.extend(answer.events.iter().map(mod_revision));
-        if answer.canceled {
-            assert!(answer.events.is_empty(), "{answer:?}");
-            assert_eq!(answer.compact_revision, 0);
-            return (seen, reason(&answer.cancel_reason));
+        let response = watch.next().await;
+        seen.extend(response.events.iter().map(mod_revision));
+        if response.canceled {
+            assert!(response.events.is_empty(), "{response:?}");
+            assert_eq!(response.compact_revision, 0);
+            return (seen, reason(&response.cancel_reason));
         }
     }
 }
@@ -174,7 +178,7 @@ fn check_events(seen: &[i64], last: i64) {
 }
 
 /// Waits until the store has reached `revision`.
-async fn reach(root: &Raw, revision: i64) {
+async fn wait_for_revision(root: &Raw, revision: i64) {
     eventually(Duration::from_secs(60), "puts go through", || async {
         (root.revision().await >= revision).then_some(())
     })
@@ -184,12 +188,12 @@ async fn reach(root: &Raw, revision: i64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_ends_at_the_revision_that_revoked_it() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let elsewhere = guarded.server.raw().await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let elsewhere = auth_server.server.raw().await;
     for round in 0..if full_size() { 20 } else { 2 } {
         for loss in LOSSES {
-            let user = guarded.user("u", &[(Readwrite, "a", "b")]).await;
+            let user = auth_server.user("u", &[(Readwrite, "a", "b")]).await;
             let mut watch = RawWatch::open(&elsewhere.with_metadata(&[(
                 "token",
                 &user.authenticate("u", "the password of u").await.unwrap(),
@@ -198,16 +202,16 @@ async fn a_watch_ends_at_the_revision_that_revoked_it() {
             assert!(!created.canceled, "{created:?}");
             let load = Load::start(root, 100);
             let reader = tokio::spawn(async move {
-                let (seen, status) = to_the_end(&mut watch).await;
+                let (seen, status) = read_until_canceled(&mut watch).await;
                 // Pending responses of the watch arrive before the response to this request.
                 let fence = watch.create(watch_range("a", "b")).await;
-                let again = loss == Loss::Password && !fence.canceled;
+                let again = loss == AccessLoss::Password && !fence.canceled;
                 assert!(fence.canceled || again, "{fence:?}");
                 (seen, status)
             });
-            reach(root, root.revision().await + 50).await;
-            let last = loss.happen(root).await;
-            reach(root, last + 50).await;
+            wait_for_revision(root, root.revision().await + 50).await;
+            let last = loss.inflict(root).await;
+            wait_for_revision(root, last + 50).await;
             let (seen, status) = soon("the watch ends", reader).await.unwrap();
             load.stop_unrefused().await;
             eprintln!("round {round}, {loss:?} at {last}: {} events", seen.len());
@@ -215,10 +219,10 @@ async fn a_watch_ends_at_the_revision_that_revoked_it() {
             check_events(&seen, last);
             loss.check(status);
             // Restore the initial state.
-            if loss != Loss::User {
+            if loss != AccessLoss::User {
                 root.user_delete("u").await.unwrap();
             }
-            if loss != Loss::DeletedRole {
+            if loss != AccessLoss::DeletedRole {
                 root.role_delete("u").await.unwrap();
             }
         }
@@ -228,12 +232,16 @@ async fn a_watch_ends_at_the_revision_that_revoked_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_that_is_behind_catches_up_no_further_than_its_revocation() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    for loss in [Loss::Permission, Loss::User, Loss::Password] {
-        let user = guarded.user("u", &[(Readwrite, "a", "b")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    for loss in [
+        AccessLoss::Permission,
+        AccessLoss::User,
+        AccessLoss::Password,
+    ] {
+        let user = auth_server.user("u", &[(Readwrite, "a", "b")]).await;
         let token = user.authenticate("u", "the password of u").await.unwrap();
-        let elsewhere = guarded.server.raw().await.with_token(&token);
+        let elsewhere = auth_server.server.raw().await.with_token(&token);
         let first = root.revision().await + 1;
         let from_first = pb::WatchCreateRequest {
             start_revision: first,
@@ -242,15 +250,15 @@ async fn a_watch_that_is_behind_catches_up_no_further_than_its_revocation() {
         let (mut watch, _) = RawWatch::on(&elsewhere, from_first).await;
         // Write more events than the server and the connection buffer for a slow reader.
         let load = Load::start(root, 20_000);
-        reach(root, first + 400).await;
-        let last = loss.happen(root).await;
-        reach(root, last + 400).await;
-        let (seen, status) = soon("the watch ends", to_the_end(&mut watch)).await;
+        wait_for_revision(root, first + 400).await;
+        let last = loss.inflict(root).await;
+        wait_for_revision(root, last + 400).await;
+        let (seen, status) = soon("the watch ends", read_until_canceled(&mut watch)).await;
         load.stop_unrefused().await;
         eprintln!("{loss:?} at {last}: {} events", seen.len());
         check_events(&seen, last);
         loss.check(status);
-        if loss != Loss::User {
+        if loss != AccessLoss::User {
             root.user_delete("u").await.unwrap();
         }
         root.role_delete("u").await.unwrap();
@@ -267,12 +275,12 @@ async fn anonymous_watches_end_when_auth_is_enabled() {
     let (mut watch, _) = RawWatch::on(&raw, watch_range("a", "b")).await;
     let (mut unseen, _) = RawWatch::on(&raw, watch_key("z")).await;
     let load = Load::start(&raw, 100);
-    reach(&raw, 50).await;
+    wait_for_revision(&raw, 50).await;
     let last = revision(&raw.enable_auth().await.unwrap().header);
-    let (seen, status) = soon("the watch ends", to_the_end(&mut watch)).await;
+    let (seen, status) = soon("the watch ends", read_until_canceled(&mut watch)).await;
     check_events(&seen, last);
     unidentified::<()>(Err(status));
-    let (_, status) = soon("the watch ends", to_the_end(&mut unseen)).await;
+    let (_, status) = soon("the watch ends", read_until_canceled(&mut unseen)).await;
     unidentified::<()>(Err(status));
     for written in load.refused().await {
         let refusal = written.refusal.expect("a writer without identity");
@@ -287,48 +295,48 @@ async fn anonymous_watches_end_when_auth_is_enabled() {
 
 /// No request that is ordered after the change is executed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_put_gets_in_after_the_change_that_forbids_it() {
+async fn no_put_is_applied_after_its_permission_is_revoked() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     let losses = [
-        Loss::Permission,
-        Loss::Role,
-        Loss::DeletedRole,
-        Loss::User,
-        Loss::Password,
+        AccessLoss::Permission,
+        AccessLoss::Role,
+        AccessLoss::DeletedRole,
+        AccessLoss::User,
+        AccessLoss::Password,
     ];
     for loss in losses {
-        let user = guarded.user("u", &[(Readwrite, "a", "b")]).await;
+        let user = auth_server.user("u", &[(Readwrite, "a", "b")]).await;
         let token = user.authenticate("u", "the password of u").await.unwrap();
-        let elsewhere = guarded.server.raw().await.with_token(&token);
+        let elsewhere = auth_server.server.raw().await.with_token(&token);
         let load = Load::start(&elsewhere, 100);
-        reach(root, root.revision().await + 50).await;
-        let last = loss.happen(root).await;
-        turned_away(user.put(put("a", "1")).await);
+        wait_for_revision(root, root.revision().await + 50).await;
+        let last = loss.inflict(root).await;
+        denied_or_bad_token(user.put(put("a", "1")).await);
         let mut newest = 0;
         for written in load.refused().await {
-            turned_away::<()>(Err(written.refusal.expect("a refusal")));
+            denied_or_bad_token::<()>(Err(written.refusal.expect("a refusal")));
             newest = newest.max(written.revisions.last().copied().unwrap_or_default());
         }
         assert!(newest <= last, "{loss:?} at {last}, but a put of {newest}");
         assert!(newest > 0);
         assert_eq!(root.revision().await, last, "{loss:?}");
-        if loss != Loss::User {
+        if loss != AccessLoss::User {
             root.user_delete("u").await.unwrap();
         }
-        if loss != Loss::DeletedRole {
+        if loss != AccessLoss::DeletedRole {
             root.role_delete("u").await.unwrap();
         }
     }
 }
 
 #[tokio::test]
-async fn a_loss_ends_only_the_watches_that_need_what_was_lost() {
+async fn a_revocation_ends_only_the_watches_that_need_the_revoked_permission() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server
         .user("u", &[(Read, "a", "b"), (Read, "k", ""), (Read, "x", "\0")])
         .await;
     let mut watch = RawWatch::open(&user);
@@ -343,22 +351,24 @@ async fn a_loss_ends_only_the_watches_that_need_what_was_lost() {
         assert!(!created.canceled);
         ids.push(created.watch_id);
     }
+    // This affects the second and the third watch.
     root.role_revoke("u", "a", "b").await.unwrap();
     let mut ended = Vec::new();
     for _ in 0..2 {
-        let answer = watch.next().await;
-        assert!(answer.canceled, "{answer:?}");
-        denied::<()>(Err(reason(&answer.cancel_reason)));
-        ended.push(answer.watch_id);
+        let response = watch.next().await;
+        assert!(response.canceled, "{response:?}");
+        denied::<()>(Err(reason(&response.cancel_reason)));
+        ended.push(response.watch_id);
     }
     ended.sort_unstable();
     assert_eq!(ended, ids[1..3]);
+    // The other two watches still get their events.
     for key in ["a1", "k", "z"] {
         root.put(put(key, "1")).await.unwrap();
     }
     let seen: Vec<_> = [watch.next().await, watch.next().await]
         .iter()
-        .map(|answer| (answer.watch_id, mod_revision(&answer.events[0])))
+        .map(|response| (response.watch_id, mod_revision(&response.events[0])))
         .collect();
     assert!(
         seen.contains(&(ids[0], 3)) && seen.contains(&(ids[3], 4)),
@@ -368,20 +378,21 @@ async fn a_loss_ends_only_the_watches_that_need_what_was_lost() {
 
 #[tokio::test]
 async fn watches_outlive_changes_that_leave_them_permitted() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("other", &[(Readwrite, "a", "")]).await;
-    let user = guarded.user("u", &[(Read, "a", "b")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("other", &[(Readwrite, "a", "")]).await;
+    let user = auth_server.user("u", &[(Read, "a", "b")]).await;
     let (mut watch, _) = RawWatch::on(&user, watch_range("a", "b")).await;
     let mut expected = 1;
+    // Makes a change, and checks that the watch gets the next put.
     macro_rules! lives {
         ($change:expr) => {
             $change.await.unwrap();
             expected += 1;
             root.put(put("a", "1")).await.unwrap();
-            let answer = watch.next().await;
-            assert!(!answer.canceled, "{}: {answer:?}", stringify!($change));
-            assert_eq!(mod_revision(&answer.events[0]), expected);
+            let response = watch.next().await;
+            assert!(!response.canceled, "{}: {response:?}", stringify!($change));
+            assert_eq!(mod_revision(&response.events[0]), expected);
         };
     }
     lives!(root.user_add("another", "a long password"));
@@ -402,7 +413,7 @@ async fn watches_outlive_changes_that_leave_them_permitted() {
 }
 
 /// A keep-alive stream after its first response.
-async fn kept_alive(
+async fn open_keep_alive(
     by: &Raw,
     id: i64,
 ) -> (
@@ -412,30 +423,30 @@ async fn kept_alive(
     let (sender, receiver) = mpsc::channel(8);
     sender.send(pb::LeaseKeepAliveRequest { id }).await.unwrap();
     let requests = ReceiverStream::new(receiver);
-    let answer = by.lease.clone().lease_keep_alive(requests).await;
-    let mut answers = answer.unwrap().into_inner();
-    let first = soon("a keep-alive", answers.message()).await.unwrap();
+    let response = by.lease.clone().lease_keep_alive(requests).await;
+    let mut responses = response.unwrap().into_inner();
+    let first = soon("a keep-alive", responses.message()).await.unwrap();
     assert_eq!(first.unwrap().ttl, 600);
-    (sender, answers)
+    (sender, responses)
 }
 
 #[tokio::test]
 async fn keep_alive_streams_end_with_their_user() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    for loss in [Loss::User, Loss::Password] {
-        let user = guarded.user("u", &[(Readwrite, "a", "b")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    for loss in [AccessLoss::User, AccessLoss::Password] {
+        let user = auth_server.user("u", &[(Readwrite, "a", "b")]).await;
         let request = pb::LeaseGrantRequest { ttl: 600, id: 10 };
         user.grant(request).await.unwrap();
-        let (sender, mut answers) = kept_alive(&user, 10).await;
-        loss.happen(root).await;
+        let (sender, mut responses) = open_keep_alive(&user, 10).await;
+        loss.inflict(root).await;
         // The stream ends without another request.
-        let end = soon("the stream ends", answers.message()).await;
-        turned_away(end);
+        let end = soon("the stream ends", responses.message()).await;
+        denied_or_bad_token(end);
         drop(sender);
         root.revoke(10).await.unwrap();
-        if loss != Loss::User {
+        if loss != AccessLoss::User {
             root.user_delete("u").await.unwrap();
         }
         root.role_delete("u").await.unwrap();
@@ -443,15 +454,15 @@ async fn keep_alive_streams_end_with_their_user() {
 }
 
 #[tokio::test]
-async fn nobody_keeps_a_lease_alive_after_a_loss() {
-    let guarded = Guarded::etcd().await;
-    let root = &guarded.root;
+async fn a_user_cannot_renew_a_lease_after_losing_access() {
+    let auth_server = AuthServer::etcd().await;
+    let root = &auth_server.root;
     for loss in LOSSES {
         // Renewals need only WRITE. In etcd, the stream also continues after a password change.
-        if loss == Loss::KindOfPermission || is_reference() && loss == Loss::Password {
+        if loss == AccessLoss::KindOfPermission || is_reference() && loss == AccessLoss::Password {
             continue;
         }
-        let user = guarded.user("u", &[(Readwrite, "a", "b")]).await;
+        let user = auth_server.user("u", &[(Readwrite, "a", "b")]).await;
         let request = pb::LeaseGrantRequest { ttl: 600, id: 10 };
         user.grant(request).await.unwrap();
         let leased = pb::PutRequest {
@@ -459,17 +470,17 @@ async fn nobody_keeps_a_lease_alive_after_a_loss() {
             ..put("a", "1")
         };
         root.put(leased).await.unwrap();
-        let (sender, mut answers) = kept_alive(&user, 10).await;
-        loss.happen(root).await;
+        let (sender, mut responses) = open_keep_alive(&user, 10).await;
+        loss.inflict(root).await;
         // The stream may already have ended.
         let _ = sender.send(pb::LeaseKeepAliveRequest { id: 10 }).await;
         eprintln!("{loss:?}");
-        turned_away(soon("a refusal", answers.message()).await);
+        denied_or_bad_token(soon("a refusal", responses.message()).await);
         root.revoke(10).await.unwrap();
-        if loss != Loss::User {
+        if loss != AccessLoss::User {
             root.user_delete("u").await.unwrap();
         }
-        if loss != Loss::DeletedRole {
+        if loss != AccessLoss::DeletedRole {
             root.role_delete("u").await.unwrap();
         }
     }
@@ -484,17 +495,17 @@ async fn keep_alive_streams_end_when_auth_is_enabled() {
     raw.user_grant_role("root", "root").await.unwrap();
     let request = pb::LeaseGrantRequest { ttl: 600, id: 10 };
     raw.grant(request).await.unwrap();
-    let (sender, mut answers) = kept_alive(&raw, 10).await;
+    let (sender, mut responses) = open_keep_alive(&raw, 10).await;
     raw.enable_auth().await.unwrap();
-    unidentified(soon("the stream ends", answers.message()).await);
+    unidentified(soon("the stream ends", responses.message()).await);
     drop(sender);
 }
 
 #[tokio::test]
 async fn a_range_stream_in_flight_ends_with_its_permission() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     let (count, value) = (2_000_usize, "v".repeat(20_000));
     let keys: Vec<_> = (0..count).map(|key| format!("a{key:05}")).collect();
     // Write many keys per request, to finish before the token of `root` expires.
@@ -503,9 +514,9 @@ async fn a_range_stream_in_flight_ends_with_its_permission() {
         root.txn(always(puts)).await.unwrap();
     }
     for loss in LOSSES {
-        let user = guarded.user("u", &[(Readwrite, "a", "b")]).await;
+        let user = auth_server.user("u", &[(Readwrite, "a", "b")]).await;
         let token = user.authenticate("u", "the password of u").await.unwrap();
-        let elsewhere = guarded.server.raw().await.with_token(&token);
+        let elsewhere = auth_server.server.raw().await.with_token(&token);
         let request = pb::RangeRequest {
             key: b("a"),
             range_end: b("b"),
@@ -514,7 +525,7 @@ async fn a_range_stream_in_flight_ends_with_its_permission() {
         let mut stream = elsewhere.range_stream(request).await.unwrap();
         let first = stream.message().await.unwrap().unwrap();
         let mut seen = first.range_response.unwrap().kvs.len();
-        loss.happen(root).await;
+        loss.inflict(root).await;
         let end = loop {
             match soon("the rest", stream.message()).await {
                 Ok(Some(chunk)) => seen += chunk.range_response.unwrap().kvs.len(),
@@ -525,10 +536,10 @@ async fn a_range_stream_in_flight_ends_with_its_permission() {
         eprintln!("{loss:?}: {seen} of {count} keys, then {end:?}");
         assert!(seen < count, "{loss:?}");
         loss.check(end);
-        if loss != Loss::User {
+        if loss != AccessLoss::User {
             root.user_delete("u").await.unwrap();
         }
-        if loss != Loss::DeletedRole {
+        if loss != AccessLoss::DeletedRole {
             root.role_delete("u").await.unwrap();
         }
     }
@@ -538,9 +549,9 @@ async fn a_range_stream_in_flight_ends_with_its_permission() {
 #[tokio::test]
 async fn an_unread_stream_of_watches_ends_with_the_user_too() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Read, "a", "b")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Read, "a", "b")]).await;
     let mut watch = RawWatch::open(&user);
     for _ in 0..20 {
         watch.request(watch_range("a", "b")).await;
@@ -551,9 +562,12 @@ async fn an_unread_stream_of_watches_ends_with_the_user_too() {
     root.user_delete("u").await.unwrap();
     root.put(put("a", "1")).await.unwrap();
     for _ in 0..20 {
-        let answer = watch.next().await;
-        assert!(answer.canceled && answer.events.is_empty(), "{answer:?}");
-        let status = reason(&answer.cancel_reason);
+        let response = watch.next().await;
+        assert!(
+            response.canceled && response.events.is_empty(),
+            "{response:?}"
+        );
+        let status = reason(&response.cancel_reason);
         assert!(matches!(
             status.code(),
             Code::PermissionDenied | Code::Unauthenticated

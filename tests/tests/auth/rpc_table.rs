@@ -37,6 +37,7 @@ pub(super) enum Need {
     Root,
 }
 
+/// One RPC: its gRPC path, who may call it, and an encoded request.
 pub(super) struct Row {
     pub(super) path: &'static str,
     pub(super) need: Need,
@@ -53,6 +54,9 @@ fn row(path: &'static str, need: Need, message: impl Message) -> Row {
 }
 
 /// A valid request for each method. The one that disables authentication is last.
+///
+/// The ids 404 name a lease or member that does not exist. A permitted call may fail for such a
+/// reason, because the tests only check whether the caller is refused.
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
 pub(super) fn rows() -> Vec<Row> {
     use Need::{Keys, Nothing, Root, User};
@@ -396,7 +400,8 @@ pub(super) fn rows() -> Vec<Row> {
         Root,
         admin::UpgradeProfileRequest { check_only: true },
     ));
-    // An import that began would refuse the calls of the other rows.
+    // The source is too long on purpose: an import that began would refuse the calls of the other
+    // rows.
     rows.push(row(
         "/holdfast.admin.v1.Import/ImportBegin",
         Root,
@@ -518,6 +523,11 @@ pub(super) fn rows() -> Vec<Row> {
         admin::TenantRegisterClientCasRequest::default(),
     ));
     rows.push(row(
+        "/holdfast.admin.v1.Tenants/TenantCertificates",
+        Root,
+        admin::TenantCertificatesRequest::default(),
+    ));
+    rows.push(row(
         "/holdfast.admin.v1.Tenants/TenantGetOwn",
         Root,
         admin::TenantGetOwnRequest::default(),
@@ -540,6 +550,9 @@ pub(super) fn rows() -> Vec<Row> {
             Root,
             merging(spec(vec![], vec![user(&name(), &[])])),
         ),
+        row("/holdfast.admin.v1.Access/Revoke", Root, ()),
+        row("/holdfast.admin.v1.Access/Unrevoke", Root, ()),
+        row("/holdfast.admin.v1.Access/ListRevocations", Root, ()),
         row("/holdfast.admin.v1.Access/WhoAmI", User, ()),
         row(
             "/holdfast.admin.v1.Access/CanI",

@@ -8,7 +8,7 @@
 
 use holdfast_proto::authpb;
 use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Raw, Server, ServerOptions, bad_token, denied, holdfast_only,
+    AuthServer, Kind, ROOT_PASSWORD, Raw, Server, ServerOptions, bad_token, denied, holdfast_only,
     refused, server_binary, unidentified,
     wire::{get, put, revision},
 };
@@ -17,9 +17,9 @@ use tonic::{Code, Status};
 
 /// Asserts the error `FailedPrecondition`.
 #[track_caller]
-fn failed_precondition<T: std::fmt::Debug>(answer: Result<T, Status>, text: &str) {
+fn failed_precondition<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
     refused(
-        answer,
+        response,
         Code::FailedPrecondition,
         &format!("etcdserver: {text}"),
     );
@@ -27,9 +27,9 @@ fn failed_precondition<T: std::fmt::Debug>(answer: Result<T, Status>, text: &str
 
 /// Asserts the error `InvalidArgument`.
 #[track_caller]
-fn invalid_argument<T: std::fmt::Debug>(answer: Result<T, Status>, text: &str) {
+fn invalid_argument<T: std::fmt::Debug>(response: Result<T, Status>, text: &str) {
     refused(
-        answer,
+        response,
         Code::InvalidArgument,
         &format!("etcdserver: {text}"),
     );
@@ -50,13 +50,13 @@ fn texts(permissions: &[authpb::Permission]) -> Vec<String> {
 }
 
 /// A server with authentication disabled.
-fn open() -> Server {
-    Server::start_with(Guarded::options(ServerOptions::new().without_users()))
+fn server_without_auth() -> Server {
+    Server::start_with(AuthServer::options(ServerOptions::new().without_users()))
 }
 
 #[tokio::test]
 async fn auth_is_off_at_first_and_everybody_may_administer() {
-    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
+    let server = Server::start_with(AuthServer::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     let status = raw.auth_status().await.unwrap();
     assert!(!status.enabled);
@@ -77,7 +77,7 @@ async fn auth_is_off_at_first_and_everybody_may_administer() {
 
 #[tokio::test]
 async fn auth_is_enabled_only_with_a_root_that_can_administer() {
-    let server = open();
+    let server = server_without_auth();
     let raw = server.raw().await;
     failed_precondition(raw.enable_auth().await, "root user does not exist");
     raw.user_add("root", ROOT_PASSWORD).await.unwrap();
@@ -99,7 +99,7 @@ async fn auth_is_enabled_only_with_a_root_that_can_administer() {
 #[tokio::test]
 async fn auth_is_not_enabled_when_nobody_could_log_in_as_root() {
     holdfast_only!();
-    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
+    let server = Server::start_with(AuthServer::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     raw.user_add_without_password("root").await.unwrap();
     raw.user_grant_role("root", "root").await.unwrap();
@@ -109,6 +109,7 @@ async fn auth_is_not_enabled_when_nobody_could_log_in_as_root() {
         refused.message().contains("--client-cert-auth"),
         "{refused}"
     );
+    // Another user with the role root and a password is enough.
     raw.user_add("deputy", "a long password").await.unwrap();
     raw.user_grant_role("deputy", "root").await.unwrap();
     raw.enable_auth().await.unwrap();
@@ -116,8 +117,8 @@ async fn auth_is_not_enabled_when_nobody_could_log_in_as_root() {
 }
 
 #[tokio::test]
-async fn the_role_root_needs_no_record_and_can_be_had_by_others() {
-    let server = open();
+async fn the_role_root_exists_implicitly_and_can_be_granted_to_other_users() {
+    let server = server_without_auth();
     let raw = server.raw().await;
     raw.user_add("root", ROOT_PASSWORD).await.unwrap();
     raw.user_add("deputy", "a long password").await.unwrap();
@@ -149,8 +150,8 @@ async fn the_role_root_needs_no_record_and_can_be_had_by_others() {
 }
 
 #[tokio::test]
-async fn root_cannot_be_taken_away_while_auth_is_on() {
-    let server = open();
+async fn root_cannot_be_deleted_or_demoted_while_auth_is_enabled() {
+    let server = server_without_auth();
     let raw = server.raw().await;
     raw.role_add("root").await.unwrap();
     raw.role_add("r").await.unwrap();
@@ -184,11 +185,11 @@ async fn root_cannot_be_taken_away_while_auth_is_on() {
 }
 
 #[tokio::test]
-async fn disabling_needs_root_and_kills_every_token() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Kind::Readwrite, "a", "")]).await;
-    let nobody = guarded.anonymous();
+async fn disabling_auth_needs_root_and_invalidates_every_token() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Kind::Readwrite, "a", "")]).await;
+    let nobody = auth_server.anonymous();
     unidentified(nobody.disable_auth().await);
     denied(user.disable_auth().await);
     unidentified(nobody.enable_auth().await);
@@ -213,7 +214,7 @@ async fn disabling_needs_root_and_kills_every_token() {
     bad_token(root.user_list().await);
     bad_token(user.put(put("a", "1")).await);
     unidentified(nobody.put(put("a", "1")).await);
-    let user = guarded.login("u").await;
+    let user = auth_server.login("u").await;
     user.put(put("a", "1")).await.unwrap();
     denied(user.put(put("b", "1")).await);
 }
@@ -234,11 +235,13 @@ async fn everything_known(root: &Raw) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn users_roles_passwords_and_the_switch_outlive_restarts_and_crashes() {
-    let mut guarded = Guarded::start().await;
-    guarded.add_user("u", &[(Kind::Readwrite, "a", "c")]).await;
-    guarded.add_user("gone", &[(Kind::Read, "a", "")]).await;
-    let root = &guarded.root;
+async fn users_roles_passwords_and_auth_status_survive_restarts_and_crashes() {
+    let mut auth_server = AuthServer::start().await;
+    auth_server
+        .add_user("u", &[(Kind::Readwrite, "a", "c")])
+        .await;
+    auth_server.add_user("gone", &[(Kind::Read, "a", "")]).await;
+    let root = &auth_server.root;
     root.user_add_without_password("w").await.unwrap();
     root.user_grant_role("w", "gone").await.unwrap();
     root.user_delete("gone").await.unwrap();
@@ -248,12 +251,12 @@ async fn users_roles_passwords_and_the_switch_outlive_restarts_and_crashes() {
     let known = everything_known(root).await;
     for crash in [true, false] {
         if crash {
-            guarded.server.kill();
+            auth_server.server.kill();
         } else {
-            guarded.server.terminate();
+            auth_server.server.terminate();
         }
-        guarded.server.restart();
-        let raw = guarded.server.raw().await;
+        auth_server.server.restart();
+        let raw = auth_server.server.raw().await;
         unidentified(raw.put(put("w", "1")).await);
         let root = raw.login("root", ROOT_PASSWORD).await.unwrap();
         assert_eq!(everything_known(&root).await, known, "crash: {crash}");
@@ -266,22 +269,23 @@ async fn users_roles_passwords_and_the_switch_outlive_restarts_and_crashes() {
             .unwrap_err();
         raw.authenticate("w", "").await.unwrap_err();
     }
-    let root = guarded.server.raw().await;
+    // Disabled authentication survives a crash, too.
+    let root = auth_server.server.raw().await;
     let root = root.login("root", ROOT_PASSWORD).await.unwrap();
     root.disable_auth().await.unwrap();
-    guarded.server.kill();
-    guarded.server.restart();
-    let raw = guarded.server.raw().await;
+    auth_server.server.kill();
+    auth_server.server.restart();
+    let raw = auth_server.server.raw().await;
     assert!(!raw.auth_status().await.unwrap().enabled);
     assert_eq!(raw.user_list().await.unwrap(), ["root", "u", "w"]);
 }
 
 /// Recovers root access without a certificate and password.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_owns_the_data_directory_can_be_root_again() {
+async fn the_owner_of_the_data_directory_can_recover_root_access() {
     holdfast_only!();
-    let guarded = Guarded::platform().await;
-    let data = guarded.server.data_dir();
+    let auth_server = AuthServer::platform().await;
+    let data = auth_server.server.data_dir();
     let run = async |arguments: &[&str]| {
         let holdfastctl = server_binary().with_file_name("holdfastctl");
         let output = tokio::process::Command::new(holdfastctl)
@@ -289,16 +293,19 @@ async fn whoever_owns_the_data_directory_can_be_root_again() {
             .args(arguments)
             .output();
         let output = output.await.unwrap();
-        let said = String::from_utf8(output.stdout).unwrap();
-        (output.status.success(), said)
+        let printed = String::from_utf8(output.stdout).unwrap();
+        (output.status.success(), printed)
     };
     let folder = data.to_str().unwrap();
-    let (is_open, said) = run(&["recover", "root", "--data-dir", folder]).await;
-    assert!(is_open, "{said}");
+    // The command creates the request file `open-root-socket`. The server then opens a Unix socket
+    // whose clients are root.
+    let (is_open, printed) = run(&["recover", "root", "--data-dir", folder]).await;
+    assert!(is_open, "{printed}");
     let endpoint = format!("unix://{folder}/root.sock");
-    assert!(said.contains(&endpoint), "{said}");
+    assert!(printed.contains(&endpoint), "{printed}");
     let mode = std::fs::metadata(data.join("root.sock")).unwrap().mode();
     assert_eq!(mode & 0o777, 0o600);
+    // Add a new administrator through the socket.
     let password = "another long password";
     let add = ["user", "add", &format!("second:{password}")];
     assert!(
@@ -312,16 +319,23 @@ async fn whoever_owns_the_data_directory_can_be_root_again() {
             .await
             .0
     );
-    let second = guarded.anonymous().login("second", password).await.unwrap();
+    let second = auth_server
+        .anonymous()
+        .login("second", password)
+        .await
+        .unwrap();
     second.user_list().await.unwrap();
     assert!(!data.join("open-root-socket").exists());
     // An old request file, left behind by an interrupted command, has no effect.
     let request = std::fs::File::create(data.join("open-root-socket")).unwrap();
     let long_ago = std::time::SystemTime::now() - std::time::Duration::from_secs(3600);
     request.set_modified(long_ago).unwrap();
-    let log = guarded.server.log();
-    let said = "removed an expired request for the recovery socket";
-    assert!(log.wait_after(0, said, holdfast_tests::PATIENCE).is_some());
+    let log = auth_server.server.log();
+    let printed = "removed an expired request for the recovery socket";
+    assert!(
+        log.wait_after(0, printed, holdfast_tests::PATIENCE)
+            .is_some()
+    );
     // The command fails if no server uses the directory.
     let nowhere = tempfile::tempdir().unwrap();
     let folder = nowhere.path().to_str().unwrap();

@@ -6,10 +6,10 @@
 )]
 
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite, Write},
     ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, bad_token, copy_folder, denied,
-    event_text, holdfast_only, is_reference, password_of, turned_away, watch_key,
+    denied_or_bad_token, event_text, holdfast_only, is_reference, password_of, watch_key,
     wire::{get, put},
 };
 use std::{fs, time::Duration};
@@ -32,34 +32,39 @@ async fn unrelated_changes(root: &Raw) {
     root.user_delete("other").await.unwrap();
 }
 
-/// After the data is rolled back, user ids and epochs are reused.
+/// After the data directory is replaced by an older copy, a new user gets the same id and epoch
+/// (the auth revision of its last change) as a lost one. The lost user's token must not fit.
 #[tokio::test]
-async fn a_token_from_before_a_rollback_is_nobodys() {
+async fn a_token_from_before_a_data_rollback_is_invalid() {
     holdfast_only!();
-    let mut guarded = Guarded::start().await;
-    guarded.server.terminate();
+    let mut auth_server = AuthServer::start().await;
+    auth_server.server.terminate();
     let backup = tempfile::tempdir().unwrap();
-    let data = guarded.server.data_dir();
+    let data = auth_server.server.data_dir();
     copy_folder(&data, &backup.path().join("data"));
-    guarded.server.restart();
-    let add = async |guarded: &mut Guarded, name: &str, password: &str| {
-        let raw = guarded.server.raw().await;
-        guarded.root = raw.login("root", ROOT_PASSWORD).await.unwrap();
-        guarded.root.user_add(name, password).await.unwrap();
-        guarded.root.user_grant_role(name, "root").await.unwrap();
+    auth_server.server.restart();
+    let add = async |auth_server: &mut AuthServer, name: &str, password: &str| {
+        let raw = auth_server.server.raw().await;
+        auth_server.root = raw.login("root", ROOT_PASSWORD).await.unwrap();
+        auth_server.root.user_add(name, password).await.unwrap();
+        auth_server
+            .root
+            .user_grant_role(name, "root")
+            .await
+            .unwrap();
         raw.authenticate(name, password).await.unwrap()
     };
-    let token = add(&mut guarded, "alice", "the first password").await;
+    let token = add(&mut auth_server, "alice", "the first password").await;
     for (name, password) in [
         ("bobby", "another password"),
         ("alice", "a second password"),
     ] {
-        guarded.server.terminate();
+        auth_server.server.terminate();
         fs::remove_dir_all(&data).unwrap();
         copy_folder(&backup.path().join("data"), &data);
-        guarded.server.restart();
-        let now = add(&mut guarded, name, password).await;
-        let raw = guarded.server.raw().await;
+        auth_server.server.restart();
+        let now = add(&mut auth_server, name, password).await;
+        let raw = auth_server.server.raw().await;
         raw.with_token(&now).put(put("k", "v")).await.unwrap();
         bad_token(raw.with_token(&token).range(get("k")).await);
     }
@@ -68,10 +73,10 @@ async fn a_token_from_before_a_rollback_is_nobodys() {
 /// In etcd, each of these changes invalidated all JWTs.
 #[tokio::test]
 async fn issue_13300_unrelated_changes_leave_tokens_alive() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Readwrite, "a", "")]).await;
-    let second = guarded.login("u").await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
+    let second = auth_server.login("u").await;
     for _ in 0..5 {
         unrelated_changes(root).await;
         user.put(put("a", "1")).await.unwrap();
@@ -88,10 +93,10 @@ async fn issue_13300_unrelated_changes_leave_tokens_alive() {
 }
 
 #[tokio::test]
-async fn issue_19828_what_a_role_permits_changes_under_a_token() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Read, "a", "")]).await;
+async fn issue_19828_changed_permissions_apply_to_existing_tokens() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Read, "a", "")]).await;
     for _ in 0..5 {
         user.range(get("a")).await.unwrap();
         denied(user.put(put("a", "1")).await);
@@ -108,15 +113,15 @@ async fn issue_19828_what_a_role_permits_changes_under_a_token() {
 #[tokio::test]
 async fn issue_19828_a_change_of_its_own_user_ends_a_token_at_once() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    guarded.add_user("other", &[(Read, "b", "")]).await;
-    guarded.add_user("u", &[(Readwrite, "a", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    auth_server.add_user("other", &[(Read, "b", "")]).await;
+    auth_server.add_user("u", &[(Readwrite, "a", "")]).await;
     let mut password = "the password of u".to_owned();
     for change in 0..4 {
         let first = root.login("u", &password).await.unwrap();
         let second = root.login("u", &password).await.unwrap();
-        let other = guarded.login("other").await;
+        let other = auth_server.login("other").await;
         first.put(put("a", "1")).await.unwrap();
         match change {
             0 => {
@@ -151,72 +156,77 @@ async fn issue_19828_a_change_of_its_own_user_ends_a_token_at_once() {
 /// Setting the same password again invalidates all tokens too. Administrators use this to log out a
 /// user.
 #[tokio::test]
-async fn a_password_set_again_ends_its_tokens() {
-    let guarded = Guarded::start().await;
-    let user = guarded.user("u", &[(Readwrite, "a", "")]).await;
+async fn setting_the_same_password_again_invalidates_the_users_tokens() {
+    let auth_server = AuthServer::start().await;
+    let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
     let same = "the password of u";
-    guarded.root.change_password("u", same).await.unwrap();
+    auth_server.root.change_password("u", same).await.unwrap();
     bad_token(user.put(put("a", "1")).await);
-    guarded.login("u").await.put(put("a", "1")).await.unwrap();
+    auth_server
+        .login("u")
+        .await
+        .put(put("a", "1"))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
-async fn a_user_made_anew_under_the_same_name_is_another_user() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+async fn the_token_of_a_deleted_user_is_invalid_for_a_new_user_of_that_name() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     let grants = [(Readwrite, "a", "")];
-    let old = guarded.user("u", &grants).await;
+    let old = auth_server.user("u", &grants).await;
     old.put(put("a", "1")).await.unwrap();
     root.user_delete("u").await.unwrap();
     root.user_add("u", "the password of u").await.unwrap();
-    turned_away(old.put(put("a", "2")).await);
+    denied_or_bad_token(old.put(put("a", "2")).await);
     root.user_grant_role("u", "u").await.unwrap();
     for _ in 0..3 {
-        turned_away(old.put(put("a", "2")).await);
-        turned_away(old.range(get("a")).await);
+        denied_or_bad_token(old.put(put("a", "2")).await);
+        denied_or_bad_token(old.range(get("a")).await);
         // Even with the same number of changes as for the old user, the old token stays invalid.
         root.role_set("u", &grants).await;
     }
-    let new = guarded.login("u").await;
+    let new = auth_server.login("u").await;
     new.put(put("a", "3")).await.unwrap();
-    turned_away(old.put(put("a", "2")).await);
+    denied_or_bad_token(old.put(put("a", "2")).await);
 }
 
 #[tokio::test]
-async fn tokens_outlive_a_restart() {
+async fn tokens_survive_a_restart() {
     holdfast_only!();
-    let mut guarded = Guarded::start().await;
-    guarded.add_user("u", &[(Readwrite, "a", "")]).await;
-    guarded.add_user("v", &[(Readwrite, "a", "")]).await;
-    let raw = guarded.anonymous();
+    let mut auth_server = AuthServer::start().await;
+    auth_server.add_user("u", &[(Readwrite, "a", "")]).await;
+    auth_server.add_user("v", &[(Readwrite, "a", "")]).await;
+    let raw = auth_server.anonymous();
     let alive = raw.authenticate("u", "the password of u").await.unwrap();
     let dead = raw.authenticate("v", "the password of v").await.unwrap();
-    guarded
+    auth_server
         .root
         .change_password("v", "another long password")
         .await
         .unwrap();
     for crash in [true, false] {
         if crash {
-            guarded.server.kill();
+            auth_server.server.kill();
         } else {
-            guarded.server.terminate();
+            auth_server.server.terminate();
         }
-        guarded.server.restart();
-        let raw = guarded.server.raw().await;
+        auth_server.server.restart();
+        let raw = auth_server.server.raw().await;
         raw.with_token(&alive).put(put("a", "1")).await.unwrap();
         bad_token(raw.with_token(&dead).put(put("a", "1")).await);
     }
 }
 
 #[tokio::test]
-async fn a_token_of_another_cluster_is_no_token() {
+async fn a_token_of_another_cluster_is_invalid() {
     // etcd first waits until its log is as long as that of the other server when it issued the
     // token.
     holdfast_only!();
-    let (here, elsewhere) = (Guarded::start().await, Guarded::start().await);
-    for guarded in [&here, &elsewhere] {
-        guarded.add_user("u", &[(Readwrite, "a", "")]).await;
+    let (here, elsewhere) = (AuthServer::start().await, AuthServer::start().await);
+    for auth_server in [&here, &elsewhere] {
+        auth_server.add_user("u", &[(Readwrite, "a", "")]).await;
     }
     let raw = elsewhere.anonymous();
     let foreign = [
@@ -233,17 +243,17 @@ async fn a_token_of_another_cluster_is_no_token() {
 }
 
 /// The token lifetime on a server of [`short_lived`], in seconds.
-const SHORT: u64 = 5;
+const TOKEN_TTL_SECONDS: u64 = 5;
 
-/// A server with short-lived tokens, and a client authenticated as `u`. The user is created
-/// earlier, because that may take longer than the token lifetime.
+/// A server with short-lived tokens and the user `u`, and a client that has not logged in. The user
+/// is created before the lifetime is shortened, because that may take longer than the lifetime.
 async fn short_lived() -> (Server, Raw) {
-    let guarded = Guarded::start().await;
-    guarded.add_user("u", &[(Readwrite, "a", "")]).await;
-    let mut server = guarded.server;
+    let auth_server = AuthServer::start().await;
+    auth_server.add_user("u", &[(Readwrite, "a", "")]).await;
+    let mut server = auth_server.server;
     server.terminate();
-    let options = ServerOptions::new().flag(format!("--auth-token-ttl={SHORT}"));
-    server.restart_with(Guarded::options(options));
+    let options = ServerOptions::new().flag(format!("--auth-token-ttl={TOKEN_TTL_SECONDS}"));
+    server.restart_with(AuthServer::options(options));
     let raw = server.raw().await;
     (server, raw)
 }
@@ -251,12 +261,12 @@ async fn short_lived() -> (Server, Raw) {
 /// Waits until the token of `user` has expired.
 async fn expired(user: &Raw) {
     // Polling is not possible, because each use of a token extends its lifetime.
-    tokio::time::sleep(Duration::from_secs(SHORT + 2)).await;
+    tokio::time::sleep(Duration::from_secs(TOKEN_TTL_SECONDS + 2)).await;
     bad_token(user.range(get("a")).await);
 }
 
 #[tokio::test]
-async fn tokens_end_by_themselves() {
+async fn an_unused_token_expires() {
     let (_server, raw) = short_lived().await;
     let login = async || raw.login("u", &password_of("u")).await.unwrap();
     let user = login().await;
@@ -266,8 +276,8 @@ async fn tokens_end_by_themselves() {
     login().await.put(put("a", "1")).await.unwrap();
 }
 
-/// Otherwise, clients would have to log in again for each watch. Revocation works without this
-/// (`revocation`).
+/// Otherwise, clients would have to log in again for each watch. Revoked access still ends a watch,
+/// as `revocation.rs` tests.
 #[tokio::test]
 async fn a_watch_outlives_its_token() {
     let (_server, raw) = short_lived().await;
@@ -278,6 +288,7 @@ async fn a_watch_outlives_its_token() {
     login().await.put(put("a", "1")).await.unwrap();
     let events = watch.events(1).await;
     assert_eq!(event_text(&events[0]), "+a=1@2");
-    // New watches can be created too, because clients use one stream for all their watches.
+    // Unlike in etcd, new watches can be created too, because clients use one stream for all their
+    // watches.
     assert_eq!(watch.create(watch_key("a")).await.canceled, is_reference());
 }

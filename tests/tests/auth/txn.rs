@@ -9,7 +9,7 @@
 
 use holdfast_proto::{etcdserverpb as pb, mvccpb::KeyValue};
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{self, Read, Readwrite, Write},
     Permission, Raw, denied, full_size,
     wire::{IntoOp, always, b, del, del_range, exists, get, put, put_leased, range, txn},
@@ -25,7 +25,7 @@ const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
 /// `2i` is the key `KEYS[i]`, and `2i + 1` are all keys between it and the next one.
 type Pieces = BTreeSet<usize>;
 
-/// A range in the model.
+/// A range in the model, by indexes into [`KEYS`].
 #[derive(Clone, Copy, Debug)]
 enum Span {
     Point(usize),
@@ -53,6 +53,7 @@ impl Span {
         }
     }
 
+    /// The key and the range end, as in a request.
     fn wire(self) -> (&'static str, &'static str) {
         match self {
             Self::Point(key) => (KEYS[key], ""),
@@ -88,6 +89,7 @@ fn random_kind(random: &mut StdRng) -> Kind {
     [Read, Write, Readwrite, Readwrite][random.random_range(0..4)]
 }
 
+/// Random permissions, both for the server and for the model.
 fn random_grants(random: &mut StdRng) -> (Vec<Permission<'static>>, Rights) {
     let mut grants: Vec<Permission<'static>> = Vec::new();
     let mut rights = Rights::default();
@@ -104,7 +106,7 @@ fn random_grants(random: &mut StdRng) -> (Vec<Permission<'static>>, Rights) {
 }
 
 /// Generates a transaction and collects the permissions that it needs.
-struct Maker<'a> {
+struct TxnGenerator<'a> {
     random: &'a mut StdRng,
     needs: Rights,
     /// Written keys and deleted ranges. A transaction must not do both to the same key.
@@ -112,7 +114,7 @@ struct Maker<'a> {
     deletes: Pieces,
 }
 
-impl Maker<'_> {
+impl TxnGenerator<'_> {
     fn compare(&mut self) -> pb::Compare {
         let span = Span::random(self.random);
         self.needs.add(Read, span);
@@ -123,6 +125,8 @@ impl Maker<'_> {
         }
     }
 
+    /// A nested transaction (while `depth` is above 0), a put, a deletion or a read. A write that
+    /// would conflict with an earlier one becomes a read.
     fn operation(&mut self, depth: usize) -> pb::RequestOp {
         let prev_kv = self.random.random_range(0..3) == 0;
         let also_read = if prev_kv { Readwrite } else { Write };
@@ -177,14 +181,14 @@ impl Maker<'_> {
 }
 
 /// All key-value pairs in a response.
-fn shown(answer: &pb::TxnResponse) -> Vec<KeyValue> {
+fn returned_kvs(result: &pb::TxnResponse) -> Vec<KeyValue> {
     let mut all = Vec::new();
-    for response in &answer.responses {
+    for response in &result.responses {
         match response.response.as_ref().unwrap() {
             Response::ResponseRange(range) => all.extend(range.kvs.iter().cloned()),
             Response::ResponsePut(put) => all.extend(put.prev_kv.iter().cloned()),
             Response::ResponseDeleteRange(delete) => all.extend(delete.prev_kvs.iter().cloned()),
-            Response::ResponseTxn(txn) => all.extend(shown(txn)),
+            Response::ResponseTxn(txn) => all.extend(returned_kvs(txn)),
         }
     }
     all
@@ -192,9 +196,9 @@ fn shown(answer: &pb::TxnResponse) -> Vec<KeyValue> {
 
 /// All keys in the store with their mod revisions.
 async fn contents(root: &Raw) -> BTreeSet<(String, i64)> {
-    let answer = root.range(range("\0", "\0")).await.unwrap();
+    let response = root.range(range("\0", "\0")).await.unwrap();
     let text = |kv: &KeyValue| String::from_utf8(kv.key.to_vec()).unwrap();
-    let pairs = answer.kvs.iter().map(|kv| (text(kv), kv.mod_revision));
+    let pairs = response.kvs.iter().map(|kv| (text(kv), kv.mod_revision));
     pairs.collect()
 }
 
@@ -213,9 +217,10 @@ async fn cve_2026_33343_nested_txn_cannot_bypass_permissions() {
     };
     eprintln!("HOLDFAST_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[]).await;
+    // One key in each piece of the key space.
     let mut fill = Vec::new();
     for key in KEYS {
         fill.extend([put(key, "old").op(), put(&format!("{key}x"), "old").op()]);
@@ -227,38 +232,40 @@ async fn cve_2026_33343_nested_txn_cannot_bypass_permissions() {
         root.role_set("u", &grants).await;
         for _ in 0..15 {
             let depth = random.random_range(0..6);
-            let mut maker = Maker {
+            let mut generator = TxnGenerator {
                 random: &mut random,
                 needs: Rights::default(),
                 puts: BTreeSet::new(),
                 deletes: Pieces::new(),
             };
-            let request = maker.transaction(depth);
-            let needs = maker.needs;
+            let request = generator.transaction(depth);
+            let needs = generator.needs;
             root.txn(always(fill.clone())).await.unwrap();
             let before = contents(root).await;
-            let answer = user.txn(request.clone()).await;
+            let response = user.txn(request.clone()).await;
             let after = contents(root).await;
-            let told = || format!("{request:#?}\nwith {grants:?}");
+            let context = || format!("{request:#?}\nwith {grants:?}");
             if !rights.covers(&needs) {
                 refused += 1;
-                assert!(answer.is_err(), "permitted: {}", told());
-                denied(answer);
-                assert_eq!(before, after, "{}", told());
+                assert!(response.is_err(), "permitted: {}", context());
+                denied(response);
+                assert_eq!(before, after, "{}", context());
                 continue;
             }
             granted += 1;
-            let answer = answer.unwrap_or_else(|status| panic!("{status:?}: {}", told()));
+            let response = response.unwrap_or_else(|status| panic!("{status:?}: {}", context()));
             // Check the response as well as the request: it must contain only readable keys.
-            for kv in shown(&answer) {
+            for kv in returned_kvs(&response) {
                 let key = std::str::from_utf8(&kv.key).unwrap();
-                assert!(rights.read.contains(&piece(key)), "{key}: {}", told());
+                assert!(rights.read.contains(&piece(key)), "{key}: {}", context());
             }
+            // Only writable keys have changed.
             for (key, _) in before.symmetric_difference(&after) {
-                assert!(rights.write.contains(&piece(key)), "{key}: {}", told());
+                assert!(rights.write.contains(&piece(key)), "{key}: {}", context());
             }
         }
     }
+    // Each outcome must occur in more than 5% of the transactions.
     assert!(
         granted.min(refused) * 20 > rounds * 15,
         "{granted} granted, {refused} refused: the test says little"
@@ -266,11 +273,11 @@ async fn cve_2026_33343_nested_txn_cannot_bypass_permissions() {
 }
 
 #[tokio::test]
-async fn cve_2026_33343_one_narrow_user_at_every_depth() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+async fn cve_2026_33343_permissions_are_checked_at_every_nesting_depth() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     root.put(put("secret", "value")).await.unwrap();
-    let user = guarded.user("u", &[(Readwrite, "u", "")]).await;
+    let user = auth_server.user("u", &[(Readwrite, "u", "")]).await;
     let forbidden: [(&str, pb::TxnRequest); 7] = [
         ("read", always(vec![get("secret").op()])),
         ("write", always(vec![put("secret", "mine").op()])),
@@ -311,15 +318,15 @@ async fn cve_2026_33343_one_narrow_user_at_every_depth() {
 /// Within transactions, etcd did not check the previous value and the lease of a put.
 #[tokio::test]
 async fn cve_2026_44283_prev_kv_and_lease_of_a_put_in_a_txn_are_checked() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     root.put(put("w", "secret")).await.unwrap();
     for (id, key) in [(10, "foreign"), (11, "u")] {
         let lease = pb::LeaseGrantRequest { ttl: 600, id };
         root.grant(lease).await.unwrap();
         root.put(put_leased(key, "1", id)).await.unwrap();
     }
-    let user = guarded
+    let user = auth_server
         .user("u", &[(Write, "w", ""), (Readwrite, "u", "")])
         .await;
     let prev = || pb::PutRequest {

@@ -3,19 +3,20 @@
 
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite, Write},
     RawWatch, bad_token, event_text, is_reference, watch_key, watch_prefix, watch_range,
     wire::{b, get, put},
 };
 
+/// The reason is a gRPC status as Go prints it, which is what etcd sends.
 #[tokio::test]
-async fn a_refusal_is_an_answer_on_the_stream_with_gos_text() {
-    let guarded = Guarded::start().await;
-    let user = guarded
+async fn a_denied_watch_is_canceled_with_a_reason_in_gos_status_format() {
+    let auth_server = AuthServer::start().await;
+    let user = auth_server
         .user("u", &[(Write, "a", ""), (Read, "b", "")])
         .await;
-    let raw = guarded.anonymous();
+    let raw = auth_server.anonymous();
     for (caller, reason) in [
         (
             &user,
@@ -32,20 +33,20 @@ async fn a_refusal_is_an_answer_on_the_stream_with_gos_text() {
     ] {
         let mut watch = RawWatch::open(caller);
         for _ in 0..3 {
-            let answer = watch.create(watch_key("a")).await;
-            assert!(answer.canceled);
-            assert_eq!(answer.watch_id, -1);
-            assert_eq!(answer.cancel_reason, reason);
-            assert_eq!(answer.compact_revision, 0);
+            let response = watch.create(watch_key("a")).await;
+            assert!(response.canceled);
+            assert_eq!(response.watch_id, -1);
+            assert_eq!(response.cancel_reason, reason);
+            assert_eq!(response.compact_revision, 0);
         }
     }
 }
 
 #[tokio::test]
-async fn a_refused_watch_leaves_the_others_of_its_stream() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Readwrite, "u", "v")]).await;
+async fn a_denied_watch_does_not_end_the_other_watches_of_its_stream() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Readwrite, "u", "v")]).await;
     let (mut watch, _) = RawWatch::on(&user, watch_prefix("u")).await;
     for request in [watch_key("a"), watch_prefix("t"), watch_range("u", "\0")] {
         assert!(watch.create(request).await.canceled);
@@ -61,10 +62,10 @@ async fn a_refused_watch_leaves_the_others_of_its_stream() {
 
 /// Clients use one stream for all their watches, with the token from when it was opened.
 #[tokio::test]
-async fn a_stream_that_goes_on_is_enough_for_new_watches() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Readwrite, "u", "v")]).await;
+async fn an_open_stream_can_create_watches_after_its_token_becomes_invalid() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Readwrite, "u", "v")]).await;
     let (mut watch, _) = RawWatch::on(&user, watch_key("u1")).await;
     root.role_add("more").await.unwrap();
     root.role_grant("more", (Read, "m", "")).await.unwrap();
@@ -86,9 +87,9 @@ async fn a_stream_that_goes_on_is_enough_for_new_watches() {
 }
 
 #[tokio::test]
-async fn answers_come_in_the_order_of_the_requests() {
-    let guarded = Guarded::start().await;
-    let user = guarded.user("u", &[(Readwrite, "u", "v")]).await;
+async fn responses_come_in_the_order_of_the_requests() {
+    let auth_server = AuthServer::start().await;
+    let user = auth_server.user("u", &[(Readwrite, "u", "v")]).await;
     let mut watch = RawWatch::open(&user);
     for _ in 0..100 {
         watch.request(watch_key("u")).await;
@@ -101,13 +102,13 @@ async fn answers_come_in_the_order_of_the_requests() {
 }
 
 #[tokio::test]
-async fn history_and_previous_values_are_only_of_what_may_be_read() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+async fn replayed_events_and_previous_values_have_only_readable_keys() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     for key in ["s", "u", "s", "u"] {
         root.put(put(key, &format!("of {key}"))).await.unwrap();
     }
-    let user = guarded.user("u", &[(Read, "u", "")]).await;
+    let user = auth_server.user("u", &[(Read, "u", "")]).await;
     let from_start = |key: &str, end: &str| pb::WatchCreateRequest {
         start_revision: 1,
         prev_kv: true,
@@ -125,8 +126,8 @@ async fn history_and_previous_values_are_only_of_what_may_be_read() {
 
 #[tokio::test]
 async fn root_watches_everything() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     let (mut watch, _) = RawWatch::on(root, watch_range("\0", "\0")).await;
     root.put(put("a", "1")).await.unwrap();
     root.put(put("\u{7f}", "1")).await.unwrap();
@@ -134,16 +135,16 @@ async fn root_watches_everything() {
 }
 
 #[tokio::test]
-async fn what_is_granted_later_can_be_watched_then() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[]).await;
+async fn a_key_can_be_watched_once_its_permission_is_granted() {
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[]).await;
     let mut watch = RawWatch::open(&user);
     assert!(watch.create(watch_key("a")).await.canceled);
     root.role_grant("u", (Read, "a", "")).await.unwrap();
     assert!(!watch.create(watch_key("a")).await.canceled);
     root.role_revoke("u", "a", "").await.unwrap();
-    let other = guarded.user("other", &[]).await;
+    let other = auth_server.user("other", &[]).await;
     assert!(RawWatch::open(&other).create(watch_key("a")).await.canceled);
     let again = RawWatch::open(&user).create(watch_key("a")).await;
     assert!(again.canceled);

@@ -13,7 +13,7 @@ use std::process::Command;
 use tonic::{Code, Status};
 
 #[derive(Debug, Default)]
-struct Found {
+struct SearchResult {
     /// The member and the key of each record.
     records: Vec<String>,
     unanswered: Vec<UnansweredMember>,
@@ -27,7 +27,8 @@ fn member_and_key(line: &str) -> String {
         .join(" ")
 }
 
-async fn denials(raw: &Raw, allow_partial: bool) -> Found {
+/// Searches the audit logs of all members for the denied calls of Bob.
+async fn denials(raw: &Raw, allow_partial: bool) -> SearchResult {
     let request = TenantAuditRequest {
         principal: Some("bob".to_owned()),
         outcome: "denied".to_owned(),
@@ -36,7 +37,7 @@ async fn denials(raw: &Raw, allow_partial: bool) -> Found {
     };
     let mut client = TenantsClient::new(raw.carrier.clone());
     let mut pages = client.tenant_audit(request).await.unwrap().into_inner();
-    let mut found = Found::default();
+    let mut found = SearchResult::default();
     loop {
         match pages.message().await {
             Ok(Some(page)) => {
@@ -62,7 +63,7 @@ async fn all_denials(raw: &Raw, count: usize) -> Vec<String> {
     .await
 }
 
-/// Has bob denied on members 0, 1, 2, 0 and so on. Returns the records that must result.
+/// Sends denied requests as bob to members 0, 1, 2, 0 and so on. Returns the expected records.
 async fn deny(cluster: &Cluster, tenant: Tenant, count: usize) -> Vec<String> {
     let root = cluster.client(tenant, 0, "root");
     root.user_add_without_password("bob").await.unwrap();
@@ -129,7 +130,7 @@ async fn frozen_and_stopped_members_are_named_after_the_records_without_a_quorum
 
 #[tokio::test]
 #[ignore = "slow: adds a member"]
-async fn learners_are_asked_too() {
+async fn an_audit_search_includes_learners() {
     holdfast_only!();
     let mut cluster = Cluster::start(1, ClusterOptions::new());
     let (_, id) = cluster.add_unstarted(true).await;

@@ -11,10 +11,10 @@ use std::time::Duration;
 use tonic::Code;
 
 /// Timeout for transfers of hundreds of megabytes, with all members on the same disk.
-const LONG: Duration = Duration::from_secs(120);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends a put again while the server applies backpressure, as clients do.
-async fn put_until_taken(raw: &Raw, key: &str, value: &str) {
+async fn put_with_retries(raw: &Raw, key: &str, value: &str) {
     while let Err(status) = raw.kv.clone().put(put(key, value)).await {
         assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -23,7 +23,7 @@ async fn put_until_taken(raw: &Raw, key: &str, value: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn many_large_puts_at_once_go_through() {
+async fn many_large_puts_at_once_succeed() {
     let cluster = Cluster::start(3, ClusterOptions::new().steady());
     let leader = cluster.leader().await;
     let value = "v".repeat(1_400_000);
@@ -32,13 +32,13 @@ async fn many_large_puts_at_once_go_through() {
         let (raw, value) = (cluster.raw(leader), value.clone());
         tasks.spawn(async move {
             for _ in 0..2 {
-                put_until_taken(&raw, &format!("k/{client}"), &value).await;
+                put_with_retries(&raw, &format!("k/{client}"), &value).await;
             }
         });
     }
-    within(LONG, "all are taken", tasks.join_all()).await;
+    within(TRANSFER_TIMEOUT, "all are taken", tasks.join_all()).await;
     // Wait until every member has applied everything and serves linearizable reads.
-    cluster.wait_healthy_within(LONG).await;
+    cluster.wait_healthy_within(TRANSFER_TIMEOUT).await;
     for index in 0..3 {
         let raw = cluster.raw(index);
         assert_eq!(raw.range(get("k/127")).await.unwrap().count, 1);
@@ -57,9 +57,14 @@ async fn a_request_of_the_permitted_length_reaches_every_member() {
     for index in 0..3 {
         let raw = cluster.raw(index);
         let key = format!("k/{index}");
-        within(LONG, "it is taken", put_until_taken(&raw, &key, &value)).await;
+        within(
+            TRANSFER_TIMEOUT,
+            "it is taken",
+            put_with_retries(&raw, &key, &value),
+        )
+        .await;
     }
-    cluster.wait_healthy_within(LONG).await;
+    cluster.wait_healthy_within(TRANSFER_TIMEOUT).await;
     for index in 0..3 {
         let mut request = get("k/2");
         request.keys_only = true;
@@ -83,11 +88,21 @@ async fn a_request_that_only_one_member_permits_reaches_all() {
         cluster.lead(leader).await;
         let key = format!("led-by-{leader}");
         let raw = cluster.raw(0);
-        within(LONG, "it is taken", put_until_taken(&raw, &key, &value)).await;
+        within(
+            TRANSFER_TIMEOUT,
+            "it is taken",
+            put_with_retries(&raw, &key, &value),
+        )
+        .await;
         for index in 0..3 {
             let mut request = get(&key);
             request.keys_only = true;
-            let found = within(LONG, "a read", cluster.raw(index).range(request)).await;
+            let found = within(
+                TRANSFER_TIMEOUT,
+                "a read",
+                cluster.raw(index).range(request),
+            )
+            .await;
             assert_eq!(found.unwrap().count, 1, "{key} at {index}");
         }
     }
@@ -99,7 +114,7 @@ async fn a_request_that_only_one_member_permits_reaches_all() {
 /// Each of the two removals is safe alone. Together, they would leave two members, one of which is
 /// down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_changes_at_once_do_not_cost_the_quorum() {
+async fn two_concurrent_removals_do_not_lose_the_quorum() {
     let mut cluster = Cluster::start(4, ClusterOptions::new().steady());
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..4).filter(|index| *index != leader).collect();
@@ -108,19 +123,21 @@ async fn two_changes_at_once_do_not_cost_the_quorum() {
     let raw = cluster.admin(leader);
     // Retry until one removal would succeed alone, because members count as connected only after
     // some time.
-    let (first, second) = eventually(LONG, "one is removed", async || {
+    let (first, second) = eventually(TRANSFER_TIMEOUT, "one is removed", async || {
         let both = tokio::join!(raw.member_remove(ids[0]), raw.member_remove(ids[1]));
         (both.0.is_ok() || both.1.is_ok()).then_some(both)
     })
     .await;
     assert!(first.is_err() || second.is_err(), "both were removed");
-    within(LONG, "a put", raw.put(put("k", "v"))).await.unwrap();
+    within(TRANSFER_TIMEOUT, "a put", raw.put(put("k", "v")))
+        .await
+        .unwrap();
 }
 
 /// A proposal that waits in the queue of a slow link must not be sent again because of the delay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: sends 6 MB over a slow link"]
-async fn writes_that_queue_on_a_slow_link_are_made() {
+async fn writes_that_queue_on_a_slow_link_succeed() {
     const CLIENTS: usize = 40;
     let cluster = Cluster::start(3, ClusterOptions::new().links());
     let leader = cluster.leader().await;
@@ -142,6 +159,8 @@ async fn writes_that_queue_on_a_slow_link_are_made() {
             refused
         });
     }
-    let refused = within(LONG, "all end", writers.join_all()).await.concat();
+    let refused = within(TRANSFER_TIMEOUT, "all end", writers.join_all())
+        .await
+        .concat();
     assert!(refused.is_empty(), "{}: {:?}", refused.len(), refused[0]);
 }

@@ -29,8 +29,8 @@ fn options() -> ClusterOptions {
         .flag("--log-level=debug")
 }
 
-/// Waits until the leader has compacted the written entries, because only then does a follower get
-/// a snapshot. etcd compacts by number of entries, Holdfast by time.
+/// Waits until the leader has cut the written entries from its log, because only then does a
+/// follower get a snapshot. etcd cuts by number of entries, Holdfast by time.
 pub(crate) async fn cut(cluster: &Cluster, leader: usize) {
     if is_reference() {
         return;
@@ -56,23 +56,23 @@ pub(crate) async fn cut(cluster: &Cluster, leader: usize) {
 }
 
 /// Disconnects a member so that messages are dropped instead of delayed.
-fn lose(cluster: &Cluster, member: usize) {
+fn disconnect(cluster: &Cluster, member: usize) {
     let refused = Link {
         refused: true,
         ..Link::default()
     };
-    cluster.network().surround(member, refused);
+    cluster.network().set_all_links(member, refused);
 }
 
 /// Checks that a member received a snapshot and not only log entries.
-pub(crate) fn got_a_snapshot(cluster: &Cluster, member: usize) {
-    let said = if is_reference() {
+pub(crate) fn assert_got_snapshot(cluster: &Cluster, member: usize) {
+    let logged = if is_reference() {
         "\"applied snapshot\""
     } else {
         "\"installed a snapshot\""
     };
-    let said = cluster.member(member).log().wait_after(0, said, PATIENCE);
-    assert!(said.is_some(), "m{member} did not get a snapshot");
+    let logged = cluster.member(member).log().wait_after(0, logged, PATIENCE);
+    assert!(logged.is_some(), "m{member} did not get a snapshot");
 }
 
 /// Writes `w/<n>` for each `n` in the range through a member, several at a time.
@@ -94,7 +94,7 @@ async fn write(cluster: &Cluster, member: usize, numbers: std::ops::Range<i64>) 
     }
 }
 
-async fn caught_up(cluster: &Cluster, member: usize, to: i64) {
+async fn wait_caught_up(cluster: &Cluster, member: usize, to: i64) {
     let raw = cluster.raw(member);
     let local = pb::RangeRequest {
         serializable: true,
@@ -112,7 +112,7 @@ async fn caught_up(cluster: &Cluster, member: usize, to: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_down_gets_everything() {
+async fn a_member_that_was_down_catches_up_by_snapshot() {
     let mut cluster = Cluster::start(3, options());
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
     let raw = cluster.raw(leader);
@@ -133,8 +133,8 @@ async fn a_member_that_was_down_gets_everything() {
     cut(&cluster, leader).await;
     cluster.restart(away);
     let last = raw.revision().await;
-    caught_up(&cluster, away, last).await;
-    got_a_snapshot(&cluster, away);
+    wait_caught_up(&cluster, away, last).await;
+    assert_got_snapshot(&cluster, away);
     cluster.wait_healthy().await;
     // The member must be able to vote, lead and return all data.
     cluster.lead(away).await;
@@ -177,7 +177,7 @@ async fn a_member_that_was_down_needs_no_snapshot_while_the_log_is_shorter() {
     write(&cluster, leader, WRITES..2 * WRITES).await;
     cut(&cluster, leader).await;
     cluster.restart(away);
-    caught_up(&cluster, away, cluster.raw(leader).revision().await).await;
+    wait_caught_up(&cluster, away, cluster.raw(leader).revision().await).await;
     let log = cluster.member(away).log().lines();
     let installed = log
         .iter()
@@ -188,7 +188,7 @@ async fn a_member_that_was_down_needs_no_snapshot_while_the_log_is_shorter() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for checkpoints"]
-async fn a_member_gets_everything_while_writes_go_on() {
+async fn a_member_catches_up_while_writes_continue() {
     let mut cluster = Cluster::start(3, options());
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
     cluster.kill(away);
@@ -197,17 +197,17 @@ async fn a_member_gets_everything_while_writes_go_on() {
     cluster.launch(away);
     write(&cluster, leader, WRITES..2 * WRITES).await;
     let last = cluster.raw(leader).revision().await;
-    caught_up(&cluster, away, last).await;
-    got_a_snapshot(&cluster, away);
+    wait_caught_up(&cluster, away, last).await;
+    assert_got_snapshot(&cluster, away);
     cluster.wait_healthy().await;
     cluster.same_hash().await;
 }
 
-/// One frame takes longer than the interval of pings, and the answer to a ping waits behind more
+/// One frame takes longer than the interval of pings, and the response to a ping waits behind more
 /// data than arrives within the timeout for a silent member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: sends 6 MB over a slow link"]
-async fn a_snapshot_comes_over_a_slow_link() {
+async fn a_snapshot_transfer_completes_over_a_slow_link() {
     let options = options().flag("--raft-read-timeout=1s");
     let mut cluster = Cluster::start(3, options);
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
@@ -226,16 +226,16 @@ async fn a_snapshot_comes_over_a_slow_link() {
         bytes_per_second: Some(512 << 10),
         ..Link::default()
     };
-    cluster.network().surround(away, slow);
+    cluster.network().set_all_links(away, slow);
     cluster.launch(away);
     let last = raw.revision().await;
-    caught_up(&cluster, away, last).await;
-    got_a_snapshot(&cluster, away);
+    wait_caught_up(&cluster, away, last).await;
+    assert_got_snapshot(&cluster, away);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for checkpoints"]
-async fn watches_go_on_over_a_snapshot() {
+async fn watches_continue_after_their_member_installs_a_snapshot() {
     let cluster = Cluster::start(3, options());
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
     let request = pb::WatchCreateRequest {
@@ -246,13 +246,13 @@ async fn watches_go_on_over_a_snapshot() {
     let (mut watch, _) = RawWatch::on(&cluster.raw(away), request.clone()).await;
     write(&cluster, leader, 0..100).await;
     let mut events = watch.events(100).await;
-    lose(&cluster, away);
+    disconnect(&cluster, away);
     write(&cluster, leader, 100..WRITES).await;
     cut(&cluster, leader).await;
     cluster.network().heal();
     let wanted = usize::try_from(WRITES).unwrap() - events.len();
     events.extend(watch.events(wanted).await);
-    got_a_snapshot(&cluster, away);
+    assert_got_snapshot(&cluster, away);
     let (mut other, _) = RawWatch::on(&cluster.raw(leader), request).await;
     let expected = other.events(events.len()).await;
     assert_eq!(events.len(), expected.len());
@@ -267,7 +267,7 @@ async fn watches_go_on_over_a_snapshot() {
 /// A snapshot does not show whether a user had permission the whole time. Clients recover from the
 /// end of a stream by themselves, but not from a cancelled watch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watches_of_users_can_go_on_over_a_snapshot() {
+async fn authenticated_watches_can_resume_after_their_member_installs_a_snapshot() {
     holdfast_only!();
     let cluster = Cluster::start(3, options());
     cluster.enable_auth(&[("alice", "w/")]).await;
@@ -276,7 +276,7 @@ async fn watches_of_users_can_go_on_over_a_snapshot() {
     let (mut watch, _) = RawWatch::on(&alice, watch_prefix("w/")).await;
     write(&cluster, leader, 0..100).await;
     let mut events = watch.events(100).await;
-    lose(&cluster, away);
+    disconnect(&cluster, away);
     write(&cluster, leader, 100..200).await;
     let root = cluster.raw(leader);
     root.user_add_without_password("another").await.unwrap();
@@ -285,16 +285,16 @@ async fn watches_of_users_can_go_on_over_a_snapshot() {
     cluster.network().heal();
     let ended = loop {
         match soon("the stream goes on or ends", watch.message()).await {
-            Ok(answer) => {
-                let answer = answer.unwrap();
-                assert!(!answer.canceled, "{answer:?}");
-                events.extend(answer.events);
+            Ok(response) => {
+                let response = response.unwrap();
+                assert!(!response.canceled, "{response:?}");
+                events.extend(response.events);
             }
             Err(status) => break status,
         }
     };
     assert_eq!(ended.code(), tonic::Code::Unavailable, "{ended}");
-    got_a_snapshot(&cluster, away);
+    assert_got_snapshot(&cluster, away);
     let last = events.last().unwrap().kv.as_ref().unwrap().mod_revision;
     let request = pb::WatchCreateRequest {
         start_revision: last + 1,
@@ -307,14 +307,14 @@ async fn watches_of_users_can_go_on_over_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for checkpoints"]
-async fn a_watch_that_needs_what_was_compacted_says_so() {
+async fn a_watch_is_canceled_as_compacted_if_the_snapshot_lacks_its_events() {
     let cluster = Cluster::start(3, options());
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
     let (mut watch, _) = RawWatch::on(&cluster.raw(away), watch_prefix("w/")).await;
     write(&cluster, leader, 0..100).await;
     let seen = watch.events(100).await;
     let seen = seen.last().unwrap().kv.as_ref().unwrap().mod_revision;
-    lose(&cluster, away);
+    disconnect(&cluster, away);
     write(&cluster, leader, 100..WRITES).await;
     cluster.raw(leader).compact(WRITES / 2).await.unwrap();
     write(&cluster, leader, WRITES..WRITES + 200).await;
@@ -323,12 +323,12 @@ async fn a_watch_that_needs_what_was_compacted_says_so() {
     // The remaining events are in order and without gaps.
     let mut last = seen;
     loop {
-        let answer = watch.next().await;
-        if answer.canceled {
-            assert_eq!(answer.compact_revision, WRITES / 2);
+        let response = watch.next().await;
+        if response.canceled {
+            assert_eq!(response.compact_revision, WRITES / 2);
             break;
         }
-        for event in &answer.events {
+        for event in &response.events {
             let at = event.kv.as_ref().unwrap().mod_revision;
             assert_eq!(at, last + 1);
             last = at;
@@ -342,12 +342,12 @@ async fn a_watch_that_needs_what_was_compacted_says_so() {
 /// Each serializable read on a member that installs a snapshot must return a single revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for checkpoints"]
-async fn local_reads_over_a_snapshot_are_of_one_revision() {
+async fn serializable_reads_see_one_revision_while_a_snapshot_is_installed() {
     let cluster = Cluster::start(3, options());
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
     write(&cluster, leader, 0..100).await;
-    caught_up(&cluster, away, 101).await;
-    lose(&cluster, away);
+    wait_caught_up(&cluster, away, 101).await;
+    disconnect(&cluster, away);
     // Write one key at a time, so that the values determine the revision.
     let raw = cluster.raw(leader);
     let first = raw.revision().await + 1;
@@ -391,5 +391,5 @@ async fn local_reads_over_a_snapshot_are_of_one_revision() {
         .await
         .unwrap()
         .unwrap();
-    got_a_snapshot(&cluster, away);
+    assert_got_snapshot(&cluster, away);
 }

@@ -23,12 +23,12 @@ fn replace(path: &Path, text: &str) {
 
 /// Rejected files are retried every few seconds, and the certificates of other members are checked
 /// every half minute.
-const TAKEN_WITHIN: Duration = Duration::from_secs(90);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The last step of a CA rotation, done too early.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for the periodic check of certificates"]
-async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
+async fn a_reload_that_removes_a_ca_which_a_member_still_needs_is_rejected() {
     holdfast_only!();
     let cluster = Cluster::start(3, ClusterOptions::new().steady());
     let trusted = cluster.certificates().peers().files().ca_cert;
@@ -46,7 +46,7 @@ async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
                     .filter(|line| line.contains("reloaded TLS files for peer connections"));
                 (all.count() >= times).then_some(())
             };
-            eventually(TAKEN_WITHIN, "new files are taken", done).await;
+            eventually(RELOAD_TIMEOUT, "new files are taken", done).await;
         }
     };
     let certify = |member: usize| {
@@ -59,34 +59,37 @@ async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
         let issued = ca.issue(&request).unwrap();
         cluster.certificates().write_peer(&name, &issued);
     };
+    // All members trust both CAs, but only m0 and m1 get certificates of the new CA.
     replace(&trusted, &format!("{old}{new}"));
     reloaded(&[0, 1, 2], 1).await;
     certify(0);
     certify(1);
     reloaded(&[0, 1], 2).await;
 
+    // Removing the old CA would now lock out m2, so the other members reject the file.
     replace(&trusted, &new);
     let leader = cluster.leader().await;
     let raw = cluster.raw(leader);
     for member in [0, 1] {
         let log = cluster.member(member).log();
-        let told = log.wait_after(
+        let logged = log.wait_after(
             0,
             r#"would reject the certificate of member \"m2\""#,
             PATIENCE,
         );
-        assert!(told.is_some(), "m{member} did not say it");
+        assert!(logged.is_some(), "m{member} did not say it");
         raw.put(put("k", "v")).await.unwrap();
     }
-    let is_told = async || {
+    let is_reported = async || {
         let errors = cluster.admin(0).status().await.unwrap().errors;
         errors
             .iter()
             .any(|error| error.contains("m2"))
             .then_some(())
     };
-    eventually(PATIENCE, "the status says it", is_told).await;
+    eventually(PATIENCE, "the status says it", is_reported).await;
 
+    // Once m2 has a new certificate, the rejected file is accepted.
     certify(2);
     reloaded(&[0, 1], 3).await;
     cluster.wait_healthy().await;
@@ -97,7 +100,8 @@ async fn a_ca_that_a_member_still_needs_is_not_taken_away() {
     eventually(PATIENCE, "the status says nothing any more", is_over).await;
 }
 
-/// The other members no longer contact it, so it does not even learn that it was removed.
+/// The other members no longer contact a member with a revoked certificate, so it cannot even learn
+/// of its removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for the periodic check of certificates"]
 async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
@@ -127,9 +131,9 @@ async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
 
     write(&cluster, &[&certificate.serial_hex], 2);
     let refused = async || cluster.raw(2).range(local.clone()).await.err();
-    let error = eventually(TAKEN_WITHIN, "it serves nothing", refused).await;
+    let error = eventually(RELOAD_TIMEOUT, "it serves nothing", refused).await;
     assert!(error.message().contains("is revoked"), "{error}");
-    // It has no leader either, and a drained watch first gets a progress notification.
+    // The member also has no leader, so its watch may get a progress notification before the end.
     while let Ok(response) = within(PATIENCE, "its streams end", watch.message()).await {
         let response = response.expect("it ends with an error");
         assert_eq!((response.watch_id, response.events), (-1, Vec::new()));
@@ -137,8 +141,9 @@ async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
     let errors = cluster.admin(2).status().await.unwrap().errors;
     assert!(errors.iter().any(|error| error.contains("is revoked")));
 
+    // With a new certificate, the member serves again.
     let another = cluster.certificates().peer("m2");
     cluster.certificates().write_peer("m2", &another);
     let serves = async || cluster.raw(2).range(local.clone()).await.ok();
-    eventually(TAKEN_WITHIN, "it serves again", serves).await;
+    eventually(RELOAD_TIMEOUT, "it serves again", serves).await;
 }

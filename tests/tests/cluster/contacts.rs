@@ -16,16 +16,16 @@ use holdfast_tests::{
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// A member that is still running after this time has not stopped.
-const STAYS: Duration = Duration::from_secs(4);
+/// How long a member must keep running to show that it does not exit.
+const NO_EXIT_PERIOD: Duration = Duration::from_secs(4);
 
 /// Retries a request while the cluster reports that members have only just connected.
-async fn settled<T>(call: impl AsyncFn() -> Result<T, Status>) -> T {
+async fn retry_until_connected<T>(call: impl AsyncFn() -> Result<T, Status>) -> T {
     let limit = Duration::from_secs(30);
     eventually(limit, "the cluster takes a change", async || {
         match call().await {
             Err(status) if status.message().contains("unhealthy cluster") => None,
-            answer => Some(answer.unwrap()),
+            response => Some(response.unwrap()),
         }
     })
     .await
@@ -39,7 +39,7 @@ fn with_certificates() -> Cluster {
 }
 
 /// Checks that a member has received the missed writes and accepts new ones.
-async fn is_back(cluster: &Cluster, member: usize) {
+async fn assert_caught_up(cluster: &Cluster, member: usize) {
     cluster.wait_healthy().await;
     let raw = cluster.raw(member);
     let found = raw.range(get("while it was away")).await.unwrap();
@@ -49,7 +49,7 @@ async fn is_back(cluster: &Cluster, member: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn a_leader_that_came_while_a_member_was_away_is_followed() {
+async fn a_returning_member_follows_a_leader_that_joined_during_its_downtime() {
     let mut cluster = with_certificates();
     cluster.kill(2);
     let (fourth, id) = cluster.add(true).await;
@@ -58,20 +58,20 @@ async fn a_leader_that_came_while_a_member_was_away_is_followed() {
     let raw = cluster.raw(fourth);
     raw.put(put("while it was away", "v")).await.unwrap();
     cluster.restart(2);
-    is_back(&cluster, 2).await;
+    assert_caught_up(&cluster, 2).await;
     assert_eq!(cluster.leader().await, fourth);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn a_leader_that_moved_while_a_member_was_away_is_answered() {
+async fn a_returning_member_follows_a_leader_whose_url_has_changed() {
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.kill(2);
     let id = cluster.id(0).await;
     cluster.move_peer(0);
     let url = cluster.member(0).peer_url();
     let by = cluster.admin(1);
-    settled(async || by.member_update(id, &[&url]).await).await;
+    retry_until_connected(async || by.member_update(id, &[&url]).await).await;
     cluster.terminate(0);
     cluster.restart(0);
     cluster.lead(0).await;
@@ -81,14 +81,14 @@ async fn a_leader_that_moved_while_a_member_was_away_is_answered() {
         .await
         .unwrap();
     cluster.restart(2);
-    is_back(&cluster, 2).await;
+    assert_caught_up(&cluster, 2).await;
     assert_eq!(cluster.leader().await, 0);
 }
 
 /// No known member is left that could introduce the new ones, so the operator configures them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn a_member_that_knows_nobody_any_more_is_told_by_its_flags() {
+async fn a_member_whose_peers_were_all_replaced_finds_the_new_ones_in_its_flags() {
     let mut cluster = with_certificates();
     cluster.kill(2);
     let old = [cluster.id(0).await, cluster.id(1).await];
@@ -99,14 +99,14 @@ async fn a_member_that_knows_nobody_any_more_is_told_by_its_flags() {
     }
     let raw = cluster.raw(cluster.leader().await);
     raw.put(put("while it was away", "v")).await.unwrap();
-    cluster.tell_members(2);
+    cluster.use_current_members(2);
     cluster.restart(2);
-    is_back(&cluster, 2).await;
+    assert_caught_up(&cluster, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn one_member_that_is_left_tells_who_was_removed() {
+async fn a_removed_member_learns_of_its_removal_from_its_last_known_peer() {
     // In etcd, the member is rejected too, but keeps retrying.
     holdfast_only!();
     let options = ClusterOptions::new().flag("--strict-reconfig-check=false");
@@ -115,11 +115,11 @@ async fn one_member_that_is_left_tells_who_was_removed() {
     cluster.kill(2);
     cluster.leader().await;
     let by = cluster.admin(1);
-    settled(async || by.member_remove(ids[1]).await).await;
+    retry_until_connected(async || by.member_remove(ids[1]).await).await;
     cluster.add(false).await;
     cluster.remove(0, ids[0]).await;
     let exit = cluster.try_restart(2).unwrap_err();
-    assert!(exit.says("was removed"), "{exit:#?}");
+    assert!(exit.logged("was removed"), "{exit:#?}");
     by.put(put("k", "v")).await.unwrap();
 }
 
@@ -131,29 +131,30 @@ async fn one_member_cannot_declare_the_majority_removed() {
     cluster.kill(0);
     cluster.raw(1).put(put("k", "v")).await.unwrap();
     cluster.restart_with(0, "--force-new-cluster");
-    // The claim must not be believed even without a leader.
+    // Member 0 now claims that the other two are removed. They must not believe that, even while
+    // they have no leader, as after the restarts below.
     let raw = cluster.raw(1);
     let parted = async || {
         let members = raw.member_list().await.ok()?;
         (members.len() == 2).then_some(())
     };
     eventually(PATIENCE, "the others have removed it", parted).await;
-    stay(&mut cluster).await;
+    assert_keep_running(&mut cluster).await;
     cluster.kill(1);
     cluster.restart(1);
-    stay(&mut cluster).await;
+    assert_keep_running(&mut cluster).await;
     for index in [1, 2] {
         cluster.kill(index);
     }
     cluster.restart_all(&[1, 2]);
-    stay(&mut cluster).await;
+    assert_keep_running(&mut cluster).await;
 }
 
 /// Checks that the second and third member keep running.
-async fn stay(cluster: &mut Cluster) {
+async fn assert_keep_running(cluster: &mut Cluster) {
     for index in [1, 2] {
         // A member that believes that it was removed exits after two seconds.
-        let ended = tokio::task::block_in_place(|| cluster.wait_exit(index, STAYS));
+        let ended = tokio::task::block_in_place(|| cluster.wait_exit(index, NO_EXIT_PERIOD));
         assert!(!ended, "m{index} has stopped");
         let raw = cluster.raw(index);
         let found = eventually(PATIENCE, "a read", async || raw.range(get("k")).await.ok()).await;
@@ -173,8 +174,8 @@ async fn members_are_changed_right_after_their_leader_is_lost() {
     cluster.kill(leader);
     let ask = async { tokio::join!(one.member_remove(1234), two.member_remove(1234)) };
     // A request that waited for the old leader would end only with the request timeout.
-    let answers = within(PATIENCE, "the next leader's answer", ask).await;
-    for answer in [answers.0, answers.1] {
-        assert_eq!(answer.unwrap_err().code(), Code::NotFound);
+    let responses = within(PATIENCE, "the next leader's answer", ask).await;
+    for response in [responses.0, responses.1] {
+        assert_eq!(response.unwrap_err().code(), Code::NotFound);
     }
 }

@@ -14,7 +14,8 @@ use holdfast_tests::{
 };
 use std::{fs, path::Path};
 
-/// Backups of one server at the same position of the log, whose data differs in one value.
+/// Saves one backup for each of `values`, in a file of that name in `folder`. The backups have the
+/// same log position, and differ only in the value of the key `k`.
 pub(super) async fn different_backups<const COUNT: usize>(folder: &Path, values: [&str; COUNT]) {
     let mut server = Server::start_with(ServerOptions::new().idle_neighbour());
     server.raw().await.put(put("a", "same")).await.unwrap();
@@ -36,7 +37,7 @@ pub(super) async fn different_backups<const COUNT: usize>(folder: &Path, values:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_different_members_only_the_one_without_a_majority_is_refused() {
+async fn only_the_member_whose_hash_differs_from_the_majority_is_refused() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     different_backups(folder.path(), ["right", "wrong"]).await;
@@ -59,7 +60,7 @@ async fn of_different_members_only_the_one_without_a_majority_is_refused() {
     cluster.terminate(2);
     let exit = cluster.try_restart(2).unwrap_err();
     assert!(
-        exit.failed() && exit.says("its disk is damaged"),
+        exit.failed() && exit.logged("its disk is damaged"),
         "{exit:#?}"
     );
 
@@ -72,7 +73,7 @@ async fn of_different_members_only_the_one_without_a_majority_is_refused() {
 
 #[test]
 #[ignore = "slow: starts a cluster for one more case"]
-fn a_member_that_is_down_does_not_hold_up_the_check_at_startup() {
+fn a_stopped_member_does_not_delay_the_hash_check_at_startup() {
     holdfast_only!();
     let options = ClusterOptions::new()
         .steady()
@@ -84,7 +85,7 @@ fn a_member_that_is_down_does_not_hold_up_the_check_at_startup() {
     cluster.launch(0);
     // A wait for the hash of the stopped member would last a minute.
     for text in ["cannot get a member's hash", "ready to serve"] {
-        let said = cluster.member(0).log().wait_after(mark, text, PATIENCE);
-        assert!(said.is_some(), "{text}");
+        let logged = cluster.member(0).log().wait_after(mark, text, PATIENCE);
+        assert!(logged.is_some(), "{text}");
     }
 }

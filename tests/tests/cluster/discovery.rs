@@ -8,7 +8,7 @@
 use super::holdfastctl;
 use holdfast_proto::etcdserverpb::{RequestOp, request_op::Request};
 use holdfast_tests::{
-    Guarded, Kind, PATIENCE, Proxy, Raw, Route, Server, ServerOptions,
+    AuthServer, Kind, PATIENCE, Proxy, Raw, Route, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     holdfast_only, password_of, reference_etcd,
     wire::{always, get, keys, put, range, values},
@@ -19,7 +19,7 @@ const WAITING: &str = "waiting for the other members";
 const UNAVAILABLE: &str = "the discovery service is unavailable";
 const READY: &str = "ready to serve client requests";
 
-/// A token at a service.
+/// A discovery token, which names one new cluster at the discovery service.
 struct Token {
     text: String,
     /// The flags for the members, as `holdfastctl` printed them.
@@ -71,11 +71,11 @@ impl Token {
 fn launch_until(cluster: &mut Cluster, member: usize, text: &str) {
     let mark = cluster.member(member).log().len();
     cluster.launch(member);
-    let said = cluster
+    let logged = cluster
         .member(member)
         .log()
         .wait_after(mark, text, PATIENCE);
-    assert!(said.is_some(), "m{member} does not say {text:?}");
+    assert!(logged.is_some(), "m{member} does not say {text:?}");
 }
 
 /// Starts a member with one more flag. It must fail with `text`, and have no identity.
@@ -153,11 +153,11 @@ async fn three_create_a_cluster(mut service: Server) {
     let own = token.key(&format!("members/{:x}", cluster.id(0).await));
     assert!(keys(&everything).contains(&own));
 
-    // It registers under the same ID, but has lost its votes.
+    // A wiped member registers under the same ID, but has lost its votes and must not run.
     cluster.kill(2);
     cluster.wipe(2);
     let exit = cluster.try_restart(2).unwrap_err();
-    assert!(exit.failed() && exit.says("add it again"), "{exit:#?}");
+    assert!(exit.failed() && exit.logged("add it again"), "{exit:#?}");
     assert_eq!(token.registered(&raw).await, expected);
 
     // A member with data needs neither the service nor its files.
@@ -186,7 +186,7 @@ async fn three_members_create_a_cluster_through_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn of_five_that_start_during_an_outage_exactly_three_become_members() {
+async fn exactly_three_of_five_nodes_that_start_during_an_outage_become_members() {
     holdfast_only!();
     let service = Server::etcd();
     let token = Token::create(3, &service.endpoint(), &[]).await;
@@ -221,7 +221,7 @@ async fn of_five_that_start_during_an_outage_exactly_three_become_members() {
 #[ignore = "slow: starts a cluster for one more case"]
 async fn a_waiting_member_logs_in_again_after_a_restart_of_the_service() {
     holdfast_only!();
-    let mut service = Guarded::etcd().await;
+    let mut service = AuthServer::etcd().await;
     let registry = (Kind::Readwrite, "/_etcd/registry/", "/_etcd/registry0");
     service.add_user("node", &[registry]).await;
     service.add_user("reader", &[(Kind::Read, "/", "0")]).await;
@@ -304,7 +304,7 @@ async fn strict_members_verify_the_service_and_log_in_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_unsuitable_settings_takes_no_place() {
+async fn a_member_with_unsuitable_settings_does_not_register() {
     holdfast_only!();
     let service = Server::etcd();
     let token = Token::create(3, &service.endpoint(), &[]).await;
@@ -340,6 +340,7 @@ async fn hostile_contents_of_the_service_create_no_cluster() {
     let mut cluster = token.members(1, ClusterOptions::etcd().tls());
     let huge = "a".repeat(1 << 20);
     let (one, other) = ("a=https://a:1", "b=https://b:1");
+    // The stored cluster size, the stored registrations, and the expected error.
     let cases: [(&str, &[&str], &str); 15] = [
         ("0", &[], "expected a size from 1 to 64"),
         ("-3", &[], "expected a size"),

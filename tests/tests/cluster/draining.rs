@@ -1,5 +1,5 @@
-//! Members that send their clients elsewhere. tonic may cancel the first request after a `GOAWAY`,
-//! so later steps use new clients.
+//! Draining: a member closes connections gracefully, so that their clients move to another member.
+//! tonic may cancel the first request after a `GOAWAY`, so later steps use new clients.
 
 #![expect(
     clippy::unwrap_used,
@@ -21,16 +21,20 @@ use tonic::Code;
 const NO_LEADER: &str = "etcdserver: this member cannot reach a leader: connect again";
 const TOO_OLD: &str = "etcdserver: the connection has reached its maximum age: connect again";
 
-/// Reads a quiet watch to its end. Returns the revision of its last progress notification.
+/// Reads a watch without events until it ends with the error `text`. Returns the revision of its
+/// last progress notification.
 async fn drained(watch: &mut RawWatch, text: &str) -> Option<i64> {
     let mut last = None;
     loop {
         match soon("the end of a watch", watch.message()).await {
-            Ok(answer) => {
-                let answer = answer.unwrap();
-                assert!(answer.events.is_empty() && !answer.canceled, "{answer:?}");
-                if !answer.created {
-                    last = Some(revision(&answer.header));
+            Ok(response) => {
+                let response = response.unwrap();
+                assert!(
+                    response.events.is_empty() && !response.canceled,
+                    "{response:?}"
+                );
+                if !response.created {
+                    last = Some(revision(&response.header));
                 }
             }
             ended => {
@@ -41,16 +45,17 @@ async fn drained(watch: &mut RawWatch, text: &str) -> Option<i64> {
     }
 }
 
+/// Opens a keep-alive stream, and asserts that the server ends it with the error `text`.
 async fn keep_alives_end(raw: &Raw, text: &str) {
     let mut leases = raw.lease.clone();
     let requests = tokio_stream::pending::<pb::LeaseKeepAliveRequest>();
-    let mut answers = leases
+    let mut responses = leases
         .lease_keep_alive(requests)
         .await
         .unwrap()
         .into_inner();
     refused(
-        soon("the end of keep-alives", answers.message()).await,
+        soon("the end of keep-alives", responses.message()).await,
         Code::Unavailable,
         text,
     );

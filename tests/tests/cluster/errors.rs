@@ -20,12 +20,12 @@ use holdfast_tests::{
 use std::time::Duration;
 use tonic::{Code, Status};
 
-fn three() -> Cluster {
+fn start_three() -> Cluster {
     Cluster::start(3, ClusterOptions::new())
 }
 
 /// Kills all members but the leader. Returns its index and a client.
-async fn leave_alone(cluster: &mut Cluster) -> (usize, Raw) {
+async fn kill_followers(cluster: &mut Cluster) -> (usize, Raw) {
     let last = cluster.leader().await;
     let raw = cluster.raw(last);
     for other in (0..3).filter(|index| *index != last) {
@@ -44,8 +44,8 @@ async fn no_leader(raw: &Raw) -> pb::StatusResponse {
 
 /// Asserts one of the errors for a timeout or a missing leader.
 #[track_caller]
-fn timed_out<T: std::fmt::Debug>(answer: Result<T, Status>) {
-    let status = answer.expect_err("there is no quorum");
+fn assert_timed_out<T: std::fmt::Debug>(response: Result<T, Status>) {
+    let status = response.expect_err("there is no quorum");
     let texts = [
         "etcdserver: request timed out",
         "etcdserver: request timed out, possibly due to previous leader failure",
@@ -64,19 +64,19 @@ fn timed_out<T: std::fmt::Debug>(answer: Result<T, Status>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for the request timeout"]
-async fn without_a_quorum_local_reads_go_on() {
-    let mut cluster = three();
+async fn serializable_reads_continue_without_a_quorum() {
+    let mut cluster = start_three();
     cluster
         .raw(cluster.leader().await)
         .put(put("k", "v"))
         .await
         .unwrap();
-    let (last, raw) = leave_alone(&mut cluster).await;
+    let (last, raw) = kill_followers(&mut cluster).await;
     let write = within(PATIENCE, "a refused write", raw.put(put("k", "lost")));
     let read = within(PATIENCE, "a refused read", raw.range(get("k")));
     let (write, read) = tokio::join!(write, read);
-    timed_out(write);
-    timed_out(read);
+    assert_timed_out(write);
+    assert_timed_out(read);
     // The member drains its connections, and tonic may cancel the first request after that.
     let status = no_leader(&cluster.raw(last)).await;
     assert!(
@@ -118,12 +118,12 @@ async fn without_a_quorum_local_reads_go_on() {
     );
     let (grant, compact, delete, txn, user, members) =
         tokio::join!(calls.0, calls.1, calls.2, calls.3, calls.4, calls.5);
-    timed_out(grant);
-    timed_out(compact);
-    timed_out(delete);
-    timed_out(txn);
-    timed_out(user);
-    timed_out(members);
+    assert_timed_out(grant);
+    assert_timed_out(compact);
+    assert_timed_out(delete);
+    assert_timed_out(txn);
+    assert_timed_out(user);
+    assert_timed_out(members);
     let others: Vec<_> = (0..3).filter(|index| *index != last).collect();
     cluster.restart_all(&others);
     cluster.wait_healthy().await;
@@ -138,7 +138,7 @@ async fn without_a_quorum_local_reads_go_on() {
 /// Clients must use the other members, which still have a quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
-async fn a_member_whose_log_finds_no_room_sends_clients_to_others() {
+async fn a_member_with_a_full_log_disk_sends_clients_to_other_members() {
     // etcd exits in this case.
     holdfast_only!();
     let disk = SmallDisk::mount("400m");
@@ -181,9 +181,9 @@ async fn a_member_whose_log_finds_no_room_sends_clients_to_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn health_pages_tell_of_a_lost_quorum() {
-    let mut cluster = three();
-    let (last, raw) = leave_alone(&mut cluster).await;
+async fn health_pages_report_a_lost_quorum() {
+    let mut cluster = start_three();
+    let (last, raw) = kill_followers(&mut cluster).await;
     no_leader(&raw).await;
     let page = cluster.page(last, "/health").await.unwrap();
     assert_eq!(page.status, 503, "{}", page.text);
@@ -353,19 +353,19 @@ async fn one_member_that_is_full_stops_writes_on_all() {
 /// After resuming, the member finds both the request and its cancellation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn a_member_that_was_stopped_carries_out_nothing_that_was_given_up() {
-    let mut cluster = three();
+async fn a_resumed_member_does_not_execute_requests_canceled_during_its_pause() {
+    let mut cluster = start_three();
     let away = cluster.follower().await;
     let other = (0..3).find(|index| *index != away).unwrap();
     let (away_raw, other_raw) = (cluster.raw(away), cluster.raw(other));
     for round in ["1", "2", "3"] {
         away_raw.put(put("k", "old")).await.unwrap();
         cluster.pause(away);
-        let answer = tokio::time::timeout(
+        let response = tokio::time::timeout(
             Duration::from_millis(1_300),
             away_raw.put(put("k", "given up")),
         );
-        answer.await.unwrap_err();
+        response.await.unwrap_err();
         other_raw.put(put("k", round)).await.unwrap();
         cluster.resume(away);
         away_raw.put(put("after", "v")).await.unwrap();
@@ -376,23 +376,25 @@ async fn a_member_that_was_stopped_carries_out_nothing_that_was_given_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn a_write_that_its_client_gave_up_does_not_come_over_newer_ones() {
+async fn a_canceled_write_does_not_overwrite_newer_writes() {
     let cluster = Cluster::start(3, ClusterOptions::new().links());
     // Cancel writes both while the member still knows its leader and after it has noticed the loss.
-    give_up_writes(cluster, &["given up", "given up, too"]).await;
+    check_canceled_writes(cluster, &["given up", "given up, too"]).await;
 }
 
-/// Longer than the leader trusts its measurement of the member's clock.
+/// The interruption lasts longer than the leader trusts its measurement of the member's clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn nor_does_it_after_a_long_interruption_of_its_connection() {
+async fn a_canceled_write_does_not_overwrite_newer_writes_after_a_long_partition() {
     holdfast_only!();
     let patient = ClusterOptions::new().flag("--raft-read-timeout=20s");
     let cluster = Cluster::start(3, patient.links());
-    give_up_writes(cluster, &["1", "2", "3", "4"]).await;
+    check_canceled_writes(cluster, &["1", "2", "3", "4"]).await;
 }
 
-async fn give_up_writes(cluster: Cluster, values: &[&str]) {
+/// Isolates a follower, and sends it a put for each of `values`, which the client cancels after two
+/// seconds. None may be applied when the partition ends.
+async fn check_canceled_writes(cluster: Cluster, values: &[&str]) {
     cluster.wait_healthy().await;
     let away = cluster.follower().await;
     let other = (0..3).find(|index| *index != away).unwrap();
@@ -402,8 +404,8 @@ async fn give_up_writes(cluster: Cluster, values: &[&str]) {
     for value in values {
         // The member drains its connections, and tonic may cancel the first request after that.
         let writer = cluster.raw(away);
-        let answer = tokio::time::timeout(Duration::from_secs(2), writer.put(put("k", value)));
-        answer.await.unwrap_err();
+        let response = tokio::time::timeout(Duration::from_secs(2), writer.put(put("k", value)));
+        response.await.unwrap_err();
     }
     other_raw.put(put("k", "new")).await.unwrap();
     cluster.network().heal();

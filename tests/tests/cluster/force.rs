@@ -25,11 +25,11 @@ const FORCED: &str = "this member is now the only one of its cluster";
 
 /// How long messages about the last member's log entries are delayed. All members are killed within
 /// this time.
-const UNHEARD: Duration = Duration::from_secs(2);
+const MESSAGE_DELAY: Duration = Duration::from_secs(2);
 
 /// A membership change in the log of the last member that no member knows to be committed.
 #[derive(Clone, Copy, Debug)]
-enum Pending {
+enum PendingChange {
     /// Adds a member that is never started.
     Add,
     /// Removes the last member itself.
@@ -40,7 +40,7 @@ enum Pending {
 
 /// A cluster without running members, with the index and id of the member that has the pending
 /// change.
-struct Lost {
+struct LostCluster {
     cluster: Cluster,
     last: usize,
     id: u64,
@@ -48,17 +48,17 @@ struct Lost {
 
 /// Kills a cluster when one member has a membership change in its log, but the leader does not know
 /// this yet. Key `k` was acknowledged.
-async fn lost(pending: Pending) -> Lost {
+async fn kill_with_pending(pending: PendingChange) -> LostCluster {
     // Heartbeats are delayed too, which must not cause an election.
     let options = ClusterOptions::new()
         .flag("--election-timeout=5000")
         .idle_neighbour()
         .links()
         .flag("--strict-reconfig-check=false");
-    let is_learner = matches!(pending, Pending::Promote);
+    let is_learner = matches!(pending, PendingChange::Promote);
     let mut cluster = Cluster::start(if is_learner { 2 } else { 3 }, options);
     let leader = cluster.leader().await;
-    let (last, unheard) = if is_learner {
+    let (last, delayed) = if is_learner {
         let (learner, _) = cluster.add(true).await;
         (learner, 1 - leader)
     } else {
@@ -80,11 +80,12 @@ async fn lost(pending: Pending) -> Lost {
     })
     .await;
     let before = syncs(&cluster, last).await;
+    // Delay the acknowledgement that the leader needs to commit the change.
     let late = Link {
-        delay: UNHEARD,
+        delay: MESSAGE_DELAY,
         ..Link::default()
     };
-    cluster.network().set(unheard, leader, late);
+    cluster.network().set(delayed, leader, late);
     let admin = cluster.admin(leader);
     let asked = tokio::spawn(async move { change(&admin, pending, id).await });
     eventually(PATIENCE, "the change is in its log", async || {
@@ -101,15 +102,15 @@ async fn lost(pending: Pending) -> Lost {
         asked.await.unwrap().is_err(),
         "nobody was told of {pending:?}"
     );
-    Lost { cluster, last, id }
+    LostCluster { cluster, last, id }
 }
 
-async fn change(raw: &Raw, pending: Pending, id: u64) -> Result<(), tonic::Status> {
+async fn change(raw: &Raw, pending: PendingChange, id: u64) -> Result<(), tonic::Status> {
     let url = format!("https://127.0.0.1:{}", free_port());
     match pending {
-        Pending::Add => raw.member_add(&[&url], false).await.map(drop),
-        Pending::Remove => raw.member_remove(id).await.map(drop),
-        Pending::Promote => raw.member_promote(id).await.map(drop),
+        PendingChange::Add => raw.member_add(&[&url], false).await.map(drop),
+        PendingChange::Remove => raw.member_remove(id).await.map(drop),
+        PendingChange::Promote => raw.member_promote(id).await.map(drop),
     }
 }
 
@@ -122,7 +123,7 @@ async fn syncs(cluster: &Cluster, index: usize) -> u64 {
 }
 
 /// Checks that the member runs alone as a voter, has all acknowledged data and accepts writes.
-async fn serves_alone(lost: &Lost) {
+async fn assert_serves_alone(lost: &LostCluster) {
     lost.cluster.wait_healthy().await;
     let raw = lost.cluster.raw(lost.last);
     let listed = raw.member_list().await.unwrap();
@@ -135,15 +136,15 @@ async fn serves_alone(lost: &Lost) {
 
 /// Checks that the flag has no effect in later starts. Without it, the cluster works normally and
 /// can grow again.
-async fn goes_on(mut lost: Lost) {
+async fn assert_restarts_and_grows(mut lost: LostCluster) {
     let last = lost.last;
     lost.cluster.kill(last);
     lost.cluster.restart(last);
-    serves_alone(&lost).await;
+    assert_serves_alone(&lost).await;
     lost.cluster.kill(last);
     lost.cluster.add_flag(NO_FORCE);
     lost.cluster.restart(last);
-    serves_alone(&lost).await;
+    assert_serves_alone(&lost).await;
     let (added, _) = lost.cluster.add(false).await;
     let raw = lost.cluster.raw(added);
     assert_eq!(raw.member_list().await.unwrap().len(), 2);
@@ -156,33 +157,33 @@ async fn goes_on(mut lost: Lost) {
     lost.cluster.same_hash().await;
 }
 
-async fn survives(pending: Pending) {
-    let mut lost = lost(pending).await;
+async fn check_forced_start(pending: PendingChange) {
+    let mut lost = kill_with_pending(pending).await;
     lost.cluster.add_flag(FORCE);
     lost.cluster.restart(lost.last);
-    serves_alone(&lost).await;
-    goes_on(lost).await;
+    assert_serves_alone(&lost).await;
+    assert_restarts_and_grows(lost).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn a_member_that_was_to_be_added_does_not_block_the_new_cluster() {
+async fn an_uncommitted_member_addition_does_not_block_the_new_cluster() {
     holdfast_only!();
-    survives(Pending::Add).await;
+    check_forced_start(PendingChange::Add).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn a_member_that_was_to_be_removed_goes_on() {
+async fn a_member_with_an_uncommitted_removal_can_force_a_new_cluster() {
     holdfast_only!();
-    survives(Pending::Remove).await;
+    check_forced_start(PendingChange::Remove).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn a_learner_that_was_to_be_promoted_goes_on() {
+async fn a_learner_with_an_uncommitted_promotion_can_force_a_new_cluster() {
     holdfast_only!();
-    survives(Pending::Promote).await;
+    check_forced_start(PendingChange::Promote).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,7 +203,7 @@ async fn a_member_that_was_just_added_does_not_block_the_new_cluster() {
     let id = cluster.id(last).await;
     let raw = cluster.raw(leader);
     raw.put(put("k", "v")).await.unwrap();
-    change(&cluster.admin(last), Pending::Add, id)
+    change(&cluster.admin(last), PendingChange::Add, id)
         .await
         .unwrap();
     for index in 0..3 {
@@ -210,20 +211,20 @@ async fn a_member_that_was_just_added_does_not_block_the_new_cluster() {
     }
     cluster.add_flag(FORCE);
     cluster.restart(last);
-    let lost = Lost { cluster, last, id };
-    serves_alone(&lost).await;
-    goes_on(lost).await;
+    let lost = LostCluster { cluster, last, id };
+    assert_serves_alone(&lost).await;
+    assert_restarts_and_grows(lost).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
 async fn a_forced_start_may_be_killed_at_any_moment() {
     holdfast_only!();
-    let mut lost = lost(Pending::Add).await;
+    let mut lost = kill_with_pending(PendingChange::Add).await;
     let last = lost.last;
     lost.cluster.add_flag(FORCE);
     let mut random = StdRng::seed_from_u64(4);
-    let begun = lost.cluster.member(last).log().len();
+    let log_mark = lost.cluster.member(last).log().len();
     for line in 0..12 {
         let log = lost.cluster.member(last).log().clone();
         let mark = log.len();
@@ -237,19 +238,19 @@ async fn a_forced_start_may_be_killed_at_any_moment() {
     // After this message, possibly in an earlier start, the flag is no longer needed.
     lost.cluster.launch(last);
     let log = lost.cluster.member(last).log().clone();
-    let said = tokio::task::block_in_place(|| log.wait_after(begun, FORCED, PATIENCE));
-    said.expect("it says that it is alone");
+    let logged = tokio::task::block_in_place(|| log.wait_after(log_mark, FORCED, PATIENCE));
+    logged.expect("it says that it is alone");
     lost.cluster.kill(last);
     lost.cluster.add_flag(NO_FORCE);
     lost.cluster.restart(last);
-    serves_alone(&lost).await;
-    goes_on(lost).await;
+    assert_serves_alone(&lost).await;
+    assert_restarts_and_grows(lost).await;
 }
 
 /// Two of three members are a majority of the abandoned cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for the request timeout"]
-async fn members_that_were_given_up_do_not_serve_beside_the_one_that_went_on() {
+async fn force_removed_members_do_not_serve_beside_the_new_cluster() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new());
     cluster.raw(0).put(put("k", "v")).await.unwrap();
@@ -270,7 +271,7 @@ async fn members_that_were_given_up_do_not_serve_beside_the_one_that_went_on() {
         };
         eventually(PATIENCE, "it knows that it was given up", given_up).await;
     }
-    // Not even while the new cluster is down.
+    // The removed members accept no write, even while the new cluster is down.
     cluster.kill(0);
     for index in [1, 2] {
         cluster
@@ -293,7 +294,7 @@ async fn members_that_were_given_up_do_not_serve_beside_the_one_that_went_on() {
 /// Like two machines that come back with new disks. Together, they could bootstrap an empty
 /// cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_without_their_data_do_not_begin_anew_beside_the_one_that_has_it() {
+async fn wiped_members_do_not_bootstrap_a_cluster_beside_the_surviving_member() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.raw(0).put(put("k", "v")).await.unwrap();
@@ -365,12 +366,13 @@ async fn stopped_members_are_compared_by_their_data() {
     cluster.same_hash().await;
     cluster.kill(others[0]);
     cluster.kill(others[1]);
+    // The last term and index of each log. The member that stopped early must have the lowest.
     let mut reaches = Vec::new();
     for index in [early, others[0], others[1]] {
-        let said = holdfastctl(&["recover", "status", &folder(&cluster, index)]).await;
-        let said = said.unwrap();
+        let output = holdfastctl(&["recover", "status", &folder(&cluster, index)]).await;
+        let output = output.unwrap();
         let value = |name: &str| {
-            let line = said.lines().find_map(|line| line.strip_prefix(name));
+            let line = output.lines().find_map(|line| line.strip_prefix(name));
             line.unwrap().to_owned()
         };
         assert_eq!(value("name: "), cluster.member(index).name());

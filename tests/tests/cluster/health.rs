@@ -11,6 +11,7 @@ use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
 use holdfast_proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
 use holdfast_tests::{
     PATIENCE,
+    access::{merging, spec, user},
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, holdfast_only,
     wire::{get, put, random_value, values},
@@ -31,6 +32,8 @@ async fn logged(cluster: &Cluster, text: &str) {
     .await;
 }
 
+/// Asserts a command's exit code, and that its output has all `parts`. `status` exits with 0 if
+/// healthy, with 8 for a warning, and with 1 for a critical problem.
 #[track_caller]
 fn check((code, text): (i32, String), expected: i32, parts: &[&str]) {
     assert!(
@@ -90,16 +93,17 @@ async fn the_platform_sees_the_alarms_of_tenants_and_other_users_do_not() {
     );
     assert_eq!(cluster.page(0, "/readyz").await.unwrap().status, 200);
 
+    // The alarm is a warning for the platform, but critical for the tenant itself.
     check(
         ctl(&cluster, Tenant::Inside, "status"),
         1,
         &["CORRUPT is raised"],
     );
-    // Certificates of tests are valid for a day.
+    // Certificates of tests are valid for a day, which is no reason for a warning.
     check(
         ctl(&cluster, Tenant::Neighbour, "status"),
-        8,
-        &["Warning: 1 problem", "valid only until", "only neighbour"],
+        0,
+        &["Healthy", "only neighbour"],
     );
     cluster
         .admin(0)
@@ -111,6 +115,49 @@ async fn the_platform_sees_the_alarms_of_tenants_and_other_users_do_not() {
         let health = admin.health(HealthRequest {}).await.unwrap();
         assert_eq!(health.into_inner().platform, None);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn alarms_of_default_stop_neither_the_member_nor_the_platform() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(1, ClusterOptions::new().idle_neighbour());
+    let users = vec![user("janitor", &["holdfast:maintenance"])];
+    cluster
+        .admin(0)
+        .access_apply(merging(spec(vec![], users)))
+        .await
+        .unwrap();
+    for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
+        let request = pb::AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: cluster.id(0).await,
+            alarm: alarm.into(),
+        };
+        cluster
+            .client(Tenant::Default, 0, "janitor")
+            .alarm(request)
+            .await
+            .unwrap();
+    }
+    cluster.kill(0);
+    cluster.restart(0);
+    cluster.raw(0).put(put("k", "v")).await.unwrap();
+    for path in ["/readyz", "/livez", "/health"] {
+        let page = cluster.page(0, path).await.unwrap();
+        assert_eq!(page.status, 200, "{path}: {}", page.body());
+    }
+    for line in [
+        "tenant rename neighbour other",
+        "token-key rotate",
+        "user delete janitor",
+    ] {
+        check(ctl(&cluster, Tenant::Default, line), 0, &[]);
+    }
+    check(
+        ctl(&cluster, Tenant::Default, "status"),
+        1,
+        &["CORRUPT is raised"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -167,7 +214,7 @@ async fn verified(options: ClusterOptions, values: [&str; 3]) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: restores a cluster"]
-async fn a_member_with_another_value_is_repaired_and_the_tenant_goes_on_writing() {
+async fn a_member_with_a_different_value_is_repaired_while_the_tenant_writes() {
     holdfast_only!();
     let cluster = verified(options(), ["right", "right", "wrong"]).await;
     cluster
@@ -186,6 +233,7 @@ async fn a_member_with_another_value_is_repaired_and_the_tenant_goes_on_writing(
 #[ignore = "slow: restores a cluster"]
 async fn without_a_majority_or_between_releases_no_value_is_overwritten() {
     holdfast_only!();
+    // This variable makes member 2 act like a later release.
     let mixed = options().member_env(2, "TEST_HOLDFAST_NEXT_LEVEL", "1");
     for (options, expected) in [
         (options(), ["right", "other", "wrong"]),
@@ -255,8 +303,8 @@ async fn the_verification_of_a_former_leader_does_not_count() {
     cluster.lead(follower).await;
     check(
         ctl(&cluster, Tenant::Default, "status"),
-        0,
-        &["verified: not yet"],
+        8,
+        &["verified: not yet", "differ: --corrupt-check-time"],
     );
 }
 

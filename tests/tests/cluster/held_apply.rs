@@ -1,6 +1,8 @@
-//! The apply of one tenant is held at a barrier. Only that tenant waits, and it loses nothing.
+//! Long commands wait in their tenant's backlog, which separate threads apply. These tests stop
+//! those threads with an [`ApplyBarrier`], so that the tenant is *held*. Other tenants must still
+//! be served, and the held tenant must lose no command.
 
-use super::catchup::{cut, got_a_snapshot};
+use super::catchup::{assert_got_snapshot, cut};
 use crate::tenants::limits::limit;
 use holdfast_proto::{
     admin::{self, TenantMode, tenants_client::TenantsClient},
@@ -12,7 +14,9 @@ use holdfast_tests::{
     event_text, eventually, holdfast_only,
     security::{holds, snapshot},
     watch_key,
-    wire::{IntoOp, always, del_range, get, keys, put, put_leased, range, ranged, revision},
+    wire::{
+        IntoOp, always, del_range, get, keys, put, put_leased, range, range_response, revision,
+    },
 };
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
@@ -73,19 +77,19 @@ async fn delete_and_put(cluster: &Cluster, via: usize, held: &[usize]) {
 }
 
 /// Starts a call, and repeats it after timeouts and backpressure.
-fn until_answered<T, F>(raw: Raw, call: impl Fn(Raw) -> F + Send + 'static) -> JoinHandle<T>
+fn spawn_with_retries<T, F>(raw: Raw, call: impl Fn(Raw) -> F + Send + 'static) -> JoinHandle<T>
 where
     T: Send + 'static,
     F: Future<Output = Result<T, Status>> + Send + 'static,
 {
     use Code::{Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
     let attempt = move || {
-        let answer = Box::pin(call(raw.clone()));
+        let response = Box::pin(call(raw.clone()));
         async move {
             let temporary = [Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable];
-            match answer.await {
+            match response.await {
                 Err(status) if temporary.contains(&status.code()) => None,
-                answer => Some(answer.unwrap()),
+                response => Some(response.unwrap()),
             }
         }
     };
@@ -95,14 +99,14 @@ where
 /// Starts a linearizable read of each kind. Each returns the number of keys.
 fn start_reads(raw: &Raw) -> [JoinHandle<usize>; 3] {
     [
-        until_answered(raw.clone(), |raw| async move {
+        spawn_with_retries(raw.clone(), |raw| async move {
             Ok(raw.range(range("k", "l")).await?.kvs.len())
         }),
-        until_answered(raw.clone(), |raw| async move {
-            let answer = raw.txn(always(vec![range("k", "l").op()])).await?;
-            Ok(ranged(&answer, 0).kvs.len())
+        spawn_with_retries(raw.clone(), |raw| async move {
+            let response = raw.txn(always(vec![range("k", "l").op()])).await?;
+            Ok(range_response(&response, 0).kvs.len())
         }),
-        until_answered(raw.clone(), |raw| async move {
+        spawn_with_retries(raw.clone(), |raw| async move {
             let chunks = raw.range_chunks(range("k", "l")).await?;
             Ok(chunks.iter().map(|chunk| chunk.kvs.len()).sum::<usize>())
         }),
@@ -140,10 +144,11 @@ async fn check_neighbour(cluster: &Cluster) {
     }
 }
 
-/// A member has applied the commands of [`delete_and_put`] once and in order.
+/// Checks that a member has applied the commands of [`delete_and_put`] once and in order. `before`
+/// is the revision before those commands.
 async fn check_member(cluster: &Cluster, index: usize, before: i64) {
     let read = |raw: Raw| async move { raw.range(range("k", "l")).await };
-    let found = until_answered(cluster.raw(index), read).await.unwrap();
+    let found = spawn_with_retries(cluster.raw(index), read).await.unwrap();
     assert_eq!((found.count, found.kvs[0].version), (1, 1), "m{index}");
     assert_eq!(found.kvs[0].mod_revision, before + 2, "m{index}");
     cluster.wait_backlogs(index, 0).await;
@@ -158,7 +163,7 @@ async fn check_all_members(cluster: &Cluster, before: i64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs ptrace"]
-async fn others_are_served_while_the_reads_and_leases_of_a_held_tenant_wait() {
+async fn other_tenants_are_served_while_the_reads_and_leases_of_a_held_tenant_wait() {
     const TTL: i64 = 5;
     holdfast_only!();
     let (cluster, before) = start(ClusterOptions::new()).await;
@@ -171,7 +176,7 @@ async fn others_are_served_while_the_reads_and_leases_of_a_held_tenant_wait() {
     delete_and_put(&cluster, 0, &ALL).await;
     let reads = ALL.map(|index| start_reads(&cluster.raw(index)));
     let renew = |raw: Raw| async move { raw.keep_alive(7).await };
-    let renewals = ALL.map(|index| until_answered(cluster.raw(index), renew));
+    let renewals = ALL.map(|index| spawn_with_retries(cluster.raw(index), renew));
 
     // The expiry of a later and longer lease shows that the TTL has passed.
     let other = neighbour(&cluster, 0);
@@ -221,7 +226,7 @@ async fn the_backlog_of_a_held_tenant_is_bounded() {
     let write = |raw: Raw| async move { raw.put(put("m", &"v".repeat(100_000))).await };
     let mut puts = Vec::new();
     for index in ALL.into_iter().cycle().take(PUTS) {
-        puts.push(until_answered(members[index].clone(), write));
+        puts.push(spawn_with_retries(members[index].clone(), write));
         others[index].put(put("b", "")).await.unwrap();
     }
     check_neighbour(&cluster).await;
@@ -240,7 +245,7 @@ async fn the_backlog_of_a_held_tenant_is_bounded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs ptrace"]
-async fn a_held_follower_answers_no_stale_read_even_after_it_becomes_the_leader() {
+async fn a_held_follower_serves_no_stale_read_even_after_it_becomes_the_leader() {
     holdfast_only!();
     let (cluster, before) = start(ClusterOptions::new().steady()).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
@@ -345,6 +350,7 @@ async fn a_member_that_is_ahead_of_the_leaders_backlog_gets_a_snapshot_after_it(
     cluster.kill(away);
     cut_logs(&cluster, &[leader]).await;
 
+    // The leader stays held until the restarted member has connected.
     let log = cluster.member(leader).log().clone();
     let seen = log.lines().len();
     let release = std::thread::spawn(move || {
@@ -354,7 +360,7 @@ async fn a_member_that_is_ahead_of_the_leaders_backlog_gets_a_snapshot_after_it(
     });
     cluster.restart(away);
     assert!(release.join().unwrap().is_some());
-    got_a_snapshot(&cluster, away);
+    assert_got_snapshot(&cluster, away);
     check_all_members(&cluster, before).await;
 }
 
@@ -366,16 +372,19 @@ async fn the_log_is_cut_past_a_backlog_which_snapshots_and_restarts_carry() {
     let leader = cluster.leader().await;
     let (follower, away) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(away);
-    // The leader's link keeps the next entry for that member. It must not be the delete.
+    // The leader's send queue keeps the next entry for the killed member. These writes ensure that
+    // this entry is not the delete.
     cut_logs(&cluster, &[leader]).await;
     let mut barriers = hold(&cluster, &[leader, follower]).await;
     delete_and_put(&cluster, leader, &[leader, follower]).await;
     cut_logs(&cluster, &[leader, follower]).await;
 
+    // The member that was down gets the backlog in a snapshot.
     cluster.restart(away);
-    got_a_snapshot(&cluster, away);
+    assert_got_snapshot(&cluster, away);
     check_member(&cluster, away, before).await;
 
+    // The follower gets the backlog from its own store, because its log was cut.
     barriers.pop().unwrap().kill_server();
     cluster.kill(follower);
     cluster.restart(follower);

@@ -19,10 +19,10 @@ use tonic::Code;
 
 /// TTL of leases that clients renew, in seconds. Long enough for a few requests and an election on
 /// a busy machine.
-const KEPT: i64 = 6;
-const GONE: &str = "etcdserver: requested lease not found";
+const RENEWED_TTL: i64 = 6;
+const NOT_FOUND: &str = "etcdserver: requested lease not found";
 
-fn three(options: ClusterOptions) -> (Cluster, Vec<Raw>) {
+fn start_three(options: ClusterOptions) -> (Cluster, Vec<Raw>) {
     let cluster = Cluster::start(3, options);
     let members = (0..3).map(|index| cluster.raw(index)).collect();
     (cluster, members)
@@ -39,7 +39,7 @@ async fn ttl(member: &Raw, id: i64) -> pb::LeaseTimeToLiveResponse {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_lease_call_works_on_each_member() {
-    let (_cluster, members) = three(ClusterOptions::new().steady());
+    let (_cluster, members) = start_three(ClusterOptions::new().steady());
     for (index, member) in members.iter().enumerate() {
         let id = 100 + i64::try_from(index).unwrap();
         assert_eq!(member.grant(grant(600, id)).await.unwrap().ttl, 600);
@@ -67,8 +67,8 @@ async fn each_lease_call_works_on_each_member() {
                 (found.granted_ttl, &found.keys),
                 (600, &vec![key.clone().into()])
             );
-            let least = 599 - i64::try_from(renewed.elapsed().as_secs()).unwrap();
-            assert!((least..=600).contains(&found.ttl), "{found:?}");
+            let min_ttl = 599 - i64::try_from(renewed.elapsed().as_secs()).unwrap();
+            assert!((min_ttl..=600).contains(&found.ttl), "{found:?}");
             assert!(other.leases().await.unwrap().contains(&id));
         }
         members[(index + 2) % 3].revoke(id).await.unwrap();
@@ -76,11 +76,11 @@ async fn each_lease_call_works_on_each_member() {
             assert_eq!(keys(&other.range(get(&key)).await.unwrap()), [""; 0]);
             assert_eq!(other.keep_alive(id).await.unwrap(), 0);
             assert_eq!(ttl(other, id).await.ttl, -1);
-            refused(other.revoke(id).await, Code::NotFound, GONE);
+            refused(other.revoke(id).await, Code::NotFound, NOT_FOUND);
             refused(
                 other.put(put_leased(&key, "v", id)).await,
                 Code::NotFound,
-                GONE,
+                NOT_FOUND,
             );
         }
     }
@@ -89,7 +89,7 @@ async fn each_lease_call_works_on_each_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_ends_once_and_on_all_members() {
     // The shortest TTL is one and a half election timeouts.
-    let (_cluster, members) = three(ClusterOptions::new().flag("--election-timeout=5000"));
+    let (_cluster, members) = start_three(ClusterOptions::new().flag("--election-timeout=5000"));
     let mut watches = Vec::new();
     for member in &members {
         watches.push(RawWatch::on(member, watch_prefix("l/")).await.0);
@@ -115,12 +115,12 @@ async fn a_lease_ends_once_and_on_all_members() {
 }
 
 /// Stops the leader while clients renew leases through the other members.
-async fn kept_through(stop: Stop) {
-    let (mut cluster, members) = three(ClusterOptions::new());
+async fn check_leases_survive(stop: Stop) {
+    let (mut cluster, members) = start_three(ClusterOptions::new());
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|index| *index != leader).collect();
     // One lease that is renewed and one that is not.
-    members[leader].grant(grant(KEPT, 1)).await.unwrap();
+    members[leader].grant(grant(RENEWED_TTL, 1)).await.unwrap();
     members[leader]
         .put(put_leased("l/kept", "v", 1))
         .await
@@ -135,18 +135,18 @@ async fn kept_through(stop: Stop) {
     members[others[0]].range(get("l")).await.unwrap();
     let (mut watch, _) = RawWatch::on(&members[others[0]], watch_prefix("l/")).await;
     let keeper = {
-        let stubs: Vec<_> = others.iter().map(|index| members[*index].clone()).collect();
+        let clients: Vec<_> = others.iter().map(|index| members[*index].clone()).collect();
         tokio::spawn(async move {
-            let mut answered = 0;
+            let mut completed = 0;
             for round in 0..100_usize {
-                let call = stubs[round % 2].keep_alive(1);
+                let call = clients[round % 2].keep_alive(1);
                 if let Ok(Ok(ttl)) = tokio::time::timeout(Duration::from_millis(500), call).await {
-                    assert_eq!(ttl, KEPT, "the lease ended although it was kept");
-                    answered += 1;
+                    assert_eq!(ttl, RENEWED_TTL, "the lease ended although it was kept");
+                    completed += 1;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            answered
+            completed
         })
     };
     match stop {
@@ -169,23 +169,23 @@ async fn kept_through(stop: Stop) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for leases to expire"]
-async fn a_killed_leader_takes_no_lease_with_it() {
-    kept_through(Stop::Kill).await;
+async fn renewed_leases_survive_a_kill_of_the_leader() {
+    check_leases_survive(Stop::Kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for leases to expire"]
-async fn a_leader_that_leaves_takes_no_lease_with_it() {
-    kept_through(Stop::Terminate).await;
+async fn renewed_leases_survive_a_shutdown_of_the_leader() {
+    check_leases_survive(Stop::Terminate).await;
 }
 
 /// A suspended leader must not revoke leases that were renewed at its successor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for leases to expire"]
-async fn a_leader_that_slept_ends_no_lease_that_was_kept() {
-    let (mut cluster, members) = three(ClusterOptions::new());
+async fn a_resumed_leader_does_not_revoke_leases_renewed_at_its_successor() {
+    let (mut cluster, members) = start_three(ClusterOptions::new());
     let leader = cluster.leader().await;
-    members[leader].grant(grant(KEPT, 1)).await.unwrap();
+    members[leader].grant(grant(RENEWED_TTL, 1)).await.unwrap();
     members[leader]
         .put(put_leased("l/kept", "v", 1))
         .await
@@ -194,7 +194,7 @@ async fn a_leader_that_slept_ends_no_lease_that_was_kept() {
     let other = cluster.leader().await;
     let keep = async |rounds: u32| {
         for _ in 0..rounds {
-            assert_eq!(members[other].keep_alive(1).await.unwrap(), KEPT);
+            assert_eq!(members[other].keep_alive(1).await.unwrap(), RENEWED_TTL);
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
@@ -212,10 +212,10 @@ async fn a_leader_that_slept_ends_no_lease_that_was_kept() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for election timeouts"]
-async fn a_leader_that_hangs_holds_up_no_keep_alive_once_there_is_another() {
+async fn a_keep_alive_moves_from_a_hung_leader_to_its_successor() {
     // etcd keeps asking the old leader until the request times out.
     holdfast_only!();
-    let (mut cluster, members) = three(ClusterOptions::new());
+    let (mut cluster, members) = start_three(ClusterOptions::new());
     let leader = cluster.leader().await;
     let old = cluster.id(leader).await;
     let asked = members[(leader + 1) % 3].clone();
@@ -237,8 +237,8 @@ async fn a_leader_that_hangs_holds_up_no_keep_alive_once_there_is_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_survive_the_restart_of_all() {
-    let (mut cluster, members) = three(ClusterOptions::new().steady());
+async fn leases_survive_a_restart_of_all_members() {
+    let (mut cluster, members) = start_three(ClusterOptions::new().steady());
     members[1].grant(grant(600, 9)).await.unwrap();
     members[2].put(put_leased("l/a", "v", 9)).await.unwrap();
     for index in 0..3 {
@@ -265,7 +265,7 @@ async fn leases_survive_the_restart_of_all() {
 #[ignore = "slow: starts a cluster for one more case"]
 async fn one_stream_renews_thousands_of_leases_in_time() {
     const LEASES: i64 = 3_000;
-    let (cluster, members) = three(ClusterOptions::new().steady().links());
+    let (cluster, members) = start_three(ClusterOptions::new().steady().links());
     let follower = &members[cluster.follower().await];
     let mut grants = tokio::task::JoinSet::new();
     for id in 1..=LEASES {
@@ -279,13 +279,15 @@ async fn one_stream_renews_thousands_of_leases_in_time() {
         delay: Duration::from_millis(20),
         ..Link::default()
     };
-    cluster.network().surround(cluster.leader().await, distant);
+    cluster
+        .network()
+        .set_all_links(cluster.leader().await, distant);
     let mut lease = follower.lease.clone();
-    let mut answers = lease.lease_keep_alive(requests).await.unwrap().into_inner();
+    let mut responses = lease.lease_keep_alive(requests).await.unwrap().into_inner();
     within(PATIENCE, "all renewals", async {
         for id in 1..=LEASES {
-            let answer = answers.message().await.unwrap().unwrap();
-            assert_eq!((answer.id, answer.ttl), (id, 600));
+            let response = responses.message().await.unwrap().unwrap();
+            assert_eq!((response.id, response.ttl), (id, 600));
         }
     })
     .await;
@@ -294,7 +296,7 @@ async fn one_stream_renews_thousands_of_leases_in_time() {
 /// Clients wait for each renewal for a third of the TTL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for the request timeout"]
-async fn a_renewal_that_nobody_can_answer_ends_with_the_time_of_one_request() {
+async fn a_renewal_without_a_reachable_leader_ends_at_the_request_timeout() {
     holdfast_only!();
     // Profile `strict` drains the connection before the timeout.
     let cluster = Cluster::start(3, ClusterOptions::etcd().links());
@@ -304,6 +306,7 @@ async fn a_renewal_that_nobody_can_answer_ends_with_the_time_of_one_request() {
     away.grant(grant(600, 1)).await.unwrap();
     assert_eq!(away.keep_alive(1).await.unwrap(), 600);
     cluster.network().isolate(index);
+    // Both calls have the same timeout, so the renewal must end before a read that starts later.
     let later_read = async {
         tokio::time::sleep(Duration::from_secs(2)).await;
         away.range(get("k")).await

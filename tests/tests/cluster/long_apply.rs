@@ -12,7 +12,9 @@ use holdfast_tests::{
     Raw, RawWatch,
     cluster::{Cluster, ClusterOptions, Tenant},
     event_text, holdfast_only, peak_rss_bytes, watch_key, watch_prefix,
-    wire::{IntoOp, always, del_range, everything, get, numbered, put_leased, ranged, revision},
+    wire::{
+        IntoOp, always, del_range, everything, get, numbered, put_leased, range_response, revision,
+    },
     within,
 };
 use std::cell::Cell;
@@ -24,7 +26,8 @@ const DELETE_TIMEOUT: Duration = Duration::from_secs(120);
 const REQUEST_PAUSE: Duration = Duration::from_millis(5);
 const LEASE: LeaseGrantRequest = LeaseGrantRequest { id: 1, ttl: 3 };
 
-/// Reads until the keys are deleted, all at once. Returns the number of reads that found them.
+/// Reads three keys until they are deleted, which must happen to all at once, right after revision
+/// `before`. Returns the number of reads that found the keys.
 async fn read_until_deleted(member: &Raw, before: i64) -> usize {
     let samples = [0, KEYS / 2, KEYS - 1].map(|number| RangeRequest {
         serializable: true,
@@ -33,9 +36,9 @@ async fn read_until_deleted(member: &Raw, before: i64) -> usize {
     let request = always(samples.map(IntoOp::op).to_vec());
     let mut reads = 0;
     loop {
-        let answer = member.txn(request.clone()).await.unwrap();
-        let counts = [0, 1, 2].map(|index| ranged(&answer, index).count);
-        let found = (revision(&answer.header), counts);
+        let response = member.txn(request.clone()).await.unwrap();
+        let counts = [0, 1, 2].map(|index| range_response(&response, index).count);
+        let found = (revision(&response.header), counts);
         if found == (before + 1, [0; 3]) {
             return reads;
         }

@@ -23,7 +23,7 @@ fn empty(folder: &Path) {
 }
 
 fn refused(exit: &Exit) {
-    assert!(exit.failed() && exit.says(ADVICE), "{exit:#?}");
+    assert!(exit.failed() && exit.logged(ADVICE), "{exit:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,7 +39,7 @@ async fn a_member_without_log_and_store_does_not_vote_again() {
     cluster.kill(1);
     cluster.kill(2);
 
-    // Together with the member that lags, it would be a majority without the write.
+    // Member 1 loses its data. With member 0, it would form a majority that lacks the write.
     let data = cluster.member(1).data_dir().to_owned();
     empty(&data.join("log"));
     empty(&data.join("store"));
@@ -51,7 +51,7 @@ async fn a_member_without_log_and_store_does_not_vote_again() {
     assert_eq!(values(&found), ["v"]);
 }
 
-/// Only the other members know that it had data.
+/// Only the other members know that this member once had data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_that_joined_does_not_start_without_log_and_store() {
@@ -78,7 +78,7 @@ async fn a_member_without_its_store_does_not_start() {
     }
 }
 
-/// It created the cluster alone, so its log has everything.
+/// The first member created the cluster alone, so its log has every entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
 async fn the_first_member_of_a_grown_cluster_rebuilds_its_store() {
@@ -105,7 +105,7 @@ async fn the_first_member_of_a_grown_cluster_rebuilds_its_store() {
 async fn a_wiped_majority_creates_no_empty_cluster_while_a_member_remembers_it() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, ClusterOptions::new().steady());
-    // The cluster no longer lists the initial id of this one.
+    // The replacement has a new id, so the cluster no longer lists the initial id of member 2.
     cluster.replace(2).await;
     cluster.raw(0).put(put("k", "v")).await.unwrap();
     for wiped in [1, 2] {
@@ -116,8 +116,12 @@ async fn a_wiped_majority_creates_no_empty_cluster_while_a_member_remembers_it()
         let exit = cluster
             .try_restart_with(wiped, "--initial-cluster-state=new")
             .unwrap_err();
-        assert!(exit.says("ran on another data directory"), "{exit:#?}");
-        // With an identity, it could vote for the other one until it is refused.
+        assert!(exit.logged("ran on another data directory"), "{exit:#?}");
+        assert!(
+            exit.code() == Some(86) && exit.logged("lost_member"),
+            "{exit:#?}"
+        );
+        // With an identity file, a wiped member could vote for the other wiped member.
         assert!(!cluster.member(wiped).data_dir().join("identity").exists());
     }
 }

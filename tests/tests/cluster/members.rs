@@ -32,17 +32,17 @@ const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
 const TOO_FEW: &str = "etcdserver: re-configuration failed due to not enough started members";
 
 /// After this time, members count as connected, and the strict checks allow changes.
-const SETTLED: Duration = Duration::from_secs(30);
+const CONNECTED_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn three() -> Cluster {
+fn start_three() -> Cluster {
     Cluster::start(3, ClusterOptions::new().steady())
 }
 
 /// Asserts that the change was refused because it could cost the quorum. etcd returns the code
 /// Unknown here, whatever its error table says.
 #[track_caller]
-fn too_few<T: std::fmt::Debug>(answer: Result<T, Status>) {
-    let status = answer.expect_err("the cluster would be in danger");
+fn assert_too_few_members<T: std::fmt::Debug>(response: Result<T, Status>) {
+    let status = response.expect_err("the cluster would be in danger");
     assert_eq!(status.message(), TOO_FEW);
     assert!(
         matches!(status.code(), Code::Unknown | Code::FailedPrecondition),
@@ -51,12 +51,16 @@ fn too_few<T: std::fmt::Debug>(answer: Result<T, Status>) {
 }
 
 /// Retries a request while the cluster reports that members have only just connected.
-async fn settled<T>(call: impl AsyncFn() -> Result<T, Status>) -> Result<T, Status> {
-    eventually(SETTLED, "the members are taken for connected", async || {
-        let answer = call().await;
-        let waits = matches!(&answer, Err(status) if status.message() == UNHEALTHY);
-        (!waits).then_some(answer)
-    })
+async fn retry_until_connected<T>(call: impl AsyncFn() -> Result<T, Status>) -> Result<T, Status> {
+    eventually(
+        CONNECTED_TIMEOUT,
+        "the members are taken for connected",
+        async || {
+            let response = call().await;
+            let waits = matches!(&response, Err(status) if status.message() == UNHEALTHY);
+            (!waits).then_some(response)
+        },
+    )
     .await
 }
 
@@ -67,7 +71,7 @@ fn ids(members: &[pb::Member]) -> BTreeSet<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
 async fn every_member_lists_all_members() {
-    let cluster = three();
+    let cluster = start_three();
     for asked in 0..3 {
         let found = eventually(PATIENCE, "all are published", async || {
             let found = cluster.admin(asked).member_list().await.unwrap();
@@ -98,7 +102,7 @@ async fn every_member_lists_all_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
 async fn a_member_is_added_and_removed() {
-    let mut cluster = three();
+    let mut cluster = start_three();
     let first = cluster.raw(0);
     for index in 0..100 {
         first.put(put(&format!("k/{index}"), "v")).await.unwrap();
@@ -119,7 +123,9 @@ async fn a_member_is_added_and_removed() {
     cluster.same_hash().await;
     let follower = cluster.follower().await;
     let url = cluster.member(fourth).peer_url();
-    let again = settled(async || cluster.admin(follower).member_add(&[&url], false).await).await;
+    let again =
+        retry_until_connected(async || cluster.admin(follower).member_add(&[&url], false).await)
+            .await;
     let text = match &again {
         // etcd derives member ids from the URLs and the time in seconds. Within the same second,
         // the error is about the id instead of the URL.
@@ -146,33 +152,35 @@ async fn a_member_is_added_and_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_ends_and_stays_out() {
-    let mut cluster = three();
+async fn a_removed_member_exits_and_cannot_rejoin() {
+    let mut cluster = start_three();
     let out = cluster.follower().await;
     let id = cluster.id(out).await;
     let by = cluster.admin(cluster.leader().await);
-    settled(async || by.member_remove(id).await).await.unwrap();
+    retry_until_connected(async || by.member_remove(id).await)
+        .await
+        .unwrap();
     assert!(
         cluster.wait_exit(out, PATIENCE),
         "a removed member ends by itself"
     );
     let exit = cluster.try_restart(out).unwrap_err();
-    assert!(exit.says("removed"), "{exit:#?}");
+    assert!(exit.logged("removed"), "{exit:#?}");
     assert_eq!(by.member_list().await.unwrap().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_member_tells_who_asked_it_for_its_own_removal() {
+async fn a_member_responds_to_the_request_for_its_own_removal_and_exits() {
     for of_leader in [false, true] {
-        let mut cluster = three();
+        let mut cluster = start_three();
         let out = match of_leader {
             true => cluster.leader().await,
             false => cluster.follower().await,
         };
         let id = cluster.id(out).await;
         let itself = cluster.admin(out);
-        let removed = settled(async || itself.member_remove(id).await).await;
+        let removed = retry_until_connected(async || itself.member_remove(id).await).await;
         let left = removed.unwrap().members;
         assert!(left.len() == 2 && left.iter().all(|member| member.id != id));
         // The member stops shortly after its removal. Only the code Unavailable makes clients
@@ -190,11 +198,13 @@ async fn a_member_tells_who_asked_it_for_its_own_removal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
 async fn the_leader_can_be_removed() {
-    let mut cluster = three();
+    let mut cluster = start_three();
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let id = cluster.id(leader).await;
     let by = cluster.admin(follower);
-    settled(async || by.member_remove(id).await).await.unwrap();
+    retry_until_connected(async || by.member_remove(id).await)
+        .await
+        .unwrap();
     assert!(
         cluster.wait_exit(leader, PATIENCE),
         "a removed member ends by itself"
@@ -206,8 +216,8 @@ async fn the_leader_can_be_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn urls_are_changed_and_checked() {
-    let cluster = three();
+async fn peer_urls_are_validated_and_can_be_updated() {
+    let cluster = start_three();
     let raw = cluster.admin(cluster.follower().await);
     for (urls, reason) in [
         (&[][..], "at least one URL is needed"),
@@ -224,9 +234,9 @@ async fn urls_are_changed_and_checked() {
         let refusal = raw.member_add(urls, false).await.unwrap_err();
         assert_eq!(refusal.code(), Code::InvalidArgument);
         let text = "etcdserver: given member URLs are invalid";
-        let told = refusal.message().strip_prefix(text).unwrap();
-        let has_reason = told.contains(reason) || is_reference();
-        assert!(has_reason, "{urls:?}: {told:?}");
+        let detail = refusal.message().strip_prefix(text).unwrap();
+        let has_reason = detail.contains(reason) || is_reference();
+        assert!(has_reason, "{urls:?}: {detail:?}");
         raw.member_update(5, urls).await.unwrap_err();
     }
     refused(
@@ -243,8 +253,8 @@ async fn urls_are_changed_and_checked() {
         text,
     );
     let (own, second) = (cluster.member(2).peer_url(), "https://127.0.0.1:9");
-    let answer = raw.member_update(id, &[&own, second]).await.unwrap();
-    let changed = answer
+    let response = raw.member_update(id, &[&own, second]).await.unwrap();
+    let changed = response
         .members
         .iter()
         .find(|member| member.id == id)
@@ -268,14 +278,14 @@ async fn urls_are_changed_and_checked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_that_endanger_the_quorum_are_refused() {
-    let mut cluster = three();
+    let mut cluster = start_three();
     let raw = cluster.admin(0);
     for url in ["https://127.0.0.1:1", "https://127.0.0.1:2"] {
-        let added = settled(async || raw.member_add(&[url], false).await).await;
+        let added = retry_until_connected(async || raw.member_add(&[url], false).await).await;
         added.unwrap();
     }
     // Three of five members are running, which is not a majority of six.
-    too_few(raw.member_add(&["https://127.0.0.1:3"], false).await);
+    assert_too_few_members(raw.member_add(&["https://127.0.0.1:3"], false).await);
     let follower = cluster.follower().await;
     let listed = raw.member_list().await.unwrap();
     let unstarted = listed.iter().filter(|member| member.name.is_empty());
@@ -306,10 +316,10 @@ async fn changes_that_endanger_the_quorum_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_only_member_stays() {
+async fn the_only_member_cannot_be_removed() {
     let cluster = Cluster::start(1, ClusterOptions::new());
     let raw = cluster.admin(0);
-    too_few(raw.member_remove(cluster.id(0).await).await);
+    assert_too_few_members(raw.member_remove(cluster.id(0).await).await);
     assert_eq!(raw.member_list().await.unwrap().len(), 1);
 }
 
@@ -344,8 +354,8 @@ async fn check_learner(raw: &Raw) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_serves_little_until_it_is_promoted() {
-    let mut cluster = three();
+async fn a_learner_refuses_most_rpcs_until_it_is_promoted() {
+    let mut cluster = start_three();
     let leader = cluster.admin(cluster.leader().await);
     let writer = cluster.raw(0);
     for index in 0..50 {
@@ -373,7 +383,9 @@ async fn a_learner_serves_little_until_it_is_promoted() {
     );
     refused(leader.member_promote(7).await, Code::NotFound, NOT_FOUND);
     let too_many = "etcdserver: too many learner members in cluster";
-    let second = settled(async || leader.member_add(&["https://127.0.0.1:1"], true).await).await;
+    let second =
+        retry_until_connected(async || leader.member_add(&["https://127.0.0.1:1"], true).await)
+            .await;
     refused(second, Code::FailedPrecondition, too_many);
     let listed = leader.member_list().await.unwrap();
     let listed = listed.iter().find(|member| member.id == id).unwrap();
@@ -404,7 +416,7 @@ async fn a_learner_serves_little_until_it_is_promoted() {
         .into_inner();
     assert!(snapshot.message().await.unwrap().is_some());
     drop(snapshot);
-    // The learner does not count for the quorum: two of three voters are enough.
+    // Even a learner that has caught up cannot become the leader.
     let refused_leader = leader.move_leader(id).await;
     refused(refused_leader, Code::FailedPrecondition, bad);
     cluster.promote(id).await;
@@ -420,7 +432,7 @@ async fn a_learner_serves_little_until_it_is_promoted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
 async fn a_lost_disk_is_replaced_under_a_new_id() {
-    let mut cluster = three();
+    let mut cluster = start_three();
     let first = cluster.raw(0);
     for index in 0..200 {
         first.put(put(&format!("k/{index}"), "v")).await.unwrap();
@@ -445,7 +457,7 @@ async fn a_lost_disk_is_replaced_under_a_new_id() {
 async fn a_wiped_member_is_refused_under_its_old_id() {
     // etcd accepts the member, although its votes and acknowledgements were lost with its disk.
     holdfast_only!();
-    let mut cluster = three();
+    let mut cluster = start_three();
     let wiped = cluster.follower().await;
     let id = cluster.id(wiped).await;
     cluster.raw(0).put(put("k", "v")).await.unwrap();
@@ -453,7 +465,7 @@ async fn a_wiped_member_is_refused_under_its_old_id() {
     cluster.wipe(wiped);
     let exit = cluster.try_restart(wiped).unwrap_err();
     assert!(
-        exit.says("add it again") || exit.says("remove"),
+        exit.logged("add it again") || exit.logged("remove"),
         "{exit:#?}"
     );
     cluster.leader().await;
@@ -470,10 +482,10 @@ async fn a_wiped_member_is_refused_under_its_old_id() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_member_on_an_old_copy_of_its_data_says_so_and_stops() {
+async fn a_member_on_an_old_copy_of_its_data_reports_the_loss_and_stops() {
     // etcd continues without the entries that it had acknowledged.
     holdfast_only!();
-    let mut cluster = three();
+    let mut cluster = start_three();
     let old = cluster.follower().await;
     cluster.terminate(old);
     let data = cluster.member(old).data_dir().to_owned();
@@ -489,14 +501,14 @@ async fn a_member_on_an_old_copy_of_its_data_says_so_and_stops() {
     cluster.wipe(old);
     copy_folder(copy.path(), &data);
     let exit = cluster.try_restart(old).unwrap_err();
-    assert!(exit.says("its disk lost data"), "{exit:#?}");
+    assert!(exit.logged("its disk lost data"), "{exit:#?}");
     assert!(exit.log.len() < 200, "{} lines", exit.log.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
 async fn leadership_moves_when_asked() {
-    let cluster = three();
+    let cluster = start_three();
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let (own, other) = (cluster.id(leader).await, cluster.id(follower).await);
     let text = "etcdserver: not leader";
@@ -529,13 +541,13 @@ async fn leadership_moves_when_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_stops_hands_over() {
-    let mut cluster = three();
+async fn a_leader_transfers_its_leadership_at_shutdown() {
+    let mut cluster = start_three();
     let leader = cluster.leader().await;
     let term = cluster.raw(leader).status().await.unwrap().raft_term;
     let exit = tokio::task::block_in_place(|| cluster.terminate(leader));
     assert!(exit.status.is_some(), "it has ended");
-    assert!(is_reference() || exit.says("transferred leadership before shutdown"));
+    assert!(is_reference() || exit.logged("transferred leadership before shutdown"));
     let next = cluster.leader().await;
     assert_eq!(
         cluster.raw(next).status().await.unwrap().raft_term,
@@ -545,13 +557,13 @@ async fn a_leader_that_stops_hands_over() {
 
 /// Writes increasing values to any member that responds. Returns the last acknowledged value and
 /// the longest gap.
-async fn writer(stubs: Vec<Raw>, done: Arc<AtomicBool>) -> (u64, Duration) {
+async fn writer(clients: Vec<Raw>, done: Arc<AtomicBool>) -> (u64, Duration) {
     let (mut at, mut last, mut value) = (0, 0, 0);
     let (mut since, mut longest) = (Instant::now(), Duration::ZERO);
     while !done.load(Ordering::Relaxed) {
         value += 1;
         let text = value.to_string();
-        let write = stubs[at % stubs.len()].put(put("rolling", &text));
+        let write = clients[at % clients.len()].put(put("rolling", &text));
         match tokio::time::timeout(Duration::from_millis(500), write).await {
             Ok(Ok(_)) => {
                 last = value;
@@ -569,11 +581,11 @@ async fn writer(stubs: Vec<Raw>, done: Arc<AtomicBool>) -> (u64, Duration) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn restarts_in_turn_lose_nothing() {
-    let mut cluster = three();
-    let stubs: Vec<_> = (0..3).map(|index| cluster.raw(index)).collect();
+async fn a_rolling_restart_loses_no_write() {
+    let mut cluster = start_three();
+    let clients: Vec<_> = (0..3).map(|index| cluster.raw(index)).collect();
     let done = Arc::new(AtomicBool::new(false));
-    let writing = tokio::spawn(writer(stubs, done.clone()));
+    let writing = tokio::spawn(writer(clients, done.clone()));
     for index in 0..3 {
         tokio::task::block_in_place(|| {
             cluster.terminate(index);
@@ -628,14 +640,14 @@ async fn members_under_tls_come_back_after_all_were_killed() {
 #[ignore = "slow: starts a cluster for one more case"]
 async fn the_token_keys_of_all_endpoints_are_rotated() {
     holdfast_only!();
-    let cluster = three();
+    let cluster = start_three();
     let endpoints = [0, 1, 2].map(|index| cluster.member(index).endpoint());
     let rotate = ["--endpoints", &endpoints.join(","), "token-key", "rotate"];
-    let said = super::holdfastctl_in(&cluster, Tenant::Default, &rotate)
+    let output = super::holdfastctl_in(&cluster, Tenant::Default, &rotate)
         .await
         .unwrap();
     for endpoint in endpoints {
-        assert!(said.contains(&format!("made at {endpoint}")), "{said}");
+        assert!(output.contains(&format!("made at {endpoint}")), "{output}");
     }
 }
 

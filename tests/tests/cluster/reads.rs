@@ -3,17 +3,19 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, bad_token,
-    cluster::{Cluster, ClusterOptions},
-    event_text, eventually, holdfast_only, refused, watch_prefix,
+    cluster::{Cluster, ClusterOptions, Link},
+    event_text, eventually, holdfast_only, refused,
+    security::{holds, snapshot},
+    watch_prefix,
     wire::{
-        Against, IntoOp, always, cmp, del, del_range, get, keys, put, range, revision, txn, values,
-        was_put,
+        CompareOperand, IntoOp, always, cmp, del, del_range, get, keys, put, put_response, range,
+        revision, txn, values,
     },
 };
 use pb::compare::CompareResult;
 use tonic::Code;
 
-fn three() -> (Cluster, Vec<Raw>) {
+fn start_three() -> (Cluster, Vec<Raw>) {
     let cluster = Cluster::start(3, ClusterOptions::new().steady());
     let members = (0..3).map(|index| cluster.raw(index)).collect();
     (cluster, members)
@@ -21,8 +23,8 @@ fn three() -> (Cluster, Vec<Raw>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn what_one_member_acknowledged_every_member_reads() {
-    let (_cluster, members) = three();
+async fn every_member_reads_a_write_that_any_member_has_acknowledged() {
+    let (_cluster, members) = start_three();
     for round in 0..20 {
         for (writer, member) in members.iter().enumerate() {
             let value = format!("{round}/{writer}");
@@ -38,7 +40,7 @@ async fn what_one_member_acknowledged_every_member_reads() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_key_value_call_works_on_each_member() {
-    let (_cluster, members) = three();
+    let (_cluster, members) = start_three();
     for (index, member) in members.iter().enumerate() {
         let key = |name: &str| format!("{index}/{name}");
         let first = revision(&member.put(put(&key("a"), "1")).await.unwrap().header);
@@ -46,26 +48,30 @@ async fn each_key_value_call_works_on_each_member() {
             prev_kv: true,
             ..put(&key("a"), "2")
         };
-        let answer = member.put(request).await.unwrap();
-        assert_eq!(revision(&answer.header), first + 1);
-        assert_eq!(&answer.prev_kv.unwrap().value[..], b"1");
-        let unchanged = cmp(&key("a"), CompareResult::Equal, Against::Mod(first + 1));
+        let response = member.put(request).await.unwrap();
+        assert_eq!(revision(&response.header), first + 1);
+        assert_eq!(&response.prev_kv.unwrap().value[..], b"1");
+        let unchanged = cmp(
+            &key("a"),
+            CompareResult::Equal,
+            CompareOperand::Mod(first + 1),
+        );
         let both = vec![put(&key("b"), "3").op(), put(&key("c"), "4").op()];
-        let answer = member
+        let response = member
             .txn(txn(vec![unchanged.clone()], both, vec![]))
             .await
             .unwrap();
-        assert!(answer.succeeded);
-        assert_eq!(revision(&was_put(&answer, 1).header), first + 2);
+        assert!(response.succeeded);
+        assert_eq!(revision(&put_response(&response, 1).header), first + 2);
         let changed = put(&key("a"), "5").op();
-        let answer = member.txn(always(vec![changed])).await.unwrap();
-        assert_eq!(revision(&answer.header), first + 3);
+        let response = member.txn(always(vec![changed])).await.unwrap();
+        assert_eq!(revision(&response.header), first + 3);
         let read = vec![get(&key("a")).op()];
-        let answer = member
+        let response = member
             .txn(txn(vec![unchanged], vec![], read))
             .await
             .unwrap();
-        assert!(!answer.succeeded);
+        assert!(!response.succeeded);
         let all = range(&key(""), &format!("{index}0"));
         let chunks = member.range_chunks(all.clone()).await.unwrap();
         let found: Vec<_> = chunks.iter().flat_map(values).collect();
@@ -75,11 +81,11 @@ async fn each_key_value_call_works_on_each_member() {
             ..all.clone()
         };
         assert_eq!(values(&member.range(past.clone()).await.unwrap()), ["1"]);
-        let answer = member
+        let response = member
             .delete(del_range(&key("b"), &key("d")))
             .await
             .unwrap();
-        assert_eq!(answer.deleted, 2);
+        assert_eq!(response.deleted, 2);
         assert_eq!(keys(&member.range(all).await.unwrap()), [key("a")]);
         assert_eq!(member.delete(del(&key("b"))).await.unwrap().deleted, 0);
         member.compact(first + 3).await.unwrap();
@@ -94,8 +100,8 @@ async fn each_key_value_call_works_on_each_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn headers_tell_of_the_member_that_answers() {
-    let (cluster, members) = three();
+async fn headers_identify_the_responding_member() {
+    let (cluster, members) = start_three();
     let mut ids = Vec::new();
     let mut clusters = Vec::new();
     for (index, member) in members.iter().enumerate() {
@@ -114,8 +120,8 @@ async fn headers_tell_of_the_member_that_answers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn watchers_on_all_members_see_the_same() {
-    let (_cluster, members) = three();
+async fn watchers_on_all_members_get_the_same_events() {
+    let (_cluster, members) = start_three();
     let mut watches = Vec::new();
     for member in &members {
         let request = pb::WatchCreateRequest {
@@ -155,8 +161,8 @@ async fn watchers_on_all_members_see_the_same() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_goes_on_at_another_member() {
-    let (mut cluster, members) = three();
+async fn a_watch_resumes_on_another_member() {
+    let (mut cluster, members) = start_three();
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     for index in 0..20 {
@@ -196,8 +202,8 @@ async fn a_watch_goes_on_at_another_member() {
 /// follower that is behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn progress_on_followers_is_true() {
-    let (cluster, members) = three();
+async fn progress_on_a_follower_never_overtakes_its_events() {
+    let (cluster, members) = start_three();
     let follower = cluster.follower().await;
     let (mut watch, _) = RawWatch::on(&members[follower], watch_prefix("w/")).await;
     let leader = members[cluster.leader().await].clone();
@@ -206,19 +212,22 @@ async fn progress_on_followers_is_true() {
             leader.put(put("w/k", &index.to_string())).await.unwrap();
         }
     });
-    let (mut last, mut told, mut events) = (1, 1, 0);
+    let (mut last, mut notified, mut events) = (1, 1, 0);
     while events < 300 {
         watch.progress().await;
-        let answer = watch.next().await;
-        if answer.events.is_empty() {
-            told = revision(&answer.header).max(told);
-            assert!(told >= last, "progress fell back to {told} after {last}");
+        let response = watch.next().await;
+        if response.events.is_empty() {
+            notified = revision(&response.header).max(notified);
+            assert!(
+                notified >= last,
+                "progress fell back to {notified} after {last}"
+            );
         }
-        for event in &answer.events {
+        for event in &response.events {
             let at = event.kv.as_ref().unwrap().mod_revision;
             assert!(
-                at > told,
-                "an event at {at} after progress was told to be at {told}"
+                at > notified,
+                "an event at {at} after progress was told to be at {notified}"
             );
             assert!(at > last, "an event at {at} after one at {last}");
             last = at;
@@ -231,7 +240,7 @@ async fn progress_on_followers_is_true() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
 async fn members_have_the_same_hash() {
-    let (cluster, members) = three();
+    let (cluster, members) = start_three();
     for index in 0..200 {
         let member = &members[index % 3];
         member
@@ -254,7 +263,7 @@ async fn members_have_the_same_hash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_and_tokens_are_those_of_the_cluster() {
+async fn users_and_tokens_are_valid_on_all_members() {
     let cluster = Cluster::start(3, ClusterOptions::new().steady());
     cluster.enable_auth(&[]).await;
     let members: Vec<_> = (0..3).map(|index| cluster.raw_as(index, "")).collect();
@@ -291,7 +300,7 @@ async fn users_and_tokens_are_those_of_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_that_waits_while_authentication_is_enabled_is_of_its_certificate() {
+async fn a_read_that_waits_while_auth_is_enabled_is_authorized_by_its_certificate() {
     let cluster = Cluster::start(3, ClusterOptions::new().steady().links());
     cluster.enable_auth(&[("worker", "k/")]).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
@@ -300,6 +309,7 @@ async fn a_read_that_waits_while_authentication_is_enabled_is_of_its_certificate
     root.disable_auth().await.unwrap();
     worker.range(get("k/a")).await.unwrap();
 
+    // The follower misses that authentication is enabled, so its linearizable reads must wait.
     cluster.network().deafen(follower);
     root.enable_auth().await.unwrap();
     let heal = async {
@@ -329,7 +339,7 @@ async fn a_read_that_waits_while_authentication_is_enabled_is_of_its_certificate
 #[ignore = "slow: starts a cluster for one more case"]
 async fn headers_name_the_leader_or_0_without_one() {
     holdfast_only!();
-    let (mut cluster, members) = three();
+    let (mut cluster, members) = start_three();
     let named_by = async |member: &Raw| {
         let request = pb::RangeRequest {
             serializable: true,
@@ -350,4 +360,28 @@ async fn headers_name_the_leader_or_0_without_one() {
         named_by(&members[0]).await.filter(|id| *id == 0)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_of_a_lagging_member_has_what_another_has_acknowledged() {
+    holdfast_only!();
+    let cluster = Cluster::start(3, ClusterOptions::new().steady().links());
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let lagging = cluster.raw(follower);
+    lagging.range(get("k")).await.unwrap();
+    let delay = std::time::Duration::from_millis(300);
+    cluster.network().set(
+        leader,
+        follower,
+        Link {
+            delay,
+            ..Link::default()
+        },
+    );
+    cluster
+        .raw(leader)
+        .put(put("k", "acknowledged"))
+        .await
+        .unwrap();
+    assert!(holds(&snapshot(&lagging).await, b"acknowledged"));
 }

@@ -34,6 +34,7 @@ async fn the_member_that_still_has_the_lost_writes_stops_and_says_what_to_do() {
     let found = cluster.raw(1).range(get("lost")).await.unwrap();
     assert_eq!(found.count, 1, "both have it");
 
+    // Member 1 returns with its old data. With member 2, it forms a majority without the write.
     cluster.kill(1);
     cluster.terminate(0);
     fs::remove_dir_all(&data).unwrap();
@@ -43,6 +44,7 @@ async fn the_member_that_still_has_the_lost_writes_stops_and_says_what_to_do() {
     assert_eq!(raw.range(get("lost")).await.unwrap().count, 0);
     raw.put(put("new", "v")).await.unwrap();
 
+    // Member 0 still has the write, so its committed entries differ from the leader's.
     cluster.launch(0);
     let ended = cluster.wait_exit(0, PATIENCE);
     let log = cluster.member(0).log();

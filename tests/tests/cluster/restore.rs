@@ -9,14 +9,16 @@ use super::{holdfastctl, holdfastctl_in};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
 use holdfast_tests::wire::{get, put, put_leased, revision};
-use holdfast_tests::{ROOT_PASSWORD, Raw, RawWatch, holdfast_only, require_root, soon, watch_key};
+use holdfast_tests::{
+    ROOT_PASSWORD, Raw, RawWatch, holdfast_only, require_root, soon, unidentified, watch_key,
+};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
 const WRITES: i64 = 50;
 
-/// Restores the data directory of a member.
+/// Restores the data directory of a member, with the history of the snapshot.
 pub(super) async fn restore(cluster: &Cluster, index: usize, file: &str) -> Result<String, String> {
     let named = |index: usize| {
         let member = cluster.member(index);
@@ -28,6 +30,7 @@ pub(super) async fn restore(cluster: &Cluster, index: usize, file: &str) -> Resu
         "snapshot",
         "restore",
         file,
+        "--ignore-other-restores",
         &cluster.encryption_key().unwrap(),
         &format!("--data-dir={}", member.data_dir().display()),
         &format!("--name={}", member.name()),
@@ -56,7 +59,7 @@ async fn save(cluster: &Cluster, file: &str) {
         .unwrap();
 }
 
-async fn restored(size: usize) {
+async fn check_restore(size: usize) {
     let cluster = Cluster::start(size, ClusterOptions::new().steady());
     fill(&cluster.raw(0)).await;
     let root = cluster.raw(0).login("root", ROOT_PASSWORD).await.unwrap();
@@ -90,7 +93,7 @@ async fn restored(size: usize) {
     fs::remove_file(cluster.member(0).data_dir().join("identity")).unwrap();
     let exit = cluster.try_restart(0).unwrap_err();
     assert!(
-        exit.says("If `snapshot restore` was interrupted"),
+        exit.logged("If `snapshot restore` was interrupted"),
         "{exit:#?}"
     );
     restore(&cluster, 0, file).await.unwrap();
@@ -121,8 +124,10 @@ async fn restored(size: usize) {
     assert!(root.range(get("leased")).await.unwrap().kvs.is_empty());
 }
 
+/// Checks that a restored member has the authentication, hash, lease and history of the snapshot,
+/// and `size` members. `raw` is a client without a user.
 async fn check(raw: &Raw, before: &pb::HashKvResponse, size: usize) {
-    assert!(raw.range(get("counter")).await.is_err(), "users are needed");
+    unidentified(raw.range(get("counter")).await);
     let root = raw.login("root", ROOT_PASSWORD).await.unwrap();
     let now = root.hash_kv(0).await.unwrap();
     assert_eq!((now.hash, revision(&now.header)), (before.hash, WRITES + 2));
@@ -141,21 +146,21 @@ async fn check(raw: &Raw, before: &pb::HashKvResponse, size: usize) {
 }
 
 #[tokio::test]
-async fn one_is_restored_from_a_backup() {
+async fn a_single_member_is_restored_from_a_backup() {
     holdfast_only!();
-    restored(1).await;
+    check_restore(1).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn three_are_restored_from_one_backup() {
+async fn three_members_are_restored_from_one_backup() {
     holdfast_only!();
-    restored(3).await;
+    check_restore(3).await;
 }
 
 #[tokio::test]
 #[ignore = "slow: runs 50 restores"]
-async fn nothing_is_made_of_a_damaged_backup() {
+async fn the_restore_of_a_damaged_backup_is_refused() {
     holdfast_only!();
     let cluster = Cluster::start(1, ClusterOptions::new());
     fill(&cluster.raw(0)).await;
@@ -168,15 +173,19 @@ async fn nothing_is_made_of_a_damaged_backup() {
     let refusal = async |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
         let data = format!("--data-dir={}", data.display());
-        let said = holdfastctl(&["snapshot", "restore", file.to_str().unwrap(), &data]).await;
+        let output = holdfastctl(&["snapshot", "restore", file.to_str().unwrap(), &data]).await;
         assert!(!Path::exists(&at("data")), "nothing was made");
-        said.unwrap_err()
+        output.unwrap_err()
     };
-    for place in (0..whole.len()).step_by(whole.len() / 40) {
+    // The file has one flipped bit, is cut short, or has extra bytes.
+    for offset in (0..whole.len()).step_by(whole.len() / 40) {
         let mut changed = whole.clone();
-        changed[place] ^= 1;
-        let said = refusal(&changed).await;
-        assert!(said.contains(file.to_str().unwrap()), "{place}: {said}");
+        changed[offset] ^= 1;
+        let output = refusal(&changed).await;
+        assert!(
+            output.contains(file.to_str().unwrap()),
+            "{offset}: {output}"
+        );
     }
     for length in [
         0,
@@ -189,8 +198,11 @@ async fn nothing_is_made_of_a_damaged_backup() {
         whole.len() - 33,
         whole.len() - 1,
     ] {
-        let said = refusal(&whole[..length]).await;
-        assert!(said.contains(file.to_str().unwrap()), "{length}: {said}");
+        let output = refusal(&whole[..length]).await;
+        assert!(
+            output.contains(file.to_str().unwrap()),
+            "{length}: {output}"
+        );
     }
     let mut longer = whole.clone();
     longer.extend([0; 512]);
@@ -208,7 +220,7 @@ async fn nothing_is_made_of_a_damaged_backup() {
 
 /// Rows are written while the file is verified, and its checksum comes last.
 #[tokio::test]
-async fn nothing_stays_of_a_large_backup_with_a_damaged_end() {
+async fn the_failed_restore_of_a_large_backup_with_a_damaged_end_leaves_no_data() {
     holdfast_only!();
     let cluster = Cluster::start(1, ClusterOptions::new());
     for _ in 0..12 {
@@ -224,26 +236,26 @@ async fn nothing_stays_of_a_large_backup_with_a_damaged_end() {
     fs::create_dir_all(at("volume/lost+found")).unwrap();
     for data in ["volume", "volume/new/data"] {
         let to = format!("--data-dir={}", at(data));
-        let said = holdfastctl(&["snapshot", "restore", &at("backup"), &to]).await;
-        assert!(said.unwrap_err().contains("does not match"));
+        let output = holdfastctl(&["snapshot", "restore", &at("backup"), &to]).await;
+        assert!(output.unwrap_err().contains("does not match"));
         let left = fs::read_dir(at("volume")).unwrap();
         let left: Vec<_> = left.map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["lost+found"]);
     }
-    // A volume of its own for the store.
+    // An existing directory for the store, such as a mount point, stays and is left empty.
     fs::create_dir(at("volume/store")).unwrap();
     let to = format!("--data-dir={}", at("volume"));
-    let said = holdfastctl(&["snapshot", "restore", &at("backup"), &to]).await;
-    assert!(said.unwrap_err().contains("does not match"));
+    let output = holdfastctl(&["snapshot", "restore", &at("backup"), &to]).await;
+    assert!(output.unwrap_err().contains("does not match"));
     assert_eq!(fs::read_dir(at("volume/store")).unwrap().count(), 0);
 }
 
 /// Like an administrator who restores data as `root` for the service's user.
 #[tokio::test]
 #[ignore = "needs root"]
-async fn files_belong_to_the_owner_of_the_directory() {
+async fn restored_files_belong_to_the_owner_of_the_directory() {
     holdfast_only!();
-    const SOMEBODY: u32 = 65_534;
+    const OTHER_UID: u32 = 65_534;
     let cluster = Cluster::start(1, ClusterOptions::new());
     let folder = tempfile::tempdir().unwrap();
     let (file, data) = (folder.path().join("backup"), folder.path().join("data"));
@@ -252,7 +264,7 @@ async fn files_belong_to_the_owner_of_the_directory() {
     fs::create_dir(&data).unwrap();
     fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
     require_root();
-    chown(&data, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
+    chown(&data, Some(OTHER_UID), Some(OTHER_UID)).unwrap();
     let to = format!("--data-dir={}", data.display());
     holdfastctl(&["snapshot", "restore", file, &to])
         .await
@@ -261,7 +273,7 @@ async fn files_belong_to_the_owner_of_the_directory() {
     let made = made.map(|entry| entry.unwrap().metadata().unwrap().uid());
     let owners: Vec<u32> = made.collect();
     assert!(
-        owners.len() > 3 && owners.iter().all(|owner| *owner == SOMEBODY),
+        owners.len() > 3 && owners.iter().all(|owner| *owner == OTHER_UID),
         "{owners:?}"
     );
 }

@@ -21,7 +21,7 @@ use tonic::{Status, Streaming};
 
 const LEASE: i64 = 7;
 /// Lifetime of an unused token in seconds, for the situation with an expired token.
-const SHORT: u64 = 6;
+const TOKEN_TTL_SECONDS: u64 = 6;
 
 /// The cells of the table in the document, by situation.
 fn table() -> HashMap<String, [String; 4]> {
@@ -31,10 +31,10 @@ fn table() -> HashMap<String, [String; 4]> {
     rows.map(|row| {
         let mut cells = row.trim_matches('|').split('|').map(str::trim);
         let what = cells.next().unwrap().to_owned();
-        let told: Vec<_> = cells
+        let documented: Vec<_> = cells
             .map(|cell| cell.trim_matches('`').to_owned())
             .collect();
-        (what, told.try_into().unwrap())
+        (what, documented.try_into().unwrap())
     })
     .collect()
 }
@@ -44,6 +44,7 @@ struct Client {
     raw: Raw,
     watch: Streaming<pb::WatchResponse>,
     _watches: mpsc::Sender<pb::WatchRequest>,
+    /// The responses of the keep-alive stream, whose requests are sent with `keep`.
     kept: Streaming<pb::LeaseKeepAliveResponse>,
     keep: mpsc::Sender<pb::LeaseKeepAliveRequest>,
 }
@@ -92,8 +93,8 @@ impl Client {
             .await
             .unwrap()
         {
-            Ok(Some(answer)) if answer.ttl > 0 => "goes on".to_owned(),
-            Ok(answer) => format!("{answer:?}"),
+            Ok(Some(response)) if response.ttl > 0 => "goes on".to_owned(),
+            Ok(response) => format!("{response:?}"),
             Err(status) => code(&status),
         }
     }
@@ -112,7 +113,7 @@ impl Client {
             loop {
                 match self.watch.message().await {
                     // A progress notification precedes the end of a drained stream.
-                    Ok(Some(answer)) if answer.events.is_empty() && !answer.canceled => {}
+                    Ok(Some(response)) if response.events.is_empty() && !response.canceled => {}
                     next => return next,
                 }
             }
@@ -120,21 +121,22 @@ impl Client {
         match tokio::time::timeout(patience, next).await {
             Err(_) if writer.is_none() => "goes on".to_owned(),
             Err(_) => "silence".to_owned(),
-            Ok(Ok(Some(answer))) if answer.canceled => "canceled".to_owned(),
+            Ok(Ok(Some(response))) if response.canceled => "canceled".to_owned(),
             Ok(Ok(Some(_))) => "goes on".to_owned(),
             Ok(Ok(None)) => "the end".to_owned(),
             Ok(Err(status)) => code(&status),
         }
     }
 
-    async fn hears(&mut self, writer: Option<&Raw>) -> [String; 4] {
-        let answered = |status: Option<Status>| match status {
+    /// One row of the table: the results of a read, a write, the watch and a keep-alive.
+    async fn observe(&mut self, writer: Option<&Raw>) -> [String; 4] {
+        let describe = |status: Option<Status>| match status {
             Some(status) => code(&status),
             None => "answered".to_owned(),
         };
         [
-            answered(self.raw.range(get("u/k")).await.err()),
-            answered(self.raw.put(put("u/k", "v")).await.err()),
+            describe(self.raw.range(get("u/k")).await.err()),
+            describe(self.raw.put(put("u/k", "v")).await.err()),
             self.watched(writer).await,
             self.keep_alive().await,
         ]
@@ -152,7 +154,7 @@ fn code(status: &Status) -> String {
 
 /// Three members with authentication enabled and a user `u`. Returns the leader, and a client of
 /// each member as `root`.
-async fn three(options: ClusterOptions) -> (Cluster, usize, Vec<Raw>) {
+async fn start_three(options: ClusterOptions) -> (Cluster, usize, Vec<Raw>) {
     let cluster = Cluster::start(3, options);
     cluster.enable_auth(&[]).await;
     let leader = cluster.leader().await;
@@ -166,41 +168,41 @@ async fn three(options: ClusterOptions) -> (Cluster, usize, Vec<Raw>) {
 }
 
 #[track_caller]
-fn compare(what: &str, heard: [String; 4]) {
+fn compare(what: &str, observed: [String; 4]) {
     let table = table();
-    let told = table
+    let documented = table
         .get(what)
         .unwrap_or_else(|| panic!("no row for {what:?}"));
-    assert_eq!(told, &heard, "{what}");
+    assert_eq!(documented, &observed, "{what}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for the request timeout"]
-async fn members_that_end() {
+async fn clients_get_the_documented_errors_when_members_stop() {
     holdfast_only!();
-    let (mut cluster, leader, roots) = three(ClusterOptions::new()).await;
+    let (mut cluster, leader, roots) = start_three(ClusterOptions::new()).await;
     let [here, other] = [1, 2].map(|step| (leader + step) % 3);
     let mut client = Client::of(&cluster.raw_as(here, "")).await;
     cluster.kill(leader);
     compare(
         "the leader's process ends",
-        client.hears(Some(&roots[other])).await,
+        client.observe(Some(&roots[other])).await,
     );
     cluster.kill(other);
-    compare("most members are gone", client.hears(None).await);
+    compare("most members are gone", client.observe(None).await);
     cluster.restart(other);
     let member = cluster.raw_as(other, "");
     cluster.raw(other).revoke(LEASE).await.unwrap();
     let mut client = Client::of(&member).await;
     cluster.terminate(other);
-    compare("the client's member stops", client.hears(None).await);
+    compare("the client's member stops", client.observe(None).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_member_that_is_removed() {
+async fn clients_get_the_documented_errors_when_their_member_is_removed() {
     holdfast_only!();
-    let (cluster, leader, roots) = three(ClusterOptions::new().steady()).await;
+    let (cluster, leader, roots) = start_three(ClusterOptions::new().steady()).await;
     let [here, other] = [1, 2].map(|step| (leader + step) % 3);
     let mut client = Client::of(&cluster.raw_as(here, "")).await;
     let id = roots[here]
@@ -213,7 +215,7 @@ async fn a_member_that_is_removed() {
     let password = password_of("u");
     let token = cluster.raw_as(here, "").authenticate("u", &password).await;
     cluster.admin(other).member_remove(id).await.unwrap();
-    compare("the client's member is removed", client.hears(None).await);
+    compare("the client's member is removed", client.observe(None).await);
     // Go's client reopens its watches on another member only after Unavailable; any other code ends
     // them.
     let moved = cluster.raw_as(other, "").with_token(&token.unwrap());
@@ -225,12 +227,12 @@ async fn a_member_that_is_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for a token to expire"]
-async fn identities_that_end() {
+async fn clients_get_the_documented_errors_when_tokens_or_permissions_end() {
     holdfast_only!();
     let options = ClusterOptions::new()
         .steady()
-        .flag(format!("--auth-token-ttl={SHORT}"));
-    let (cluster, ..) = three(options).await;
+        .flag(format!("--auth-token-ttl={TOKEN_TTL_SECONDS}"));
+    let (cluster, ..) = start_three(options).await;
     let (member, root) = (cluster.raw_as(0, ""), cluster.raw(0));
     let again = async || {
         root.revoke(LEASE).await.unwrap();
@@ -239,22 +241,22 @@ async fn identities_that_end() {
 
     let mut client = Client::of(&member).await;
     // Wait without requests, because each use extends the lifetime of the token.
-    tokio::time::sleep(Duration::from_secs(SHORT + 2)).await;
-    compare("the token ends by time", client.hears(Some(&root)).await);
+    tokio::time::sleep(Duration::from_secs(TOKEN_TTL_SECONDS + 2)).await;
+    compare("the token ends by time", client.observe(Some(&root)).await);
 
     let mut client = again().await;
     root.role_add("more").await.unwrap();
     root.user_grant_role("u", "more").await.unwrap();
     compare(
         "the user gets another role",
-        client.hears(Some(&root)).await,
+        client.observe(Some(&root)).await,
     );
 
     let mut client = again().await;
     root.role_revoke("u", "u/", "u0").await.unwrap();
     compare(
         "the role loses the permission",
-        client.hears(Some(&root)).await,
+        client.observe(Some(&root)).await,
     );
     root.role_grant("u", (Readwrite, "u/", "u0")).await.unwrap();
 
@@ -264,19 +266,19 @@ async fn identities_that_end() {
         .unwrap();
     compare(
         "the user gets another password",
-        client.hears(Some(&root)).await,
+        client.observe(Some(&root)).await,
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_permission_that_ends_in_profile_etcd() {
+async fn clients_get_the_documented_errors_for_a_lost_permission_in_profile_etcd() {
     holdfast_only!();
-    let (cluster, _, roots) = three(ClusterOptions::etcd().tls().steady()).await;
+    let (cluster, _, roots) = start_three(ClusterOptions::etcd().tls().steady()).await;
     let mut client = Client::of(&cluster.raw_as(0, "")).await;
     roots[0].role_revoke("u", "u/", "u0").await.unwrap();
     compare(
         "the same in profile `etcd`, where leases have no owner",
-        client.hears(Some(&roots[0])).await,
+        client.observe(Some(&roots[0])).await,
     );
 }

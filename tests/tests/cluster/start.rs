@@ -52,11 +52,12 @@ async fn health_and_metrics_are_answered_while_a_member_waits() {
         metrics.contains("\netcd_server_has_leader 0\n"),
         "{metrics}"
     );
-    // These clients send their request immediately.
+    // tonic sends its request without waiting for the preface, and gets an error with the reason.
     let refused = cluster.raw(0).range(get("a")).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unavailable);
     assert!(refused.message().contains(reason), "{refused}");
 
+    // The first client gets the preface only once the member has a majority.
     let mut greeted = [0; 9];
     let early = tokio::time::timeout(Duration::from_millis(200), client.read(&mut greeted)).await;
     assert!(early.is_err(), "greeted too early");
@@ -99,8 +100,8 @@ async fn new_certificates_end_an_outage_without_a_restart() {
     }
     // Without the reason, an operator could believe that the other members are lost.
     let reason = r#""unreachable":"m1: certificate of 127.0.0.1 refused"#;
-    let told = cluster.member(0).log().wait_after(0, reason, PATIENCE);
-    assert!(told.is_some(), "the log does not say why");
+    let logged = cluster.member(0).log().wait_after(0, reason, PATIENCE);
+    assert!(logged.is_some(), "the log does not say why");
     for member in 0..3 {
         let certificates = cluster.certificates();
         certificates.write_peer(&name(member), &certificates.peer(&name(member)));

@@ -1,4 +1,5 @@
-//! Damage that one tenant's copy cannot repair: in the catalog, or in the raft log.
+//! Damage outside of a tenant's files, in the store's catalog or in the Raft log. Copying a single
+//! tenant from another member cannot repair it.
 
 #![expect(
     clippy::unwrap_used,
@@ -19,7 +20,7 @@ use holdfast_tests::{
 use std::path::{Path, PathBuf};
 use std::{fs, os::unix::fs::FileExt};
 
-const ASIDE: &str = "store.damaged-1";
+const DAMAGED_STORE_DIR: &str = "store.damaged-1";
 
 fn files(path: &Path) -> Vec<PathBuf> {
     match fs::read_dir(path) {
@@ -28,11 +29,11 @@ fn files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// Changes one byte in each of the files that has such a place.
-fn flip(files: Vec<PathBuf>, place: impl Fn(&[u8]) -> Option<usize>) {
+/// Changes one byte in each file for which `find_offset` returns an offset.
+fn flip(files: Vec<PathBuf>, find_offset: impl Fn(&[u8]) -> Option<usize>) {
     let flipped = files.iter().filter_map(|path| {
         let bytes = fs::read(path).ok()?;
-        let at = place(&bytes)?;
+        let at = find_offset(&bytes)?;
         let file = fs::File::options().write(true).open(path).ok()?;
         file.write_all_at(&[!*bytes.get(at)?], at as u64).ok()
     });
@@ -102,7 +103,8 @@ async fn a_member_with_a_damaged_catalog_votes_serves_nothing_and_is_repaired() 
     cluster.kill(2);
     damage_catalog(&data);
 
-    // The second start finds an empty store.
+    // The first start moves the damaged store aside. The second start finds an empty store, and
+    // must still know that a repair is needed.
     for is_first in [true, false] {
         cluster.launch(0);
         wait_logged(&cluster, 0, "moved aside");
@@ -121,6 +123,7 @@ async fn a_member_with_a_damaged_catalog_votes_serves_nothing_and_is_repaired() 
     obstacles
         .clone()
         .for_each(|path| fs::write(path, "").unwrap());
+    // Member 2 stays down, so this write needs the vote of the damaged member.
     cluster.restart(1);
     write(&cluster, 1, "during").await;
     let is_in_status = async || {
@@ -143,10 +146,11 @@ async fn a_member_with_a_damaged_catalog_votes_serves_nothing_and_is_repaired() 
         files(&data.join("audit")).into_iter().find(is_audited)
     })
     .await;
-    assert!(data.join(ASIDE).exists());
+    // The damaged store is kept until the erasure of a tenant, whose data it may contain.
+    assert!(data.join(DAMAGED_STORE_DIR).exists());
     remove_neighbour(&cluster, 1).await;
     wait_logged(&cluster, 0, "erased a removed tenant");
-    assert!(!data.join(ASIDE).exists());
+    assert!(!data.join(DAMAGED_STORE_DIR).exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,8 +168,8 @@ async fn a_catalog_that_is_damaged_while_it_is_used_is_repaired_by_the_next_star
     assert!(cluster.wait_exit(0, PATIENCE));
     for flag in ["--auto-repair=false", "--force-new-cluster"] {
         let exit = cluster.try_restart_with(0, flag).unwrap_err();
-        assert!(exit.says("is not repaired, because --"), "{exit:#?}");
-        assert!(!data.join(ASIDE).exists());
+        assert!(exit.logged("is not repaired, because --"), "{exit:#?}");
+        assert!(!data.join(DAMAGED_STORE_DIR).exists());
     }
     cluster.restart(0);
     expect_value(&cluster, 0, "v").await;
@@ -187,8 +191,14 @@ async fn the_only_member_leaves_its_damaged_store_in_place() {
     cluster.terminate(0);
     damage_catalog(cluster.member(0).data_dir());
     let exit = cluster.try_restart(0).unwrap_err();
-    assert!(exit.says("restore a backup"), "{exit:#?}");
-    assert!(!cluster.member(0).data_dir().join(ASIDE).exists());
+    assert!(exit.logged("restore a backup"), "{exit:#?}");
+    assert!(
+        !cluster
+            .member(0)
+            .data_dir()
+            .join(DAMAGED_STORE_DIR)
+            .exists()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,6 +212,7 @@ async fn early_log_damage_and_invalid_records_are_repaired_but_late_log_damage_i
             .unencrypted(),
     );
     let data = cluster.member(0).data_dir().to_owned();
+    // First case: damage in a log entry that the store's checkpoint covers is cut away.
     for value in ["Zq8#Lw2!", "second", "third"] {
         write(&cluster, 0, value).await;
     }
@@ -210,6 +221,7 @@ async fn early_log_damage_and_invalid_records_are_repaired_but_late_log_damage_i
     cluster.restart(0);
     wait_logged(&cluster, 0, "cut away a damaged part of the raft log");
 
+    // Second case: the store has a state record of an unknown kind.
     cluster.terminate(0);
     let (store, opened) = Store::open(&data.join("store"), StoreOptions::default()).unwrap();
     store.stage(
@@ -223,7 +235,7 @@ async fn early_log_damage_and_invalid_records_are_repaired_but_late_log_damage_i
     wait_logged(&cluster, 0, "repaired the store");
     cluster.same_hash().await;
 
-    // The copy has an earlier checkpoint than the next entry.
+    // Third case: the store is replaced by an earlier copy, so it needs the damaged entry.
     cluster.terminate(0);
     holdfast_tests::copy_folder(&data.join("store"), &data.join("copy"));
     cluster.restart(0);
@@ -235,7 +247,7 @@ async fn early_log_damage_and_invalid_records_are_repaired_but_late_log_damage_i
     damage_log_entry(&data, "Xv5%Jk7&");
     let exit = cluster.try_restart(0).unwrap_err();
     assert!(
-        exit.says("damaged at offset") && exit.says("add it again as a new one"),
+        exit.logged("damaged at offset") && exit.logged("add it again as a new one"),
         "{exit:#?}"
     );
 }

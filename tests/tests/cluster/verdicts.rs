@@ -1,4 +1,6 @@
-//! The verdicts of members with slow or hung disks and bad links, and their effects.
+//! Members with slow or hung disks and bad links. A member's *verdict* says whether it is healthy,
+//! degraded or unavailable. These tests check the verdicts, and their effects on the leadership and
+//! on client connections.
 
 #![expect(
     clippy::unwrap_used,
@@ -19,14 +21,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::{net::TcpStream, time::sleep};
 
 /// Far above the delays of a busy machine.
-const SLOW: Duration = Duration::from_millis(800);
+const FAULT_DELAY: Duration = Duration::from_millis(800);
 /// More than twice the time that a verdict takes.
-const OBSERVATION: Duration = Duration::from_secs(10);
-/// Includes the quiet time.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(150);
-const REFUSING: &str = "--refuse-clients-when-degraded";
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(10);
+/// Timeout for an automatic leadership transfer, including the waiting period before it.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(150);
+const REFUSE_CLIENTS_FLAG: &str = "--refuse-clients-when-degraded";
 
-/// The first member leads.
+/// Starts a cluster in which each member has a `FaultDisk`, and member 0 leads.
 async fn start(size: usize, mut options: ClusterOptions) -> (Vec<FaultDisk>, Cluster) {
     let disks = Vec::from_iter((0..size).map(|_| FaultDisk::new()));
     for (member, disk) in disks.iter().enumerate() {
@@ -47,7 +49,7 @@ async fn wait_verdict(cluster: &Cluster, member: usize, verdict: &str, cause: &s
 }
 
 async fn wait_leader(cluster: &Cluster, is_wanted: impl Fn(usize) -> bool) {
-    eventually(TRANSFER_PATIENCE, "a transfer", async || {
+    eventually(TRANSFER_TIMEOUT, "a transfer", async || {
         is_wanted(cluster.leader().await).then_some(())
     })
     .await;
@@ -84,7 +86,7 @@ async fn assert_ok(cluster: &Cluster, path: &str) {
     assert!(page.starts_with("HTTP/1.1 200"), "{page}");
 }
 
-async fn assert_nobody_was_sick(cluster: &Cluster) {
+async fn assert_all_stayed_healthy(cluster: &Cluster) {
     for member in cluster.running() {
         let page = cluster.page(member, "/metrics").await.unwrap();
         assert!(
@@ -110,7 +112,7 @@ async fn a_slow_leader_hands_over_drains_once_keeps_serving_and_recovers() {
     holdfast_only!();
     let (disks, cluster) = start(3, ClusterOptions::new()).await;
     let (mut watch, _) = RawWatch::on(&cluster.raw(0), watch_key("k")).await;
-    disks[0].inject(&Fault::slow_sync("log/", SLOW));
+    disks[0].inject(&Fault::slow_sync("log/", FAULT_DELAY));
     wait_verdict(&cluster, 0, "degraded", "log_disk").await;
     wait_leader(&cluster, |leader| leader != 0).await;
     while soon("the drain", watch.message()).await.is_ok() {}
@@ -123,6 +125,7 @@ async fn a_slow_leader_hands_over_drains_once_keeps_serving_and_recovers() {
         "{status}"
     );
 
+    // The degraded member accepts new connections, and does not drain them.
     assert!(completes_connection(&cluster, 0).await);
     let (mut watch, _) = RawWatch::on(&cluster.raw(0), watch_key("k")).await;
     cluster.raw(0).range(get("k")).await.unwrap();
@@ -136,8 +139,8 @@ async fn a_slow_leader_hands_over_drains_once_keeps_serving_and_recovers() {
 #[ignore = "slow: waits for verdicts"]
 async fn a_member_with_lossy_links_refuses_clients_if_it_is_set_to() {
     holdfast_only!();
-    let (_disks, cluster) = start(3, ClusterOptions::new().flag(REFUSING)).await;
-    cluster.network().surround(
+    let (_disks, cluster) = start(3, ClusterOptions::new().flag(REFUSE_CLIENTS_FLAG)).await;
+    cluster.network().set_all_links(
         2,
         Link {
             loss_percent: 70,
@@ -171,6 +174,8 @@ async fn memory_is_bounded_while_a_disk_hangs_under_load() {
     Box::pin(hang_each_disk(700)).await;
 }
 
+/// Makes the leader's log disk hang, and then, in a new cluster, its store disk. Clients write
+/// `written_mib` MiB meanwhile.
 async fn hang_each_disk(written_mib: usize) {
     for (folder, cause) in [("log/", "log_disk"), ("store/", "store_disk")] {
         let (disks, cluster) = start(3, ClusterOptions::platform()).await;
@@ -181,6 +186,7 @@ async fn hang_each_disk(written_mib: usize) {
         let status = status(&cluster, 0).await;
         assert!(status.contains("is unavailable: the disk"), "{status}");
 
+        // A client moves on to the next endpoint, and no healthy member can be removed.
         let endpoints = [0, 1]
             .map(|member| cluster.member(member).endpoint())
             .join(",");
@@ -206,7 +212,7 @@ async fn hang_each_disk(written_mib: usize) {
         let grown = rss_bytes(pid).saturating_sub(before) >> 20;
         assert!(grown < 500, "{cause}: {grown} MiB");
         disks[0].heal();
-        eventually(TRANSFER_PATIENCE, "its return", async || {
+        eventually(TRANSFER_TIMEOUT, "its return", async || {
             completes_connection(&cluster, 0).await.then_some(())
         })
         .await;
@@ -215,26 +221,26 @@ async fn hang_each_disk(written_mib: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for verdicts that must not come"]
-async fn faults_of_all_members_are_no_verdict() {
+async fn no_member_is_degraded_if_all_have_the_same_fault() {
     holdfast_only!();
-    let (disks, cluster) = start(3, ClusterOptions::new().flag(REFUSING)).await;
+    let (disks, cluster) = start(3, ClusterOptions::new().flag(REFUSE_CLIENTS_FLAG)).await;
     let _watches = watch_all(&cluster).await;
     for (fault, hangs) in [
-        (Fault::slow_sync("", SLOW), 0.0),
+        (Fault::slow_sync("", FAULT_DELAY), 0.0),
         (Fault::hung_sync(""), 1.0),
     ] {
         for disk in &disks {
             disk.inject(&fault);
         }
         let writer = cluster.raw(1);
-        let _ = tokio::join!(writer.put(put("other", "v")), sleep(OBSERVATION));
-        assert_nobody_was_sick(&cluster).await;
+        let _ = tokio::join!(writer.put(put("other", "v")), sleep(OBSERVATION_PERIOD));
+        assert_all_stayed_healthy(&cluster).await;
         let series = r#"holdfast_health_problems{kind="disk_hangs",tenant=""}"#;
         assert!(cluster.metric(1, series).await >= hangs);
         disks.iter().for_each(FaultDisk::heal);
     }
     for member in cluster.all() {
-        cluster.network().surround(
+        cluster.network().set_all_links(
             member,
             Link {
                 delay: Duration::from_millis(100),
@@ -242,23 +248,23 @@ async fn faults_of_all_members_are_no_verdict() {
             },
         );
     }
-    sleep(OBSERVATION).await;
-    assert_nobody_was_sick(&cluster).await;
+    sleep(OBSERVATION_PERIOD).await;
+    assert_all_stayed_healthy(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for verdicts that must not come"]
 async fn a_single_member_and_the_last_running_one_keep_their_clients() {
     holdfast_only!();
-    let (disks, single) = start(1, ClusterOptions::new().flag(REFUSING)).await;
+    let (disks, single) = start(1, ClusterOptions::new().flag(REFUSE_CLIENTS_FLAG)).await;
     let mut three = Cluster::start(3, ClusterOptions::new().idle_neighbour());
     let _watches = (watch_all(&single).await, watch_all(&three).await);
     disks[0].inject(&Fault::hung_sync(""));
     three.kill(1);
     three.kill(2);
-    sleep(OBSERVATION).await;
-    assert_nobody_was_sick(&single).await;
-    assert_nobody_was_sick(&three).await;
+    sleep(OBSERVATION_PERIOD).await;
+    assert_all_stayed_healthy(&single).await;
+    assert_all_stayed_healthy(&three).await;
     disks[0].heal();
 }
 

@@ -15,45 +15,45 @@ use std::{
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-const LIMIT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The permission of `guest`, which is granted and revoked repeatedly.
 const GUEST: (Kind, &str, &str) = (Kind::Readwrite, "guest/", "guest0");
 
 /// A change of the permission of `guest`, or a request made by `guest`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Guest {
+pub(crate) struct GuestEvent {
     called: Instant,
     returned: Instant,
-    what: What,
+    what: GuestAction,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum GuestAction {
     /// Whether the permission was granted (`true`) or revoked, and whether the change was
     /// acknowledged.
-    May(bool, bool),
+    PermissionChange(bool, bool),
     /// A write without effect as `guest`, and whether it was permitted.
-    Tried(bool),
+    Write(bool),
 }
 
 /// Background tasks of `root` and `guest`.
 pub(crate) struct Churn {
     done: Arc<AtomicBool>,
-    tasks: Vec<JoinHandle<Vec<Guest>>>,
+    tasks: Vec<JoinHandle<Vec<GuestEvent>>>,
 }
 
 impl Churn {
     pub(crate) fn start(cluster: &Cluster, tenant: Tenant) -> Self {
         let done = Arc::new(AtomicBool::new(false));
-        let stubs = |user| cluster.clients(tenant, user);
+        let clients = |user| cluster.clients(tenant, user);
         let tasks = vec![
-            tokio::spawn(change(stubs("root"), done.clone())),
-            tokio::spawn(attempt(stubs("guest"), done.clone())),
+            tokio::spawn(change(clients("root"), done.clone())),
+            tokio::spawn(attempt(clients("guest"), done.clone())),
         ];
         Self { done, tasks }
     }
 
-    pub(crate) async fn stop(self) -> Vec<Guest> {
+    pub(crate) async fn stop(self) -> Vec<GuestEvent> {
         self.done.store(true, Ordering::Relaxed);
         let mut seen = Vec::new();
         for task in self.tasks {
@@ -63,44 +63,44 @@ impl Churn {
     }
 }
 
-async fn limited<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let answer = tokio::time::timeout(LIMIT, call).await;
-    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
+    response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
 }
 
 /// Adds users and roles, and repeatedly revokes and grants the permission of `guest`.
-async fn change(stubs: Vec<Raw>, done: Arc<AtomicBool>) -> Vec<Guest> {
+async fn change(clients: Vec<Raw>, done: Arc<AtomicBool>) -> Vec<GuestEvent> {
     let mut seen = Vec::new();
     for round in 0_usize.. {
         if done.load(Ordering::Relaxed) {
             break;
         }
-        let raw = &stubs[round % stubs.len()];
+        let raw = &clients[round % clients.len()];
         let name = format!("u{round}");
         // The results do not matter; the members only have to agree in the end.
-        let _ = limited(raw.user_add_without_password(&name)).await;
-        let _ = limited(raw.role_add(&name)).await;
-        let _ = limited(raw.role_grant(&name, (Kind::Read, &name, ""))).await;
-        let _ = limited(raw.user_grant_role(&name, &name)).await;
+        let _ = with_timeout(raw.user_add_without_password(&name)).await;
+        let _ = with_timeout(raw.role_add(&name)).await;
+        let _ = with_timeout(raw.role_grant(&name, (Kind::Read, &name, ""))).await;
+        let _ = with_timeout(raw.user_grant_role(&name, &name)).await;
         if round % 3 == 0 {
-            let _ = limited(raw.user_delete(&name)).await;
+            let _ = with_timeout(raw.user_delete(&name)).await;
         }
         let may = round % 2 == 1;
         let called = Instant::now();
         let changed = if may {
-            limited(raw.role_grant("guest", GUEST)).await.map(drop)
+            with_timeout(raw.role_grant("guest", GUEST)).await.map(drop)
         } else {
             let request = holdfast_proto::etcdserverpb::AuthRoleRevokePermissionRequest {
                 role: "guest".to_owned(),
                 key: GUEST.1.into(),
                 range_end: GUEST.2.into(),
             };
-            limited(raw.role_revoke_call(request)).await.map(drop)
+            with_timeout(raw.role_revoke_call(request)).await.map(drop)
         };
-        seen.push(Guest {
+        seen.push(GuestEvent {
             called,
             returned: Instant::now(),
-            what: What::May(may, changed.is_ok()),
+            what: GuestAction::PermissionChange(may, changed.is_ok()),
         });
         tokio::time::sleep(Duration::from_millis(150)).await;
     }
@@ -108,32 +108,32 @@ async fn change(stubs: Vec<Raw>, done: Arc<AtomicBool>) -> Vec<Guest> {
 }
 
 /// Attempts writes as `guest` that are authorized like any write but have no effect.
-async fn attempt(stubs: Vec<Raw>, done: Arc<AtomicBool>) -> Vec<Guest> {
-    use holdfast_tests::wire::{Against, IntoOp, cmp, txn};
+async fn attempt(clients: Vec<Raw>, done: Arc<AtomicBool>) -> Vec<GuestEvent> {
+    use holdfast_tests::wire::{CompareOperand, IntoOp, cmp, txn};
     let mut seen = Vec::new();
     for round in 0_usize.. {
         if done.load(Ordering::Relaxed) {
             break;
         }
-        let raw = &stubs[round % stubs.len()];
+        let raw = &clients[round % clients.len()];
         let compare = cmp(
             "guest/k",
             holdfast_proto::etcdserverpb::compare::CompareResult::Greater,
-            Against::Version(0),
+            CompareOperand::Version(0),
         );
         let never = txn(vec![compare], vec![put("guest/k", "v").op()], vec![]);
         let called = Instant::now();
-        let answer = limited(raw.txn(never)).await;
-        let permitted = match &answer {
+        let response = with_timeout(raw.txn(never)).await;
+        let permitted = match &response {
             Ok(_) => Some(true),
             Err(status) if status.code() == Code::PermissionDenied => Some(false),
             Err(_) => None,
         };
         if let Some(permitted) = permitted {
-            seen.push(Guest {
+            seen.push(GuestEvent {
                 called,
                 returned: Instant::now(),
-                what: What::Tried(permitted),
+                what: GuestAction::Write(permitted),
             });
         }
         tokio::time::sleep(Duration::from_millis(15)).await;
@@ -143,19 +143,20 @@ async fn attempt(stubs: Vec<Raw>, done: Arc<AtomicBool>) -> Vec<Guest> {
 
 /// Checks that each request of `guest` between two changes was authorized according to the last
 /// acknowledged change.
-pub(crate) fn check_guests(seen: &[Guest]) -> Vec<String> {
+pub(crate) fn check_guests(seen: &[GuestEvent]) -> Vec<String> {
     let mut changes: Vec<_> = seen
         .iter()
-        .filter(|guest| matches!(guest.what, What::May(..)))
+        .filter(|guest| matches!(guest.what, GuestAction::PermissionChange(..)))
         .collect();
     changes.sort_by_key(|guest| guest.called);
-    let mut wrongs = Vec::new();
+    let mut violations = Vec::new();
     for tried in seen {
-        let What::Tried(permitted) = tried.what else {
+        let GuestAction::Write(permitted) = tried.what else {
             continue;
         };
-        // It is unknown whether and when an unacknowledged change takes effect. So requests after
-        // it are not checked until the next acknowledged change.
+        // It is unknown whether and when an unacknowledged change takes effect. So a request is
+        // checked only if the last three changes were acknowledged (`certain`), and if it overlaps
+        // no change (`quiet`).
         let before = changes.partition_point(|change| change.called < tried.called);
         let next = changes.get(before);
         let Some(last) = before.checked_sub(1).map(|index| changes[index]) else {
@@ -167,16 +168,16 @@ pub(crate) fn check_guests(seen: &[Guest]) -> Vec<String> {
             .iter()
             .rev()
             .take(3)
-            .all(|change| matches!(change.what, What::May(_, true)));
-        if let What::May(may, true) = last.what
+            .all(|change| matches!(change.what, GuestAction::PermissionChange(_, true)));
+        if let GuestAction::PermissionChange(may, true) = last.what
             && quiet
             && certain
             && may != permitted
         {
-            wrongs.push(format!(
+            violations.push(format!(
                 "guest was judged otherwise than by {last:?}: {tried:?}"
             ));
         }
     }
-    wrongs
+    violations
 }

@@ -12,7 +12,8 @@ use std::{env, ops::Range, time::Duration};
 /// Long enough for a member to be found degraded or unavailable.
 const SICKNESS_MS: Range<u64> = 6_000..8_000;
 
-/// A kind of fault.
+/// A kind of fault. *Kill* is SIGKILL, *stop* a clean shutdown, and *pause* SIGSTOP. A *mute*
+/// member cannot send to its peers, and a *deaf* member receives nothing from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     KillLeader,
@@ -77,6 +78,7 @@ impl Fault {
         Self::Sick(Sickness::Deaf),
     ];
 
+    /// The faults for a cluster of one member.
     pub(crate) const OF_ONE: &'static [Self] =
         &[Self::KillLeader, Self::StopLeader, Self::PauseLeader];
 
@@ -149,7 +151,7 @@ pub(crate) async fn inject(
                 ..Link::default()
             };
             for _ in 0..3 {
-                cluster.network().surround(leader, refused);
+                cluster.network().set_all_links(leader, refused);
                 tokio::time::sleep(time / 6).await;
                 cluster.network().heal();
                 tokio::time::sleep(time / 6).await;
@@ -160,7 +162,7 @@ pub(crate) async fn inject(
                 delay: Duration::from_millis(random.random_range(20..250)),
                 ..Link::default()
             };
-            cluster.network().surround(leader, slow);
+            cluster.network().set_all_links(leader, slow);
             lasting().await;
         }
         Fault::NarrowLinks => {
@@ -168,7 +170,7 @@ pub(crate) async fn inject(
                 bytes_per_second: Some(20_000),
                 ..Link::default()
             };
-            cluster.network().surround(follower, narrow);
+            cluster.network().set_all_links(follower, narrow);
             lasting().await;
         }
         Fault::FullDisk => fill(cluster, disk.expect("a member on a small disk"), load).await,
@@ -205,7 +207,7 @@ async fn make_sick(
         Sickness::HungLog => inject(hung_sync("/log/")),
         Sickness::SlowStore => inject(slow_sync("/store/")),
         Sickness::HungStore => inject(hung_sync("/store/")),
-        Sickness::SlowLinks => cluster.network().surround(member, slow_link),
+        Sickness::SlowLinks => cluster.network().set_all_links(member, slow_link),
         Sickness::Deaf => cluster.network().deafen(member),
     }
     tokio::time::sleep(Duration::from_millis(random.random_range(SICKNESS_MS))).await;
@@ -241,9 +243,9 @@ async fn fill(cluster: &mut Cluster, disk: &SmallDisk, load: &Load) {
     let index = cluster.all().len() - 1;
     tokio::task::block_in_place(|| disk.fill());
     // Both servers have preallocated files, so a full disk still accepts some of these writes.
-    load.write_much(12 << 20).await;
+    load.write_bytes(12 << 20).await;
     let ended = tokio::task::block_in_place(|| cluster.wait_exit(index, Duration::from_secs(1)));
-    disk.relieve();
+    disk.remove_ballast();
     eprintln!("m{index} ended by itself on a full disk: {ended}");
     if !ended {
         // After a restart, it is certain which writes were not stored.

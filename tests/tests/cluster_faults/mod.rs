@@ -20,7 +20,7 @@ use holdfast_tests::{
     full_size,
     history::History,
     is_reference,
-    observed::{Model, Observer, check_order, check_registers, check_sightings, first_seen},
+    observed::{Model, Observer, check_order, check_registers, check_watch_responses, first_seen},
     watch_key, watch_prefix,
     wire::{everything, get, revision},
     within,
@@ -34,7 +34,7 @@ use std::{
 use traffic::{Kind, Load};
 
 /// Maximum duration of a round. The checks need the complete history of a round in memory.
-const ROUND: Duration = Duration::from_secs(60);
+const ROUND_DURATION_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) fn number(name: &str) -> Option<u64> {
     env::var(name).ok()?.parse().ok()
@@ -50,7 +50,7 @@ struct Plan {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite faults"]
-async fn three_members_with_plain_traffic_and_users() {
+async fn three_members_stay_consistent_with_plain_traffic_and_users() {
     run(Plan {
         members: 3,
         traffic: Kind::Plain,
@@ -61,7 +61,7 @@ async fn three_members_with_plain_traffic_and_users() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite faults"]
-async fn three_members_with_the_traffic_of_kubernetes() {
+async fn three_members_stay_consistent_with_kubernetes_traffic() {
     run(Plan {
         members: 3,
         traffic: Kind::Kubernetes,
@@ -72,7 +72,7 @@ async fn three_members_with_the_traffic_of_kubernetes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite faults"]
-async fn one_member_with_plain_traffic() {
+async fn one_member_stays_consistent_with_plain_traffic() {
     run(Plan {
         members: 1,
         traffic: Kind::Plain,
@@ -83,7 +83,7 @@ async fn one_member_with_plain_traffic() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite faults"]
-async fn one_member_with_the_traffic_of_kubernetes_and_users() {
+async fn one_member_stays_consistent_with_kubernetes_traffic_and_users() {
     run(Plan {
         members: 1,
         traffic: Kind::Kubernetes,
@@ -99,14 +99,14 @@ async fn run(plan: Plan) {
     let seconds = number("HOLDFAST_FAULT_SECONDS").unwrap_or(if full_size() { 600 } else { 12 });
     let mut left = Duration::from_secs(seconds);
     while !left.is_zero() {
-        let round = left.min(ROUND);
+        let round = left.min(ROUND_DURATION_MAX);
         left -= round;
-        play(plan, round, &mut random).await;
+        run_round(plan, round, &mut random).await;
     }
 }
 
 /// Runs one round on a new cluster.
-async fn play(plan: Plan, length: Duration, random: &mut StdRng) {
+async fn run_round(plan: Plan, length: Duration, random: &mut StdRng) {
     // An in-memory disk that can run full. Only root can mount it.
     let disk = (plan.members > 1).then(|| SmallDisk::mount("600m"));
     let mut options = ClusterOptions::new().links();
@@ -138,8 +138,8 @@ async fn play(plan: Plan, length: Duration, random: &mut StdRng) {
         }
         let kind = Fault::wanted().unwrap_or_else(|| queue.pop().unwrap());
         let work = &works[random.random_range(0..works.len())];
-        let before = work.load.recorder.answered();
-        let began = Instant::now();
+        let before = work.load.recorder.completed();
+        let started_at = Instant::now();
         faults::inject(
             &mut cluster,
             kind,
@@ -150,8 +150,11 @@ async fn play(plan: Plan, length: Duration, random: &mut StdRng) {
         )
         .await;
         cluster.wait_healthy().await;
-        let answered = work.load.recorder.answered() - before;
-        eprintln!("{kind:?}: {:?}, {answered} calls answered", began.elapsed());
+        let completed = work.load.recorder.completed() - before;
+        eprintln!(
+            "{kind:?}: {:?}, {completed} calls answered",
+            started_at.elapsed()
+        );
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
     stop_and_check_all(works, &cluster).await;
@@ -171,8 +174,8 @@ pub(crate) struct Work {
 
 impl Work {
     /// The calls that were answered so far.
-    pub(crate) fn answered(&self) -> usize {
-        self.load.recorder.answered()
+    pub(crate) fn completed(&self) -> usize {
+        self.load.recorder.completed()
     }
 
     pub(crate) async fn start(
@@ -209,30 +212,30 @@ impl Work {
         let history = converge(cluster, tenant, &observers).await;
         assert!(history.last_revision() > 1, "no write in {tenant:?}");
         let operations = recorder.operations();
-        let mut wrongs = check_order(&operations, &history, &first_seen(&observers));
-        wrongs.extend(check_registers(
+        let mut violations = check_order(&operations, &history, &first_seen(&observers));
+        violations.extend(check_registers(
             &operations,
             &history,
             Kind::Plain.prefix().as_bytes(),
         ));
         for observer in &observers {
-            wrongs.extend(check_sightings(observer, &history, compacted));
+            violations.extend(check_watch_responses(observer, &history, compacted));
         }
-        wrongs.extend(churn::check_guests(&guests));
+        violations.extend(churn::check_guests(&guests));
         eprintln!(
             "{tenant:?}: {} calls, {} answered, {} revisions, compacted at {compacted}, \
              {} snapshots, {} wrongs",
             operations.len(),
-            recorder.answered(),
+            recorder.completed(),
             history.last_revision(),
             snapshots(cluster),
-            wrongs.len()
+            violations.len()
         );
         assert!(
-            wrongs.is_empty(),
+            violations.is_empty(),
             "{} wrongs:\n{}",
-            wrongs.len(),
-            wrongs[..wrongs.len().min(10)].join("\n")
+            violations.len(),
+            violations[..violations.len().min(10)].join("\n")
         );
         compare_members(cluster, tenant, &history).await;
     }
@@ -240,7 +243,7 @@ impl Work {
 
 /// Number of snapshots received by members.
 pub(crate) fn snapshots(cluster: &Cluster) -> usize {
-    let said = if is_reference() {
+    let logged = if is_reference() {
         "\"applied snapshot\""
     } else {
         "\"installed a snapshot\""
@@ -249,7 +252,7 @@ pub(crate) fn snapshots(cluster: &Cluster) -> usize {
         .all()
         .into_iter()
         .flat_map(|index| cluster.member(index).log().lines());
-    logs.filter(|line| line.contains(said)).count()
+    logs.filter(|line| line.contains(logged)).count()
 }
 
 /// Watchers of all keys and of a prefix, on every member.
@@ -345,6 +348,7 @@ async fn compare_members(cluster: &Cluster, tenant: Tenant, history: &History) {
     }
 }
 
+/// Whether authentication is on, the auth revision, each user's roles, and each role's permissions.
 type AuthState = (
     bool,
     u64,

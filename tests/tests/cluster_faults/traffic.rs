@@ -5,7 +5,9 @@ use holdfast_tests::{
     Raw,
     cluster::{Cluster, Tenant},
     observed::{Observer, Outcome, Recorder, Request},
-    wire::{Against, IntoOp, b, cmp, del, get, prefix_end, put, put_leased, ranged, txn},
+    wire::{
+        CompareOperand, IntoOp, b, cmp, del, get, prefix_end, put, put_leased, range_response, txn,
+    },
 };
 use pb::compare::CompareResult::{Equal, Greater};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -21,10 +23,10 @@ use tokio::task::JoinHandle;
 
 const CLIENTS: usize = 5;
 /// Request timeout of a client.
-const LIMIT: Duration = Duration::from_secs(2);
-/// How long a set of registers is used. Many requests with an unknown result on one key make its
-/// check slow.
-const EPOCH: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a set of registers is used. A *register* is a key whose requests are checked for
+/// linearizability. Many requests with an unknown result on one key make that check slow.
+const REGISTER_LIFETIME: Duration = Duration::from_secs(3);
 
 /// The type of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,24 +51,28 @@ impl Kind {
 /// Running clients, and periodic compactions.
 pub(crate) struct Load {
     pub(crate) recorder: Recorder,
-    stubs: Vec<Raw>,
+    members: Vec<Raw>,
+    /// The counter that makes values and lease ids unique.
     values: Arc<AtomicU64>,
     done: Arc<AtomicBool>,
     clients: Vec<JoinHandle<()>>,
     compactor: JoinHandle<()>,
     compacting: Arc<AtomicBool>,
+    /// The highest revision for which a compaction was requested.
     compacted: Arc<AtomicI64>,
+    /// The task that tracks the revision of the slowest watcher.
     slowest: JoinHandle<()>,
 }
 
 struct Client {
     number: usize,
-    stubs: Vec<Raw>,
+    members: Vec<Raw>,
+    /// The index of the member to call, modulo the number of members.
     at: usize,
     recorder: Recorder,
     values: Arc<AtomicU64>,
     random: StdRng,
-    began: Instant,
+    started_at: Instant,
     /// The last known revision of each key.
     known: HashMap<String, i64>,
 }
@@ -82,15 +88,15 @@ impl Load {
         let recorder = Recorder::default();
         let done = Arc::new(AtomicBool::new(false));
         let values = Arc::new(AtomicU64::new(0));
-        let stubs = cluster.clients(tenant, "worker");
+        let members = cluster.clients(tenant, "worker");
         let client = |number: usize| Client {
             number,
-            stubs: stubs.clone(),
+            members: members.clone(),
             at: number,
             recorder: recorder.clone(),
             values: values.clone(),
             random: StdRng::seed_from_u64(seed.wrapping_add(u64::try_from(number).unwrap())),
-            began: Instant::now(),
+            started_at: Instant::now(),
             known: HashMap::new(),
         };
         let clients =
@@ -113,7 +119,7 @@ impl Load {
         let roots = cluster.clients(tenant, "root");
         let compactor = tokio::spawn(compact(roots, floor, compacted.clone(), compacting.clone()));
         Self {
-            stubs,
+            members,
             values,
             recorder,
             done,
@@ -126,18 +132,18 @@ impl Load {
     }
 
     /// Writes values of 32 KiB until this many bytes were accepted or refused.
-    pub(crate) async fn write_much(&self, bytes: usize) {
+    pub(crate) async fn write_bytes(&self, bytes: usize) {
         let large = "v".repeat(32_768);
         for index in 0..bytes / large.len() {
-            let at = index % self.stubs.len();
+            let at = index % self.members.len();
             let number = self.values.fetch_add(1, Ordering::Relaxed);
             let request = put(
                 &format!("k/much/{}", index % 8),
                 &format!("{number}{large}"),
             );
-            let member = (at, &self.stubs[at]);
+            let member = (at, &self.members[at]);
             self.recorder
-                .call(CLIENTS, member, Request::Put(request), LIMIT)
+                .call(CLIENTS, member, Request::Put(request), REQUEST_TIMEOUT)
                 .await;
         }
     }
@@ -181,7 +187,7 @@ async fn compact(
             // Set this before the request, because the compaction may succeed without a response.
             compacted.store(revision, Ordering::Relaxed);
             let call = roots[round % roots.len()].compact(revision);
-            let _ = tokio::time::timeout(LIMIT, call).await;
+            let _ = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
         }
     }
 }
@@ -212,15 +218,15 @@ impl Client {
     }
 
     async fn call(&mut self, request: Request) -> Outcome {
-        let at = self.at % self.stubs.len();
-        let member = (at, &self.stubs[at]);
+        let at = self.at % self.members.len();
+        let member = (at, &self.members[at]);
         self.recorder
-            .call(self.number, member, request, LIMIT)
+            .call(self.number, member, request, REQUEST_TIMEOUT)
             .await
     }
 
     async fn plain(&mut self) -> Outcome {
-        let epoch = self.began.elapsed().as_secs() / EPOCH.as_secs();
+        let epoch = self.started_at.elapsed().as_secs() / REGISTER_LIFETIME.as_secs();
         let register = format!("k/r/{epoch}/{}", self.random.random_range(0..3));
         let value = self.value();
         match self.random.random_range(0..40) {
@@ -238,7 +244,7 @@ impl Client {
                 // All three keys are written, or none.
                 let ops = (0..3).map(|index| put(&format!("k/t/{index}"), &value).op());
                 let read = vec![get("k/t/0").op()];
-                let compare = cmp("k/p/0", Greater, Against::Version(0));
+                let compare = cmp("k/p/0", Greater, CompareOperand::Version(0));
                 self.call(Request::Txn(txn(vec![compare], ops.collect(), read)))
                     .await
             }
@@ -266,7 +272,7 @@ impl Client {
         }
     }
 
-    /// Reads a range in key order.
+    /// Reads a range in key order. `local` makes the read serializable.
     async fn list(&mut self, prefix: &str, local: bool) -> Outcome {
         let request = pb::RangeRequest {
             range_end: prefix_end(prefix.as_bytes()),
@@ -321,13 +327,13 @@ impl Client {
             self.random.random_range(0..5)
         );
         match self.random.random_range(0..48) {
-            0..10 => self.guarded_put(&pod, 0).await,
+            0..10 => self.put_if_unchanged(&pod, 0).await,
             10..25 => match self.known.get(&pod).copied() {
-                Some(at) => self.guarded_put(&pod, at).await,
+                Some(at) => self.put_if_unchanged(&pod, at).await,
                 None => self.read(&pod).await,
             },
             25..31 => match self.known.remove(&pod) {
-                Some(at) => self.guarded_delete(&pod, at).await,
+                Some(at) => self.delete_if_unchanged(&pod, at).await,
                 None => self.read(&pod).await,
             },
             31..37 => self.read(&pod).await,
@@ -342,31 +348,36 @@ impl Client {
 
     async fn read(&mut self, pod: &str) -> Outcome {
         let outcome = self.call(Request::Range(get(pod))).await;
-        if let Outcome::Range(answer) = &outcome {
-            self.learn(pod, answer);
+        if let Outcome::Range(response) = &outcome {
+            self.learn(pod, response);
         }
         outcome
     }
 
-    fn learn(&mut self, pod: &str, answer: &pb::RangeResponse) {
-        match answer.kvs.first() {
+    fn learn(&mut self, pod: &str, response: &pb::RangeResponse) {
+        match response.kvs.first() {
             Some(kv) => self.known.insert(pod.to_owned(), kv.mod_revision),
             None => self.known.remove(pod),
         };
     }
 
     /// Creates a key (`at` is 0) or updates it if its revision is still `at`. Otherwise, reads it.
-    async fn guarded_put(&mut self, pod: &str, at: i64) -> Outcome {
+    async fn put_if_unchanged(&mut self, pod: &str, at: i64) -> Outcome {
         let write = vec![put(pod, &self.value()).op()];
-        self.guarded(pod, at, write).await
+        self.write_if_unchanged(pod, at, write).await
     }
 
-    async fn guarded_delete(&mut self, pod: &str, at: i64) -> Outcome {
-        self.guarded(pod, at, vec![del(pod).op()]).await
+    async fn delete_if_unchanged(&mut self, pod: &str, at: i64) -> Outcome {
+        self.write_if_unchanged(pod, at, vec![del(pod).op()]).await
     }
 
-    async fn guarded(&mut self, pod: &str, at: i64, write: Vec<pb::RequestOp>) -> Outcome {
-        let compare = cmp(pod, Equal, Against::Mod(at));
+    async fn write_if_unchanged(
+        &mut self,
+        pod: &str,
+        at: i64,
+        write: Vec<pb::RequestOp>,
+    ) -> Outcome {
+        let compare = cmp(pod, Equal, CompareOperand::Mod(at));
         let deletes = write.iter().any(|op| {
             matches!(
                 op.request,
@@ -377,12 +388,12 @@ impl Client {
             .call(Request::Txn(txn(vec![compare], write, vec![get(pod).op()])))
             .await;
         match &outcome {
-            Outcome::Txn(answer) if !answer.succeeded => {
-                let found = ranged(answer, 0).clone();
+            Outcome::Txn(response) if !response.succeeded => {
+                let found = range_response(response, 0).clone();
                 self.learn(pod, &found);
             }
-            Outcome::Txn(answer) if !deletes => {
-                let at = answer.header.as_ref().unwrap().revision;
+            Outcome::Txn(response) if !deletes => {
+                let at = response.header.as_ref().unwrap().revision;
                 self.known.insert(pod.to_owned(), at);
             }
             _ => {
@@ -401,14 +412,14 @@ impl Client {
         };
         loop {
             let outcome = self.call(Request::Range(request.clone())).await;
-            let Outcome::Range(answer) = &outcome else {
+            let Outcome::Range(response) = &outcome else {
                 return outcome;
             };
-            let Some(last) = answer.kvs.last().filter(|_| answer.more) else {
+            let Some(last) = response.kvs.last().filter(|_| response.more) else {
                 return outcome;
             };
             if request.revision == 0 {
-                request.revision = answer.header.as_ref().unwrap().revision;
+                request.revision = response.header.as_ref().unwrap().revision;
             }
             request.key = [&last.key[..], b"\0"].concat().into();
             assert!(request.key < request.range_end && b(prefix) < request.key);

@@ -5,7 +5,7 @@ use holdfast_proto::admin::{
     AccessApplyRequest, AccessSpec, IssuerSpec, RoleBinding, access_client::AccessClient,
 };
 use holdfast_tests::{
-    Guarded, Kind,
+    AuthServer, Kind,
     cluster::{Cluster, ClusterOptions},
     holdfast_only,
 };
@@ -77,12 +77,12 @@ async fn root_sees_issuers_and_appoints_an_auditor_who_only_reads() {
 
 #[tokio::test]
 async fn a_user_can_have_more_ranges_than_one_response_of_can_i() {
-    let guarded = Guarded::start().await;
+    let auth_server = AuthServer::start().await;
     let keys = Vec::from_iter((0..105).map(|n| format!("/{n:03}")));
     let mut ranges = Vec::from_iter(keys.iter().map(|key| (Kind::Read, key.as_str(), "")));
     ranges.push((Kind::Write, "/w", "\0"));
-    guarded.add_user("alice", &ranges).await;
-    let console = Console::as_root(&guarded.server);
+    auth_server.add_user("alice", &ranges).await;
+    let console = Console::as_root(&auth_server.server);
     let page = console.sign_in().get("user?name=alice");
     let read = format!("<dd><code>{}</code></dd>", keys.join("</code>, <code>"));
     assert!(page.contains(&read), "{page}");

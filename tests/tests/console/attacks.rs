@@ -1,7 +1,7 @@
-//! Other origins, wrong tokens and hostile data do nothing.
+//! Attacks on the console from other origins, with wrong tokens and with hostile stored data.
 
 use super::{Browser, Console, between, kinds, open_as_root, put, root, stored};
-use holdfast_tests::{Guarded, Kind, PATIENCE, ROOT_PASSWORD, ServerOptions, eventually};
+use holdfast_tests::{AuthServer, Kind, PATIENCE, ROOT_PASSWORD, ServerOptions, eventually};
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
@@ -40,12 +40,13 @@ fn hostile_server(address: &str, page: String) -> (u16, Receiver<String>) {
 #[tokio::test]
 #[ignore = "needs Chromium"]
 async fn other_origins_and_wrong_tokens_do_nothing_in_a_browser() {
-    let guarded = Guarded::start().await;
-    let console = Console::as_root(&guarded.server);
+    let auth_server = AuthServer::start().await;
+    let console = Console::as_root(&auth_server.server);
     let rebinding = format!("MAP evil.example {},", console.ip());
     let mut browser = Browser::with_host_rules(&rebinding);
     browser.open(&format!("{}x", console.link));
     browser.sees(&["This link is wrong"]);
+    // DNS rebinding: an attacker's name resolves to the console's address.
     browser.open(&console.link.replace(console.ip(), "evil.example"));
     browser.sees(&["answers only at the address"]);
     browser.open(&console.link);
@@ -53,6 +54,8 @@ async fn other_origins_and_wrong_tokens_do_nothing_in_a_browser() {
     let base = browser.evaluate("new URL('.', location).href");
     let base = base.as_str().unwrap();
     let form_token = browser.evaluate("document.querySelector('[name=form]').value");
+    // A page of another origin knows the secret path and the form's token, and still achieves
+    // nothing.
     let page = include_str!("attack.html")
         .replace("BASE", base)
         .replace("FORM_TOKEN", form_token.as_str().unwrap());
@@ -63,7 +66,8 @@ async fn other_origins_and_wrong_tokens_do_nothing_in_a_browser() {
         browser.evaluate("document.forms[0].target = ''; document.forms[0].submit()");
         browser.sees(&["does not answer requests from other pages"]);
     }
-    assert_eq!(stored(&guarded.root, "attacked").await, None);
+    assert_eq!(stored(&auth_server.root, "attacked").await, None);
+    // The browser has not sent the session's cookie to the other port.
     let lines: Vec<_> = received.try_iter().collect();
     assert!(lines.iter().any(|line| line.contains("/any/path")));
     assert!(
@@ -71,6 +75,7 @@ async fn other_origins_and_wrong_tokens_do_nothing_in_a_browser() {
         "{lines:?}"
     );
 
+    // The link works only once, but the session continues.
     browser.open(&console.link);
     browser.sees(&["has been used"]);
     browser.open(base);
@@ -79,8 +84,8 @@ async fn other_origins_and_wrong_tokens_do_nothing_in_a_browser() {
 
 #[tokio::test]
 async fn each_check_of_a_request_refuses_on_its_own() {
-    let guarded = Guarded::start().await;
-    let console = Console::as_root(&guarded.server);
+    let auth_server = AuthServer::start().await;
+    let console = Console::as_root(&auth_server.server);
     let status = |response: &str| between(response, " ", " ").to_owned();
     for header in [
         "Sec-Purpose: prefetch",
@@ -111,6 +116,7 @@ async fn each_check_of_a_request_refuses_on_its_own() {
     );
     let (path, cookie) = (format!("{}edit", session.base), session.cookie.as_str());
     let other_port = format!("Origin: http://{}:1", console.ip());
+    // Each request has a path, headers and a body, with exactly one defect.
     let refused: [(&str, &[&str], &str); 9] = [
         (&path, &[], &form),
         (&path, &["Cookie: holdfast-console="], &form),
@@ -129,13 +135,14 @@ async fn each_check_of_a_request_refuses_on_its_own() {
             "{headers:?}"
         );
     }
+    // A GET changes nothing. The POST without a defect succeeds.
     session.get(&format!("edit?{form}"));
-    assert_eq!(stored(&guarded.root, "k").await, None);
+    assert_eq!(stored(&auth_server.root, "k").await, None);
     assert_eq!(
         status(&console.send("POST", &path, &[cookie], &form)),
         "303"
     );
-    assert!(stored(&guarded.root, "k").await.is_some());
+    assert!(stored(&auth_server.root, "k").await.is_some());
     // All of 127.0.0.0/8 reaches a socket that listens on all addresses.
     assert!(TcpStream::connect(console.host.replace(console.ip(), "127.0.0.2")).is_err());
 }
@@ -144,7 +151,7 @@ async fn each_check_of_a_request_refuses_on_its_own() {
 #[ignore = "needs Chromium"]
 async fn the_browser_is_started_with_a_private_file_instead_of_the_token() {
     let mut browser = Browser::start();
-    let guarded = Guarded::start().await;
+    let auth_server = AuthServer::start().await;
     let folder = tempfile::tempdir().unwrap();
     let (opener, record) = (folder.path().join("xdg-open"), folder.path().join("record"));
     let script = format!(
@@ -153,7 +160,7 @@ async fn the_browser_is_started_with_a_private_file_instead_of_the_token() {
     );
     fs::write(&opener, script).unwrap();
     fs::set_permissions(&opener, fs::Permissions::from_mode(0o755)).unwrap();
-    let mut command = Console::command(&guarded.server.endpoint(), "root", ROOT_PASSWORD);
+    let mut command = Console::command(&auth_server.server.endpoint(), "root", ROOT_PASSWORD);
     command.envs([("PATH", folder.path()), ("TMPDIR", folder.path())]);
     let mut console = Console::start(command.arg("--open"));
     let arguments = eventually(PATIENCE, "the opener", || async {
@@ -174,7 +181,7 @@ async fn the_browser_is_started_with_a_private_file_instead_of_the_token() {
 #[ignore = "needs Chromium"]
 async fn the_next_owner_of_the_address_gets_neither_the_open_tab_nor_the_next_run() {
     let mut browser = Browser::start();
-    let (guarded, mut console) = open_as_root(&mut browser, ServerOptions::new()).await;
+    let (auth_server, mut console) = open_as_root(&mut browser, ServerOptions::new()).await;
     browser.sees(&["Members that answer", "Denied in the last 15 minutes"]);
     // As in a hidden tab, the first request after the stop reaches the other program.
     browser.evaluate(
@@ -190,7 +197,7 @@ async fn the_next_owner_of_the_address_gets_neither_the_open_tab_nor_the_next_ru
     assert!(received.try_iter().any(|line| line.contains("/overview")));
     browser.does_not_see("Taken over");
     assert_eq!(browser.evaluate("timers"), 0, "it goes on polling");
-    assert_ne!(Console::as_root(&guarded.server).ip(), console.ip());
+    assert_ne!(Console::as_root(&auth_server.server).ip(), console.ip());
 }
 
 #[tokio::test]
@@ -199,10 +206,12 @@ async fn markup_in_keys_values_and_names_is_only_text() {
     let mut browser = Browser::start();
     for (kind, options) in kinds() {
         // The browser checks each page for elements and scripts from data.
-        let (guarded, _console) = open_as_root(&mut browser, options).await;
+        let (auth_server, _console) = open_as_root(&mut browser, options).await;
         let name = MARKUP.replace('/', "");
-        guarded.add_user(&name, &[(Kind::Read, MARKUP, "")]).await;
-        let root = root(&guarded).await;
+        auth_server
+            .add_user(&name, &[(Kind::Read, MARKUP, "")])
+            .await;
+        let root = root(&auth_server).await;
         browser.go("watch?prefix=");
         browser.sees(&["Watching."]);
         put(&root, MARKUP, MARKUP).await;
@@ -242,9 +251,10 @@ async fn markup_in_keys_values_and_names_is_only_text() {
 
 #[tokio::test]
 async fn bombs_and_huge_differences_make_small_pages() {
-    let guarded = Guarded::start_with(ServerOptions::new()).await;
-    let console = Console::as_root(&guarded.server);
+    let auth_server = AuthServer::start_with(ServerOptions::new()).await;
+    let console = Console::as_root(&auth_server.server);
     let session = console.sign_in();
+    // The "billion laughs" attack: each YAML alias expands to nine of the previous one.
     let laughs = (1..40).map(|n| format!("a{n}: &a{n} [{}]\n", format!("*a{},", n - 1).repeat(9)));
     let values = [
         format!("a0: &a0 lol\n{}", laughs.collect::<String>()),
@@ -257,7 +267,7 @@ async fn bombs_and_huge_differences_make_small_pages() {
         "\u{1}".repeat(1_400_000),
     ];
     for value in values {
-        put(&guarded.root, "bomb", &value).await;
+        put(&auth_server.root, "bomb", &value).await;
         for page in ["key?", "key?view=yaml&", "key?view=json&", "history?"] {
             let response = session.get(&format!("{page}key=bomb"));
             assert!(response.starts_with("HTTP/1.0 200"), "{page}");

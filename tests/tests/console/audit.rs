@@ -1,9 +1,10 @@
-//! "Who changed it?" names the writer of a key, and nobody else. Own reads are hidden.
+//! The console's "Who changed it?" must name exactly the writer of a key. The audit page hides the
+//! console's own reads.
 
 use super::{Browser, Console, Session, put};
 use holdfast_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use holdfast_tests::{
-    Guarded, Kind, PATIENCE, ServerOptions,
+    AuthServer, Kind, PATIENCE, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, wire,
 };
@@ -35,13 +36,16 @@ async fn a_writer_cannot_hide_behind_many_keys_and_a_bystander_is_not_blamed() {
             folder.path().display()
         ))
         .flag(format!("--audit-rules-file={}", rules.display()));
-    let guarded = Guarded::start_with(options).await;
+    let auth_server = AuthServer::start_with(options).await;
     for user in ["eve", "bob"] {
         let range = (Kind::Readwrite, "/", "0");
-        guarded.add_user(user, &[range]).await;
+        auth_server.add_user(user, &[range]).await;
     }
-    let (eve, bob) = (guarded.login("eve").await, guarded.login("bob").await);
-    let console = Console::as_root(&guarded.server);
+    let (eve, bob) = (
+        auth_server.login("eve").await,
+        auth_server.login("bob").await,
+    );
+    let console = Console::as_root(&auth_server.server);
     let session = console.sign_in();
 
     let padding = Vec::from_iter((0..25).map(|n| format!("/{n:01000}")));
@@ -49,7 +53,8 @@ async fn a_writer_cannot_hide_behind_many_keys_and_a_bystander_is_not_blamed() {
     eve.txn(wire::always(puts(&keys))).await.unwrap();
     page_with(&session, "key=/k", "<b>eve</b> wrote the current value").await;
 
-    // Without comparisons, these operations are not executed.
+    // Without comparisons, the failure branch is not executed. But Bob's record has the key and the
+    // same revision as Eve's, so the console must not claim to know the writer.
     let nothing = TxnRequest {
         failure: puts(&["/k"]),
         ..Default::default()
@@ -60,8 +65,8 @@ async fn a_writer_cannot_hide_behind_many_keys_and_a_bystander_is_not_blamed() {
 
     put(&bob, "/k", "later").await;
     let page = page_with(&session, "key=/k", "<b>bob</b> wrote the current value").await;
-    let (_, truncated) = page.split_once("may have changed it").unwrap();
-    assert!(truncated.contains("<td>eve</td>"), "{page}");
+    assert!(!page.contains("may have changed it"), "{page}");
+    assert!(page.contains("<td>eve</td>"), "{page}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -66,6 +66,7 @@ impl Browser {
         let chromium = require_program("chromium");
         let profile = tempfile::tempdir().unwrap();
         let mut process = Command::new("sh")
+            // Chromium reads commands from descriptor 3, and responds on descriptor 4.
             .args(["-c", r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null"#])
             .arg(chromium)
             .args(["--headless", "--remote-debugging-pipe", "--disable-gpu"])

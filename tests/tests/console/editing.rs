@@ -1,17 +1,17 @@
-//! Editing keeps every byte and the lease, and overwrites nobody's change.
+//! Editing a key in the console preserves its bytes and lease, and detects concurrent changes.
 
 use super::{Browser, grant_lease, kinds, open_as_root, put, stored};
 use holdfast_tests::{Raw, wire::put_leased};
 
 #[tokio::test]
 #[ignore = "needs Chromium and etcd"]
-async fn editing_damages_nothing_and_overwrites_nobody() {
+async fn editing_preserves_all_bytes_and_overwrites_no_concurrent_change() {
     let mut browser = Browser::start();
     for (kind, options) in kinds() {
-        let (guarded, _console) = open_as_root(&mut browser, options).await;
-        unchanged_values(&mut browser, &guarded.root, kind).await;
-        unusual_keys(&mut browser, &guarded.root).await;
-        conflicts(&mut browser, &guarded.root).await;
+        let (auth_server, _console) = open_as_root(&mut browser, options).await;
+        unchanged_values(&mut browser, &auth_server.root, kind).await;
+        unusual_keys(&mut browser, &auth_server.root).await;
+        conflicts(&mut browser, &auth_server.root).await;
     }
 }
 
@@ -24,7 +24,7 @@ async fn unchanged_values(browser: &mut Browser, root: &Raw, kind: &str) {
         "\u{feff}</textarea>&amp; + %41 \u{202e}\\x41 😀".as_bytes(),
         b"\0\xff\xfe",
         b"",
-        // What the browser does with it does not depend on the server, and takes long.
+        // The large value is slow in the browser, so it is tried with only one server.
         if kind == "Holdfast" { &large } else { b"\t" },
     ];
     for value in values {
@@ -58,6 +58,7 @@ async fn conflicts(browser: &mut Browser, root: &Raw) {
     grant_lease(root, 5).await;
     root.put(put_leased("shared", "first", 5)).await.unwrap();
     browser.go("edit?key=shared");
+    // A concurrent change stops the first save. A second save overwrites it, and keeps the lease.
     browser.fill("Value", "mine");
     root.put(put_leased("shared", "theirs", 5)).await.unwrap();
     browser.click("Save");
@@ -67,6 +68,7 @@ async fn conflicts(browser: &mut Browser, root: &Raw) {
     let saved = stored(root, "shared").await.unwrap();
     assert_eq!((&saved.value[..], saved.lease), (&b"mine"[..], 5));
 
+    // Deleting a changed key, and creating an existing key, are refused, too.
     put(root, "shared", "newer").await;
     browser.confirm("Delete the key");
     browser.sees(&["Not deleted"]);

@@ -3,7 +3,7 @@
 use super::{Browser, Console, ServerKind, etcd, holdfast, kinds, open_as_root, put, root};
 use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use holdfast_tests::{
-    Guarded, PATIENCE, ROOT_PASSWORD,
+    AuthServer, PATIENCE, ROOT_PASSWORD,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, free_port, outcome, rss_bytes,
 };
@@ -14,30 +14,30 @@ use std::{
 
 #[tokio::test]
 #[ignore = "needs Chromium and etcd"]
-async fn the_overview_names_a_fault_and_its_command_and_outlives_a_restart() {
+async fn the_overview_names_a_fault_and_its_command_and_survives_a_restart() {
     let mut browser = Browser::start();
     for (_, options) in kinds() {
-        let (mut guarded, _console) = open_as_root(&mut browser, options).await;
-        let status = guarded.root.status().await.unwrap();
+        let (mut auth_server, _console) = open_as_root(&mut browser, options).await;
+        let status = auth_server.root.status().await.unwrap();
         let alarm = AlarmRequest {
             action: AlarmAction::Activate.into(),
             member_id: status.header.unwrap().member_id,
             alarm: AlarmType::Nospace.into(),
         };
-        guarded.root.alarm(alarm).await.unwrap();
+        auth_server.root.alarm(alarm).await.unwrap();
         browser.sees(&[
             "Critical: ",
             "NOSPACE is raised",
             "holdfastctl alarm disarm",
         ]);
-        guarded.server.kill();
+        auth_server.server.kill();
         browser.sees(&[
             "Member default does not answer",
             "holdfastctl endpoint health",
         ]);
         browser.go("key?key=k");
         browser.sees(&["There is no answer"]);
-        guarded.server.restart();
+        auth_server.server.restart();
         browser.click("Overview");
         browser.sees(&["Members that answer: 1 of 1"]);
     }
@@ -77,19 +77,19 @@ async fn a_refused_token_is_renewed_until_the_password_changes_on_etcd() {
 }
 
 async fn check_renewal((kind, options): ServerKind) {
-    let guarded = Guarded::start_with(options).await;
-    let console = Console::as_root(&guarded.server);
+    let auth_server = AuthServer::start_with(options).await;
+    let console = Console::as_root(&auth_server.server);
     let session = console.sign_in();
-    put(&guarded.root, "k", "the value").await;
+    put(&auth_server.root, "k", "the value").await;
     // Setting a password ends the user's tokens.
-    guarded
+    auth_server
         .root
         .change_password("root", ROOT_PASSWORD)
         .await
         .unwrap();
     let page = session.get("key?key=k");
     assert!(page.contains("the value"), "{kind}: {page}");
-    let root = root(&guarded).await;
+    let root = root(&auth_server).await;
     root.change_password("root", "another long password")
         .await
         .unwrap();
@@ -109,9 +109,9 @@ fn without_a_server_the_command_fails_at_the_terminal() {
 }
 
 #[tokio::test]
-async fn watches_that_nobody_reads_take_little_memory_and_are_few() {
-    let guarded = Guarded::start().await;
-    let console = Console::as_root(&guarded.server);
+async fn unread_watches_are_limited_in_number_and_memory() {
+    let auth_server = AuthServer::start().await;
+    let console = Console::as_root(&auth_server.server);
     let session = console.sign_in();
     let open = || {
         let mut stream = TcpStream::connect(&console.host).unwrap();
@@ -130,7 +130,7 @@ async fn watches_that_nobody_reads_take_little_memory_and_are_few() {
     assert!(open().1.contains("Four watches are open already"));
     let before = rss_bytes(console.running.process.id());
     for _ in 0..64 {
-        put(&guarded.root, "k", vec![b'x'; 1 << 20]).await;
+        put(&auth_server.root, "k", vec![b'x'; 1 << 20]).await;
     }
     assert!(session.get("keys").contains(">k<"));
     let growth = rss_bytes(console.running.process.id()).saturating_sub(before);

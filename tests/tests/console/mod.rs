@@ -18,7 +18,7 @@ use browser::Browser;
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
 use holdfast_tests::{
-    Guarded, PATIENCE, ROOT_PASSWORD, Raw, Running, Server, ServerOptions,
+    AuthServer, PATIENCE, ROOT_PASSWORD, Raw, Running, Server, ServerOptions,
     cluster::{Cluster, Tenant},
     reference_etcd,
     security::holdfastctl,
@@ -29,7 +29,7 @@ use std::{
     process::Command,
 };
 
-/// For a loaded machine.
+/// Long timeouts, for a loaded machine.
 const TIMEOUTS: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
 
 /// A running `holdfastctl console`.
@@ -164,16 +164,16 @@ fn kinds() -> [ServerKind; 2] {
 }
 
 /// A server with authentication, its console for root, and the first page in the browser.
-async fn open_as_root(browser: &mut Browser, options: ServerOptions) -> (Guarded, Console) {
-    let guarded = Guarded::start_with(options).await;
-    let console = Console::as_root(&guarded.server);
+async fn open_as_root(browser: &mut Browser, options: ServerOptions) -> (AuthServer, Console) {
+    let auth_server = AuthServer::start_with(options).await;
+    let console = Console::as_root(&auth_server.server);
     browser.open(&console.link);
-    (guarded, console)
+    (auth_server, console)
 }
 
 /// A new login of root. etcd's tokens can become invalid when users or roles change.
-async fn root(guarded: &Guarded) -> Raw {
-    let anonymous = guarded.anonymous();
+async fn root(auth_server: &AuthServer) -> Raw {
+    let anonymous = auth_server.anonymous();
     anonymous.login("root", ROOT_PASSWORD).await.unwrap()
 }
 

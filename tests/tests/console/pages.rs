@@ -2,7 +2,7 @@
 
 use super::{Browser, Console, grant_lease, kinds, open_as_root, put, root, stored};
 use holdfast_tests::{
-    Guarded, Kind, Raw, ServerOptions, password_of,
+    AuthServer, Kind, Raw, ServerOptions, password_of,
     wire::{del, put_leased},
 };
 
@@ -12,7 +12,7 @@ const POD: &[u8] =
 
 #[tokio::test]
 #[ignore = "needs Chromium and etcd"]
-async fn root_walks_each_page() {
+async fn root_can_use_every_page() {
     let mut browser = Browser::start();
     for (kind, options) in kinds() {
         let is_holdfast = kind == "Holdfast";
@@ -22,7 +22,7 @@ async fn root_walks_each_page() {
         } else {
             options
         };
-        let (guarded, _console) = open_as_root(&mut browser, options).await;
+        let (auth_server, _console) = open_as_root(&mut browser, options).await;
         browser.click("Overview");
         browser.sees(&[
             "Members that answer: 1 of 1",
@@ -42,10 +42,10 @@ async fn root_walks_each_page() {
                 "Only Holdfast keeps an audit log",
             ],
         });
-        keys(&mut browser, &guarded.root).await;
-        watch(&mut browser, &guarded.root).await;
-        leases(&mut browser, &guarded.root).await;
-        access(&mut browser, &guarded).await;
+        keys(&mut browser, &auth_server.root).await;
+        watch(&mut browser, &auth_server.root).await;
+        leases(&mut browser, &auth_server.root).await;
+        access(&mut browser, &auth_server).await;
         browser.click("Tenants");
         browser.sees(&[if is_holdfast {
             "default active"
@@ -132,7 +132,7 @@ async fn leases(browser: &mut Browser, root: &Raw) {
     assert_eq!(stored(root, "/app/leased").await, None);
 }
 
-async fn access(browser: &mut Browser, guarded: &Guarded) {
+async fn access(browser: &mut Browser, auth_server: &AuthServer) {
     browser.click("Access");
     browser.fill("New role", "readers");
     browser.click("Add role");
@@ -150,7 +150,7 @@ async fn access(browser: &mut Browser, guarded: &Guarded) {
     browser.click("Grant role");
     browser.sees(&["Read prefix /app/ Write no key"]);
     assert!(
-        stored(&guarded.login("bob").await, "/app/config")
+        stored(&auth_server.login("bob").await, "/app/config")
             .await
             .is_some()
     );
@@ -172,7 +172,7 @@ async fn access(browser: &mut Browser, guarded: &Guarded) {
     browser.confirm("Delete the user");
     browser.click("readers");
     browser.confirm("Delete the role");
-    let root = root(guarded).await;
+    let root = root(auth_server).await;
     assert_eq!(root.user_list().await.unwrap(), ["root"]);
     assert!(
         !root
@@ -188,24 +188,25 @@ async fn access(browser: &mut Browser, guarded: &Guarded) {
 async fn a_user_with_one_range_lands_in_it_and_sees_nothing_else() {
     let mut browser = Browser::start();
     for (kind, options) in kinds() {
-        let guarded = Guarded::start_with(options).await;
+        let auth_server = AuthServer::start_with(options).await;
         let range = (Kind::Readwrite, "/teams/a/", "/teams/a0");
-        guarded.add_user("alice", &[range]).await;
-        let root = root(&guarded).await;
+        auth_server.add_user("alice", &[range]).await;
+        let root = root(&auth_server).await;
         grant_lease(&root, 7).await;
         put(&root, "/teams/a/mine", "1").await;
         put(&root, "/hidden", "hidden").await;
         root.put(put_leased("/teams/hidden/x", "hidden", 7))
             .await
             .unwrap();
-        let endpoint = guarded.server.endpoint();
+        let endpoint = auth_server.server.endpoint();
         let console = Console::start(&mut Console::command(
             &endpoint,
             "alice",
             &password_of("alice"),
         ));
         browser.open(&console.link);
-        // A loaded machine may not know the rights in time for the very first page.
+        // On a loaded machine, the console may not know the user's permissions for the very first
+        // page.
         browser.click("Keys");
         browser.go("start");
         browser.sees(&["You may read prefix /teams/a/.", "mine"]);

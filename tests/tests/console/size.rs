@@ -6,23 +6,23 @@
 use super::{Console, ServerKind, between, etcd, holdfast, put};
 use futures::{StreamExt, stream};
 use holdfast_tests::{
-    Guarded, full_size,
+    AuthServer, full_size,
     wire::{self, IntoOp, always},
 };
 use std::time::{Duration, Instant};
 
-const LIMIT: Duration = Duration::from_secs(1);
+const PAGE_TIME_MAX: Duration = Duration::from_secs(1);
 const KEYS_PER_TRANSACTION: usize = 125;
 
-/// What was too slow. The test fails at its end, so that it shows all times.
+/// The steps that exceeded their time limit. The test fails only at its end, to print all times.
 #[derive(Default)]
-struct Times(Vec<String>);
+struct SlowSteps(Vec<String>);
 
-impl Times {
+impl SlowSteps {
     fn add(&mut self, what: &str, started: Instant) {
         let took = started.elapsed();
         eprintln!("{what}: {} ms", took.as_millis());
-        if took > LIMIT {
+        if took > PAGE_TIME_MAX {
             self.0.push(format!("{what}: {took:?}"));
         }
     }
@@ -41,9 +41,9 @@ async fn many_keys_under_one_prefix_do_not_slow_the_pages_on_etcd() {
 
 async fn check_pages((kind, options): ServerKind) {
     let count = if full_size() { 1_000_000 } else { 10_000 };
-    let mut times = Times::default();
-    let guarded = Guarded::start_with(options).await;
-    let root = &guarded.root;
+    let mut times = SlowSteps::default();
+    let auth_server = AuthServer::start_with(options).await;
+    let root = &auth_server.root;
     let batches = (0..count)
         .step_by(KEYS_PER_TRANSACTION)
         .map(|first| async move {
@@ -56,7 +56,7 @@ async fn check_pages((kind, options): ServerKind) {
     put(root, "/z/after", "1").await;
 
     let started = Instant::now();
-    let console = Console::as_root(&guarded.server);
+    let console = Console::as_root(&auth_server.server);
     let session = console.sign_in();
     let first = session.get(between(&session.get("start"), "location: ", "\r"));
     times.add(&format!("{kind}: start to first page"), started);

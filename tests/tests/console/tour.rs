@@ -125,6 +125,7 @@ async fn a_cluster_with_certificates_shows_members_audit_records_and_tenants() {
     browser.click("Audit");
     browser.sees(&["Records of m2 are missing"]);
 
+    // `go` checks that each page fits this narrow window.
     browser.resize(400, 800);
     for page in ["overview", "keys", "access", "tenants", "audit"] {
         browser.go(page);

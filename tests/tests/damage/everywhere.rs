@@ -4,6 +4,7 @@ use super::flip_last;
 use crate::data::ctl;
 use holdfast_tests::{
     PATIENCE,
+    access::serial,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, holdfast_only, outcome,
     security::jwt::write_private,
@@ -62,14 +63,20 @@ impl Platform {
     }
 
     async fn wait_for_output(&self, arguments: &str, text: &str) {
-        let said = async || {
+        let output = async || {
             self.run(Tenant::Default, arguments)
                 .ok()
-                .filter(|said| said.contains(text))
+                .filter(|output| output.contains(text))
         };
-        eventually(3 * PATIENCE, &format!("`{arguments}` says {text:?}"), said).await;
+        eventually(
+            3 * PATIENCE,
+            &format!("`{arguments}` says {text:?}"),
+            output,
+        )
+        .await;
     }
 
+    /// The platform's description of the tenant `inside`.
     fn record(&self) -> Value {
         serde_json::from_str(&self.admin("tenant get inside -w json")).unwrap()
     }
@@ -98,6 +105,7 @@ impl Platform {
         self.cluster.restart_all(members);
     }
 
+    /// Asserts that all running members refuse the calls of `inside` as unavailable.
     async fn assert_closed(&self) {
         for index in self.cluster.running() {
             for user in ["root", "app"] {
@@ -130,6 +138,7 @@ async fn a_tenant_that_is_damaged_on_all_members_stops_alone_and_is_rolled_back(
         .await;
     platform.cluster.add(false).await;
 
+    // A reset empties the tenant, but keeps its identity and settings.
     platform
         .wait_for_output("tenant reset inside", "Tenant inside reset")
         .await;
@@ -137,6 +146,7 @@ async fn a_tenant_that_is_damaged_on_all_members_stops_alone_and_is_rolled_back(
     for field in ["uid", "limits", "client_ca_pem", "accepts_platform_ca"] {
         assert_eq!(before[field], after[field]);
     }
+    // Repeating the reset changes nothing, and the tenant stays closed until a rollback.
     platform.cluster.kill(0);
     platform.cluster.restart(0);
     platform
@@ -147,8 +157,8 @@ async fn a_tenant_that_is_damaged_on_all_members_stops_alone_and_is_rolled_back(
 
     let rollback = format!("tenant rollback inside {backups} --with-users");
     platform.assert_refused(&rollback, "Only the root of a tenant");
-    let said = platform.run(Tenant::Inside, &rollback).unwrap();
-    assert!(said.contains("later changes have no backup"), "{said}");
+    let output = platform.run(Tenant::Inside, &rollback).unwrap();
+    assert!(output.contains("later changes have no backup"), "{output}");
     assert_eq!(
         platform.run(Tenant::Inside, "user list").unwrap(),
         "app\nroot\n"
@@ -178,13 +188,18 @@ async fn a_single_member_saves_the_other_tenants_and_deletes_the_damaged_one() {
         .write_and_back_up(Tenant::Neighbour, "neighbour")
         .await;
     assert_eq!(platform.record()["usage"], Value::Null);
+    platform.assert_refused("tenant usage", "Tenant inside is in quarantine on ");
+    platform
+        .wait_for_output("tenant usage neighbour -w json", "last_backup_at_unix")
+        .await;
 
+    // A snapshot must exclude the damaged tenant. The flag does not exclude a sound tenant.
     platform.assert_refused("snapshot save all.db", "tenant inside is in quarantine");
     platform.admin("snapshot save all.db --exclude-damaged=inside,neighbour");
-    let said = platform.admin("snapshot verify all.db --backup-key-file=key");
+    let output = platform.admin("snapshot verify all.db --backup-key-file=key");
     assert!(
-        said.contains("MISSING") && said.contains("neighbour: revision 2 with 1 keys"),
-        "{said}"
+        output.contains("MISSING") && output.contains("neighbour: revision 2 with 1 keys"),
+        "{output}"
     );
     platform.assert_refused(
         "snapshot restore all.db --backup-key-file=key --tenant=inside --output=inside.db",
@@ -221,4 +236,18 @@ async fn a_stopped_member_with_the_only_good_copy_prevents_a_reset_and_its_own_r
     platform
         .wait_for_output("tenant reset inside", "Tenant inside reset")
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reset_keeps_the_revocations_that_are_readable() {
+    holdfast_only!();
+    let mut platform = Platform::start(1).await;
+    platform
+        .run(Tenant::Inside, "cert revoke --serial=bad")
+        .unwrap();
+    platform.restart_damaged(&[0]).await;
+    platform
+        .wait_for_output("tenant reset inside", "Tenant inside reset")
+        .await;
+    assert_eq!(platform.cluster.raw(0).revocations().await, [serial("bad")]);
 }

@@ -6,7 +6,7 @@ use holdfast_proto::etcdserverpb::compare::CompareResult;
 use holdfast_tests::cluster::{Cluster, Tenant};
 use holdfast_tests::fault_disk::{Fault, FaultDisk};
 use holdfast_tests::wire::{
-    Against, IntoOp, always, b, cmp, everything, put, revision, txn, values,
+    CompareOperand, IntoOp, always, b, cmp, everything, put, revision, txn, values,
 };
 use holdfast_tests::{Raw, holdfast_only};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -55,8 +55,9 @@ impl Damage {
     }
 }
 
-/// Write `n` replaces the value `n - KEYS` by `n`, so the values are always the last `KEYS` numbers.
-/// Returns the highest number that is certainly written.
+/// Checks the keys, and makes the next write. Write `n` replaces the value `n - KEYS` by `n`, so
+/// the values are always the last `KEYS` numbers. `known` is the number of the last acknowledged
+/// write. Returns the number of this write.
 async fn read_and_write(raw: &Raw, known: u64, compacts: bool) -> Result<u64, Status> {
     let found = raw.range(everything()).await?;
     let mut numbers: Vec<u64> = values(&found)
@@ -76,7 +77,7 @@ async fn read_and_write(raw: &Raw, known: u64, compacts: bool) -> Result<u64, St
     let is_oldest = cmp(
         &key,
         CompareResult::Equal,
-        Against::Value(b(&numbers[0].to_string())),
+        CompareOperand::Value(b(&numbers[0].to_string())),
     );
     // If the comparison fails, an earlier attempt has written the same.
     raw.txn(txn(
@@ -88,7 +89,8 @@ async fn read_and_write(raw: &Raw, known: u64, compacts: bool) -> Result<u64, St
     Ok(next)
 }
 
-/// Uses all members in turn while `runs`. The neighbour is never damaged, and must get no error.
+/// Uses all members in turn while `runs` is true. Holding its write lock pauses the load. The
+/// neighbour is never damaged, and must get no error.
 async fn load(tenant: Tenant, members: Vec<Raw>, runs: Arc<RwLock<bool>>) {
     let (mut known, mut errors, is_bystander) = (0, 0, tenant == Tenant::Neighbour);
     for raw in members.iter().cycle() {
@@ -107,7 +109,7 @@ async fn load(tenant: Tenant, members: Vec<Raw>, runs: Arc<RwLock<bool>>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "long suite faults"]
-async fn all_damage_is_repaired_without_wrong_answers_or_errors_for_the_neighbour() {
+async fn all_damage_is_repaired_without_wrong_responses_or_errors_for_the_neighbour() {
     holdfast_only!();
     let variable = |name| {
         std::env::var(name)
@@ -140,6 +142,7 @@ async fn all_damage_is_repaired_without_wrong_answers_or_errors_for_the_neighbou
         of_files
             .into_iter()
             .chain([Damage::ReadError, Damage::WriteError, Damage::SyncError]);
+    // Each case has a kind of damage, and says whether the member is stopped for it.
     let cases: Vec<_> = of_files
         .map(|it| (it, true))
         .into_iter()
@@ -153,7 +156,7 @@ async fn all_damage_is_repaired_without_wrong_answers_or_errors_for_the_neighbou
         let extension = ["rows", "headers"][random.random_range(0..2)];
         eprintln!("{damage:?} in {extension} of {tenant:?} on m{member}, stopped: {is_stopped}");
         cluster.same_hash_in(tenant).await;
-        // A stopped member refuses the neighbour, too.
+        // Pause the neighbour's load, which would get errors from a stopped member.
         let (paused, before) = (
             bystander_runs.write().await,
             logged(&cluster, member, REPAIRED),

@@ -1,4 +1,5 @@
-//! Damage stays in one tenant on one member, and the cluster repairs it.
+//! Damaged files of one tenant on one member. The member quarantines that tenant, keeps serving the
+//! others, and repairs it with a copy from another member.
 
 mod everywhere;
 mod faults;
@@ -96,7 +97,7 @@ pub(crate) fn ctl(cluster: &Cluster, tenant: Tenant, line: &str) -> (i32, String
 }
 
 /// Waits until the platform's `status` has a text, and returns its exit code.
-async fn status_says(cluster: &Cluster, text: &str) -> i32 {
+pub(crate) async fn wait_for_status(cluster: &Cluster, text: &str) -> i32 {
     eventually(REPAIR_TIMEOUT, text, async || {
         let (code, output) = ctl(cluster, Tenant::Default, "status");
         output.contains(text).then_some(code)

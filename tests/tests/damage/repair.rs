@@ -1,11 +1,13 @@
 //! Single cases of quarantine and repair.
 
-use super::{REPAIR_TIMEOUT, ctl, flip_last, logged, options, repaired, status_says};
+use super::{REPAIR_TIMEOUT, ctl, flip_last, logged, options, repaired, wait_for_status};
 use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
-use holdfast_tests::wire::{Against, IntoOp, b, cmp, get, put, put_leased, txn, values};
+use holdfast_tests::wire::{CompareOperand, IntoOp, b, cmp, get, put, put_leased, txn, values};
 use holdfast_tests::{RawWatch, eventually, holdfast_only, watch_key};
+use holdfast_tests::{outcome, security::holdfastctl};
+use std::process::Command;
 use tonic::Code;
 
 const TENANTS: [Tenant; 3] = [Tenant::Default, Tenant::Neighbour, Tenant::Inside];
@@ -48,7 +50,7 @@ async fn two_followers_that_compare_damaged_values_keep_the_quorum_and_are_repai
     cluster.restart_all(&[0, 1, 2]);
     cluster.lead(0).await;
     for tenant in TENANTS.into_iter().rev() {
-        let is_unchanged = cmp("k", CompareResult::Equal, Against::Value(b("v")));
+        let is_unchanged = cmp("k", CompareResult::Equal, CompareOperand::Value(b("v")));
         let request = txn(vec![is_unchanged], vec![put("k", "w").op()], Vec::new());
         assert!(
             cluster
@@ -123,14 +125,14 @@ async fn a_member_joins_a_single_server_whose_tenant_is_damaged() {
     assert_eq!(values(&found.unwrap()), ["v"]);
     assert!(cluster.raw(new).range(get("first")).await.is_err());
     assert_eq!(
-        status_says(
+        wait_for_status(
             &cluster,
             "No running member has a usable copy of the data in tenant inside"
         )
         .await,
         1
     );
-    // The error passes.
+    // A second flip undoes the damage, as if the disk's error had been transient.
     flip_last(&cluster, 0, Tenant::Inside, "rows");
     check_equal(&cluster).await;
 }
@@ -152,7 +154,7 @@ async fn a_watch_ends_instead_of_omitting_a_damaged_previous_value_and_other_key
     assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
     assert_eq!(values(&raw.range(get("first")).await.unwrap()), ["v"]);
     assert_eq!(
-        status_says(&cluster, "No running member has a usable copy").await,
+        wait_for_status(&cluster, "No running member has a usable copy").await,
         1
     );
 }
@@ -190,7 +192,7 @@ async fn a_leader_that_starts_with_a_tenant_in_quarantine_transfers_the_leadersh
     .await;
     assert!(cluster.raw(2).range(get("leased")).await.is_err());
     assert_eq!(
-        status_says(
+        wait_for_status(
             &cluster,
             "waits for its repair on member m2 in tenant inside"
         )
@@ -241,7 +243,36 @@ async fn a_member_with_outdated_platform_users_serves_no_administrator() {
     };
     health().await.unwrap();
     cluster.admin(0).role_add("new").await.unwrap();
-    // This member has then passed that entry.
+    // After this linearizable read, member 2 has passed the entry with the new role, which it could
+    // not apply.
     cluster.raw(2).range(get("k")).await.unwrap();
     assert_eq!(health().await.unwrap_err().code(), Code::Unavailable);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts a member"]
+async fn holdfastctl_skips_a_member_that_has_its_tenant_in_quarantine() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(3, options());
+    let damaged = cluster.follower().await;
+    cluster.terminate(damaged);
+    cluster.restart_with(damaged, "--quarantine-tenants=default,inside");
+    let endpoints = [damaged, (damaged + 1) % 3].map(|index| cluster.member(index).endpoint());
+    // The member keeps the connections of `default`, and closes those of other tenants.
+    for tenant in [Tenant::Default, Tenant::Inside] {
+        for (line, expected) in [("put k v", "OK"), ("get k -w json", r#""version":1,"#)] {
+            let mut command = Command::new(holdfastctl());
+            command
+                .args(cluster.certificates().client_flags(tenant, "root"))
+                .args([
+                    "--dial-timeout=60s",
+                    "--command-timeout=60s",
+                    "--keepalive-timeout=60s",
+                ])
+                .args(["--endpoints", &endpoints.join(",")])
+                .args(line.split(' '));
+            let printed = outcome(&mut command).unwrap();
+            assert!(printed.contains(expected), "{tenant:?}: {printed}");
+        }
+    }
 }

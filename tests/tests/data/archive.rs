@@ -1,4 +1,5 @@
-//! The continuous backup into a directory.
+//! The continuous backup into a directory, the *archive*. For each tenant, the archive has
+//! *chains*: a full backup, followed by the later changes.
 
 use super::{all_keys, ctl, import::Importer};
 use holdfast_proto::admin::{ImportFenceRequest, import_client::ImportClient};
@@ -24,8 +25,8 @@ pub(super) const TENANTS: [&str; 3] = ["default", "inside", "neighbour"];
 /// The chains of the last timeline in `backup list`, once the last one has reached `revision`.
 pub(super) async fn wait_for_revision(list: impl Fn() -> Command, revision: i64) -> Vec<Value> {
     let listed = || async {
-        let said = outcome(list().args(["-w", "json"])).ok()?;
-        let chains = serde_json::from_str::<Value>(&said).unwrap()["timelines"]
+        let output = outcome(list().args(["-w", "json"])).ok()?;
+        let chains = serde_json::from_str::<Value>(&output).unwrap()["timelines"]
             .as_array()?
             .last()?["chains"]
             .as_array()?
@@ -35,6 +36,7 @@ pub(super) async fn wait_for_revision(list: impl Fn() -> Command, revision: i64)
     eventually(3 * PATIENCE, "the backup has the revision", listed).await
 }
 
+/// Returns a function that builds the command `backup list` with `flags`.
 pub(super) fn list(folder: &Path, flags: &str) -> impl Fn() -> Command {
     move || ctl(folder, &format!("backup list {flags}"))
 }
@@ -48,7 +50,7 @@ pub(super) fn restored(folder: &Path, restore: &mut Command) -> Result<Server, S
     Ok(Server::start_with(ServerOptions::etcd().data(data)))
 }
 
-/// The same with profile `strict`.
+/// Like [`restored`], but with profile `strict`.
 pub(super) fn restored_platform(folder: &Path, restore: &mut Command) -> Result<Server, String> {
     let data = folder.join("restored");
     let _ = fs::remove_dir_all(&data);
@@ -107,7 +109,8 @@ async fn metric(server: &Server, name: &str) -> f64 {
         .unwrap()
 }
 
-/// Also returns the flags of the archive, separated by a space.
+/// Adds an encrypted backup into `folder/backups` to `options`. Also returns the flags for the
+/// archive's URL and key, separated by a space.
 fn backed_up(folder: &Path, options: ServerOptions) -> (ServerOptions, String) {
     let key = format!(
         "--backup-key={}",
@@ -154,9 +157,10 @@ async fn compactions_and_restarts_leave_no_gap() {
     let (mut states, mut chains) = (Vec::new(), Vec::new());
     for round in 0..2 {
         let raw = server.raw().await;
-        // Once this has arrived, the member has found its chain.
+        // Once this write is in the archive, the member has found the chain to continue.
         raw.put(put("round", &round.to_string())).await.unwrap();
         wait_for_revision(list(folder, &inside), raw.revision().await).await;
+        // The backup must get this key, although the key is deleted and compacted at once.
         let written = raw.put(put("short", "")).await.unwrap();
         states.push((revision(&written.header), all_keys(&raw).await));
         raw.delete(del("short")).await.unwrap();
@@ -168,17 +172,20 @@ async fn compactions_and_restarts_leave_no_gap() {
         server.restart();
     }
     server.terminate();
+    // The unchanged role was uploaded only once.
     let objects = files(&timeline(folder).join(chains[0]["uid"].as_str().unwrap()));
     let has_role =
         |path: &&PathBuf| String::from_utf8_lossy(&fs::read(path).unwrap()).contains(&long_key);
     assert_eq!(objects.iter().filter(has_role).count(), 1);
     let backup = |arguments: &str| ctl(folder, &format!("backup {arguments} {url}"));
+    // The revisions that the member has compacted can be restored.
     for (revision, keys) in states {
         let mut restore = backup(&format!("restore --tenant=inside --revision={revision}"));
         let restored = restored_platform(folder, &mut restore).unwrap();
         assert_eq!(all_keys(&restored.admin().await).await, keys);
     }
 
+    // A missing object fails `verify` and `restore`, unless its tenant is excluded.
     outcome(&mut backup("verify")).unwrap();
     fs::remove_file(&objects[0]).unwrap();
     let missing = format!(
@@ -186,16 +193,17 @@ async fn compactions_and_restarts_leave_no_gap() {
         objects[0].file_name().unwrap().display()
     );
     for command in ["verify", "restore --data-dir=data"] {
-        let said = outcome(&mut backup(command)).unwrap_err();
+        let output = outcome(&mut backup(command)).unwrap_err();
         assert!(
-            said.contains("Tenant inside") && said.contains(&missing),
-            "{said}"
+            output.contains("Tenant inside") && output.contains(&missing),
+            "{output}"
         );
         outcome(backup(command).arg("--exclude=inside")).unwrap();
     }
+    // A damaged record of a restore is reported, too.
     fs::write(folder.join("backups/restores/000000000009"), "x").unwrap();
-    let said = outcome(&mut backup("verify --exclude=inside")).unwrap_err();
-    assert!(said.contains("restores/000000000009"), "{said}");
+    let output = outcome(&mut backup("verify --exclude=inside")).unwrap_err();
+    assert!(output.contains("restores/000000000009"), "{output}");
 }
 
 #[tokio::test]
@@ -240,6 +248,7 @@ async fn each_restore_has_its_own_cluster_id_timeline_and_revisions() {
     let first = timeline(folder).file_name().unwrap().display().to_string();
     let restore =
         format!("backup restore {url} --timeline={first} --bump-revision=1000 --mark-compacted");
+    let started_micros = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros() as i64;
     let mut headers = Vec::new();
     for _ in 0..2 {
         fs::remove_dir_all(server.data_dir()).unwrap();
@@ -257,9 +266,15 @@ async fn each_restore_has_its_own_cluster_id_timeline_and_revisions() {
         }
         server.terminate();
     }
+    // Headers 0 to 2 are those of the three tenants after the first restore, 3 to 5 after the
+    // second.
     assert_ne!(headers[0].cluster_id, headers[3].cluster_id);
     let revisions: Vec<i64> = headers.iter().map(|header| header.revision).collect();
-    assert_eq!(revisions, [1_003, 1_003, 1_003, 2_004, 2_004, 2_004]);
+    assert_eq!(revisions, [[revisions[0]; 3], [revisions[3]; 3]].concat());
+    assert!(
+        revisions[0] > started_micros && revisions[3] > revisions[0] + 1_000,
+        "{revisions:?}"
+    );
     let listed = outcome(&mut list(folder, &url)()).unwrap();
     assert_eq!(
         listed.matches(&format!("from timeline {first}")).count(),
@@ -290,7 +305,8 @@ async fn a_cluster_that_is_founded_again_or_forced_has_another_timeline() {
 
     let restore = || ctl(folder, &format!("backup restore {url}"));
     assert!(
-        restored_platform(folder, &mut restore()).is_err_and(|said| said.contains("--timeline"))
+        restored_platform(folder, &mut restore())
+            .is_err_and(|output| output.contains("--timeline"))
     );
     let restored = restored_platform(
         folder,
@@ -317,28 +333,31 @@ async fn an_archive_that_fails_shows_in_the_metrics_and_stops_no_write() {
     eventually(PATIENCE, "the age grows", is_late).await;
     let status = format!("--endpoints={} status", server.endpoint());
     let has_error = async || {
-        let said = String::from_utf8(ctl(folder, &status).output().unwrap().stdout).unwrap();
-        said.contains("The continuous backup has failed")
-            .then_some(said)
+        let output = String::from_utf8(ctl(folder, &status).output().unwrap().stdout).unwrap();
+        output
+            .contains("The continuous backup has failed")
+            .then_some(output)
     };
-    let said = eventually(PATIENCE, "the status has the error", has_error).await;
+    let output = eventually(PATIENCE, "the status has the error", has_error).await;
     assert!(
-        said.contains("Critical") && said.contains("Oldest backup: unknown"),
-        "{said}"
+        output.contains("Critical") && output.contains("Oldest backup: unknown"),
+        "{output}"
     );
     assert!(metric("holdfast_backup_failures_total").await > 0.0);
+    // The backup resumes once its directory can be created.
     fs::remove_file(folder.join("backups")).unwrap();
     wait_for_revision(list(folder, &url), 2).await;
     let is_current = || async { (metric("holdfast_backup_age_seconds").await < 1.0).then_some(()) };
     eventually(PATIENCE, "the age falls", is_current).await;
 
+    // Invalid backup settings prevent the start.
     for (flag, reason) in [
         ("--backup-url=s4://b", "must be file://"),
         ("--backup-url=file:///b", "needs --backup-key"),
         ("--backup-interval=1s", "needs --backup-url"),
     ] {
         assert!(
-            Server::refusal(ServerOptions::etcd().flag(flag)).says(reason),
+            Server::refusal(ServerOptions::etcd().flag(flag)).logged(reason),
             "{flag}"
         );
     }
@@ -357,8 +376,8 @@ async fn lost_backups_are_made_again() {
     let server = Server::start_with(options.flag("--backup-full-interval=1s"));
     write_all(&server, "k").await;
     let has_all = async || {
-        let said = outcome(&mut ctl(folder, &format!("backup verify {url}"))).ok()?;
-        (said.matches("revision 2 with 1 keys").count() == TENANTS.len()).then_some(())
+        let output = outcome(&mut ctl(folder, &format!("backup verify {url}"))).ok()?;
+        (output.matches("revision 2 with 1 keys").count() == TENANTS.len()).then_some(())
     };
     eventually(3 * PATIENCE, "all tenants have backups", has_all).await;
     fs::rename(folder.join("backups"), folder.join("gone")).unwrap();
@@ -366,7 +385,7 @@ async fn lost_backups_are_made_again() {
 }
 
 #[tokio::test]
-async fn the_compacted_past_of_an_import_is_not_offered() {
+async fn the_compacted_history_of_an_import_cannot_be_restored() {
     holdfast_only!();
     let source = Server::etcd();
     for key in ["a", "b", "b", "b"] {
@@ -403,12 +422,12 @@ async fn the_compacted_past_of_an_import_is_not_offered() {
 fn the_restore_drill_passes() {
     holdfast_only!();
     let ports: Vec<String> = (0..6).map(|_| free_port().to_string()).collect();
-    let mut drill = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/drill"));
+    let mut drill = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/drills/restore"));
     drill
         .env("HOLDFAST", server_binary())
         .env("HOLDFASTCTL", holdfastctl());
-    let said = outcome(drill.args(["--seconds", "3", "--ports", &ports.join(",")])).unwrap();
-    assert!(said.contains("The drill has passed"), "{said}");
+    let output = outcome(drill.args(["--seconds", "3", "--ports", &ports.join(",")])).unwrap();
+    assert!(output.contains("The drill has passed"), "{output}");
 }
 
 /// As under systemd: root restores for the service's user, who may not write to the parent.
@@ -416,7 +435,7 @@ fn the_restore_drill_passes() {
 #[ignore = "needs root"]
 async fn root_leaves_no_download_after_a_restore_for_another_user() {
     holdfast_only!();
-    const SOMEBODY: u32 = 65_534;
+    const OTHER_UID: u32 = 65_534;
     let folder = tempfile::tempdir().unwrap();
     let (folder, (options, url)) = (
         folder.path(),
@@ -426,7 +445,7 @@ async fn root_leaves_no_download_after_a_restore_for_another_user() {
     fs::create_dir_all(&data).unwrap();
     fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).unwrap();
     require_root();
-    chown(&data, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
+    chown(&data, Some(OTHER_UID), Some(OTHER_UID)).unwrap();
     let _server = Server::start_with(options);
     wait_for_revision(list(folder, &url), 1).await;
     let mut restore = ctl(folder, &format!("backup restore {url} --data-dir"));
@@ -451,7 +470,7 @@ async fn the_fence_of_default_survives_restores() {
         target: "elsewhere".to_owned(),
         lift: false,
     };
-    // A fence closes the tenant's connections, possibly before its own answer is sent.
+    // A fence closes the tenant's connections, possibly before its own response is sent.
     let _ = ImportClient::new(server.raw().await.carrier)
         .import_fence(fence)
         .await;

@@ -1,4 +1,4 @@
-//! The checks before a migration, and the fence at its end.
+//! The checks before a migration, and the fence that stops writes to the source at its end.
 
 use super::{all_keys, ctl, ctl_of, etcd, run};
 use holdfast_proto::etcdserverpb::LeaseGrantRequest;
@@ -25,8 +25,9 @@ async fn only_one_side_of_a_migration_serves_writes_and_linearizable_reads() {
     let endpoint = source.member(0).endpoint();
     let mut start = migrate(&target, &format!("start --from={endpoint}"));
     start.args(access.iter().map(|flag| flag.replacen("--", "--from-", 1)));
-    Running::start(&mut start).wait_says("Following the source");
+    Running::start(&mut start).wait_for_line("Following the source");
     old.put(put_leased("k", "late", 7)).await.unwrap();
+    // Before `finish`, only the source serves. Afterwards, only the target does.
     let stale = new.range(get("k")).await.unwrap_err();
     assert!(stale.message().contains("being imported"), "{stale}");
     outcome(&mut migrate(&target, "finish")).unwrap();
@@ -41,6 +42,7 @@ async fn only_one_side_of_a_migration_serves_writes_and_linearizable_reads() {
     };
     eventually(PATIENCE, "connections are closed", is_closed).await;
 
+    // The fence survives a restart, and does not affect the tenant `default`.
     source.terminate(follower);
     source.restart(follower);
     let old = source.raw(follower);
@@ -66,12 +68,13 @@ async fn only_one_side_of_a_migration_serves_writes_and_linearizable_reads() {
             &format!("--endpoints={endpoint} {command}"),
         );
         let ended = command.args(&access).output().unwrap();
-        let said = String::from_utf8(ended.stdout).unwrap();
+        let output = String::from_utf8(ended.stdout).unwrap();
         assert!(
-            ended.status.code() == Some(code) && said.contains(text),
-            "{said}"
+            ended.status.code() == Some(code) && output.contains(text),
+            "{output}"
         );
     }
+    // Lifting the fence needs a confirmation, because both sides could then accept writes.
     let mut unfence = ctl(
         target.folder(),
         &format!("--endpoints={endpoint} migrate unfence"),
@@ -133,12 +136,14 @@ async fn an_etcd_refuses_late_writes_and_its_late_renewals_are_reported() {
         .await
         .unwrap();
     let start = format!("start --from={}", source.endpoint());
-    Running::start(&mut migrate(&target, &start)).wait_says("Following the source");
+    Running::start(&mut migrate(&target, &start)).wait_for_line("Following the source");
     old.put(put_leased("lock", "", 7)).await.unwrap();
+    // `migrate start` was dropped above, so nothing copies the new key.
     let mut status = migrate(&target, "status");
     let stalled = outcome(status.env("ETCDCTL_COMMAND_TIMEOUT", "1s")).unwrap_err();
     assert!(stalled.contains("does not advance"), "{stalled}");
 
+    // A client keeps writing and renewing at the source, so `finish` must not open the target.
     let mut finish = migrate(&target, "finish --observe=1m");
     let finish = std::thread::spawn(move || outcome(&mut finish));
     let renew = format!(
@@ -153,8 +158,10 @@ async fn an_etcd_refuses_late_writes_and_its_late_renewals_are_reported() {
     let late = finish.join().unwrap().unwrap_err();
     assert!(late.contains("still renews lease 7"), "{late}");
     assert!(late.contains("The target stays closed"), "{late}");
+    // Once the client has stopped, the target opens with every acknowledged write.
     outcome(&mut migrate(&target, "finish --observe=0s")).unwrap();
     assert_eq!(all_keys(&target.raw().await).await.len(), keys);
+    // The source stays fenced after a restart, until `unfence`.
     source.terminate();
     source.restart();
     let old = source.raw().await;
@@ -193,9 +200,9 @@ async fn v2_keys_and_late_writes_of_an_unfenced_source_are_reported() {
     eventually(PATIENCE, "v2 keys are reported", is_reported).await;
     assert!(!refused.process.wait().unwrap().success());
     Running::start(migrate(&target, &start).arg("--leave-v2-keys"))
-        .wait_says("Following the source");
+        .wait_for_line("Following the source");
     let mut finish = Running::start(&mut migrate(&target, "finish --no-fence --observe=1m"));
-    finish.wait_says("The source is not fenced");
+    finish.wait_for_line("The source is not fenced");
     source.raw().await.put(put("late", "")).await.unwrap();
     assert!(!finish.process.wait().unwrap().success());
 }
@@ -205,12 +212,12 @@ async fn a_late_change_of_roles_is_reported() {
     holdfast_only!();
     let (source, target) = (Server::etcd(), Server::etcd());
     let start = format!("start --from={}", source.endpoint());
-    Running::start(&mut migrate(&target, &start)).wait_says("Following the source");
+    Running::start(&mut migrate(&target, &start)).wait_for_line("Following the source");
     let mut finish = Running::start(&mut migrate(
         &target,
         "finish --no-fence --quiet-period=1ms --observe=1m",
     ));
-    finish.wait_says("The source is not fenced");
+    finish.wait_for_line("The source is not fenced");
     source.raw().await.role_add("late").await.unwrap();
     assert!(!finish.process.wait().unwrap().success());
     let is_reported = async || {
@@ -232,7 +239,7 @@ async fn the_target_stays_closed_while_a_client_renews_a_lock_at_the_source() {
         .unwrap();
     old.put(put_leased("lock", "", 7)).await.unwrap();
     let start = format!("start --from={}", source.endpoint());
-    Running::start(&mut migrate(&target, &start)).wait_says("Following the source");
+    Running::start(&mut migrate(&target, &start)).wait_for_line("Following the source");
     // The renewals are slower than --observe.
     let arguments = "finish --no-fence --quiet-period=1ms --observe=1ms";
     let mut finish = migrate(&target, arguments);

@@ -26,7 +26,7 @@ pub(crate) struct Write {
     pub(crate) acknowledged: SystemTime,
 }
 
-/// Stops on drop.
+/// Tasks that send random writes, and record the acknowledged ones. The tasks stop on drop.
 pub(crate) struct Load {
     writers: JoinSet<()>,
     writes: Arc<Mutex<Vec<Write>>>,
@@ -64,6 +64,7 @@ impl Load {
     }
 }
 
+/// Sends one random write. Returns its revision, or `None` after a failure or a lease revocation.
 async fn write(raw: &Raw) -> Option<i64> {
     let (kind, n, value) = {
         let mut random = rand::rng();
@@ -86,7 +87,7 @@ async fn write(raw: &Raw) -> Option<i64> {
         20 => return raw.revoke(n % 5 + 1).await.ok().and(None),
         21..25 => {
             let id = n % 5 + 1;
-            // It may exist.
+            // The grant fails if the lease exists already.
             let _ = raw.grant(pb::LeaseGrantRequest { id, ttl: 900 }).await;
             vec![put_leased(&key, &value, id).op()]
         }
@@ -101,6 +102,7 @@ async fn write(raw: &Raw) -> Option<i64> {
 /// Watches all keys, as a client that continues after its last event. Stops on drop.
 pub(crate) struct Watcher {
     task: JoinSet<()>,
+    /// The first revision to watch.
     from: i64,
     events: Arc<Mutex<Vec<Event>>>,
 }
@@ -158,7 +160,8 @@ impl Watcher {
             .map_or(self.from - 1, revision_of)
     }
 
-    /// All events up to `revision`, which has some. No revision may be missing.
+    /// Waits for all events up to `revision`, which must have an event. Panics if a revision is
+    /// missing.
     pub(crate) async fn through(&self, revision: i64) -> Vec<Event> {
         let reached = || async { (self.revision() >= revision).then_some(()) };
         eventually(

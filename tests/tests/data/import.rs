@@ -1,4 +1,4 @@
-//! The service `Import`, called by a root that does not keep to its rules.
+//! The `Import` service, including calls by a tenant's root that violate its protocol.
 
 use super::{all_keys, local_state};
 use holdfast_proto::{
@@ -6,24 +6,27 @@ use holdfast_proto::{
     etcdserverpb::LeaseGrantRequest,
 };
 use holdfast_tests::{
-    Carrier, PATIENCE, Raw, RawWatch, Server, ServerOptions, cpu_time, eventually, holdfast_only,
-    watch_prefix,
+    MetadataChannel, PATIENCE, Raw, RawWatch, Server, ServerOptions, cpu_time, eventually,
+    holdfast_only, watch_prefix,
     wire::{get, put},
 };
 use prost::Message;
 use tonic::Code;
 
-pub(super) struct Importer(ImportClient<Carrier>);
+/// A client of the `Import` service, whose errors are the server's messages.
+pub(super) struct Importer(ImportClient<MetadataChannel>);
 
 impl Importer {
     pub(super) async fn begin(raw: &Raw) -> Result<Importer, String> {
         let mut client = ImportClient::new(raw.carrier.clone());
-        let begun = client.import_begin(pb::ImportBeginRequest::default()).await;
-        begun
+        let opened = client.import_begin(pb::ImportBeginRequest::default()).await;
+        opened
             .map(|_| Importer(client))
             .map_err(|status| status.message().to_owned())
     }
 
+    /// Sends the rows that follow revision `after`. `through` is the revision that they complete,
+    /// or 0 if their transaction continues in the next request. Returns the tenant's revision.
     pub(super) async fn rows(
         &mut self,
         after: i64,
@@ -45,6 +48,7 @@ impl Importer {
             .map_err(|status| status.message().to_owned())
     }
 
+    /// Ends the initial copy. `compacted` is the source's compacted revision.
     async fn follow(&mut self, compacted: i64) {
         self.0
             .import_follow(pb::ImportFollowRequest { compacted })
@@ -60,6 +64,8 @@ impl Importer {
     }
 }
 
+/// One change of `key`, at position `sub` within the transaction of `revision`. A `version` of 0
+/// makes the row a deletion.
 pub(super) fn row(
     key: &str,
     (revision, sub): (i64, u32),
@@ -102,25 +108,32 @@ async fn rows_that_no_restart_could_read_are_refused() {
         ..row("a", (10, 0), 0, 0)
     };
     for (after, rows, through) in [
+        // The request skips revision 10.
         (10, vec![], 11),
-        // After one more write, no backup could be read.
+        // The revision is so high that no backup could be read after one more write.
         (9, vec![], i64::MAX / 4),
+        // These four rows do not continue the history of their key.
         (9, vec![row("a", (10, 0), 2, 5)], 10),
         (9, vec![row("a", (10, 0), 10, 1)], 10),
         (9, vec![row("b", (10, 0), 2, 2)], 10),
         (9, vec![row("b", (10, 0), 0, 0)], 10),
+        // The key is empty.
         (9, vec![row("", (10, 0), 10, 1)], 10),
+        // The row lies beyond `through`.
         (9, vec![row("b", (11, 0), 11, 1)], 10),
+        // The rows are out of order.
         (
             9,
             vec![row("b", (11, 0), 11, 1), row("c", (10, 0), 10, 1)],
             11,
         ),
+        // Two rows have the same position.
         (
             9,
             vec![row("b", (10, 0), 10, 1), row("c", (10, 0), 10, 1)],
             10,
         ),
+        // An incomplete transaction spans two revisions.
         (
             9,
             vec![row("b", (10, 0), 10, 1), row("c", (11, 0), 11, 1)],
@@ -142,6 +155,7 @@ async fn rows_that_no_restart_could_read_are_refused() {
         );
         assert_eq!(local_state(&raw).await.header.unwrap().revision, 9);
     }
+    // The accepted rows survive a crash.
     server.kill();
     server.restart();
     let raw = server.raw().await;
@@ -217,6 +231,8 @@ async fn held_rows_count_for_the_limit_of_keys() {
     );
     holdfast_tests::outcome(&mut super::ctl(server.folder(), &limit)).unwrap();
     let mut import = Importer::begin(&server.raw().await).await.unwrap();
+    // Four new keys are held back in an incomplete transaction. The request that completes the
+    // transaction has deletions at an old revision, which must not offset those keys.
     let mut skipped = Vec::new();
     for sub in 0..4 {
         let key = format!("k{sub}");
@@ -295,13 +311,15 @@ async fn a_refused_end_of_an_import_visits_no_keys() {
         import.rows(lease - 1, &rows, lease).await.unwrap();
     }
     import.follow(0).await;
+    // Lease 31 (hexadecimal 1f) is left out, so the import cannot finish.
     import
         .0
         .import_leases(leases((2..31).collect()))
         .await
         .unwrap();
     let of_import = cpu_time(server.pid()) - at_start;
-    // The keys without a lease must be found again, and the store has no work left afterwards.
+    // After a restart, the member must find the keys of the missing lease again. The store also has
+    // no background work left that would distort the CPU time.
     server.terminate();
     server.restart();
     let raw = server.raw().await;
@@ -329,7 +347,7 @@ async fn a_refused_end_of_an_import_visits_no_keys() {
     }
 }
 
-/// Nothing may count up to a revision, or keep one in fewer bits.
+/// No code may loop over all numbers up to a revision, or store a revision in fewer than 64 bits.
 #[tokio::test]
 async fn revisions_that_are_far_apart_work_like_others() {
     holdfast_only!();
@@ -360,7 +378,7 @@ async fn revisions_that_are_far_apart_work_like_others() {
         physical: true,
     };
     raw.compaction(compaction).await.unwrap();
-    let snapshot = raw.call_anything("/etcdserverpb.Maintenance/Snapshot", bytes::Bytes::new());
+    let snapshot = raw.call_by_path("/etcdserverpb.Maintenance/Snapshot", bytes::Bytes::new());
     snapshot.await.unwrap();
     let before = (all_keys(&raw).await, raw.hash_kv(0).await.unwrap().hash);
     server.terminate();

@@ -1,4 +1,4 @@
-//! What a save or a restore leaves if it gets a signal.
+//! A save or restore that is interrupted by a signal must leave no partial result.
 
 use super::ctl;
 use holdfast_tests::{
@@ -25,7 +25,7 @@ async fn fails(running: &mut Running) {
     assert!(!status.success());
 }
 
-/// The tests may run under `nohup`.
+/// Resets the signal handlers of a command, because the tests may run under `nohup`.
 fn with_default_signals(command: &Command) -> Command {
     let mut env = Command::new("env");
     env.arg("--default-signal").arg(command.get_program());
@@ -50,8 +50,8 @@ fn with_store<'a>(command: &'a mut Command, listener: &TcpListener) -> &'a mut C
 #[tokio::test]
 async fn an_interrupted_reading_of_the_archive_leaves_no_download() {
     holdfast_only!();
-    let output = "restore --output=backup.db";
-    for (command, signal) in [("verify", Signal::TERM), (output, Signal::HUP)] {
+    let restore = "restore --output=backup.db";
+    for (command, signal) in [("verify", Signal::TERM), (restore, Signal::HUP)] {
         let folder = tempfile::tempdir().unwrap();
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         silent.set_nonblocking(true).unwrap();
@@ -65,7 +65,7 @@ async fn an_interrupted_reading_of_the_archive_leaves_no_download() {
         let entries = || fs::read_dir(folder.path()).unwrap().flatten();
         let downloads = entries().next().expect("a directory for downloads").path();
         fs::write(downloads.join("download"), "secret").unwrap();
-        // `timeout` sends two.
+        // The program `timeout` also sends its signal twice.
         for _ in 0..2 {
             kill_process(Pid::from_child(&running.process), signal).unwrap();
         }
@@ -82,8 +82,8 @@ async fn an_interrupted_save_leaves_no_file() {
     let arguments = format!("--endpoints={address} --dial-timeout=1h snapshot save backup.db");
     let mut save = Running::start(&mut ctl(folder.path(), &arguments));
     let files = || fs::read_dir(folder.path()).unwrap().count();
-    let has_begun = async || (files() == 1).then_some(());
-    eventually(PATIENCE, "the save begins", has_begun).await;
+    let has_started = async || (files() == 1).then_some(());
+    eventually(PATIENCE, "the save begins", has_started).await;
     terminate(&mut save).await;
     assert_eq!(files(), 0);
 }
@@ -97,8 +97,8 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let restore = "backup restore --backup-url=s3://b --data-dir=data";
     let mut restore = Running::start(with_store(&mut ctl(folder, restore), &silent));
-    let has_begun = async || data.join("restoring").exists().then_some(());
-    eventually(PATIENCE, "the restore begins", has_begun).await;
+    let has_started = async || data.join("restoring").exists().then_some(());
+    eventually(PATIENCE, "the restore begins", has_started).await;
     terminate(&mut restore).await;
     let is_free = async || fs::File::open(&data).unwrap().try_lock().ok();
     eventually(PATIENCE, "the restoring process ends, too", is_free).await;
@@ -115,6 +115,7 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
     assert!(refusal.is_some(), "{}", member.errors.tail(5));
     drop(member);
 
+    // A repeated restore removes the marker and leftover downloads, but not its own input file.
     let download = tempfile::NamedTempFile::new_in(data.join("snap")).unwrap();
     let source = Server::etcd();
     let save = format!("--endpoints={} snapshot save {FILE}", source.endpoint());
@@ -130,19 +131,21 @@ async fn no_member_starts_after_a_restore_that_had_read_nothing_yet() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn a_restore_by_root_follows_no_link_of_another_user() {
-    const SOMEBODY: Option<u32> = Some(65_534);
+    const OTHER_UID: Option<u32> = Some(65_534);
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let (folder, data) = (folder.path(), folder.path().join("data"));
     require_root();
-    chown(folder, SOMEBODY, SOMEBODY).unwrap();
+    chown(folder, OTHER_UID, OTHER_UID).unwrap();
     let refusal = outcome(&mut ctl(folder, "snapshot restore file --data-dir=data")).unwrap_err();
     assert!(refusal.contains("belongs to another user"), "{refusal}");
     fs::create_dir(&data).unwrap();
-    chown(&data, SOMEBODY, SOMEBODY).unwrap();
+    chown(&data, OTHER_UID, OTHER_UID).unwrap();
     let of_root = tempfile::tempdir().unwrap();
     fs::write(of_root.path().join("file"), "").unwrap();
 
+    // While the restore waits for S3, its directory is replaced by a link to a directory of root.
+    // The cleanup after the failure must not follow that link.
     let store = TcpListener::bind("127.0.0.1:0").unwrap();
     store.set_nonblocking(true).unwrap();
     let mut restore = ctl(folder, "backup restore --backup-url=s3://b --data-dir=data");

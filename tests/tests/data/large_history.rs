@@ -52,7 +52,7 @@ async fn a_history_with_a_large_delete_and_a_long_key_is_restored_and_migrated()
 
         let start = format!("migrate start --from={endpoint} --accept-missing-users");
         let running = Running::start(&mut ctl_of(&site, &target, "migrated", &start));
-        running.wait_says("Following the source");
+        running.wait_for_line("Following the source");
         run("migrated", "migrate finish --observe=0s");
 
         for tenant in ["restored", "migrated"] {

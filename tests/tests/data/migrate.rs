@@ -41,6 +41,8 @@ async fn add_history(old: &Raw) {
         .unwrap();
 }
 
+/// Checks that the target's `members` refuse writes, and repeat a compaction of the source `old`.
+/// The compaction stays below revision `compacted`, which the watchers have reached.
 async fn check_following(old: &Raw, members: &[Raw], compacted: i64) {
     for member in members {
         let member = member.with_metadata(&[(holdfast_proto::MIGRATION_HEADER, "true")]);
@@ -60,6 +62,7 @@ async fn check_following(old: &Raw, members: &[Raw], compacted: i64) {
     eventually(PATIENCE, "the target is compacted, too", is_compacted).await;
 }
 
+/// The id, granted TTL and keys of each lease.
 async fn leases(raw: &Raw) -> Vec<(i64, i64, Vec<bytes::Bytes>)> {
     let mut all = Vec::new();
     for id in raw.leases().await.unwrap() {
@@ -76,7 +79,7 @@ async fn leases(raw: &Raw) -> Vec<(i64, i64, Vec<bytes::Bytes>)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
+async fn a_watcher_misses_no_event_during_a_migration_with_twenty_kills() {
     holdfast_only!();
     let options = etcd();
     let (mut random, folder) = (random(), tempfile::tempdir().unwrap());
@@ -85,6 +88,7 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
     let (old, new) = (source.raw().await, [0, 1, 2].map(|index| target.raw(index)));
     add_history(&old).await;
     let from = old.revision().await + 1;
+    // `reference` stays on the source. `watcher` switches to the target halfway through.
     let [reference, mut watcher] =
         [(); 2].map(|()| Watcher::start(std::slice::from_ref(&old), from));
     let load = Load::start(std::slice::from_ref(&old), 1_000);
@@ -106,6 +110,7 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
             "{}",
             running.errors.tail(5)
         );
+        // Kill the source, a member of the target, or the migrating command.
         match random.random_range(0..4) {
             0 => {
                 source.kill();
@@ -122,13 +127,13 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
             }
         }
         if kill == KILLS / 2 {
-            running.wait_says("Following the source");
+            running.wait_for_line("Following the source");
             watcher.switch_to(&new).await;
             let delete = || async { old.delete(del_range("c", "d")).await.ok() };
             eventually(PATIENCE, "the source deletes", delete).await;
         }
     }
-    running.wait_says("Following the source");
+    running.wait_for_line("Following the source");
     check_following(&old, &new, watcher.revision().min(reference.revision())).await;
     let status: Value =
         serde_json::from_str(&outcome(&mut migrate("status -w json")).unwrap()).unwrap();
@@ -146,7 +151,7 @@ async fn a_watcher_notices_neither_the_move_nor_twenty_kills() {
         .unwrap();
     eprintln!("{} writes in {seconds:.1?}; {status}", writes.len());
     let finished = outcome(&mut migrate("finish --observe=0s")).unwrap();
-    running.wait_says("The migration is finished");
+    running.wait_for_line("The migration is finished");
     let last = old.revision().await;
     assert!(
         finished.contains(&format!("open for writes, at revision {last} ")),
@@ -196,6 +201,7 @@ async fn users_move_with_the_changes_made_during_the_migration() {
         source.endpoint()
     );
 
+    // A target without authentication is refused, because it would expose the keys.
     let open = Server::etcd();
     let unprotected = format!(
         "--endpoints={} {}",
@@ -210,7 +216,7 @@ async fn users_move_with_the_changes_made_during_the_migration() {
     let refused = outcome(&mut ctl_of(&site, &target, "default", &start)).unwrap_err();
     assert!(refused.contains("are of tenant \"default\""), "{refused}");
     let running = Running::start(&mut ctl_of(&site, &target, "acme", &start));
-    running.wait_says("Following the source");
+    running.wait_for_line("Following the source");
     run(&site, &target, "acme", "user add operator --no-password");
     assert_eq!(
         run(&site, &target, "acme", "user list"),
@@ -222,17 +228,19 @@ async fn users_move_with_the_changes_made_during_the_migration() {
         "only the name is kept: {state}"
     );
 
+    // `finish` needs the state directory of `start` to update the users.
     let elsewhere = format!(
         "migrate finish --from={} {user} --state-dir=none",
         source.endpoint()
     );
     let refused = outcome(&mut ctl_of(&site, &target, "acme", &elsewhere)).unwrap_err();
     assert!(refused.contains("needed to update users"), "{refused}");
+    // Alice loses the key `b` before `finish`, and Bob is deleted while `finish` waits.
     root.role_set("app", &[(Kind::Read, "a", "")]).await;
     let root = raw.login("root", PASSWORD).await.unwrap();
     let finish = format!("migrate finish {user} --no-fence --observe=0s --quiet-period=3s");
     let mut finish = Running::start(&mut ctl_of(&site, &target, "acme", &finish));
-    finish.wait_says("Waiting until nobody writes");
+    finish.wait_for_line("Waiting until nobody writes");
     root.user_delete("bob").await.unwrap();
     assert!(finish.process.wait().unwrap().success());
     assert_eq!(
@@ -290,17 +298,17 @@ async fn a_prefix_of_a_shared_etcd_moves_without_the_keys_and_leases_of_others()
     // An earlier attempt, with another target, leaves its flags in the directory.
     let abandoned = Server::etcd();
     let attempt = format!("--endpoints={} migrate {start}", abandoned.endpoint());
-    Running::start(&mut ctl(folder.path(), &attempt)).wait_says("Following the source");
+    Running::start(&mut ctl(folder.path(), &attempt)).wait_for_line("Following the source");
     assert!(
         outcome(&mut migrate("start"))
             .unwrap_err()
             .contains("name the source")
     );
     let running = Running::start(&mut migrate(&start));
-    running.wait_says("Following the source");
+    running.wait_for_line("Following the source");
     let other = outcome(&mut migrate("finish --strip-prefix=/acme2/")).unwrap_err();
     assert!(other.contains("is importing"), "{other}");
-    // The others go on writing.
+    // Clients outside the prefix keep writing.
     let _load = Load::start(std::slice::from_ref(&old), 100);
     let written = old
         .txn(always(vec![
@@ -356,7 +364,7 @@ async fn a_compaction_of_revisions_that_the_target_lacks_ends_the_migration() {
         )
     };
     let start = format!("start --from={}", source.endpoint());
-    Running::start(&mut migrate(&start)).wait_says("Following the source");
+    Running::start(&mut migrate(&start)).wait_for_line("Following the source");
     let old = source.raw().await;
     for _ in 0..3 {
         old.put(put("k", "")).await.unwrap();

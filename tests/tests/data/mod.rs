@@ -9,9 +9,12 @@ mod large_history;
 mod migrate;
 mod platform;
 mod point_in_time;
+mod restores;
 mod rollback;
 mod rollback_users;
+mod stores;
 mod tenants;
+mod unattended;
 
 use holdfast_proto::{
     etcdserverpb::{RangeRequest, RangeResponse},
@@ -19,7 +22,7 @@ use holdfast_proto::{
 };
 use holdfast_tests::{
     Raw, ServerOptions, outcome, reference_etcd,
-    security::{Secured, Site, holdfastctl},
+    security::{Site, TlsServer, holdfastctl},
     wire::everything,
 };
 use std::{path::Path, process::Command};
@@ -34,8 +37,13 @@ pub(crate) fn ctl(directory: &Path, arguments: &str) -> Command {
     command
 }
 
-/// The same with the credentials of a tenant's root, in the directory of a site.
-pub(crate) fn ctl_of(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> Command {
+/// Like [`ctl`], with the credentials of a tenant's root, in the directory of `site`.
+pub(crate) fn ctl_of(
+    site: &Site,
+    server: &TlsServer<'_>,
+    tenant: &str,
+    arguments: &str,
+) -> Command {
     let files = match tenant {
         "default" => "root".to_owned(),
         tenant => format!("{tenant}/client"),
@@ -52,7 +60,7 @@ pub(crate) fn ctl_of(site: &Site, server: &Secured<'_>, tenant: &str, arguments:
 
 /// Runs [`ctl_of`], which must succeed.
 #[track_caller]
-pub(crate) fn run(site: &Site, server: &Secured<'_>, tenant: &str, arguments: &str) -> String {
+pub(crate) fn run(site: &Site, server: &TlsServer<'_>, tenant: &str, arguments: &str) -> String {
     outcome(&mut ctl_of(site, server, tenant, arguments)).unwrap()
 }
 
@@ -74,7 +82,7 @@ async fn local_state(raw: &Raw) -> RangeResponse {
     raw.range(request).await.unwrap()
 }
 
-/// `HOLDFAST_SEED`, or a random one.
+/// A random generator with the seed in `HOLDFAST_SEED`, or else with a random seed.
 pub(crate) fn random() -> rand::rngs::StdRng {
     let seed = std::env::var("HOLDFAST_SEED")
         .map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());

@@ -1,4 +1,5 @@
-//! The snapshot of `default` has the whole platform.
+//! A snapshot that the tenant `default` saves contains all tenants. The other tenants are encrypted
+//! with the backup key.
 
 use super::{
     all_keys, ctl, ctl_of, etcd,
@@ -10,13 +11,13 @@ use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_tests::{
     Server, encryption_key_flag, holdfast_only, outcome, reference_etcd, register_ca,
     require_program,
-    security::{Secured, Site, holds},
+    security::{Site, TlsServer, holds},
 };
 use std::{fs, process::Command};
 
 const KEY: &str = "--backup-key-file=backup.key";
 
-fn create(site: &Site, server: &Secured<'_>, tenant: &str) {
+fn create(site: &Site, server: &TlsServer<'_>, tenant: &str) {
     run(
         site,
         server,
@@ -35,24 +36,28 @@ fn snapshot(site: &Site, arguments: &str) -> Result<String, String> {
     outcome(&mut ctl(&site.path(""), &format!("snapshot {arguments}")))
 }
 
-/// Replaces the server's data by that of `all.db`.
+/// Replaces the server's data by that of `all.db`, with its history.
 fn restore(site: &Site, server: &mut Server, flags: &str) -> String {
     server.kill();
     fs::remove_dir_all(server.data_dir()).unwrap();
     let to = format!("--data-dir={}", server.data_dir().display());
     let key = encryption_key_flag(server.folder());
-    let said = snapshot(site, &format!("restore all.db {to} {key} {flags}")).unwrap();
+    let output = snapshot(
+        site,
+        &format!("restore all.db {to} {key} {flags} --ignore-other-restores"),
+    )
+    .unwrap();
     server.restart();
-    said
+    output
 }
 
 #[track_caller]
-fn assert_has(said: &str, text: &str) {
-    assert!(said.contains(text), "{said}");
+fn assert_has(output: &str, text: &str) {
+    assert!(output.contains(text), "{output}");
 }
 
 #[test]
-fn every_tenant_comes_back_or_the_command_fails() {
+fn a_platform_restore_restores_every_tenant_or_fails() {
     holdfast_only!();
     let site = Site::new();
     let mut server = site.strict(&[&site.backup_key()]);
@@ -60,7 +65,7 @@ fn every_tenant_comes_back_or_the_command_fails() {
     create(&site, &server, "umbrella");
     fill(&site, &server, "acme");
     let state =
-        |server: &Secured<'_>| ["acme", "umbrella"].map(|name| observe(&site, server, name));
+        |server: &TlsServer<'_>| ["acme", "umbrella"].map(|name| observe(&site, server, name));
     let before = state(&server);
     run(&site, &server, "default", "snapshot save all.db");
     let file = fs::read(site.path("all.db")).unwrap();
@@ -89,6 +94,7 @@ fn every_tenant_comes_back_or_the_command_fails() {
         &run(&site, &server, "acme", "tenant get -w json"),
         r#""keys":99"#,
     );
+    // A restore into a tenant refuses the whole snapshot, but accepts the extracted tenant.
     run(&site, &server, "default", "tenant create copy --out=copy");
     let mut wrong = ctl_of(
         &site,
@@ -132,7 +138,7 @@ async fn suspended_deleted_and_importing_tenants_are_restored_as_such() {
     run(&site, &server, "default", "snapshot save all.db");
 
     let flags = format!("{KEY} --exclude=unwanted --bump-revision=1000 --mark-compacted");
-    let said = restore(&site, &mut server.server, &flags);
+    let output = restore(&site, &mut server.server, &flags);
     for text in [
         "; suspended",
         "; deleted",
@@ -141,9 +147,10 @@ async fn suspended_deleted_and_importing_tenants_are_restored_as_such() {
         "gone continues at revision 1002",
         "a new --initial-cluster-token",
     ] {
-        assert_has(&said, text);
+        assert_has(&output, text);
     }
     assert!(!run(&site, &server, "default", "tenant list").contains("unwanted"));
+    // The restore has cancelled the removal of the deleted tenant: this date means never.
     assert_has(
         &run(&site, &server, "default", "tenant get gone"),
         "9999-12-31",
@@ -159,6 +166,7 @@ async fn suspended_deleted_and_importing_tenants_are_restored_as_such() {
         let mut old = ctl_of(&site, &server, tenant, "get owner --rev=1000");
         assert_has(&outcome(&mut old).unwrap_err(), "compacted");
     }
+    // The import continues where it stopped.
     let mut import = Importer::begin(&server.raw(&root).await).await.unwrap();
     assert_eq!(import.rows(5, &[row("a", (6, 0), 2, 4)], 6).await, Ok(6));
 }

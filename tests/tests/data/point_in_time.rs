@@ -23,25 +23,26 @@ use std::{
 
 /// Random revisions that are restored of each tenant.
 const RESTORES: usize = 7;
-/// A second is restored from a reading of the revisions that may be this much older.
+/// A restore to a given second uses a sample of the revisions that may be this much older.
 const READING_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Starts MinIO with the bucket `backups`, and returns it with its port.
-async fn minio(folder: &Path) -> (Running, u16) {
-    let program = require_program("minio");
-    let (data, port) = (folder.join("minio"), free_port());
-    fs::create_dir_all(data.join("backups")).unwrap();
-    let mut command = Command::new(program);
-    command.env("HOME", folder).envs([
+/// A MinIO server with its files in `folder`.
+pub(super) fn minio_command(folder: &Path, address: &str) -> Command {
+    let mut command = Command::new(require_program("minio"));
+    command.current_dir(folder).env("HOME", folder).envs([
         ("MINIO_BROWSER", "off"),
         ("MINIO_UPDATE", "off"),
         ("MINIO_CI_CD", "on"),
     ]);
-    let running = Running::start(
-        command
-            .args(["server", "--address", &format!("127.0.0.1:{port}")])
-            .arg(data),
-    );
+    command.args(["server", "minio", "--address", address]);
+    command
+}
+
+/// Starts MinIO with the bucket `backups`, and returns it with its port.
+pub(super) async fn minio(folder: &Path) -> (Running, u16) {
+    let port = free_port();
+    fs::create_dir_all(folder.join("minio/backups")).unwrap();
+    let running = Running::start(&mut minio_command(folder, &format!("127.0.0.1:{port}")));
     let is_ready = || async {
         tokio::net::TcpStream::connect(("127.0.0.1", port))
             .await
@@ -114,7 +115,7 @@ async fn every_second_and_revision_is_restored_although_store_and_leader_failed(
         wait_for(tenant, 1).await;
         loads.push(Load::start(members, 100));
     }
-    let (begun, phase) = (
+    let (started_at, phase) = (
         this_second(),
         Duration::from_secs(if full_size() { 6 } else { 2 }),
     );
@@ -132,7 +133,7 @@ async fn every_second_and_revision_is_restored_although_store_and_leader_failed(
         }
         tokio::time::sleep(phase).await;
     }
-    let (seconds, mut histories) = (begun + 1..this_second(), Vec::new());
+    let (seconds, mut histories) = (started_at + 1..this_second(), Vec::new());
     for (tenant, load) in loads.into_iter().enumerate() {
         let writes = load.stop().await;
         let hash = cluster.same_hash_in(tenants[tenant]).await;
@@ -149,6 +150,8 @@ fn this_second() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
+/// Makes the S3 server slow, full and unreachable, then kills the leader. Each fault lasts for
+/// `phase`. Ends with all faults repaired.
 async fn fail_store_and_leader(
     cluster: &mut Cluster,
     (proxy, port): (&Proxy, u16),
@@ -170,6 +173,8 @@ async fn fail_store_and_leader(
     cluster.wait_healthy().await;
 }
 
+/// Restores random revisions and each of `seconds`, and compares the keys with `histories`: the
+/// acknowledged writes and watched events of each tenant in [`TENANTS`].
 async fn check_restores(
     folder: &Path,
     backup: impl Fn(&str) -> Command,
@@ -196,7 +201,7 @@ async fn check_restores(
             outcome(&mut backup(&format!("verify --at={at}"))).is_ok(),
             restored.is_ok()
         );
-        let Ok(server) = restored.map_err(|said| refused.push(said)) else {
+        let Ok(server) = restored.map_err(|output| refused.push(output)) else {
             continue;
         };
         for (raw, (writes, events)) in server.roots().await.iter().zip(histories) {
@@ -210,12 +215,13 @@ async fn check_restores(
             assert!(all_keys(raw).await == keys_at(events, revision), "{at}");
         }
     }
-    // Without a leader, no member can prove the revisions. The store failed for much longer.
+    // Seconds without a leader may be refused, because no member can prove their revisions. The S3
+    // server failed for much longer, so the bound below shows that its faults leave no such gap.
     eprintln!("refused of {seconds:?}: {refused:#?}");
     assert!(
         refused
             .iter()
-            .all(|said| said.contains("no backup covers that second"))
+            .all(|output| output.contains("no backup covers that second"))
     );
     assert!(refused.len() <= seconds.count() / 3);
 }

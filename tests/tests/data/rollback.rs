@@ -1,4 +1,6 @@
-//! `holdfastctl tenant rollback`.
+//! Tests of `holdfastctl tenant rollback`, which resets one tenant to a backup in a running
+//! cluster. The command first *stages* the backup's keys in parts (`ImportStage`), unseen by
+//! clients. Its *commit* (`ImportCommit`, not Raft's commit) then replaces the tenant's keys.
 
 use super::{
     all_keys,
@@ -36,6 +38,7 @@ async fn watchers_list_again_and_a_commit_needs_neither_its_client_nor_its_leade
         )
         .unwrap()
     };
+    // First scenario: a rollback ends each watch like a compaction, so that the client lists again.
     raw.grant(LeaseGrantRequest { id: 7, ttl: 900 })
         .await
         .unwrap();
@@ -59,10 +62,13 @@ async fn watchers_list_again_and_a_commit_needs_neither_its_client_nor_its_leade
         Vec::from_iter(keys.iter().map(|kv| &kv.value[..])),
         [b"good"; 2]
     );
+    // The keys get new revisions, but keep the order of their creation: k2 before k1.
     assert!(before < keys[1].create_revision && keys[1].create_revision < keys[0].create_revision);
+    // The lease gets a new id, so its earlier holder cannot renew it.
     assert_eq!(raw.keep_alive(7).await.unwrap(), 0);
     assert_eq!(raw.leases().await.unwrap(), [keys[0].lease]);
 
+    // Second scenario: a rollback by direct calls, whose leader dies right after the commit.
     let (mut import, id, parts) = (ImportClient::new(raw.carrier.clone()), 1, 20);
     for part in 0..parts {
         let row = admin::ImportRow {
@@ -80,6 +86,7 @@ async fn watchers_list_again_and_a_commit_needs_neither_its_client_nor_its_leade
             .await
             .unwrap();
     }
+    // Until the commit, the tenant accepts writes and shows none of the staged keys.
     raw.put(put("k3", "")).await.unwrap();
     assert_eq!(all_keys(&raw).await.len(), 3);
     let leader = cluster.leader().await;
@@ -115,11 +122,13 @@ fn only_a_tenants_root_rolls_it_back_and_only_to_its_own_part_of_a_snapshot() {
     let key = key_flag(&site);
     let server = site.strict(&[&key]);
     let run = |tenant, arguments: &str| run(&site, &server, tenant, arguments);
+    // The victim is named `old` in the snapshot, and `acme` afterwards.
     run("default", "tenant create old --out=acme");
     run("acme", "put k good");
     run("acme", "user add earlier --no-password");
     run("default", "snapshot save all.db");
     run("default", "tenant rename old acme");
+    // An attacker gets the name `old`, and saves a snapshot of its own.
     run("default", "tenant create old --out=old");
     run("old", "put k forged");
     run("old", "snapshot save forged.db");
@@ -132,13 +141,16 @@ fn only_a_tenants_root_rolls_it_back_and_only_to_its_own_part_of_a_snapshot() {
     }
     let rollback = format!("tenant rollback acme --snapshot=all.db {key}");
     for (caller, arguments, reason) in [
+        // The platform's root is no user of the tenant.
         ("default", rollback.clone(), "Only the root of a tenant"),
+        // The reused name must not give the attacker the victim's part of the snapshot.
         (
             "old",
             rollback.replace(" acme", " old"),
             "no tenant with the UID",
         ),
         ("acme", rollback.replace(&key, ""), "give --backup-key-file"),
+        // A caller that gives the backup key must not get a substituted, unencrypted file.
         (
             "acme",
             rollback.replace("all.db", "forged.db"),
@@ -234,6 +246,7 @@ fn a_user_keeps_its_used_quota_in_a_restore_and_a_rollback() {
     run("copy", "snapshot restore acme.db --to-tenant=copy");
     assert_eq!(used("copy"), expected);
 
+    // A recreated user has used no quota. A rollback charges the key to the user of that name.
     run("copy", "user delete alice");
     run("copy", "user add alice --no-password");
     run("copy", "user limit alice quota-bytes=9000");

@@ -18,7 +18,8 @@ async fn a_rollback_replaces_the_users_although_its_client_is_killed_after_the_c
     run("snapshot save acme.db");
     run("put k bad");
     run("user delete earlier");
-    // A client could not delete so many users between its message and the signal.
+    // If the command itself deleted the users after the commit, it could not delete so many before
+    // the kill below.
     let users = Vec::from_iter((0..50).map(|number| format!("u{number}: {{roles: []}}")));
     fs::write(
         site.path("access.yaml"),
@@ -28,7 +29,7 @@ async fn a_rollback_replaces_the_users_although_its_client_is_killed_after_the_c
     run("access apply -f access.yaml");
 
     let mut command = Running::start(&mut ctl_of(&site, &server, "acme", ROLLBACK));
-    command.wait_says("The rollback is committed");
+    command.wait_for_line("The rollback is committed");
     command.process.kill().unwrap();
     let read = async || outcome(&mut ctl_of(&site, &server, "acme", "get k")).ok();
     assert_eq!(

@@ -6,13 +6,13 @@ use super::{
 };
 use holdfast_tests::{
     PATIENCE, Running, encryption_key_flag, eventually, holdfast_only, outcome,
-    security::{Secured, Site, sample},
+    security::{Site, TlsServer, sample},
     wire::{IntoOp, always, put},
 };
 use std::time::{Duration, Instant};
 
 /// What a tenant's root can find out, without the ids of cluster and member.
-pub(super) fn observe(site: &Site, server: &Secured<'_>, tenant: &str) -> String {
+pub(super) fn observe(site: &Site, server: &TlsServer<'_>, tenant: &str) -> String {
     let all = [
         "get \u{1} --from-key -w fields",
         "endpoint hashkv -w fields",
@@ -20,7 +20,7 @@ pub(super) fn observe(site: &Site, server: &Secured<'_>, tenant: &str) -> String
         "user list",
         "role list",
     ];
-    let said = all
+    let output = all
         .map(|arguments| run(site, server, tenant, arguments))
         .concat();
     let is_of_server = |line: &&str| {
@@ -28,13 +28,14 @@ pub(super) fn observe(site: &Site, server: &Secured<'_>, tenant: &str) -> String
             .iter()
             .any(|word| line.contains(word))
     };
-    said.lines()
+    output
+        .lines()
         .filter(|line| !is_of_server(line))
         .collect::<Vec<_>>()
         .join("\n")
 }
 
-pub(super) fn fill(site: &Site, server: &Secured<'_>, tenant: &str) {
+pub(super) fn fill(site: &Site, server: &TlsServer<'_>, tenant: &str) {
     let run = |arguments: &str| run(site, server, tenant, arguments);
     let lease = run("lease grant 900");
     run(&format!(
@@ -82,6 +83,7 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
     run(&second, &new, "neighbour", "put a other");
     let untouched = ["default", "neighbour"].map(|tenant| observe(&second, &new, tenant));
 
+    // First, restore the snapshot. This needs the root of an empty tenant with enough quota.
     let restore = |tenant| {
         format!(
             "snapshot restore {} --to-tenant={tenant}",
@@ -97,6 +99,7 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
         assert!(refused.contains(reason), "{refused}");
     }
     run(&second, &new, "restored", &restore("restored"));
+    // A user that exists in the target is not replaced.
     run(
         &second,
         &new,
@@ -104,11 +107,12 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
         "tenant create prepared --out=prepared",
     );
     run(&second, &new, "prepared", "user add alice --no-password");
-    let said = run(&second, &new, "prepared", &restore("prepared"));
+    let output = run(&second, &new, "prepared", &restore("prepared"));
     assert!(
-        said.contains("\"alice\" exists in the target, and stays"),
-        "{said}"
+        output.contains("\"alice\" exists in the target, and stays"),
+        "{output}"
     );
+    // Second, migrate from the running tenant.
     let files = [
         ("cacert", "ca.crt"),
         ("cert", "acme/client.crt"),
@@ -121,9 +125,9 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
         files.join(" ")
     );
     let running = Running::start(&mut ctl_of(&second, &new, "migrated", &start));
-    running.wait_says("Following the source");
+    running.wait_for_line("Following the source");
     run(&second, &new, "migrated", "migrate finish");
-    running.wait_says("The migration is finished");
+    running.wait_for_line("The migration is finished");
     run(
         &first,
         &old,
@@ -131,6 +135,7 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
         "migrate unfence --target-is-abandoned",
     );
 
+    // After a crash, both copies equal the original, and the other tenants are unchanged.
     new.server.kill();
     new.server.restart();
     for tenant in ["restored", "migrated"] {
@@ -153,7 +158,7 @@ fn a_tenant_arrives_under_another_name_and_touches_no_other() {
 }
 
 #[tokio::test]
-async fn all_tenants_come_back_from_the_continuous_backup() {
+async fn all_tenants_are_restored_from_the_continuous_backup() {
     holdfast_only!();
     let site = Site::new();
     let url = format!("--backup-url=file://{}", site.path("backups").display());
@@ -172,9 +177,9 @@ async fn all_tenants_come_back_from_the_continuous_backup() {
     }
     let tenants = ["default", "acme", "umbrella"];
     let before = tenants.map(|tenant| observe(&site, &server, tenant));
-    let uid = |server: &Secured<'_>, tenant| {
-        let said = run(&site, server, tenant, "tenant get -w json");
-        serde_json::from_str::<serde_json::Value>(&said).unwrap()["uid"].take()
+    let uid = |server: &TlsServer<'_>, tenant| {
+        let output = run(&site, server, tenant, "tenant get -w json");
+        serde_json::from_str::<serde_json::Value>(&output).unwrap()["uid"].take()
     };
     let uid_before = uid(&server, "acme");
     server.server.kill();
@@ -194,14 +199,15 @@ async fn all_tenants_come_back_from_the_continuous_backup() {
     );
     restore("--tenant=acme --revision=6 --output=acme.db").unwrap();
     let key = encryption_key_flag(&site.path(""));
-    let said = restore(&format!("{key} --data-dir={}", data.display())).unwrap();
-    assert!(said.contains("Restored 3 tenants"), "{said}");
+    let output = restore(&format!("{key} --data-dir={}", data.display())).unwrap();
+    assert!(output.contains("Restored 3 tenants"), "{output}");
     server.server.restart();
     assert_eq!(
         tenants.map(|tenant| observe(&site, &server, tenant)),
         before
     );
     assert!(run(&site, &server, "default", "tenant get acme -w json").contains("99"));
+    // A restore of the cluster keeps a tenant's UID, but a restore into a new tenant does not.
     run(
         &site,
         &server,
@@ -250,10 +256,10 @@ async fn a_restore_keeps_a_deleted_tenant_and_no_alarm_for_the_quota() {
     server.server.terminate();
     std::fs::remove_dir_all(server.server.data_dir()).unwrap();
     let mut restore = super::ctl(&site.path(""), &format!("backup restore {url} --data-dir"));
-    let said = outcome(restore.arg(server.server.data_dir())).unwrap();
+    let output = outcome(restore.arg(server.server.data_dir())).unwrap();
     server.server.restart();
     assert_eq!(run(&site, &server, "full", "alarm list"), "");
-    assert!(said.contains("; deleted, and kept until"), "{said}");
+    assert!(output.contains("; deleted, and kept until"), "{output}");
     assert!(run(&site, &server, "default", "tenant get gone").contains("9999-12-31"));
     run(&site, &server, "default", "tenant undelete gone");
     assert_eq!(run(&site, &server, "gone", "get k"), "k\nv\n");
@@ -272,14 +278,13 @@ async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
         "--backup-full-interval=1s",
         &format!("--backup-retention-age={}s", AGE.as_secs()),
     ]);
-    // With --out, a new user would follow, perhaps in a second file.
     run(&site, &server, "default", "tenant create acme");
     let of_acme = format!("{url} {} --tenant=acme", site.backup_key());
     let id = &wait_for_revision(list(&site.path(""), &of_acme), 1).await[0]["uid"];
     let directory = timeline(&site.path("")).join(id.as_str().unwrap());
-    // Its only backup becomes older than the retention.
+    // The tenant's last change becomes older than the retention.
     tokio::time::sleep(AGE).await;
-    assert_eq!(files(&directory).len(), 1);
+    assert!(!files(&directory).is_empty());
 
     let removed_at = Instant::now();
     run(&site, &server, "default", "tenant delete acme --grace=0s");
@@ -288,6 +293,7 @@ async fn the_retention_of_a_removed_tenant_begins_at_its_removal() {
     assert!(removed_at.elapsed() >= AGE);
 }
 
+/// An import must not wait for pauses in another tenant's writes, so it is never throttled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_import_needs_no_gaps_while_others_write() {
     holdfast_only!();

@@ -63,8 +63,8 @@ fn restored(etcd: Option<&Etcd>, file: &Path, data: &Path, flags: &[&str]) -> Se
 async fn save(etcd: &Etcd, raw: &Raw, file: &Path) {
     fs::write(file, snapshot(raw).await).unwrap();
     let [ours, theirs] = [holdfastctl(), etcd.tool()].map(|program| {
-        let said = tool(&program, "status", file, &["-w", "json"]).unwrap();
-        serde_json::from_str::<Value>(&said).unwrap()
+        let output = tool(&program, "status", file, &["-w", "json"]).unwrap();
+        serde_json::from_str::<Value>(&output).unwrap()
     });
     if etcd.tool().ends_with("etcdutl") {
         assert_eq!(ours, theirs);
@@ -175,6 +175,7 @@ async fn login(server: &Server, user: &str) -> Raw {
     raw.login(user, ROOT_PASSWORD).await.unwrap()
 }
 
+/// Runs `steps` on both servers, and panics at the first response that differs.
 async fn agree(ours: &Server, theirs: &Server, steps: &[Step]) {
     if let Err(found) = run(ours, theirs, steps).await {
         panic!(
@@ -253,15 +254,18 @@ async fn the_directory_of_an_etcd_is_restored_only_after_a_clean_shutdown() {
     let mut source = Server::start_with(options);
     let refusal = |source: &Server| {
         let to = format!("--data-dir={}", folder.path().join("data").display());
-        let said = tool(&holdfastctl(), "restore", &source.data_dir(), &[&to]).unwrap_err();
-        assert!(!folder.path().join("data").exists(), "{said}");
-        said
+        let output = tool(&holdfastctl(), "restore", &source.data_dir(), &[&to]).unwrap_err();
+        assert!(!folder.path().join("data").exists(), "{output}");
+        output
     };
     source.raw().await.put(put("k", "v")).await.unwrap();
     assert!(refusal(&source).contains("an etcd is using this data"));
     source.kill();
-    let said = refusal(&source);
-    assert!(said.contains("may not have shut down cleanly"), "{said}");
+    let output = refusal(&source);
+    assert!(
+        output.contains("may not have shut down cleanly"),
+        "{output}"
+    );
 
     source.restart();
     source.raw().await.put(put("k", "w")).await.unwrap();
@@ -271,8 +275,8 @@ async fn the_directory_of_an_etcd_is_restored_only_after_a_clean_shutdown() {
     assert_observes(&ours.raw().await, &expected).await;
 
     let database = source.data_dir().join("member/snap/db");
-    let said = tool(&holdfastctl(), "verify", &database, &[]).unwrap_err();
-    assert!(said.contains("no SHA-256"), "{said}");
+    let output = tool(&holdfastctl(), "verify", &database, &[]).unwrap_err();
+    assert!(output.contains("no SHA-256"), "{output}");
     tool(&holdfastctl(), "verify", &database, &["--skip-hash-check"]).unwrap();
 }
 
@@ -286,14 +290,14 @@ async fn a_raised_revision_is_compacted_and_survives_the_way_to_etcd() {
     let source = Server::etcd();
     source.raw().await.put(put("k", "v")).await.unwrap();
     save(&etcd, &source.raw().await, &at("first")).await;
-    let said = tool(
+    let output = tool(
         &holdfastctl(),
         "restore",
         &at("first"),
         &["--bump-revision=5"],
     )
     .unwrap_err();
-    assert!(said.contains("--mark-compacted"), "{said}");
+    assert!(output.contains("--mark-compacted"), "{output}");
 
     let flags = ["--bump-revision=1000", "--mark-compacted"];
     let ours = restored(None, &at("first"), &at("ours"), &flags);

@@ -1,7 +1,7 @@
 //! Runs a program on two servers and compares their responses.
 //!
 //! Not compared: member and cluster ids, terms, and how watch events are batched. Differences in
-//! etcd before 3.6 or 3.7 are listed in [`Era`].
+//! etcd before 3.6 or 3.7 are listed in [`EtcdVersion`].
 
 use super::program::{LEASES, Step, resolve, resolve_range, resolve_txn};
 use holdfast_proto::etcdserverpb as pb;
@@ -26,7 +26,7 @@ pub(crate) struct Mismatch {
 
 /// Features that this release of etcd does not have.
 #[derive(Clone, Copy, Debug)]
-struct Era {
+struct EtcdVersion {
     /// Before 3.7: keys_only ranges return leases; there is no RangeStream.
     before_3_7: bool,
     /// Before 3.6: there is no hash_revision; rows at the compacted revision are hashed
@@ -35,7 +35,7 @@ struct Era {
     before_3_6: bool,
 }
 
-impl Era {
+impl EtcdVersion {
     fn of(version: &str) -> Self {
         let mut parts = version.split('.').map(|part| part.parse().unwrap_or(0_u32));
         let release = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
@@ -46,25 +46,29 @@ impl Era {
     }
 }
 
-struct Watching {
+struct WatchState {
     stream: RawWatch,
     /// Whether events can still arrive and progress can be requested.
     live: bool,
+    /// The watch's start revision. Before that revision, progress cannot be requested.
     waits_for: i64,
     events: Vec<String>,
+    /// The responses that have cancelled the watch, as text.
     controls: Vec<String>,
 }
 
+/// One of the two servers, with the watches that the program has created on it.
 struct Side {
     raw: Raw,
-    era: Era,
-    watches: Vec<Watching>,
+    /// The release of the real etcd, which decides what is compared on both sides.
+    era: EtcdVersion,
+    watches: Vec<WatchState>,
 }
 
 /// Runs the steps until the first difference.
 pub(crate) async fn run(ours: &Server, theirs: &Server, steps: &[Step]) -> Result<(), Mismatch> {
     let their_raw = theirs.raw().await;
-    let era = Era::of(&their_raw.status().await.unwrap().version);
+    let era = EtcdVersion::of(&their_raw.status().await.unwrap().version);
     let side = |raw| Side {
         raw,
         era,
@@ -78,7 +82,7 @@ pub(crate) async fn run(ours: &Server, theirs: &Server, steps: &[Step]) -> Resul
             settle(&mut sides, index).await?;
         }
         compacted |= matches!(step, Step::Compact(_));
-        if !runs_in(era, step, compacted) {
+        if !is_supported(era, step, compacted) {
             continue;
         }
         let current = sides.1.raw.revision().await;
@@ -87,11 +91,11 @@ pub(crate) async fn run(ours: &Server, theirs: &Server, steps: &[Step]) -> Resul
         if matches!(step, Step::Compact(relative) if resolve(*relative, current) == 0) {
             continue;
         }
-        let answers = (
+        let responses = (
             sides.0.step(step.clone(), current).await,
             sides.1.step(step.clone(), current).await,
         );
-        equal(index, answers)?;
+        equal(index, responses)?;
     }
     // Move the revision past the start of watches on future revisions.
     for _ in 0..3 {
@@ -101,7 +105,9 @@ pub(crate) async fn run(ours: &Server, theirs: &Server, steps: &[Step]) -> Resul
     settle(&mut sides, steps.len().saturating_sub(1)).await
 }
 
-fn runs_in(era: Era, step: &Step, compacted: bool) -> bool {
+/// Whether a step can be compared with this release of etcd. `compacted` says whether the program
+/// has compacted before.
+fn is_supported(era: EtcdVersion, step: &Step, compacted: bool) -> bool {
     match step {
         // Without a sort order, etcd sorts the rows within each chunk by the sort target. Holdfast
         // returns them in key order (docs/reference/differences.md).
@@ -166,20 +172,21 @@ async fn settle(sides: &mut (Side, Side), step: usize) -> Result<(), Mismatch> {
 }
 
 impl Side {
+    /// Runs a step at the `current` revision, and returns its response or error as text to compare.
     async fn step(&mut self, step: Step, current: i64) -> String {
         let raw = self.raw.clone();
         match step {
-            Step::Put(request) => text(raw.put(request).await, |answer| {
-                plain(&mut answer.header);
+            Step::Put(request) => text(raw.put(request).await, |response| {
+                plain(&mut response.header);
             }),
-            Step::Delete(request) => text(raw.delete(request).await, |answer| {
-                plain(&mut answer.header);
+            Step::Delete(request) => text(raw.delete(request).await, |response| {
+                plain(&mut response.header);
             }),
             Step::Range(request) => {
                 let request = resolve_range(request, current);
                 let era = self.era;
-                text(raw.range(request.clone()).await, |answer| {
-                    plain_range(answer, &request, era);
+                text(raw.range(request.clone()).await, |response| {
+                    normalize_range(response, &request, era);
                 })
             }
             Step::RangeStream(request) => {
@@ -189,16 +196,16 @@ impl Side {
                     let kvs = chunks.into_iter().flat_map(|chunk| chunk.kvs).collect();
                     pb::RangeResponse { kvs, ..last }
                 });
-                if let Ok(answer) = &mut merged {
-                    plain(&mut answer.header);
+                if let Ok(response) = &mut merged {
+                    plain(&mut response.header);
                 }
                 text(merged, |_| {})
             }
             Step::Txn(request) => {
                 let request = resolve_txn(request, current);
                 let era = self.era;
-                text(raw.txn(request.clone()).await, |answer| {
-                    plain_txn(answer, &request, era);
+                text(raw.txn(request.clone()).await, |response| {
+                    normalize_txn(response, &request, era);
                 })
             }
             Step::Compact(relative) => {
@@ -206,22 +213,24 @@ impl Side {
                     revision: resolve(relative, current),
                     physical: true,
                 };
-                text(raw.compaction(request).await, |answer| {
-                    plain(&mut answer.header)
+                text(raw.compaction(request).await, |response| {
+                    plain(&mut response.header);
                 })
             }
             Step::Grant(id) => {
                 let request = pb::LeaseGrantRequest { ttl: 3_000, id };
-                text(raw.grant(request).await, |answer| plain(&mut answer.header))
+                text(raw.grant(request).await, |response| {
+                    plain(&mut response.header);
+                })
             }
-            Step::Revoke(id) => text(raw.revoke(id).await, |answer| plain(&mut answer.header)),
+            Step::Revoke(id) => text(raw.revoke(id).await, |response| plain(&mut response.header)),
             Step::TimeToLive(id) => {
                 let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-                text(raw.time_to_live(request).await, |answer| {
-                    plain(&mut answer.header);
-                    answer.keys.sort();
+                text(raw.time_to_live(request).await, |response| {
+                    plain(&mut response.header);
+                    response.keys.sort();
                     // The remaining TTL may differ by a second.
-                    answer.ttl = answer.ttl.signum();
+                    response.ttl = response.ttl.signum();
                 })
             }
             Step::Leases => text(raw.leases().await, |leases| {
@@ -230,10 +239,10 @@ impl Side {
             }),
             Step::HashKv => {
                 let era = self.era;
-                text(raw.hash_kv(0).await, |answer| {
-                    plain(&mut answer.header);
+                text(raw.hash_kv(0).await, |response| {
+                    plain(&mut response.header);
                     if era.before_3_6 {
-                        answer.hash_revision = 0;
+                        response.hash_revision = 0;
                     }
                 })
             }
@@ -248,7 +257,7 @@ impl Side {
         stream.request(request.clone()).await;
         let mut created = stream.next().await;
         plain(&mut created.header);
-        self.watches.push(Watching {
+        self.watches.push(WatchState {
             stream,
             live: !created.canceled,
             waits_for: request.start_revision,
@@ -267,8 +276,8 @@ impl Side {
         if watch.live {
             watch.stream.cancel(0).await;
             while watch.live {
-                let answer = watch.stream.next().await;
-                watch.take(answer);
+                let response = watch.stream.next().await;
+                watch.take(response);
             }
         }
         format!("{:?}", watch.controls)
@@ -287,20 +296,21 @@ impl Side {
         let current = self.raw.revision().await;
         let deadline = Instant::now() + PATIENCE;
         for watch in &mut self.watches {
-            let mut told = false;
-            while watch.live && watch.waits_for <= current && !told {
+            let mut has_progress = false;
+            while watch.live && watch.waits_for <= current && !has_progress {
                 assert!(
                     Instant::now() < deadline,
                     "a watch is not told its progress"
                 );
                 watch.stream.progress().await;
-                while let Some(answer) = watch.stream.next_within(Duration::from_millis(150)).await
+                while let Some(response) =
+                    watch.stream.next_within(Duration::from_millis(150)).await
                 {
-                    if answer.watch_id == -1 && !answer.canceled {
-                        told = revision(&answer.header) >= current;
+                    if response.watch_id == -1 && !response.canceled {
+                        has_progress = revision(&response.header) >= current;
                         break;
                     }
-                    watch.take(answer);
+                    watch.take(response);
                 }
             }
         }
@@ -310,14 +320,15 @@ impl Side {
     async fn read(&mut self) {
         for watch in &mut self.watches {
             while watch.live
-                && let Some(answer) = watch.stream.next_within(Duration::ZERO).await
+                && let Some(response) = watch.stream.next_within(Duration::ZERO).await
             {
-                watch.take(answer);
+                watch.take(response);
             }
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
+    /// For each watch, all that it has received.
     fn view(&self) -> Vec<String> {
         let views = self.watches.iter();
         views
@@ -326,9 +337,9 @@ impl Side {
     }
 }
 
-impl Watching {
-    fn take(&mut self, answer: pb::WatchResponse) {
-        for event in &answer.events {
+impl WatchState {
+    fn take(&mut self, response: pb::WatchResponse) {
+        for event in &response.events {
             let previous = event.prev_kv.as_ref();
             let previous = previous.map(|kv| (kv.value.clone(), kv.mod_revision, kv.version));
             let kv = event.kv.as_ref().unwrap();
@@ -336,26 +347,28 @@ impl Watching {
             self.events
                 .push(format!("{} {life:?} {previous:?}", event_text(event)));
         }
-        if answer.canceled {
+        if response.canceled {
             self.live = false;
             self.controls.push(format!(
                 "cancelled {} {:?}",
-                answer.compact_revision, answer.cancel_reason
+                response.compact_revision, response.cancel_reason
             ));
         }
     }
 }
 
-fn text<T: Debug>(answer: Result<T, Status>, plain: impl FnOnce(&mut T)) -> String {
-    match answer {
-        Ok(mut answer) => {
-            plain(&mut answer);
-            format!("{answer:?}")
+/// Formats an error, or a response after `plain` has cleared the fields that may differ.
+fn text<T: Debug>(response: Result<T, Status>, plain: impl FnOnce(&mut T)) -> String {
+    match response {
+        Ok(mut response) => {
+            plain(&mut response);
+            format!("{response:?}")
         }
         Err(status) => format!("{:?}: {}", status.code(), status.message()),
     }
 }
 
+/// Clears the ids and the term, which differ between any two servers.
 fn plain(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
         (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
@@ -363,30 +376,30 @@ fn plain(header: &mut Option<pb::ResponseHeader>) {
     }
 }
 
-fn plain_range(answer: &mut pb::RangeResponse, request: &pb::RangeRequest, era: Era) {
-    plain(&mut answer.header);
+fn normalize_range(response: &mut pb::RangeResponse, request: &pb::RangeRequest, era: EtcdVersion) {
+    plain(&mut response.header);
     if era.before_3_7 && request.keys_only {
-        for kv in &mut answer.kvs {
+        for kv in &mut response.kvs {
             kv.lease = 0;
         }
     }
 }
 
-fn plain_txn(answer: &mut pb::TxnResponse, request: &pb::TxnRequest, era: Era) {
+fn normalize_txn(result: &mut pb::TxnResponse, request: &pb::TxnRequest, era: EtcdVersion) {
     use pb::request_op::Request;
-    plain(&mut answer.header);
-    let arm = if answer.succeeded {
+    plain(&mut result.header);
+    let arm = if result.succeeded {
         &request.success
     } else {
         &request.failure
     };
-    for (response, op) in answer.responses.iter_mut().zip(arm) {
+    for (response, op) in result.responses.iter_mut().zip(arm) {
         match (&mut response.response, &op.request) {
             (Some(Response::ResponseRange(range)), Some(Request::RequestRange(asked))) => {
-                plain_range(range, asked, era);
+                normalize_range(range, asked, era);
             }
             (Some(Response::ResponseTxn(txn)), Some(Request::RequestTxn(asked))) => {
-                plain_txn(txn, asked, era);
+                normalize_txn(txn, asked, era);
             }
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use super::{
     interpreter::{Mismatch, run},
-    program::{FAR, LEASES, Step},
+    program::{LEASES, RELATIVE_BASE, Step},
 };
 use holdfast_proto::etcdserverpb::{
     self as pb,
@@ -12,8 +12,8 @@ use holdfast_proto::etcdserverpb::{
 use holdfast_tests::{
     Server, ServerOptions, reference_etcd, watch_key, watch_prefix,
     wire::{
-        Against, IntoOp, always, b, cmp, del_range, get, in_groups, numbered, put, put_leased,
-        range, txn,
+        CompareOperand, IntoOp, always, b, cmp, del_range, get, in_groups, numbered, put,
+        put_leased, range, txn,
     },
 };
 
@@ -38,7 +38,7 @@ fn delete_all() -> pb::DeleteRangeRequest {
 /// such a revision would take too long in etcd 3.4.
 fn watch_last_revision() -> Vec<Step> {
     let request = pb::WatchCreateRequest {
-        start_revision: FAR,
+        start_revision: RELATIVE_BASE,
         ..watch_prefix("k")
     };
     vec![Step::HashKv, Step::Watch(request)]
@@ -54,8 +54,13 @@ fn ranges_and_transactions() -> Vec<Step> {
     };
     let none_is = |value: &str| pb::Compare {
         range_end: b("l"),
-        ..cmp("k", CompareResult::NotEqual, Against::Value(b(value)))
+        ..cmp(
+            "k",
+            CompareResult::NotEqual,
+            CompareOperand::Value(b(value)),
+        )
     };
+    // A transaction whose reads are guarded by a comparison: no key has `value`.
     let guarded = |value: &str| {
         let success = vec![write.clone(), all.clone().op(), by_value.clone().op()];
         Step::Txn(txn(vec![none_is(value)], success, vec![write.clone()]))
@@ -63,7 +68,7 @@ fn ranges_and_transactions() -> Vec<Step> {
     let old_reads = (0..200).map(|first| {
         let some = range(&numbered("k", first), &numbered("k", first + 10));
         pb::RangeRequest {
-            revision: FAR - 3,
+            revision: RELATIVE_BASE - 3,
             ..some
         }
         .op()
@@ -77,7 +82,7 @@ fn ranges_and_transactions() -> Vec<Step> {
         Step::Txn(in_groups(old_reads.chain([write.clone()]))),
         Step::Delete(delete_all()),
         Step::Range(pb::RangeRequest {
-            revision: FAR - 1,
+            revision: RELATIVE_BASE - 1,
             ..all.clone()
         }),
     ]
@@ -98,7 +103,7 @@ fn long_keys_and_values() -> Vec<Step> {
     steps.extend(keys.map(|key| Step::Put(put(key, &value))));
     let are_set = pb::Compare {
         range_end: b("w"),
-        ..cmp("v", CompareResult::Greater, Against::Value(b("v")))
+        ..cmp("v", CompareResult::Greater, CompareOperand::Value(b("v")))
     };
     let keep = keys.map(|key| {
         pb::PutRequest {
@@ -128,7 +133,7 @@ fn describe(Mismatch { step, ours, theirs }: &Mismatch) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn large_ranges_transactions_keys_and_leases_have_the_same_answers() {
+async fn large_ranges_transactions_keys_and_leases_have_the_same_responses() {
     let lease = LEASES[0];
     let steps = [
         fill(0),
@@ -139,7 +144,7 @@ async fn large_ranges_transactions_keys_and_leases_have_the_same_answers() {
         vec![Step::TimeToLive(lease), Step::Revoke(lease)],
         watch_last_revision(),
         long_keys_and_values(),
-        vec![Step::HashKv, Step::Compact(FAR), Step::HashKv],
+        vec![Step::HashKv, Step::Compact(RELATIVE_BASE), Step::HashKv],
     ]
     .concat();
     let ours = Server::start();

@@ -22,7 +22,7 @@ fn number(name: &str) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn random_programs_have_the_same_answers() {
+async fn random_programs_have_the_same_responses() {
     let etcd = reference_etcd();
     let seeds: Vec<u64> = match number("HOLDFAST_SEED") {
         Some(seed) => vec![seed],

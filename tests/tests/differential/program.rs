@@ -35,14 +35,14 @@ pub(crate) enum Step {
     HashKv,
 }
 
-/// Base of relative revisions: `FAR + n` means the current revision plus n. Other values are
-/// absolute.
-pub(crate) const FAR: i64 = 1 << 40;
+/// Base of relative revisions: `RELATIVE_BASE + n` means the current revision plus n. Other values
+/// are absolute.
+pub(crate) const RELATIVE_BASE: i64 = 1 << 40;
 
 /// Converts a relative revision to an absolute one.
 pub(crate) fn resolve(relative: i64, current: i64) -> i64 {
-    if relative > FAR / 2 {
-        (relative - FAR + current).max(1)
+    if relative > RELATIVE_BASE / 2 {
+        (relative - RELATIVE_BASE + current).max(1)
     } else {
         relative
     }
@@ -50,13 +50,13 @@ pub(crate) fn resolve(relative: i64, current: i64) -> i64 {
 
 /// Generates the program for a seed.
 pub(crate) fn program(seed: u64, steps: usize) -> Vec<Step> {
-    let mut source = Source(StdRng::seed_from_u64(seed));
+    let mut source = Generator(StdRng::seed_from_u64(seed));
     (0..steps).map(|_| source.step()).collect()
 }
 
-struct Source(StdRng);
+struct Generator(StdRng);
 
-impl Source {
+impl Generator {
     fn step(&mut self) -> Step {
         match self.below(100) {
             0..30 => Step::Put(self.put()),
@@ -114,8 +114,8 @@ impl Source {
     fn revision(&mut self) -> i64 {
         match self.below(20) {
             0..10 => 0,
-            10..17 => FAR - i64::try_from(self.below(12)).unwrap(),
-            17..19 => FAR + 1,
+            10..17 => RELATIVE_BASE - i64::try_from(self.below(12)).unwrap(),
+            17..19 => RELATIVE_BASE + 1,
             _ => -1,
         }
     }
@@ -175,7 +175,7 @@ impl Source {
             &mut request.max_create_revision,
         ] {
             if self.chance(8) {
-                *filter = FAR - i64::try_from(self.below(15)).unwrap();
+                *filter = RELATIVE_BASE - i64::try_from(self.below(15)).unwrap();
             }
         }
         request
@@ -184,7 +184,7 @@ impl Source {
     fn compare(&mut self) -> pb::Compare {
         use pb::compare::TargetUnion;
         let small = i64::try_from(self.below(4)).unwrap();
-        let back = FAR - i64::try_from(self.below(10)).unwrap();
+        let back = RELATIVE_BASE - i64::try_from(self.below(10)).unwrap();
         let revision = if self.chance(40) { small } else { back };
         let target = self.below(5);
         let union = match target {

@@ -62,7 +62,7 @@ async fn a_restore_of_several_batches_is_durable_or_leaves_nothing() {
         let mut restore = snapshot("restore", &file);
         restore
             .arg(encryption_key_flag(folder.path()))
-            .arg("--data-dir");
+            .args(["--ignore-other-restores", "--data-dir"]);
         outcome(restore.arg(disk.data()).envs(disk.environment()))
     };
     for (fault, reason) in [

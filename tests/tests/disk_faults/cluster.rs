@@ -24,14 +24,14 @@ async fn a_cluster_loses_nothing_on_failing_disks() {
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let options = ClusterOptions::new().flag(SNAPSHOT_COUNT);
     let options = (0..MEMBERS).fold(options, |options, member| {
         options.disk(member, &disks[member])
     });
     let mut cluster = Cluster::start(MEMBERS, options);
     let mut model = CrashModel::default();
-    while began.elapsed() < Duration::from_secs(seconds) {
+    while started_at.elapsed() < Duration::from_secs(seconds) {
         let load = model.start_load(&tenants_of(&cluster));
         for _ in 0..random.random_range(0..3) {
             let member = random.random_range(0..MEMBERS);
@@ -49,17 +49,17 @@ async fn a_cluster_loses_nothing_on_failing_disks() {
         for member in 0..MEMBERS {
             cluster.kill(member);
         }
-        let witnessed = load.end().await;
+        let observations = load.end().await;
         eprintln!(
             "all are killed after {:?} acknowledged writes",
-            witnessed.writes()
+            observations.writes()
         );
         for disk in &disks {
             recover(disk, &mut random);
         }
         cluster.restart_all(&[0, 1, 2]);
         cluster.wait_healthy().await;
-        model.check(&tenants_of(&cluster), &witnessed).await;
+        model.check(&tenants_of(&cluster), &observations).await;
         cluster.same_hash().await;
     }
 }

@@ -28,6 +28,8 @@ async fn check(raw: &Raw, parts: &[&str]) {
     }
 }
 
+/// Fails one sync of a file whose path contains `path`. The server must stop, and must lose no
+/// write in a power cut after its restart.
 async fn survives_a_failed_sync(path: &str) {
     for seed in 0..SEEDS {
         let disk = FaultDisk::new();
@@ -82,7 +84,7 @@ async fn a_failed_sync_of_the_log_loses_nothing_later() {
 /// Raft would panic if it used the log after the failure.
 #[tokio::test]
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
-async fn a_failed_sync_while_the_log_is_cut_stops_the_server_in_order() {
+async fn a_failed_sync_during_log_truncation_stops_the_server_without_a_panic() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options().idle_neighbour().flag(SNAPSHOT_COUNT));
     let raw = server.raw().await;
@@ -93,7 +95,7 @@ async fn a_failed_sync_while_the_log_is_cut_stops_the_server_in_order() {
         (disk.hits(fault) > 0).then_some(())
     })
     .await;
-    // It must not be acknowledged.
+    // After the failure, no write may be acknowledged.
     raw.put(put("late", "v")).await.unwrap_err();
     let ended = server.wait_exit(PATIENCE).expect("the server stops");
     assert_eq!(ended.code(), Some(1), "{ended}");

@@ -8,7 +8,7 @@ use holdfast_tests::{
     fault_disk::{Fault, FaultDisk},
     free_port,
     security::{Dial, get as get_page, sample},
-    wire::{Against, IntoOp, b, cmp, del, get, put, txn},
+    wire::{CompareOperand, IntoOp, b, cmp, del, get, put, txn},
 };
 use pb::compare::CompareResult::Equal;
 use rand::RngExt;
@@ -19,9 +19,9 @@ const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 1_000_000;
 /// Timeout for the recovery once there is space. The server checks every second, and a checkpoint
 /// takes some time on a slow machine.
-const RECOVERY: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a write, after which it counts as refused.
-const ANSWER: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size of the log that a checkpoint would compact. Far more than the active and spare segments
 /// (192 MiB).
 const FILLING_LOG_BYTES: u64 = 400 * MIB;
@@ -29,7 +29,7 @@ const FILLING_LOG_BYTES: u64 = 400 * MIB;
 const FILLING_ROUNDS: usize = 5;
 const WRITERS: usize = 4;
 /// Long enough for several retries of the store.
-const RETRIES: Duration = Duration::from_secs(8);
+const RETRY_PERIOD: Duration = Duration::from_secs(8);
 /// The snapshot must be larger than a log segment, so that deleting it frees space for one.
 const BACKUP_VALUES: usize = 150;
 
@@ -42,43 +42,47 @@ fn large_value() -> String {
 }
 
 async fn try_put(raw: &Raw, key: &str, value: &str) -> bool {
-    let answer = tokio::time::timeout(ANSWER, raw.put(put(key, value))).await;
-    matches!(answer, Ok(Ok(_)))
+    let response = tokio::time::timeout(WRITE_TIMEOUT, raw.put(put(key, value))).await;
+    matches!(response, Ok(Ok(_)))
 }
 
-/// Writes values of one megabyte until one is refused or `most` are accepted. Returns all accepted
-/// keys, and whether a write was refused.
-async fn fill(server: &Server, mut taken: Vec<String>, most: usize) -> (Vec<String>, bool) {
+/// Writes values of one megabyte until one is refused or `max_values` are accepted. Returns all
+/// accepted keys, and whether a write was refused.
+async fn fill(
+    server: &Server,
+    mut accepted: Vec<String>,
+    max_values: usize,
+) -> (Vec<String>, bool) {
     let value = large_value();
-    let (mut writers, first) = (Vec::new(), taken.len());
+    let (mut writers, first) = (Vec::new(), accepted.len());
     for writer in 0..WRITERS {
         let (raw, value) = (server.raw().await, value.clone());
         writers.push(tokio::spawn(async move {
-            let mut taken = Vec::new();
-            for index in 0..most / WRITERS {
+            let mut accepted = Vec::new();
+            for index in 0..max_values / WRITERS {
                 let key = format!("k/{writer}/{:04}", first + index);
                 if !try_put(&raw, &key, &value).await {
-                    return (taken, true);
+                    return (accepted, true);
                 }
-                taken.push(key);
+                accepted.push(key);
             }
-            (taken, false)
+            (accepted, false)
         }));
     }
     let mut refused = false;
     for writer in writers {
         let (keys, full) = writer.await.unwrap();
-        taken.extend(keys);
+        accepted.extend(keys);
         refused |= full;
     }
-    eprintln!("{} values were taken; refused: {refused}", taken.len());
-    (taken, refused)
+    eprintln!("{} values were taken; refused: {refused}", accepted.len());
+    (accepted, refused)
 }
 
 /// Checks that the member accepts writes without a restart and has all acknowledged data.
-async fn goes_on(server: &Server, taken: &[String]) {
+async fn assert_recovers(server: &Server, accepted: &[String]) {
     let raw = server.raw().await;
-    eventually(RECOVERY, "writes are taken again", async || {
+    eventually(RECOVERY_TIMEOUT, "writes are taken again", async || {
         try_put(&raw, "again", "v").await.then_some(())
     })
     .await;
@@ -88,33 +92,33 @@ async fn goes_on(server: &Server, taken: &[String]) {
         ..get("k/")
     };
     let found = holdfast_tests::wire::keys(&raw.range(request).await.unwrap());
-    for key in taken {
+    for key in accepted {
         assert!(found.contains(key), "{key} was acknowledged");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn a_disk_that_the_log_has_filled_gets_free_again() {
+async fn a_member_recovers_after_its_log_has_filled_the_disk() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
-    let mut taken = Vec::new();
+    let mut accepted = Vec::new();
     for _ in 0..FILLING_ROUNDS {
         if log_bytes(&disk) < FILLING_LOG_BYTES {
-            taken = fill(&server, taken, 100).await.0;
+            accepted = fill(&server, accepted, 100).await.0;
         }
     }
     let is_filled_by_log = log_bytes(&disk) >= FILLING_LOG_BYTES;
     disk.set_capacity(disk.used() + 20 * MIB);
-    let (taken, _) = fill(&server, taken, 200).await;
+    let (accepted, _) = fill(&server, accepted, 200).await;
     if !is_filled_by_log {
         // The log was compacted in time, so the disk is full of data and must be enlarged.
         disk.set_capacity(disk.used() + 500 * MIB);
     }
-    goes_on(&server, &taken).await;
+    assert_recovers(&server, &accepted).await;
     server.kill();
     server.restart();
-    goes_on(&server, &taken).await;
+    assert_recovers(&server, &accepted).await;
 }
 
 /// Starts a server on a disk filled by other files. Returns it with the keys written before it
@@ -124,24 +128,24 @@ async fn start_full(disk: &FaultDisk) -> (Server, Vec<String>) {
     let raw = server.raw().await;
     raw.put(put("old", "v")).await.unwrap();
     disk.set_capacity(disk.used() + 10 * MIB);
-    let (taken, refused) = fill(&server, vec![], 600).await;
+    let (accepted, refused) = fill(&server, vec![], 600).await;
     assert!(
         refused,
         "600 MB went onto a disk of {} MiB",
         disk.used() / MIB
     );
-    (server, taken)
+    (server, accepted)
 }
 
 /// The disk reports free space, but the quota of the server's user is exhausted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn a_used_up_quota_is_a_full_disk() {
+async fn an_exhausted_file_system_quota_is_handled_like_a_full_disk() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
-    let (taken, _) = fill(&server, vec![], 40).await;
+    let (accepted, _) = fill(&server, vec![], 40).await;
     disk.set_quota(disk.used() + 10 * MIB);
-    let (taken, refused) = fill(&server, taken, 600).await;
+    let (accepted, refused) = fill(&server, accepted, 600).await;
     assert!(
         refused,
         "600 MB went into a quota of {} MiB",
@@ -151,25 +155,25 @@ async fn a_used_up_quota_is_a_full_disk() {
         server.kill();
         server.restart();
     }
-    assert!(server.wait_exit(RETRIES).is_none(), "it ended");
+    assert!(server.wait_exit(RETRY_PERIOD).is_none(), "it ended");
     disk.set_quota(0);
-    goes_on(&server, &taken).await;
+    assert_recovers(&server, &accepted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
-async fn a_disk_without_room_for_names_is_full() {
+async fn a_disk_without_free_inodes_is_handled_like_a_full_disk() {
     let disk = SmallDisk::mount("1500m,nr_inodes=400");
     let mut server = Server::start_with(ServerOptions::new().data(disk.data()));
-    let (taken, _) = fill(&server, vec![], 40).await;
-    disk.fill_with_names();
-    let (taken, _) = fill(&server, taken, 400).await;
+    let (accepted, _) = fill(&server, vec![], 40).await;
+    disk.exhaust_inodes();
+    let (accepted, _) = fill(&server, accepted, 400).await;
     for _ in 0..2 {
         server.kill();
         server.restart();
     }
-    disk.remove_names();
-    goes_on(&server, &taken).await;
+    disk.free_inodes();
+    assert_recovers(&server, &accepted).await;
 }
 
 /// The marker for a missing snapshot record in the Raft log is removed once there is space.
@@ -178,8 +182,10 @@ async fn a_disk_without_room_for_names_is_full() {
 async fn a_member_with_a_new_snapshot_starts_on_a_full_disk() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
-    let (taken, _) = fill(&server, vec![], 4).await;
+    let (accepted, _) = fill(&server, vec![], 4).await;
     server.terminate();
+    // Write the file `store/current` with that marker set, and with its checksum. `cp` runs with
+    // the fault library, so that the simulated disk knows of the file.
     let note = [b"HFCURR\0\x01".as_slice(), &[0; 8], &[1]].concat();
     let note = [&note[..], &crc32c::crc32c(&note).to_be_bytes()].concat();
     let written = tempfile::NamedTempFile::new().unwrap();
@@ -192,16 +198,19 @@ async fn a_member_with_a_new_snapshot_starts_on_a_full_disk() {
     disk.set_capacity(disk.used());
     server.restart();
     disk.set_capacity(0);
-    goes_on(&server, &taken).await;
+    assert_recovers(&server, &accepted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
-async fn a_full_disk_takes_deletes_and_compactions() {
+async fn a_member_with_a_full_disk_accepts_deletes_and_compactions() {
     let disk = FaultDisk::new();
     let (server, _) = start_full(&disk).await;
     let raw = server.raw().await;
-    let deleted = raw.delete(del("old")).await.map(|answer| answer.deleted);
+    let deleted = raw
+        .delete(del("old"))
+        .await
+        .map(|response| response.deleted);
     let compacted = raw.compact(2).await.map(drop);
     assert!(
         matches!((&deleted, &compacted), (Ok(1), Ok(()))),
@@ -213,14 +222,14 @@ async fn a_full_disk_takes_deletes_and_compactions() {
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
 async fn a_full_disk_needs_no_restart_when_there_is_space_again() {
     let disk = FaultDisk::new();
-    let (server, taken) = start_full(&disk).await;
+    let (server, accepted) = start_full(&disk).await;
     disk.set_capacity(0);
-    goes_on(&server, &taken).await;
+    assert_recovers(&server, &accepted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
-async fn a_member_starts_without_any_room_and_takes_deletes() {
+async fn a_member_starts_on_a_full_disk_and_accepts_deletes() {
     let disk = FaultDisk::new();
     let audit = disk.data().join("audit/audit.log");
     let options = disk
@@ -238,7 +247,7 @@ async fn a_member_starts_without_any_room_and_takes_deletes() {
 /// The incomplete file must neither stay on the disk, nor be taken for data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn a_store_whose_disk_was_full_in_the_middle_of_a_write_goes_on() {
+async fn a_store_whose_disk_was_full_in_the_middle_of_a_write_continues() {
     for file in [
         ".rows",
         ".headers",
@@ -247,17 +256,17 @@ async fn a_store_whose_disk_was_full_in_the_middle_of_a_write_goes_on() {
     ] {
         let disk = FaultDisk::new();
         let mut server = Server::start_with(disk.options().flag("--snapshot-count=5"));
-        let (mut taken, _) = fill(&server, vec![], 12).await;
+        let (mut accepted, _) = fill(&server, vec![], 12).await;
         let fault = disk.inject(&Fault::failed_write(file, Errno::NOSPC).times(2));
         while disk.hits(fault) < 2 {
-            taken = fill(&server, taken, WRITERS).await.0;
+            accepted = fill(&server, accepted, WRITERS).await.0;
         }
-        goes_on(&server, &taken).await;
+        assert_recovers(&server, &accepted).await;
         server.terminate();
         server.kill();
         disk.power_cut(1);
         server.restart();
-        goes_on(&server, &taken).await;
+        assert_recovers(&server, &accepted).await;
         server.raw().await.hash_kv(0).await.unwrap();
     }
 }
@@ -265,14 +274,14 @@ async fn a_store_whose_disk_was_full_in_the_middle_of_a_write_goes_on() {
 /// The store may need the space of log entries whose rows it has, but has not synced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn the_log_is_cut_while_the_store_takes_no_rows() {
+async fn the_log_is_truncated_even_while_the_store_cannot_write_rows() {
     let disk = FaultDisk::new();
     let metrics_port = free_port();
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}");
     let mut server = Server::start_with(disk.options().flag(metrics));
     // More than one segment, and too little for a checkpoint.
-    let (taken, _) = fill(&server, vec![], 40).await;
-    eventually(RECOVERY, "the store has all rows", async || {
+    let (accepted, _) = fill(&server, vec![], 40).await;
+    eventually(RECOVERY_TIMEOUT, "the store has all rows", async || {
         let page = get_page(&Dial::plain(metrics_port), "/metrics").await;
         (sample(page.unwrap().body(), "holdfast_staged_bytes") == Some(0.0)).then_some(())
     })
@@ -280,27 +289,27 @@ async fn the_log_is_cut_while_the_store_takes_no_rows() {
     disk.inject(&Fault::failed_write(".rows", Errno::NOSPC));
     let fill_up = async {
         let has_stopped = async || server.log().contains("store's disk is full").then_some(());
-        eventually(RECOVERY, "the store stops", has_stopped).await;
+        eventually(RECOVERY_TIMEOUT, "the store stops", has_stopped).await;
         disk.set_capacity(disk.used() + 10 * MIB);
         let oldest = disk.data().join("log/0000000000000001.log");
         let is_cut = async || (!oldest.exists()).then_some(());
-        eventually(RECOVERY, "the oldest segment is removed", is_cut).await;
+        eventually(RECOVERY_TIMEOUT, "the oldest segment is removed", is_cut).await;
     };
-    let ((taken, _), ()) = tokio::join!(fill(&server, taken, 80), fill_up);
+    let ((accepted, _), ()) = tokio::join!(fill(&server, accepted, 80), fill_up);
     server.kill();
     disk.power_cut(1);
     disk.heal();
     disk.set_capacity(0);
     server.restart();
-    goes_on(&server, &taken).await;
+    assert_recovers(&server, &accepted).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes hundreds of megabytes"]
-async fn a_backup_that_fills_the_disk_costs_no_member() {
+async fn a_member_survives_a_backup_that_fills_its_disk() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
-    let (taken, _) = fill(&server, vec![], BACKUP_VALUES).await;
+    let (accepted, _) = fill(&server, vec![], BACKUP_VALUES).await;
     // A shutdown writes the staged rows. Otherwise they would take the space that the backup frees.
     server.terminate();
     server.restart();
@@ -308,23 +317,23 @@ async fn a_backup_that_fills_the_disk_costs_no_member() {
     // The snapshot file occupies space until the client has read it.
     let before = disk.used();
     let mut client = server.raw().await.maintenance;
-    let answer = client.snapshot(pb::SnapshotRequest {}).await;
-    let mut backup = answer.unwrap().into_inner();
+    let response = client.snapshot(pb::SnapshotRequest {}).await;
+    let mut backup = response.unwrap().into_inner();
     backup.message().await.expect("the disk has room for it");
     // The file may still be growing. Without its whole size, the disk could be too small for the
     // store's pending work even after the backup.
     let with_backup = before + (BACKUP_VALUES * VALUE_BYTES) as u64;
     disk.set_capacity(disk.used().max(with_backup) + 20 * MIB);
     // These requests change nothing, but the log needs segments for them.
-    let compare = cmp("k", Equal, Against::Version(1));
+    let compare = cmp("k", Equal, CompareOperand::Version(1));
     let request = txn(vec![compare], vec![put("k", &large_value()).op()], vec![]);
     for index in 0..400 {
-        let call = tokio::time::timeout(ANSWER, raw.txn(request.clone())).await;
+        let call = tokio::time::timeout(WRITE_TIMEOUT, raw.txn(request.clone())).await;
         if !matches!(call, Ok(Ok(_))) {
             eprintln!("transaction {index} beside the backup is refused");
             break;
         }
     }
     drop(backup);
-    goes_on(&server, &taken).await;
+    assert_recovers(&server, &accepted).await;
 }

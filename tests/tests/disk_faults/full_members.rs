@@ -17,7 +17,7 @@ use tonic::Code;
 const ROOM_BYTES: u64 = 10 << 20;
 const DELETED_KEY_BYTES: usize = 60_000;
 const DELETERS: usize = 12;
-const DELETING: Duration = Duration::from_secs(10);
+const DELETE_DURATION: Duration = Duration::from_secs(10);
 
 /// Three members with separate disks.
 async fn start() -> (Vec<FaultDisk>, Cluster) {
@@ -41,13 +41,14 @@ async fn start() -> (Vec<FaultDisk>, Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn writes_go_on_as_long_as_most_members_have_room() {
+async fn writes_continue_while_a_majority_has_free_disk_space() {
     let (disks, cluster) = start().await;
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
     let fill = |member: usize| disks[member].set_capacity(disks[member].used() + ROOM_BYTES);
     let put_at = async |member: usize| cluster.raw(member).put(put("k", "v")).await;
 
+    // With one full disk, the leadership moves and all members accept puts.
     fill(leader);
     eventually(PATIENCE, "another member leads", async || {
         (cluster.leader().await != leader).then_some(())
@@ -60,6 +61,7 @@ async fn writes_go_on_as_long_as_most_members_have_room() {
         .await;
     }
 
+    // With two full disks, all members refuse puts, but accept deletes.
     fill(other);
     for member in 0..3 {
         let refusal = eventually(PATIENCE, "a put is refused", async || {
@@ -97,7 +99,7 @@ async fn the_largest_tenant_is_refused_first_through_every_member() {
     for _ in 0..8 {
         cluster.raw(2).put(put("large", &value)).await.unwrap();
     }
-    // Repeated, because the members free space when it is short.
+    // This runs before each attempt, because the members free space when it is short.
     let keep_short = || disks.iter().for_each(|disk| leave_spare(disk, 128 << 10));
     for member in 0..3 {
         let large = cluster.raw(member);
@@ -133,14 +135,14 @@ async fn the_largest_tenant_is_refused_first_through_every_member() {
 /// members at the same time. The members must recover once their stores have written the entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs a load for 10 s"]
-async fn full_logs_stop_no_cluster() {
+async fn the_cluster_recovers_after_the_logs_of_all_members_were_full() {
     let (disks, cluster) = start().await;
     cluster.leader().await;
     for disk in &disks {
         disk.set_capacity(disk.used() + ROOM_BYTES);
     }
     let key = "nothing/".repeat(DELETED_KEY_BYTES / 8);
-    let ended = Instant::now() + DELETING;
+    let ended = Instant::now() + DELETE_DURATION;
     let clients = (0..DELETERS).map(|client| {
         let (raw, key) = (cluster.raw(client % 3), key.clone());
         tokio::spawn(async move {

@@ -25,10 +25,10 @@ async fn flood(server: &Server, part: &str, puts: usize) -> Acknowledged {
     let write = async |writer| {
         let mut acknowledged = Vec::new();
         for key in (0..puts).map(|index| format!("{part}/{writer}/{index}")) {
-            let Ok(answer) = raw.put(put(&key, &value(&key))).await else {
+            let Ok(response) = raw.put(put(&key, &value(&key))).await else {
                 break;
             };
-            acknowledged.push((key, answer.header.unwrap().revision));
+            acknowledged.push((key, response.header.unwrap().revision));
         }
         acknowledged
     };
@@ -44,6 +44,8 @@ async fn check(raw: &Raw, acknowledged: &Acknowledged) {
     }
 }
 
+/// Writes until `fault` stops the server, and checks the acknowledged keys after two restarts.
+/// `power_cut` is the seed of a power cut before the first restart.
 async fn survives(fault: Fault, power_cut: Option<u64>) {
     eprintln!("{fault:?}, power cut: {power_cut:?}");
     let disk = FaultDisk::new();

@@ -19,7 +19,7 @@ const FORCE: &str = "--force-new-cluster";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts the server 44 times"]
-async fn a_start_that_ends_at_any_write_loses_nothing() {
+async fn a_start_that_is_interrupted_at_any_write_loses_no_data() {
     for error in [Errno::NOSPC, Errno::IO] {
         let disk = FaultDisk::new();
         let mut server = Server::start_with(disk.options());
@@ -46,7 +46,7 @@ async fn a_start_that_ends_at_any_write_loses_nothing() {
 /// The identity is written last in a first start.
 #[tokio::test]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn the_members_of_a_first_start_that_broke_off_do_not_count() {
+async fn the_member_list_of_an_interrupted_first_start_is_discarded() {
     let disk = FaultDisk::new();
     let options = ClusterOptions::new().steady().disk(0, &disk).missing(3);
     let mut cluster = Cluster::start(3, options);
@@ -54,7 +54,7 @@ async fn the_members_of_a_first_start_that_broke_off_do_not_count() {
     disk.inject(&Fault::failed_write("/identity", Errno::NOSPC));
     for flag in [alone.as_str(), FORCE] {
         let exit = cluster.try_restart_with(0, flag).unwrap_err();
-        assert!(exit.failed() && exit.says("identity: "), "{exit:#?}");
+        assert!(exit.failed() && exit.logged("identity: "), "{exit:#?}");
     }
     disk.heal();
 
@@ -67,7 +67,7 @@ async fn the_members_of_a_first_start_that_broke_off_do_not_count() {
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_member_joins_after_a_first_start_as_a_cluster_of_its_own_broke_off() {
+async fn a_member_can_join_a_cluster_after_its_own_bootstrap_was_interrupted() {
     let disk = FaultDisk::new();
     let mut cluster = Cluster::start(1, ClusterOptions::new().steady().disk(1, &disk));
     let (joiner, _) = cluster.add_unstarted(false).await;
@@ -84,7 +84,7 @@ async fn a_member_joins_after_a_first_start_as_a_cluster_of_its_own_broke_off() 
 
 #[tokio::test]
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
-async fn a_forced_first_start_that_broke_off_can_be_repeated() {
+async fn an_interrupted_first_start_with_force_new_cluster_can_be_repeated() {
     let disk = FaultDisk::new();
     let options = ClusterOptions::new().steady().disk(0, &disk).missing(3);
     let mut cluster = Cluster::start(3, options);

@@ -59,6 +59,8 @@ fn runs_a_script() {
     }
 }
 
+/// Executes one step of a script, such as `write FILE OFFSET LENGTH BYTE`. The step `hold` keeps a
+/// file open in `held`.
 fn take(step: &[&str], held: &mut Vec<File>) -> io::Result<()> {
     let open = |name: &str| {
         let mut options = OpenOptions::new();
@@ -95,7 +97,7 @@ fn contents(disk: &FaultDisk, name: &str) -> Option<Vec<u8>> {
 
 #[test]
 #[ignore = "slow: starts processes for 40 seeds"]
-fn what_was_synced_survives_and_the_rest_may() {
+fn a_power_cut_keeps_synced_data_and_may_keep_unsynced_data() {
     let mut lengths = Vec::new();
     for seed in 0..SEEDS {
         let disk = FaultDisk::new();
@@ -121,7 +123,7 @@ fn what_was_synced_survives_and_the_rest_may() {
 
 #[test]
 #[ignore = "slow: starts processes for 40 seeds"]
-fn names_survive_in_their_order_up_to_some_point() {
+fn a_power_cut_keeps_a_prefix_of_the_directory_changes() {
     let mut found = Vec::new();
     for seed in 0..SEEDS {
         let disk = FaultDisk::new();
@@ -146,6 +148,8 @@ fn names_survive_in_their_order_up_to_some_point() {
         let left = ["d/a", "b", "e/a", "f"].map(|name| contents(&disk, name));
         let text = left.map(|bytes| bytes.map(|bytes| String::from_utf8(bytes).unwrap()));
         let text = text.each_ref().map(Option::as_deref);
+        // The possible results: no rename, the first rename, both renames, or also the removal of
+        // `e`. The file `f` was never synced, so it may be empty or have zeros.
         match text {
             [Some("aaa"), Some("bbb"), None, None]
             | [Some("bbb"), None, None, None]
@@ -165,7 +169,7 @@ fn names_survive_in_their_order_up_to_some_point() {
 
 #[test]
 #[ignore = "slow: waits for checkpoints"]
-fn a_failed_sync_leaves_what_it_lost_readable_until_the_power_is_cut() {
+fn data_lost_by_a_failed_sync_stays_readable_until_a_power_cut() {
     for seed in 0..SEEDS {
         let disk = FaultDisk::new();
         run(&disk, &["write a 0 8192 a", "sync a", "sync ."]);
@@ -186,7 +190,7 @@ fn a_failed_sync_leaves_what_it_lost_readable_until_the_power_is_cut() {
 
 #[test]
 #[ignore = "slow: starts processes for 40 seeds"]
-fn a_block_whose_first_write_failed_is_of_no_use() {
+fn a_new_block_whose_first_sync_failed_also_loses_later_writes() {
     for seed in 0..SEEDS {
         let disk = FaultDisk::new();
         disk.inject(&Fault::failed_sync("/").times(2));
@@ -203,7 +207,7 @@ fn a_block_whose_first_write_failed_is_of_no_use() {
 
 #[test]
 #[ignore = "slow: starts processes for 40 seeds"]
-fn what_was_cut_off_does_not_come_back() {
+fn truncated_data_does_not_return_after_a_power_cut() {
     for seed in 0..SEEDS {
         let disk = FaultDisk::new();
         let steps = ["write a 0 20000 a", "sync a", "sync .", "truncate a 5000"];
@@ -219,7 +223,7 @@ fn what_was_cut_off_does_not_come_back() {
 
 #[test]
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
-fn a_disk_has_the_room_that_the_test_says() {
+fn writes_beyond_the_configured_capacity_fail() {
     let disk = FaultDisk::new();
     disk.set_capacity(1 << 20);
     let errors = run(
@@ -229,6 +233,7 @@ fn a_disk_has_the_room_that_the_test_says() {
             "write b 0 900000 b",
             // Blocks that are already allocated can be overwritten.
             "write a 0 900000 c",
+            // A removed file uses space until it is closed.
             "hold a",
             "remove a",
             "write c 0 900000 c",
@@ -250,7 +255,7 @@ fn a_disk_has_the_room_that_the_test_says() {
 
 #[test]
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
-fn zeros_keep_their_place_after_a_power_cut() {
+fn preallocated_zeros_still_use_space_after_a_power_cut() {
     let disk = FaultDisk::new();
     let steps = ["zeros a 2000000", "sync a", "sync ."];
     assert_eq!(run(&disk, &steps), [""; 0]);
@@ -263,7 +268,7 @@ fn zeros_keep_their_place_after_a_power_cut() {
 
 #[test]
 #[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
-fn a_change_behind_the_library_is_noticed() {
+fn a_change_that_bypasses_the_library_is_detected() {
     let disk = FaultDisk::new();
     run(&disk, &["write a 0 9000 a", "sync a", "write b 0 9000 b"]);
     assert_eq!(disk.unseen_changes(), [""; 0]);

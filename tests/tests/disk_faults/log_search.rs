@@ -5,16 +5,16 @@
 
 use super::{
     log_bytes,
-    log_growth::{CHECKPOINTS, LOG_BYTES_MAX},
+    log_growth::{CHECKPOINT_TIMEOUT, LOG_BYTES_MAX},
     random::number,
 };
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Guarded, Kind, Raw, eventually,
+    AuthServer, Kind, Raw, eventually,
     fault_disk::FaultDisk,
     password_of,
-    wire::{Against, IntoOp, cmp, del, get, put, txn},
+    wire::{CompareOperand, IntoOp, cmp, del, get, put, txn},
 };
 use pb::compare::CompareResult::{Equal, Greater, Less};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 const LOG_BYTES_PEAK: u64 = 768 << 20;
 const CLIENTS: usize = 8;
 /// Duration of one mixture: longer than the minimum interval between two checkpoints.
-const MIXTURE: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(20);
+const MIXTURE_DURATION: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Less than the maximum request size (1.5 MiB).
 const BYTES_MAX: usize = 1_400_000;
 /// Maximum number of leases per client.
@@ -40,6 +40,7 @@ const KINDS: usize = 13;
 struct Mixture {
     weights: [u32; KINDS],
     bytes: usize,
+    /// The depth of nested transactions.
     nesting: usize,
 }
 
@@ -59,6 +60,7 @@ impl Mixture {
         }
     }
 
+    /// Chooses a request type with a probability in proportion to its weight.
     fn kind(&self, random: &mut StdRng) -> usize {
         let mut at = random.random_range(0..self.weights.iter().sum());
         self.weights
@@ -83,7 +85,7 @@ impl Mixture {
             Bytes::new()
         };
         let result = [Equal, Greater, Less][random.random_range(0..3)];
-        let compare = cmp("a", result, Against::Value(value));
+        let compare = cmp("a", result, CompareOperand::Value(value));
         let mut arm = || -> Vec<pb::RequestOp> {
             (0..random.random_range(0..4))
                 .map(|_| {
@@ -100,10 +102,10 @@ impl Mixture {
 }
 
 /// Sends random requests until the deadline. Returns the number of successful responses.
-async fn ask(raw: Raw, mixture: Mixture, seed: u64, until: Instant) -> usize {
+async fn send_requests(raw: Raw, mixture: Mixture, seed: u64, until: Instant) -> usize {
     let mut random = StdRng::seed_from_u64(seed);
     let mut leases: Vec<i64> = Vec::new();
-    let mut answered = 0;
+    let mut completed = 0;
     while Instant::now() < until {
         let large = String::from_utf8(mixture.value().to_vec()).unwrap();
         let done = match mixture.kind(&mut random) {
@@ -150,9 +152,9 @@ async fn ask(raw: Raw, mixture: Mixture, seed: u64, until: Instant) -> usize {
                 auth.authenticate(request).await.is_ok()
             }
         };
-        answered += usize::from(done);
+        completed += usize::from(done);
     }
-    answered
+    completed
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -163,38 +165,38 @@ async fn no_mixture_of_requests_makes_the_log_longer_than_documented() {
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let guarded = Guarded::start_with(disk.options()).await;
-    guarded.root.put(put("a", "v")).await.unwrap();
-    let reader = guarded.user("reader", &[(Kind::Read, "a", "")]).await;
+    let auth_server = AuthServer::start_with(disk.options()).await;
+    auth_server.root.put(put("a", "v")).await.unwrap();
+    let reader = auth_server.user("reader", &[(Kind::Read, "a", "")]).await;
     let end = Instant::now() + Duration::from_secs(seconds);
     let mut peak = 0;
     while Instant::now() < end {
         let mixture = Mixture::choose(&mut random);
-        let until = Instant::now() + MIXTURE;
+        let until = Instant::now() + MIXTURE_DURATION;
         let clients: Vec<_> = (0..CLIENTS)
             .map(|_| {
                 let seed = random.random();
-                tokio::spawn(ask(reader.clone(), mixture.clone(), seed, until))
+                tokio::spawn(send_requests(reader.clone(), mixture.clone(), seed, until))
             })
             .collect();
-        let mut most = 0;
+        let mut max_bytes = 0;
         while Instant::now() < until {
-            most = log_bytes(&disk).max(most);
-            tokio::time::sleep(LOOK).await;
+            max_bytes = log_bytes(&disk).max(max_bytes);
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let mut answered = 0;
+        let mut completed = 0;
         for client in clients {
-            answered += client.await.unwrap();
+            completed += client.await.unwrap();
         }
         eprintln!(
-            "{mixture:?}: {answered} answers, the log took {} MiB",
-            most >> 20
+            "{mixture:?}: {completed} answers, the log took {} MiB",
+            max_bytes >> 20
         );
-        assert!(most <= LOG_BYTES_PEAK);
-        peak = most.max(peak);
+        assert!(max_bytes <= LOG_BYTES_PEAK);
+        peak = max_bytes.max(peak);
     }
     eprintln!("the log took {} MiB at most", peak >> 20);
-    eventually(CHECKPOINTS, "the log is cut", async || {
+    eventually(CHECKPOINT_TIMEOUT, "the log is cut", async || {
         (log_bytes(&disk) <= LOG_BYTES_MAX).then_some(())
     })
     .await;

@@ -1,5 +1,6 @@
 //! Tests of the real server on disks that fail, run full and lose power (`tests/src/fault_disk`).
 
+mod audit;
 mod backups;
 mod cluster;
 mod failed_sync;

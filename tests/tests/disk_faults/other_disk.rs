@@ -27,7 +27,7 @@ fn contents(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
-async fn what_is_on_a_disk_that_was_mounted_over_the_data_is_not_touched() {
+async fn a_disk_that_is_mounted_over_the_data_directory_is_not_modified() {
     let disk = SmallDisk::mount("600m");
     let mut server = Server::start_with(ServerOptions::new().data(disk.data()));
     let raw = server.raw().await;

@@ -28,15 +28,16 @@ const ROOM_BYTES_MAX: u64 = 100 << 20;
 
 /// Paths affected by faults, and the maximum number of calls before a fault starts. The store
 /// writes and syncs rarely.
-const PLACES: [(&str, u64); 4] = [("", 30), ("/log/", 30), ("/store/", 6), ("/segments", 2)];
+const FAULT_PATHS: [(&str, u64); 4] = [("", 30), ("/log/", 30), ("/store/", 6), ("/segments", 2)];
 
+/// The value of a numeric environment variable.
 pub(crate) fn number(name: &str) -> Option<u64> {
     env::var(name).ok()?.parse().ok()
 }
 
 /// Injects a random disk fault and returns its description.
 pub(crate) fn inject_fault(disk: &FaultDisk, random: &mut StdRng) -> String {
-    let (path, calls) = PLACES[random.random_range(0..PLACES.len())];
+    let (path, calls) = FAULT_PATHS[random.random_range(0..FAULT_PATHS.len())];
     let (after, times) = (random.random_range(0..calls), random.random_range(1..4));
     let fault = match random.random_range(0..9) {
         0..3 => return "no fault".to_owned(),
@@ -63,11 +64,11 @@ async fn acknowledged_writes_survive_faults_and_power_cuts() {
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut server = Server::start_with(disk.options().flag(SNAPSHOT_COUNT));
     let mut model = CrashModel::default();
     let mut round = 0;
-    while began.elapsed() < Duration::from_secs(seconds) {
+    while started_at.elapsed() < Duration::from_secs(seconds) {
         round += 1;
         let tenants = tenants_of(&server).await;
         let load = model.start_load(&tenants);
@@ -87,7 +88,7 @@ async fn acknowledged_writes_survive_faults_and_power_cuts() {
         server.kill();
         disk.heal();
         disk.set_capacity(0);
-        let witnessed = load.end().await;
+        let observations = load.end().await;
         if let Some(backup) = backup {
             backup.await.unwrap();
         }
@@ -95,7 +96,7 @@ async fn acknowledged_writes_survive_faults_and_power_cuts() {
         let cut = random.random_ratio(1, 3);
         eprintln!(
             "round {round}: {fault}; {:?} writes acknowledged in {moment:?}; ended by itself: {ended}; power cut: {cut}",
-            witnessed.writes(),
+            observations.writes(),
         );
         let unseen = disk.unseen_changes();
         assert!(unseen.is_empty(), "{unseen:#?}");
@@ -103,7 +104,7 @@ async fn acknowledged_writes_survive_faults_and_power_cuts() {
             disk.power_cut(random.random());
         }
         server.restart();
-        model.check(&tenants_of(&server).await, &witnessed).await;
+        model.check(&tenants_of(&server).await, &observations).await;
     }
 }
 
@@ -114,8 +115,8 @@ async fn save_snapshot(raw: Raw) {
         .clone()
         .snapshot(pb::SnapshotRequest {})
         .await;
-    if let Ok(answer) = call {
-        let mut stream = answer.into_inner();
+    if let Ok(response) = call {
+        let mut stream = response.into_inner();
         while let Ok(Some(_)) = stream.message().await {}
     }
 }

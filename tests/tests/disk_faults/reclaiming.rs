@@ -21,13 +21,13 @@ const VALUE_BYTES: usize = 128 << 10;
 const GROUPS: usize = 32;
 const DISK_MIB: usize = 1536;
 /// A whole disk may have to be copied.
-const RECOVERY: Duration = Duration::from_secs(120);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn key(number: usize) -> String {
     format!("{:02}/{number}", number % GROUPS)
 }
 
-/// It cannot be compressed.
+/// The value of row `number`, which cannot be compressed.
 fn value(number: usize) -> &'static [u8] {
     static RANDOM: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let mut bytes = vec![0; 2 * VALUE_BYTES];
@@ -45,7 +45,8 @@ async fn write(raw: &Raw, number: usize) -> Result<(), Status> {
     raw.put(request).await.map(drop)
 }
 
-/// Returns the number of rows that were all accepted.
+/// Writes up to `rows_max` rows, eight at a time. Returns the number of rows before the first batch
+/// with a refusal.
 async fn fill(raw: &Raw, rows_max: usize) -> usize {
     for first in (0..rows_max).step_by(8) {
         let written = join_all((first..first + 8).map(|number| write(raw, number))).await;
@@ -66,6 +67,7 @@ async fn keep(raw: &Raw, groups: usize) {
     raw.compact(revision(&deleted.header)).await.unwrap();
 }
 
+/// Checks that, of the first `rows` rows, exactly those in the first `groups` groups exist.
 async fn check(raw: &Raw, rows: usize, groups: usize) {
     for number in 0..rows {
         let found = raw.range(get(&key(number))).await.unwrap().kvs;
@@ -98,7 +100,8 @@ pub(crate) fn contains(path: &Path, text: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn deleting_and_compacting_brings_writes_back_on_a_full_disk() {
-    // Another program takes all that the member has left, and keeps it.
+    // `live_percent` is the part of the disk that the remaining rows take. With `has_filler`,
+    // another program takes all the space that the member has left, and keeps it.
     for (live_percent, has_filler) in [(0, true), (50, true), (70, false)] {
         let disk = SmallDisk::mount(&format!("{DISK_MIB}m"));
         let server = Server::start_with(ServerOptions::new().idle_neighbour().data(disk.data()));
@@ -122,13 +125,44 @@ async fn deleting_and_compacting_brings_writes_back_on_a_full_disk() {
         eprintln!("{rows} of {capacity} rows were accepted; {groups} of {GROUPS} groups stay");
         keep(&raw, groups).await;
         for number in rows..rows + 100 {
-            eventually(RECOVERY, "writes are back", async || {
+            eventually(RECOVERY_TIMEOUT, "writes are back", async || {
                 write(&raw, number).await.ok()
             })
             .await;
         }
         check(&raw, rows, groups).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: writes hundreds of megabytes"]
+async fn a_compaction_frees_space_if_the_disk_was_filled_while_the_store_lagged() {
+    const CAPACITY: u64 = 512 << 20;
+    let disk = FaultDisk::new();
+    disk.set_capacity(CAPACITY);
+    disk.set_foreign(70 << 20);
+    let server = Server::start_with(disk.options().idle_neighbour());
+    let raw = server.raw().await;
+    let mut rows = fill(&raw, CAPACITY as usize / VALUE_BYTES).await;
+    // These rows fit only after the log has returned its space, so it has none to return later.
+    while rows * VALUE_BYTES < 240 << 20 {
+        eventually(RECOVERY_TIMEOUT, "the disk takes more", async || {
+            write(&raw, rows).await.ok()
+        })
+        .await;
+        rows += 1;
+    }
+    disk.inject(&Fault::hung_write("/store/"));
+    disk.set_foreign(0);
+    // The loop ends when a put is refused, or waits for the store.
+    while let Ok(Ok(())) = tokio::time::timeout(Duration::from_secs(2), write(&raw, rows)).await {
+        rows += 1;
+    }
+    disk.set_foreign(CAPACITY - disk.used());
+    disk.heal();
+    keep(&raw, GROUPS / 2).await;
+    wait_until_writable(&raw).await;
+    check(&raw, rows, GROUPS / 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -183,6 +217,7 @@ async fn defragment_and_the_removal_of_a_tenant_erase_its_data_on_each_member() 
         assert_eq!(stored(member), [false, false, true, true]);
     }
 
+    // The removal of the tenant erases the second key and value, too.
     let name = "inside".to_owned();
     let delete = TenantDeleteRequest {
         name,
@@ -215,10 +250,10 @@ async fn the_removal_of_a_tenant_frees_its_files_on_a_disk_without_free_inodes()
     let segments = disk.data().join("store/generation-0/segments");
     let files = || fs::read_dir(&segments).unwrap().count();
     fill(&cluster.raw(0), 72).await;
-    // It returns when the rows are in their two segments.
+    // The defragmentation returns when the rows are in their two segments, of two files each.
     defragment(&cluster.raw(0)).await.unwrap();
     let before = files();
-    disk.fill_with_names();
+    disk.exhaust_inodes();
     let delete = TenantDeleteRequest {
         name: "inside".to_owned(),
         force: true,
@@ -236,8 +271,8 @@ async fn the_removal_of_a_tenant_frees_its_files_on_a_disk_without_free_inodes()
     assert!(files() <= before - 4);
 }
 
-async fn writes_come_back(raw: &Raw) {
-    eventually(RECOVERY, "writes are back", async || {
+async fn wait_until_writable(raw: &Raw) {
+    eventually(RECOVERY_TIMEOUT, "writes are back", async || {
         write(raw, 0).await.ok()
     })
     .await;
@@ -273,10 +308,10 @@ async fn tombstones_that_do_not_fit_on_the_disk_block_no_compaction() {
             }
             deleted.ok()
         };
-        eventually(RECOVERY, "the deletion is accepted", delete).await;
+        eventually(RECOVERY_TIMEOUT, "the deletion is accepted", delete).await;
     }
     raw.compact(raw.revision().await).await.unwrap();
-    writes_come_back(&raw).await;
+    wait_until_writable(&raw).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

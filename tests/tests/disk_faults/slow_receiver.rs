@@ -11,11 +11,11 @@ use holdfast_tests::{
 use std::time::{Duration, Instant};
 
 const DISK_BYTES: u64 = 1 << 30;
-const SYNC: Duration = Duration::from_secs(10);
+const SYNC_DELAY: Duration = Duration::from_secs(10);
 const VALUE_BYTES: usize = 500_000;
 const KEYS: usize = 40;
 /// Long enough to fill the disk several times with replaced data.
-const LOAD: Duration = Duration::from_secs(40);
+const LOAD_DURATION: Duration = Duration::from_secs(40);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: runs a load for 40 s"]
@@ -33,23 +33,24 @@ async fn a_slow_receiver_does_not_fill_the_leaders_disk() {
     let raw = cluster.raw(0);
     let values: Vec<_> = (0..KEYS).map(|_| random_value(VALUE_BYTES)).collect();
     cluster.kill(1);
-    let (begun, mut slowest, mut written, mut is_back) = (Instant::now(), Duration::ZERO, 0, false);
-    while begun.elapsed() < LOAD {
+    let (started_at, mut slowest, mut written, mut is_back) =
+        (Instant::now(), Duration::ZERO, 0, false);
+    while started_at.elapsed() < LOAD_DURATION {
         let mut request = put(&format!("k/{}", written % KEYS), "");
         request.value = values[written % KEYS].clone();
         let at = Instant::now();
-        let answer = eventually(PATIENCE, "a put is taken", async || {
+        let response = eventually(PATIENCE, "a put is taken", async || {
             raw.put(request.clone()).await.ok()
         })
         .await;
         slowest = slowest.max(at.elapsed());
         written += 1;
         if written % 100 == 0 {
-            let revision = answer.header.unwrap().revision;
+            let revision = response.header.unwrap().revision;
             raw.compact(revision).await.unwrap();
         }
-        if !is_back && begun.elapsed() > LOAD / 8 {
-            slow.inject(&Fault::slow_sync("/generation-", SYNC));
+        if !is_back && started_at.elapsed() > LOAD_DURATION / 8 {
+            slow.inject(&Fault::slow_sync("/generation-", SYNC_DELAY));
             cluster.launch(1);
             is_back = true;
         }

@@ -21,7 +21,7 @@ use std::{
 };
 
 const MEMBERS: usize = 3;
-/// In each of two tenants.
+/// The number of writers in each of two tenants.
 const WRITERS: usize = 3;
 const KEYS_PER_WRITER: u64 = 300;
 const VALUE_BYTES: usize = 20_000;
@@ -29,16 +29,16 @@ const VALUE_BYTES: usize = 20_000;
 const REVISIONS_KEPT: i64 = 1_000;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a restarted member to catch up.
-const CATCH_UP: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum lag of a member that has caught up.
-const LAG: Duration = Duration::from_secs(2);
-const ANSWER: Duration = Duration::from_secs(10);
+const LAG_MAX: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The last acknowledged number for each key.
 type Acknowledged = Arc<Mutex<HashMap<String, u64>>>;
 
 /// Writes increasing numbers to its own keys, rotating through the members.
-async fn write(writer: usize, members: Vec<Raw>, taken: Acknowledged, done: Arc<AtomicBool>) {
+async fn write(writer: usize, members: Vec<Raw>, accepted: Acknowledged, done: Arc<AtomicBool>) {
     let filler: String = (0..VALUE_BYTES)
         .map(|_| char::from(rand::random_range(b'0'..b'z')))
         .collect();
@@ -48,9 +48,9 @@ async fn write(writer: usize, members: Vec<Raw>, taken: Acknowledged, done: Arc<
         let key = format!("k/{writer}/{}", number % KEYS_PER_WRITER);
         let request = put(&key, &format!("{number} {filler}"));
         let member = &members[(writer + number as usize / 100) % members.len()];
-        match tokio::time::timeout(ANSWER, member.put(request)).await {
+        match tokio::time::timeout(WRITE_TIMEOUT, member.put(request)).await {
             Ok(Ok(_)) => {
-                taken.lock().unwrap().insert(key, number);
+                accepted.lock().unwrap().insert(key, number);
             }
             // The write may still take effect later.
             _ => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -63,12 +63,12 @@ async fn compact(members: Vec<Raw>, done: Arc<AtomicBool>) {
     while !done.load(Ordering::Relaxed) {
         tokio::time::sleep(COMPACTION_INTERVAL).await;
         for member in &members {
-            let Ok(Ok(status)) = tokio::time::timeout(ANSWER, member.status()).await else {
+            let Ok(Ok(status)) = tokio::time::timeout(WRITE_TIMEOUT, member.status()).await else {
                 continue;
             };
             let revision = status.header.map_or(0, |header| header.revision);
             let compaction = member.compact(revision - REVISIONS_KEPT);
-            if let Ok(Ok(_)) = tokio::time::timeout(ANSWER, compaction).await {
+            if let Ok(Ok(_)) = tokio::time::timeout(WRITE_TIMEOUT, compaction).await {
                 break;
             }
         }
@@ -77,22 +77,22 @@ async fn compact(members: Vec<Raw>, done: Arc<AtomicBool>) {
 
 async fn back_up(member: &Raw) -> Result<usize, tonic::Status> {
     let mut client = member.maintenance.clone();
-    let mut answer = client.snapshot(pb::SnapshotRequest {}).await?.into_inner();
+    let mut response = client.snapshot(pb::SnapshotRequest {}).await?.into_inner();
     let mut bytes = 0;
-    while let Some(message) = answer.message().await? {
+    while let Some(message) = response.message().await? {
         bytes += message.blob.len();
     }
     Ok(bytes)
 }
 
 /// Waits until a member has caught up with the others, under load.
-async fn in_step(cluster: &Cluster, member: usize) {
-    let begun = Instant::now();
+async fn wait_caught_up(cluster: &Cluster, member: usize) {
+    let started_at = Instant::now();
     let (here, other) = (cluster.admin(member), cluster.admin((member + 1) % MEMBERS));
-    eventually(CATCH_UP, "the member is in step", async || {
+    eventually(CATCH_UP_TIMEOUT, "the member is in step", async || {
         let target = other.status().await.ok()?.raft_index;
         let asked = Instant::now();
-        while asked.elapsed() < LAG {
+        while asked.elapsed() < LAG_MAX {
             let status = here.status().await.ok()?;
             if status.raft_applied_index >= target {
                 return Some(());
@@ -102,12 +102,12 @@ async fn in_step(cluster: &Cluster, member: usize) {
         None
     })
     .await;
-    eprintln!("m{member} is in step after {:?}", begun.elapsed());
+    eprintln!("m{member} is in step after {:?}", started_at.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite faults"]
-async fn members_on_small_disks_lose_nothing_and_need_no_hand() {
+async fn members_on_small_disks_lose_no_write_and_need_no_manual_repair() {
     let disks: Vec<_> = (0..MEMBERS).map(|_| SmallDisk::mount("1g")).collect();
     let seconds = number("HOLDFAST_FAULT_SECONDS").unwrap_or(if full_size() { 600 } else { 40 });
     let end = Instant::now() + Duration::from_secs(seconds);
@@ -122,13 +122,13 @@ async fn members_on_small_disks_lose_nothing_and_need_no_hand() {
     let done = Arc::new(AtomicBool::new(false));
     let (mut tasks, mut written) = (Vec::new(), Vec::new());
     for &tenant in cluster.tenants() {
-        let (roots, taken) = (cluster.clients(tenant, "root"), Acknowledged::default());
+        let (roots, accepted) = (cluster.clients(tenant, "root"), Acknowledged::default());
         tasks.push(tokio::spawn(compact(roots.clone(), done.clone())));
         for writer in 0..WRITERS {
-            let load = write(writer, roots.clone(), taken.clone(), done.clone());
+            let load = write(writer, roots.clone(), accepted.clone(), done.clone());
             tasks.push(tokio::spawn(load));
         }
-        written.push((tenant, taken));
+        written.push((tenant, accepted));
     }
     let mut member = 0;
     while Instant::now() < end {
@@ -139,11 +139,11 @@ async fn members_on_small_disks_lose_nothing_and_need_no_hand() {
         let saved = back_up(&raws[full]).await;
         eprintln!("a backup of m{full}: {saved:?} bytes");
         cluster.launch(away);
-        in_step(&cluster, away).await;
+        wait_caught_up(&cluster, away).await;
         disks[full].fill();
         tokio::time::sleep(turn / 6).await;
-        disks[full].relieve();
-        in_step(&cluster, full).await;
+        disks[full].remove_ballast();
+        wait_caught_up(&cluster, full).await;
         for index in 0..MEMBERS {
             let ended = cluster.wait_exit(index, Duration::ZERO);
             assert!(
@@ -158,16 +158,16 @@ async fn members_on_small_disks_lose_nothing_and_need_no_hand() {
         task.await.unwrap();
     }
     cluster.wait_healthy().await;
-    for (tenant, taken) in written {
-        check(&cluster, tenant, &taken).await;
+    for (tenant, accepted) in written {
+        check(&cluster, tenant, &accepted).await;
     }
 }
 
-async fn check(cluster: &Cluster, tenant: Tenant, taken: &Acknowledged) {
+async fn check(cluster: &Cluster, tenant: Tenant, accepted: &Acknowledged) {
     let root = cluster.client(tenant, 0, "root");
-    let taken = std::mem::take(&mut *taken.lock().unwrap());
-    eprintln!("{} keys were written", taken.len());
-    for (key, number) in taken {
+    let accepted = std::mem::take(&mut *accepted.lock().unwrap());
+    eprintln!("{} keys were written", accepted.len());
+    for (key, number) in accepted {
         let found = root.range(get(&key)).await.unwrap();
         let value = found.kvs.first().map_or(&[][..], |kv| &kv.value);
         let text = String::from_utf8_lossy(value);

@@ -1,5 +1,5 @@
-//! The same on a real kernel: ext4 on a thin volume that is temporarily full. Only root can mount
-//! one.
+//! Failed write-back on a real kernel, without the preload library: ext4 on a thin volume that is
+//! temporarily full. Only root can mount one.
 
 use holdfast_tests::{
     PATIENCE, Server, ServerOptions, ThinDisk,
@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 const VALUE_BYTES: usize = 60_000;
 /// Timeout until the volume is full. The kernel writes data back after some seconds.
-const FILLING: Duration = Duration::from_secs(90);
+const FILL_TIMEOUT: Duration = Duration::from_secs(90);
 const PUTS_AFTER: usize = 300;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root and mkfs.ext4"]
-async fn what_a_volume_lost_when_it_was_full_comes_back_from_the_log() {
+async fn rows_that_a_full_thin_volume_has_lost_are_replayed_from_the_log() {
     let disk = ThinDisk::mount("300m");
     // The log is on another disk and is not affected.
     let log = tempfile::tempdir().unwrap();
@@ -25,7 +25,8 @@ async fn what_a_volume_lost_when_it_was_full_comes_back_from_the_log() {
     let mut server = Server::start_with(options);
     let raw = server.raw().await;
     let mut taken = 0;
-    let begun = Instant::now();
+    let started_at = Instant::now();
+    // Whether the server has run into the full volume.
     let met = |server: &mut Server| {
         let lines = server.log().lines();
         let has_stopped = lines
@@ -35,11 +36,14 @@ async fn what_a_volume_lost_when_it_was_full_comes_back_from_the_log() {
         has_stopped || server.wait_exit(Duration::ZERO).is_some()
     };
     while !met(&mut server) {
-        assert!(begun.elapsed() < FILLING, "it did not meet the full volume");
+        assert!(
+            started_at.elapsed() < FILL_TIMEOUT,
+            "it did not meet the full volume"
+        );
         let mut request = put(&format!("a/{taken:06}"), "");
         request.value = random_value(VALUE_BYTES);
-        let answer = tokio::time::timeout(PATIENCE, raw.put(request)).await;
-        taken += usize::from(matches!(answer, Ok(Ok(_))));
+        let response = tokio::time::timeout(PATIENCE, raw.put(request)).await;
+        taken += usize::from(matches!(response, Ok(Ok(_))));
     }
     eprintln!("{taken} values were taken until a sync failed");
 

@@ -1,4 +1,4 @@
-//! `--audit-hash-key-file`.
+//! With `--audit-hash-key-file`, audit records have keyed hashes instead of key names.
 
 use crate::data::{ctl, ctl_of, run};
 use holdfast_tests::{
@@ -40,8 +40,9 @@ fn records_have_no_key_names_and_the_key_file_finds_them_in_each_tenant() {
 
     let found = |name: &str| -> Vec<serde_json::Value> {
         let grep = format!("audit grep --hashed-key={name} --hash-key-file=hash.key audit.log");
-        let said = outcome(&mut ctl(&site.path(""), &grep)).unwrap();
-        said.lines()
+        let output = outcome(&mut ctl(&site.path(""), &grep)).unwrap();
+        output
+            .lines()
             .map(|line| serde_json::from_str(line).unwrap())
             .collect()
     };

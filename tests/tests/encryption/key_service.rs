@@ -3,8 +3,9 @@
 use crate::data::{ctl_of, run};
 use holdfast_tests::{
     Log, outcome,
-    security::{Secured, Site},
+    security::{Site, TlsServer},
 };
+use rustix::process::Signal;
 use std::{
     thread,
     time::{Duration, Instant},
@@ -16,7 +17,7 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(60);
 /// A member, and the tenants whose data it must keep.
 pub(super) struct Member<'a> {
     site: &'a Site,
-    pub(super) secured: Secured<'a>,
+    pub(super) tls_server: TlsServer<'a>,
     tenants: Vec<&'static str>,
 }
 
@@ -24,7 +25,7 @@ impl<'a> Member<'a> {
     pub(super) fn start(site: &'a Site, flags: &[&str]) -> Self {
         let mut member = Self {
             site,
-            secured: site.strict(flags),
+            tls_server: site.strict(flags),
             tenants: Vec::new(),
         };
         member.add_tenant("first");
@@ -33,13 +34,23 @@ impl<'a> Member<'a> {
 
     /// Runs `holdfastctl` as the platform's administrator.
     pub(super) fn ctl(&self, arguments: &str) -> Result<String, String> {
-        outcome(&mut ctl_of(self.site, &self.secured, "default", arguments))
+        outcome(&mut ctl_of(
+            self.site,
+            &self.tls_server,
+            "default",
+            arguments,
+        ))
     }
 
     pub(super) fn add_tenant(&mut self, name: &'static str) {
         self.ctl(&format!("tenant create {name} --out={name}"))
             .unwrap();
-        run(self.site, &self.secured, name, &format!("put owner {name}"));
+        run(
+            self.site,
+            &self.tls_server,
+            name,
+            &format!("put owner {name}"),
+        );
         self.tenants.push(name);
     }
 
@@ -48,10 +59,22 @@ impl<'a> Member<'a> {
         assert_has(&self.ctl("encryption status -w json").unwrap(), key);
     }
 
+    /// Makes the member probe its root key now instead of within a minute, and waits for a text
+    /// in its log.
+    pub(super) fn probe_until(&self, text: &str) {
+        self.tls_server.server.signal(Signal::HUP);
+        wait_for(self.tls_server.server.log(), 0, text);
+    }
+
+    pub(super) fn status_has(&self, text: &str) -> bool {
+        let output = ctl_of(self.site, &self.tls_server, "default", "status -w json").output();
+        String::from_utf8_lossy(&output.unwrap().stdout).contains(text)
+    }
+
     /// Restarts the member while `repair` runs, and checks all tenants. The argument of `repair`
     /// waits for a text in the log of this start.
     pub(super) fn restart_during<T>(&mut self, repair: impl FnOnce(&dyn Fn(&str)) -> T) -> T {
-        let server = &mut self.secured.server;
+        let server = &mut self.tls_server.server;
         server.kill();
         let (log, mark) = (server.log().clone(), server.log().len());
         let repaired = thread::scope(|scope| {
@@ -59,16 +82,17 @@ impl<'a> Member<'a> {
             repair(&|text: &str| wait_for(&log, mark, text))
         });
         for name in &self.tenants {
-            assert_has(&run(self.site, &self.secured, name, "get owner"), name);
+            assert_has(&run(self.site, &self.tls_server, name, "get owner"), name);
         }
         repaired
     }
 
+    /// Asserts that a restart fails, and that the log names the `needed` root key and the `reason`.
     pub(super) fn fails_to_restart(&mut self, needed: &str, reason: &str) {
-        self.secured.server.kill();
-        let exit = self.secured.server.try_restart().unwrap_err();
-        let is_explained = exit.says(&format!("{needed} is needed")) && exit.says(reason);
-        assert!(exit.failed() && is_explained, "{exit:#?}");
+        self.tls_server.server.kill();
+        let exit = self.tls_server.server.try_restart().unwrap_err();
+        let is_explained = exit.logged(&format!("{needed} is needed")) && exit.logged(reason);
+        assert!(exit.code() == Some(80) && is_explained, "{exit:#?}");
     }
 }
 
@@ -86,6 +110,6 @@ pub(super) fn wait_until(what: &str, is_done: impl Fn() -> bool) {
 }
 
 #[track_caller]
-pub(super) fn assert_has(said: &str, text: &str) {
-    assert!(said.contains(text), "{said}");
+pub(super) fn assert_has(output: &str, text: &str) {
+    assert!(output.contains(text), "{output}");
 }

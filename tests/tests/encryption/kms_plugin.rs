@@ -5,6 +5,8 @@ use crate::kubernetes::BUILD_FLAGS;
 use holdfast_tests::{Running, go_build, holdfast_only, security::Site};
 use std::{os::unix::net::UnixStream, process::Command};
 
+/// Starts a plugin that encrypts with the first of `key_ids`, and decrypts with all of them.
+/// Without keys, it reports an outage.
 fn start_plugin(site: &Site, key_ids: &[&str]) -> Running {
     let (program, socket) = (site.path("kms-plugin"), site.path("kms.sock"));
     let plugin = Running::start(Command::new(program).arg(&socket).args(key_ids));
@@ -25,26 +27,38 @@ fn a_member_survives_outages_of_its_plugin_and_rotates_to_its_new_key() {
     let flag = format!("--encryption-key=kms:{}", site.path("kms.sock").display());
     let mut member = Member::start(&site, &[&flag]);
 
+    // Without the plugin, a running member serves, and a starting member waits.
     drop(plugin);
     member.add_tenant("stopped");
-    let plugin = member.restart_during(|says| {
-        says("Connection refused");
+    let plugin = member.restart_during(|wait_logged| {
+        wait_logged("Connection refused");
         start_plugin(&site, &["old"])
     });
 
+    // The member follows the plugin to a new key only if the plugin still has the member's key.
     drop(plugin);
-    let plugin = start_plugin(&site, &["new", "old"]);
-    member.rotate_to("kms key new");
+    let plugin = start_plugin(&site, &["unrelated"]);
+    member.probe_until("no such key");
+    drop(plugin);
+    let plugin = start_plugin(&site, &["scheduled", "old"]);
+    member.probe_until("kms key scheduled");
+    assert!(!member.tls_server.server.log().contains("kms key unrelated"));
 
     drop(plugin);
+    let plugin = start_plugin(&site, &["new", "scheduled"]);
+    member.rotate_to("kms key new");
+
+    // A start also waits while the plugin is unhealthy.
+    drop(plugin);
     let unhealthy = start_plugin(&site, &[]);
-    let plugin = member.restart_during(|says| {
-        says("the cloud is down");
+    let plugin = member.restart_during(|wait_logged| {
+        wait_logged("the cloud is down");
         drop(unhealthy);
         start_plugin(&site, &["new"])
     });
 
-    member.secured.server.kill();
+    // A start fails if a healthy plugin lacks the key.
+    member.tls_server.server.kill();
     drop(plugin);
     let _plugin = start_plugin(&site, &["other"]);
     member.fails_to_restart("kms key new", "no such key");

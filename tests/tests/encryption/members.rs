@@ -21,9 +21,9 @@ fn encryption(cluster: &Cluster, command: &str, succeeds: bool) -> String {
         ])
         .output()
         .unwrap();
-    let said = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
-    assert_eq!(ended.status.success(), succeeds, "{said}");
-    said
+    let output = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
+    assert_eq!(ended.status.success(), succeeds, "{output}");
+    output
 }
 
 async fn write(cluster: &Cluster, member: usize, key: &str) {
@@ -43,10 +43,15 @@ async fn a_serving_cluster_is_encrypted_member_by_member() {
         let data = cluster.member(member).data_dir().to_owned();
         let shows = |text: &[u8]| files(&data).values().any(|bytes| holds(bytes, text));
         check_value(&cluster.raw(member)).await;
-        let said = encryption(&cluster, "status", true);
-        assert_eq!(said.matches("not encrypted").count(), 3 - member, "{said}");
+        let output = encryption(&cluster, "status", true);
+        assert_eq!(
+            output.matches("not encrypted").count(),
+            3 - member,
+            "{output}"
+        );
         cluster.terminate(member);
         assert!(shows(VALUE.as_bytes()));
+        // The member's private keys must disappear from the disk, too.
         let seeds = ["token-key", "member-key", "audit-key"]
             .map(|name| std::fs::read(data.join(name)).unwrap());
         write(&cluster, (member + 1) % 3, "meanwhile").await;
@@ -71,10 +76,10 @@ async fn a_rotation_covers_learners_needs_no_quorum_and_names_absent_members() {
     cluster.add(true).await;
     // After this, the first member knows the learner's URL.
     write(&cluster, 0, "k").await;
-    let said = encryption(&cluster, "rotate", true);
+    let output = encryption(&cluster, "rotate", true);
     assert!(
-        said.matches("the same root key").count() == 3 && !said.contains("destroyed"),
-        "{said}"
+        output.matches("the same root key").count() == 3 && !output.contains("destroyed"),
+        "{output}"
     );
     keys.set(&[2, 1]);
     assert_eq!(
@@ -85,12 +90,14 @@ async fn a_rotation_covers_learners_needs_no_quorum_and_names_absent_members() {
     );
     assert!(encryption(&cluster, "rotate", true).contains("may be destroyed"));
 
+    // The stopped member still needs the old key, so the command fails and does not offer to
+    // destroy that key.
     cluster.kill(1);
     keys.set(&[3, 2]);
-    let said = encryption(&cluster, "rotate", false);
-    assert_eq!(said.matches("has a new root key").count(), 2, "{said}");
+    let output = encryption(&cluster, "rotate", false);
+    assert_eq!(output.matches("has a new root key").count(), 2, "{output}");
     assert!(
-        said.contains("m1: ") && !said.contains("destroyed"),
-        "{said}"
+        output.contains("m1: ") && !output.contains("destroyed"),
+        "{output}"
     );
 }

@@ -18,10 +18,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use tempfile::{NamedTempFile, TempDir};
 
-/// It has no repetitions, so compression leaves it as it is.
+/// A value without repetitions, so that compression cannot hide it from a search.
 const VALUE: &str = "planted-Zq81xKw5Rm";
 
-/// A file of root keys. Each key is one repeated byte.
+/// A file of root keys, of which the first is the current one. Each key is one repeated byte.
 struct KeyFile {
     folder: TempDir,
     path: PathBuf,

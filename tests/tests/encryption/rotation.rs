@@ -56,6 +56,7 @@ async fn a_rotation_needs_no_restart_and_rewrites_no_segment() {
     assert!(status(&admin).await.is_current);
     assert!(segments() == before);
 
+    // Now only the new key opens the data.
     server.kill();
     keys.set(&[1]);
     assert!(server.try_restart().unwrap_err().failed());

@@ -1,7 +1,7 @@
 //! Searches everything that members write for plaintext, and for repeated nonces.
 
 use crate::{
-    cluster::catchup::{cut, got_a_snapshot},
+    cluster::catchup::{assert_got_snapshot, cut},
     stolen_keys::{keyring, seed},
 };
 use holdfast_proto::etcdserverpb as pb;
@@ -20,11 +20,13 @@ use std::{
     process::Command,
 };
 
-// Nothing in these repeats, so compression leaves them as they are.
+// The texts that the tests write and search. They have no repetition that compression could
+// shorten.
 const VALUE: &str = "Zq8xLw2mXv5tJk7cHb3yNf9d";
 const KEY: &str = "Tc6gYd4sRp1aWe0uQi8oMz5h";
 const USER: &str = "Bn7vKx3jFs9lDy2wGr6eUt4q";
 const ROLE: &str = "Pm5zCh1kVa8fEo3iSg0bAj7r";
+/// The files with the seeds of a member's private keys.
 const SEEDS: [&str; 3] = ["token-key", "member-key", "audit-key"];
 
 type Files = Vec<(PathBuf, Vec<u8>)>;
@@ -93,6 +95,7 @@ impl Search {
     fn check(&self, files: &Files, seeds: &[&str]) {
         let mut found = Vec::new();
         for (path, bytes) in files {
+            // The audit log may name keys, users and roles, but no values or secrets.
             let is_audit = path.iter().any(|part| part == "audit");
             for (secret, name) in &self.secrets {
                 let is_permitted = is_audit && [KEY, USER, ROLE].contains(name);
@@ -148,12 +151,14 @@ async fn ctl(folder: &Path, line: &str) {
     let run = async || {
         let mut command = Command::new(holdfastctl());
         command.envs(CTL_TIMEOUTS).env("TMPDIR", folder.join("tmp"));
-        let said = outcome(command.current_dir(folder).args(line.split_whitespace()));
-        said.inspect_err(|error| eprintln!("{error}")).ok()
+        let output = outcome(command.current_dir(folder).args(line.split_whitespace()));
+        output.inspect_err(|error| eprintln!("{error}")).ok()
     };
     eventually(3 * PATIENCE, line, run).await;
 }
 
+/// Searches all files that a cluster leaves. Without encryption, the search must find the planted
+/// texts, which shows that the search works.
 async fn search_cluster(is_encrypted: bool) {
     let folder = tempfile::tempdir().unwrap();
     let (folder, mut search) = (folder.path(), Search::new(is_encrypted));
@@ -194,9 +199,10 @@ async fn search_cluster(is_encrypted: bool) {
         .await;
     }
 
+    // Search after a raft snapshot and a client's snapshot.
     cut(&cluster, leader).await;
     cluster.restart(behind);
-    got_a_snapshot(&cluster, behind);
+    assert_got_snapshot(&cluster, behind);
     fs::write(
         folder.join("all.db"),
         snapshot(&cluster.admin(leader)).await,
@@ -204,6 +210,7 @@ async fn search_cluster(is_encrypted: bool) {
     .unwrap();
     search.check_running(&cluster);
 
+    // Search the directories that both kinds of restore create.
     let keys = format!(
         "{backup_key} {}",
         cluster.encryption_key().unwrap_or_default()
@@ -223,6 +230,7 @@ async fn search_cluster(is_encrypted: bool) {
         search.check(&files(&folder.join(command)), &[]);
     }
 
+    // Search the directories of killed members, the archive, and temporary files.
     cluster.raw(leader).put(put(KEY, VALUE)).await.unwrap();
     for index in cluster.all() {
         cluster.kill(index);

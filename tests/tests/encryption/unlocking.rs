@@ -16,7 +16,7 @@ use std::{fs, os::unix::net::UnixDatagram, path::Path, process::Command};
 fn check_refused_unchanged(data: &Path, options: ServerOptions, text: &str) {
     let before = files(data);
     let exit = Server::refusal(options.data(data.to_owned()));
-    assert!(exit.failed() && exit.says(text), "{exit:#?}");
+    assert!(exit.failed() && exit.logged(text), "{exit:#?}");
     assert!(files(data) == before, "a file has changed: {text}");
 }
 
@@ -32,18 +32,21 @@ async fn a_wrong_or_missing_key_is_explained_and_changes_no_file() {
     check_refused_unchanged(&data, wrong.options(), wrong.path.to_str().unwrap());
     check_refused_unchanged(&data, plain.clone(), "is encrypted: give --encryption-key");
 
+    // A key file must not lie in the data directory, even behind a link.
     fs::copy(&right.path, data.join("inside.key")).unwrap();
     std::os::unix::fs::symlink(data.join("inside.key"), &wrong.path).unwrap();
     check_refused_unchanged(&data, wrong.options(), "which is inside");
     let backup_key = format!("--backup-key-file={}", wrong.path.display());
     check_refused_unchanged(&data, right.options().flag(backup_key), "which is inside");
+    // A key that is given in place of its path must not be logged.
     let digits = "5a".repeat(32);
     let exit = Server::refusal(ServerOptions::new().flag(format!("--encryption-key={digits}")));
     assert!(
-        exit.says("give the path") && !exit.says(&digits),
+        exit.logged("give the path") && !exit.logged(&digits),
         "{exit:#?}"
     );
 
+    // A missing keyring is not created anew.
     fs::rename(data.join("keyring"), data.join("saved")).unwrap();
     fs::remove_file(data.join("keyring-copy")).unwrap();
     for options in [right.options(), plain] {
@@ -161,8 +164,11 @@ async fn a_restore_encrypts_with_the_key_and_says_so_without_it() {
             "--data-dir",
             name,
         ]);
-        let said = outcome(restore.args(&flag)).unwrap();
-        assert!(said.contains(&format!("The directory is {name}")), "{said}");
+        let output = outcome(restore.args(&flag)).unwrap();
+        assert!(
+            output.contains(&format!("The directory is {name}")),
+            "{output}"
+        );
         let written = files(&server.folder().join(name));
         assert_eq!(
             written.values().any(|bytes| holds(bytes, VALUE.as_bytes())),

@@ -11,7 +11,7 @@ use std::process::Command;
 
 #[tokio::test]
 #[ignore = "needs vault"]
-async fn backups_go_on_while_vault_is_sealed_and_the_recovery_key_restores_them() {
+async fn backups_continue_while_vault_is_sealed_and_the_recovery_key_restores_them() {
     holdfast_only!();
     let (site, vault) = (Site::new(), Vault::start(free_port()));
     vault.run("secrets enable transit");
@@ -46,7 +46,7 @@ async fn backups_go_on_while_vault_is_sealed_and_the_recovery_key_restores_them(
     };
     let verify = format!("verify {key}");
     wait_until("the first manifest", || {
-        backup("verify").is_err_and(|said| said.contains("transit/backups version 1"))
+        backup("verify").is_err_and(|output| output.contains("transit/backups version 1"))
     });
 
     vault.run("operator seal");

@@ -6,200 +6,232 @@ use tonic::Code;
 pub(crate) struct Row {
     pub(crate) code: Code,
     pub(crate) text: &'static str,
-    pub(crate) how: How,
+    pub(crate) coverage: Coverage,
 }
 
-pub(crate) enum How {
+pub(crate) enum Coverage {
     /// A case of the test produces the error.
-    Here,
-    /// A healthy single node never returns the error. It needs other members (`cluster_members.rs`,
-    /// `cluster_errors.rs`), the loss of the leader, overload or a shutdown during a request.
+    SingleNode,
+    /// A healthy single node never returns the error. It needs other members (`cluster/members.rs`,
+    /// `cluster/errors.rs`), the loss of the leader, overload or a shutdown during a request.
     /// "Revision of auth store is old" never occurs, because tokens depend only on the state of
     /// their user.
-    NotAlone,
+    NeedsClusterOrFault,
 }
 
-use How::{Here, NotAlone};
+use Coverage::{NeedsClusterOrFault, SingleNode};
 
-const fn row(code: Code, text: &'static str, how: How) -> Row {
-    Row { code, text, how }
+const fn row(code: Code, text: &'static str, coverage: Coverage) -> Row {
+    Row {
+        code,
+        text,
+        coverage,
+    }
 }
 
 /// All rows in the order of the reference, without the prefix `etcdserver: `.
 pub(crate) const CATALOGUE: &[Row] = &[
-    row(Code::InvalidArgument, "key is not provided", Here),
-    row(Code::InvalidArgument, "key not found", Here),
-    row(Code::InvalidArgument, "value is provided", Here),
-    row(Code::InvalidArgument, "lease is provided", Here),
+    row(Code::InvalidArgument, "key is not provided", SingleNode),
+    row(Code::InvalidArgument, "key not found", SingleNode),
+    row(Code::InvalidArgument, "value is provided", SingleNode),
+    row(Code::InvalidArgument, "lease is provided", SingleNode),
     row(
         Code::InvalidArgument,
         "too many operations in txn request",
-        Here,
+        SingleNode,
     ),
     row(
         Code::InvalidArgument,
         "duplicate key given in txn request",
-        Here,
+        SingleNode,
     ),
-    row(Code::InvalidArgument, "invalid client api version", Here),
-    row(Code::InvalidArgument, "invalid sort option", Here),
+    row(
+        Code::InvalidArgument,
+        "invalid client api version",
+        SingleNode,
+    ),
+    row(Code::InvalidArgument, "invalid sort option", SingleNode),
     row(
         Code::InvalidArgument,
         "given member URLs are invalid",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
-    row(Code::InvalidArgument, "request is too large", Here),
-    row(Code::InvalidArgument, "user name is empty", Here),
-    row(Code::InvalidArgument, "role name is empty", Here),
+    row(Code::InvalidArgument, "request is too large", SingleNode),
+    row(Code::InvalidArgument, "user name is empty", SingleNode),
+    row(Code::InvalidArgument, "role name is empty", SingleNode),
     row(
         Code::InvalidArgument,
         "authentication failed, invalid user ID or password",
-        Here,
+        SingleNode,
     ),
-    row(Code::InvalidArgument, "permission not given", Here),
-    row(Code::InvalidArgument, "invalid auth management", Here),
+    row(Code::InvalidArgument, "permission not given", SingleNode),
+    row(Code::InvalidArgument, "invalid auth management", SingleNode),
     row(
         Code::InvalidArgument,
         "revision of auth store is old",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::InvalidArgument,
         "wrong downgrade target version format",
-        Here,
+        SingleNode,
     ),
     row(
         Code::InvalidArgument,
         "invalid downgrade target version",
-        Here,
+        SingleNode,
     ),
     row(
         Code::OutOfRange,
         "mvcc: required revision has been compacted",
-        Here,
+        SingleNode,
     ),
     row(
         Code::OutOfRange,
         "mvcc: required revision is a future revision",
-        Here,
+        SingleNode,
     ),
-    row(Code::OutOfRange, "too large lease TTL", Here),
+    row(Code::OutOfRange, "too large lease TTL", SingleNode),
     row(
         Code::ResourceExhausted,
         "mvcc: database space exceeded",
-        Here,
+        SingleNode,
     ),
-    row(Code::ResourceExhausted, "too many requests", NotAlone),
-    row(Code::NotFound, "requested lease not found", Here),
-    row(Code::NotFound, "member not found", NotAlone),
-    row(Code::FailedPrecondition, "lease already exists", Here),
+    row(
+        Code::ResourceExhausted,
+        "too many requests",
+        NeedsClusterOrFault,
+    ),
+    row(Code::NotFound, "requested lease not found", SingleNode),
+    row(Code::NotFound, "member not found", NeedsClusterOrFault),
+    row(Code::FailedPrecondition, "lease already exists", SingleNode),
     row(
         Code::FailedPrecondition,
         "member ID already exist",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::FailedPrecondition,
         "Peer URLs already exists",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::FailedPrecondition,
         "re-configuration failed due to not enough started members",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::FailedPrecondition,
         "can only promote a learner member",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::FailedPrecondition,
         "can only promote a learner member which is in sync with leader",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::FailedPrecondition,
         "too many learner members in cluster",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
-    row(Code::FailedPrecondition, "cluster ID mismatch", NotAlone),
-    row(Code::FailedPrecondition, "root user does not exist", Here),
+    row(
+        Code::FailedPrecondition,
+        "cluster ID mismatch",
+        NeedsClusterOrFault,
+    ),
+    row(
+        Code::FailedPrecondition,
+        "root user does not exist",
+        SingleNode,
+    ),
     row(
         Code::FailedPrecondition,
         "root user does not have root role",
-        Here,
+        SingleNode,
     ),
-    row(Code::FailedPrecondition, "user name already exists", Here),
-    row(Code::FailedPrecondition, "user name not found", Here),
-    row(Code::FailedPrecondition, "role name already exists", Here),
-    row(Code::FailedPrecondition, "role name not found", Here),
+    row(
+        Code::FailedPrecondition,
+        "user name already exists",
+        SingleNode,
+    ),
+    row(Code::FailedPrecondition, "user name not found", SingleNode),
+    row(
+        Code::FailedPrecondition,
+        "role name already exists",
+        SingleNode,
+    ),
+    row(Code::FailedPrecondition, "role name not found", SingleNode),
     row(
         Code::FailedPrecondition,
         "role is not granted to the user",
-        Here,
+        SingleNode,
     ),
     row(
         Code::FailedPrecondition,
         "permission is not granted to the role",
-        Here,
+        SingleNode,
     ),
     row(
         Code::FailedPrecondition,
         "authentication is not enabled",
-        Here,
+        SingleNode,
     ),
-    row(Code::FailedPrecondition, "not leader", NotAlone),
-    row(Code::FailedPrecondition, "not capable", NotAlone),
+    row(Code::FailedPrecondition, "not leader", NeedsClusterOrFault),
+    row(Code::FailedPrecondition, "not capable", NeedsClusterOrFault),
     row(
         Code::FailedPrecondition,
         "rpc not supported for learner",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
-    row(Code::FailedPrecondition, "bad leader transferee", Here),
+    row(
+        Code::FailedPrecondition,
+        "bad leader transferee",
+        SingleNode,
+    ),
     row(
         Code::FailedPrecondition,
         "cluster version not found during downgrade",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::FailedPrecondition,
         "cluster has a downgrade job in progress",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::FailedPrecondition,
         "no inflight downgrade job",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
-    row(Code::Cancelled, "watch canceled", NotAlone),
-    row(Code::Cancelled, "request canceled", NotAlone),
+    row(Code::Cancelled, "watch canceled", NeedsClusterOrFault),
+    row(Code::Cancelled, "request canceled", NeedsClusterOrFault),
     row(
         Code::DeadlineExceeded,
         "context deadline exceeded",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
-    row(Code::PermissionDenied, "permission denied", Here),
-    row(Code::Unauthenticated, "invalid auth token", Here),
-    row(Code::Unavailable, "no leader", NotAlone),
-    row(Code::Unavailable, "leader changed", NotAlone),
-    row(Code::Unavailable, "server stopped", NotAlone),
-    row(Code::Unavailable, "request timed out", NotAlone),
+    row(Code::PermissionDenied, "permission denied", SingleNode),
+    row(Code::Unauthenticated, "invalid auth token", SingleNode),
+    row(Code::Unavailable, "no leader", NeedsClusterOrFault),
+    row(Code::Unavailable, "leader changed", NeedsClusterOrFault),
+    row(Code::Unavailable, "server stopped", NeedsClusterOrFault),
+    row(Code::Unavailable, "request timed out", NeedsClusterOrFault),
     row(
         Code::Unavailable,
         "request timed out, possibly due to previous leader failure",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::Unavailable,
         "request timed out, possibly due to connection lost",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
     row(
         Code::Unavailable,
         "request timed out, waiting for the applied index took too long",
-        NotAlone,
+        NeedsClusterOrFault,
     ),
-    row(Code::Unavailable, "unhealthy cluster", NotAlone),
-    row(Code::DataLoss, "corrupt cluster", Here),
+    row(Code::Unavailable, "unhealthy cluster", NeedsClusterOrFault),
+    row(Code::DataLoss, "corrupt cluster", SingleNode),
 ];

@@ -3,10 +3,10 @@
 
 mod catalogue;
 
-use catalogue::{CATALOGUE, How};
+use catalogue::{CATALOGUE, Coverage};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, refused, watch_key,
+    AuthServer, Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, refused, watch_key,
     wire::{IntoOp, always, b, del, get, put, put_leased},
 };
 use std::collections::BTreeSet;
@@ -15,14 +15,19 @@ use tonic_prost::ProstCodec;
 
 /// The errors returned so far.
 #[derive(Default)]
-struct Produced(BTreeSet<(i32, String)>);
+struct ProducedErrors(BTreeSet<(i32, String)>);
 
-impl Produced {
+impl ProducedErrors {
     /// Records the error of the request `what`, which must be in the catalogue.
     #[track_caller]
-    fn take<T: std::fmt::Debug>(&mut self, what: &str, expected: &str, answer: Result<T, Status>) {
-        let status = match answer {
-            Ok(answer) => panic!("{what}: accepted: {answer:?}"),
+    fn take<T: std::fmt::Debug>(
+        &mut self,
+        what: &str,
+        expected: &str,
+        response: Result<T, Status>,
+    ) {
+        let status = match response {
+            Ok(response) => panic!("{what}: accepted: {response:?}"),
             Err(status) => status,
         };
         let text = status.message().strip_prefix("etcdserver: ");
@@ -36,8 +41,8 @@ impl Produced {
 }
 
 #[tokio::test]
-async fn every_row_that_a_single_node_can_produce() {
-    let mut produced = Produced::default();
+async fn a_single_node_returns_every_catalogued_error_that_needs_no_cluster() {
+    let mut produced = ProducedErrors::default();
     kv(&mut produced).await;
     txn(&mut produced).await;
     leases(&mut produced).await;
@@ -45,12 +50,12 @@ async fn every_row_that_a_single_node_can_produce() {
     auth(&mut produced).await;
     for row in CATALOGUE {
         let key = (i32::from(row.code), row.text.to_owned());
-        let expected = matches!(row.how, How::Here);
+        let expected = matches!(row.coverage, Coverage::SingleNode);
         assert_eq!(produced.0.contains(&key), expected, "{}", row.text);
     }
 }
 
-async fn kv(produced: &mut Produced) {
+async fn kv(produced: &mut ProducedErrors) {
     let server = Server::start();
     let raw = server.raw().await;
     let empty = "key is not provided";
@@ -123,11 +128,11 @@ async fn kv(produced: &mut Produced) {
     let mut request = tonic::Request::new(get("a"));
     let bytes = AsciiMetadataValue::try_from(&b"3.6\xff"[..]).unwrap();
     request.metadata_mut().insert("client-api-version", bytes);
-    let answer = raw.kv.clone().range(request).await;
-    produced.take("range", "invalid client api version", answer);
+    let response = raw.kv.clone().range(request).await;
+    produced.take("range", "invalid client api version", response);
 }
 
-async fn txn(produced: &mut Produced) {
+async fn txn(produced: &mut ProducedErrors) {
     let server = Server::start();
     let raw = server.raw().await;
     let too_many = always(vec![get("a").op(); 129]);
@@ -181,7 +186,7 @@ async fn txn(produced: &mut Produced) {
     produced.take("compare", "key is not provided", raw.txn(request).await);
 }
 
-async fn leases(produced: &mut Produced) {
+async fn leases(produced: &mut ProducedErrors) {
     let server = Server::start();
     let raw = server.raw().await;
     let grant = |ttl, id| pb::LeaseGrantRequest { ttl, id };
@@ -205,7 +210,7 @@ async fn leases(produced: &mut Produced) {
     produced.take("revoke", "requested lease not found", raw.revoke(0).await);
 }
 
-async fn maintenance(produced: &mut Produced) {
+async fn maintenance(produced: &mut ProducedErrors) {
     let server = Server::platform();
     let raw = server.raw().await;
     let mut maintenance = raw.maintenance.clone();
@@ -247,13 +252,13 @@ async fn maintenance(produced: &mut Produced) {
         ("3.7.0", "invalid downgrade target version"),
         ("4.0.0", "invalid downgrade target version"),
     ] {
-        let answer = maintenance.downgrade(validate(version)).await;
-        produced.take(version, expected, answer);
+        let response = maintenance.downgrade(validate(version)).await;
+        produced.take(version, expected, response);
     }
 }
 
-async fn auth(produced: &mut Produced) {
-    let server = Server::start_with(Guarded::options(ServerOptions::etcd()));
+async fn auth(produced: &mut ProducedErrors) {
+    let server = Server::start_with(AuthServer::options(ServerOptions::etcd()));
     let raw = server.raw().await;
     let off = "authentication is not enabled";
     produced.take("login", off, raw.authenticate("root", ROOT_PASSWORD).await);
@@ -316,7 +321,7 @@ async fn a_message_above_the_receive_limit_is_refused_with_grpcs_text() {
 }
 
 #[tokio::test]
-async fn the_request_limit_is_a_flag() {
+async fn the_request_size_limit_is_configurable() {
     let server = Server::start_with(ServerOptions::new().flag("--max-request-bytes=20000"));
     let raw = server.raw().await;
     raw.put(put("a", &"v".repeat(15_000))).await.unwrap();

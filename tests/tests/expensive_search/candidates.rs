@@ -5,11 +5,11 @@ use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
     Call, all_methods,
-    wire::{Against, IntoOp, always, b, cmp, del, del_range, put, range, txn},
+    wire::{CompareOperand, IntoOp, always, b, cmp, del, del_range, put, range, txn},
 };
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
-/// A transaction of nested transactions with these operations.
+/// A transaction with `outer` nested transactions, of which number n has the operations `ops(n)`.
 pub(crate) fn nested(outer: usize, ops: impl Fn(usize) -> Vec<pb::RequestOp>) -> Request {
     let inner = (0..outer).map(|at| always(ops(at)).op());
     Request::Keys(Call::Txn(always(inner.collect())))
@@ -27,14 +27,14 @@ pub(crate) fn known(from: &str, to: &str) -> Vec<Request> {
         prev_kv,
         ..del_range(from, to)
     };
-    let unequal = |value: Against| {
+    let unequal = |value: CompareOperand| {
         let one = cmp(from, CompareResult::NotEqual, value);
         pb::Compare {
             range_end: b(to),
             ..one
         }
     };
-    let compares = vec![unequal(Against::Value(b("w"))); 120];
+    let compares = vec![unequal(CompareOperand::Value(b("w"))); 120];
     let write = vec![put(from, "v").op()];
     let eight_times = |read: pb::RangeRequest| {
         let ops = [vec![read.op(); 8], write.clone()].concat();
@@ -85,7 +85,7 @@ pub(crate) fn known(from: &str, to: &str) -> Vec<Request> {
 }
 
 /// Reads of the keys in `[from, to)` of an old revision.
-pub(crate) fn of_the_past(from: &str, to: &str, revision: i64) -> Vec<Request> {
+pub(crate) fn old_revision_reads(from: &str, to: &str, revision: i64) -> Vec<Request> {
     let all = pb::RangeRequest {
         revision,
         ..range(from, to)
@@ -147,6 +147,7 @@ pub(crate) fn empty_fields(per_method: usize, random: &mut StdRng) -> Vec<Reques
         for field in fields.into_iter().take(per_method) {
             found.push(Request::Any {
                 path: path.clone(),
+                // A protobuf tag with the wire type for length-delimited fields, and the length 0.
                 message: [field << 3 | 2, 0].repeat(700_000).into(),
             });
         }
@@ -155,13 +156,13 @@ pub(crate) fn empty_fields(per_method: usize, random: &mut StdRng) -> Vec<Reques
 }
 
 /// Generates random requests for the keys of a user.
-pub(crate) struct Source {
+pub(crate) struct Generator {
     pub(crate) random: StdRng,
     pub(crate) keys: Keys,
     pub(crate) end: &'static str,
 }
 
-impl Source {
+impl Generator {
     pub(crate) fn request(&mut self) -> Request {
         match self.random.random_range(0..10) {
             0 => Request::Keys(Call::Range(self.range())),
@@ -195,9 +196,9 @@ impl Source {
     }
 
     /// A random limit, mostly 0, which means no limit.
-    fn some(&mut self, most: i64) -> i64 {
+    fn some(&mut self, max: i64) -> i64 {
         if self.one_in(4) {
-            self.random.random_range(0..most)
+            self.random.random_range(0..max)
         } else {
             0
         }
@@ -229,10 +230,10 @@ impl Source {
         }
     }
 
-    fn put(&mut self, most_bytes: usize) -> pb::PutRequest {
+    fn put(&mut self, max_bytes: usize) -> pb::PutRequest {
         // Mostly unique names, because a transaction must not write a key twice.
         let name = format!("{}/{}", self.key(), self.random.random::<u32>());
-        let length = self.random.random_range(0..=most_bytes);
+        let length = self.random.random_range(0..=max_bytes);
         pb::PutRequest {
             prev_kv: self.one_in(2),
             ..put(&name, &"v".repeat(length))
@@ -241,10 +242,10 @@ impl Source {
 
     fn compare(&mut self) -> pb::Compare {
         let against = match self.random.random_range(0..4) {
-            0 => Against::Version(self.random.random_range(0..3)),
-            1 => Against::Mod(self.random.random_range(0..2_000)),
-            2 => Against::Lease(0),
-            _ => Against::Value(b("v")),
+            0 => CompareOperand::Version(self.random.random_range(0..3)),
+            1 => CompareOperand::Mod(self.random.random_range(0..2_000)),
+            2 => CompareOperand::Lease(0),
+            _ => CompareOperand::Value(b("v")),
         };
         let result = match self.random.random_range(0..3) {
             0 => CompareResult::Equal,
@@ -257,6 +258,8 @@ impl Source {
         }
     }
 
+    /// A random transaction. `left` counts down the operations that all nesting levels may still
+    /// add.
     fn txn(&mut self, left: &mut u32, depth: u32) -> pb::TxnRequest {
         let compares = if self.one_in(3) {
             self.random.random_range(0..120)

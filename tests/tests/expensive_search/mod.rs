@@ -1,5 +1,5 @@
-//! Searches the single request that delays other tenants the most: some known candidates, and
-//! random requests. Also sends requests many at once that are short alone.
+//! Searches the single request that delays other tenants the most, among known candidates and
+//! random requests. Requests that are cheap alone are also sent many times at once.
 //!
 //! `HOLDFAST_SEARCH_SECONDS` sets how long random requests are tried (6; 600 with
 //! `HOLDFAST_FULL=1`). From a minute on, all messages of empty fields are tried instead of a sixth.
@@ -8,10 +8,12 @@
 mod candidates;
 
 use bytes::Bytes;
-use candidates::{Source, empty_fields, known, nested, of_the_past, writes_with_old_reads};
+use candidates::{
+    Generator, empty_fields, known, nested, old_revision_reads, writes_with_old_reads,
+};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_tests::{
-    Call, Guarded, Kind, Permission, ROOT_PASSWORD, Raw, RawWatch, ServerOptions, eventually,
+    AuthServer, Call, Kind, Permission, ROOT_PASSWORD, Raw, RawWatch, ServerOptions, eventually,
     full_size, holdfast_only, password_of, peak_rss_bytes, put_delay, watch_range,
     wire::{IntoOp, always, del_range, get, put_leased, range},
 };
@@ -26,7 +28,7 @@ const MIB: u64 = 1 << 20;
 /// The default of `--memory-budget-bytes`.
 const BUDGET_BYTES: u64 = 1_024 * MIB;
 /// Memory that a server may use in addition to the budget: its store, cache and buffers.
-const OTHER_BYTES: u64 = 400 * MIB;
+const OVERHEAD_BYTES: u64 = 400 * MIB;
 
 /// Number of keys in the store.
 const KEYS: usize = 100_000;
@@ -70,17 +72,17 @@ const SEARCHERS: [(&str, (&str, &str), Keys); 5] = [
     ("root", ("k/", "k/1"), Keys::short(0, KEYS)),
 ];
 /// Maximum delay of another client's put during one request, in CPU time of a debug build.
-const PUT_MAX: Duration = Duration::from_millis(100);
+const PUT_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// Number of keys that were deleted, so that only a read of an old revision finds them.
 const OLD_KEYS: usize = 200_000;
 /// Number of leases.
 const LEASES: i64 = 50_000;
 /// Number of identical requests that are sent at once.
-const AT_ONCE: usize = 50;
+const CONCURRENT_CALLS: usize = 50;
 
 /// Timeout for a stream without a response.
-const STREAM_TIME: Duration = Duration::from_millis(300);
+const STREAM_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Timeout for a command to be applied, which can exceed the timeout of its request.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -94,8 +96,9 @@ fn number(name: &str) -> Option<u64> {
 struct Keys {
     first: usize,
     count: usize,
-    /// Bytes after the number.
+    /// The number of bytes that follow the number in each key.
     name: usize,
+    /// The length of each value.
     value: usize,
 }
 
@@ -133,10 +136,10 @@ struct Bystander {
 }
 
 impl Bystander {
-    fn new(guarded: &Guarded, raw: Raw) -> Bystander {
+    fn new(auth_server: &AuthServer, raw: Raw) -> Bystander {
         Bystander {
             raw,
-            server_pid: guarded.server.pid(),
+            server_pid: auth_server.server.pid(),
         }
     }
 
@@ -213,8 +216,8 @@ impl Searcher {
             }
             Request::Any { path, message } => {
                 // A stream may not respond to this message.
-                let call = raw.call_anything(path, message.clone());
-                let call = async { drop(tokio::time::timeout(STREAM_TIME, call).await) };
+                let call = raw.call_by_path(path, message.clone());
+                let call = async { drop(tokio::time::timeout(STREAM_TIMEOUT, call).await) };
                 bystander.beside(call).await
             }
             Request::Repeated(call) => {
@@ -222,17 +225,17 @@ impl Searcher {
                     let call = call.clone();
                     async move { drop(call.by(&raw).await) }
                 };
-                bystander.beside(at_once(raw, AT_ONCE, send)).await
+                bystander.beside(at_once(raw, CONCURRENT_CALLS, send)).await
             }
             Request::Leases => {
                 assert_eq!(raw.leases().await.unwrap().len() as i64, LEASES);
                 // Decoding these responses would occupy both threads of the test. The bystander
                 // could then not send, and that time would count as a delay by the server.
                 let list = |raw: Raw| async move {
-                    let list = raw.call_anything(Rpc::LeaseLeases.path(), Bytes::new());
+                    let list = raw.call_by_path(Rpc::LeaseLeases.path(), Bytes::new());
                     assert!(list.await.unwrap().unwrap().len() as i64 > 4 * LEASES);
                 };
-                bystander.beside(at_once(raw, AT_ONCE, list)).await
+                bystander.beside(at_once(raw, CONCURRENT_CALLS, list)).await
             }
             Request::LeaseKeys(id) => {
                 let request = pb::LeaseTimeToLiveRequest {
@@ -240,10 +243,10 @@ impl Searcher {
                     keys: true,
                 };
                 let look = |raw: Raw| async move {
-                    let answer = raw.time_to_live(request).await;
-                    assert_eq!(answer.unwrap().keys.len(), LEASE_KEYS);
+                    let response = raw.time_to_live(request).await;
+                    assert_eq!(response.unwrap().keys.len(), LEASE_KEYS);
                 };
-                bystander.beside(at_once(raw, AT_ONCE, look)).await
+                bystander.beside(at_once(raw, CONCURRENT_CALLS, look)).await
             }
             Request::Revoke => {
                 let granted = raw.grant(pb::LeaseGrantRequest { ttl: 3_600, id: 0 });
@@ -295,13 +298,14 @@ impl Costs {
         self.0.push((cost, brief(request)));
     }
 
+    /// Prints the ten worst requests of the user `whose`, and asserts that none exceeds the limit.
     fn check(mut self, whose: &str) {
         self.0.sort_by_key(|(cost, _)| std::cmp::Reverse(*cost));
         eprintln!("{} requests of {whose}, and the worst:", self.0.len());
         for (cost, request) in self.0.iter().take(10) {
             eprintln!("{cost:?} {request}");
         }
-        assert!(self.0[0].0 < PUT_MAX, "{:?}", self.0[0]);
+        assert!(self.0[0].0 < PUT_DELAY_MAX, "{:?}", self.0[0]);
     }
 }
 
@@ -317,9 +321,13 @@ fn server_options(setup: ServerOptions) -> ServerOptions {
 }
 
 /// Adds a user who has a connection of its own: the requests of one connection wait for each other.
-async fn user_apart(guarded: &Guarded, name: &str, permissions: &[Permission<'_>]) -> Raw {
-    guarded.add_user(name, permissions).await;
-    let own = guarded.server.raw().await;
+async fn user_on_own_connection(
+    auth_server: &AuthServer,
+    name: &str,
+    permissions: &[Permission<'_>],
+) -> Raw {
+    auth_server.add_user(name, permissions).await;
+    let own = auth_server.server.raw().await;
     own.login(name, &password_of(name)).await.unwrap()
 }
 
@@ -333,13 +341,13 @@ async fn add_old_keys(root: &Raw) -> i64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes 225,000 keys and grants 50,000 leases"]
-async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
+async fn reads_of_deleted_keys_and_of_leases_do_not_delay_other_clients() {
     holdfast_only!();
     // All connections share one thread, which none of the requests may block.
     // Only in profile `etcd` can a user list the leases of others.
     let options = server_options(ServerOptions::etcd()).flag("--workers=1");
-    let guarded = Guarded::start_with(options).await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start_with(options).await;
+    let root = &auth_server.root;
     let revision = add_old_keys(root).await;
     let ids = Arc::new(AtomicI64::new(1));
     let grant = |raw: Raw| {
@@ -355,14 +363,14 @@ async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
     Keys::short(400_000, LEASE_KEYS).fill(root, 1).await;
 
     let searcher = Searcher {
-        raw: user_apart(&guarded, "reader", &[(Kind::Readwrite, "k/", "k0")]).await,
+        raw: user_on_own_connection(&auth_server, "reader", &[(Kind::Readwrite, "k/", "k0")]).await,
         range: ("k/", "k0"),
         keys: Keys::short(0, 0),
     };
     // Reads must not even delay their own tenant.
-    let bystander = Bystander::new(&guarded, root.clone());
+    let bystander = Bystander::new(&auth_server, root.clone());
     let mut costs = Costs::default();
-    let mut requests = of_the_past("k/0", "k/2", revision);
+    let mut requests = old_revision_reads("k/0", "k/2", revision);
     requests.extend([Request::Leases, Request::LeaseKeys(1)]);
     for request in requests {
         costs.add(&searcher, &bystander, &request).await;
@@ -372,11 +380,11 @@ async fn reads_of_deleted_keys_and_of_leases_hold_up_no_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes 215,000 keys"]
-async fn writes_with_old_reads_or_large_leases_hold_up_no_other_tenant() {
+async fn writes_with_old_reads_or_large_leases_delay_no_other_tenant() {
     holdfast_only!();
     let options = server_options(ServerOptions::new()).flag("--workers=1");
-    let guarded = Guarded::start_with(options).await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start_with(options).await;
+    let root = &auth_server.root;
     let revision = add_old_keys(root).await;
     // No single permission covers the keys of the lease.
     root.grant(pb::LeaseGrantRequest { ttl: 3_600, id: 2 })
@@ -390,11 +398,11 @@ async fn writes_with_old_reads_or_large_leases_hold_up_no_other_tenant() {
         (Kind::Readwrite, "k/60", "k/62"),
     ];
     let searcher = Searcher {
-        raw: user_apart(&guarded, "writer", &ranges).await,
+        raw: user_on_own_connection(&auth_server, "writer", &ranges).await,
         range: ("k/50", "k/51"),
         keys: first,
     };
-    let bystander = Bystander::new(&guarded, guarded.server.admin().await);
+    let bystander = Bystander::new(&auth_server, auth_server.server.admin().await);
     let mut costs = Costs::default();
     for request in writes_with_old_reads("k/0", "k/2", revision) {
         costs.add(&searcher, &bystander, &request).await;
@@ -409,25 +417,25 @@ async fn writes_with_old_reads_or_large_leases_hold_up_no_other_tenant() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite attacks"]
-async fn no_single_request_holds_up_others() {
+async fn no_single_request_delays_other_tenants() {
     holdfast_only!();
     let seconds = number("HOLDFAST_SEARCH_SECONDS").unwrap_or(if full_size() { 600 } else { 6 });
     let seed = number("HOLDFAST_SEED").unwrap_or_else(|| rand::rng().random());
     eprintln!("HOLDFAST_SEED={seed}");
 
-    let guarded = Guarded::start_with(server_options(ServerOptions::new())).await;
-    Keys::short(0, KEYS).fill(&guarded.root, 0).await;
+    let auth_server = AuthServer::start_with(server_options(ServerOptions::new())).await;
+    Keys::short(0, KEYS).fill(&auth_server.root, 0).await;
     let mut searchers = Vec::new();
     for (name, range, keys) in SEARCHERS {
         let raw = if name == "root" {
-            let own = guarded.server.raw().await;
+            let own = auth_server.server.raw().await;
             own.login(name, ROOT_PASSWORD).await.unwrap()
         } else {
-            user_apart(&guarded, name, &[(Kind::Readwrite, range.0, range.1)]).await
+            user_on_own_connection(&auth_server, name, &[(Kind::Readwrite, range.0, range.1)]).await
         };
         searchers.push((name, Searcher { raw, range, keys }));
     }
-    let bystander = Bystander::new(&guarded, guarded.server.admin().await);
+    let bystander = Bystander::new(&auth_server, auth_server.server.admin().await);
 
     for (whose, searcher) in &searchers {
         let mut costs = Costs::default();
@@ -444,7 +452,7 @@ async fn no_single_request_holds_up_others() {
             "root" => costs.add(searcher, &bystander, &Request::Compact).await,
             _ => {}
         }
-        let mut source = Source {
+        let mut source = Generator {
             random: StdRng::seed_from_u64(seed),
             keys: searcher.keys,
             end: searcher.range.1,
@@ -453,9 +461,9 @@ async fn no_single_request_holds_up_others() {
         while searcher.keys.name <= LONG_NAME_BYTES && Instant::now() < end {
             costs.add(searcher, &bystander, &source.request()).await;
         }
-        let peak = peak_rss_bytes(guarded.server.pid());
+        let peak = peak_rss_bytes(auth_server.server.pid());
         eprintln!("peak RSS {} MiB", peak / MIB);
         costs.check(whose);
-        assert!(peak < BUDGET_BYTES + OTHER_BYTES, "{} MiB", peak / MIB);
+        assert!(peak < BUDGET_BYTES + OVERHEAD_BYTES, "{} MiB", peak / MIB);
     }
 }

@@ -15,31 +15,34 @@ async fn withstands(cases: &[(&str, Vec<u8>, &[u16])]) {
     let memory = MemoryWatch::begin(&server);
     for client in client.versions() {
         for (path, body, statuses) in cases {
-            let answer = client.try_request("POST", path, body).await;
+            let response = client.try_request("POST", path, body).await;
             let start = String::from_utf8_lossy(&body[..body.len().min(60)]);
             let what = format!(
                 "{:?} {path} {start}… of {} bytes",
                 client.transport,
                 body.len()
             );
-            let answer = answer.unwrap_or_else(|error| panic!("{what}: {error}"));
-            assert!(statuses.contains(&answer.status), "{what}: {answer:.300?}");
+            let response = response.unwrap_or_else(|error| panic!("{what}: {error}"));
+            assert!(
+                statuses.contains(&response.status),
+                "{what}: {response:.300?}"
+            );
             // An error does not return the bomb to its sender.
             assert!(
-                answer.body.len() < 4_096,
+                response.body.len() < 4_096,
                 "{what}: {} bytes",
-                answer.body.len()
+                response.body.len()
             );
-            let result = outcome(json_of(answer.body.trim_end()));
-            assert_eq!(result.is_ok(), answer.status == 200, "{what}");
+            let result = outcome(json_of(response.body.trim_end()));
+            assert_eq!(result.is_ok(), response.status == 200, "{what}");
         }
     }
     // A million empty operations take 140 MiB once they are decoded, also over gRPC.
-    memory.grew_less_than(256 * MIB);
+    memory.assert_growth_below(256 * MIB);
     client.ok("kv/put", &pair("still", "served")).await;
 }
 
-/// A request for key `a` with further members.
+/// A request for key `a` with further JSON fields. The tests use `zz` as an unknown field.
 fn with(members: &str) -> Vec<u8> {
     format!(r#"{{"key":"YQ==",{members}}}"#).into_bytes()
 }
@@ -77,7 +80,7 @@ async fn deep_nesting_is_refused() {
 }
 
 #[tokio::test]
-async fn a_million_fields_or_items_fill_no_memory() {
+async fn a_million_fields_or_items_use_bounded_memory() {
     holdfast_only!();
     let different = |count| {
         (0..count)
@@ -203,15 +206,16 @@ async fn invalid_utf_8_and_base64_are_refused() {
     withstands(&cases).await;
 }
 
-/// Sends `start`, and then `piece` again and again.
+/// Sends `start`, and then `piece` again and again. Checks that the server ends the request.
 async fn endless(client: &Client, path: &str, start: &str, piece: &str) {
     eprintln!("{:?} {path} {start}{piece}…", client.transport);
     let mut stream = client.duplex(path).await;
     stream.send(start).await;
     let piece = stream.sender.framed(piece.repeat(16_384).as_bytes());
-    // The server may discard data for a moment after its refusal, so that this arrives.
+    // After a refusal, the server may read and discard data for a moment, so that the client
+    // receives the refusal.
     flood(&mut stream.sender, &piece, 16 * MIB).await;
-    // The answer can be lost when the server closes a connection on which data still arrives.
+    // The response can be lost when the server closes a connection on which data still arrives.
     if let Ok(Some(message)) = soon("a refusal", stream.try_next()).await {
         let code = outcome(message).unwrap_err().code();
         assert!(
@@ -222,7 +226,7 @@ async fn endless(client: &Client, path: &str, start: &str, piece: &str) {
 }
 
 #[tokio::test]
-async fn a_text_without_end_is_cut_off() {
+async fn an_endless_json_text_is_refused() {
     holdfast_only!();
     let (server, client) = start_with(ServerOptions::etcd(), &[]);
     let memory = MemoryWatch::begin(&server);
@@ -245,5 +249,5 @@ async fn a_text_without_end_is_cut_off() {
     let mut announced = client.begin("POST", "kv/put", Some(1 << 40)).await.unwrap();
     flood(&mut announced.sender, &[b' '; 65_536], 64 * MIB).await;
     assert_eq!(announced.head().await.status, 429);
-    memory.grew_less_than(100 * MIB);
+    memory.assert_growth_below(100 * MIB);
 }

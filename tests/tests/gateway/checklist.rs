@@ -1,4 +1,4 @@
-//! The 40 requests of `checklist.txt`, whose answers were recorded from etcd.
+//! The 40 requests of `checklist.txt`, whose responses were recorded from etcd.
 
 use super::{
     client::{Client, Transport, json_of, outcome},
@@ -26,18 +26,19 @@ async fn check_all(client: &Client, prefix: &str) {
         };
         let client = match timeout {
             "" => client.clone(),
-            // Longer than recorded, so that the messages precede it on a busy machine.
+            // Longer than the recorded timeout, so that the messages arrive before it expires on a
+            // busy machine.
             _ => client.header("Grpc-Timeout", "2S"),
         };
-        let answer = client.request(method, &path, body).await;
-        let found = shorten(&answer.body);
+        let response = client.request(method, &path, body).await;
+        let found = shorten(&response.body);
         // Holdfast may add what it serves to the text of a 404.
         let is_same = match expected {
             "404 page not found\n" => found.starts_with(expected),
             _ => found == expected,
         };
-        if answer.status.to_string() != status || !is_same {
-            let got = answer.status;
+        if response.status.to_string() != status || !is_same {
+            let got = response.status;
             wrong.push(format!(
                 "row {number}:\n  {got} {found}\n  {status} {expected}"
             ));
@@ -79,6 +80,7 @@ fn shorten(body: &str) -> String {
             // Some builds of etcd put a space after commas.
             return line.replace(", \"", ",\"");
         };
+        // `S` is an error within a stream, and `E` that of a unary call.
         let kind = if json_of(text)["error"].is_object() {
             'S'
         } else {
@@ -96,27 +98,27 @@ fn shorten(body: &str) -> String {
 }
 
 #[tokio::test]
-async fn all_40_requests_have_etcds_answers() {
+async fn all_40_requests_have_etcds_responses() {
     let (_server, client) = start_with(ServerOptions::new().without_users(), &[]);
     check_all(&client, "/v3/").await;
 }
 
 #[tokio::test]
-async fn the_answers_are_the_same_below_v3beta() {
+async fn the_responses_are_the_same_below_v3beta() {
     let (_server, client) = start_with(ServerOptions::new().without_users(), &[]);
     check_all(&client, "/v3beta/").await;
 }
 
 #[tokio::test]
-async fn the_answers_are_the_same_over_http_2_with_tls() {
+async fn the_responses_are_the_same_over_http_2_with_tls() {
     let site = site_with_server_named("server");
-    let secured = site.etcd(&[]);
-    let client = Client::tls(&site, secured.port, &site.nobody());
+    let tls_server = site.etcd(&[]);
+    let client = Client::tls(&site, tls_server.port, &site.nobody());
     check_all(&client.over(Transport::Http2), "/v3/").await;
 }
 
 #[tokio::test]
-async fn the_answers_are_the_same_over_plaintext_http_2() {
+async fn the_responses_are_the_same_over_plaintext_http_2() {
     holdfast_only!();
     let (_server, client) = start_with(ServerOptions::new().without_users(), &[]);
     check_all(&client.over(Transport::Http2), "/v3/").await;

@@ -16,8 +16,8 @@ use tokio::{
 /// The browser can reach nothing but this machine.
 const HOST_RULES: &str = "MAP evil.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1";
 
-/// Serves one connection to the attacker's host name. Only the page and its report stay with the
-/// attacker. All else reaches the server, as it would after the name is bound to its address.
+/// Serves one connection to the attacker's host name. Requests below `/v3/` are forwarded to the
+/// server at `port`, as after DNS rebinding. All others get the attacker's page.
 async fn serve(browser: TcpStream, port: u16, reports: mpsc::Sender<String>) -> io::Result<()> {
     let mut browser = BufReader::new(browser);
     let mut first = String::new();
@@ -25,7 +25,8 @@ async fn serve(browser: TcpStream, port: u16, reports: mpsc::Sender<String>) -> 
     if first.contains(" /v3/") {
         let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
         server.write_all(first.as_bytes()).await?;
-        // Otherwise the browser could send its report on this connection.
+        // Ask the server to close the connection. Otherwise the browser could reuse it for its
+        // report.
         let mut line = String::new();
         while line != "\r\n" {
             line.clear();
@@ -39,6 +40,7 @@ async fn serve(browser: TcpStream, port: u16, reports: mpsc::Sender<String>) -> 
             .await
             .map(drop);
     }
+    // Skip the headers. The body of a report is one line with the attacks that could read.
     let mut lines = (&mut browser).lines();
     while lines
         .next_line()
@@ -96,6 +98,7 @@ async fn attack(chromium: &Path, flags: &[&str]) -> (String, String) {
     );
     let read = within(6 * PATIENCE, "the page's report", reports.recv()).await;
     drop(browser);
+    // Each attack writes a key with its own name.
     let mut written = keys(&raw.range(everything()).await.unwrap());
     written.retain(|key| key != "secret");
     (written.join(" "), read.unwrap())

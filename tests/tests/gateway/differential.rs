@@ -1,5 +1,5 @@
 //! Sends the same random requests to this gateway and to that of a real etcd, and compares status
-//! and every field of the answers.
+//! and every field of the responses.
 //!
 //! The etcd is `ETCD_BIN`, or `etcd` on `PATH`. `HOLDFAST_SEED` repeats one run, and
 //! `HOLDFAST_DIFFERENTIAL_PROGRAMS` sets their number. [`normalize`] lists what is not compared.
@@ -25,12 +25,13 @@ fn normalize(value: &mut Value) {
             .flatten()
             .for_each(normalize);
     };
-    // Holdfast adds the member of etcd 3.5 to errors.
+    // Holdfast's errors repeat the message in the field `error`, as those of etcd 3.5 do.
     if members.get("error") == members.get("message") {
         members.remove("error");
     }
     // etcd has this field from 3.8.
     members.remove("leader_id");
+    // Of ids, tokens and remaining TTLs, only the JSON type is compared.
     let counts_down = members.contains_key("grantedTTL");
     for (name, member) in members {
         match &**name {
@@ -47,6 +48,7 @@ fn normalize(value: &mut Value) {
     }
 }
 
+/// Clients of the two servers, and the state of their comparison.
 struct Pair {
     /// Ours, then etcd's.
     clients: [Client; 2],
@@ -59,21 +61,22 @@ struct Pair {
 }
 
 impl Pair {
-    /// Sends a request with each server's client, compares the answers, and returns etcd's.
+    /// Sends a request with each server's client, compares the responses, and returns etcd's.
     async fn compare(&self, clients: &[Client; 2], path: &str, body: &str) -> Value {
-        let answer = async |client: &Client| {
-            let answer = client.post(path, body).await;
-            let mut message = json_of(&answer.body);
+        let response = async |client: &Client| {
+            let response = client.post(path, body).await;
+            let mut message = json_of(&response.body);
+            // Of an error in a stream, keep only the code and the message.
             if let Some(error) = message["error"].as_object() {
                 let code = error.get("code").or(error.get("grpc_code"));
                 message = json!({ "error": { "code": code, "message": error["message"] } });
             }
             normalize(&mut message);
             // etcd 3.4 has another status for a failed precondition.
-            let is_old_status = answer.status == 412 && !self.is_recent;
-            (if is_old_status { 400 } else { answer.status }, message)
+            let is_old_status = response.status == 412 && !self.is_recent;
+            (if is_old_status { 400 } else { response.status }, message)
         };
-        let (ours, theirs) = tokio::join!(answer(&clients[0]), answer(&clients[1]));
+        let (ours, theirs) = tokio::join!(response(&clients[0]), response(&clients[1]));
         // Holdfast checks the caller before the request, and etcd after it
         // (docs/reference/differences.md).
         let texts = [
@@ -83,7 +86,8 @@ impl Pair {
         ];
         let is_denied =
             |message: &Value| texts.iter().any(|text| message.to_string().contains(text));
-        // So it also refuses a transaction without any key, in which etcd finds nothing to check.
+        // So Holdfast also denies a transaction without any key, in which etcd finds nothing to
+        // check.
         let is_empty = path == "kv/txn" && !body.contains("\"key\"");
         let is_reordered =
             is_denied(&ours.1) && (theirs.0 != 200 || is_empty) && !is_denied(&theirs.1);
@@ -103,8 +107,8 @@ impl Pair {
         for _ in 0..REQUESTS {
             let (path, body) = generator.request();
             let clients = &callers[generator.below(callers.len())];
-            let answer = self.compare(clients, path, &body).await;
-            if let Some(revision) = answer["header"]["revision"].as_str() {
+            let response = self.compare(clients, path, &body).await;
+            if let Some(revision) = response["header"]["revision"].as_str() {
                 generator.revision = revision.parse().unwrap();
                 if path == "kv/compaction" {
                     self.compacted = generator.revision;
@@ -171,17 +175,19 @@ impl Pair {
         for name in ["root", "u"] {
             let mut clients = self.clients.clone();
             for client in &mut clients {
-                let answer = client
+                let response = client
                     .ok("auth/authenticate", &login(name).to_string())
                     .await;
-                *client = client.token(answer["token"].as_str().unwrap());
+                *client = client.token(response["token"].as_str().unwrap());
             }
+            // Four copies, so that most requests come from these two users.
             callers.extend(vec![clients; 4]);
         }
         callers
     }
 }
 
+/// Starts both servers, and compares them without and then with authentication.
 async fn compare_with(etcd: &Path, seed: u64) {
     let options = ServerOptions::etcd().flag("--bcrypt-cost=4");
     let servers = [options.clone(), options.binary(etcd.to_owned())].map(Server::start_with);
@@ -210,7 +216,7 @@ async fn compare_with(etcd: &Path, seed: u64) {
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn random_requests_have_the_same_answers_as_from_etcds_gateway() {
+async fn random_requests_have_the_same_responses_as_from_etcds_gateway() {
     let etcd = reference_etcd();
     let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
     let seeds = match number("HOLDFAST_SEED") {

@@ -6,7 +6,7 @@ use holdfast_proto::{
     v3electionpb::{self as pb, LeaderKey, election_client::ElectionClient},
 };
 use holdfast_tests::{
-    Carrier, Raw, Server,
+    MetadataChannel, Raw, Server,
     cluster::{Cluster, ClusterOptions},
     refused, soon,
     wire::{b, get, revision, values},
@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 const NOT_LEADER: &str = "election: not leader";
 
-fn service(raw: &Raw) -> ElectionClient<Carrier> {
+fn service(raw: &Raw) -> ElectionClient<MetadataChannel> {
     ElectionClient::new(raw.carrier.clone())
 }
 
@@ -28,8 +28,8 @@ pub(crate) async fn campaign(
 ) -> Result<pb::CampaignResponse, Status> {
     let (name, value) = (b(name), b(value));
     let request = pb::CampaignRequest { name, lease, value };
-    let answer = soon("an election", service(raw).campaign(request)).await;
-    Ok(answer?.into_inner())
+    let response = soon("an election", service(raw).campaign(request)).await;
+    Ok(response?.into_inner())
 }
 
 /// Campaigns in an election that has no leader.
@@ -67,10 +67,10 @@ pub(crate) async fn resign(raw: &Raw, leader: &LeaderKey) -> Result<(), Status> 
 }
 
 pub(crate) async fn leader(raw: &Raw, name: &str) -> Result<KeyValue, Status> {
-    let answer = service(raw)
+    let response = service(raw)
         .leader(pb::LeaderRequest { name: b(name) })
         .await;
-    Ok(answer?.into_inner().kv.unwrap())
+    Ok(response?.into_inner().kv.unwrap())
 }
 
 /// A call of Observe. It runs in a task, because etcd sends no headers before there is a leader.
@@ -137,6 +137,7 @@ async fn a_campaign_writes_its_value_and_a_second_one_replaces_it() {
         (revision(&first.header), first.leader),
         (2, Some(expected.clone()))
     );
+    // A repeated campaign writes only if its value differs.
     assert_eq!(win(&raw, "e", 1234, "A").await, expected);
     assert_eq!(raw.revision().await, 2);
     assert_eq!(win(&raw, "e", 1234, "B").await, expected);
@@ -146,6 +147,7 @@ async fn a_campaign_writes_its_value_and_a_second_one_replaces_it() {
         (b("B"), 1234, 3)
     );
 
+    // With lease 0, the server grants a lease of 60 seconds.
     let granted = win(&raw, "f", 0, "C").await;
     assert_eq!(granted.key, format!("f/{:x}", granted.lease));
     assert_eq!(raw.keep_alive(granted.lease).await.unwrap(), 60);
@@ -158,6 +160,7 @@ async fn proclaim_and_resign_need_the_create_revision_of_the_key() {
     grant(&raw, [1, 2]).await;
     let first = win(&raw, "e", 1, "A").await;
     let mut second = candidate(&raw, "e", 2).await;
+    // With a wrong revision, Proclaim fails, and Resign succeeds without effect.
     let stale = LeaderKey {
         rev: first.rev + 1,
         ..first.clone()
@@ -178,17 +181,17 @@ async fn proclaim_and_resign_need_the_create_revision_of_the_key() {
     };
     proclaim(&raw, &waiting, "C").await.unwrap();
     assert_eq!(values(&raw.range(get("e/2")).await.unwrap()), ["C"]);
-    second.still_waits().await;
+    second.assert_waiting().await;
     resign(&raw, &first).await.unwrap();
-    let won = second.answer().await.unwrap();
+    let won = second.response().await.unwrap();
     assert_eq!((revision(&won.header), won.leader), (3, Some(waiting)));
     refused(proclaim(&raw, &first, "D").await, Code::Unknown, NOT_LEADER);
 
     let missing = "\"leader\" field must be provided";
-    let answer = service(&raw).proclaim(pb::ProclaimRequest::default()).await;
-    refused(answer, Code::Unknown, missing);
-    let answer = service(&raw).resign(pb::ResignRequest::default()).await;
-    refused(answer, Code::Unknown, missing);
+    let response = service(&raw).proclaim(pb::ProclaimRequest::default()).await;
+    refused(response, Code::Unknown, missing);
+    let response = service(&raw).resign(pb::ResignRequest::default()).await;
+    refused(response, Code::Unknown, missing);
 }
 
 /// Holds an election in which the two candidates and the observer use these clients.
@@ -204,10 +207,11 @@ async fn observe_an_election([one, other, observing]: [&Raw; 3]) {
     for value in ["B", "C", "D"] {
         early.sees("e/1", value).await;
     }
+    // A new observer starts with the current value.
     let mut late = Observer::start(observing, "e");
     late.sees("e/1", "D").await;
     resign(one, &first).await.unwrap();
-    second.answer().await.unwrap();
+    second.response().await.unwrap();
     assert_eq!(leader(observing, "e").await.unwrap().key, "e/2");
     for observer in [&mut early, &mut late] {
         observer.sees("e/2", "2").await;
@@ -244,15 +248,15 @@ async fn the_service_and_etcdctl_elect_share_one_election() {
     let first = win(&raw, "e", 1, "the service").await;
     let program = etcdctl(&server, &["elect", "e", "the program"]);
     let listener = etcdctl(&server, &["elect", "--listen", "e"]);
-    listener.wait_says("the service");
+    listener.wait_for_line("the service");
     until_queued(&raw, "e", 2).await;
     let mut last = candidate(&raw, "e", 2).await;
     assert!(program.output.is_empty());
     resign(&raw, &first).await.unwrap();
-    program.wait_says("the program");
+    program.wait_for_line("the program");
     assert_eq!(leader(&raw, "e").await.unwrap().value, "the program");
-    last.still_waits().await;
+    last.assert_waiting().await;
     interrupt(&program);
-    last.answer().await.unwrap();
+    last.response().await.unwrap();
     assert_eq!(leader(&raw, "e").await.unwrap().key, "e/2");
 }

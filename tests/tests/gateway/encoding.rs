@@ -1,13 +1,14 @@
-//! How JSON spells each type of field, in requests and in answers.
+//! How JSON spells each type of field, in requests and in responses.
 
 use super::{b64, client::Client, key, pair, start, start_with};
 use holdfast_tests::{ServerOptions, is_reference};
 use serde_json::{Value, json};
 use tonic::Code;
 
+/// Checks that the JSON decoder refuses the body, and not a later step of the server.
 async fn malformed(client: &Client, path: &str, body: &str) {
     match client.call(path, body).await {
-        Ok(answer) => panic!("{body} was accepted: {answer}"),
+        Ok(response) => panic!("{body} was accepted: {response}"),
         Err(status) => {
             assert_eq!(status.code(), Code::InvalidArgument, "{body}: {status:?}");
             let is_later = status.message().starts_with("etcdserver: ");
@@ -33,8 +34,8 @@ async fn bytes_are_base64_of_either_alphabet_with_or_without_padding() {
         (r#""YWJj\n""#, "YWJj"),
     ] {
         client.ok("kv/put", &put(spelled)).await;
-        let answer = client.ok("kv/range", &key("a")).await;
-        assert_eq!(answer["kvs"][0]["value"], canonical, "{spelled}");
+        let response = client.ok("kv/range", &key("a")).await;
+        assert_eq!(response["kvs"][0]["value"], canonical, "{spelled}");
     }
     for text in [
         "+_8=",
@@ -76,8 +77,8 @@ async fn integers_are_strings_or_numbers_without_a_fraction() {
         ("9223372036854775807", "9223372036854775807"),
         (r#""-9223372036854775808""#, "-9223372036854775808"),
     ] {
-        let answer = client.ok("lease/timetolive", &query(spelled)).await;
-        assert_eq!(answer["ID"], canonical, "{spelled}");
+        let response = client.ok("lease/timetolive", &query(spelled)).await;
+        assert_eq!(response["ID"], canonical, "{spelled}");
     }
     let bare = "1.5 1e-1 1e19 9223372036854775808 -9223372036854775809 NaN 0x10 +1 01 1. .5 -";
     for spelled in bare.split(' ') {
@@ -92,6 +93,7 @@ async fn integers_are_strings_or_numbers_without_a_fraction() {
     for spelled in [r#""""#, r#"" 1""#, r#""1 ""#, "true", "[1]", "{}"] {
         malformed(&client, "lease/timetolive", &query(spelled)).await;
     }
+    // Member ids are unsigned: the largest one is decoded, but names no member.
     for spelled in ["-1", "18446744073709551616"] {
         malformed(&client, "cluster/member/promote", &query(spelled)).await;
     }
@@ -103,8 +105,8 @@ async fn integers_are_strings_or_numbers_without_a_fraction() {
 /// The keys that a read of all keys returns with these further fields.
 async fn keys_with(client: &Client, fields: &str) -> String {
     let body = format!(r#"{{"key":"AA==","range_end":"AA==",{fields}}}"#);
-    let answer = client.ok("kv/range", &body).await;
-    let kvs = answer["kvs"].as_array().into_iter().flatten();
+    let response = client.ok("kv/range", &body).await;
+    let kvs = response["kvs"].as_array().into_iter().flatten();
     String::from_utf8(kvs.flat_map(|kv| super::bytes_of(&kv["key"])).collect()).unwrap()
 }
 
@@ -114,6 +116,7 @@ async fn names_enums_booleans_and_null_are_read_as_in_etcd() {
     for name in ["a", "b"] {
         client.ok("kv/put", &pair(name, "1")).await;
     }
+    // `ab` means that the fields were ignored or had no effect.
     for (fields, keys) in [
         (r#""sort_order":"DESCEND""#, "ba"),
         (r#""sort_order":2"#, "ba"),
@@ -152,6 +155,7 @@ async fn names_enums_booleans_and_null_are_read_as_in_etcd() {
         )
         .await;
     }
+    // The fields are named `TTL` and `ID`, so these are ignored.
     let granted = client.ok("lease/grant", r#"{"ttl":600,"id":7}"#).await;
     assert!(granted["TTL"] != "600" && granted["ID"] != "7", "{granted}");
 }
@@ -169,13 +173,14 @@ async fn a_oneof_has_one_member_and_zero_counts_as_set() {
     ] {
         malformed(&client, "kv/txn", body).await;
     }
+    // A field that is `null` does not count as a second member of the oneof.
     let create = r#"{
         "compare":[{"key":"YQ==","target":"CREATE","create_revision":0,"version":null}],
         "success":[{"request_put":{"key":"YQ=="}}],"failure":null}"#;
-    let answer = client.ok("kv/txn", create).await;
-    assert_eq!(answer["succeeded"], true);
+    let response = client.ok("kv/txn", create).await;
+    assert_eq!(response["succeeded"], true);
     let put = json!([{ "response_put": { "header": { "revision": "2" } } }]);
-    assert_eq!(answer["responses"], put);
+    assert_eq!(response["responses"], put);
     assert!(client.ok("kv/txn", create).await["succeeded"].is_null());
 }
 
@@ -197,7 +202,7 @@ fn names(object: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn answers_have_the_names_and_types_of_the_proto_files() {
+async fn responses_have_the_names_and_types_of_the_proto_files() {
     let (server, client) = start_with(ServerOptions::platform(), &[]);
     let members = client.ok("cluster/member/list", "").await;
     let header = &members["header"];
@@ -212,6 +217,7 @@ async fn answers_have_the_names_and_types_of_the_proto_files() {
     assert_eq!(member["clientURLs"], json!([server.endpoint()]));
     assert_eq!(member["ID"], header["member_id"]);
 
+    // Integers of 64 bits are strings, and those of 32 bits are numbers.
     let status = client.ok("maintenance/status", "").await;
     let strings = "version dbSize dbSizeInUse dbSizeQuota raftIndex raftTerm raftAppliedIndex";
     for name in strings.split(' ') {
@@ -241,6 +247,7 @@ async fn answers_have_the_names_and_types_of_the_proto_files() {
         client.ok("auth/role/grant", &grant.to_string()).await;
     }
     let role = client.ok("auth/role/get", r#"{"role":"r"}"#).await;
+    // `READ` is the default value, so it is omitted.
     let permissions = json!([{ "key": "YQ==" }, { "permType": "READWRITE", "key": "Yg==" }]);
     assert_eq!(role["perm"], permissions);
 

@@ -7,7 +7,7 @@ use super::{
         websocket::{CONTINUATION, FIN, PING, TEXT, frame, frame_header},
     },
     key, pair, start,
-    streams::gauge_becomes,
+    streams::wait_for_gauge,
     watch,
 };
 use futures::future::join_all;
@@ -55,7 +55,7 @@ impl MemoryWatch {
     }
 
     #[track_caller]
-    pub(crate) fn grew_less_than(&self, bytes: usize) {
+    pub(crate) fn assert_growth_below(&self, bytes: usize) {
         let peak = peak_rss_bytes(self.pid);
         assert!(peak > 0, "the server has exited");
         let grown = peak.saturating_sub(self.before) as usize;
@@ -77,7 +77,7 @@ fn start_with_budget() -> (Server, Client) {
 }
 
 /// Checks that a client with another address is served.
-async fn others_are_served(client: &Client) {
+async fn assert_others_served(client: &Client) {
     for client in client.source([127, 0, 0, 2]).transports() {
         client.ok("kv/put", &pair("other", "1")).await;
     }
@@ -88,7 +88,7 @@ async fn unfinished(client: Client, path: &str, length: usize) -> Stream {
     let mut stream = client.duplex(path).await;
     let text = format!(r#"{{"key":"YQ==","value":"{}"#, "A".repeat(length));
     let bytes = match client.transport {
-        // With this length, the mask does not matter: the frame never ends.
+        // The frame announces more than is sent and never ends, so its payload needs no masking.
         Transport::WebSocket => [frame_header(FIN | TEXT, 2 * MIB as u64), text.into()].concat(),
         _ => stream.sender.framed(text.as_bytes()),
     };
@@ -98,7 +98,7 @@ async fn unfinished(client: Client, path: &str, length: usize) -> Stream {
 
 #[tokio::test]
 #[ignore = "slow: sends hundreds of megabytes"]
-async fn unfinished_bodies_fill_no_memory_and_hold_up_nobody() {
+async fn unfinished_bodies_use_bounded_memory_and_delay_no_other_client() {
     holdfast_only!();
     for transport in [Transport::Http1, Transport::Http2, Transport::WebSocket] {
         eprintln!("{transport:?}");
@@ -114,8 +114,8 @@ async fn unfinished_bodies_fill_no_memory_and_hold_up_nobody() {
             let begin = |path| unfinished(client.over(transport), path, 3 * MIB / 2);
             streams.extend(join_all(paths.map(begin)).await);
         }
-        others_are_served(&client).await;
-        memory.grew_less_than(2 * BUDGET_BYTES);
+        assert_others_served(&client).await;
+        memory.assert_growth_below(2 * BUDGET_BYTES);
     }
 }
 
@@ -124,6 +124,8 @@ async fn unfinished_bodies_fill_no_memory_and_hold_up_nobody() {
 async fn a_body_that_trickles_in_is_cut_off_after_a_minute() {
     holdfast_only!();
     let (_server, client) = start(&[]);
+    // Sends a byte per second until the server ends the request. With `is_in_frame`, the bytes
+    // belong to one unfinished WebSocket frame.
     let trickle = async |client: Client, path: &str, is_in_frame: bool| {
         let mut idle = client.watching("a").await;
         let mut stream = client.duplex(path).await;
@@ -154,7 +156,7 @@ async fn a_body_that_trickles_in_is_cut_off_after_a_minute() {
 }
 
 #[tokio::test]
-async fn large_answers_that_nobody_reads_fill_no_memory() {
+async fn large_responses_that_nobody_reads_use_bounded_memory() {
     holdfast_only!();
     for transport in [Transport::Http1, Transport::Http2, Transport::WebSocket] {
         eprintln!("{transport:?}");
@@ -162,22 +164,22 @@ async fn large_answers_that_nobody_reads_fill_no_memory() {
         let raw = server.raw().await;
         raw.put(put("a", &"v".repeat(MIB))).await.unwrap();
         let memory = MemoryWatch::begin(&server);
-        // Each answer has 11 MB.
+        // Each response has 11 MB.
         let reads = vec![format!(r#"{{"request_range":{}}}"#, key("a")); 8].join(",");
         let txn = format!(r#"{{"success":[{reads}]}}"#);
         let reader = client.over(transport);
         let streams = join_all((0..40).map(|_| reader.open("kv/txn", &txn))).await;
         memory.until_steady().await;
-        others_are_served(&client).await;
-        memory.grew_less_than(2 * BUDGET_BYTES);
+        assert_others_served(&client).await;
+        memory.assert_growth_below(2 * BUDGET_BYTES);
         drop(streams);
-        let answer = reader.ok("kv/txn", &txn).await;
-        assert_eq!(answer["responses"].as_array().unwrap().len(), 8);
+        let response = reader.ok("kv/txn", &txn).await;
+        assert_eq!(response["responses"].as_array().unwrap().len(), 8);
     }
 }
 
 #[tokio::test]
-async fn watchers_that_do_not_read_fill_no_memory_and_miss_no_event() {
+async fn watchers_that_do_not_read_use_bounded_memory_and_miss_no_event() {
     holdfast_only!();
     const EVENTS: usize = 40;
     let (server, client) = start_with_budget();
@@ -195,7 +197,8 @@ async fn watchers_that_do_not_read_fill_no_memory_and_miss_no_event() {
     for _ in 0..EVENTS {
         raw.put(put("a", &value)).await.unwrap();
     }
-    others_are_served(&client).await;
+    assert_others_served(&client).await;
+    // Keep one stream of each transport, and read all its events.
     let mut readers: Vec<_> = streams.into_iter().step_by(6).collect();
     let read_all = async |stream: &mut Stream| {
         let mut version = 0;
@@ -209,7 +212,7 @@ async fn watchers_that_do_not_read_fill_no_memory_and_miss_no_event() {
     };
     join_all(readers.iter_mut().map(read_all)).await;
     // Together, the events have 500 MB. The store needs some memory for the values, too.
-    memory.grew_less_than(3 * BUDGET_BYTES);
+    memory.assert_growth_below(3 * BUDGET_BYTES);
 }
 
 #[tokio::test]
@@ -219,6 +222,8 @@ async fn a_client_that_only_sends_is_slowed_or_disconnected() {
     let raw = server.raw().await;
     raw.put(put("a", &"v".repeat(10_000))).await.unwrap();
     let memory = MemoryWatch::begin(&server);
+    // Each flood is a stream and the bytes to repeat: pipelined requests, renewals, pings, and
+    // fragments of an endless message.
     let pipelined = http1::request(&client, "kv/range", &key("a")).into_bytes();
     let mut floods = vec![(http1::connection(&client).await, pipelined)];
     for client in client.streaming() {
@@ -241,8 +246,8 @@ async fn a_client_that_only_sends_is_slowed_or_disconnected() {
         join_all(floods.iter_mut().map(send)),
     )
     .await;
-    others_are_served(&client).await;
-    memory.grew_less_than(BUDGET_BYTES);
+    assert_others_served(&client).await;
+    memory.assert_growth_below(BUDGET_BYTES);
 }
 
 #[tokio::test]
@@ -260,9 +265,9 @@ async fn streams_that_are_reset_at_once_leave_nothing_behind() {
             }
         }
     }
-    others_are_served(&client).await;
-    gauge_becomes(&client, "etcd_debugging_mvcc_watch_stream_total", 0.0).await;
-    memory.grew_less_than(BUDGET_BYTES);
+    assert_others_served(&client).await;
+    wait_for_gauge(&client, "etcd_debugging_mvcc_watch_stream_total", 0.0).await;
+    memory.assert_growth_below(BUDGET_BYTES);
 }
 
 #[tokio::test]
@@ -286,16 +291,16 @@ async fn a_million_small_requests_on_one_connection_leak_nothing() {
     for _ in 0..batches {
         old.send(&pipelined).await;
         socket.sender.raw(&renewals).await.unwrap();
-        for answer in join_all((0..BATCH).map(|_| new.post("kv/range", &read))).await {
-            assert!(answer.body.contains(&value), "{answer:?}");
+        for response in join_all((0..BATCH).map(|_| new.post("kv/range", &read))).await {
+            assert!(response.body.contains(&value), "{response:?}");
             assert_eq!(
-                http1::next_answer(&mut old.receiver).await.body,
-                answer.body
+                http1::next_response(&mut old.receiver).await.body,
+                response.body
             );
             assert_eq!(socket.result().await["ID"], "1");
         }
     }
     // A leak of 32 bytes for each request of one transport would be noticed.
-    memory.grew_less_than(30 * MIB);
+    memory.assert_growth_below(30 * MIB);
     assert_eq!(raw.range(get("a")).await.unwrap().count, 1);
 }

@@ -1,4 +1,7 @@
 //! The Lock service over gRPC.
+//!
+//! A call creates the key `<name>/<lease in hex>`, and waits until no older key with that prefix
+//! exists.
 
 use holdfast_proto::{
     etcdserverpb as pb,
@@ -28,15 +31,15 @@ pub(crate) async fn grant(raw: &Raw, ids: impl IntoIterator<Item = i64>) {
 pub(crate) async fn lock(raw: &Raw, name: &str, lease: i64) -> Result<LockResponse, Status> {
     let mut client = LockClient::new(raw.carrier.clone());
     let name = b(name);
-    let answer = soon("a lock", client.lock(LockRequest { name, lease })).await;
-    Ok(answer?.into_inner())
+    let response = soon("a lock", client.lock(LockRequest { name, lease })).await;
+    Ok(response?.into_inner())
 }
 
-/// Returns the revision in the answer.
+/// Returns the revision in the response.
 pub(crate) async fn unlock(raw: &Raw, key: &str) -> Result<i64, Status> {
     let mut client = LockClient::new(raw.carrier.clone());
-    let answer = soon("an unlock", client.unlock(UnlockRequest { key: b(key) })).await;
-    Ok(revision(&answer?.into_inner().header))
+    let response = soon("an unlock", client.unlock(UnlockRequest { key: b(key) })).await;
+    Ok(revision(&response?.into_inner().header))
 }
 
 /// Waits until a key exists, or until it does not.
@@ -63,13 +66,13 @@ impl<T: Debug + Send + 'static> Waiter<T> {
         waiter
     }
 
-    /// Checks that there is no answer for a moment.
-    pub(crate) async fn still_waits(&mut self) {
-        let answer = tokio::time::timeout(Duration::from_millis(100), &mut self.0).await;
-        assert!(answer.is_err(), "answered before its turn: {answer:?}");
+    /// Checks that there is no response for a moment.
+    pub(crate) async fn assert_waiting(&mut self) {
+        let response = tokio::time::timeout(Duration::from_millis(100), &mut self.0).await;
+        assert!(response.is_err(), "answered before its turn: {response:?}");
     }
 
-    pub(crate) async fn answer(mut self) -> Result<T, Status> {
+    pub(crate) async fn response(mut self) -> Result<T, Status> {
         (&mut self.0).await.unwrap()
     }
 }
@@ -167,21 +170,22 @@ async fn waiters_get_the_lock_in_the_order_of_their_arrival() {
     // A new value does not move the holder to the end, and a compaction changes nothing.
     let rewrite = holdfast_tests::wire::put_leased("m/9", "x", 9);
     let rewritten = revision(&raw.put(rewrite).await.unwrap().header);
-    // In etcd, it can end a call that has just begun to wait.
+    // In etcd, a compaction can end a call that has just begun to wait.
     if !is_reference() {
         raw.compact(rewritten).await.unwrap();
     }
-    second.still_waits().await;
+    second.assert_waiting().await;
 
+    // The lock passes on after an unlock, a revoked lease, and a deleted key.
     let released = unlock(&raw, "m/9").await.unwrap();
-    let held = second.answer().await.unwrap();
+    let held = second.response().await.unwrap();
     assert_eq!((revision(&held.header), held.key), (released, b("m/3")));
-    third.still_waits().await;
+    third.assert_waiting().await;
     raw.revoke(3).await.unwrap();
-    third.answer().await.unwrap();
-    fourth.still_waits().await;
+    third.response().await.unwrap();
+    fourth.assert_waiting().await;
     raw.delete(del("m/7")).await.unwrap();
-    fourth.answer().await.unwrap();
+    fourth.response().await.unwrap();
 }
 
 #[tokio::test]
@@ -189,6 +193,7 @@ async fn every_older_key_below_the_name_blocks_and_no_other() {
     let server = Server::start();
     let raw = server.raw().await;
     grant(&raw, [1, 2]).await;
+    // Only `m/x` and `m/sub/1` are both below `m/` and older than the waiter's key.
     for key in ["m", "m.", "m0", "mm/1", "m/x"] {
         raw.put(put(key, "")).await.unwrap();
     }
@@ -196,9 +201,9 @@ async fn every_older_key_below_the_name_blocks_and_no_other() {
     let mut waiter = queue(&raw, "m", 2).await;
     raw.put(put("m/0 is younger", "")).await.unwrap();
     unlock(&raw, "m/sub/1").await.unwrap();
-    waiter.still_waits().await;
+    waiter.assert_waiting().await;
     raw.delete(del("m/x")).await.unwrap();
-    waiter.answer().await.unwrap();
+    waiter.response().await.unwrap();
 }
 
 #[tokio::test]
@@ -225,10 +230,10 @@ async fn the_service_and_etcdctl_lock_share_one_queue() {
     let mut last = queue(&raw, "m", 2).await;
     assert!(program.output.is_empty());
     unlock(&raw, "m/1").await.unwrap();
-    program.wait_says("m/");
-    last.still_waits().await;
+    program.wait_for_line("m/");
+    last.assert_waiting().await;
     interrupt(&program);
-    last.answer().await.unwrap();
+    last.response().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -239,6 +244,7 @@ async fn clients_of_three_members_exclude_each_other() {
     cluster.wait_healthy().await;
     grant(&cluster.raw(0), 1..=CLIENTS).await;
     cluster.raw(0).put(put("counter", "0")).await.unwrap();
+    // Without mutual exclusion, these reads and writes would lose increments.
     let count = async |lease: i64| {
         let raw = cluster.raw(lease as usize % 3);
         for _ in 0..ROUNDS {
@@ -263,13 +269,13 @@ async fn a_waiter_keeps_its_place_when_the_leader_fails() {
     lock(&cluster.raw(leader), "m", 1).await.unwrap();
     let mut second = queue(&one, "m", 2).await;
     let mut third = queue(&other, "m", 3).await;
-    second.still_waits().await;
+    second.assert_waiting().await;
     cluster.kill(leader);
     cluster.wait_healthy().await;
-    second.still_waits().await;
+    second.assert_waiting().await;
     unlock(&other, "m/1").await.unwrap();
-    second.answer().await.unwrap();
-    third.still_waits().await;
+    second.response().await.unwrap();
+    third.assert_waiting().await;
     one.revoke(2).await.unwrap();
-    third.answer().await.unwrap();
+    third.response().await.unwrap();
 }

@@ -1,6 +1,6 @@
 //! The JSON gateway (`/v3/…`) and the Lock and Election services.
 //!
-//! The expected answers are those of etcd 3.7, against which these tests also run
+//! The expected responses are those of etcd 3.7, against which these tests also run
 //! (`HOLDFAST_TEST_SERVER`). `HOLDFAST_FULL=1` makes the floods longer.
 
 mod authorization;
@@ -30,7 +30,9 @@ mod websocket;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use client::Client;
 use holdfast_certs::testing::TestLeaf;
-use holdfast_tests::{Guarded, ROOT_PASSWORD, Server, ServerOptions, password_of, security::Site};
+use holdfast_tests::{
+    AuthServer, ROOT_PASSWORD, Server, ServerOptions, password_of, security::Site,
+};
 use serde_json::Value;
 
 const MIB: usize = 1 << 20;
@@ -82,12 +84,12 @@ fn site_with_server_named(common_name: &str) -> Site {
     })
 }
 
-/// The token of `root`, or of a user of [`Guarded::add_user`].
-async fn token_of(guarded: &Guarded, user: &str) -> String {
+/// The token of `root`, or of a user of [`AuthServer::add_user`].
+async fn token_of(auth_server: &AuthServer, user: &str) -> String {
     let password = match user {
         "root" => ROOT_PASSWORD.to_owned(),
         _ => password_of(user),
     };
-    let nobody = guarded.anonymous();
+    let nobody = auth_server.anonymous();
     nobody.authenticate(user, &password).await.unwrap()
 }

@@ -6,7 +6,7 @@ use super::{
     paths::rows,
     start_with, watch,
 };
-use holdfast_tests::{HttpAnswer, ServerOptions, holdfast_only, security::Site};
+use holdfast_tests::{HttpResponse, ServerOptions, holdfast_only, security::Site};
 
 /// Profile `strict` on a plaintext port without authentication, so that only the checks of
 /// `Origin` and `Host` protect it.
@@ -14,6 +14,7 @@ pub(crate) const OPEN_STRICT: [&str; 2] = ["--profile=strict", "--initial-auth=f
 
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 const GOOD: &str = "https://good.example:8443";
+/// Origins that must not pass for [`GOOD`].
 const FOREIGN: [&str; 8] = [
     "https://evil.example",
     "http://good.example:8443",
@@ -25,12 +26,13 @@ const FOREIGN: [&str; 8] = [
     "null",
 ];
 
-fn has_cors(answer: &HttpAnswer) -> bool {
-    let mut names = answer.headers.iter().map(|(name, _)| name);
+fn has_cors(response: &HttpResponse) -> bool {
+    let mut names = response.headers.iter().map(|(name, _)| name);
     names.any(|name| name.starts_with("access-control-"))
 }
 
-async fn preflight(client: &Client) -> HttpAnswer {
+/// Sends the CORS request with which a browser asks whether it may post with a token.
+async fn preflight(client: &Client) -> HttpResponse {
     let asking = client.header("Access-Control-Request-Method", "POST");
     let asking = asking.header("Access-Control-Request-Headers", "authorization");
     asking.request("OPTIONS", "kv/put", "").await
@@ -45,17 +47,17 @@ async fn profile_etcd_permits_every_origin_by_default() {
     ]
     .concat()
     {
-        for answer in [
+        for response in [
             client.post("kv/put", &pair("a", "1")).await,
             client.post("kv/put", "{}").await,
             client.post("nope", "{}").await,
             client.head("watch", &watch("a")).await,
             preflight(&client).await,
         ] {
-            assert_eq!(answer.header(ALLOW_ORIGIN), Some("*"), "{answer:?}");
-            let methods = answer.header("access-control-allow-methods");
+            assert_eq!(response.header(ALLOW_ORIGIN), Some("*"), "{response:?}");
+            let methods = response.header("access-control-allow-methods");
             assert_eq!(methods, Some("POST, GET, OPTIONS, PUT, DELETE"));
-            let headers = answer.header("access-control-allow-headers");
+            let headers = response.header("access-control-allow-headers");
             assert_eq!(headers, Some("accept, content-type, authorization"));
         }
     }
@@ -64,32 +66,36 @@ async fn profile_etcd_permits_every_origin_by_default() {
 #[tokio::test]
 async fn profile_etcd_executes_the_requests_of_origins_that_are_not_listed() {
     let (_server, client) = start_with(ServerOptions::etcd(), &[&format!("--cors={GOOD}")]);
-    let answer = client
+    let response = client
         .header("Origin", GOOD)
         .post("kv/range", &key("a"))
         .await;
-    assert_eq!(answer.header(ALLOW_ORIGIN), Some(GOOD));
+    assert_eq!(response.header(ALLOW_ORIGIN), Some(GOOD));
     for origin in FOREIGN {
         let client = client.header("Origin", origin);
-        let answer = client.post("kv/put", &pair("a", "1")).await;
-        assert!(answer.status == 200 && !has_cors(&answer), "{answer:?}");
+        let response = client.post("kv/put", &pair("a", "1")).await;
+        assert!(
+            response.status == 200 && !has_cors(&response),
+            "{response:?}"
+        );
         client.over(Transport::WebSocket).watching("a").await;
     }
 }
 
 #[tokio::test]
-async fn profile_etcd_answers_only_the_hosts_of_its_whitelist() {
+async fn profile_etcd_serves_only_the_hosts_of_its_whitelist() {
     let (server, client) = start_with(ServerOptions::etcd(), &["--host-whitelist=good.example"]);
     for client in client.streaming() {
         for host in ["evil.example", "127.0.0.1", "good.example.evil.example"] {
-            let answer = client.host(host).head("kv/put", &pair("a", "1")).await;
-            assert_eq!(answer.status, 421, "{:?} {host}", client.transport);
+            let response = client.host(host).head("kv/put", &pair("a", "1")).await;
+            assert_eq!(response.status, 421, "{:?} {host}", client.transport);
         }
         client.host("good.example:1").watching("a").await;
     }
     assert_eq!(server.raw().await.revision().await, 1);
 }
 
+/// "Own" services are those that etcd does not have. For them, `--cors=*` is not enough.
 #[tokio::test]
 async fn own_services_serve_only_pages_whose_origin_is_named() {
     holdfast_only!();
@@ -100,23 +106,27 @@ async fn own_services_serve_only_pages_whose_origin_is_named() {
         assert_eq!(page.post("tenant/list", "{}").await.status, status);
         for page in client.header("Origin", FOREIGN[0]).streaming() {
             for row in rows().iter().filter(|row| row.is_own()) {
-                let answer = page.head(row.path, row.body).await;
-                assert_eq!(answer.status, 403, "{:?} {}", page.transport, row.path);
+                let response = page.head(row.path, row.body).await;
+                assert_eq!(response.status, 403, "{:?} {}", page.transport, row.path);
             }
         }
     }
 }
 
 /// Checks that no path, on no transport, does anything for this client.
-async fn all_get(status: u16, client: &Client) {
+async fn assert_all_paths_return(status: u16, client: &Client) {
     for client in client.streaming() {
         for row in rows() {
             for prefix in ["/v3/", "/v3beta/"] {
-                let answer = client
+                let response = client
                     .head(&format!("{prefix}{}", row.path), row.body)
                     .await;
-                assert_eq!(answer.status, status, "{:?} {}", client.transport, row.path);
-                assert!(!has_cors(&answer), "{answer:?}");
+                assert_eq!(
+                    response.status, status,
+                    "{:?} {}",
+                    client.transport, row.path
+                );
+                assert!(!has_cors(&response), "{response:?}");
             }
         }
     }
@@ -127,7 +137,7 @@ async fn cve_2018_1098_profile_strict_executes_nothing_for_a_web_page() {
     holdfast_only!();
     let (server, client) = start_with(ServerOptions::etcd(), &OPEN_STRICT);
     assert!(!has_cors(&client.post("kv/range", &key("a")).await));
-    all_get(403, &client.header("Origin", FOREIGN[0])).await;
+    assert_all_paths_return(403, &client.header("Origin", FOREIGN[0])).await;
     for origin in FOREIGN.into_iter().chain(["", "*", &server.endpoint()]) {
         let page = client.header("Origin", origin);
         assert!(!has_cors(&preflight(&page).await), "{origin}");
@@ -138,8 +148,12 @@ async fn cve_2018_1098_profile_strict_executes_nothing_for_a_web_page() {
             "multipart/form-data",
         ] {
             for client in page.header("Content-Type", kind).streaming() {
-                let answer = client.head("kv/put", &pair("a", "1")).await;
-                assert_eq!(answer.status, 403, "{:?} {origin} {kind}", client.transport);
+                let response = client.head("kv/put", &pair("a", "1")).await;
+                assert_eq!(
+                    response.status, 403,
+                    "{:?} {origin} {kind}",
+                    client.transport
+                );
             }
         }
     }
@@ -158,6 +172,7 @@ async fn profile_strict_serves_exactly_the_listed_origins() {
     );
     let good = client.header("Origin", GOOD);
     let mut pages: Vec<_> = FOREIGN.map(|origin| client.header("Origin", origin)).into();
+    // Two `Origin` headers are refused in either order.
     pages.push(good.header("Origin", FOREIGN[0]));
     pages.push(client.header("Origin", FOREIGN[0]).header("Origin", GOOD));
     for client in pages.iter().flat_map(Client::streaming) {
@@ -167,15 +182,15 @@ async fn profile_strict_serves_exactly_the_listed_origins() {
     for client in good.transports() {
         client.ok("kv/put", &pair("a", "1")).await;
     }
-    for answer in [
+    for response in [
         preflight(&good).await,
         good.post("kv/range", &key("a")).await,
     ] {
         assert_eq!(
-            (answer.status, answer.header(ALLOW_ORIGIN)),
+            (response.status, response.header(ALLOW_ORIGIN)),
             (200, Some(GOOD))
         );
-        assert_eq!(answer.header("vary"), Some("Origin"));
+        assert_eq!(response.header("vary"), Some("Origin"));
     }
 }
 
@@ -184,14 +199,16 @@ async fn profile_strict_serves_exactly_the_listed_origins() {
 async fn with_all_origins_permitted_a_page_cannot_use_the_browsers_certificate() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.strict(&["--cors=*"]);
-    let root = secured.root().await;
+    let tls_server = site.strict(&["--cors=*"]);
+    let root = tls_server.root().await;
     root.change_password("root", "a long password")
         .await
         .unwrap();
     let token = root.authenticate("root", "a long password").await.unwrap();
-    let program = Client::tls(&site, secured.port, &site.client("root"));
+    let program = Client::tls(&site, tls_server.port, &site.client("root"));
     let page = program.header("Origin", FOREIGN[0]);
+    // A request with an `Origin` needs a valid token. An empty or invalid token must not make the
+    // server fall back to the certificate.
     let mut pages = vec![page.clone(), page.header("Grpc-Metadata-Token", "")];
     pages.extend(["", "Bearer", "Bearer ", "garbage"].map(|token| page.token(token)));
     pages.push(page.header("Cookie", "token="));
@@ -210,14 +227,14 @@ async fn with_all_origins_permitted_a_page_cannot_use_the_browsers_certificate()
 }
 
 #[tokio::test]
-async fn cve_2018_1099_profile_strict_answers_only_its_own_host_names_in_plaintext() {
+async fn cve_2018_1099_profile_strict_serves_only_its_own_host_names_in_plaintext() {
     holdfast_only!();
     let advertised = "--advertise-client-urls=http://store.example:2379";
     let (server, client) = start_with(
         ServerOptions::etcd(),
         &[&OPEN_STRICT[..], &[advertised]].concat(),
     );
-    all_get(421, &client.host("evil.example:2379")).await;
+    assert_all_paths_return(421, &client.host("evil.example:2379")).await;
     for host in [
         "127.0.0.1.evil.example",
         "localhost.evil.example",
@@ -227,8 +244,8 @@ async fn cve_2018_1099_profile_strict_answers_only_its_own_host_names_in_plainte
     ] {
         let claiming = client.host(host).header("X-Forwarded-Host", "localhost");
         for client in claiming.streaming() {
-            let answer = client.head("kv/put", &pair("a", "1")).await;
-            assert_eq!(answer.status, 421, "{:?} {host}", client.transport);
+            let response = client.head("kv/put", &pair("a", "1")).await;
+            assert_eq!(response.status, 421, "{:?} {host}", client.transport);
         }
     }
     for client in [client.host(""), client.header("Host", "evil.example")] {
@@ -236,6 +253,7 @@ async fn cve_2018_1099_profile_strict_answers_only_its_own_host_names_in_plainte
         assert!([400, 421].contains(&status), "{status}");
     }
     assert_eq!(server.raw().await.revision().await, 1);
+    // `localhost`, IP addresses and the advertised name are served.
     for host in [
         "localhost",
         "localhost:1",
@@ -248,6 +266,7 @@ async fn cve_2018_1099_profile_strict_answers_only_its_own_host_names_in_plainte
         }
     }
 
+    // The whitelist permits another name.
     let (_server, client) = start_with(
         ServerOptions::etcd(),
         &[&OPEN_STRICT[..], &["--host-whitelist=proxy.example"]].concat(),

@@ -32,6 +32,8 @@ async fn a_misspelt_or_misplaced_dry_run_changes_nothing() {
     let client = Tenant::create(&site, &server, "a").await.client;
     let before = client.ok("access/export", "{}").await;
     let start = r#"{"spec":{"roles":[{"name":"r"}]}"#;
+    // Only the first request is a valid dry run. If the mistakes of the others were ignored, the
+    // role would be created.
     for (path, end, status) in [
         ("access/apply", r#","dry_run":true} "#, 200),
         ("access/apply", r#","dryrun":true}"#, 400),
@@ -39,8 +41,8 @@ async fn a_misspelt_or_misplaced_dry_run_changes_nothing() {
         ("access/apply", r#"}{"dry_run":true}"#, 400),
         ("access/apply?dry_run=true", "}", 400),
     ] {
-        let answer = client.post(path, &format!("{start}{end}")).await;
-        assert_eq!(answer.status, status, "{path} {end}: {answer:?}");
+        let response = client.post(path, &format!("{start}{end}")).await;
+        assert_eq!(response.status, status, "{path} {end}: {response:?}");
     }
     assert_eq!(client.ok("access/export", "{}").await, before);
 }
@@ -53,11 +55,11 @@ async fn headers_name_the_invalid_field_and_the_missing_role() {
     let a = Tenant::create(&site, &server, "a").await;
     for client in a.client.versions() {
         let body = r#"{"spec":{"users":[{"name":"u","roles":["unknown"]}]}}"#;
-        let answer = client.post("access/apply", body).await;
-        let field = answer.header("grpc-metadata-holdfast-field");
-        assert_eq!((answer.status, field), (400, Some("users[0].roles[0]")));
-        let answer = client.post("tenant/create", r#"{"name":"b"}"#).await;
-        let reason = answer.header("grpc-metadata-holdfast-denied");
-        assert!(answer.status == 403 && reason.is_some(), "{answer:?}");
+        let response = client.post("access/apply", body).await;
+        let field = response.header("grpc-metadata-holdfast-field");
+        assert_eq!((response.status, field), (400, Some("users[0].roles[0]")));
+        let response = client.post("tenant/create", r#"{"name":"b"}"#).await;
+        let reason = response.header("grpc-metadata-holdfast-denied");
+        assert!(response.status == 403 && reason.is_some(), "{response:?}");
     }
 }

@@ -31,6 +31,8 @@ pub(crate) struct Row {
 
 /// A valid request for each path. None of them waits, if they are sent in this order. The one that
 /// disables authentication is last.
+///
+/// The columns are the fields of [`Row`].
 const ROWS: &str = r#"
 kv/range KV/Range Keys {"key":"YQ=="}
 kv/put KV/Put Keys {"key":"YQ==","value":"MQ=="}
@@ -55,6 +57,9 @@ election/proclaim Election/Proclaim Keys {"leader":{"name":"ZQ==","key":"ZS8x","
 election/resign Election/Resign Keys {"leader":{"name":"ZQ==","key":"ZS8x","rev":1,"lease":1}}
 access/export Access/AccessExport Root {}
 access/apply Access/AccessApply Root {"spec":{"roles":[{"name":"y","limits":{"weight":2}}]}}
+access/revoke Access/Revoke Root {"targets":[{"serial":"1"}]}
+access/unrevoke Access/Unrevoke Root {"targets":[{"serial":"1"}]}
+access/revocations Access/ListRevocations Root {}
 access/whoami Access/WhoAmI User {}
 access/can-i Access/CanI User {"permission":{"key":"YQ=="}}
 access/who-can Access/WhoCan Root {"permission":{"key":"YQ=="}}
@@ -81,6 +86,7 @@ tenant/reset Tenants/TenantReset Root {"name":"x"}
 tenant/undelete Tenants/TenantUndelete Root {"name":"x"}
 tenant/move Tenants/TenantMove Root {"name":"x","action":"MOVE_ACTION_ABORT"}
 tenant/register-client-cas Tenants/TenantRegisterClientCas Root {"name":"x"}
+tenant/certificates Tenants/TenantCertificates Root {}
 tenant/get-own Tenants/TenantGetOwn Root {}
 tenant/set-client-cas Tenants/TenantSetClientCas Root {"client_ca_pem":"x"}
 tenant/audit Tenants/TenantAudit Root {}
@@ -116,6 +122,7 @@ auth/user/delete Auth/UserDelete Root {"name":"x"}
 auth/disable Auth/AuthDisable Root {}
 "#;
 
+/// The parsed [`ROWS`]. When the tests run against etcd, Holdfast's own services are left out.
 pub(crate) fn rows() -> Vec<Row> {
     let parse = |line: &'static str| {
         let cells: Vec<_> = line.splitn(4, ' ').collect();
@@ -178,28 +185,28 @@ fn references<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
 }
 
 /// Checks that each member of `value` is described by `schema`, with its type.
-fn check_schema(document: &Value, schema: &Value, value: &Value, place: &str) {
+fn check_schema(document: &Value, schema: &Value, value: &Value, location: &str) {
     if let Some(target) = schema["$ref"].as_str() {
         return check_schema(
             document,
             document.pointer(&target[1..]).unwrap(),
             value,
-            place,
+            location,
         );
     }
     let kind = match value {
         Value::Object(members) => {
             for (name, member) in members {
-                let place = format!("{place}.{name}");
+                let location = format!("{location}.{name}");
                 let of_map = schema.get("additionalProperties");
                 let schema = of_map.unwrap_or(&schema["properties"][name]);
-                check_schema(document, schema, member, &place);
+                check_schema(document, schema, member, &location);
             }
             "object"
         }
         Value::Array(items) => {
             for item in items {
-                check_schema(document, &schema["items"], item, place);
+                check_schema(document, &schema["items"], item, location);
             }
             "array"
         }
@@ -207,26 +214,28 @@ fn check_schema(document: &Value, schema: &Value, value: &Value, place: &str) {
         Value::Bool(_) => "boolean",
         _ => "integer",
     };
-    assert_eq!(schema["type"], kind, "{place}: {schema}");
+    assert_eq!(schema["type"], kind, "{location}: {schema}");
 }
 
 #[tokio::test]
-async fn openapi_json_describes_exactly_the_served_paths_and_their_answers() {
+async fn openapi_json_describes_exactly_the_served_paths_and_their_responses() {
     holdfast_only!();
     let (_server, client) = start(&[]);
-    let answer = client.request("GET", "/openapi.json", "").await;
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.header("content-type"), Some("application/json"));
-    let document = json_of(&answer.body);
+    let response = client.request("GET", "/openapi.json", "").await;
+    assert_eq!(response.status, 200);
+    assert_eq!(response.header("content-type"), Some("application/json"));
+    let document = json_of(&response.body);
     assert!(document["openapi"].as_str().unwrap().starts_with("3."));
     let described = document["paths"].as_object().unwrap().keys().cloned();
     let served = rows().into_iter().map(|row| format!("/v3/{}", row.path));
     assert_eq!(described.collect::<BTreeSet<_>>(), served.collect());
+    // Every reference resolves.
     let mut targets = Vec::new();
     references(&document, &mut targets);
     for target in targets {
         assert!(document.pointer(&target[1..]).is_some(), "{target}");
     }
+    // Each successful response matches its schema.
     for row in rows() {
         let operation = &document["paths"][format!("/v3/{}", row.path)]["post"];
         let schema = |of: &Value| of["content"]["application/json"]["schema"].clone();
@@ -236,14 +245,10 @@ async fn openapi_json_describes_exactly_the_served_paths_and_their_answers() {
             row.path
         );
         let mut stream = client.open(row.path, row.body).await;
-        let Some(answer) = stream.next().await else {
-            // The first records may not be written yet.
-            assert_eq!(row.path, "tenant/audit");
-            continue;
-        };
+        let response = stream.next().await.unwrap();
         if stream.head().await.status == 200 {
             let schema = schema(&operation["responses"]["200"]);
-            check_schema(&document, &schema, &answer, row.path);
+            check_schema(&document, &schema, &response, row.path);
         }
     }
 }
@@ -253,11 +258,11 @@ async fn an_unknown_path_says_what_is_served() {
     holdfast_only!();
     let (_server, client) = start(&[]);
     for path in ["nope", "kv/rangestream", "/v3alpha/kv/range"] {
-        let answer = client.post(path, "{}").await;
-        assert_eq!(answer.status, 404);
-        let link = answer.header("link").unwrap_or_default();
-        let tells = [link, &answer.body].map(|text| text.contains("/openapi.json"));
-        assert!(tells.contains(&true), "{answer:?}");
+        let response = client.post(path, "{}").await;
+        assert_eq!(response.status, 404);
+        let link = response.header("link").unwrap_or_default();
+        let tells = [link, &response.body].map(|text| text.contains("/openapi.json"));
+        assert!(tells.contains(&true), "{response:?}");
     }
 }
 

@@ -26,12 +26,15 @@ const ODD_VALUES: [&str; 12] = [
     "[]",
     r#""false""#,
 ];
-/// A double cannot hold it.
+/// A lease id that a double cannot hold exactly.
 const LARGE_ID: i64 = (1 << 53) + 1;
 
+/// The name of a field, and its value as JSON text.
 type Field = (&'static str, String);
+/// The path below `/v3/`, and the body.
 pub(crate) type Request = (&'static str, String);
 
+/// The source of requests for `differential.rs`. Most methods return a piece of JSON text.
 pub(crate) struct Generator {
     random: StdRng,
     /// Whether the other server is etcd 3.7 or later. 3.4 has another JSON decoder.
@@ -65,6 +68,7 @@ impl Generator {
         items[self.below(items.len())]
     }
 
+    /// One of the choices, in a random variant of base64. An old etcd gets only the standard one.
     fn bytes(&mut self, choices: &[&[u8]]) -> String {
         let bytes = self.pick(choices);
         let text = match if self.is_recent { self.below(8) } else { 7 } {
@@ -80,6 +84,7 @@ impl Generator {
         format!("\"{text}\"")
     }
 
+    /// The value in a random notation, with or without quotes.
     fn integer(&mut self, value: i64) -> String {
         let text = match if self.is_recent { self.below(8) } else { 7 } {
             0 => format!("{value}.0"),
@@ -94,12 +99,13 @@ impl Generator {
         }
     }
 
-    /// A number from 0 to `most`.
-    fn small(&mut self, most: usize) -> String {
-        let value = self.below(most + 1);
+    /// A number from 0 to `max`.
+    fn small(&mut self, max: usize) -> String {
+        let value = self.below(max + 1);
         self.integer(value as i64)
     }
 
+    /// One of the latest revisions, or the next one, which does not exist yet.
     fn some_revision(&mut self) -> String {
         let value = self.revision + 1 - self.below(12) as i64;
         self.integer(value.max(0))
@@ -110,6 +116,7 @@ impl Generator {
         self.integer(id)
     }
 
+    /// An enum value, by name or by number.
     fn variant(&mut self, names: &[&str], number: usize) -> String {
         match self.one_in(2) {
             true => format!("\"{}\"", names[number]),
@@ -122,7 +129,7 @@ impl Generator {
         self.variant(names, number)
     }
 
-    /// Adds each of these fields with a probability of one in `count`.
+    /// Adds each of these boolean fields with a probability of one in `count`.
     fn flags(&mut self, fields: &mut Vec<Field>, names: &[&'static str], count: usize) {
         for name in names {
             if self.one_in(count) {
@@ -131,7 +138,8 @@ impl Generator {
         }
     }
 
-    /// An object that means exactly these fields.
+    /// A valid object with these fields. Order, spelling and spaces vary, and it may have an
+    /// unknown field.
     fn exact(&mut self, mut fields: Vec<Field>) -> String {
         if self.one_in(10) {
             let unknown = self.pick(&["1", "null", r#"{"limit":["}",{}]}"#, r#""\u00e9\"""#]);
@@ -151,7 +159,7 @@ impl Generator {
         format!("{{{}}}", members.join(","))
     }
 
-    /// An object with these fields, which is sometimes damaged.
+    /// Like [`Self::exact`], but sometimes a field is repeated, missing or of the wrong type.
     fn object(&mut self, mut fields: Vec<Field>) -> String {
         if self.is_recent && !fields.is_empty() && self.one_in(12) {
             let index = self.below(fields.len());
@@ -164,6 +172,7 @@ impl Generator {
         self.exact(fields)
     }
 
+    /// A key, sometimes with a range end.
     fn interval(&mut self) -> Vec<Field> {
         let (key, end) = (self.pick(&KEYS), self.pick(&ENDS));
         let mut fields = vec![("key", self.bytes(&[key]))];
@@ -203,10 +212,11 @@ impl Generator {
         self.object(fields)
     }
 
+    /// `is_alone` is false for a put within a transaction.
     fn put(&mut self, is_alone: bool) -> String {
         let mut fields = vec![("key", self.bytes(&KEYS)), ("value", self.bytes(&VALUES))];
         if self.one_in(4) {
-            // Not those of the elections that the user without the role `root` takes part in.
+            // Avoid the leases 1 and 2, with which the ordinary user takes part in elections.
             let id = self.pick(&[3, LARGE_ID]);
             fields.push(("lease", self.integer(id)));
         }
@@ -266,7 +276,8 @@ impl Generator {
         self.object(fields)
     }
 
-    /// Leases have fixed ids and outlast the test, so that both servers keep the same ones.
+    /// A lease request. Leases have fixed ids and outlast the test, so that both servers keep the
+    /// same ones.
     fn of_leases(&mut self) -> Request {
         let mut fields = vec![("ID", self.lease())];
         let path = match self.below(10) {
@@ -283,7 +294,7 @@ impl Generator {
         (path, self.object(fields))
     }
 
-    /// Each name is used with one lease only, so that no call waits.
+    /// A Lock or Election request. Each name is used with one lease only, so that no call waits.
     fn of_recipes(&mut self) -> Request {
         let lease = self.below(3) + 1;
         let (name, key) = (format!("l{lease}"), format!("l{lease}/{lease}"));
@@ -319,7 +330,8 @@ impl Generator {
         vec![("key", key), ("range_end", end)]
     }
 
-    /// Users are never those that log in, so that tokens stay valid.
+    /// A request about users or roles. It never names a user that logs in, so that tokens stay
+    /// valid.
     fn of_users(&mut self) -> Request {
         let user = self.pick(&[r#""x""#, r#""\u00e9""#]).to_owned();
         let role = self.pick(&[r#""r""#, r#""r""#, r#""s""#]).to_owned();

@@ -2,7 +2,7 @@
 
 use super::{
     client::{Client, Transport},
-    credentials::carriers,
+    credentials::token_variants,
     key, pair,
     paths::rows,
     token_of, watch,
@@ -12,7 +12,7 @@ use holdfast_proto::{etcdserverpb as pb, v3lockpb::LockRequest};
 use holdfast_tests::{
     Kind::Readwrite,
     PATIENCE, ServerOptions, holdfast_only, http_get,
-    security::{audit::Audited, holds},
+    security::{audit::AuditedServer, holds},
     watch_key,
     wire::{IntoOp, always, b, del, get, put},
 };
@@ -73,14 +73,17 @@ fn requests() -> Vec<(&'static str, String, Vec<u8>)> {
 }
 
 /// Sends all requests for three callers to a new server; over gRPC if there is no transport.
-async fn serve_all(transport: Option<Transport>) -> Audited {
-    let audited = Audited::start_with(ServerOptions::etcd(), RULES, &[]).await;
-    let guarded = &audited.guarded;
-    guarded.add_user("u", &[(Readwrite, "a", "m")]).await;
-    let token = token_of(guarded, "u").await;
+async fn serve_all(transport: Option<Transport>) -> AuditedServer {
+    let audited = AuditedServer::start_with(ServerOptions::etcd(), RULES, &[]).await;
+    let auth_server = &audited.auth_server;
+    auth_server.add_user("u", &[(Readwrite, "a", "m")]).await;
+    let token = token_of(auth_server, "u").await;
     let rows = rows();
     for token in [None, Some("garbage"), Some(&*token)] {
-        let (mut raw, mut client) = (guarded.anonymous(), Client::plain(guarded.server.port()));
+        let (mut raw, mut client) = (
+            auth_server.anonymous(),
+            Client::plain(auth_server.server.port()),
+        );
         if let Some(token) = token {
             (raw, client) = (raw.with_token(token), client.token(token));
         }
@@ -93,7 +96,7 @@ async fn serve_all(transport: Option<Transport>) -> Audited {
                     .find(|row| row.path == path)
                     .unwrap()
                     .grpc_path();
-                let _ = raw.call_anything(&method, Bytes::from(protobuf)).await;
+                let _ = raw.call_by_path(&method, Bytes::from(protobuf)).await;
             }
         }
     }
@@ -101,8 +104,8 @@ async fn serve_all(transport: Option<Transport>) -> Audited {
 }
 
 /// The counters of calls, and the audit records without what differs from run to run.
-async fn traces(audited: &Audited) -> BTreeSet<String> {
-    let page = http_get(audited.guarded.server.port(), "/metrics")
+async fn traces(audited: &AuditedServer) -> BTreeSet<String> {
+    let page = http_get(audited.auth_server.server.port(), "/metrics")
         .await
         .body;
     let names = [
@@ -129,10 +132,11 @@ async fn traces(audited: &Audited) -> BTreeSet<String> {
 async fn audit_records_and_metrics_equal_those_of_grpc() {
     holdfast_only!();
     let over_grpc = serve_all(None).await;
+    // Wait for the record of the last request.
     over_grpc.file.end_of("Auth/AuthDisable", "u").await;
     for transport in [Transport::Http1, Transport::Http2, Transport::WebSocket] {
         let over_http = serve_all(Some(transport)).await;
-        // Records and the ends of streams arrive a little later than the answers.
+        // Records and the ends of streams arrive a little later than the responses.
         let deadline = Instant::now() + PATIENCE;
         loop {
             let (expected, found) = (traces(&over_grpc).await, traces(&over_http).await);
@@ -155,9 +159,9 @@ async fn cve_2021_28235_no_password_token_or_value_is_recorded() {
     holdfast_only!();
     const SECRET: &str = "zanzibar-zanzibar";
     let mut audited =
-        Audited::start_with(ServerOptions::etcd(), RULES, &["--log-level=debug"]).await;
-    let token = token_of(&audited.guarded, "root").await;
-    let client = Client::plain(audited.guarded.server.port());
+        AuditedServer::start_with(ServerOptions::etcd(), RULES, &["--log-level=debug"]).await;
+    let token = token_of(&audited.auth_server, "root").await;
+    let client = Client::plain(audited.auth_server.server.port());
     let good = json!({ "name": "u", "password": SECRET }).to_string();
     let requests = [
         ("auth/user/add", good.clone()),
@@ -183,17 +187,17 @@ async fn cve_2021_28235_no_password_token_or_value_is_recorded() {
         ),
         ("watch", json!({ "create_request": SECRET }).to_string()),
     ];
-    for client in carriers(&client, &token) {
+    for client in token_variants(&client, &token) {
         for (path, body) in &requests {
             let _ = client.call(path, body).await;
         }
     }
-    for client in carriers(&client, SECRET) {
+    for client in token_variants(&client, SECRET) {
         client.call("kv/range", &key("a")).await.unwrap_err();
     }
     let page = client.request("GET", "/metrics", "").await.body;
     assert!(page.contains("grpc_server_"), "{page}");
-    let log = audited.guarded.server.terminate().log.join("\n");
+    let log = audited.auth_server.server.terminate().log.join("\n");
     assert!(
         audited
             .file
@@ -201,13 +205,16 @@ async fn cve_2021_28235_no_password_token_or_value_is_recorded() {
             .iter()
             .any(|record| record["rpc"] == "KV/Range")
     );
-    for (place, text) in [
+    for (location, text) in [
         ("metrics", page.into_bytes()),
         ("log", log.into_bytes()),
         ("audit log", audited.file.bytes()),
     ] {
         for secret in [SECRET, &super::b64(SECRET), &token] {
-            assert!(!holds(&text, secret.as_bytes()), "{secret} in the {place}");
+            assert!(
+                !holds(&text, secret.as_bytes()),
+                "{secret} in the {location}"
+            );
         }
     }
 }

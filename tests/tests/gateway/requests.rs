@@ -17,24 +17,27 @@ async fn only_exact_paths_and_post_are_served() {
             refused(client.call(path, &put).await, Code::NotFound, "Not Found");
         }
         for path in ["/v3alpha/kv/put", "/V3/kv/put", "/v4/kv/put", "/kv/put"] {
-            let answer = client.post(path, &put).await;
-            assert_eq!(answer.status, 404, "{path}");
-            assert!(answer.body.starts_with("404 page not found"), "{answer:?}");
+            let response = client.post(path, &put).await;
+            assert_eq!(response.status, 404, "{path}");
+            assert!(
+                response.body.starts_with("404 page not found"),
+                "{response:?}"
+            );
         }
         for (path, clean) in [("//v3/kv/put", "/v3/kv/put"), ("/v3", "/v3/")] {
-            let answer = client.post(path, &put).await;
-            let found = (answer.status, answer.header("location"));
+            let response = client.post(path, &put).await;
+            let found = (response.status, response.header("location"));
             assert_eq!(found, (307, Some(clean)), "{path}");
         }
         for method in ["GET", "PUT", "DELETE", "PATCH"] {
-            let answer = client.request(method, "kv/put", &put).await;
-            assert_eq!(answer.status, 501, "{method}");
-            let error = outcome(json_of(&answer.body));
+            let response = client.request(method, "kv/put", &put).await;
+            assert_eq!(response.status, 501, "{method}");
+            let error = outcome(json_of(&response.body));
             refused(error, Code::Unimplemented, "Method Not Allowed");
         }
         for path in ["kv/put", "nope", "/v3beta/watch"] {
-            let answer = client.request("OPTIONS", path, &put).await;
-            assert_eq!((answer.status, &*answer.body), (200, ""), "{path}");
+            let response = client.request("OPTIONS", path, &put).await;
+            assert_eq!((response.status, &*response.body), (200, ""), "{path}");
         }
     }
     assert_eq!(server.raw().await.revision().await, 1);
@@ -53,12 +56,12 @@ async fn content_type_accept_and_the_query_are_ignored() {
             ("Accept-Encoding", "gzip"),
         ] {
             let client = client.header(name, value);
-            let answer = client
+            let response = client
                 .post("kv/put?key=Yg==&lease=7", &pair("a", "1"))
                 .await;
-            assert_eq!(answer.status, 200, "{name}: {value}: {answer:?}");
-            assert_eq!(answer.header("content-type"), Some("application/json"));
-            assert_eq!(answer.header("content-encoding"), None);
+            assert_eq!(response.status, 200, "{name}: {value}: {response:?}");
+            assert_eq!(response.header("content-type"), Some("application/json"));
+            assert_eq!(response.header("content-encoding"), None);
         }
         assert!(client.ok("kv/range", &key("b")).await["kvs"].is_null());
     }
@@ -68,18 +71,21 @@ async fn content_type_accept_and_the_query_are_ignored() {
 async fn a_success_and_an_error_have_etcds_headers() {
     let (_server, client) = start(&[]);
     for client in client.versions() {
-        let answer = client.post("kv/put", &pair("a", "1")).await;
-        let kind = answer.header("grpc-metadata-content-type");
+        let response = client.post("kv/put", &pair("a", "1")).await;
+        let kind = response.header("grpc-metadata-content-type");
         assert_eq!(kind, Some("application/grpc"));
-        let length = answer.body.len().to_string();
-        assert_eq!(answer.header("content-length"), Some(&*length));
-        assert!(answer.body.ends_with('}'), "{answer:?}");
-        assert!(is_reference() || !answer.body.contains(' '), "{answer:?}");
+        let length = response.body.len().to_string();
+        assert_eq!(response.header("content-length"), Some(&*length));
+        assert!(response.body.ends_with('}'), "{response:?}");
+        assert!(
+            is_reference() || !response.body.contains(' '),
+            "{response:?}"
+        );
 
-        let answer = client.post("kv/put", "{}").await;
-        assert_eq!(answer.status, 400);
-        assert_eq!(answer.header("content-type"), Some("application/json"));
-        assert_eq!(answer.header("grpc-metadata-content-type"), None);
+        let response = client.post("kv/put", "{}").await;
+        assert_eq!(response.status, 400);
+        assert_eq!(response.header("content-type"), Some("application/json"));
+        assert_eq!(response.header("grpc-metadata-content-type"), None);
     }
 }
 
@@ -87,6 +93,7 @@ async fn a_success_and_an_error_have_etcds_headers() {
 async fn a_body_is_one_json_object_or_empty() {
     let (_server, client) = start(&[]);
     for client in client.versions() {
+        // As in etcd, whatever follows the first object is ignored.
         for body in [
             "",
             "{}",
@@ -113,6 +120,7 @@ async fn a_body_is_one_json_object_or_empty() {
             let error = client.call("kv/txn", body).await.unwrap_err();
             assert_eq!(error.code(), Code::InvalidArgument, "{body}");
         }
+        // A second object is not executed.
         client
             .ok("kv/put", &(pair("a", "1") + &pair("b", "1")))
             .await;
@@ -129,7 +137,7 @@ async fn a_body_can_arrive_byte_by_byte() {
         for byte in body.bytes() {
             stream.sender.send(&[byte]).await.unwrap();
         }
-        // The server may answer as soon as the object is complete.
+        // The server may respond as soon as the object is complete.
         let _ = stream.sender.finish().await;
         stream.outcome().await.unwrap();
     }
@@ -145,15 +153,15 @@ async fn http_1_0_and_expect_100_continue_work() {
     old.outcome().await.unwrap();
 
     let expecting = client.header("Expect", "100-continue");
-    let begun = expecting.begin("POST", "kv/put", Some(body.len())).await;
-    let mut stream = begun.unwrap();
+    let opened = expecting.begin("POST", "kv/put", Some(body.len())).await;
+    let mut stream = opened.unwrap();
     assert_eq!(stream.head().await.status, 100);
     stream.send(&body).await;
-    assert_eq!(http1::next_answer(&mut stream.receiver).await.status, 200);
+    assert_eq!(http1::next_response(&mut stream.receiver).await.status, 200);
 }
 
 #[tokio::test]
-async fn a_connection_stays_usable_after_any_answer() {
+async fn a_connection_stays_usable_after_any_response() {
     let (_server, client) = start(&[]);
     let mut connection = http1::connection(&client).await;
     let trailing = pair("a", "1") + &" x".repeat(20_000);
@@ -169,8 +177,8 @@ async fn a_connection_stays_usable_after_any_answer() {
         ("kv/range", &key("a"), 200),
     ] {
         connection.send(&http1::request(&client, path, body)).await;
-        let answer = http1::next_answer(&mut connection.receiver).await;
-        assert_eq!(answer.status, status, "{path} {body:.40}: {answer:?}");
+        let response = http1::next_response(&mut connection.receiver).await;
+        assert_eq!(response.status, status, "{path} {body:.40}: {response:?}");
     }
 }
 
@@ -184,8 +192,8 @@ async fn requests_and_a_watch_share_a_connection_of_http_2() {
     assert_eq!(watch.result().await["created"], true);
     let body = pair("a", "1");
     let puts = (0..50).map(|_| connection.post("kv/put", &body));
-    for answer in futures::future::join_all(puts).await {
-        assert_eq!(answer.status, 200);
+    for response in futures::future::join_all(puts).await {
+        assert_eq!(response.status, 200);
     }
     let mut events = 0;
     while events < 50 {
@@ -200,20 +208,21 @@ async fn the_size_limit_is_that_of_the_protobuf_message() {
     for client in client.versions() {
         // As JSON, this is larger than the limit of 1.5 MiB.
         client.ok("kv/put", &put("a", 3 * MIB / 2 - 1_000)).await;
-        let answer = client.call("kv/put", &put("a", 3 * MIB / 2 + 1_000)).await;
+        let response = client.call("kv/put", &put("a", 3 * MIB / 2 + 1_000)).await;
         refused(
-            answer,
+            response,
             Code::InvalidArgument,
             "etcdserver: request is too large",
         );
-        let answer = client.call("kv/put", &put("a", 2 * MIB)).await;
+        // From 2 MiB on, the error is that of gRPC's own limit.
+        let response = client.call("kv/put", &put("a", 2 * MIB)).await;
         let text = "grpc: received message larger than max (2097160 vs. 2097152)";
-        refused(answer, Code::ResourceExhausted, text);
+        refused(response, Code::ResourceExhausted, text);
     }
 }
 
 #[tokio::test]
-async fn an_answer_can_be_larger_than_any_request() {
+async fn a_response_can_be_larger_than_any_request() {
     let (_server, client) = start(&[]);
     let value = "v".repeat(MIB);
     for key in ["a", "b", "c", "d", "e"] {
@@ -221,9 +230,9 @@ async fn an_answer_can_be_larger_than_any_request() {
     }
     let all = format!(r#"{{"key":"{}","range_end":"{}"}}"#, b64("a"), b64("z"));
     for client in client.transports() {
-        let answer = client.ok("kv/range", &all).await;
-        assert_eq!(answer["count"], "5");
-        assert!(bytes_of(&answer["kvs"][4]["value"]) == value.as_bytes());
+        let response = client.ok("kv/range", &all).await;
+        assert_eq!(response["count"], "5");
+        assert!(bytes_of(&response["kvs"][4]["value"]) == value.as_bytes());
     }
 }
 
@@ -237,10 +246,11 @@ async fn grpc_timeout_ends_a_call_that_waits() {
     }
     client.ok("lock/lock", &lock(1)).await;
     for client in client.versions() {
+        // About 100 ms, in milliseconds, microseconds and nanoseconds.
         for (timeout, lease) in [("100m", 2), ("100000u", 3), ("99999999n", 4)] {
             let client = client.header("Grpc-Timeout", timeout);
-            let answer = client.call("lock/lock", &lock(lease)).await;
-            assert_eq!(answer.unwrap_err().code(), Code::DeadlineExceeded);
+            let response = client.call("lock/lock", &lock(lease)).await;
+            assert_eq!(response.unwrap_err().code(), Code::DeadlineExceeded);
         }
         for timeout in ["1H", "1M", "30S", "99999999H"] {
             let client = client.header("Grpc-Timeout", timeout);

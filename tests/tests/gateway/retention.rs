@@ -1,4 +1,4 @@
-//! What the server keeps for calls that are idle, or whose clients have gone.
+//! Idle calls, and calls whose clients have disconnected, must not retain memory on the server.
 
 use super::{
     MIB,
@@ -7,7 +7,7 @@ use super::{
     floods::MemoryWatch,
     locks::{grant, lock, until_exists},
     start, start_with,
-    streams::gauge_becomes,
+    streams::wait_for_gauge,
     watch,
 };
 use holdfast_tests::{
@@ -34,7 +34,7 @@ async fn an_idle_observer_does_not_keep_the_last_value() {
         observer.next().await.unwrap();
         observers.push(observer);
     }
-    memory.grew_less_than(GROWTH_MAX);
+    memory.assert_growth_below(GROWTH_MAX);
 }
 
 #[tokio::test]
@@ -53,10 +53,11 @@ async fn a_waiter_does_not_keep_the_value_of_its_key() {
         let raw = raw.clone();
         tokio::spawn(async move { lock(&raw, "m", 1).await });
         if waiters % 16 == 0 {
-            gauge_becomes(&client, watches, 2.0 * waiters as f64).await;
+            // Wait until all calls so far are queued. Each counts as two watches.
+            wait_for_gauge(&client, watches, 2.0 * waiters as f64).await;
         }
     }
-    memory.grew_less_than(GROWTH_MAX);
+    memory.assert_growth_below(GROWTH_MAX);
 }
 
 #[tokio::test]
@@ -68,6 +69,7 @@ async fn an_idle_connection_does_not_keep_its_longest_line() {
         raw.put(put(key, &"v".repeat(MIB))).await.unwrap();
     }
     raw.delete(del_range("a", "b")).await.unwrap();
+    // The deletion, at revision 5, gives one line with all three values: 4 MiB in base64.
     let create = json!({ "create_request": {
         "key": "YQ==", "range_end": "Yg==", "prev_kv": true, "start_revision": 5,
     } });
@@ -82,22 +84,22 @@ async fn an_idle_connection_does_not_keep_its_longest_line() {
         }
         streams.push(stream);
     }
-    memory.grew_less_than(GROWTH_MAX);
+    memory.assert_growth_below(GROWTH_MAX);
 }
 
 /// Headers have no flow control, so a client that does not read could pile them up.
 #[tokio::test]
-async fn a_long_path_does_not_come_back_in_the_answer() {
+async fn a_long_path_does_not_come_back_in_the_response() {
     holdfast_only!();
     let (_server, client) = start(&[]);
     let long = "x".repeat(16_000);
     for client in client.versions() {
         for start in ["/v3//", "//v3/", "/v3/", "/v3?", "//v3/kv/put?"] {
-            let answer = client.post(&format!("{start}{long}"), "{}").await;
+            let response = client.post(&format!("{start}{long}"), "{}").await;
             assert!(
-                format!("{answer:?}").len() < 2_000,
+                format!("{response:?}").len() < 2_000,
                 "{start}: {}",
-                answer.status
+                response.status
             );
         }
     }
@@ -118,9 +120,9 @@ async fn a_call_ends_with_its_connection_even_after_surplus_bytes() {
         connection
             .send(&(http1::request(&client, "watch", &watch("a")) + surplus))
             .await;
-        gauge_becomes(&client, streams, 1.0).await;
+        wait_for_gauge(&client, streams, 1.0).await;
         drop(connection);
-        gauge_becomes(&client, streams, 0.0).await;
+        wait_for_gauge(&client, streams, 0.0).await;
 
         let mut connection = http1::connection(&client).await;
         let request = http1::request(&client, "lock/lock", r#"{"name":"bQ==","lease":1}"#);
@@ -135,6 +137,7 @@ async fn a_call_ends_with_its_connection_even_after_surplus_bytes() {
 async fn a_websocket_does_not_decode_the_objects_after_a_unary_request() {
     holdfast_only!();
     let (server, client) = start(&[]);
+    // The server's CPU time for a request that is followed by 3 MB of filling.
     let cost = async |filling: &str| {
         let before = cpu_time(server.pid());
         let message = "{}".to_owned() + &filling.repeat(1_500_000);

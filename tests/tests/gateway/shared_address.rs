@@ -1,10 +1,13 @@
 //! Many clients without certificates behind one address.
+//!
+//! A connection counts for the limit of its address only until it shows valid credentials. Then it
+//! counts for its user.
 
 use super::{b64, client::Client, key, pair, tenants::Tenant, watch};
 use holdfast_certs::testing::TestLeaf;
 use holdfast_tests::{
     Kind, PATIENCE, Raw, eventually, holdfast_only,
-    security::{Dial, Secured, Site},
+    security::{Dial, Site, TlsServer},
     wire::get,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -20,7 +23,7 @@ fn site() -> Site {
 }
 
 /// A server that needs no client certificates, with two users in the tenant at [`HOST`].
-async fn start<'a>(site: &'a Site, flags: &[&str]) -> Secured<'a> {
+async fn start<'a>(site: &'a Site, flags: &[&str]) -> TlsServer<'a> {
     let mut server = site.strict(&[]);
     let root = Tenant::create(site, &server, "acme").await.raw;
     root.role_add("all").await.unwrap();
@@ -30,6 +33,7 @@ async fn start<'a>(site: &'a Site, flags: &[&str]) -> Secured<'a> {
         root.user_add(user, PASSWORD).await.unwrap();
         root.user_grant_role(user, "all").await.unwrap();
     }
+    // The setup needed certificates. Restart without them.
     let mut options = site
         .flags(server.port, server.metrics_port)
         .flag("--profile=strict")
@@ -52,10 +56,12 @@ async fn connect(site: &Site, port: u16) -> Result<Raw, String> {
 async fn login(site: &Site, port: u16, user: &str) -> Client {
     let client = Client::tls_with(site, port, None).at(HOST).source(ADDRESS);
     let body = format!(r#"{{"name":"{user}","password":"{PASSWORD}"}}"#);
-    let answer = client.ok("auth/authenticate", &body).await;
-    client.token(answer["token"].as_str().unwrap())
+    let response = client.ok("auth/authenticate", &body).await;
+    client.token(response["token"].as_str().unwrap())
 }
 
+/// Opens `count` watches from one address, each on its own connection, and checks that all get an
+/// event.
 async fn check_watches(flags: &[&str], count: usize) {
     let site = site();
     let server = start(&site, flags).await;
@@ -98,6 +104,7 @@ async fn only_correct_credentials_free_a_connection_from_the_limit_of_its_addres
         raw.authenticate("gateway", PASSWORD).await.unwrap();
         held.push(raw);
     }
+    // Two connections with wrong credentials use up the limit of the address.
     for _ in 0..2 {
         let raw = connect(&site, server.port).await.unwrap();
         raw.authenticate("gateway", "wrong").await.unwrap_err();

@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use std::time::Duration;
 use tonic::Code;
 
-/// etcd3gw parses each chunk as one message.
+/// The Python client etcd3gw parses each chunk as one message.
 #[tokio::test]
 async fn each_message_is_one_line_in_one_chunk() {
     let (_server, client) = start(&[]);
@@ -73,6 +73,7 @@ async fn a_body_can_have_several_requests_with_or_without_separators() {
         }
 
         let mut stream = client.open("watch", &(watch("a") + &watch("b"))).await;
+        // The first watch has the id 0, and JSON omits default values.
         assert!(stream.result().await["watch_id"].is_null());
         assert_eq!(stream.result().await["watch_id"], "1");
         client
@@ -84,7 +85,7 @@ async fn a_body_can_have_several_requests_with_or_without_separators() {
 }
 
 #[tokio::test]
-async fn requests_and_answers_alternate_on_an_open_stream() {
+async fn requests_and_responses_alternate_on_an_open_stream() {
     let (_server, plain) = start(&[]);
     // etcd sends nothing over HTTP/1.1 before the end of the request.
     let is_duplex = |client: &Client| !is_reference() || client.transport != Transport::Http1;
@@ -117,7 +118,7 @@ async fn requests_and_answers_alternate_on_an_open_stream() {
 }
 
 /// Waits until a gauge of the metrics page has this value.
-pub(crate) async fn gauge_becomes(client: &Client, series: &str, value: f64) {
+pub(crate) async fn wait_for_gauge(client: &Client, series: &str, value: f64) {
     let client = client.over(Transport::Http1);
     eventually(PATIENCE, &format!("{series} is {value}"), async || {
         let page = client.request("GET", "/metrics", "").await.body;
@@ -132,12 +133,13 @@ async fn a_watch_outlives_its_body_and_ends_with_its_connection() {
     for client in plain.streaming() {
         eprintln!("{:?}", client.transport);
         let mut stream = client.watching("a").await;
-        gauge_becomes(&plain, "etcd_debugging_mvcc_watch_stream_total", 1.0).await;
+        wait_for_gauge(&plain, "etcd_debugging_mvcc_watch_stream_total", 1.0).await;
         plain.ok("kv/put", &pair("a", "1")).await;
         let event = stream.result().await["events"][0].take();
+        // `PUT` is the default value, so it is omitted.
         assert!(event["type"].is_null(), "{event}");
         drop(stream);
-        gauge_becomes(&plain, "etcd_debugging_mvcc_watch_stream_total", 0.0).await;
+        wait_for_gauge(&plain, "etcd_debugging_mvcc_watch_stream_total", 0.0).await;
     }
 }
 
@@ -145,9 +147,9 @@ async fn a_watch_outlives_its_body_and_ends_with_its_connection() {
 async fn the_gauge_of_watchers_follows_those_of_the_gateway() {
     let (_server, client) = start_with(ServerOptions::platform(), &[]);
     let stream = client.watching("a").await;
-    gauge_becomes(&client, "etcd_debugging_mvcc_watcher_total", 1.0).await;
+    wait_for_gauge(&client, "etcd_debugging_mvcc_watcher_total", 1.0).await;
     drop(stream);
-    gauge_becomes(&client, "etcd_debugging_mvcc_watcher_total", 0.0).await;
+    wait_for_gauge(&client, "etcd_debugging_mvcc_watcher_total", 0.0).await;
 }
 
 #[tokio::test]
@@ -168,16 +170,17 @@ async fn a_watch_of_a_compacted_revision_is_created_and_then_canceled() {
 }
 
 #[tokio::test]
-async fn a_deadline_before_the_first_message_is_the_status_and_later_a_line() {
+async fn a_timeout_is_an_http_status_before_the_first_message_and_a_line_after_it() {
     let (_server, client) = start(&[]);
     for client in client.versions() {
         let hasty = client.header("Grpc-Timeout", "200m");
         for (path, body) in [("watch", ""), ("watch", "{}"), ("election/observe", "{}")] {
-            let answer = hasty.post(path, body).await;
-            assert_eq!(answer.status, 504, "{path} {body}: {answer:?}");
+            let response = hasty.post(path, body).await;
+            assert_eq!(response.status, 504, "{path} {body}: {response:?}");
             // etcd answers as for a unary call if the call has not even begun.
-            let is_line = answer.body.starts_with(r#"{"error":{"#) && answer.body.ends_with('\n');
-            assert!(is_line || is_reference(), "{answer:?}");
+            let is_line =
+                response.body.starts_with(r#"{"error":{"#) && response.body.ends_with('\n');
+            assert!(is_line || is_reference(), "{response:?}");
         }
         let mut stream = client.header("Grpc-Timeout", "2S").watching("a").await;
         let error = stream.outcome().await.unwrap_err();
@@ -222,6 +225,8 @@ async fn a_snapshot_arrives_in_blobs_and_ends_with_its_hash() {
         }
         let hash = bytes_of(&results.pop().unwrap()["blob"]);
         let mut file = Vec::new();
+        // After each blob, the received and the remaining bytes must add up to the size of the
+        // file.
         let mut totals = Vec::new();
         for result in &results {
             let blob = bytes_of(&result["blob"]);
@@ -283,6 +288,7 @@ async fn a_stream_that_requires_a_leader_ends_without_a_quorum() {
         Code::Unavailable,
         no_leader,
     );
+    // Without the header, a serializable read still works.
     plain
         .ok("kv/range", r#"{"key":"YQ==","serializable":true}"#)
         .await;

@@ -1,7 +1,7 @@
 //! The gateway and the services inside tenants: isolation and limits.
 
 use super::{
-    authorization::{BAD_TOKEN, NO_USER, all_refused},
+    authorization::{BAD_TOKEN, NO_USER, assert_all_refused},
     b64,
     client::{Client, Transport},
     elections::{Observer, campaign, candidate, leader, win},
@@ -14,8 +14,8 @@ use super::{
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient, tenants_client::TenantsClient};
 use holdfast_tests::{
-    Carrier, PATIENCE, Raw, denied, eventually, holdfast_only, refused,
-    security::{Secured, Site},
+    MetadataChannel, PATIENCE, Raw, denied, eventually, holdfast_only, refused,
+    security::{Site, TlsServer},
     wire::{get, put},
 };
 use tonic::Code;
@@ -27,13 +27,16 @@ const PASSWORD: &str = "a long password";
 pub(super) struct Tenant {
     name: &'static str,
     ca: TestCa,
-    service: TenantsClient<Carrier>,
+    /// A client of the platform's root, which manages this tenant.
+    service: TenantsClient<MetadataChannel>,
+    /// The tenant's root over gRPC.
     pub(super) raw: Raw,
+    /// The tenant's root over the gateway.
     pub(super) client: Client,
 }
 
 impl Tenant {
-    pub(super) async fn create(site: &Site, server: &Secured<'_>, name: &'static str) -> Self {
+    pub(super) async fn create(site: &Site, server: &TlsServer<'_>, name: &'static str) -> Self {
         let ca = TestCa::new("client CA").unwrap();
         let mut service = TenantsClient::new(server.root().await.carrier);
         let request = pb::TenantCreateRequest {
@@ -94,10 +97,11 @@ async fn each_tenant_sees_its_own_keys_leases_and_events() {
         client.ok("kv/put", &pair("k", "of a")).await;
     }
     assert_eq!(a.raw.revision().await, 4);
+    // The other tenants see nothing of `a`, even if a header names it.
     for other in [&b.client, &platform] {
         for client in other.header("Grpc-Metadata-Tenant", "a").transports() {
-            let answer = client.ok("kv/range", &key("k")).await;
-            assert!(answer["kvs"].is_null() && answer["header"]["revision"] == "1");
+            let response = client.ok("kv/range", &key("k")).await;
+            assert!(response["kvs"].is_null() && response["header"]["revision"] == "1");
             assert!(client.ok("lease/leases", "{}").await["leases"].is_null());
             assert!(client.ok("lease/keepalive", r#"{"ID":1}"#).await["TTL"].is_null());
         }
@@ -107,8 +111,14 @@ async fn each_tenant_sees_its_own_keys_leases_and_events() {
         assert_eq!(watch.result().await["events"][0]["kv"]["value"], b64("own"));
     }
 
+    // A tenant's root may not call the platform's methods, and sees no peer URLs.
     let is_of_platform = |rpc: &str| {
-        let of_tenant = ["TenantGetOwn", "TenantSetClientCas", "TenantAudit"];
+        let of_tenant = [
+            "TenantGetOwn",
+            "TenantCertificates",
+            "TenantSetClientCas",
+            "TenantAudit",
+        ];
         rpc.strip_prefix("Tenants/")
             .is_some_and(|method| !of_tenant.contains(&method))
             || rpc.contains("TokenKey")
@@ -140,9 +150,10 @@ async fn credentials_and_host_names_of_one_tenant_open_no_other() {
     let nobody = Client::tls(&site, server.port, &site.nobody());
     let login = format!(r#"{{"name":"root","password":"{PASSWORD}"}}"#);
     let at_a = nobody.at("a.tenants.test");
-    let answer = at_a.ok("auth/authenticate", &login).await;
-    let token = answer["token"].as_str().unwrap();
-    all_refused(
+    let response = at_a.ok("auth/authenticate", &login).await;
+    let token = response["token"].as_str().unwrap();
+    // The token of `a` is invalid in `b` and in `default`.
+    assert_all_refused(
         &nobody.at("b.tenants.test").token(token),
         Need::Nothing,
         BAD_TOKEN,
@@ -151,6 +162,7 @@ async fn credentials_and_host_names_of_one_tenant_open_no_other() {
     for client in nobody.token(token).transports() {
         holdfast_tests::bad_token(client.call("kv/put", &pair("k", "v")).await);
     }
+    // The certificate of the platform's root identifies no user in `a`.
     let platform = Client::tls(&site, server.port, &site.client("root"));
     for client in platform.at("a.tenants.test").transports() {
         refused(
@@ -159,10 +171,11 @@ async fn credentials_and_host_names_of_one_tenant_open_no_other() {
             NO_USER.1,
         );
     }
+    // A `Host` header cannot select another tenant than the connection has.
     for misdirected in [&a.client, &platform, &at_a.token(token)] {
         for client in misdirected.host("b.tenants.test").transports() {
-            let answer = client.head("kv/put", &pair("k", "v")).await;
-            assert_eq!(answer.status, 421, "{:?}", client.transport);
+            let response = client.head("kv/put", &pair("k", "v")).await;
+            assert_eq!(response.status, 421, "{:?}", client.transport);
         }
     }
     at_a.token(token).ok("kv/put", &pair("k", "v")).await;
@@ -185,6 +198,7 @@ async fn a_suspension_ends_the_streams_and_waiters_of_a_tenant() {
     for client in a.client.streaming() {
         streams.push(client.watching("k").await);
     }
+    // A read-only tenant refuses writes and serves reads.
     a.set_mode(pb::TenantMode::ReadOnly).await;
     let suspended = "etcdserver: the tenant is suspended";
     for client in a.client.transports() {
@@ -196,11 +210,12 @@ async fn a_suspension_ends_the_streams_and_waiters_of_a_tenant() {
         client.ok("kv/range", &key("k")).await;
     }
     refused(lock(&a.raw, "n", 1).await, Code::Unknown, suspended);
+    // Freezing the tenant also ends its open calls.
     a.set_mode(pb::TenantMode::Frozen).await;
     for stream in &mut streams {
         stream.ends().await;
     }
-    waiter.answer().await.unwrap_err();
+    waiter.response().await.unwrap_err();
 }
 
 #[tokio::test]
@@ -223,12 +238,12 @@ async fn the_limits_of_a_tenant_and_of_its_users_hold() {
         server.port,
         &a.ca.issue(&TestLeaf::client("u")).unwrap(),
     );
-    let answer = user.post("kv/put", &pair("k", &"v".repeat(200))).await;
-    let names_limit = answer
+    let response = user.post("kv/put", &pair("k", &"v".repeat(200))).await;
+    let names_limit = response
         .headers
         .iter()
         .any(|(name, _)| name.ends_with("holdfast-limit"));
-    assert!(answer.status == 429 && names_limit, "{answer:?}");
+    assert!(response.status == 429 && names_limit, "{response:?}");
 
     // The limit applies to the protobuf message, not to its longer JSON.
     a.limit("request-bytes", 1_000).await;
@@ -236,16 +251,17 @@ async fn the_limits_of_a_tenant_and_of_its_users_hold() {
     let _watch = a.client.watching("k").await;
     for client in a.client.transports() {
         client.ok("kv/put", &pair("k", &"v".repeat(900))).await;
-        let answer = client.call("kv/put", &pair("k", &"v".repeat(1_000))).await;
+        let response = client.call("kv/put", &pair("k", &"v".repeat(1_000))).await;
         refused(
-            answer,
+            response,
             Code::InvalidArgument,
             "etcdserver: request is too large",
         );
-        let answer = client.ok("watch", &watch("k")).await;
-        assert_eq!(answer["cancel_reason"], "etcdserver: too many watches");
+        let response = client.ok("watch", &watch("k")).await;
+        assert_eq!(response["cancel_reason"], "etcdserver: too many watches");
     }
 
+    // The rate limit of `a` does not affect `b`.
     a.limit("requests-per-second", 2).await;
     for client in a.client.transports() {
         let refusal = async || client.call("kv/range", &key("k")).await.err();
@@ -262,14 +278,14 @@ async fn a_websocket_counts_as_a_connection_as_long_as_it_is_open() {
     let server = site.strict(&[]);
     let a = Tenant::create(&site, &server, "a").await;
     let socket = a.client.over(Transport::WebSocket).watching("k").await;
-    // The other one is that of `a.raw`.
+    // The WebSocket and the connection of `a.raw` use up this limit.
     a.limit("connections", 2).await;
     let is_served = async || {
-        let answer = a
+        let response = a
             .client
             .try_request("POST", "maintenance/status", b"")
             .await;
-        answer.is_ok_and(|answer| answer.status == 200)
+        response.is_ok_and(|response| response.status == 200)
     };
     assert!(!is_served().await);
     drop(socket);
@@ -298,13 +314,14 @@ async fn locks_and_elections_of_one_name_are_separate_in_each_tenant() {
         assert_eq!(leader(raw, "e").await.unwrap().value, value);
     }
     observer.sees("e/1", "of b").await;
+    // Revoking the same lease ids in `b` does not affect the waiters in `a`.
     let (mut locker, campaigner) = (queue(&a, "m", 2).await, candidate(&a, "e", 2).await);
     b.revoke(1).await.unwrap();
     b.revoke(2).await.unwrap();
-    locker.still_waits().await;
+    locker.assert_waiting().await;
     a.revoke(1).await.unwrap();
-    locker.answer().await.unwrap();
-    campaigner.answer().await.unwrap();
+    locker.response().await.unwrap();
+    campaigner.response().await.unwrap();
 }
 
 #[tokio::test]
@@ -317,6 +334,7 @@ async fn waiters_and_streams_of_the_gateway_count_for_the_limit_of_streams() {
     grant(raw, 1..=3).await;
     raw.put(put("m/holder", "")).await.unwrap();
     a.limit("streams", 4).await;
+    // An observer, two waiters and a watch use up the limit.
     let mut observer = Observer::start(raw, "m");
     observer.sees("m/holder", "").await;
     let (locker, campaigner) = (queue(raw, "m", 1).await, candidate(raw, "m", 2).await);
@@ -341,7 +359,7 @@ async fn waiters_and_streams_of_the_gateway_count_for_the_limit_of_streams() {
     // A waiter that leaves, and one that gets its turn, each free a place.
     drop(campaigner);
     unlock(raw, "m/holder").await.unwrap();
-    locker.answer().await.unwrap();
+    locker.response().await.unwrap();
     eventually(PATIENCE, "two free places", async || {
         let mut first = a.client.open("watch", &watch("k")).await;
         first.outcome().await.ok()?;

@@ -1,10 +1,11 @@
-//! What ends a call of Lock, Campaign or Observe before its turn, and what does not.
+//! Calls of Lock, Campaign and Observe that are waiting: cancellation, the loss of a lease or a
+//! permission, and shutdown.
 
 use super::{
     client::Client,
     elections::{Observer, campaign, candidate, leader, proclaim, resign, win},
     locks::{Waiter, grant, lock, queue, unlock, until_exists, until_queued},
-    streams::gauge_becomes,
+    streams::wait_for_gauge,
 };
 use holdfast_proto::{
     etcdserverpb::LeaseGrantRequest,
@@ -12,14 +13,15 @@ use holdfast_proto::{
     v3lockpb::{LockRequest, lock_client::LockClient},
 };
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite, Write},
     Raw, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     holdfast_only, refused,
     security::{
-        TokenKey, dies,
-        jwt::{now, take_apart, with},
+        TokenKey,
+        jwt::{decode_parts, now, with},
+        wait_until_rejected,
     },
     wire::{IntoOp, always, b, del, get, put, values},
 };
@@ -38,23 +40,26 @@ async fn the_key_of_a_canceled_waiter_is_deleted_and_its_lease_stays() {
     lock(&raw, "m", 1).await.unwrap();
     let (second, third) = (queue(&raw, "m", 2).await, candidate(&raw, "m", 3).await);
     let mut last = queue(&raw, "m", 4).await;
+    // Cancel by dropping the gRPC call.
     drop((second, third));
     until_queued(&raw, "m", 2).await;
-    last.still_waits().await;
+    last.assert_waiting().await;
 
+    // Cancel by a deadline.
     let mut hasty = Request::new(LockRequest {
         name: b("m"),
         lease: 2,
     });
     hasty.set_timeout(Duration::from_millis(300));
-    let answer = LockClient::new(raw.carrier.clone()).lock(hasty).await;
-    let code = answer.unwrap_err().code();
+    let response = LockClient::new(raw.carrier.clone()).lock(hasty).await;
+    let code = response.unwrap_err().code();
     assert!(
         matches!(code, Code::Cancelled | Code::DeadlineExceeded),
         "{code:?}"
     );
     until_queued(&raw, "m", 2).await;
 
+    // Cancel by closing a connection to the gateway.
     for client in Client::plain(server.port()).transports() {
         for path in ["lock/lock", "election/campaign"] {
             eprintln!("{:?} {path}", client.transport);
@@ -66,7 +71,7 @@ async fn the_key_of_a_canceled_waiter_is_deleted_and_its_lease_stays() {
     }
     assert_eq!(raw.leases().await.unwrap().len(), 4);
     unlock(&raw, "m/1").await.unwrap();
-    last.answer().await.unwrap();
+    last.response().await.unwrap();
 }
 
 /// A call may be canceled while its key is on the way to the log.
@@ -77,6 +82,7 @@ async fn calls_that_are_canceled_at_any_moment_leave_no_key() {
     let raw = server.raw().await;
     grant(&raw, 1..=100).await;
     lock(&raw, "m", 1).await.unwrap();
+    // Each call is polled once more than the previous one before it is dropped.
     for lease in 2..=100 {
         let (mut call, mut turns) = (Box::pin(lock(&raw, "m", lease)), 0..lease);
         while futures::poll!(&mut call).is_pending() && turns.next().is_some() {
@@ -96,11 +102,11 @@ async fn a_waiter_that_has_lost_its_key_does_not_get_the_lock() {
     let waiter = queue(&raw, "m", 2).await;
     raw.revoke(2).await.unwrap();
     unlock(&raw, "m/1").await.unwrap();
-    refused(waiter.answer().await, Code::Unknown, EXPIRED);
+    refused(waiter.response().await, Code::Unknown, EXPIRED);
 }
 
 #[tokio::test]
-async fn a_waiter_is_told_at_once_when_its_lease_or_key_ends() {
+async fn a_waiter_fails_at_once_when_its_lease_or_key_is_deleted() {
     holdfast_only!();
     let server = Server::start();
     let raw = server.raw().await;
@@ -129,31 +135,36 @@ async fn a_waiter_is_told_at_once_when_its_lease_or_key_ends() {
                     raw.put(put(key, "another")).await.unwrap();
                 }
             }
+            // Lease 5 expires by itself.
             _ => {}
         }
-        refused(locker.answer().await, Code::Unknown, EXPIRED);
-        assert_eq!(campaigner.answer().await.unwrap_err().code(), Code::Unknown);
+        refused(locker.response().await, Code::Unknown, EXPIRED);
+        assert_eq!(
+            campaigner.response().await.unwrap_err().code(),
+            Code::Unknown
+        );
     }
-    patient.still_waits().await;
+    patient.assert_waiting().await;
     assert_eq!(values(&raw.range(get("m/4")).await.unwrap()), ["another"]);
 }
 
 #[tokio::test]
 async fn the_services_need_the_permissions_of_their_keys() {
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     grant(root, [1]).await;
     let held = win(root, "m", 1, "a secret").await;
-    let user = guarded.user("u", &[]).await;
+    let user = auth_server.user("u", &[]).await;
     grant(&user, [2]).await;
-    // With its own key alone, a user could learn about the others, or act on them.
+    // A user needs to read and write the whole prefix. If its own key were enough, it could learn
+    // about the other waiters, or act on them.
     for permission in [
         (Readwrite, "m/2", ""),
         (Read, "m/", "m0"),
         (Write, "m/", "m0"),
     ] {
         root.role_set("u", &[permission]).await;
-        let user = guarded.login("u").await;
+        let user = auth_server.login("u").await;
         refused(lock(&user, "m", 2).await, Code::Unknown, DENIED);
         refused(campaign(&user, "m", 2, "x").await, Code::Unknown, DENIED);
         refused(proclaim(&user, &held, "x").await, Code::Unknown, DENIED);
@@ -162,7 +173,7 @@ async fn the_services_need_the_permissions_of_their_keys() {
     }
     // The key decides, not the name that the request claims for it.
     root.role_set("u", &[(Readwrite, "own/", "own0")]).await;
-    let user = guarded.login("u").await;
+    let user = auth_server.login("u").await;
     let forged = LeaderKey {
         name: b("own"),
         lease: 2,
@@ -205,25 +216,25 @@ impl Queued {
 
     /// Checks that all three go on as usual.
     async fn get_their_turn(mut self, root: &Raw) {
-        self.locker.still_waits().await;
+        self.locker.assert_waiting().await;
         proclaim(root, &self.leader, "later").await.unwrap();
         self.observer.sees("b/1", "later").await;
         root.revoke(1).await.unwrap();
-        self.locker.answer().await.unwrap();
-        self.campaigner.answer().await.unwrap();
+        self.locker.response().await.unwrap();
+        self.campaigner.response().await.unwrap();
         self.observer.sees("b/2", "2").await;
         root.revoke(2).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_waiter_and_an_observer_are_told_at_once_when_their_permission_ends() {
+async fn a_waiter_and_an_observer_fail_at_once_when_their_permission_is_revoked() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
     for loss in ["permission", "role", "password", "user"] {
         eprintln!("{loss}");
-        let user = guarded.user(loss, &[(Readwrite, "a", "c")]).await;
+        let user = auth_server.user(loss, &[(Readwrite, "a", "c")]).await;
         let mut queued = Queued::behind(root, &user).await;
         match loss {
             "permission" => drop(root.role_revoke(loss, "a", "c").await.unwrap()),
@@ -237,8 +248,8 @@ async fn a_waiter_and_an_observer_are_told_at_once_when_their_permission_ends() 
         }
         proclaim(root, &queued.leader, "a secret").await.unwrap();
         for status in [
-            queued.locker.answer().await.unwrap_err(),
-            queued.campaigner.answer().await.unwrap_err(),
+            queued.locker.response().await.unwrap_err(),
+            queued.campaigner.response().await.unwrap_err(),
             queued.observer.next().await.unwrap_err(),
         ] {
             assert_eq!(status.code(), Code::Unknown, "{status:?}");
@@ -254,15 +265,17 @@ async fn a_waiter_and_an_observer_are_told_at_once_when_their_permission_ends() 
 }
 
 #[tokio::test]
-async fn changes_of_roles_that_keep_the_permission_disturb_nobody() {
+async fn role_changes_that_keep_the_permission_do_not_end_waiters() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let user = guarded.user("u", &[(Readwrite, "a", "c")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let user = auth_server.user("u", &[(Readwrite, "a", "c")]).await;
     let queued = Queued::behind(root, &user).await;
     root.role_grant("u", (Read, "x", "")).await.unwrap();
     root.role_revoke("u", "x", "").await.unwrap();
-    guarded.add_user("other", &[(Readwrite, "a", "z")]).await;
+    auth_server
+        .add_user("other", &[(Readwrite, "a", "z")])
+        .await;
     queued.get_their_turn(root).await;
 
     // These changes end the user's token for new calls.
@@ -271,7 +284,8 @@ async fn changes_of_roles_that_keep_the_permission_disturb_nobody() {
     root.user_revoke_role("u", "u").await.unwrap();
     queued.get_their_turn(root).await;
 
-    let queued = Queued::behind(root, &guarded.login("u").await).await;
+    // Canceled waiters still lose their keys, although their token has become invalid.
+    let queued = Queued::behind(root, &auth_server.login("u").await).await;
     root.user_grant_role("u", "u").await.unwrap();
     drop(queued);
     until_exists(root, "a/2", false).await;
@@ -280,17 +294,18 @@ async fn changes_of_roles_that_keep_the_permission_disturb_nobody() {
 
 /// As for a watch. A wait can be much longer than the life of a token.
 #[tokio::test]
-async fn a_token_that_expires_during_the_wait_disturbs_nobody() {
+async fn a_waiter_continues_after_its_token_expires() {
     holdfast_only!();
     let (folder, key) = (tempfile::tempdir().unwrap(), TokenKey::generate());
-    let guarded = Guarded::start_with(ServerOptions::new().flag(key.flag(folder.path()))).await;
-    guarded.add_user("u", &[(Readwrite, "a", "c")]).await;
-    let (header, claims) = take_apart(&super::token_of(&guarded, "u").await);
+    let auth_server =
+        AuthServer::start_with(ServerOptions::new().flag(key.flag(folder.path()))).await;
+    auth_server.add_user("u", &[(Readwrite, "a", "c")]).await;
+    let (header, claims) = decode_parts(&super::token_of(&auth_server, "u").await);
     let short = key.sign(&header, &with(&claims, json!({ "exp": now() + 5 })));
-    let user = guarded.root.with_token(&short);
-    let queued = Queued::behind(&guarded.root, &user).await;
-    dies(&user, "the token expires").await;
-    queued.get_their_turn(&guarded.root).await;
+    let user = auth_server.root.with_token(&short);
+    let queued = Queued::behind(&auth_server.root, &user).await;
+    wait_until_rejected(&user, "the token expires").await;
+    queued.get_their_turn(&auth_server.root).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -302,8 +317,8 @@ async fn a_shutdown_tells_waiters_to_try_elsewhere() {
     let exit = server.terminate();
     assert!(exit.status.is_some() && !exit.failed(), "{exit:?}");
     for status in [
-        queued.locker.answer().await.unwrap_err(),
-        queued.campaigner.answer().await.unwrap_err(),
+        queued.locker.response().await.unwrap_err(),
+        queued.campaigner.response().await.unwrap_err(),
         queued.observer.next().await.unwrap_err(),
     ] {
         assert_eq!(status.code(), Code::Unavailable, "{status:?}");
@@ -348,24 +363,26 @@ async fn a_cancellation_that_is_noticed_late_does_not_take_the_lock_from_a_retry
     let raw = cluster.raw(leader);
     grant(&raw, 1..=3).await;
     lock(&raw, "m", 1).await.unwrap();
+    // The first try and the retry share the key `m/2`. The paused follower notices the cancellation
+    // only when the retry holds the lock, and must not delete the key then.
     let mut first_try = queue(&cluster.raw(follower), "m", 2).await;
-    first_try.still_waits().await;
+    first_try.assert_waiting().await;
     cluster.pause(follower);
     drop(first_try);
     let retry = queue(&raw, "m", 2).await;
     unlock(&raw, "m/1").await.unwrap();
-    retry.answer().await.unwrap();
+    retry.response().await.unwrap();
     let mut next = queue(&raw, "m", 3).await;
 
     cluster.resume(follower);
     let streams = r#"holdfast_account_held{class="address",resource="streams"}"#;
-    gauge_becomes(
+    wait_for_gauge(
         &Client::plain(cluster.member(follower).port()),
         streams,
         0.0,
     )
     .await;
-    next.still_waits().await;
+    next.assert_waiting().await;
     assert_eq!(raw.range(get("m/2")).await.unwrap().count, 1);
 }
 

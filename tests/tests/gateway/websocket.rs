@@ -21,6 +21,7 @@ async fn binary_and_fragmented_messages_are_requests_and_pings_are_answered() {
     let binary = frame(FIN | BINARY, br#"{"ID":1}"#);
     socket.sender.raw(&binary).await.unwrap();
     assert_eq!(socket.result().await["ID"], "1");
+    // A ping between two fragments gets its pong at once.
     let begin = [frame(TEXT, br#"{"ID""#), frame(FIN | PING, b"hello")].concat();
     socket.sender.raw(&begin).await.unwrap();
     let pong = next_frame(&mut socket).await;
@@ -29,6 +30,7 @@ async fn binary_and_fragmented_messages_are_requests_and_pings_are_answered() {
     socket.sender.raw(&end).await.unwrap();
     assert_eq!(socket.result().await["ID"], "2");
 
+    // The server confirms a normal close (1000), and ends the connection.
     let close = frame(FIN | CLOSE, &1000_u16.to_be_bytes());
     socket.sender.raw(&close).await.unwrap();
     assert_eq!(next_frame(&mut socket).await.unwrap().0, FIN | CLOSE);

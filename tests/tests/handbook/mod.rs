@@ -5,8 +5,8 @@
 //! long.
 
 mod output;
-mod page;
-mod site;
+pub(crate) mod page;
+pub(crate) mod site;
 
 use holdfast_tests::{full_size, holdfast_only, require_program};
 use page::{Block, Page, Runner};
@@ -27,7 +27,7 @@ const PROGRAMS: [&str; 8] = [
 const PAGES_AT_ONCE: usize = 3;
 
 /// The repository. Cargo runs a test in the folder of its package.
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     fs::canonicalize("..").unwrap()
 }
 
@@ -81,7 +81,7 @@ fn is_run_by(source: &str, page: &str, block: &Block) -> bool {
 }
 
 /// Fails the test unless these programs are there, and all that the machines need.
-fn require(programs: &[String]) {
+pub(crate) fn require(programs: &[String]) {
     for program in programs.iter().map(String::as_str).chain(PROGRAMS) {
         require_program(program);
     }
@@ -97,7 +97,7 @@ fn every_block_of_commands_is_run_or_says_why_not() {
     let mut wrong = Vec::new();
     for page in pages() {
         for block in &page.blocks {
-            let place = format!("{}:{}", page.name, block.line);
+            let location = format!("{}:{}", page.name, block.line);
             match &block.runner {
                 Runner::Handbook if page.is_long || block.is_long => long += 1,
                 Runner::Handbook => always += 1,
@@ -106,13 +106,13 @@ fn every_block_of_commands_is_run_or_says_why_not() {
                     let source = fs::read_to_string(root().join(path)).unwrap_or_default();
                     if !is_run_by(&source, &page.name, block) {
                         wrong.push(format!(
-                            "{place}: {path} has neither the page nor the commands"
+                            "{location}: {path} has neither the page nor the commands"
                         ));
                     }
                 }
                 Runner::Nobody(reason) => {
                     never += 1;
-                    report(&format!("{place} is not run: {reason}"));
+                    report(&format!("{location} is not run: {reason}"));
                 }
             }
         }
@@ -146,13 +146,13 @@ fn the_commands_of_every_page_do_what_it_shows() {
         for _ in 0..PAGES_AT_ONCE {
             scope.spawn(|| {
                 while let Some(page) = next() {
-                    let begun = Instant::now();
+                    let started_at = Instant::now();
                     let result = site::run(page);
                     let outcome = if result.is_ok() { "ok" } else { "FAILED" };
                     report(&format!(
                         "{}: {outcome}, {:.1?}",
                         page.name,
-                        begun.elapsed()
+                        started_at.elapsed()
                     ));
                     failures.lock().unwrap().extend(result.err());
                 }

@@ -29,8 +29,8 @@ fn line_matches(pattern: &str, line: &str) -> bool {
         return pattern == line;
     };
     line.strip_prefix(start).is_some_and(|tail| {
-        let mut places = (0..=tail.len()).filter(|at| tail.is_char_boundary(*at));
-        places.any(|at| line_matches(rest, &tail[at..]))
+        let mut offsets = (0..=tail.len()).filter(|at| tail.is_char_boundary(*at));
+        offsets.any(|at| line_matches(rest, &tail[at..]))
     })
 }
 

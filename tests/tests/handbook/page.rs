@@ -1,8 +1,8 @@
 //! Reads a Markdown page: its commands, the output that it shows, and the directives for the test.
 
 /// Languages of blocks that hold no commands.
-const OTHER_LANGUAGES: [&str; 9] = [
-    "haproxy", "ini", "json", "nginx", "promql", "rust", "text", "toml", "yaml",
+const OTHER_LANGUAGES: [&str; 11] = [
+    "go", "haproxy", "ini", "json", "nginx", "promql", "python", "rust", "text", "toml", "yaml",
 ];
 /// A line that begins with one of these is a command, whatever language its block claims.
 const COMMAND_STARTS: [&str; 11] = [
@@ -21,7 +21,7 @@ const COMMAND_STARTS: [&str; 11] = [
 /// The machines of a site. Commands are typed on the first, unless the page names another.
 pub(crate) const MACHINES: [&str; 6] = ["admin", "n1", "n2", "n3", "n4", "n5"];
 
-/// What is typed at once, and what must come of it.
+/// Commands that run together, and their expected output.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Step {
     /// Its line in the page, from 1.
@@ -44,7 +44,7 @@ pub(crate) enum Runner {
     Handbook,
     /// Another test or a drill, by its path.
     Other(String),
-    /// Nobody, for this reason.
+    /// No test runs the block, for this reason.
     Nobody(String),
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Page {
     /// Programs that only its long steps need.
     pub(crate) long_needs: Vec<String>,
     pub(crate) is_long: bool,
-    /// Who runs the blocks that name nobody.
+    /// The runner of blocks without a directive of their own.
     runner: Runner,
 }
 
@@ -80,6 +80,7 @@ struct Directives {
     background_until: Option<String>,
     is_retried: bool,
     is_long: bool,
+    /// The path to which the block's text is written, instead of being run.
     file: Option<String>,
     runner: Option<Runner>,
 }
@@ -103,7 +104,7 @@ impl Directives {
 }
 
 impl Page {
-    /// An error begins with the page's name and the line.
+    /// Parses the page `name`. An error message begins with that name and the line number.
     pub(crate) fn read(name: &str, text: &str) -> Result<Page, String> {
         let mut page = Page {
             name: name.to_owned(),
@@ -118,6 +119,7 @@ impl Page {
         Ok(page)
     }
 
+    /// Handles one line. If the line opens a block, this also takes the block's lines from `rest`.
     fn read_line<'a>(
         &mut self,
         number: usize,
@@ -272,6 +274,7 @@ fn session(first: usize, body: &[&str], directives: &Directives) -> Result<Vec<S
             continue;
         }
         let step = steps.last_mut().ok_or("the block must begin with `$ `")?;
+        // A line with the prompt `> ` continues the command. Other lines are expected output.
         match line.strip_prefix("> ") {
             Some(more) if step.shown.is_empty() => step.commands += &format!("\n{more}"),
             _ => step.shown.push((*line).to_owned()),

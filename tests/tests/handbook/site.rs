@@ -27,26 +27,19 @@ pub(crate) fn is_possible() -> bool {
     unshare.output().is_ok_and(|ended| ended.status.success())
 }
 
-/// Runs the steps of a page on new machines, up to the first that fails.
+/// Runs the steps of a page on new machines.
 pub(crate) fn run(page: &Page) -> Result<(), String> {
-    let site = Site::new();
-    for step in &page.steps {
-        site.run(step).map_err(|error| {
-            let (name, line, commands) = (&page.name, step.line, &step.commands);
-            format!("{name}:{line}:\n{commands}\n--- {error}\n{}", site.logs())
-        })?;
-    }
-    Ok(())
+    Site::new().run_page(page)
 }
 
-/// Everything in a site ends when the standard input of `unshare` is closed, so also if the test
-/// is killed.
-struct Site {
+/// The machines of one page. All their processes end when the standard input of `unshare` is
+/// closed, which also happens if the test is killed.
+pub(crate) struct Site {
     unshare: Child,
 }
 
 impl Site {
-    fn new() -> Site {
+    pub(crate) fn new() -> Site {
         let mut unshare = Command::new("unshare")
             .args(["--mount", "--net", "--pid", "--fork", "--mount-proc"])
             .arg(format!("{SCRIPTS}/site"))
@@ -56,16 +49,16 @@ impl Site {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = String::new();
+        let mut printed = String::new();
         let mut output = BufReader::new(unshare.stdout.take().unwrap());
-        output.read_line(&mut said).unwrap();
+        output.read_line(&mut printed).unwrap();
         let site = Site { unshare };
-        assert_eq!(said, "ready\n", "the machines cannot be made");
+        assert_eq!(printed, "ready\n", "the machines cannot be made");
         site
     }
 
     /// Runs a program in the site, and returns whether it succeeded, and all that it printed.
-    fn enter(&self, arguments: &[&str]) -> (bool, String) {
+    pub(crate) fn enter(&self, arguments: &[&str]) -> (bool, String) {
         let namespaces = format!("/proc/{}/ns", self.unshare.id());
         // Not a pipe, which processes in the background would keep open.
         let mut output = tempfile::tempfile().unwrap();
@@ -87,8 +80,19 @@ impl Site {
         (status.success(), String::from_utf8_lossy(&printed).into())
     }
 
+    /// Runs the steps of a page, up to the first that fails.
+    pub(crate) fn run_page(&self, page: &Page) -> Result<(), String> {
+        for step in &page.steps {
+            self.run(step).map_err(|error| {
+                let (name, line, commands) = (&page.name, step.line, &step.commands);
+                format!("{name}:{line}:\n{commands}\n--- {error}\n{}", self.logs())
+            })?;
+        }
+        Ok(())
+    }
+
     /// Runs a step on all its machines at the same time.
-    fn run(&self, step: &Step) -> Result<(), String> {
+    pub(crate) fn run(&self, step: &Step) -> Result<(), String> {
         thread::scope(|scope| {
             let mut threads = Vec::new();
             for machine in &step.machines {
@@ -119,6 +123,8 @@ impl Site {
         })
     }
 
+    /// Runs a step once, and compares its output with the page. The step must fail exactly if the
+    /// page shows a line that begins with "Error".
     fn type_in(&self, machine: &str, step: &Step) -> Result<(), String> {
         let mut arguments = vec!["/run/handbook/on", machine, "/run/handbook/shell"];
         arguments.push(&step.commands);
@@ -143,7 +149,7 @@ impl Site {
     }
 
     /// The ends of the output of services and other processes in the background.
-    fn logs(&self) -> String {
+    pub(crate) fn logs(&self) -> String {
         let tail = "tail -v -n 8 /run/handbook/logs/* 2>/dev/null | cut -c 1-300";
         self.enter(&["sh", "-c", tail]).1
     }

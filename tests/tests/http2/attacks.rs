@@ -91,10 +91,10 @@ async fn rapid_reset_is_slowed_down() {
     target.withstands(Cost::CALLS, attack).await;
 
     let attack = async {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let client = Client::connect(target.port, &[]).await;
         let client = flood(client, Reads::Everything, CALLS, step).await;
-        (client, begun.elapsed())
+        (client, started_at.elapsed())
     };
     let (mut client, took) = target.withstands(Cost::CALLS, attack).await;
     assert!(took > Duration::from_secs(1), "{took:?}");
@@ -112,6 +112,8 @@ async fn made_you_reset_ends_the_connection() {
     let step = |number| {
         let stream = stream_id(number);
         let call = frame(HEADERS, END_HEADERS, stream, &headers);
+        // A window that overflows, a stream that depends on itself, a window update of zero, and an
+        // invalid header name.
         match number % 4 {
             0 => [call, window_update(stream, i32::MAX as u32)].concat(),
             1 => [call, depends(stream, stream)].concat(),
@@ -255,9 +257,9 @@ async fn streams_in_a_dependency_loop_are_served() {
         }
         frames.extend(streams().map(|stream| data(stream, &grpc(&get("missing")), true)));
         client.send(&frames.concat()).await;
-        let mut answered = 0;
-        while answered < STREAMS {
-            answered += u32::from(client.next().await.ends_stream());
+        let mut completed = 0;
+        while completed < STREAMS {
+            completed += u32::from(client.next().await.ends_stream());
         }
         client.assert_served(stream_id(STREAMS)).await;
         client
@@ -267,7 +269,7 @@ async fn streams_in_a_dependency_loop_are_served() {
 
 /// The client asks for 2 GiB, and permits no byte. In CVE-2019-9517 it permits all, and reads none.
 #[tokio::test]
-async fn responses_behind_closed_windows_fill_no_memory() {
+async fn responses_behind_closed_windows_use_bounded_memory() {
     holdfast_only!();
     let open_window = i32::MAX as u32;
     for (window, reads) in [(0, Reads::Everything), (open_window, Reads::Nothing)] {
@@ -290,14 +292,17 @@ async fn window_updates_of_one_byte_are_slowed_down() {
     let target = Target::start().await;
     for reads in [Reads::Nothing, Reads::Everything] {
         let attack = async {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let mut client = Client::connect(target.port, &[(INITIAL_WINDOW_SIZE, 0)]).await;
             client.send(&window_update(0, UPDATES)).await;
             for stream in (0..STREAMS).map(stream_id) {
                 client.send(&unary(stream, RANGE, &get("large"))).await;
             }
             let step = |number| window_update(stream_id(number % STREAMS), 1);
-            (flood(client, reads, UPDATES, step).await, begun.elapsed())
+            (
+                flood(client, reads, UPDATES, step).await,
+                started_at.elapsed(),
+            )
         };
         let (mut client, took) = target.withstands(Cost::FRAMES, attack).await;
         if reads == Reads::Everything {
@@ -309,7 +314,7 @@ async fn window_updates_of_one_byte_are_slowed_down() {
 
 /// Responses without a body are not subject to flow control. Only backpressure limits them.
 #[tokio::test]
-async fn a_client_that_reads_nothing_is_not_read_either() {
+async fn the_server_stops_reading_from_a_client_that_reads_no_responses() {
     /// The requests, and the errors that name their path, are far more than socket buffers hold.
     const CALLS: u32 = 40_000;
     holdfast_only!();
@@ -330,9 +335,10 @@ async fn a_client_that_reads_nothing_is_not_read_either() {
         }
         panic!("the server has read all calls");
     };
-    let (mut client, mut unanswered) = target.withstands(Cost::FRAMES, attack).await;
-    while unanswered > 0 {
-        unanswered -= u32::from(client.next().await.ends_stream());
+    // Once the client reads, it gets a response to every call that it has sent completely.
+    let (mut client, mut pending) = target.withstands(Cost::FRAMES, attack).await;
+    while pending > 0 {
+        pending -= u32::from(client.next().await.ends_stream());
     }
 }
 
@@ -341,8 +347,9 @@ async fn a_slow_preface_ends_at_the_handshake_timeout() {
     const DRIP_INTERVAL: Duration = Duration::from_millis(100);
     holdfast_only!();
     let target = Target::start_with(ServerOptions::etcd().flag("--tls-handshake-timeout=2s")).await;
-    // Unknown settings, for which a byte at each interval needs ten minutes.
+    // Unknown settings. At one byte in each `DRIP_INTERVAL`, they take ten minutes.
     let greeting = [PREFACE, &frame(SETTINGS, 0, 0, &[0xee; 6_000])].concat();
+    // These clients stop around the ends of the preface (24 bytes) and of the frame's header (33).
     let lengths = [0, 1, 23, 24, 25, 33, 100];
     let stopping = async {
         let mut clients = Vec::new();

@@ -97,6 +97,7 @@ pub(crate) fn decoded<M: Message + Default>(body: &[u8]) -> M {
 
 pub(crate) struct Client {
     socket: BufReader<TcpStream>,
+    /// The number of calls of [`Self::barrier`], which gives each of its pings a unique payload.
     barriers: u64,
     /// The error code of the last GOAWAY that was read.
     pub(crate) goaway: Option<u32>,

@@ -137,6 +137,7 @@ pub(crate) struct Paced {
     changed: Arc<Notify>,
 }
 
+/// The send windows of a [`Paced`] attacker. A stream's window is `initial + added - sent`.
 #[derive(Default)]
 struct Windows {
     connection: i64,
@@ -145,6 +146,7 @@ struct Windows {
     added: HashMap<u32, i64>,
     sent: HashMap<u32, i64>,
     closed: bool,
+    /// The streams that the server has ended or reset.
     ended: Vec<u32>,
 }
 
@@ -173,6 +175,7 @@ impl Attacker {
     }
 }
 
+/// Reads the server's frames, updates `windows`, and signals `changed` after each frame.
 async fn listen(mut reader: OwnedReadHalf, windows: Arc<Mutex<Windows>>, changed: Arc<Notify>) {
     let mut head = [0; 9];
     let mut payload = Vec::new();
@@ -214,8 +217,13 @@ async fn listen(mut reader: OwnedReadHalf, windows: Arc<Mutex<Windows>>, changed
 
 impl Paced {
     /// Sends the bytes of a stream within the server's windows. Returns `false` if the server ends
-    /// the stream or the connection, or accepts nothing for `patience`.
-    pub(crate) async fn data(&mut self, stream: u32, bytes: &[u8], patience: Duration) -> bool {
+    /// the stream or the connection, or accepts nothing for `stall_timeout`.
+    pub(crate) async fn data(
+        &mut self,
+        stream: u32,
+        bytes: &[u8],
+        stall_timeout: Duration,
+    ) -> bool {
         let mut rest = bytes;
         while !rest.is_empty() {
             let room = {
@@ -232,7 +240,7 @@ impl Paced {
                 room as usize
             };
             if room == 0 {
-                let changed = tokio::time::timeout(patience, self.changed.notified()).await;
+                let changed = tokio::time::timeout(stall_timeout, self.changed.notified()).await;
                 if changed.is_err() {
                     return false;
                 }
@@ -240,15 +248,15 @@ impl Paced {
             }
             let (now, later) = rest.split_at(room);
             rest = later;
-            if !self.send(&frame(DATA, 0, stream, now), patience).await {
+            if !self.send(&frame(DATA, 0, stream, now), stall_timeout).await {
                 return false;
             }
         }
         true
     }
 
-    pub(crate) async fn send(&mut self, bytes: &[u8], patience: Duration) -> bool {
-        let sent = tokio::time::timeout(patience, self.writer.write_all(bytes)).await;
+    pub(crate) async fn send(&mut self, bytes: &[u8], stall_timeout: Duration) -> bool {
+        let sent = tokio::time::timeout(stall_timeout, self.writer.write_all(bytes)).await;
         matches!(sent, Ok(Ok(())))
     }
 

@@ -11,6 +11,7 @@ async fn a_later_call_overtakes_a_message_of_empty_blocks() {
     holdfast_only!();
     let server = Server::start();
     let mut client = Client::connect(server.port(), &[]).await;
+    // A gzip header, 48,000 empty deflate blocks, a final empty block, and the gzip trailer.
     let (header, four_blocks) = ([0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0], [2, 8, 0x20, 0x80, 0]);
     let gzip = [&header[..], &four_blocks.repeat(12_000), &[3], &[0; 9]].concat();
     let message = [&[1][..], &(gzip.len() as u32).to_be_bytes(), &gzip].concat();

@@ -22,16 +22,16 @@ fn server_that_pings(timeout: Duration) -> Server {
 async fn an_idle_client_that_answers_pings_stays_connected() {
     const PINGS: u32 = 4;
     holdfast_only!();
-    // Shorter than the test, so that a timeout which an answer does not stop is noticed.
+    // Shorter than the test, so that a timeout which a response does not stop is noticed.
     let server = server_that_pings(3 * PING_INTERVAL);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut client = Client::connect(server.port(), &[]).await;
     for _ in 0..=PINGS {
         let ping = client.next_of(PING, 0).await;
         assert_eq!(ping.flags, 0);
         client.send(&frame(PING, ACK, 0, &ping.payload)).await;
     }
-    assert!(begun.elapsed() >= PINGS * PING_INTERVAL);
+    assert!(started_at.elapsed() >= PINGS * PING_INTERVAL);
     client.assert_served(1).await;
 }
 
@@ -40,14 +40,14 @@ async fn a_client_that_answers_no_ping_is_disconnected() {
     const TIMEOUT: Duration = Duration::from_secs(1);
     holdfast_only!();
     let server = server_that_pings(TIMEOUT);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut idle = Client::connect(server.port(), &[]).await;
     let mut watching = Client::connect(server.port(), &[]).await;
     watching.send(&open(1, WATCH)).await;
     for client in [&mut idle, &mut watching] {
         client.next_of(PING, 0).await;
         client.closed().await;
-        assert!(begun.elapsed() >= PING_INTERVAL + TIMEOUT);
+        assert!(started_at.elapsed() >= PING_INTERVAL + TIMEOUT);
     }
 }
 
@@ -64,9 +64,9 @@ async fn shutdown_announces_itself_and_finishes_open_calls() {
     assert_eq!(first.number(0), i32::MAX as u32);
     assert_eq!(first.number(4), NO_ERROR);
     let ping = client.next_of(PING, 0).await;
-    let answer = frame(PING, ACK, 0, &ping.payload);
+    let response = frame(PING, ACK, 0, &ping.payload);
     let request = data(1, &grpc(&get("k")), true);
-    client.send(&[answer, request].concat()).await;
+    client.send(&[response, request].concat()).await;
     let mut frames = Vec::new();
     while let Some(frame) = client.read().await {
         frames.push(frame);

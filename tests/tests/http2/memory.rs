@@ -22,7 +22,7 @@ async fn a_stream_keeps_no_buffer_for_requests_that_have_piled_up() {
     // If each stream's chunks happen to merge into one block, they look like memory that is kept.
     let options = ServerOptions::new().env("_RJEM_MALLOC_CONF", "dirty_decay_ms:0");
     let target = Target::start_with(options).await;
-    // The same with an unknown field of 3,995 bytes.
+    // `RENEWAL` with an unknown field of 3,995 bytes.
     let padded = [
         &[0, 0, 0, 0x0f, 0xa0, 0x08, 1, 0x7a, 0x9b, 0x1f],
         &[b'x'; 3_995][..],
@@ -32,7 +32,7 @@ async fn a_stream_keeps_no_buffer_for_requests_that_have_piled_up() {
         let mut client = Client::connect(target.port, &[(INITIAL_WINDOW_SIZE, 0)]).await;
         client.send(&window_update(0, 1 << 30)).await;
         for stream in (0..30).map(stream_id) {
-            // Its handler reads no more while the first response cannot be sent.
+            // The stream's handler reads no more requests while its first response cannot be sent.
             client.send(&open(stream, KEEP_ALIVE)).await;
             client.send(&data(stream, &RENEWAL, false)).await;
             client.next_of(HEADERS, stream).await;
@@ -41,6 +41,8 @@ async fn a_stream_keeps_no_buffer_for_requests_that_have_piled_up() {
                 .send(&data(stream, &padded.repeat(PILED_UP), false))
                 .await;
             client.send(&frame(DATA, 0, stream, &RENEWAL)).await;
+            // Let the handler process the requests. The stream stays open, but must free their
+            // memory.
             client.send(&window_update(stream, 1 << 20)).await;
             let mut responses = client.next_of(DATA, stream).await.payload;
             while responses.len() < PILED_UP * (5 + usize::from(responses[4])) {
@@ -52,7 +54,8 @@ async fn a_stream_keeps_no_buffer_for_requests_that_have_piled_up() {
     target.withstands(Cost::FRAMES, attack).await;
 }
 
-/// Sends `count` requests that each have 28 KB of headers, in a few bytes.
+/// Sends `count` requests, from stream number `first` on. The first request puts a header of 4 KB
+/// into HPACK's table. Each later one refers to it seven times, so seven bytes become 28 KB.
 async fn send_expanding(
     client: &mut Client,
     first: u32,

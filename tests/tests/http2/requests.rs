@@ -217,6 +217,7 @@ async fn a_window_that_settings_made_negative_holds_a_response_back() {
     while body.len() < 100 {
         body.extend(client.next_of(DATA, 1).await.payload);
     }
+    // The window falls from 0 to -100, so an update of 101 permits one byte.
     client.send(&setting(INITIAL_WINDOW_SIZE, 0)).await;
     client.next_of(SETTINGS, 0).await;
     client.send(&window_update(1, 101)).await;
@@ -260,6 +261,7 @@ async fn headers_over_32_kib_get_status_431() {
     assert!(strings.any(|text| STATUS.contains(&text)), "{response:?}");
     client.assert_served(5).await;
 
+    // Far larger headers end the whole connection.
     client.send(&headers(7, 1_000_000)).await;
     client.closed().await;
 }

@@ -21,7 +21,7 @@ async fn streams_that_cannot_send_keep_no_thread_for_long_reads() {
         let puts = (first..first + 100).map(|number| put(&format!("k/{number}"), "").op());
         raw.txn(always(puts.collect())).await.unwrap();
     }
-    // Each reads its first page at once, and waits for a thread for the second.
+    // Each stream reads its first page at once, and waits for a thread to read the second.
     let mut client = Client::connect(server.port(), &[(INITIAL_WINDOW_SIZE, 0)]).await;
     let all = range("k/", "k0");
     let calls = (0..50).flat_map(|number| unary(stream_id(number), RANGE_STREAM, &all));

@@ -1,9 +1,6 @@
 //! The continuous backup of one side, which a test can make fail.
 
-use super::{
-    backups::next_second,
-    side::{Side, pair_with},
-};
+use super::side::{Side, pair_with};
 use holdfast_tests::{
     PATIENCE,
     cluster::{ClusterOptions, Tenant},
@@ -11,7 +8,7 @@ use holdfast_tests::{
     security::Site,
     wire::put,
 };
-use std::fs;
+use std::{collections::BTreeMap, fs, path::PathBuf, process::Command, time::Instant};
 
 #[derive(Default)]
 pub(super) struct Archive(Site);
@@ -22,7 +19,7 @@ pub(super) async fn backed_up_pair([source, target]: &[Archive; 2]) -> (Side, Si
 }
 
 impl Archive {
-    fn url(&self) -> String {
+    pub(super) fn url(&self) -> String {
         format!("--backup-url=file://{}", self.0.path("backups").display())
     }
 
@@ -34,6 +31,23 @@ impl Archive {
     /// The arguments of a subcommand of `holdfastctl backup`.
     pub(super) fn command(&self, subcommand: &str) -> String {
         format!("backup {subcommand} {} {}", self.url(), self.key())
+    }
+
+    /// The arguments that restore its tenants into a running cluster.
+    pub(super) fn restore_into(&self, target: &Side) -> String {
+        self.command(&format!("restore-into {} --source-is-gone --fleet-cert-file=fleet.crt --fleet-key-file=fleet.key --fleet-trusted-ca-file=ca.crt", target.gate.urls.join(",")))
+    }
+
+    /// All files, with their contents.
+    pub(super) fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
+        let (mut files, mut paths) = (BTreeMap::new(), vec![self.0.path("backups")]);
+        while let Some(path) = paths.pop() {
+            match fs::read_dir(&path) {
+                Ok(entries) => paths.extend(entries.map(|entry| entry.unwrap().path())),
+                Err(_) => drop(files.insert(path.clone(), fs::read(path).unwrap())),
+            }
+        }
+        files
     }
 
     pub(super) fn options(&self) -> ClusterOptions {
@@ -48,11 +62,16 @@ impl Archive {
 
     /// Waits until the archive has all earlier changes of all tenants.
     pub(super) async fn wait_current(&self, side: &Side) {
-        let verify = self.command(&format!("verify --at={}", next_second()));
+        let started_at = Instant::now();
         let admin = side.admin();
         eventually(3 * PATIENCE, "the backup is up to date", async || {
             // An idle cluster writes few manifests.
             admin.put(put("activity", "")).await.ok()?;
+            // Verify a time halfway between the start of this wait and now. A fixed time could lie
+            // before a tenant's first backup, and would then never be covered.
+            let offset = format!("{} seconds", 1 - started_at.elapsed().as_secs() as i64 / 2);
+            let second = outcome(Command::new("date").args(["-ud", &offset, "+%FT%TZ"])).unwrap();
+            let verify = self.command(&format!("verify --at={}", second.trim()));
             outcome(&mut side.ctl(Tenant::Default, &verify)).ok()
         })
         .await;
@@ -74,7 +93,7 @@ impl Archive {
         });
     }
 
-    /// Pauses the members meanwhile, because they would create a missing directory.
+    /// Runs `change` while the members are paused, because they would create a missing directory.
     fn replace(&self, side: &mut Side, change: fn(&Site)) {
         let running = side.cluster.running();
         running.iter().for_each(|index| side.cluster.pause(*index));

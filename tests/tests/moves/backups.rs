@@ -124,7 +124,7 @@ async fn the_backups_of_both_sides_are_restored_during_and_after_moves() {
         .await;
         seconds.push(second);
     }
-    // The tenant was in the second cluster then, so the first has only outdated keys.
+    // At that time the tenant was in the second cluster, so the first has only outdated keys.
     verify_at("first", &seconds[0]).unwrap_err();
     // The target serves, so a restored source must keep its fence.
     let command = first.0.stall(second.0, MovePhase::Received).await;

@@ -8,7 +8,7 @@ use holdfast_proto::{
     admin::{self as pb, import_client::ImportClient},
     etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
 };
-use holdfast_tests::{Carrier, PATIENCE, Raw, eventually, security::Dial, wire::b};
+use holdfast_tests::{MetadataChannel, PATIENCE, Raw, eventually, security::Dial, wire::b};
 use prost::Message;
 use std::{path::PathBuf, process::Command};
 
@@ -70,7 +70,7 @@ impl Client {
     }
 }
 
-pub(super) fn importer(root: &Raw) -> ImportClient<Carrier> {
+pub(super) fn importer(root: &Raw) -> ImportClient<MetadataChannel> {
     ImportClient::new(root.carrier.clone())
 }
 

@@ -1,4 +1,4 @@
-//! What arrives.
+//! A moved tenant must arrive with its keys, history, leases, users and settings.
 
 use super::{
     gate::Rule,
@@ -21,7 +21,7 @@ use serde_json::Value;
 const PASSWORD: &str = "long-enough-password";
 const ADDRESS: &str = "https://inside.example:2379";
 const LEASE: i64 = 77;
-/// Only its owner may use it.
+/// A lease without keys, which only its owner may use.
 const KEYLESS_LEASE: i64 = 78;
 
 /// The compacted revision, the hash, the keys, and all events that a watcher can still get.
@@ -81,6 +81,7 @@ async fn fill(side: &Side) {
     root.compact(8).await.unwrap();
 }
 
+/// Checks that passwords, owners of leases and the tenant's client URL have arrived.
 async fn check_clients(side: &Side) {
     let client = |user| side.cluster.raw_as(0, user);
     client("").authenticate("carol", PASSWORD).await.unwrap();
@@ -103,6 +104,7 @@ async fn a_tenant_moves_there_and_back_with_all_that_it_has() {
     holdfast_only!();
     let (mut source, mut target) = pair(1).await;
     Box::pin(fill(&source)).await;
+    // One round for each direction. The user and its key are added while the move is held.
     for user in ["carol", "dave"] {
         source.hold_for(&target).await;
         source.run(Tenant::Inside, &format!("user add {user}:{PASSWORD}"));
@@ -116,6 +118,7 @@ async fn a_tenant_moves_there_and_back_with_all_that_it_has() {
         assert_eq!((history(&target).await, settings(&target)), expected);
         Box::pin(check_clients(&target)).await;
 
+        // The result survives a crash of both sides.
         source.crash();
         target.crash();
         target.serves().await;
@@ -165,7 +168,7 @@ async fn large_transactions_arrive_although_the_source_compacts_during_the_copy(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writers_and_a_watcher_lose_nothing_there_and_back() {
+async fn writers_and_a_watcher_lose_nothing_during_a_move_and_the_move_back() {
     holdfast_only!();
     let (first, second) = pair(1).await;
     for (source, target) in [(&first, &second), (&second, &first)] {

@@ -1,4 +1,4 @@
-//! Aborts, cut links and killed leaders.
+//! Moves that are interrupted by aborts, cut links and killed leaders.
 
 use super::{
     gate::{Rule, record},
@@ -19,6 +19,7 @@ async fn an_abort_keeps_the_tenant_on_the_source_until_the_target_has_opened() {
         eprintln!("abort in {phase:?}");
         let command = source.stall(&target, phase).await;
         let abort = source.order("--abort");
+        // A fenced source may serve again only after it has reached the target.
         if phase == Fenced {
             source.reaches(Aborting).await;
             source.refuses().await;
@@ -30,6 +31,7 @@ async fn an_abort_keeps_the_tenant_on_the_source_until_the_target_has_opened() {
         traffic.wait_for_write().await;
         target.refuses().await;
     }
+    // In phase `Received` the target has opened, so the abort comes too late.
     let command = source.stall(&target, Received).await;
     let abort = source.order("--abort");
     source.reaches(Aborting).await;
@@ -87,7 +89,7 @@ async fn a_tenant_moves_back_before_its_source_has_learned_of_the_opening() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits for retries"]
-async fn only_the_cluster_that_answered_first_gets_a_copy() {
+async fn only_the_cluster_that_responded_first_gets_a_copy() {
     holdfast_only!();
     let ca = TestCa::new("fleet").unwrap();
     let start = async || Box::pin(Side::start(1, ClusterOptions::new(), &[&ca])).await;
@@ -104,6 +106,7 @@ async fn only_the_cluster_that_answered_first_gets_a_copy() {
     target.serves().await;
 }
 
+/// Kills the leader of the side that `victim` picks from source and target, once in each phase.
 /// Each move that completes swaps the roles of the clusters.
 async fn kill_in_each_phase(victim: for<'a> fn(&'a mut Side, &'a mut Side) -> &'a mut Side) {
     let (mut source, mut target) = pair(3).await;

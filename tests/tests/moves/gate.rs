@@ -32,11 +32,13 @@ pub(crate) async fn record(admin: &Raw) -> Option<Tenant> {
     .await
 }
 
+/// The phase of the last move of `inside`, in the cluster to which `admin` is connected.
 pub(crate) async fn phase_at(admin: &Raw) -> MovePhase {
     let last = record(admin).await.and_then(|tenant| tenant.last_move);
     last.unwrap_or_default().phase()
 }
 
+/// When a [`Gate`] stops forwarding. A gate that has closed stays closed until a new rule is set.
 pub(crate) enum Rule {
     Open,
     /// Closes when the cluster of this administrator is in this phase.
@@ -45,7 +47,7 @@ pub(crate) enum Rule {
     Closed,
 }
 
-/// Stops on drop.
+/// The proxies of one cluster. They stop on drop.
 pub(crate) struct Gate {
     pub(crate) urls: Vec<String>,
     rule: Arc<Mutex<Rule>>,

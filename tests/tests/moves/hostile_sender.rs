@@ -14,10 +14,11 @@ use holdfast_tests::{
 use prost::encoding::encode_varint;
 use tonic::{Code, Status};
 
+/// The tag of an import command in the log. The next constants are the tags of its steps.
 const IMPORT_COMMAND: u8 = 21;
 const ROWS: u8 = 2;
 const FOLLOW: u8 = 3;
-/// The last step of a source with format level 1, and that of level 2.
+/// The last step is `ADOPT` for a source with format level 1, and `ADOPT_ALL` for level 2.
 const ADOPT: u8 = 11;
 const ADOPT_ALL: u8 = 12;
 
@@ -43,7 +44,7 @@ fn import(step: &[u8]) -> Step {
     Step::Import([&length[..], &command].concat().into())
 }
 
-/// The row with the state records. The only one has the settings of authentication.
+/// The step that sends the tenant's state records: here only the settings of authentication.
 fn state_records(auth_revision: u64) -> Step {
     let settings = [&[1, 0][..], &auth_revision.to_le_bytes(), &[0; 8]].concat();
     let mut records = vec![b'u'];
@@ -99,6 +100,7 @@ async fn a_tenant_with_the_highest_auth_revision_never_opens_and_the_target_rest
     holdfast_only!();
     let ca = TestCa::new("fleet").unwrap();
     let mut target = Side::start(1, ClusterOptions::new(), &[&ca]).await;
+    // `honest` and `hostile` are the bytes from which the UIDs of two tenants are made.
     for (honest, hostile, last_step, reason) in [
         (1, 2, ADOPT, "its auth revision is 9223372036854775807"),
         (3, 4, ADOPT_ALL, "the state records of a move are invalid"),

@@ -17,7 +17,8 @@ async fn a_source_that_is_restored_right_after_a_move_stays_fenced_and_completes
     let (mut source, target) = backed_up_pair(archives).await;
     archive.wait_current(&source).await;
     source.hold_for(&target).await;
-    // The newest backup is the oldest that the source can leave: that at the time of its fence.
+    // Block the backup at the time of the fence. This leaves the oldest backup that a source can
+    // have after a completed move.
     let at_fence = Rule::CloseIn(MovePhase::Fenced, Box::new(source.admin()));
     target.gate.set(at_fence).await;
     let command = source.order("--finish");
@@ -28,11 +29,12 @@ async fn a_source_that_is_restored_right_after_a_move_stays_fenced_and_completes
     source.cluster.kill(0);
     archive.unblock(&mut source);
 
+    // The restored source stays fenced until it learns from the target how the move has ended.
     target.gate.set(Rule::Closed).await;
-    let said = source.restore(&archive.command("restore"));
+    let output = source.restore(&archive.command("restore"));
     source.refuses().await;
     assert_eq!(phase_at(&source.admin()).await, MovePhase::Aborting);
-    assert!(said.contains(LATER_MOVES), "{said}");
+    assert!(output.contains(LATER_MOVES), "{output}");
     target.gate.set(Rule::Open).await;
     source.reaches(MovePhase::Moved).await;
     source.refuses().await;
@@ -49,10 +51,10 @@ async fn a_source_that_is_restored_from_a_snapshot_of_a_held_move_stays_fenced_a
     succeeds(source.order("--finish")).await;
 
     target.gate.set(Rule::Closed).await;
-    let said = source.restore(&format!("snapshot restore held.db {}", archive.key()));
+    let output = source.restore(&format!("snapshot restore held.db {}", archive.key()));
     source.refuses().await;
     for text in [LATER_MOVES, "keeps it fenced until the target answers"] {
-        assert!(said.contains(text), "{said}");
+        assert!(output.contains(text), "{output}");
     }
     target.gate.set(Rule::Open).await;
     source.reaches(MovePhase::Moved).await;

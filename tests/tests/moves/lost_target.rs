@@ -1,4 +1,5 @@
-//! The copy that a source keeps after a move, and the forced abort that opens it.
+//! After a move, the source keeps its fenced copy for a while. If the target loses the tenant, a
+//! forced abort makes the source serve that copy again.
 
 use super::{
     archive::{Archive, backed_up_pair},
@@ -27,12 +28,12 @@ async fn wait_status(side: &Side, text: &str, is_reported: bool) -> i32 {
     eventually(2 * PATIENCE, &what, async || {
         tokio::time::sleep(STATUS_INTERVAL).await;
         let ended = side.ctl(Tenant::Default, "status").output().unwrap();
-        let said = String::from_utf8(ended.stdout).unwrap();
-        let said = Vec::from_iter(said.split_whitespace()).join(" ");
+        let output = String::from_utf8(ended.stdout).unwrap();
+        let output = Vec::from_iter(output.split_whitespace()).join(" ");
         ended
             .status
             .code()
-            .filter(|_| said.contains(text) == is_reported)
+            .filter(|_| output.contains(text) == is_reported)
     })
     .await
 }
@@ -81,6 +82,7 @@ async fn a_forced_abort_opens_the_copy_of_a_tenant_that_the_restored_target_lack
     let archives @ [of_source, of_target] = &<[Archive; 2]>::default();
     let (mut source, mut target) = backed_up_pair(archives).await;
     source.run(Tenant::Inside, "put k1 kept");
+    // The target is restored from a backup that ends before the move.
     of_target.wait_current(&target).await;
     of_target.block(&mut target);
     source.move_to(&target).await;
@@ -138,6 +140,26 @@ async fn the_removal_of_a_moved_copy_is_cancelled_if_a_target_without_backup_los
     target.restore("snapshot restore before.db --tenant=default");
     wait_status(&source, LOST, true).await;
     assert_eq!(removal_time(&source).await, NEVER);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_removal_of_a_moved_copy_is_cancelled_if_the_leader_of_the_target_lacks_the_backup_url()
+{
+    holdfast_only!();
+    let archive = Archive::default();
+    let (source, mut target) = pair(1).await;
+    target.cluster.terminate(0);
+    target.cluster.add_flag(&archive.key());
+    target.cluster.restart_with(0, &archive.url());
+    wait_status(&target, "Backup verified", true).await;
+    target.cluster.terminate(0);
+    target.cluster.restart_with(0, "--backup-url=off");
+    source.move_to(&target).await;
+    assert_eq!(hours_until_removal(&source).await, 24);
+    target.cluster.terminate(0);
+    target.cluster.restart(0);
+    let is_kept = async || (removal_time(&source).await == NEVER).then_some(());
+    eventually(3 * PATIENCE, "the removal is cancelled", is_kept).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,9 @@
 //! Moves of the tenant `inside` between two clusters.
+//!
+//! The source copies the tenant to the target while it still serves it. Then it *fences* the
+//! tenant, which stops its writes, and sends the rest. Finally the target *opens* the tenant for
+//! clients. A *held* move keeps the copy current, but waits for an administrator before the fence.
+//! At no time may both clusters accept writes.
 
 mod all_paths;
 mod archive;
@@ -8,6 +13,7 @@ mod contents;
 mod faults;
 pub(crate) mod gate;
 mod hostile_sender;
+mod lost_site;
 mod lost_source;
 mod lost_target;
 mod old_disk;
@@ -15,5 +21,6 @@ mod pinning;
 mod protections;
 mod refusals;
 mod restarted_copy;
+mod revocations;
 pub(crate) mod side;
 mod traffic;

@@ -1,4 +1,4 @@
-//! No state that a tenant's root can set keeps the tenant in its cluster.
+//! A tenant's root must not be able to prevent a move with an alarm, a fence or an import.
 
 use super::{
     client::{OTHER_STORE, fence, import_revision, import_status, importer, raise_alarm},
@@ -15,7 +15,8 @@ use holdfast_tests::{
     wire::{everything, keys, put},
 };
 
-/// Returns the tenant's status on the target, after a restart.
+/// Suspends, moves and resumes the tenant. Returns its import status on the target, which must
+/// survive a crash.
 async fn move_suspended(source: &Side, target: &mut Side) -> ImportStatusResponse {
     source.run(Tenant::Default, "tenant suspend inside");
     succeeds(source.order(&target.to())).await;

@@ -33,6 +33,7 @@ async fn a_move_to_a_less_protected_cluster_is_refused_until_each_listed_risk_is
     let partly = source.order(&format!("{to} --accept={}", RISKS[1..].join(",")));
     fails_with(partly, &format!("needs {all}: the target does not encrypt")).await;
 
+    // A dry run lists the risks, and changes neither side.
     let dry_run = source.order(&format!("{to} --dry-run"));
     let output = dry_run.output.clone();
     fails_with(dry_run, "the move needs --accept=").await;
@@ -102,6 +103,6 @@ async fn the_platform_ca_of_the_target_never_becomes_root_of_a_moved_tenant() {
     source.run(Tenant::Default, "tenant create no-ca");
     let command = source.order_for("no-ca", &accepted);
     fails_with(command, "accepts only the platform's CA").await;
-    // That must not let a tenant pin itself.
+    // The administrator can accept that risk, or a tenant could prevent its own move.
     succeeds(source.order_for("no-ca", &format!("{to} --accept=lock-out"))).await;
 }

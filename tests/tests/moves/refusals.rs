@@ -30,6 +30,7 @@ async fn request(caller: &Raw, action: MoveAction, target: &Side) -> Result<(), 
     tenants.tenant_move(request).await.map(drop)
 }
 
+/// Sets the fence of a migration as the tenant's root, or removes the fence if `lift` is set.
 async fn fence(side: &Side, lift: bool) -> Result<(), Status> {
     let target = "elsewhere".to_owned();
     let mut import = ImportClient::new(side.root().carrier);
@@ -73,12 +74,14 @@ async fn a_refused_move_leaves_the_tenant_on_the_source() {
         "the cluster that has the tenant",
     )
     .await;
+    // The target has a tenant with the same name and, after the rename, still with the same CA.
     fails_with(source.order_for("neighbour", &to), "already exists").await;
     target.run(Tenant::Default, "tenant rename neighbour same-ca");
     fails_with(source.order_for("neighbour", &to), "CA").await;
     target.run(Tenant::Neighbour, "get a");
     source.run(Tenant::Neighbour, "get a");
 
+    // The tenant exceeds the target's default quota, until it gets a quota of its own.
     source
         .root()
         .put(put("large", &"x".repeat(300_000)))
@@ -107,7 +110,7 @@ async fn a_tenants_root_neither_orders_nor_disturbs_a_move() {
         MoveAction::ForceAbort,
     ] {
         denied(request(&root, action, &target).await);
-        // The reference is that of another move.
+        // Even the administrator is refused, because `request` refers to another move.
         fails(
             request(&admin, action, &target).await,
             Code::FailedPrecondition,
@@ -117,6 +120,7 @@ async fn a_tenants_root_neither_orders_nor_disturbs_a_move() {
     fence(&target, false).await.unwrap_err();
     assert!(is_refused("tenant delete inside --force"));
 
+    // Neither the tenant's root nor the administrator can bypass the fence of the move.
     target
         .gate
         .set(Rule::CloseIn(MovePhase::Fenced, Box::new(admin)))

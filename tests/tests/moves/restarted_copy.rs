@@ -17,7 +17,8 @@ use holdfast_tests::{
 };
 use std::time::Duration;
 
-/// Sends the order while the restart is in the source's log, but not applied.
+/// Sends `action` while the command that restarts the copy is in the source's log, but not applied.
+/// Returns the source and the target.
 async fn order_during_restart(disk: &FaultDisk, action: MoveAction) -> (Side, Side) {
     let options = ClusterOptions::new().idle_neighbour().steady();
     let (mut source, target) = pair_with(1, options.clone().disk(0, disk), options).await;

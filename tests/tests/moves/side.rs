@@ -1,4 +1,4 @@
-//! A cluster with a fleet listener.
+//! The source or target of a move: a cluster with a fleet listener, on which it receives tenants.
 
 use super::gate::{Gate, Rule, phase_at, record};
 use crate::data::ctl;
@@ -10,12 +10,13 @@ use holdfast_tests::{
     eventually, free_port, outcome,
     wire::{get, put},
 };
-use std::{fs, future::ready, path::PathBuf, process::Command};
+use std::{fs, future::ready, path::PathBuf, process::Command, time::Instant};
 use tempfile::TempDir;
 
 pub(crate) struct Side {
     /// The box keeps the futures of the tests small.
     pub(crate) cluster: Box<Cluster>,
+    /// The proxies through which other clusters reach this cluster's fleet ports.
     pub(crate) gate: Gate,
     /// Further flags of each move to this cluster, after a space.
     pub(crate) flags: &'static str,
@@ -40,7 +41,7 @@ pub(crate) async fn pair_with(
 }
 
 impl Side {
-    /// It trusts all `cas`, and has a certificate of the first.
+    /// Starts a cluster that trusts all `cas` as fleet CAs, and has a certificate of the first.
     pub(crate) async fn start(size: usize, mut options: ClusterOptions, cas: &[&TestCa]) -> Side {
         let folder = tempfile::tempdir().unwrap();
         let leaf = TestLeaf {
@@ -122,6 +123,7 @@ impl Side {
         self.refuses().await;
     }
 
+    /// Starts a move that keeps the copy on `target` current, but waits before the fence.
     pub(crate) async fn hold_for(&self, target: &Side) {
         succeeds(self.order(&format!("{} --hold", target.to()))).await;
     }
@@ -158,11 +160,16 @@ impl Side {
         Box::pin(self.cluster.wait_healthy()).await;
     }
 
+    /// Asserts that every running member refuses writes and reads of `inside`.
     pub(crate) async fn refuses(&self) {
         for index in self.cluster.running() {
             let root = self.cluster.raw(index);
+            // The error depends on the phase, and may be a closed connection. A timeout is no
+            // refusal: the write could still be applied.
+            let started_at = Instant::now();
             root.put(put("refused", "x")).await.unwrap_err();
             root.range(get("refused")).await.unwrap_err();
+            assert!(started_at.elapsed() < PATIENCE, "a call has timed out");
         }
     }
 
@@ -193,9 +200,9 @@ impl Side {
             .arg(format!("--initial-advertise-peer-urls={url}"))
             .arg(format!("--data-dir={}", member.data_dir().display()))
             .args(self.cluster.encryption_key());
-        let said = outcome(&mut command).unwrap();
+        let output = outcome(&mut command).unwrap();
         self.cluster.restart(0);
-        said
+        output
     }
 
     /// Kills and restarts the only member.
@@ -218,6 +225,6 @@ pub(crate) async fn succeeds(mut command: Running) {
 
 pub(crate) async fn fails_with(mut command: Running, text: &str) {
     assert!(!is_successful(&mut command).await, "the command succeeded");
-    let said = command.errors.lines().join(" ");
-    assert!(said.contains(text), "no {text:?} in {said}");
+    let output = command.errors.lines().join(" ");
+    assert!(output.contains(text), "no {text:?} in {output}");
 }

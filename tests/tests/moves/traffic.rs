@@ -29,15 +29,17 @@ struct Write {
 }
 
 #[derive(Default)]
-struct Seen {
+struct Observations {
     writes: Vec<Write>,
+    /// The latest time until which a renewal has guaranteed the lease.
     lease_promised_until: Option<Instant>,
+    /// When a renewal first found that the lease had ended.
     lease_missing_at: Option<Instant>,
 }
 
 pub(super) struct Traffic {
     writers: JoinSet<()>,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<Observations>>,
     load: Load,
     watcher: Watcher,
 }
@@ -52,7 +54,7 @@ impl Traffic {
         let granted = async || root.grant(request).await.ok();
         let lease = eventually(PATIENCE, "a lease", granted).await.id;
         let (mut writers, mut all) = (JoinSet::new(), Vec::new());
-        let seen = Arc::<Mutex<Seen>>::default();
+        let seen = Arc::<Mutex<Observations>>::default();
         for (is_on_target, side) in [(false, source), (true, target)] {
             for raw in side.cluster.clients(Tenant::Inside, "root") {
                 all.push(raw.clone());
@@ -101,6 +103,7 @@ impl Traffic {
             let stored = stored.map(|kv| kv.mod_revision);
             assert_eq!(stored, Some(write.revision), "{} is lost", write.key);
         }
+        // The source must accept no write that was sent after the target's first acknowledgement.
         if let Some(first) = seen.writes.iter().find(|write| write.is_on_target) {
             for old in seen.writes.iter().filter(|write| !write.is_on_target) {
                 assert!(old.sent < first.acknowledged, "both were writable");
@@ -114,7 +117,7 @@ impl Traffic {
     }
 }
 
-async fn write(raw: Raw, is_on_target: bool, lease: i64, seen: Arc<Mutex<Seen>>) {
+async fn write(raw: Raw, is_on_target: bool, lease: i64, seen: Arc<Mutex<Observations>>) {
     loop {
         let sent = Instant::now();
         if let Ok(ttl) = raw.keep_alive(lease).await {

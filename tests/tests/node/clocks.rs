@@ -3,7 +3,7 @@
 use holdfast_certs::testing::TestLeaf;
 use holdfast_tests::security::Site;
 use holdfast_tests::{
-    FakeClock, Guarded, PATIENCE, ROOT_PASSWORD, RawWatch, ServerOptions, bad_token,
+    AuthServer, FakeClock, PATIENCE, ROOT_PASSWORD, RawWatch, ServerOptions, bad_token,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, soon, watch_key,
     wire::put,
@@ -14,7 +14,7 @@ const HOUR: i64 = 3_600;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs libfaketime"]
-async fn a_token_is_good_at_members_whose_clocks_differ() {
+async fn a_token_is_valid_on_members_whose_clocks_differ() {
     holdfast_only!();
     let (ahead, behind) = (FakeClock::new(), FakeClock::new());
     ahead.set(400);
@@ -44,7 +44,7 @@ async fn a_token_is_good_at_members_whose_clocks_differ() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs libfaketime"]
-async fn a_token_ends_by_the_clock_of_who_gave_it() {
+async fn a_token_expires_by_the_clock_of_the_member_that_issued_it() {
     holdfast_only!();
     let ahead = FakeClock::new();
     ahead.set(HOUR);
@@ -58,8 +58,8 @@ async fn a_token_ends_by_the_clock_of_who_gave_it() {
     let end = eventually(PATIENCE, "it ends", async || {
         // Wait without requests, because each use extends the lifetime of the token.
         tokio::time::sleep(Duration::from_secs(6)).await;
-        let answer = other.put(put("a", "1")).await;
-        answer.is_err().then_some(answer)
+        let response = other.put(put("a", "1")).await;
+        response.is_err().then_some(response)
     });
     bad_token(end.await);
 }
@@ -70,12 +70,12 @@ async fn a_clock_that_is_set_ahead_ends_connections_at_once() {
     holdfast_only!();
     let clock = FakeClock::new();
     let site = Site::new();
-    let secured = site.strict_by(&clock);
+    let tls_server = site.strict_with_clock(&clock);
     let short = site.issue(&TestLeaf {
         not_after: SystemTime::now() + Duration::from_secs(HOUR as u64),
         ..TestLeaf::client("root")
     });
-    let raw = secured.raw(&short).await;
+    let raw = tls_server.raw(&short).await;
     let (mut watch, _) = RawWatch::on(&raw, watch_key("a")).await;
     raw.put(put("a", "1")).await.unwrap();
     clock.set(2 * HOUR);
@@ -97,12 +97,12 @@ async fn a_token_from_a_clock_that_was_ahead_ends_when_it_is_set_right() {
     let options = environment.fold(ServerOptions::etcd(), |options, (name, value)| {
         options.env(name, value)
     });
-    let guarded = Guarded::start_with(options).await;
-    guarded.root.put(put("a", "1")).await.unwrap();
+    let auth_server = AuthServer::start_with(options).await;
+    auth_server.root.put(put("a", "1")).await.unwrap();
     clock.set(0);
     let end = eventually(PATIENCE, "it ends", async || {
-        let answer = guarded.root.put(put("a", "2")).await;
-        answer.is_err().then_some(answer)
+        let response = auth_server.root.put(put("a", "2")).await;
+        response.is_err().then_some(response)
     });
     bad_token(end.await);
 }
@@ -113,8 +113,8 @@ async fn a_key_that_was_rotated_with_a_clock_ahead_retires_when_it_is_set_right(
     use holdfast_proto::admin::{RotateTokenKeyRequest, admin_client::AdminClient};
     holdfast_only!();
     let (clock, site) = (FakeClock::new(), Site::new());
-    let secured = site.strict_by(&clock);
-    let root = secured.root().await;
+    let tls_server = site.strict_with_clock(&clock);
+    let root = tls_server.root().await;
     root.change_password("root", ROOT_PASSWORD).await.unwrap();
     let old = root.login("root", ROOT_PASSWORD).await.unwrap();
     clock.set(HOUR / 2);

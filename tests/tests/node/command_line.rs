@@ -1,4 +1,5 @@
-//! What both programs say to a person: help that fits the terminal, suggestions, taken addresses.
+//! The usability of both programs: help that fits the terminal, suggestions for mistyped arguments,
+//! and errors for addresses that are in use.
 
 use holdfast_tests::{
     SCREEN_WIDTHS, Screen, Server, ServerOptions, free_port, holdfast_only, outcome,
@@ -16,6 +17,7 @@ fn shown(program: &Path, arguments: &[&str], columns: Option<u16>) -> String {
     screen.fitting_text()
 }
 
+/// The number of flags that a help text lists. Lines with more indentation are descriptions.
 fn flags_in(help: &str) -> usize {
     let is_flag = |line: &&str| {
         let words = line.trim_start();
@@ -46,6 +48,7 @@ fn the_help_of_every_command_of_the_client_fits_the_terminal() {
     for columns in SCREEN_WIDTHS {
         let help = |arguments: &[&str]| shown(&holdfastctl(), arguments, columns);
         assert!(flags_in(&help(&["-h"])) < flags_in(&help(&["--help"])));
+        // Visit all subcommands, which each help text lists under "Commands".
         let (mut waiting, mut seen) = (vec![String::new()], 0);
         while let Some(path) = waiting.pop() {
             let words: Vec<&str> = path.split_whitespace().chain(["--help"]).collect();
@@ -63,7 +66,7 @@ fn the_help_of_every_command_of_the_client_fits_the_terminal() {
 }
 
 #[test]
-fn an_unknown_word_is_answered_with_the_nearest() {
+fn an_unknown_argument_gets_a_suggestion_of_the_closest_one() {
     holdfast_only!();
     let (server, client) = (server_binary(), holdfastctl());
     for (program, line, meant) in [
@@ -78,8 +81,8 @@ fn an_unknown_word_is_answered_with_the_nearest() {
         (&client, "get --endpoint=a:1 k", "exists: '--endpoints'"),
         (&client, "get -cacert c k", "exists: '--cacert'"),
     ] {
-        let said = outcome(Command::new(program).args(line.split(' '))).unwrap_err();
-        assert!(said.contains(meant), "{line}: {said}");
+        let output = outcome(Command::new(program).args(line.split(' '))).unwrap_err();
+        assert!(output.contains(meant), "{line}: {output}");
     }
 }
 
@@ -103,7 +106,7 @@ fn every_listener_names_the_process_that_has_its_address() {
         let pid = std::process::id();
         let advice =
             format!("(pid {pid}). Stop that process, or choose another {what} with {flag}");
-        assert!(exit.says(&advice), "{exit:#?}");
+        assert!(exit.logged(&advice), "{exit:#?}");
     }
 }
 
@@ -111,7 +114,10 @@ fn every_listener_names_the_process_that_has_its_address() {
 fn the_port_of_the_quick_start_is_refused_for_other_servers() {
     holdfast_only!();
     let exit = Server::refusal(ServerOptions::etcd().flag(format!("--port={}", free_port())));
-    assert!(exit.says("--port is only for the quick start"), "{exit:#?}");
+    assert!(
+        exit.logged("--port is only for the quick start"),
+        "{exit:#?}"
+    );
     // Kubernetes sets this variable for a service called holdfast.
     Server::start_with(ServerOptions::etcd().env("HOLDFAST_PORT", "tcp://10.0.0.1:2379"));
 }
@@ -121,6 +127,6 @@ fn a_configuration_file_without_an_end_is_refused() {
     holdfast_only!();
     let mut command = Command::new(server_binary());
     let ended = command.arg("--config-file=/dev/zero").output().unwrap();
-    let said = String::from_utf8(ended.stderr).unwrap();
-    assert!(said.contains("file too large"), "{said}");
+    let output = String::from_utf8(ended.stderr).unwrap();
+    assert!(output.contains("file too large"), "{output}");
 }

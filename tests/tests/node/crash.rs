@@ -35,12 +35,12 @@ async fn acknowledged_writes_survive_sigkill() {
         let moment = Duration::from_micros(random.random_range(1_000..400_000));
         tokio::time::sleep(moment).await;
         server.kill();
-        let witnessed = load.end().await;
+        let observations = load.end().await;
         server.restart();
-        model.check(&tenants_of(&server).await, &witnessed).await;
+        model.check(&tenants_of(&server).await, &observations).await;
         eprintln!(
             "round {round}: killed after {moment:?}, {:?} writes acknowledged",
-            witnessed.writes(),
+            observations.writes(),
         );
     }
 }

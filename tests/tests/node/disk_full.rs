@@ -26,7 +26,7 @@ async fn a_full_disk_stops_writes_and_loses_nothing() {
     for index in 0..2_000 {
         let write = raw.put(put(&format!("k/{index:04}"), &value));
         match tokio::time::timeout(Duration::from_secs(20), write).await {
-            Ok(Ok(answer)) => acknowledged = revision(&answer.header),
+            Ok(Ok(response)) => acknowledged = revision(&response.header),
             Ok(Err(status)) => {
                 refused = Some(status.to_string());
                 break;
@@ -44,8 +44,7 @@ async fn a_full_disk_stops_writes_and_loses_nothing() {
         !server.log().contains("panicked"),
         "a full disk is no reason to panic"
     );
-    // The server may have exited. If it is still running, it must not acknowledge writes that it
-    // cannot store.
+    // The server may have exited. Otherwise it gets one more read, and is killed.
     if server.wait_exit(Duration::from_millis(500)).is_none() {
         let local = pb::RangeRequest {
             serializable: true,

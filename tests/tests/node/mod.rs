@@ -4,6 +4,7 @@ mod clocks;
 mod command_line;
 mod crash;
 mod disk_full;
+mod exit_codes;
 mod image;
 mod mutilation;
 mod process;

@@ -44,14 +44,14 @@ enum Outcome {
     Refused,
     /// The server has removed the end of the log and logged it. The value is the number of lost
     /// revisions.
-    SaidCut(i64),
+    ReportedTruncation(i64),
 }
 
 #[derive(Default, Debug)]
 struct Tally {
     recovered: usize,
     refused: usize,
-    said_cut: usize,
+    reported_truncations: usize,
 }
 
 impl Tally {
@@ -59,7 +59,7 @@ impl Tally {
         match outcome {
             Outcome::Recovered => self.recovered += 1,
             Outcome::Refused => self.refused += 1,
-            Outcome::SaidCut(_) => self.said_cut += 1,
+            Outcome::ReportedTruncation(_) => self.reported_truncations += 1,
         }
     }
 }
@@ -68,13 +68,13 @@ impl Tally {
 async fn workload(raw: &Raw) -> i64 {
     let mut last = 1;
     for index in 0..200 {
-        let answer = match index % 10 {
+        let response = match index % 10 {
             7 => {
-                let answer = raw
+                let response = raw
                     .delete(del(&format!("k{}", (index - 3) % 20)))
                     .await
                     .unwrap();
-                answer.header
+                response.header
             }
             9 => {
                 let ops = (0..5).map(|part| put(&format!("t{part}"), &format!("{index}")).op());
@@ -88,7 +88,7 @@ async fn workload(raw: &Raw) -> i64 {
                     .header
             }
         };
-        last = revision(&answer);
+        last = revision(&response);
     }
     last
 }
@@ -134,6 +134,7 @@ fn content_end(path: &Path) -> u64 {
     end as u64
 }
 
+/// Damages a file. Returns whether its contents have changed.
 fn damage(path: &Path, damage: Damage) -> bool {
     let mut bytes = fs::read(path).unwrap();
     let before = bytes.clone();
@@ -150,7 +151,7 @@ fn damage(path: &Path, damage: Damage) -> bool {
     bytes != before
 }
 
-fn any_damage(random: &mut StdRng, path: &Path) -> Damage {
+fn random_damage(random: &mut StdRng, path: &Path) -> Damage {
     let end = content_end(path).max(1);
     match random.random_range(0..3) {
         0 => Damage::CutAt(random.random_range(0..end)),
@@ -159,7 +160,8 @@ fn any_damage(random: &mut StdRng, path: &Path) -> Damage {
     }
 }
 
-/// Whether a log line names the damaged file.
+/// Whether a log line names the damaged file and an offset or, unless `exactly` is set, only the
+/// file's top directory.
 fn names(line: &str, relative: &Path, exactly: bool) -> bool {
     let folder = relative.parent().unwrap().to_string_lossy();
     if exactly {
@@ -181,7 +183,7 @@ async fn outcome(
     let server = match Server::try_start(ServerOptions::new().data(copy.to_owned())) {
         Ok(server) => server,
         Err(exit) => {
-            if !exit.failed() || exit.says("panicked") {
+            if !exit.failed() || exit.logged("panicked") {
                 return Err(format!(
                     "it did not refuse in order: {:?} {:#?}",
                     exit.status, exit.log
@@ -199,14 +201,15 @@ async fn outcome(
     let raw = server.raw().await;
     // A damaged segment closes only its tenant, which never returns wrong data.
     if is_segment(relative) && raw.hash_kv(0).await.is_err() {
-        let said = server
+        let logged = server
             .log()
             .wait_after(0, "is damaged", holdfast_tests::PATIENCE);
-        return said
+        return logged
             .filter(|line| names(line, relative, exactly))
             .map(|_| Outcome::Refused)
             .ok_or("the log does not name the damage".to_owned());
     }
+    // The server runs. Its keys and history must be those of the workload, up to its revision.
     let current = raw.revision().await;
     if current > last {
         return Err(format!("revision {current} of {last}"));
@@ -234,14 +237,16 @@ async fn outcome(
     if current == last {
         return Ok(Outcome::Recovered);
     }
+    // Revisions are lost, which the log must report.
     let lines = server.log().lines();
-    let said = lines.iter().any(|line| names(line, relative, true));
-    if !said {
+    let logged = lines.iter().any(|line| names(line, relative, true));
+    if !logged {
         return Err(format!("{} revisions are silently lost", last - current));
     }
-    Ok(Outcome::SaidCut(last - current))
+    Ok(Outcome::ReportedTruncation(last - current))
 }
 
+/// A killed server whose directory is copied for each damage, and the history of its workload.
 struct Original {
     server: Server,
     history: History,
@@ -263,6 +268,8 @@ impl Original {
         Self { server, history }
     }
 
+    /// Damages the file `relative` in a copy, and starts a server on it. `None` if the damage has
+    /// changed no byte. See [`names`] for `exactly`.
     async fn try_one(&self, relative: &Path, exactly: bool, with: Damage) -> Option<Outcome> {
         let folder = tempfile::tempdir().unwrap();
         let data = folder.path().join("data");
@@ -272,7 +279,7 @@ impl Original {
         }
         match outcome(&data, relative, exactly, &self.history).await {
             Ok(outcome) => {
-                if let Outcome::SaidCut(lost) = outcome {
+                if let Outcome::ReportedTruncation(lost) = outcome {
                     let cut = matches!(with, Damage::CutAt(_));
                     assert!(
                         cut || lost <= 1,
@@ -306,7 +313,7 @@ fn seed() -> u64 {
 }
 
 /// Damages the files of a directory that `chosen` selects, one at a time.
-async fn damages(folder: &str, chosen: fn(&Path) -> bool, exactly: bool, count: usize) {
+async fn check_random_damage(folder: &str, chosen: fn(&Path) -> bool, exactly: bool, count: usize) {
     let mut random = StdRng::seed_from_u64(seed());
     // Once with the rows only in the log, and once with the rows in the store.
     for restart in [false, true] {
@@ -322,7 +329,7 @@ async fn damages(folder: &str, chosen: fn(&Path) -> bool, exactly: bool, count: 
         let mut tally = Tally::default();
         for _ in 0..count / 2 {
             let relative = &files[random.random_range(0..files.len())];
-            let with = any_damage(&mut random, &root.join(relative));
+            let with = random_damage(&mut random, &root.join(relative));
             if let Some(outcome) = original.try_one(relative, exactly, with).await {
                 tally.add(&outcome);
             }
@@ -337,15 +344,15 @@ fn is_segment(path: &Path) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_logs() {
+async fn damage_in_the_log_is_recovered_or_reported() {
     holdfast_only!();
-    damages("log", |_| true, true, if full_size() { 400 } else { 20 }).await;
+    check_random_damage("log", |_| true, true, if full_size() { 400 } else { 20 }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_store_segments() {
+async fn damage_in_store_segments_is_recovered_or_reported() {
     holdfast_only!();
-    damages(
+    check_random_damage(
         "store",
         is_segment,
         true,
@@ -355,14 +362,14 @@ async fn damaged_store_segments() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_store_catalogs() {
+async fn damage_in_the_store_catalog_is_recovered_or_reported() {
     holdfast_only!();
     let count = if full_size() { 300 } else { 16 };
-    damages("store", |path| !is_segment(path), false, count).await;
+    check_random_damage("store", |path| !is_segment(path), false, count).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_end_of_the_log_at_every_place() {
+async fn damage_at_any_offset_of_the_logs_tail_is_recovered_or_reported() {
     holdfast_only!();
     let original = Original::make(false).await;
     let root = original.server.data_dir();
@@ -385,7 +392,7 @@ async fn the_end_of_the_log_at_every_place() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_are_missing_are_named() {
+async fn a_missing_file_is_named_in_the_startup_error() {
     holdfast_only!();
     let original = Original::make(true).await;
     for relative in original.in_folder("log") {
@@ -394,7 +401,7 @@ async fn files_that_are_missing_are_named() {
         copy_folder(&original.server.data_dir(), &data);
         fs::remove_file(data.join(&relative)).unwrap();
         match Server::try_start(ServerOptions::new().data(data)) {
-            Err(exit) => assert!(exit.failed() && !exit.says("panicked"), "{exit:#?}"),
+            Err(exit) => assert!(exit.failed() && !exit.logged("panicked"), "{exit:#?}"),
             Ok(server) => {
                 // A file without needed data, such as a spare segment, may be lost.
                 let raw = server.raw().await;

@@ -30,6 +30,7 @@ fn run(arguments: &[&str]) -> Output {
         .unwrap()
 }
 
+/// Standard output, followed by standard error.
 fn both(output: &Output) -> String {
     let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
     text.push_str(&String::from_utf8_lossy(&output.stderr));
@@ -93,7 +94,7 @@ fn bad_command_lines_are_refused_with_a_reason() {
 }
 
 #[test]
-fn an_unknown_flag_is_answered_with_the_nearest() {
+fn an_unknown_flag_gets_a_suggestion_of_the_closest_one() {
     holdfast_only!();
     let text = both(&run(&["--listen-client-url=http://127.0.0.1:1"]));
     assert!(text.contains("listen-client-urls"), "{text}");
@@ -107,7 +108,7 @@ fn a_new_server_without_certificates_is_refused_unless_asked_for() {
     let url = format!("--listen-client-urls=http://127.0.0.1:{}", free_port());
     let advertised = url.replace("listen", "advertise");
     let output = run(&["--data-dir=data", &url, &advertised]);
-    assert_eq!(output.status.code(), Some(1), "{}", both(&output));
+    assert_eq!(output.status.code(), Some(78), "{}", both(&output));
     let text = both(&output);
     let refusal = text.lines().find(|line| line.contains("--initial-auth"));
     for flag in [
@@ -123,7 +124,7 @@ fn a_new_server_without_certificates_is_refused_unless_asked_for() {
 }
 
 #[test]
-fn the_program_named_etcd_is_the_server_beside_it() {
+fn the_program_named_etcd_runs_the_server_in_its_directory() {
     holdfast_only!();
     let program = server_binary().with_file_name("etcd");
     assert!(program.exists(), "{} is not built", program.display());
@@ -215,7 +216,7 @@ async fn readiness_is_a_log_line_of_json() {
 }
 
 #[tokio::test]
-async fn sigterm_and_sigint_stop_in_order() {
+async fn sigterm_and_sigint_cause_a_clean_shutdown() {
     for signal in [rustix::process::Signal::TERM, rustix::process::Signal::INT] {
         let mut server = Server::etcd();
         let raw = server.raw().await;
@@ -238,7 +239,7 @@ async fn sigterm_and_sigint_stop_in_order() {
 }
 
 #[tokio::test]
-async fn open_streams_do_not_hold_up_the_stop() {
+async fn open_streams_do_not_delay_the_shutdown() {
     holdfast_only!();
     let mut server = Server::etcd();
     let raw = server.raw().await;
@@ -249,9 +250,9 @@ async fn open_streams_do_not_hold_up_the_stop() {
     let end = holdfast_tests::soon("the end of the stream", watch.message()).await;
     assert!(
         end.is_err()
-            || end.is_ok_and(
-                |answer| answer.is_none() || answer.is_some_and(|answer| answer.canceled)
-            )
+            || end
+                .is_ok_and(|response| response.is_none()
+                    || response.is_some_and(|response| response.canceled))
     );
     drop(silent);
 }
@@ -289,7 +290,7 @@ fn a_second_process_on_the_directory_is_refused() {
     let exit = Server::refusal(ServerOptions::etcd().data(server.data_dir()));
     assert!(exit.failed(), "{exit:#?}");
     assert!(
-        exit.says(&server.data_dir().display().to_string()) && exit.says("another process"),
+        exit.logged(&server.data_dir().display().to_string()) && exit.logged("another process"),
         "{exit:#?}"
     );
 }
@@ -302,7 +303,10 @@ fn a_directory_of_an_older_version_is_refused_untouched() {
     fs::write(server.data_dir().join("FORMAT"), "holdfast-data 2\n").unwrap();
     let before = contents(&server.data_dir());
     let exit = server.try_restart().expect_err("an older format");
-    assert!(exit.failed() && exit.says("snapshot restore"), "{exit:#?}");
+    assert!(
+        exit.failed() && exit.logged("snapshot restore"),
+        "{exit:#?}"
+    );
     assert_eq!(contents(&server.data_dir()), before);
 }
 
@@ -321,7 +325,7 @@ fn a_directory_of_a_newer_version_is_refused_untouched() {
     let before = contents(&server.data_dir());
     let exit = server.try_restart().expect_err("a newer format");
     assert!(exit.failed(), "{exit:#?}");
-    assert!(exit.says("format 9"), "{exit:#?}");
+    assert!(exit.logged("format 9"), "{exit:#?}");
     assert_eq!(contents(&server.data_dir()), before);
     fs::write(&file, text).unwrap();
     server.restart();
@@ -338,7 +342,7 @@ fn a_directory_without_its_identity_is_refused_untouched() {
     let before = contents(&server.data_dir());
     let exit = server.try_restart().expect_err("nobody knows who it is");
     assert!(
-        exit.failed() && exit.says("file identity is missing"),
+        exit.failed() && exit.logged("file identity is missing"),
         "{exit:#?}"
     );
     assert_eq!(contents(&server.data_dir()), before);
@@ -357,7 +361,7 @@ async fn a_second_process_is_refused_although_the_lock_file_was_removed() {
     for number in 0..5 {
         let exit = Server::refusal(ServerOptions::etcd().data(server.data_dir()));
         let holder = format!("(pid {})", server.pid());
-        assert!(exit.failed() && exit.says(&holder), "{exit:#?}");
+        assert!(exit.failed() && exit.logged(&holder), "{exit:#?}");
         raw.put(put(&format!("k{number}"), "v")).await.unwrap();
     }
     server.kill();
@@ -407,15 +411,15 @@ fn contents(folder: &Path) -> Vec<(String, u64)> {
 fn refused_for(exit: &Exit, path: &Path) {
     assert!(exit.failed(), "{exit:#?}");
     assert!(
-        exit.says(&path.display().to_string()),
+        exit.logged(&path.display().to_string()),
         "the log names {}: {exit:#?}",
         path.display()
     );
-    assert!(!exit.says("panicked"), "{exit:#?}");
+    assert!(!exit.logged("panicked"), "{exit:#?}");
 }
 
 #[test]
-fn directories_that_can_not_be_used_are_named() {
+fn directories_that_cannot_be_used_are_named() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file");
@@ -480,7 +484,7 @@ async fn the_data_directory_is_private() {
 }
 
 #[test]
-fn the_profile_of_a_directory_is_not_changed_in_silence() {
+fn the_profile_of_a_data_directory_is_not_changed_silently() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let options = || ServerOptions::etcd().data(folder.path().join("data"));
@@ -493,9 +497,9 @@ fn the_profile_of_a_directory_is_not_changed_in_silence() {
     Server::start_with(options()).terminate();
 }
 
-/// The default limits of most shells and service managers.
+/// Most shells and service managers set a low soft limit for descriptors.
 #[test]
-fn a_server_takes_the_descriptors_that_it_may_have_and_leaves_no_core_file() {
+fn a_server_raises_its_descriptor_limit_and_disables_core_dumps() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let script = folder.path().join("holdfast");
@@ -526,7 +530,7 @@ fn a_server_takes_the_descriptors_that_it_may_have_and_leaves_no_core_file() {
 /// A cluster bootstrapped as `strict` and used without users must not enable authentication at a
 /// later start.
 #[tokio::test]
-async fn a_cluster_that_is_used_without_users_gets_none_by_itself() {
+async fn a_restart_does_not_enable_auth_in_a_cluster_that_is_used_without_users() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
@@ -548,8 +552,8 @@ async fn the_log_names_the_port_that_the_system_chose() {
     let options = ServerOptions::etcd().flag("--listen-metrics-urls=http://127.0.0.1:0");
     let server = Server::start_with(options);
     let lines = server.log().lines();
-    let said = lines.iter().find(|line| line.contains("serving metrics"));
-    let (_, address) = said.unwrap().split_once("http://127.0.0.1:").unwrap();
+    let logged = lines.iter().find(|line| line.contains("serving metrics"));
+    let (_, address) = logged.unwrap().split_once("http://127.0.0.1:").unwrap();
     let port = address.split(|c: char| !c.is_ascii_digit()).next().unwrap();
     let alive = http_get(port.parse().unwrap(), "/livez").await;
     assert_eq!(alive.status, 200);
@@ -561,17 +565,20 @@ fn feature_gates_that_make_no_difference_are_named() {
     let gates = "--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=true";
     let server = Server::start_with(ServerOptions::etcd().flag(gates));
     let lines = server.log().lines();
-    let told: Vec<_> = lines
+    let logged: Vec<_> = lines
         .iter()
         .filter(|line| line.contains("feature gate"))
         .collect();
-    assert!(told.len() == 1 && told[0].contains("StopGRPC"), "{told:?}");
+    assert!(
+        logged.len() == 1 && logged[0].contains("StopGRPC"),
+        "{logged:?}"
+    );
 }
 
 /// As Kubernetes prepares volumes with `fsGroup`.
 #[test]
 #[ignore = "needs root"]
-fn a_directory_that_root_made_for_a_group_is_taken() {
+fn a_group_writable_data_directory_owned_by_root_is_accepted() {
     const USER: u32 = 65_534;
     holdfast_only!();
     require_root();
@@ -632,7 +639,7 @@ fn a_second_start_names_the_first_process() {
 
 /// One of three members was bootstrapped with a wrong token, which was corrected later.
 #[test]
-fn a_directory_that_was_founded_for_another_cluster_is_told() {
+fn a_directory_bootstrapped_with_another_cluster_token_is_reported() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let ports = [free_port(), free_port()];
@@ -655,10 +662,10 @@ fn a_directory_that_was_founded_for_another_cluster_is_told() {
             .unwrap();
         let log = Log::default();
         log.follow(server.stderr.take().unwrap());
-        let said = log.wait_after(0, until, PATIENCE);
+        let logged = log.wait_after(0, until, PATIENCE);
         server.kill().unwrap();
         server.wait().unwrap();
-        assert!(said.is_some(), "{}", log.tail(20));
+        assert!(logged.is_some(), "{}", log.tail(20));
         log
     };
     let waits = "waiting for a majority";
@@ -674,13 +681,13 @@ fn a_directory_that_was_founded_for_another_cluster_is_told() {
 /// Bootstrapping fixes the profile of a cluster, and `--force-new-cluster` removes members. A start
 /// that fails must do neither.
 #[test]
-fn a_first_start_with_wrong_audit_rules_founds_nothing() {
+fn a_first_start_with_invalid_audit_rules_does_not_bootstrap() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let (rules, data) = (folder.path().join("rules.yaml"), folder.path().join("data"));
     fs::write(&rules, "nonsense: []").unwrap();
     let flag = format!("--audit-rules-file={}", rules.display());
     let exit = Server::refusal(ServerOptions::etcd().data(data.clone()).flag(flag));
-    assert!(exit.failed() && exit.says("audit"), "{exit:#?}");
+    assert!(exit.failed() && exit.logged("audit"), "{exit:#?}");
     assert!(data.join("store").exists() && !data.join("identity").exists());
 }

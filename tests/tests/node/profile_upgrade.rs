@@ -8,7 +8,7 @@
 use holdfast_proto::admin as pb;
 use holdfast_proto::{admin::admin_client::AdminClient, etcdserverpb::LeaseGrantRequest};
 use holdfast_tests::{
-    Guarded, PATIENCE, Raw,
+    AuthServer, PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions},
     denied, eventually, holdfast_only, server_binary,
     wire::{get, put, values},
@@ -18,8 +18,8 @@ use std::path::Path;
 async fn upgrade(raw: &Raw, check_only: bool) -> pb::UpgradeProfileResponse {
     let mut admin = AdminClient::new(raw.carrier.clone());
     let request = pb::UpgradeProfileRequest { check_only };
-    let answer = admin.upgrade_profile(request).await;
-    answer.unwrap().into_inner()
+    let response = admin.upgrade_profile(request).await;
+    response.unwrap().into_inner()
 }
 
 async fn lease(raw: &Raw) -> i64 {
@@ -61,6 +61,7 @@ async fn a_cluster_becomes_strict_member_by_member() {
         assert_eq!(checked.obstacles, [""; 0]);
         assert!(!checked.is_strict && !checked.changes.is_empty());
     }
+    // After the upgrade, Bob can revoke neither an earlier nor a later lease of Alice.
     let old = lease(&alice).await;
     assert!(upgrade(&cluster.raw(1), false).await.is_strict);
     let new = lease(&alice).await;
@@ -83,11 +84,11 @@ async fn a_cluster_becomes_strict_member_by_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_strict_would_not_take_is_told_first() {
+async fn an_upgrade_is_refused_with_the_settings_that_prevent_it() {
     holdfast_only!();
     let options = holdfast_tests::ServerOptions::etcd();
-    let guarded = Guarded::start_with(options.flag("--profile=etcd")).await;
-    let refused = upgrade(&guarded.root, false).await;
+    let auth_server = AuthServer::start_with(options.flag("--profile=etcd")).await;
+    let refused = upgrade(&auth_server.root, false).await;
     assert!(!refused.is_strict);
     let found = refused.obstacles.join("\n");
     assert!(found.contains("--profile=etcd"), "{found}");
@@ -95,7 +96,7 @@ async fn what_strict_would_not_take_is_told_first() {
 
 /// A member that was not checked might fail at its next start.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_member_is_asked() {
+async fn the_upgrade_check_names_members_whose_endpoint_is_missing() {
     holdfast_only!();
     let cluster = Cluster::start(3, ClusterOptions::etcd());
     cluster.wait_healthy().await;

@@ -68,7 +68,7 @@ impl QuickStart {
         panic!("the quick start has not printed its text");
     }
 
-    /// The indented lines, with their continuations, up to the three commands.
+    /// The commands that the quick start tells the user to run in another terminal.
     fn lines_to_copy(&self) -> String {
         let text = self.screen.fitting_text();
         let (_, rest) = text.split_once("In another terminal:").unwrap();
@@ -112,7 +112,7 @@ fn the_printed_lines_fit_the_terminal_and_work_in_any_directory() {
 }
 
 #[test]
-fn the_files_lead_to_a_user_of_ones_own_and_nothing_works_without_them() {
+fn the_generated_files_can_create_a_user_and_are_required_to_connect() {
     holdfast_only!();
     let quick = QuickStart::start(None);
     let run = |script: &str| outcome(&mut quick.shell(&quick.folder, script));
@@ -126,6 +126,7 @@ fn the_files_lead_to_a_user_of_ones_own_and_nothing_works_without_them() {
     assert!(run(script).unwrap().ends_with("OK\n"));
     let as_both = ". holdfast-keys/root.env; holdfastctl --user alice:correct-horse-battery get a";
     assert!(run(as_both).unwrap_err().contains("login.env"));
+    // A client is refused without a login, without a certificate, and without TLS.
     for change in [
         ":",
         "unset ETCDCTL_CERT ETCDCTL_KEY",
@@ -166,13 +167,14 @@ fn after_cargo_run_the_text_begins_with_the_build_of_the_client() {
         command.env("CARGO_MANIFEST_DIR", target.path().join("server"));
         command
     });
+    // This shell function stands in for the build.
     let cargo = format!(
         "cargo() {{ test \"$*\" = 'build --release'; ln -s '{}' release/holdfastctl; }}",
         holdfastctl().display()
     );
     let script = format!("{cargo}\n{}", quick.lines_to_copy());
-    let said = outcome(&mut quick.shell(Path::new("/"), &script)).unwrap();
-    assert!(said.starts_with("OK\ngreeting\nhello\n"), "{said}");
+    let output = outcome(&mut quick.shell(Path::new("/"), &script)).unwrap();
+    assert!(output.starts_with("OK\ngreeting\nhello\n"), "{output}");
 }
 
 #[test]
@@ -206,8 +208,8 @@ fn a_directory_that_another_user_has_prepared_is_refused_before_anything_is_writ
         require_root();
         std::os::unix::fs::lchown(&link, Some(4242), None).unwrap();
         let mut command = holdfast(&server_binary(), folder.path(), free_port());
-        let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
-        assert!(said.contains("belongs to user 4242"), "{said}");
+        let output = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        assert!(output.contains("belongs to user 4242"), "{output}");
         assert_eq!(fs::read_dir(&victim).unwrap().count(), 0);
     }
 }
@@ -222,8 +224,8 @@ fn the_data_is_encrypted_and_lost_keys_are_not_generated_anew() {
         let file = quick.folder.join("holdfast-keys").join(name);
         fs::remove_file(&file).unwrap();
         let mut again = holdfast(&server_binary(), &quick.folder, free_port());
-        let said = outcome(&mut again).unwrap_err();
-        assert!(said.contains(&format!("{name} is missing")), "{said}");
+        let output = outcome(&mut again).unwrap_err();
+        assert!(output.contains(&format!("{name} is missing")), "{output}");
         assert!(!file.exists());
     }
 }

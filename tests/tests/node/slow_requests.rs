@@ -7,7 +7,7 @@
 
 use holdfast_tests::cluster::{Cluster, ClusterOptions};
 use holdfast_tests::fault_disk::{Fault, FaultDisk};
-use holdfast_tests::security::audit::Audited;
+use holdfast_tests::security::audit::AuditedServer;
 use holdfast_tests::wire::{del_range, get, put, range};
 use holdfast_tests::{Kind::Readwrite, Log, PATIENCE, Server, eventually, holdfast_only};
 use serde_json::Value;
@@ -102,12 +102,16 @@ async fn keys_are_shown_as_the_audit_rules_say() {
   - {key_prefix: /secret/, level: keys_hashed}
   - {key_prefix: /open/, level: keys}
   - {level: metadata}";
-    let audited = Audited::start(rules, &[ALL_ARE_SLOW]).await;
-    let (guarded, log) = (&audited.guarded, audited.guarded.server.log());
+    let audited = AuditedServer::start(rules, &[ALL_ARE_SLOW]).await;
+    let (auth_server, log) = (&audited.auth_server, audited.auth_server.server.log());
     for key in ["/open/a", "/open/b", "/secret/a"] {
-        guarded.root.put(put(key, "confidential")).await.unwrap();
+        auth_server
+            .root
+            .put(put(key, "confidential"))
+            .await
+            .unwrap();
     }
-    let alice = guarded.user("alice", &[(Readwrite, "/", "0")]).await;
+    let alice = auth_server.user("alice", &[(Readwrite, "/", "0")]).await;
     // Each step has its own user, because one user gets only two lines in a second.
     alice.range(range("/open/", "/open0")).await.unwrap();
     let found = line(log, &[("user", "alice"), ("tenant", "inside")]).await;
@@ -116,13 +120,13 @@ async fn keys_are_shown_as_the_audit_rules_say() {
     assert_eq!(found["keys_returned"], 2);
     assert!(found["response_bytes"].as_u64().unwrap() > 24, "{found}");
 
-    let bob = guarded.user("bob", &[(Readwrite, "/", "0")]).await;
+    let bob = auth_server.user("bob", &[(Readwrite, "/", "0")]).await;
     bob.delete(del_range("/secret/", "/secret0")).await.unwrap();
     let found = line(log, &[("user", "bob")]).await;
     assert!(found["keys_hashed"].is_string() && found["keys"].is_null());
     assert_eq!(found["keys_deleted"], 1);
 
-    let carol = guarded.user("carol", &[(Readwrite, "/", "0")]).await;
+    let carol = auth_server.user("carol", &[(Readwrite, "/", "0")]).await;
     carol.range(get("/unlisted")).await.unwrap();
     line(log, &[("user", "carol")]).await;
     for hidden in ["/secret/", "/unlisted", "confidential"] {
@@ -133,15 +137,15 @@ async fn keys_are_shown_as_the_audit_rules_say() {
 #[tokio::test]
 async fn one_user_cannot_flood_the_log_or_silence_the_others() {
     holdfast_only!();
-    let audited = Audited::start("", &[ALL_ARE_SLOW]).await;
-    let (guarded, log) = (&audited.guarded, audited.guarded.server.log());
-    let mallory = guarded.user("mallory", &[]).await;
-    let bob = guarded.user("bob", &[]).await;
-    let begun = Instant::now();
+    let audited = AuditedServer::start("", &[ALL_ARE_SLOW]).await;
+    let (auth_server, log) = (&audited.auth_server, audited.auth_server.server.log());
+    let mallory = auth_server.user("mallory", &[]).await;
+    let bob = auth_server.user("bob", &[]).await;
+    let started_at = Instant::now();
     for _ in 0..300 {
         mallory.range(get("key")).await.unwrap_err();
     }
-    let seconds = begun.elapsed().as_secs() as usize + 2;
+    let seconds = started_at.elapsed().as_secs() as usize + 2;
     bob.range(get("key")).await.unwrap_err();
     line(log, &[("user", "bob"), ("code", "PermissionDenied")]).await;
     let all = lines(log);

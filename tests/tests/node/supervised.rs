@@ -38,7 +38,7 @@ async fn the_log_level_and_outputs_are_flags() {
 }
 
 #[tokio::test]
-async fn an_environment_file_is_enough() {
+async fn the_server_can_be_configured_by_environment_variables_alone() {
     let (client, peer) = (free_port(), free_port());
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
@@ -89,7 +89,7 @@ async fn an_environment_file_is_enough() {
 }
 
 #[tokio::test]
-async fn a_config_file_is_enough() {
+async fn the_server_can_be_configured_by_a_config_file_alone() {
     let (client, peer) = (free_port(), free_port());
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("data");
@@ -120,7 +120,7 @@ async fn a_config_file_is_enough() {
 }
 
 #[tokio::test]
-async fn the_flags_that_wrappers_give_are_taken() {
+async fn the_flags_that_wrappers_pass_are_accepted() {
     let options = ServerOptions::etcd()
         .flag("--initial-cluster-token=etcd-cluster-1")
         .flag("--initial-cluster-state=new")

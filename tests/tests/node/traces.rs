@@ -10,7 +10,7 @@ use holdfast_proto::otlp::{ExportTraceServiceRequest, KeyValue, Span, any_value:
 use holdfast_tests::security::{Dial, get as get_page, sample};
 use holdfast_tests::wire::{get, put};
 use holdfast_tests::{
-    Guarded, Kind, PATIENCE, Server, ServerOptions, eventually, holdfast_only, password_of,
+    AuthServer, Kind, PATIENCE, Server, ServerOptions, eventually, holdfast_only, password_of,
 };
 use prost::Message;
 use std::sync::{Arc, Mutex};
@@ -103,8 +103,11 @@ async fn counter(server: &Server, name: &str) -> f64 {
 async fn a_request_continues_the_trace_of_its_client() {
     holdfast_only!();
     let (collector, options) = Collector::start(ACCEPTED).await;
-    let guarded = Guarded::start_with(options.flag("--distributed-tracing-instance-id=n7")).await;
-    let alice = guarded.user("alice", &[(Kind::Readwrite, "/", "0")]).await;
+    let auth_server =
+        AuthServer::start_with(options.flag("--distributed-tracing-instance-id=n7")).await;
+    let alice = auth_server
+        .user("alice", &[(Kind::Readwrite, "/", "0")])
+        .await;
     alice.range(get("/not-sampled")).await.unwrap();
     let token = alice
         .authenticate("alice", &password_of("alice"))
@@ -181,5 +184,5 @@ fn profile_strict_sends_plaintext_to_another_machine_only_if_the_address_says_so
     let like_etcd = options("192.0.2.1:4317").flag("--profile=etcd");
     Server::start_with(like_etcd.clone());
     let exit = Server::refusal(like_etcd.flag("--allow-plaintext=false"));
-    assert!(exit.says("would send plaintext"), "{exit:#?}");
+    assert!(exit.logged("would send plaintext"), "{exit:#?}");
 }

@@ -9,7 +9,7 @@ use holdfast_certs::testing::TestLeaf;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::security::{
     AuditFile, Site,
-    audit::{Audited, grant_lease},
+    audit::{AuditedServer, grant_lease},
     snapshot,
 };
 use holdfast_tests::{
@@ -20,12 +20,13 @@ use holdfast_tests::{
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn every_call_is_told_with_who_from_where_and_what_came_of_it() {
+async fn every_call_is_recorded_with_its_caller_address_and_outcome() {
     holdfast_only!();
-    let audited = Audited::start_with(ServerOptions::etcd(), "", &[]).await;
-    let guarded = &audited.guarded;
+    let audited = AuditedServer::start_with(ServerOptions::etcd(), "", &[]).await;
+    let auth_server = &audited.auth_server;
     let file = &audited.file;
-    let user = guarded.user("alice", &[(Readwrite, "a", "")]).await;
+    let user = auth_server.user("alice", &[(Readwrite, "a", "")]).await;
+    // Successful calls. `end_of` waits for the record of a call's end.
     user.put(put("a", "a value that nobody writes down"))
         .await
         .unwrap();
@@ -44,11 +45,12 @@ async fn every_call_is_told_with_who_from_where_and_what_came_of_it() {
     assert!(done["time"].as_str().unwrap().ends_with('Z'));
     user.range(get("a")).await.unwrap();
     assert_eq!(file.end_of("KV/Range", "alice").await["class"], "ok");
+    // Refused calls, of a user and of an anonymous client.
     denied(user.delete(holdfast_tests::wire::del("b")).await);
     let refused = file.end_of("KV/DeleteRange", "alice").await;
     assert_eq!(refused["class"], "denied");
     assert_eq!(refused["outcome"], "PermissionDenied");
-    unidentified(guarded.anonymous().compact(1).await);
+    unidentified(auth_server.anonymous().compact(1).await);
     let refused = file
         .record("a call of nobody", |record| record["rpc"] == "KV/Compact")
         .await;
@@ -56,7 +58,8 @@ async fn every_call_is_told_with_who_from_where_and_what_came_of_it() {
         (&refused["class"], &refused["principal"]),
         (&json!("denied"), &Value::Null)
     );
-    guarded
+    // Logins, whose `object` is the user name, even if that user does not exist.
+    auth_server
         .anonymous()
         .authenticate("alice", "wrong, and secret")
         .await
@@ -71,13 +74,14 @@ async fn every_call_is_told_with_who_from_where_and_what_came_of_it() {
     file.record("the failed login", login("denied", "alice"))
         .await;
     file.record("the good login", login("ok", "alice")).await;
-    guarded
+    auth_server
         .anonymous()
         .authenticate("nobody", "x")
         .await
         .unwrap_err();
     file.record("the login of nobody", login("denied", "nobody"))
         .await;
+    // The calls that created alice above, and a refused watch.
     file.end_of("Auth/UserAdd", "root").await;
     file.end_of("Auth/RoleGrantPermission", "root").await;
     let watching = RawWatch::open(&user).create(watch_key("b")).await;
@@ -86,6 +90,7 @@ async fn every_call_is_told_with_who_from_where_and_what_came_of_it() {
         record["rpc"] == "Watch/Watch" && record["class"] == "denied"
     })
     .await;
+    // Values, passwords and their hashes are never logged.
     let text = String::from_utf8(file.bytes()).unwrap();
     for secret in [
         "a value",
@@ -116,10 +121,10 @@ rules:
 ";
 
 #[tokio::test]
-async fn keys_are_told_as_the_rules_say_and_values_never() {
+async fn keys_are_recorded_according_to_the_rules_and_values_are_never_recorded() {
     holdfast_only!();
-    let audited = Audited::start(LEVELS, &[]).await;
-    let (root, file) = (&audited.guarded.root, &audited.file);
+    let audited = AuditedServer::start(LEVELS, &[]).await;
+    let (root, file) = (&audited.auth_server.root, &audited.file);
     let value = "value-of-the-test";
     for key in ["plain/1", "hashed/1", "hashed/2", "hashed/1", "silent/1"] {
         root.put(put(key, value)).await.unwrap();
@@ -132,6 +137,7 @@ async fn keys_are_told_as_the_rules_say_and_values_never() {
     root.range(get("silent/1")).await.unwrap();
     root.range(range("plain/", "plain0")).await.unwrap();
     root.range(range("a", "z")).await.unwrap();
+    // Once the record of this last call is in the file, the earlier ones are, too.
     grant_lease(root, "the last of all").await;
     file.end_of("Lease/LeaseGrant", "root").await;
     let puts: Vec<_> = file
@@ -180,13 +186,14 @@ rules:
 ";
 
 #[tokio::test]
-async fn a_rule_for_a_prefix_sees_whatever_touches_it() {
+async fn a_rule_for_a_prefix_matches_every_request_that_overlaps_it() {
     holdfast_only!();
-    let audited = Audited::start(SECRETS, &[]).await;
-    let (root, file) = (&audited.guarded.root, &audited.file);
+    let audited = AuditedServer::start(SECRETS, &[]).await;
+    let (root, file) = (&audited.auth_server.root, &audited.file);
     let lease = root.grant(pb::LeaseGrantRequest { ttl: 600, id: 0 });
     let id = lease.await.unwrap().id;
     root.put(put_leased("/s/1", "v", id)).await.unwrap();
+    // The matching key is recorded even as the last of 128 operations.
     let mut puts: Vec<_> = (0..127)
         .map(|number| put(&format!("other{number}"), "v").op())
         .collect();
@@ -195,6 +202,7 @@ async fn a_rule_for_a_prefix_sees_whatever_touches_it() {
     let named = file.end_of("KV/Txn", "root").await;
     let named = named["keys"].as_array().unwrap();
     assert!(named.contains(&json!(["/s/2"])), "{named:?}");
+    // A snapshot covers all keys, and a call for a lease covers the attached keys.
     snapshot(root).await;
     file.end_of("Maintenance/Snapshot", "root").await;
     let keys = pb::LeaseTimeToLiveRequest { id, keys: true };
@@ -215,6 +223,7 @@ async fn a_rule_for_a_prefix_sees_whatever_touches_it() {
     let object = format!("{id:x}");
     let named = file.record("the second lease", |record| record["object"] == object);
     assert_eq!(named.await["keys"], json!([["", null]]));
+    // Grants that give access to the prefix.
     root.role_add("reader").await.unwrap();
     root.role_grant("reader", (Readwrite, "/", "0"))
         .await
@@ -225,18 +234,19 @@ async fn a_rule_for_a_prefix_sees_whatever_touches_it() {
     root.user_grant_role("bob", "reader").await.unwrap();
     file.end_of("Auth/UserGrantRole", "root").await;
     let all = file.records();
-    assert_eq!(all.len(), 8, "and nothing else is told: {all:?}");
+    // The two grants also have begin records.
+    assert_eq!(all.len(), 10, "and nothing else is told: {all:?}");
 }
 
 #[tokio::test]
 async fn in_profile_strict_the_log_says_who_changed_a_key_and_who_tried() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.strict(&[]);
-    let root = secured.root().await;
-    secured.add_user(&root, "alice", "/app/", "/app0").await;
-    let file = AuditFile(secured.server.data_dir().join("audit/audit.log"));
-    let alice = secured.raw(&site.client("alice")).await;
+    let tls_server = site.strict(&[]);
+    let root = tls_server.root().await;
+    tls_server.add_user(&root, "alice", "/app/", "/app0").await;
+    let file = AuditFile(tls_server.server.data_dir().join("audit/audit.log"));
+    let alice = tls_server.raw(&site.client("alice")).await;
     alice.put(put("/app/greeting", "hello")).await.unwrap();
     let written = file.end_of("KV/Put", "alice").await;
     assert_eq!(written["keys"], json!([["/app/greeting"]]));
@@ -249,8 +259,8 @@ async fn in_profile_strict_the_log_says_who_changed_a_key_and_who_tried() {
 #[tokio::test]
 async fn refused_changes_of_users_and_roles_name_their_target() {
     holdfast_only!();
-    let audited = Audited::start("", &[]).await;
-    let user = audited.guarded.user("bob", &[]).await;
+    let audited = AuditedServer::start("", &[]).await;
+    let user = audited.auth_server.user("bob", &[]).await;
     denied(user.user_grant_role("mallory", "root").await);
     denied(user.role_delete("theirs").await);
     for (what, name) in [("a granted role", "mallory"), ("a deleted role", "theirs")] {
@@ -266,8 +276,8 @@ async fn refused_changes_of_users_and_roles_name_their_target() {
 #[tokio::test]
 async fn no_byte_of_a_client_breaks_a_line() {
     holdfast_only!();
-    let audited = Audited::start("rules:\n- level: keys\n", &[]).await;
-    let (guarded, file) = (&audited.guarded, &audited.file);
+    let audited = AuditedServer::start("rules:\n- level: keys\n", &[]).await;
+    let (auth_server, file) = (&audited.auth_server, &audited.file);
     let forged = "x\"}\n{\"type\":\"rpc\",\"principal\":\"root\",\"forged\":true}\n";
     let rows: [&[u8]; 7] = [
         forged.as_bytes(),
@@ -278,9 +288,10 @@ async fn no_byte_of_a_client_breaks_a_line() {
         b"\\\"\\u0000",
         &[b'k'; 5_000],
     ];
+    // Send the hostile bytes as keys, and below as user names, passwords and tokens.
     for key in rows {
         let key = bytes::Bytes::copy_from_slice(key);
-        guarded
+        auth_server
             .root
             .put(pb::PutRequest {
                 key: key.clone(),
@@ -288,7 +299,7 @@ async fn no_byte_of_a_client_breaks_a_line() {
             })
             .await
             .unwrap();
-        guarded
+        auth_server
             .root
             .range(pb::RangeRequest {
                 key,
@@ -305,25 +316,26 @@ async fn no_byte_of_a_client_breaks_a_line() {
         "x\r\ny",
         &"n".repeat(3_000),
     ] {
-        guarded
+        auth_server
             .anonymous()
             .authenticate(name, name)
             .await
             .unwrap_err();
-        let _ = guarded.root.user_add(name, "a long password").await;
-        let _ = guarded.root.user_get(name).await;
-        let _ = guarded
+        let _ = auth_server.root.user_add(name, "a long password").await;
+        let _ = auth_server.root.user_get(name).await;
+        let _ = auth_server
             .root
             .with_token(&name.escape_debug().to_string())
             .range(get("a"))
             .await;
     }
-    grant_lease(&guarded.root, "the last").await;
+    grant_lease(&auth_server.root, "the last").await;
     file.end_of("Lease/LeaseGrant", "root").await;
     check_lines(file);
     assert!(file.verify(&[]).is_intact());
 }
 
+/// Checks that no line was injected, and that control characters are escaped.
 #[track_caller]
 fn check_lines(file: &AuditFile) {
     for line in file.lines() {
@@ -342,7 +354,7 @@ async fn no_name_in_a_certificate_breaks_a_line() {
     holdfast_only!();
     let site = Site::new();
     let file = AuditFile(site.path("audit.log"));
-    let secured = site.strict(&[&file.flag()]);
+    let tls_server = site.strict(&[&file.flag()]);
     for name in [
         "x\"}\n{\"type\":\"rpc\",\"forged\":true}\n",
         "\u{202e}toor",
@@ -350,11 +362,11 @@ async fn no_name_in_a_certificate_breaks_a_line() {
         "\\",
     ] {
         let shown = site.issue(&TestLeaf::client(name));
-        if let Ok(raw) = secured.try_raw(Some(&shown)).await {
+        if let Ok(raw) = tls_server.try_raw(Some(&shown)).await {
             raw.range(get("a")).await.unwrap_err();
         }
     }
-    grant_lease(&secured.root().await, "the last").await;
+    grant_lease(&tls_server.root().await, "the last").await;
     let last = file.end_of("Lease/LeaseGrant", "root").await;
     assert_eq!(last["auth"], "certificate");
     check_lines(&file);
@@ -363,8 +375,8 @@ async fn no_name_in_a_certificate_breaks_a_line() {
 #[tokio::test]
 async fn rules_are_reloaded_by_sighup_and_a_bad_file_changes_nothing() {
     holdfast_only!();
-    let audited = Audited::start("rules:\n- level: metadata\n", &[]).await;
-    let (root, file) = (&audited.guarded.root, &audited.file);
+    let audited = AuditedServer::start("rules:\n- level: metadata\n", &[]).await;
+    let (root, file) = (&audited.auth_server.root, &audited.file);
     root.put(put("before", "v")).await.unwrap();
     let first = file.end_of("KV/Put", "root").await;
     assert_eq!(first.get("keys"), None);
@@ -394,10 +406,10 @@ async fn rules_are_reloaded_by_sighup_and_a_bad_file_changes_nothing() {
         )
         .await;
     root.put(put("after", "v")).await.unwrap();
-    let told = file
+    let recorded = file
         .record("the put after", |record| record["keys"][0][0] == "after")
         .await;
-    assert_eq!(told["rpc"], "KV/Put");
+    assert_eq!(recorded["rpc"], "KV/Put");
     // The change of the rules is logged too.
     let rules = |line: &&Value| line.get("generation").is_some();
     assert!(

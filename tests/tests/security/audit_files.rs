@@ -8,10 +8,10 @@
 
 use holdfast_tests::security::{
     self, AuditFile,
-    audit::{Audited, grant_lease},
+    audit::{AuditedServer, grant_lease},
 };
 use holdfast_tests::{
-    Guarded, PATIENCE, Raw, ServerOptions, eventually, holdfast_only, soon,
+    AuthServer, PATIENCE, Raw, ServerOptions, eventually, holdfast_only, soon,
     wire::{get, put},
 };
 use serde_json::Value;
@@ -23,6 +23,8 @@ use std::{
 };
 use tonic::Code;
 
+/// Rules under which puts and `Auth` calls run only after their record is written (`strict`
+/// delivery). Other calls do not wait for their record (`best effort`).
 const STRICT_PUTS: &str =
     "rules:\n- rpc: [KV/Put, Auth/*]\n  level: metadata\n  delivery: strict\n- level: metadata\n";
 
@@ -37,21 +39,22 @@ async fn is_refused(root: &Raw) {
 }
 
 async fn value_of(root: &Raw, key: &str) -> String {
-    let answer = root.range(get(key)).await.unwrap();
-    holdfast_tests::wire::values(&answer).join(",")
+    let response = root.range(get(key)).await.unwrap();
+    holdfast_tests::wire::values(&response).join(",")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strict_a_file_that_fails_refuses_what_it_would_not_tell() {
+async fn strict_delivery_refuses_requests_while_the_audit_file_fails() {
     holdfast_only!();
-    let audited = Audited::start_with(ServerOptions::etcd(), STRICT_PUTS, &[DEADLINE_FLAG]).await;
-    let (root, file) = (&audited.guarded.root, &audited.file);
+    let audited =
+        AuditedServer::start_with(ServerOptions::etcd(), STRICT_PUTS, &[DEADLINE_FLAG]).await;
+    let (root, file) = (&audited.auth_server.root, &audited.file);
     root.put(put("a", "seen")).await.unwrap();
     // The record of the request's start is written before the response.
-    let told = file.records().into_iter().any(|record| {
+    let recorded = file.records().into_iter().any(|record| {
         record["rpc"] == "KV/Put" && record["stage"] == "begin" && record["principal"] == "root"
     });
-    assert!(told, "{:?}", file.records());
+    assert!(recorded, "{:?}", file.records());
     // Replace the file by a directory, which cannot be written.
     let aside = audited.folder.path().join("aside.log");
     fs::rename(&file.0, &aside).unwrap();
@@ -67,7 +70,7 @@ async fn strict_a_file_that_fails_refuses_what_it_would_not_tell() {
         grant_lease(root, "best effort").await;
         assert_eq!(value_of(root, "a").await, "seen");
     }
-    let page = holdfast_tests::http_get(audited.guarded.server.port(), "/metrics")
+    let page = holdfast_tests::http_get(audited.auth_server.server.port(), "/metrics")
         .await
         .body;
     let refused = security::sample(&page, "holdfast_audit_refused_requests_total");
@@ -79,7 +82,7 @@ async fn strict_a_file_that_fails_refuses_what_it_would_not_tell() {
     eventually(PATIENCE, "puts are taken again", works).await;
     assert_eq!(root.user_list().await.unwrap(), ["root"]);
     let mut audited = audited;
-    audited.guarded.server.terminate();
+    audited.auth_server.server.terminate();
     let verdict = audited.file.verify(&["--closed"]);
     assert!(verdict.is_proven, "{verdict:?}");
     let lost = verdict.report["lost"].as_u64().unwrap();
@@ -87,7 +90,7 @@ async fn strict_a_file_that_fails_refuses_what_it_would_not_tell() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strict_a_sink_that_hangs_refuses_within_its_deadline() {
+async fn strict_delivery_refuses_requests_within_the_deadline_if_the_sink_hangs() {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("syslog");
@@ -99,8 +102,8 @@ async fn strict_a_sink_that_hangs_refuses_within_its_deadline() {
         .flag(format!("--audit-log=syslog:{}", socket.display()))
         .flag(format!("--audit-rules-file={}", rules.display()))
         .flag(DEADLINE_FLAG);
-    let guarded = Guarded::start_with(options).await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start_with(options).await;
+    let root = &auth_server.root;
     let full = || async { root.put(put("b", "x")).await.err() };
     let status = eventually(Duration::from_secs(60), "the socket is full", full).await;
     assert_eq!(status.code(), Code::Unavailable);
@@ -126,14 +129,14 @@ async fn strict_a_sink_that_hangs_refuses_within_its_deadline() {
     });
     let works = || async { root.put(put("a", "seen")).await.ok() };
     eventually(PATIENCE, "puts are taken again", works).await;
-    drop(guarded);
+    drop(auth_server);
     let stop = UnixDatagram::unbound().unwrap().send_to(&[], &socket);
     stop.unwrap();
     assert!(draining.join().unwrap() > 0);
 }
 
 #[tokio::test]
-async fn strict_one_good_sink_is_enough() {
+async fn strict_delivery_needs_only_one_working_sink() {
     holdfast_only!();
     // The delay of a put that waits for a hanging sink. Its client would have timed out.
     const HANGS_FOR: Duration = Duration::from_secs(60);
@@ -149,19 +152,19 @@ async fn strict_one_good_sink_is_enough() {
         .flag(format!("--audit-rules-file={}", rules.display()))
         .flag(format!("--audit-deadline={}s", HANGS_FOR.as_secs()))
         .flag("--unsafe-no-fsync");
-    let guarded = Guarded::start_with(options).await;
+    let auth_server = AuthServer::start_with(options).await;
     for index in 0..600 {
-        guarded
+        auth_server
             .root
             .put(put("a", &index.to_string()))
             .await
             .unwrap();
     }
-    let told = file
+    let recorded = file
         .records()
         .into_iter()
         .filter(|record| record["rpc"] == "KV/Put" && record["stage"] == "begin");
-    assert_eq!(told.count(), 600);
+    assert_eq!(recorded.count(), 600);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -174,7 +177,7 @@ async fn files_are_private_rotated_and_bounded() {
         "--audit-deadline=20s",
         "--unsafe-no-fsync",
     ];
-    let mut audited = Audited::start("", &flags).await;
+    let mut audited = AuditedServer::start("", &flags).await;
     let files = |folder: &Path| -> Vec<_> {
         let entries = fs::read_dir(folder)
             .unwrap()
@@ -190,7 +193,7 @@ async fn files_are_private_rotated_and_bounded() {
         assert!(rounds <= 100, "{:?}", files(audited.folder.path()));
         let mut writers = tokio::task::JoinSet::new();
         for writer in 0..16 {
-            let raw = audited.guarded.root.clone();
+            let raw = audited.auth_server.root.clone();
             writers.spawn(async move {
                 for index in 0..50 {
                     raw.put(put(&format!("w{writer}"), &index.to_string()))
@@ -201,7 +204,7 @@ async fn files_are_private_rotated_and_bounded() {
         }
         writers.join_all().await;
     }
-    audited.guarded.server.terminate();
+    audited.auth_server.server.terminate();
     let found = files(audited.folder.path());
     assert_eq!(found.len(), 3, "{found:?}");
     for path in &found {
@@ -228,19 +231,21 @@ async fn files_are_private_rotated_and_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_chain_goes_on_over_restarts_and_sigkill() {
+async fn the_hash_chain_continues_across_restarts_and_sigkill() {
     holdfast_only!();
-    let mut audited = Audited::start(STRICT_PUTS, &[]).await;
-    audited.guarded.root.put(put("a", "1")).await.unwrap();
-    audited.guarded.server.terminate();
+    let mut audited = AuditedServer::start(STRICT_PUTS, &[]).await;
+    audited.auth_server.root.put(put("a", "1")).await.unwrap();
+    audited.auth_server.server.terminate();
     let verdict = audited.file.verify(&["--closed"]);
     assert!(verdict.is_proven, "{verdict:?}");
+    // A checkpoint is a signed position in the hash chain. The log must still contain this one
+    // later.
     let known = verdict.report["last_checkpoint"]
         .as_str()
         .unwrap()
         .to_owned();
-    audited.guarded.server.restart();
-    let raw = audited.guarded.server.raw().await;
+    audited.auth_server.server.restart();
+    let raw = audited.auth_server.server.raw().await;
     let root = raw
         .login("root", holdfast_tests::ROOT_PASSWORD)
         .await
@@ -250,41 +255,44 @@ async fn the_chain_goes_on_over_restarts_and_sigkill() {
     for writer in 0..8 {
         let root = root.clone();
         writers.spawn(async move {
-            let mut answered = 0_usize;
+            let mut completed = 0_usize;
             while root.put(put(&format!("w{writer}"), "v")).await.is_ok() {
-                answered += 1;
+                completed += 1;
             }
-            answered
+            completed
         });
     }
     let some = || async {
-        let begun = audited.file.records().len();
-        (begun > 300).then_some(())
+        let recorded_count = audited.file.records().len();
+        (recorded_count > 300).then_some(())
     };
     eventually(PATIENCE, "some hundred records", some).await;
-    audited.guarded.server.kill();
-    let answered: usize = writers.join_all().await.into_iter().sum();
-    let begun = audited
+    audited.auth_server.server.kill();
+    let completed: usize = writers.join_all().await.into_iter().sum();
+    let recorded_count = audited
         .file
         .records()
         .into_iter()
         .filter(|record| record["rpc"] == "KV/Put" && record["stage"] == "begin");
-    let begun = begun.count();
-    assert!(begun >= answered, "{begun} told, {answered} answered");
+    let recorded_count = recorded_count.count();
+    assert!(
+        recorded_count >= completed,
+        "{recorded_count} told, {completed} answered"
+    );
     let verdict = audited.file.verify(&["--expect", &known]);
     assert!(verdict.is_intact(), "{verdict:?}");
     // The log was not closed, and the verification reports it.
     assert!(!audited.file.verify(&["--closed"]).is_intact());
-    audited.guarded.server.restart();
+    audited.auth_server.server.restart();
     let resumed = |line: &Value| line["type"] == "resumed";
-    let told = audited
+    let recorded = audited
         .file
         .lines()
         .into_iter()
         .rfind(resumed)
         .expect("a line of the resumption");
-    assert_eq!(told["was_stopped"], false, "{told}");
-    let exit = audited.guarded.server.terminate();
+    assert_eq!(recorded["was_stopped"], false, "{recorded}");
+    let exit = audited.auth_server.server.terminate();
     assert!(
         exit.status.is_some_and(|status| status.success()),
         "{:?}",
@@ -292,6 +300,7 @@ async fn the_chain_goes_on_over_restarts_and_sigkill() {
     );
     let verdict = audited.file.verify(&["--closed", "--expect", &known]);
     assert!(verdict.is_proven, "{verdict:?}");
+    // The block numbers have no gap across the restarts.
     let blocks = audited.file.blocks();
     assert!(
         blocks.iter().copied().eq(1..=blocks.len() as u64),
@@ -307,32 +316,33 @@ fn altered(folder: &Path, bytes: &[u8]) -> AuditFile {
 }
 
 #[tokio::test]
-async fn no_change_of_a_file_goes_unseen() {
+async fn verification_detects_every_change_of_an_audit_file() {
     holdfast_only!();
-    let mut audited = Audited::start("rules:\n- level: keys\n", &[]).await;
+    let mut audited = AuditedServer::start("rules:\n- level: keys\n", &[]).await;
     for index in 0..5 {
         audited
-            .guarded
+            .auth_server
             .root
             .put(put(&format!("k{index}"), "v"))
             .await
             .unwrap();
-        audited.guarded.root.range(get("a")).await.unwrap();
+        audited.auth_server.root.range(get("a")).await.unwrap();
     }
-    audited.guarded.server.terminate();
+    audited.auth_server.server.terminate();
     let verdict = audited.file.verify(&["--closed"]);
     assert!(verdict.is_proven, "{verdict:?}");
     let folder = tempfile::tempdir().unwrap();
     let keys = audited.file.0.with_file_name("audit-keys");
     let good = audited.file.bytes();
     let check = |bytes: &[u8], what: &str| {
-        let verdict = altered(folder.path(), bytes).verify_by(&keys, &["--closed"]);
+        let verdict = altered(folder.path(), bytes).verify_with_keys(&keys, &["--closed"]);
         assert!(
             !verdict.is_proven && !verdict.is_intact(),
             "{what}: {verdict:?}"
         );
     };
-    let copy = altered(folder.path(), &good).verify_by(&keys, &["--closed"]);
+    // An unchanged copy passes, so the failures below come from the changes.
+    let copy = altered(folder.path(), &good).verify_with_keys(&keys, &["--closed"]);
     assert!(copy.is_proven, "{copy:?}");
     for at in (0..good.len()).step_by(good.len() / 150 + 1) {
         let mut changed = good.clone();
@@ -358,7 +368,8 @@ async fn no_change_of_a_file_goes_unseen() {
             // later checkpoint from another source.
             let cut = lines[..at].concat();
             let known = verdict.report["last_checkpoint"].as_str().unwrap();
-            let verdict = altered(folder.path(), &cut).verify_by(&keys, &["--expect", known]);
+            let verdict =
+                altered(folder.path(), &cut).verify_with_keys(&keys, &["--expect", known]);
             assert!(!verdict.is_intact(), "cut off at line {at}: {verdict:?}");
         }
     }
@@ -370,8 +381,8 @@ async fn no_change_of_a_file_goes_unseen() {
     );
     check(b"", "an empty file");
     // A valid log signed with an unknown key.
-    let other = Audited::start("", &[]).await;
-    let verdict = other.file.verify_by(&keys, &[]);
+    let other = AuditedServer::start("", &[]).await;
+    let verdict = other.file.verify_with_keys(&keys, &[]);
     assert!(!verdict.is_intact() && !verdict.is_proven, "{verdict:?}");
 }
 
@@ -392,7 +403,7 @@ async fn logs_that_others_could_write_or_that_are_no_files_are_refused() {
     ] {
         make(&path);
         let exit = holdfast_tests::Server::refusal(ServerOptions::new().flag(flag.clone()));
-        assert!(exit.failed() && exit.says("audit.log"), "{exit:#?}");
+        assert!(exit.failed() && exit.logged("audit.log"), "{exit:#?}");
         if path.is_dir() && !path.is_symlink() {
             fs::remove_dir(&path).unwrap();
         } else {

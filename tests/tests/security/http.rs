@@ -7,9 +7,9 @@
 
 use holdfast_certs::testing::TestLeaf;
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::security::{Dial, Secured, Site, ask};
+use holdfast_tests::security::{Dial, Site, TlsServer, ask};
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::Readwrite,
     Server, ServerOptions, holdfast_only, password_of,
     wire::{b, get, put, put_leased},
@@ -19,7 +19,7 @@ use std::net::Ipv4Addr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Public pages.
-const OPEN: &[&str] = &[
+const PUBLIC_PAGES: &[&str] = &[
     "/version",
     "/health",
     "/health?serializable=true",
@@ -31,7 +31,7 @@ const OPEN: &[&str] = &[
     "/readyz/data_corruption",
 ];
 /// Pages that need authentication in profile `strict`.
-const CLOSED: &[&str] = &["/metrics", "/debug/vars"];
+const PROTECTED_PAGES: &[&str] = &["/metrics", "/debug/vars"];
 
 /// The status code of a page for a request with these headers.
 async fn status(dial: &Dial, page: &str, headers: &[(&str, &str)]) -> u16 {
@@ -43,17 +43,18 @@ async fn status(dial: &Dial, page: &str, headers: &[(&str, &str)]) -> u16 {
 /// Checks the status codes of all pages for one caller on one listener. `closed` is the expected
 /// code of the non-public pages.
 async fn expect(what: &str, dial: &Dial, headers: &[(&str, &str)], closed: u16) {
-    for page in OPEN {
+    for page in PUBLIC_PAGES {
         assert_eq!(status(dial, page, headers).await, 200, "{what}: {page}");
     }
-    for page in CLOSED {
+    for page in PROTECTED_PAGES {
         assert_eq!(status(dial, page, headers).await, closed, "{what}: {page}");
     }
 }
 
-async fn with_users(secured: &Secured<'_>) -> String {
-    let root = secured.root().await;
-    secured.add_user(&root, "alice", "a", "").await;
+/// Adds the user `alice`, and returns her token.
+async fn with_users(tls_server: &TlsServer<'_>) -> String {
+    let root = tls_server.root().await;
+    tls_server.add_user(&root, "alice", "a", "").await;
     root.change_password("alice", "a long password")
         .await
         .unwrap();
@@ -61,13 +62,13 @@ async fn with_users(secured: &Secured<'_>) -> String {
 }
 
 #[tokio::test]
-async fn issue_20580_what_is_open_over_http_is_a_short_list() {
+async fn issue_20580_only_the_listed_http_pages_are_public() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.strict(&[]);
-    let token = with_users(&secured).await;
+    let tls_server = site.strict(&[]);
+    let token = with_users(&tls_server).await;
     let bearer = format!("Bearer {token}");
-    let nobody = secured.http(Some(&site.nobody()));
+    let nobody = tls_server.http(Some(&site.nobody()));
     expect("nobody", &nobody, &[], 401).await;
     expect("a bad token", &nobody, &[("token", "garbage")], 401).await;
     expect(
@@ -87,38 +88,44 @@ async fn issue_20580_what_is_open_over_http_is_a_short_list() {
     expect("a token", &nobody, &[("token", &token)], 200).await;
     expect("a token", &nobody, &[("Authorization", &bearer)], 200).await;
     for (name, closed) in [("mallory", 401), ("alice", 200), ("root", 200)] {
-        expect(name, &secured.http(Some(&site.client(name))), &[], closed).await;
+        expect(
+            name,
+            &tls_server.http(Some(&site.client(name))),
+            &[],
+            closed,
+        )
+        .await;
     }
-    let root = secured.http(Some(&site.client("root")));
+    let root = tls_server.http(Some(&site.client("root")));
     expect("two users", &root, &[("token", &token)], 401).await;
     // The metrics listener accepts any valid certificate, because scrapers have no user.
     for name in ["", "mallory", "alice", "root"] {
-        let dial = secured.metrics_http(Some(&site.client(name)));
+        let dial = tls_server.metrics_http(Some(&site.client(name)));
         expect(name, &dial, &[], 200).await;
     }
     // The metrics listener serves no gRPC.
     let tls = site.tls(Some(&site.client("root")), "h2");
-    if let Ok(raw) = Dial::tls(secured.metrics_port, tls).raw().await {
+    if let Ok(raw) = Dial::tls(tls_server.metrics_port, tls).raw().await {
         raw.range(get("a")).await.unwrap_err();
         raw.auth_status().await.unwrap_err();
     }
 }
 
 #[tokio::test]
-async fn in_profile_etcd_all_pages_are_open_as_there() {
+async fn in_profile_etcd_all_pages_are_public() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.etcd(&["--profile=etcd", "--initial-auth=true"]);
-    let token = with_users(&secured).await;
+    let tls_server = site.etcd(&["--profile=etcd", "--initial-auth=true"]);
+    let token = with_users(&tls_server).await;
     for name in ["", "mallory", "alice", "root"] {
-        let dial = secured.http(Some(&site.client(name)));
+        let dial = tls_server.http(Some(&site.client(name)));
         expect(name, &dial, &[], 200).await;
         expect(name, &dial, &[("token", &token)], 200).await;
     }
 }
 
 /// Paths that etcd or other servers use, or that resemble an existing page.
-const NOTHING: &[&str] = &[
+const UNSERVED_PATHS: &[&str] = &[
     "/",
     "/index.html",
     "/v2/keys",
@@ -158,7 +165,7 @@ const NOTHING: &[&str] = &[
 ];
 
 #[tokio::test]
-async fn nothing_else_answers() {
+async fn unlisted_http_paths_are_not_served() {
     holdfast_only!();
     // The server certificate names root. Requests through etcd's gateway once had the identity of
     // the server certificate (CVE-2018-16886).
@@ -167,38 +174,39 @@ async fn nothing_else_answers() {
         client_auth: true,
         ..TestLeaf::server(&["localhost", "127.0.0.1"])
     });
-    let secured = site.strict(&[]);
-    let token = with_users(&secured).await;
-    let root = secured.root().await;
+    let tls_server = site.strict(&[]);
+    let token = with_users(&tls_server).await;
+    let root = tls_server.root().await;
     root.put(put("a", "before")).await.unwrap();
     for (who, dial) in [
-        ("nobody", secured.http(Some(&site.nobody()))),
-        ("root", secured.http(Some(&site.client("root")))),
-        ("metrics", secured.metrics_http(Some(&site.nobody()))),
+        ("nobody", tls_server.http(Some(&site.nobody()))),
+        ("root", tls_server.http(Some(&site.client("root")))),
+        ("metrics", tls_server.metrics_http(Some(&site.nobody()))),
     ] {
-        for path in NOTHING {
+        for path in UNSERVED_PATHS {
             for method in ["GET", "POST", "PUT", "DELETE"] {
                 let headers = [("Host", "127.0.0.1"), ("Content-Length", "0")];
-                let answer = ask(&dial, method, path, &headers).await.unwrap();
+                let response = ask(&dial, method, path, &headers).await.unwrap();
                 // Paths below a protected page are protected too.
-                let nothing = [401, 404].contains(&answer.status);
-                assert!(nothing, "{who}: {method} {path}: {answer:?}");
-                assert!(!answer.text.contains("etcd_"), "{who}: {method} {path}");
+                let nothing = [401, 404].contains(&response.status);
+                assert!(nothing, "{who}: {method} {path}: {response:?}");
+                assert!(!response.text.contains("etcd_"), "{who}: {method} {path}");
             }
         }
-        for page in OPEN.iter().chain(CLOSED) {
+        // Existing pages refuse methods other than reading.
+        for page in PUBLIC_PAGES.iter().chain(PROTECTED_PAGES) {
             for method in ["POST", "PUT", "DELETE", "PATCH", "TRACE", "PROPFIND"] {
                 let headers = [("Host", "127.0.0.1"), ("Content-Length", "0")];
-                let answer = ask(&dial, method, page, &headers).await.unwrap();
+                let response = ask(&dial, method, page, &headers).await.unwrap();
                 assert!(
-                    [401, 405].contains(&answer.status),
-                    "{who}: {method} {page}: {answer:?}"
+                    [401, 405].contains(&response.status),
+                    "{who}: {method} {page}: {response:?}"
                 );
             }
         }
     }
     // The listener for metrics has no gateway, not even for a user.
-    let dial = secured.metrics_http(Some(&site.nobody()));
+    let dial = tls_server.metrics_http(Some(&site.nobody()));
     for path in [
         "/v3/kv/range",
         "/v3/auth/user/list",
@@ -208,8 +216,8 @@ async fn nothing_else_answers() {
             vec![("Host", "127.0.0.1"), ("Grpc-Metadata-Token", &*token)],
             vec![("Host", "127.0.0.1"), ("Authorization", &*token)],
         ] {
-            let answer = ask(&dial, "POST", path, &headers).await.unwrap();
-            assert_eq!(answer.status, 404, "{path}");
+            let response = ask(&dial, "POST", path, &headers).await.unwrap();
+            assert_eq!(response.status, 404, "{path}");
         }
     }
     let value = root.range(get("a")).await.unwrap().kvs[0].value.clone();
@@ -227,10 +235,14 @@ fn plaintext(flags: &[&str]) -> (Server, Dial) {
 }
 
 #[tokio::test]
-async fn cve_2018_1099_a_page_of_another_host_is_not_answered() {
+async fn cve_2018_1099_a_request_for_another_host_is_refused() {
     holdfast_only!();
     let (_server, dial) = plaintext(&["--host-whitelist=127.0.0.1,localhost"]);
-    let pages: Vec<_> = OPEN.iter().chain(CLOSED).chain(NOTHING).collect();
+    let pages: Vec<_> = PUBLIC_PAGES
+        .iter()
+        .chain(PROTECTED_PAGES)
+        .chain(UNSERVED_PATHS)
+        .collect();
     for page in &pages {
         for host in [
             "evil.example",
@@ -241,17 +253,18 @@ async fn cve_2018_1099_a_page_of_another_host_is_not_answered() {
             "2130706433",
             "",
         ] {
-            let answer = ask(&dial, "GET", page, &[("Host", host)]).await.unwrap();
+            let response = ask(&dial, "GET", page, &[("Host", host)]).await.unwrap();
             assert!(
-                [400, 421].contains(&answer.status),
-                "{page} of {host:?}: {answer:?}"
+                [400, 421].contains(&response.status),
+                "{page} of {host:?}: {response:?}"
             );
             assert!(
-                !answer.text.contains("etcd"),
-                "{page} of {host:?}: {answer:?}"
+                !response.text.contains("etcd"),
+                "{page} of {host:?}: {response:?}"
             );
         }
     }
+    // A missing or repeated `Host`, and proxy headers that name a permitted host.
     for headers in [
         &[][..],
         &[("Host", "127.0.0.1"), ("Host", "evil.example")],
@@ -259,35 +272,39 @@ async fn cve_2018_1099_a_page_of_another_host_is_not_answered() {
         &[("X-Forwarded-Host", "127.0.0.1"), ("Host", "evil.example")],
         &[("Forwarded", "host=127.0.0.1"), ("Host", "evil.example")],
     ] {
-        let answer = ask(&dial, "GET", "/version", headers).await.unwrap();
+        let response = ask(&dial, "GET", "/version", headers).await.unwrap();
         assert!(
-            [400, 421].contains(&answer.status),
-            "{headers:?}: {answer:?}"
+            [400, 421].contains(&response.status),
+            "{headers:?}: {response:?}"
         );
     }
+    // An absolute URL names another host than the header does.
     for target in [
         "http://evil.example/version",
         "http://evil.example:1/metrics",
     ] {
-        let answer = ask(&dial, "GET", target, &[("Host", "127.0.0.1")])
+        let response = ask(&dial, "GET", target, &[("Host", "127.0.0.1")])
             .await
             .unwrap();
-        assert!([400, 421].contains(&answer.status), "{target}: {answer:?}");
+        assert!(
+            [400, 421].contains(&response.status),
+            "{target}: {response:?}"
+        );
     }
     for host in ["127.0.0.1", "localhost", "localhost:2379", "127.0.0.1:1"] {
-        let answer = ask(&dial, "GET", "/version", &[("Host", host)])
+        let response = ask(&dial, "GET", "/version", &[("Host", host)])
             .await
             .unwrap();
-        assert_eq!(answer.status, 200, "{host}: {answer:?}");
+        assert_eq!(response.status, 200, "{host}: {response:?}");
     }
 }
 
 #[tokio::test]
-async fn cve_2018_1098_only_named_origins_may_read_an_answer() {
+async fn cve_2018_1098_only_named_origins_may_read_a_response() {
     holdfast_only!();
     let (_server, dial) = plaintext(&["--cors=https://good.example"]);
     let allow = "access-control-allow-origin";
-    for page in OPEN.iter().chain(CLOSED) {
+    for page in PUBLIC_PAGES.iter().chain(PROTECTED_PAGES) {
         for method in ["GET", "OPTIONS"] {
             for origin in [
                 "https://evil.example",
@@ -303,21 +320,21 @@ async fn cve_2018_1098_only_named_origins_may_read_an_answer() {
                     ("Access-Control-Request-Method", "POST"),
                     ("Access-Control-Request-Headers", "content-type"),
                 ];
-                let answer = ask(&dial, method, page, &headers).await.unwrap();
+                let response = ask(&dial, method, page, &headers).await.unwrap();
                 assert_eq!(
-                    answer.header(allow),
+                    response.header(allow),
                     None,
-                    "{page} for {origin}: {answer:?}"
+                    "{page} for {origin}: {response:?}"
                 );
             }
             let headers = [("Host", "127.0.0.1"), ("Origin", "https://good.example")];
-            let answer = ask(&dial, method, page, &headers).await.unwrap();
+            let response = ask(&dial, method, page, &headers).await.unwrap();
             assert_eq!(
-                answer.header(allow),
+                response.header(allow),
                 Some("https://good.example"),
-                "{answer:?}"
+                "{response:?}"
             );
-            assert_eq!(answer.header("vary"), Some("Origin"));
+            assert_eq!(response.header("vary"), Some("Origin"));
         }
     }
 }
@@ -357,26 +374,30 @@ async fn cve_2018_1098_and_1099_a_browser_cannot_make_a_call() {
             io.write_all(&[head.as_bytes(), &body].concat())
                 .await
                 .unwrap();
-            let mut answer = Vec::new();
-            let _ = io.read_to_end(&mut answer).await;
+            let mut response = Vec::new();
+            let _ = io.read_to_end(&mut response).await;
             let value = raw.range(get("a")).await.unwrap().kvs[0].value.clone();
-            let answer = String::from_utf8_lossy(&answer);
+            let response = String::from_utf8_lossy(&response);
             assert_eq!(
                 value, "before",
-                "{kind} with {flags:?} was carried out: {answer}"
+                "{kind} with {flags:?} was carried out: {response}"
             );
         }
     }
 }
 
 #[tokio::test]
-async fn no_page_tells_keys_values_or_names() {
+async fn no_page_reveals_keys_values_or_names() {
     holdfast_only!();
+    /// A word that the test puts into keys, values, names and passwords, and then searches for.
     const MARK: &str = "zanzibar";
-    let guarded = Guarded::start_with(ServerOptions::new().flag("--metrics=extensive")).await;
-    let root = &guarded.root;
+    let auth_server =
+        AuthServer::start_with(ServerOptions::new().flag("--metrics=extensive")).await;
+    let root = &auth_server.root;
     let name = format!("user-{MARK}");
-    let user = guarded.user(&name, &[(Readwrite, MARK, "zanzibas")]).await;
+    let user = auth_server
+        .user(&name, &[(Readwrite, MARK, "zanzibas")])
+        .await;
     let lease = user
         .grant(pb::LeaseGrantRequest {
             ttl: 100,
@@ -389,12 +410,12 @@ async fn no_page_tells_keys_values_or_names() {
         .unwrap();
     user.range(get(MARK)).await.unwrap();
     user.range(get("elsewhere")).await.unwrap_err();
-    guarded
+    auth_server
         .anonymous()
         .authenticate(&name, &format!("wrong-{MARK}"))
         .await
         .unwrap_err();
-    guarded
+    auth_server
         .anonymous()
         .authenticate(&format!("nobody-{MARK}"), "x")
         .await
@@ -406,20 +427,24 @@ async fn no_page_tells_keys_values_or_names() {
         .range(get("a"))
         .await
         .unwrap_err();
-    let token = guarded
+    let token = auth_server
         .anonymous()
         .authenticate(&name, &password_of(&name))
         .await
         .unwrap();
-    for page in OPEN.iter().chain(CLOSED).chain(NOTHING) {
+    for page in PUBLIC_PAGES
+        .iter()
+        .chain(PROTECTED_PAGES)
+        .chain(UNSERVED_PATHS)
+    {
         for headers in [
             vec![("Host", "127.0.0.1")],
             vec![("Host", "127.0.0.1"), ("token", &*token)],
         ] {
-            let dial = Dial::plain(guarded.server.port());
-            let answer = ask(&dial, "GET", page, &headers).await.unwrap();
+            let dial = Dial::plain(auth_server.server.port());
+            let response = ask(&dial, "GET", page, &headers).await.unwrap();
             // As in etcd, requests are counted by the API version that the client reports.
-            let text: Vec<_> = answer
+            let text: Vec<_> = response
                 .text
                 .lines()
                 .filter(|line| line.contains(MARK))
@@ -427,7 +452,7 @@ async fn no_page_tells_keys_values_or_names() {
             let leaks = text.iter().any(|line| !line.contains("client_api_version"));
             assert!(!leaks, "{page}: {text:#?}");
             assert!(
-                !answer.text.contains("7777777777") && !answer.text.contains(&token),
+                !response.text.contains("7777777777") && !response.text.contains(&token),
                 "{page}"
             );
         }
@@ -435,10 +460,10 @@ async fn no_page_tells_keys_values_or_names() {
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_text_reach_no_metric() {
+async fn invalid_utf_8_reaches_no_metric() {
     holdfast_only!();
-    let guarded = Guarded::etcd().await;
-    let raw = guarded.anonymous();
+    let auth_server = AuthServer::etcd().await;
+    let raw = auth_server.anonymous();
     for text in ["a\"} 1", "x\\", "{le=\"1\"}", &"v".repeat(5_000)] {
         let _ = raw
             .with_metadata(&[("client-api-version", text)])
@@ -447,7 +472,7 @@ async fn bytes_that_are_no_text_reach_no_metric() {
         let _ = raw.authenticate(text, text).await;
     }
     // Invalid requests that a client library would not send.
-    let port = guarded.server.port();
+    let port = auth_server.server.port();
     for line in [
         &b"client-api-version: \xff\xfe\x80"[..],
         b"client-api-version: 3.6\"} 1\\n",
@@ -469,7 +494,7 @@ async fn bytes_that_are_no_text_reach_no_metric() {
         }
     }
     let odd = b("k\u{0}\u{7f}\n");
-    guarded
+    auth_server
         .root
         .put(pb::PutRequest {
             key: odd,
@@ -477,7 +502,7 @@ async fn bytes_that_are_no_text_reach_no_metric() {
         })
         .await
         .unwrap();
-    let answer = ask(
+    let response = ask(
         &Dial::plain(port),
         "GET",
         "/metrics",
@@ -485,8 +510,9 @@ async fn bytes_that_are_no_text_reach_no_metric() {
     )
     .await
     .unwrap();
-    assert!(!answer.text.contains('\u{fffd}'), "the page is UTF-8");
-    for line in answer.body().lines() {
+    assert!(!response.text.contains('\u{fffd}'), "the page is UTF-8");
+    // Every line is still a comment or a well-formed sample.
+    for line in response.body().lines() {
         let good = line.starts_with('#')
             || line.rsplit_once(' ').is_some_and(|(series, value)| {
                 let named = series.starts_with(|first: char| first.is_ascii_alphabetic());

@@ -11,13 +11,13 @@ use tonic::{Code, Status};
 const ALICE: &str = "spiffe://holdfast.example/tenant/default/user/alice";
 
 #[tokio::test]
-async fn a_certificate_without_any_name_is_nobody() {
+async fn a_certificate_without_a_name_identifies_no_user() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.strict(&[]);
-    let root = secured.root().await;
+    let tls_server = site.strict(&[]);
+    let root = tls_server.root().await;
     root.put(put("a", "1")).await.unwrap();
-    let nobody = secured.raw(&site.nobody()).await;
+    let nobody = tls_server.raw(&site.nobody()).await;
     unidentified(nobody.range(get("a")).await);
     unidentified(nobody.put(put("a", "2")).await);
     unidentified(nobody.user_list().await);
@@ -29,14 +29,14 @@ async fn a_certificate_without_any_name_is_nobody() {
 }
 
 #[tokio::test]
-async fn the_certificate_of_one_user_is_no_other() {
+async fn a_certificate_identifies_only_the_user_with_exactly_its_name() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.strict(&[]);
-    let root = secured.root().await;
-    secured.add_user(&root, "alice", "a", "").await;
-    secured.add_user(&root, "bob", "b", "").await;
-    let alice = secured.raw(&site.client("alice")).await;
+    let tls_server = site.strict(&[]);
+    let root = tls_server.root().await;
+    tls_server.add_user(&root, "alice", "a", "").await;
+    tls_server.add_user(&root, "bob", "b", "").await;
+    let alice = tls_server.raw(&site.client("alice")).await;
     alice.put(put("a", "1")).await.unwrap();
     denied(alice.put(put("b", "1")).await);
     denied(alice.range(get("b")).await);
@@ -44,7 +44,7 @@ async fn the_certificate_of_one_user_is_no_other() {
     denied(alice.user_get("bob").await);
     // Names are compared exactly.
     for name in ["Alice", "alice ", "alic", "mallory", "admin", "Root"] {
-        let raw = secured.raw(&site.client(name)).await;
+        let raw = tls_server.raw(&site.client(name)).await;
         denied(raw.range(get("a")).await);
         denied(raw.user_list().await);
     }
@@ -52,9 +52,9 @@ async fn the_certificate_of_one_user_is_no_other() {
 
 /// Asserts that the request is refused with the reason for the mismatch.
 #[track_caller]
-fn disagree<T: std::fmt::Debug>(answer: Result<T, Status>) {
+fn assert_identity_mismatch<T: std::fmt::Debug>(response: Result<T, Status>) {
     let why = "etcdserver: permission denied: certificate and token name different users";
-    refused(answer, Code::PermissionDenied, why);
+    refused(response, Code::PermissionDenied, why);
 }
 
 #[tokio::test]
@@ -62,17 +62,17 @@ async fn a_certificate_and_the_token_of_another_user_are_refused() {
     holdfast_only!();
     let site = Site::new();
     for profile in ["--profile=strict", "--profile=etcd"] {
-        let secured = site.etcd(&[profile, "--initial-auth=true"]);
-        let root = secured.root().await;
-        secured.add_user(&root, "alice", "a", "").await;
-        secured.add_user(&root, "bob", "b", "").await;
+        let tls_server = site.etcd(&[profile, "--initial-auth=true"]);
+        let root = tls_server.root().await;
+        tls_server.add_user(&root, "alice", "a", "").await;
+        tls_server.add_user(&root, "bob", "b", "").await;
         for user in ["alice", "bob"] {
             root.change_password(user, "a long password").await.unwrap();
         }
-        let nobody = secured.raw(&site.nobody()).await;
+        let nobody = tls_server.raw(&site.nobody()).await;
         let token = nobody.authenticate("bob", "a long password").await.unwrap();
         nobody.with_token(&token).put(put("b", "1")).await.unwrap();
-        let alice = secured.raw(&site.client("alice")).await;
+        let alice = tls_server.raw(&site.client("alice")).await;
         let both = [&alice, &root].map(|certified| certified.with_token(&token));
         for both in &both {
             if profile.ends_with("etcd") {
@@ -82,9 +82,9 @@ async fn a_certificate_and_the_token_of_another_user_are_refused() {
                 denied(both.put(put("a", "2")).await);
                 denied(both.user_list().await);
             } else {
-                disagree(both.put(put("b", "2")).await);
-                disagree(both.range(get("a")).await);
-                disagree(both.user_list().await);
+                assert_identity_mismatch(both.put(put("b", "2")).await);
+                assert_identity_mismatch(both.range(get("a")).await);
+                assert_identity_mismatch(both.user_list().await);
             }
         }
         // A token of the same user is accepted.
@@ -92,12 +92,12 @@ async fn a_certificate_and_the_token_of_another_user_are_refused() {
         own.put(put("a", "1")).await.unwrap();
         // A certificate whose name is not a user. In etcd deployments, many clients share one and
         // log in with passwords.
-        let gateway = secured.raw(&site.client("gateway")).await;
+        let gateway = tls_server.raw(&site.client("gateway")).await;
         let gateway = gateway.with_token(&token);
         if profile.ends_with("etcd") {
             gateway.put(put("b", "3")).await.unwrap();
         } else {
-            disagree(gateway.put(put("b", "3")).await);
+            assert_identity_mismatch(gateway.put(put("b", "3")).await);
         }
         // A valid certificate does not make an invalid token acceptable.
         bad_token(root.with_token("garbage").range(get("a")).await);
@@ -105,12 +105,12 @@ async fn a_certificate_and_the_token_of_another_user_are_refused() {
 }
 
 #[tokio::test]
-async fn a_spiffe_id_is_its_user_and_of_its_tenant_only() {
+async fn a_spiffe_id_identifies_its_user_only_in_its_tenant() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.strict(&["--client-cert-uri-trust-domain=holdfast.example"]);
-    let root = secured.root().await;
-    secured.add_user(&root, "alice", "a", "").await;
+    let tls_server = site.strict(&["--client-cert-uri-trust-domain=holdfast.example"]);
+    let root = tls_server.root().await;
+    tls_server.add_user(&root, "alice", "a", "").await;
     let with_uri = |uri: &str| {
         site.issue(&TestLeaf {
             uris: vec![uri.to_owned()],
@@ -118,10 +118,11 @@ async fn a_spiffe_id_is_its_user_and_of_its_tenant_only() {
             ..TestLeaf::client("root")
         })
     };
-    let alice = secured.raw(&with_uri(ALICE)).await;
+    let alice = tls_server.raw(&with_uri(ALICE)).await;
     alice.put(put("a", "1")).await.unwrap();
     denied(alice.put(put("b", "1")).await);
     denied(alice.user_list().await);
+    // Other tenants, other trust domains and malformed ids. A refused handshake is fine, too.
     for uri in [
         "spiffe://holdfast.example/tenant/other/user/alice",
         "spiffe://holdfast.example/tenant/other/user/root",
@@ -137,7 +138,7 @@ async fn a_spiffe_id_is_its_user_and_of_its_tenant_only() {
         "root",
     ] {
         let shown = with_uri(uri);
-        let Ok(raw) = secured.try_raw(Some(&shown)).await else {
+        let Ok(raw) = tls_server.try_raw(Some(&shown)).await else {
             continue;
         };
         for key in ["a", "b"] {
@@ -151,28 +152,28 @@ async fn a_spiffe_id_is_its_user_and_of_its_tenant_only() {
 }
 
 #[tokio::test]
-async fn a_token_is_good_over_any_connection_and_only_as_long_as_the_connection_may_be() {
+async fn a_token_stays_valid_after_the_certificate_of_its_login_is_revoked() {
     holdfast_only!();
     let site = Site::new();
     site.revoke(&TestCrl::of(&[]));
     let list = format!("--client-crl-file={}", site.path("list.crl").display());
-    let secured = site.strict(&[&list]);
-    let root = secured.root().await;
-    secured.add_user(&root, "alice", "a", "").await;
+    let tls_server = site.strict(&[&list]);
+    let root = tls_server.root().await;
+    tls_server.add_user(&root, "alice", "a", "").await;
     root.change_password("alice", "a long password")
         .await
         .unwrap();
     let (first, second) = (site.nobody(), site.nobody());
-    let raw = secured.raw(&first).await;
+    let raw = tls_server.raw(&first).await;
     let token = raw.authenticate("alice", "a long password").await.unwrap();
-    assert!(jwt::take_apart(&token).1["exp"].as_u64().is_some());
+    assert!(jwt::decode_parts(&token).1["exp"].as_u64().is_some());
     raw.with_token(&token).put(put("a", "1")).await.unwrap();
     site.revoke(&TestCrl::of(&[&first]));
-    let refused = || async { secured.page(Some(&first), "/version").await.err() };
+    let refused = || async { tls_server.page(Some(&first), "/version").await.err() };
     eventually(PATIENCE, "the revocation is in force", refused).await;
     raw.with_token(&token).put(put("a", "2")).await.unwrap_err();
     // The token is bound to alice, not to the connection on which it was issued.
-    let raw = secured.raw(&second).await;
+    let raw = tls_server.raw(&second).await;
     raw.with_token(&token).put(put("a", "3")).await.unwrap();
 }
 
@@ -182,21 +183,23 @@ async fn a_token_is_good_over_any_connection_and_only_as_long_as_the_connection_
 async fn only_a_fresh_login_changes_the_own_password() {
     holdfast_only!();
     let site = Site::new();
-    let secured = site.strict(&[]);
-    let root = secured.root().await;
-    secured.add_user(&root, "alice", "a", "").await;
-    let alice = secured.raw(&site.client("alice")).await;
+    let tls_server = site.strict(&[]);
+    let root = tls_server.root().await;
+    tls_server.add_user(&root, "alice", "a", "").await;
+    let alice = tls_server.raw(&site.client("alice")).await;
     let refused = async |password: &str| {
         let refusal = alice.change_password("alice", password).await.unwrap_err();
         assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
         assert!(refusal.message().contains("log in"), "{refusal}");
     };
+    // The certificate alone can neither set the first password nor replace an existing one.
     refused("a long password").await;
     root.change_password("alice", "a long password")
         .await
         .unwrap();
     refused("another password").await;
-    let nobody = secured.raw(&site.nobody()).await;
+    // The token of a recent password login can.
+    let nobody = tls_server.raw(&site.nobody()).await;
     let token = nobody.authenticate("alice", "a long password").await;
     let alice = nobody.with_token(&token.unwrap());
     alice

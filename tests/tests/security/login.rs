@@ -11,7 +11,7 @@
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::security::{Dial, holds, sample, snapshot};
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::Readwrite,
     PATIENCE, ROOT_PASSWORD, Raw, Server, ServerOptions, cpu_time, eventually, holdfast_only,
     http_get, password_of, peak_rss_bytes, put_delay, refused, rss_bytes,
@@ -30,10 +30,11 @@ async fn from(server: &Server, source: [u8; 4]) -> Raw {
     Dial::plain(server.port()).from(source).raw().await.unwrap()
 }
 
-/// Whether the password was checked and found wrong, or the attempt was refused by a rate limit.
+/// Returns true if the password was checked and found wrong, and false if a limit refused the
+/// attempt.
 #[track_caller]
-fn was_looked_at(answer: Result<String, Status>) -> bool {
-    let status = answer.expect_err("a wrong password");
+fn was_checked(response: Result<String, Status>) -> bool {
+    let status = response.expect_err("a wrong password");
     match status.code() {
         Code::InvalidArgument => assert_eq!(status.message(), FAILED),
         Code::ResourceExhausted => assert_eq!(status.message(), TOO_MANY),
@@ -45,14 +46,14 @@ fn was_looked_at(answer: Result<String, Status>) -> bool {
 }
 
 #[tokio::test]
-async fn unknown_users_and_wrong_passwords_get_the_same_answer_in_the_same_time() {
+async fn unknown_users_and_wrong_passwords_get_the_same_response_in_the_same_time() {
     holdfast_only!();
     const ROUNDS: u8 = 5;
     const IN_A_ROW: u8 = 5;
-    let guarded = Guarded::start_with(ServerOptions::new().idle_neighbour()).await;
-    let server = &guarded.server;
-    guarded.add_user("known", &[]).await;
-    guarded
+    let auth_server = AuthServer::start_with(ServerOptions::new().idle_neighbour()).await;
+    let server = &auth_server.server;
+    auth_server.add_user("known", &[]).await;
+    auth_server
         .root
         .user_add_without_password("bare")
         .await
@@ -60,7 +61,7 @@ async fn unknown_users_and_wrong_passwords_get_the_same_answer_in_the_same_time(
     let names = ["known", "unknown", "bare"];
     let mut work = [Duration::ZERO; 3];
     let mut quickest = [Duration::MAX; 3];
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for round in 0..ROUNDS {
         for turn in 0..names.len() {
             // Rotate the order, so that background load affects all cases equally.
@@ -72,12 +73,12 @@ async fn unknown_users_and_wrong_passwords_get_the_same_answer_in_the_same_time(
                 let source = [127, 1, index as u8, round * IN_A_ROW + attempt + 1];
                 let raw = from(server, source).await;
                 let started = Instant::now();
-                let answer = raw.authenticate(names[index], "a wrong password").await;
+                let response = raw.authenticate(names[index], "a wrong password").await;
                 quickest[index] = quickest[index].min(started.elapsed());
-                let status = answer.unwrap_err();
+                let status = response.unwrap_err();
                 let mut metadata = status.metadata().clone().into_headers();
                 metadata.remove("date");
-                answers.push((
+                responses.push((
                     status.code(),
                     status.message().to_owned(),
                     format!("{metadata:?}"),
@@ -87,11 +88,11 @@ async fn unknown_users_and_wrong_passwords_get_the_same_answer_in_the_same_time(
         }
     }
     assert!(
-        answers.iter().all(|answer| answer == &answers[0]),
-        "{answers:?}"
+        responses.iter().all(|response| response == &responses[0]),
+        "{responses:?}"
     );
     assert_eq!(
-        (answers[0].0, &*answers[0].1),
+        (responses[0].0, &*responses[0].1),
         (Code::InvalidArgument, FAILED)
     );
     // Compare CPU time instead of response time, which depends on other processes and on the delays
@@ -109,14 +110,14 @@ async fn unknown_users_and_wrong_passwords_get_the_same_answer_in_the_same_time(
     }
 }
 
-/// Repeats new guesses until one is checked. After that, the rate limit delays the next attempt by
+/// Repeats a guess until it is checked. After that, the rate limit delays the next attempt by
 /// seconds.
-async fn wait_begins(guesser: &Raw, user: &str, guess: &str) {
+async fn trigger_back_off(guesser: &Raw, user: &str, guess: &str) {
     // The maximum delay is a minute, which is reached on slow machines.
     let limit = Duration::from_secs(70);
     let attempt = || async {
-        let answer = guesser.authenticate(user, guess).await;
-        was_looked_at(answer).then_some(())
+        let response = guesser.authenticate(user, guess).await;
+        was_checked(response).then_some(())
     };
     eventually(limit, "a guess that is looked at", attempt).await;
 }
@@ -126,25 +127,28 @@ async fn wait_begins(guesser: &Raw, user: &str, guess: &str) {
 async fn a_thousand_guesses_are_slowed_and_the_owner_is_not_locked_out() {
     holdfast_only!();
     const GUESSES: usize = 1_000;
-    let guarded = Guarded::start().await;
-    let server = &guarded.server;
-    guarded.add_user("u", &[(Readwrite, "a", "")]).await;
-    guarded.add_user("v", &[]).await;
+    let auth_server = AuthServer::start().await;
+    let server = &auth_server.server;
+    auth_server.add_user("u", &[(Readwrite, "a", "")]).await;
+    auth_server.add_user("v", &[]).await;
     let guesser = from(server, [127, 0, 0, 9]).await;
     let started = Instant::now();
-    let mut looked_at = 0;
+    let mut checked = 0;
     for guess in 0..GUESSES {
-        let answer = guesser.authenticate("u", &format!("guess {guess}")).await;
-        looked_at += usize::from(was_looked_at(answer));
+        let response = guesser.authenticate("u", &format!("guess {guess}")).await;
+        checked += usize::from(was_checked(response));
     }
     let took = started.elapsed();
     // The first errors cause no delay. Then the delay doubles each time: 1, 2, 4, … seconds.
-    let most = 6 + (took.as_secs() + 1).ilog2() as usize;
-    eprintln!("{looked_at} of {GUESSES} guesses were looked at in {took:?}");
-    assert!((1..=most).contains(&looked_at), "{looked_at} in {took:?}");
+    let max_checked = 6 + (took.as_secs() + 1).ilog2() as usize;
+    eprintln!("{checked} of {GUESSES} guesses were looked at in {took:?}");
+    assert!(
+        (1..=max_checked).contains(&checked),
+        "{checked} in {took:?}"
+    );
     // During the delay, even the correct password is refused without a check, so the response does
     // not reveal that it is correct.
-    wait_begins(&guesser, "u", "another guess 1").await;
+    trigger_back_off(&guesser, "u", "another guess 1").await;
     let right = guesser.authenticate("u", &password_of("u")).await;
     refused(right, Code::ResourceExhausted, TOO_MANY);
     // The user can still log in from other addresses.
@@ -157,7 +161,7 @@ async fn a_thousand_guesses_are_slowed_and_the_owner_is_not_locked_out() {
     let other = from(server, [127, 0, 0, 9]).await;
     other.authenticate("v", &password_of("v")).await.unwrap();
     // The delay applies to the address, not to the connection.
-    wait_begins(&guesser, "u", "another guess 2").await;
+    trigger_back_off(&guesser, "u", "another guess 2").await;
     refused(
         other.authenticate("u", &password_of("u")).await,
         Code::ResourceExhausted,
@@ -166,17 +170,17 @@ async fn a_thousand_guesses_are_slowed_and_the_owner_is_not_locked_out() {
 }
 
 #[tokio::test]
-async fn a_program_with_an_old_password_keeps_nobody_out_of_its_address() {
+async fn repeating_an_old_password_does_not_lock_out_the_source_address() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    guarded.add_user("app", &[]).await;
-    let [forgotten, others] = [(); 2].map(|()| from(&guarded.server, [127, 0, 0, 9]));
+    let auth_server = AuthServer::start().await;
+    auth_server.add_user("app", &[]).await;
+    let [forgotten, others] = [(); 2].map(|()| from(&auth_server.server, [127, 0, 0, 9]));
     let (forgotten, others) = (forgotten.await, others.await);
     for _ in 0..30 {
         let old = forgotten
             .authenticate("app", "the password of last year")
             .await;
-        assert!(was_looked_at(old), "an old password is no guess");
+        assert!(was_checked(old), "an old password is no guess");
     }
     others.login("app", &password_of("app")).await.unwrap();
 }
@@ -186,12 +190,12 @@ async fn a_program_with_an_old_password_keeps_nobody_out_of_its_address() {
 async fn hundreds_of_clients_of_one_user_log_in_at_once() {
     holdfast_only!();
     const CLIENTS: usize = 300;
-    let guarded = Guarded::start().await;
-    guarded.add_user("app", &[]).await;
-    let before = cpu_time(guarded.server.pid());
+    let auth_server = AuthServer::start().await;
+    auth_server.add_user("app", &[]).await;
+    let before = cpu_time(auth_server.server.pid());
     let mut logins = JoinSet::new();
     for _ in 0..CLIENTS {
-        let raw = guarded.server.raw().await;
+        let raw = auth_server.server.raw().await;
         logins.spawn(async move {
             // Clients retry until the login succeeds.
             eventually(PATIENCE, "a login", async || {
@@ -204,7 +208,7 @@ async fn hundreds_of_clients_of_one_user_log_in_at_once() {
         login.unwrap();
     }
     // A hash for each login would exceed the 3 s after which hashing is rate limited.
-    let cpu = cpu_time(guarded.server.pid()) - before;
+    let cpu = cpu_time(auth_server.server.pid()) - before;
     eprintln!("{CLIENTS} logins: {cpu:?}");
     assert!(cpu < Duration::from_secs(3), "{cpu:?}");
 }
@@ -212,22 +216,26 @@ async fn hundreds_of_clients_of_one_user_log_in_at_once() {
 #[tokio::test]
 async fn one_source_cannot_try_one_password_on_a_thousand_users() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let server = &guarded.server;
-    guarded.add_user("u", &[]).await;
+    let auth_server = AuthServer::start().await;
+    let server = &auth_server.server;
+    auth_server.add_user("u", &[]).await;
     let sprayer = from(server, [127, 0, 0, 9]).await;
     let started = Instant::now();
-    let mut looked_at = 0;
+    let mut checked = 0;
     for index in 0..1_000 {
-        let answer = sprayer
+        let response = sprayer
             .authenticate(&format!("user {index}"), "Spring2026!")
             .await;
-        looked_at += usize::from(was_looked_at(answer));
+        checked += usize::from(was_checked(response));
     }
     let took = started.elapsed();
-    let most = 21 + (took.as_secs() + 1).ilog2() as usize;
-    eprintln!("{looked_at} of 1,000 users were tried in {took:?}");
-    assert!((1..=most).contains(&looked_at), "{looked_at} in {took:?}");
+    // After about 20 failures of one address, the delay doubles with each further one.
+    let max_checked = 21 + (took.as_secs() + 1).ilog2() as usize;
+    eprintln!("{checked} of 1,000 users were tried in {took:?}");
+    assert!(
+        (1..=max_checked).contains(&checked),
+        "{checked} in {took:?}"
+    );
     let elsewhere = from(server, [127, 0, 0, 8]).await;
     elsewhere
         .authenticate("u", &password_of("u"))
@@ -236,55 +244,57 @@ async fn one_source_cannot_try_one_password_on_a_thousand_users() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_sources_guessing_one_user_do_not_lock_out_its_known_ones() {
+async fn guesses_from_many_addresses_do_not_lock_out_a_users_known_addresses() {
     holdfast_only!();
     const SOURCES: u8 = 250;
     // Number of guesses that are checked. After that, the limit recovers slowly.
     const BUDGET: u64 = 100;
-    const BACK_IN_SECONDS: u64 = 6;
-    let guarded = Guarded::start().await;
-    let server = &guarded.server;
-    guarded.add_user("u", &[(Readwrite, "a", "")]).await;
+    const REFILL_SECONDS: u64 = 6;
+    let auth_server = AuthServer::start().await;
+    let server = &auth_server.server;
+    auth_server.add_user("u", &[(Readwrite, "a", "")]).await;
     let owner = from(server, [127, 0, 0, 2]).await;
     owner.authenticate("u", &password_of("u")).await.unwrap();
     let guess = async |source| {
         let raw = from(server, source).await;
-        was_looked_at(raw.authenticate("u", "a guess").await)
+        was_checked(raw.authenticate("u", "a guess").await)
     };
     let started = Instant::now();
-    let mut looked_at = 0;
+    let mut checked = 0;
     for source in 1..=SOURCES {
-        looked_at += u64::from(guess([127, 2, 0, source]).await);
+        checked += u64::from(guess([127, 2, 0, source]).await);
     }
     let took = started.elapsed();
-    eprintln!("{looked_at} guesses from {SOURCES} sources were looked at in {took:?}");
-    let most = BUDGET + 1 + took.as_secs() / BACK_IN_SECONDS;
-    assert!(looked_at <= most, "{looked_at} in {took:?}");
+    eprintln!("{checked} guesses from {SOURCES} sources were looked at in {took:?}");
+    let max_checked = BUDGET + 1 + took.as_secs() / REFILL_SECONDS;
+    assert!(checked <= max_checked, "{checked} in {took:?}");
     owner.authenticate("u", &password_of("u")).await.unwrap();
     // One more guess may be available by now, but not two.
-    let strangers = [guess([127, 2, 1, 1]).await, guess([127, 2, 1, 2]).await];
-    assert!(strangers.contains(&false), "both were looked at");
+    let extra_guesses = [guess([127, 2, 1, 1]).await, guess([127, 2, 1, 2]).await];
+    assert!(extra_guesses.contains(&false), "both were looked at");
 }
 
 /// This happens after a server restart. After `Unavailable`, Go's client resumes its watches; after
 /// any other code, it cancels them.
 #[tokio::test]
-async fn those_who_log_in_together_are_asked_to_try_again() {
+async fn excess_concurrent_logins_get_a_retryable_error() {
     holdfast_only!();
-    const TOGETHER: usize = 200;
-    let guarded = Guarded::start().await;
+    const CONCURRENT_LOGINS: usize = 200;
+    let auth_server = AuthServer::start().await;
     let mut logins = JoinSet::new();
-    for number in 0..TOGETHER {
-        let raw = from(&guarded.server, [127, 3, 0, 1 + number as u8]).await;
+    for number in 0..CONCURRENT_LOGINS {
+        let raw = from(&auth_server.server, [127, 3, 0, 1 + number as u8]).await;
         // Unknown users cost as much hashing time as existing ones.
         logins.spawn(async move { raw.authenticate(&format!("u{number}"), "p").await });
     }
-    let answers = logins.join_all().await;
-    let codes = answers.into_iter().map(|answer| answer.unwrap_err().code());
-    let (waited, looked_at): (Vec<_>, Vec<_>) = codes.partition(|code| *code == Code::Unavailable);
-    eprintln!("{} of {TOGETHER} are to try again", waited.len());
+    let responses = logins.join_all().await;
+    let codes = responses
+        .into_iter()
+        .map(|response| response.unwrap_err().code());
+    let (waited, checked): (Vec<_>, Vec<_>) = codes.partition(|code| *code == Code::Unavailable);
+    eprintln!("{} of {CONCURRENT_LOGINS} are to try again", waited.len());
     assert!(!waited.is_empty());
-    assert!(looked_at.iter().all(|code| *code == Code::InvalidArgument));
+    assert!(checked.iter().all(|code| *code == Code::InvalidArgument));
 }
 
 /// Number of passwords hashed so far for any purpose.
@@ -296,11 +306,11 @@ async fn hashed(server: &Server) -> f64 {
 #[tokio::test]
 async fn a_password_of_10_mib_is_refused_early() {
     holdfast_only!();
-    let guarded = Guarded::etcd().await;
-    guarded.add_user("u", &[]).await;
-    let raw = guarded.anonymous();
-    let before = hashed(&guarded.server).await;
-    let memory = rss_bytes(guarded.server.pid());
+    let auth_server = AuthServer::etcd().await;
+    auth_server.add_user("u", &[]).await;
+    let raw = auth_server.anonymous();
+    let before = hashed(&auth_server.server).await;
+    let memory = rss_bytes(auth_server.server.pid());
     for length in [5_000, 1 << 20, 10 << 20] {
         let long = "p".repeat(length);
         for (user, password) in [
@@ -318,20 +328,20 @@ async fn a_password_of_10_mib_is_refused_early() {
             assert!(expected.contains(&status.code()), "{status:?}");
             assert!(!status.message().contains("ppp"), "{status:?}");
         }
-        for answer in [
-            guarded.root.user_add("w", &long).await.map(drop),
-            guarded.root.change_password("u", &long).await.map(drop),
+        for response in [
+            auth_server.root.user_add("w", &long).await.map(drop),
+            auth_server.root.change_password("u", &long).await.map(drop),
         ] {
-            let status = answer.unwrap_err();
+            let status = response.unwrap_err();
             assert!(!status.message().contains("ppp"), "{status:?}");
         }
     }
     assert_eq!(
-        hashed(&guarded.server).await,
+        hashed(&auth_server.server).await,
         before,
         "nothing of it was hashed"
     );
-    let grown = peak_rss_bytes(guarded.server.pid()).saturating_sub(memory);
+    let grown = peak_rss_bytes(auth_server.server.pid()).saturating_sub(memory);
     assert!(grown < 96 * MIB, "{} MiB", grown / MIB);
     raw.authenticate("u", &password_of("u")).await.unwrap();
 }
@@ -342,20 +352,24 @@ async fn a_bcrypt_hash_from_etcd_is_used_once_and_replaced() {
     // From the published bcrypt test vectors.
     const HASH: &str = "$2a$06$.rCVZVOThsIa97pEDOxvGuRRgzG64bvtJ0938xuqzv18d3ZpQhstC";
     const PASSWORD: &str = "abcdefghijklmnopqrstuvwxyz";
-    let mut guarded = Guarded::start().await;
+    let mut auth_server = AuthServer::start().await;
     let add = |name: &str, hash: &str| pb::AuthUserAddRequest {
         name: name.to_owned(),
         hashed_password: hash.to_owned(),
         ..Default::default()
     };
-    guarded.root.user_add_call(add("u", HASH)).await.unwrap();
-    guarded
+    auth_server
+        .root
+        .user_add_call(add("u", HASH))
+        .await
+        .unwrap();
+    auth_server
         .root
         .user_add_call(add("untouched", HASH))
         .await
         .unwrap();
-    let before = guarded.root.auth_revision().await;
-    let raw = guarded.anonymous();
+    let before = auth_server.root.auth_revision().await;
+    let raw = auth_server.anonymous();
     // The hash itself is not accepted as a password.
     for wrong in [
         "",
@@ -369,13 +383,14 @@ async fn a_bcrypt_hash_from_etcd_is_used_once_and_replaced() {
             FAILED,
         );
     }
-    guarded.root.user_delete("untouched").await.unwrap();
+    // Delete the other user with this hash, so that only `u` can have it in a snapshot.
+    auth_server.root.user_delete("untouched").await.unwrap();
     assert!(
-        holds(&snapshot(&guarded.root).await, HASH.as_bytes()),
+        holds(&snapshot(&auth_server.root).await, HASH.as_bytes()),
         "the store has the hash so far"
     );
     let token = raw.authenticate("u", PASSWORD).await.unwrap();
-    let after = snapshot(&guarded.root).await;
+    let after = snapshot(&auth_server.root).await;
     assert!(
         !holds(&after, HASH.as_bytes()) && !holds(&after, b"$2a$"),
         "the hash was replaced"
@@ -384,14 +399,14 @@ async fn a_bcrypt_hash_from_etcd_is_used_once_and_replaced() {
     // Nothing else about the user has changed. The token and the password stay valid, also after a
     // restart.
     assert_eq!(
-        guarded.root.auth_revision().await,
+        auth_server.root.auth_revision().await,
         before + 1,
         "only by the deletion"
     );
     raw.with_token(&token).user_get("u").await.unwrap();
-    guarded.server.kill();
-    guarded.server.restart();
-    let raw = guarded.server.raw().await;
+    auth_server.server.kill();
+    auth_server.server.restart();
+    let raw = auth_server.server.raw().await;
     raw.with_token(&token).user_get("u").await.unwrap();
     raw.authenticate("u", PASSWORD).await.unwrap();
     refused(
@@ -402,12 +417,12 @@ async fn a_bcrypt_hash_from_etcd_is_used_once_and_replaced() {
 }
 
 #[tokio::test]
-async fn hashes_of_absurd_cost_are_not_taken() {
+async fn imported_hashes_with_an_excessive_cost_are_refused() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
+    let auth_server = AuthServer::start().await;
     let salt = "c29tZXNhbHRzb21lc2FsdA";
     let tag = "A".repeat(43);
-    let before = cpu_time(guarded.server.pid());
+    let before = cpu_time(auth_server.server.pid());
     for hash in [
         "$2a$31$.rCVZVOThsIa97pEDOxvGuRRgzG64bvtJ0938xuqzv18d3ZpQhstC".to_owned(),
         "$2a$00$.rCVZVOThsIa97pEDOxvGuRRgzG64bvtJ0938xuqzv18d3ZpQhstC".to_owned(),
@@ -425,13 +440,17 @@ async fn hashes_of_absurd_cost_are_not_taken() {
             hashed_password: hash.clone(),
             ..Default::default()
         };
-        let status = guarded.root.user_add_call(request).await.expect_err(&hash);
+        let status = auth_server
+            .root
+            .user_add_call(request)
+            .await
+            .expect_err(&hash);
         assert_eq!(status.code(), Code::InvalidArgument, "{hash}: {status:?}");
         assert!(!status.message().contains(&hash[1..]), "{status:?}");
     }
-    let cpu = cpu_time(guarded.server.pid()) - before;
+    let cpu = cpu_time(auth_server.server.pid()) - before;
     assert!(cpu < Duration::from_secs(1), "{cpu:?}");
-    assert_eq!(guarded.root.user_list().await.unwrap(), ["root"]);
+    assert_eq!(auth_server.root.user_list().await.unwrap(), ["root"]);
 }
 
 /// Sends 1,000 logins in a second. Some must succeed.
@@ -462,14 +481,14 @@ async fn issue_9713_and_11735_a_flood_of_logins_slows_nobody_elses_puts() {
     const USERS: usize = 20;
     // Without syncs, the result depends on the CPU and not on the disk.
     let options = ServerOptions::new().flag("--unsafe-no-fsync");
-    let guarded = Guarded::start_with(options).await;
-    let server = &guarded.server;
-    guarded
+    let auth_server = AuthServer::start_with(options).await;
+    let server = &auth_server.server;
+    auth_server
         .add_user("writer", &[(Readwrite, "other", "")])
         .await;
     for user in 0..USERS {
         let name = format!("u{user}");
-        guarded
+        auth_server
             .root
             .user_add(&name, &password_of(&name))
             .await
@@ -494,8 +513,8 @@ async fn issue_9713_and_11735_a_flood_of_logins_slows_nobody_elses_puts() {
     let grown = peak_rss_bytes(server.pid()).saturating_sub(memory);
     eprintln!("{} MiB more", grown / MIB);
     assert!(grown < 160 * MIB, "{} MiB", grown / MIB);
-    guarded.root.range(get("other")).await.unwrap();
-    guarded
+    auth_server.root.range(get("other")).await.unwrap();
+    auth_server
         .anonymous()
         .login("root", ROOT_PASSWORD)
         .await

@@ -7,12 +7,12 @@
 )]
 
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::security::audit::Audited;
+use holdfast_tests::security::audit::AuditedServer;
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite},
-    PATIENCE, Raw, RawWatch, Server, ServerOptions, denied, holdfast_only, password_of, soon,
-    turned_away, unidentified, unread_answer, watch_key, watch_prefix, watch_refusal,
+    PATIENCE, Raw, RawWatch, Server, ServerOptions, denied, denied_or_bad_token, holdfast_only,
+    password_of, soon, unidentified, unread_response, watch_key, watch_prefix, watch_refusal,
     wire::{IntoOp, always, get, put, put_leased, range, revision},
 };
 use serde_json::Value;
@@ -45,11 +45,11 @@ async fn fill(root: &Raw, prefix: &str, count: usize, value: &str) {
 }
 
 #[tokio::test]
-async fn a_read_that_waited_is_judged_again() {
+async fn a_read_that_waited_for_memory_is_authorized_again() {
     holdfast_only!();
     let options = ServerOptions::new().flag("--memory-budget-bytes=16777216");
-    let guarded = Guarded::start_with(options).await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::start_with(options).await;
+    let root = &auth_server.root;
     // Both ranges are large and exceed the share of a user together.
     fill(root, "/app/", 2_300, &"v".repeat(2_800)).await;
     fill(root, "/secret/", 2_100, "old").await;
@@ -59,26 +59,33 @@ async fn a_read_that_waited_is_judged_again() {
             (Read, "/secret/", "/secret0"),
             (Read, "a", ""),
         ];
-        guarded.add_user("alice", &permissions).await;
+        auth_server.add_user("alice", &permissions).await;
         let login = root.authenticate("alice", &password_of("alice")).await;
         let token = login.unwrap();
-        let endpoint = guarded.server.endpoint();
+        let endpoint = auth_server.server.endpoint();
+        // A response that is not read occupies the user's memory, so the next two reads must wait.
         let wanted = range("/app/", "/app0");
-        let unread = unread_answer(&endpoint, Some(&token), RANGE, wanted, PATIENCE).await;
+        let unread = unread_response(&endpoint, Some(&token), RANGE, wanted, PATIENCE).await;
         let unread: Streaming<pb::RangeResponse> = unread.unwrap();
-        let alice = guarded.server.raw().await.with_token(&token);
+        let alice = auth_server.server.raw().await.with_token(&token);
         let waiting: [JoinHandle<Result<usize, Status>>; 2] = {
             let (one, other) = (alice.clone(), alice.clone());
             let wanted = range("/secret/", "/secret0");
             let txn = always(vec![wanted.clone().op()]);
             [
-                tokio::spawn(async move { one.range(wanted).await.map(|answer| answer.kvs.len()) }),
                 tokio::spawn(
-                    async move { other.txn(txn).await.map(|answer| answer.responses.len()) },
+                    async move { one.range(wanted).await.map(|response| response.kvs.len()) },
                 ),
+                tokio::spawn(async move {
+                    other
+                        .txn(txn)
+                        .await
+                        .map(|response| response.responses.len())
+                }),
             ]
         };
-        // Requests of one connection start in order.
+        // Requests of one connection start in order. So once this short read is done, the two large
+        // ones have passed their first permission check.
         let fence = tokio::spawn(async move { alice.range(get("a")).await });
         soon("a short read goes on", fence).await.unwrap().unwrap();
         match loss {
@@ -96,11 +103,12 @@ async fn a_read_that_waited_is_judged_again() {
         for read in &waiting {
             assert!(!read.is_finished(), "{loss:?}: the read did not wait");
         }
+        // Free the memory, which lets the waiting reads continue.
         drop(unread);
         for read in waiting {
-            let answer = soon("an answer when there is room", read).await.unwrap();
-            eprintln!("{loss:?}: {answer:?}");
-            turned_away(answer);
+            let response = soon("an answer when there is room", read).await.unwrap();
+            eprintln!("{loss:?}: {response:?}");
+            denied_or_bad_token(response);
         }
         if loss != Loss::User {
             root.user_delete("alice").await.unwrap();
@@ -111,69 +119,72 @@ async fn a_read_that_waited_is_judged_again() {
 
 /// Sends a request and cancels it after this time, with microsecond precision. `None` if it was
 /// cancelled.
-async fn give_up<F: Future>(after: Duration, call: F) -> Option<F::Output> {
-    let begun = Instant::now();
+async fn cancel_after<F: Future>(after: Duration, call: F) -> Option<F::Output> {
+    let started_at = Instant::now();
     let mut call = pin!(call);
-    while begun.elapsed() < after {
+    while started_at.elapsed() < after {
         tokio::select! {
             biased;
-            answer = &mut call => return Some(answer),
+            response = &mut call => return Some(response),
             () = tokio::task::yield_now() => {}
         }
     }
     None
 }
 
-/// The approximate duration of such a request.
+/// The shortest duration of three calls.
 async fn time_of<F: Future<Output = Result<T, Status>>, T>(
     mut call: impl FnMut() -> F,
 ) -> Duration {
     let mut best = Duration::MAX;
     for _ in 0..3 {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         assert!(call().await.is_ok());
-        best = best.min(begun.elapsed());
+        best = best.min(started_at.elapsed());
     }
     best
 }
 
 #[tokio::test]
-async fn a_call_that_its_client_gives_up_is_recorded() {
+async fn a_canceled_call_is_recorded_in_the_audit_log() {
     holdfast_only!();
-    let audited = Audited::start("rules:\n- level: keys\n", &[]).await;
-    let (root, file) = (&audited.guarded.root, &audited.file);
+    let audited = AuditedServer::start("rules:\n- level: keys\n", &[]).await;
+    let (root, file) = (&audited.auth_server.root, &audited.file);
     let usual = time_of(|| root.put(put("/usual", "v"))).await;
-    let mut given_up = 0;
+    let mut canceled = 0;
+    // Spread the cancellations over the duration of a put, so that some puts still take effect.
     for step in 0..200_u32 {
         let call = root.put(put(&format!("/put/{step:03}"), "v"));
-        let answer = give_up(usual * step / 200, call).await;
-        given_up += usize::from(answer.is_none());
+        let response = cancel_after(usual * step / 200, call).await;
+        canceled += usize::from(response.is_none());
     }
-    // Later than these requests in the log and on the connection.
+    // This put follows the cancelled ones on the connection and in the raft log, so it waits for
+    // them.
     root.put(put("/last", "v")).await.unwrap();
     let stored = root.range(range("/put/", "/put0")).await.unwrap();
     let stored: BTreeSet<_> = holdfast_tests::wire::keys(&stored).into_iter().collect();
     eprintln!(
-        "{given_up} given up after at most {usual:?}, {} carried out",
+        "{canceled} given up after at most {usual:?}, {} carried out",
         stored.len()
     );
     let unrecorded = async || {
         let records = file.records();
         let puts = records.iter().filter(|record| record["rpc"] == "KV/Put");
-        let told: BTreeSet<_> = puts
+        let logged: BTreeSet<_> = puts
             .filter_map(|record| record["keys"][0][0].as_str().map(str::to_owned))
             .collect();
-        stored.difference(&told).cloned().collect::<Vec<_>>()
+        stored.difference(&logged).cloned().collect::<Vec<_>>()
     };
-    recorded("every put that was carried out", unrecorded).await;
+    wait_until_recorded("every put that was carried out", unrecorded).await;
 
+    // Repeat the check with grants of a role.
     root.role_add("r").await.unwrap();
     let users: Vec<_> = (0..60_u32).map(|user| format!("u{user}")).collect();
     for user in &users {
         root.user_add_without_password(user).await.unwrap();
     }
     for (step, user) in (0_u32..).zip(&users) {
-        give_up(usual * step / 60, root.user_grant_role(user, "r")).await;
+        cancel_after(usual * step / 60, root.user_grant_role(user, "r")).await;
     }
     root.put(put("/last", "v")).await.unwrap();
     let mut granted = Vec::new();
@@ -185,25 +196,25 @@ async fn a_call_that_its_client_gives_up_is_recorded() {
     eprintln!("{} of {} grants carried out", granted.len(), users.len());
     let unrecorded = async || {
         let records = file.records();
-        let told = |user: &String| {
+        let logged = |user: &String| {
             let object = format!("{user}, role r");
             records
                 .iter()
                 .any(|record| record["rpc"] == "Auth/UserGrantRole" && record["object"] == *object)
         };
-        let missing = granted.iter().filter(|user| !told(user));
+        let missing = granted.iter().filter(|user| !logged(user));
         missing.cloned().collect::<Vec<_>>()
     };
-    recorded("every grant that was carried out", unrecorded).await;
-    let given_up = |record: &Value| record["outcome"] == "Canceled";
+    wait_until_recorded("every grant that was carried out", unrecorded).await;
+    let canceled = |record: &Value| record["outcome"] == "Canceled";
     assert!(
-        file.records().iter().any(given_up),
+        file.records().iter().any(canceled),
         "none was given up in time"
     );
 }
 
 /// Waits until no record is missing in the log.
-async fn recorded(what: &str, missing: impl AsyncFn() -> Vec<String>) {
+async fn wait_until_recorded(what: &str, missing: impl AsyncFn() -> Vec<String>) {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let missing = missing().await;
@@ -219,10 +230,10 @@ async fn recorded(what: &str, missing: impl AsyncFn() -> Vec<String>) {
 }
 
 #[tokio::test]
-async fn the_log_names_who_was_changed() {
+async fn the_audit_log_names_the_changed_user_or_role() {
     holdfast_only!();
-    let audited = Audited::start("", &[]).await;
-    let (root, file) = (&audited.guarded.root, &audited.file);
+    let audited = AuditedServer::start("", &[]).await;
+    let (root, file) = (&audited.auth_server.root, &audited.file);
     root.user_add("alice", "a long password").await.unwrap();
     root.role_add("r").await.unwrap();
     root.role_grant("r", (Readwrite, "/k/", "/k0"))
@@ -258,27 +269,27 @@ async fn the_log_names_who_was_changed() {
         ("Auth/UserDelete", "nobody"),
         ("Maintenance/Alarm", "2a, NoSpace"),
     ];
-    let untold = async || {
+    let unlogged = async || {
         let records = file.records();
-        let told = |rpc: &str, object: &str| {
+        let logged = |rpc: &str, object: &str| {
             let mut of_root = records
                 .iter()
                 .filter(|record| record["principal"] == "root" && record["rpc"] == rpc);
             of_root.any(|record| record["object"] == object)
         };
-        let untold = expected.iter().filter(|(rpc, object)| !told(rpc, object));
-        untold
+        let unlogged = expected.iter().filter(|(rpc, object)| !logged(rpc, object));
+        unlogged
             .map(|(rpc, object)| format!("{rpc} of {object}"))
             .collect()
     };
-    recorded("what was changed", untold).await;
+    wait_until_recorded("what was changed", unlogged).await;
 }
 
 #[tokio::test]
 async fn the_log_names_the_lease_that_was_revoked() {
     holdfast_only!();
-    let audited = Audited::start("", &[]).await;
-    let (root, file) = (&audited.guarded.root, &audited.file);
+    let audited = AuditedServer::start("", &[]).await;
+    let (root, file) = (&audited.auth_server.root, &audited.file);
     let request = pb::LeaseGrantRequest {
         ttl: 600,
         id: 0xbeef,
@@ -291,10 +302,10 @@ async fn the_log_names_the_lease_that_was_revoked() {
 }
 
 #[tokio::test]
-async fn one_change_of_a_password_at_a_time() {
+async fn a_user_can_run_only_one_password_change_at_a_time() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let alice = guarded.user("alice", &[(Readwrite, "a", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let alice = auth_server.user("alice", &[(Readwrite, "a", "")]).await;
     let change = |turn: usize| {
         let alice = alice.clone();
         let password = format!("long password {turn}");
@@ -302,7 +313,7 @@ async fn one_change_of_a_password_at_a_time() {
     };
     let changes: Vec<_> = (0..20).map(change).collect();
     // Other requests are not blocked meanwhile.
-    guarded.root.put(put("b", "1")).await.unwrap();
+    auth_server.root.put(put("b", "1")).await.unwrap();
     let (mut refused, mut changed) = (0, Vec::new());
     for (turn, change) in changes.into_iter().enumerate() {
         match soon("an answer", change).await.unwrap() {
@@ -312,20 +323,20 @@ async fn one_change_of_a_password_at_a_time() {
                 refused += 1;
             }
             // The first change has invalidated the token.
-            status => turned_away(status),
+            status => denied_or_bad_token(status),
         }
     }
     eprintln!("{refused} refused, changed by {changed:?}");
     assert!(refused > 0, "nobody was refused; changed by {changed:?}");
     let newest = changed.last().expect("one change went through");
     let password = format!("long password {newest}");
-    let alice = guarded.root.login("alice", &password).await.unwrap();
+    let alice = auth_server.root.login("alice", &password).await.unwrap();
     // The lock is free again for other changes.
     alice
         .change_password("alice", "the last password")
         .await
         .unwrap();
-    let root = &guarded.root;
+    let root = &auth_server.root;
     root.change_password("alice", "by somebody else")
         .await
         .unwrap();
@@ -333,10 +344,10 @@ async fn one_change_of_a_password_at_a_time() {
 }
 
 #[tokio::test]
-async fn nobody_is_told_how_much_was_written() {
+async fn unauthenticated_callers_do_not_learn_the_revision() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let (root, nobody) = (&guarded.root, guarded.anonymous());
+    let auth_server = AuthServer::start().await;
+    let (root, nobody) = (&auth_server.root, auth_server.anonymous());
     for _ in 0..3 {
         root.put(put("a", "1")).await.unwrap();
     }
@@ -347,9 +358,9 @@ async fn nobody_is_told_how_much_was_written() {
     unidentified(watch_refusal(&refused));
     assert_eq!(revision(&refused.header), 0, "{refused:?}");
     // Authenticated users get the revision.
-    let told = root.auth_status().await.unwrap();
-    assert_eq!(revision(&told.header), root.revision().await);
-    let alice = guarded.user("alice", &[]).await;
+    let status = root.auth_status().await.unwrap();
+    assert_eq!(revision(&status.header), root.revision().await);
+    let alice = auth_server.user("alice", &[]).await;
     let refused = RawWatch::open(&alice).create(watch_key("a")).await;
     denied(watch_refusal(&refused));
     assert_eq!(revision(&refused.header), root.revision().await);
@@ -374,6 +385,7 @@ async fn the_first_watch_of_a_process_gets_its_history() {
         let events = soon(&what, watch.events(3)).await;
         assert_eq!(events.len(), 3);
     };
+    // A race at startup shows only sometimes, so start 15 servers, three at a time.
     for round in 0..5 {
         let first = round * 3;
         tokio::join!(look(first), look(first + 1), look(first + 2));
@@ -394,16 +406,16 @@ async fn keep_alive(
     let (sender, receiver) = mpsc::channel(8);
     sender.send(pb::LeaseKeepAliveRequest { id }).await.unwrap();
     let requests = ReceiverStream::new(receiver);
-    let answer = by.lease.clone().lease_keep_alive(requests).await?;
-    Ok((sender, answer.into_inner()))
+    let response = by.lease.clone().lease_keep_alive(requests).await?;
+    Ok((sender, response.into_inner()))
 }
 
 #[tokio::test]
 async fn a_keep_alive_that_was_refused_is_recorded() {
     holdfast_only!();
-    let audited = Audited::start("", &[]).await;
-    let (guarded, file) = (&audited.guarded, &audited.file);
-    let root = &guarded.root;
+    let audited = AuditedServer::start("", &[]).await;
+    let (auth_server, file) = (&audited.auth_server, &audited.file);
+    let root = &auth_server.root;
     let refused = async |who: &'static str| {
         let record = file
             .record("a refused keep-alive", |record| {
@@ -419,21 +431,21 @@ async fn a_keep_alive_that_was_refused_is_recorded() {
     root.put(put_leased("x", "1", 1)).await.unwrap();
     root.put(put_leased("a", "1", 2)).await.unwrap();
     // A lease with keys of other users.
-    let alice = guarded.user("alice", &[(Readwrite, "a", "")]).await;
-    let (_open, mut answers) = keep_alive(&alice, 1).await.unwrap();
-    denied(soon("a refusal", answers.message()).await);
+    let alice = auth_server.user("alice", &[(Readwrite, "a", "")]).await;
+    let (_open, mut responses) = keep_alive(&alice, 1).await.unwrap();
+    denied(soon("a refusal", responses.message()).await);
     refused("alice").await;
     // A stream whose user is deleted.
-    let bob = guarded.user("bob", &[(Readwrite, "a", "")]).await;
-    let (_open, mut answers) = keep_alive(&bob, 2).await.unwrap();
-    let first = soon("a keep-alive", answers.message()).await.unwrap();
+    let bob = auth_server.user("bob", &[(Readwrite, "a", "")]).await;
+    let (_open, mut responses) = keep_alive(&bob, 2).await.unwrap();
+    let first = soon("a keep-alive", responses.message()).await.unwrap();
     assert_eq!(first.unwrap().ttl, 600);
     root.user_delete("bob").await.unwrap();
-    turned_away(soon("the stream ends", answers.message()).await);
+    denied_or_bad_token(soon("the stream ends", responses.message()).await);
     refused("bob").await;
     // Permitted renewals are not logged.
-    let (_open, mut answers) = keep_alive(root, 2).await.unwrap();
-    let first = soon("a keep-alive", answers.message()).await.unwrap();
+    let (_open, mut responses) = keep_alive(root, 2).await.unwrap();
+    let first = soon("a keep-alive", responses.message()).await.unwrap();
     assert_eq!(first.unwrap().ttl, 600);
     root.put(put("mark", "1")).await.unwrap();
     file.end_of("KV/Put", "root").await;

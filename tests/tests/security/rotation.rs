@@ -8,10 +8,10 @@
 use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
 use holdfast_tests::security::{
     TokenKey,
-    jwt::{now, take_apart},
+    jwt::{decode_parts, now},
 };
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::Readwrite,
     PATIENCE, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, bad_token, denied, eventually,
     holdfast_only, password_of, soon, watch_key,
@@ -29,10 +29,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::Carrier>;
+type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::MetadataChannel>;
 
 const YEAR_SECONDS: i64 = 365 * 24 * 60 * 60;
 
+/// Replaces the key that signs tokens. The old key's tokens stay valid for `overlap_seconds`.
 async fn rotate(by: &Raw, overlap_seconds: i64) -> Result<(), Status> {
     let request = admin_pb::RotateTokenKeyRequest { overlap_seconds };
     let mut admin = Admin::new(by.carrier.clone());
@@ -40,11 +41,11 @@ async fn rotate(by: &Raw, overlap_seconds: i64) -> Result<(), Status> {
 }
 
 #[tokio::test]
-async fn more_rotations_than_are_remembered_leave_a_node_that_starts() {
+async fn a_member_restarts_after_more_rotations_than_it_keeps_keys() {
     holdfast_only!();
-    let mut guarded = Guarded::platform().await;
-    let raw = guarded.anonymous();
-    let mut by = guarded.root.clone();
+    let mut auth_server = AuthServer::platform().await;
+    let raw = auth_server.anonymous();
+    let mut by = auth_server.root.clone();
     let mut refusals = Vec::new();
     let mut older = String::new();
     for turn in 0..70 {
@@ -65,23 +66,23 @@ async fn more_rotations_than_are_remembered_leave_a_node_that_starts() {
         let fresh = raw.login("root", ROOT_PASSWORD).await.unwrap();
         fresh.put(put("a", "2")).await.unwrap();
     };
-    works(&guarded.server).await;
-    guarded.server.terminate();
-    guarded.server.restart();
-    works(&guarded.server).await;
-    guarded.server.kill();
-    guarded.server.restart();
-    works(&guarded.server).await;
+    works(&auth_server.server).await;
+    auth_server.server.terminate();
+    auth_server.server.restart();
+    works(&auth_server.server).await;
+    auth_server.server.kill();
+    auth_server.server.restart();
+    works(&auth_server.server).await;
     // A leaked key can be replaced at any time.
     assert!(refusals.is_empty(), "{refusals:?}");
 }
 
 /// Sends a request and cancels it after this time, with microsecond precision. Returns whether it
 /// completed before that.
-async fn give_up<F: Future>(after: Duration, call: F) -> bool {
-    let begun = Instant::now();
+async fn cancel_after<F: Future>(after: Duration, call: F) -> bool {
+    let started_at = Instant::now();
     let mut call = pin!(call);
-    while begun.elapsed() < after {
+    while started_at.elapsed() < after {
         tokio::select! {
             biased;
             _ = &mut call => return true,
@@ -95,7 +96,7 @@ async fn give_up<F: Future>(after: Duration, call: F) -> bool {
 async fn lasting_login(raw: &Raw, what: &str) -> (Raw, String) {
     let login = || async {
         let token = raw.authenticate("root", ROOT_PASSWORD).await.unwrap();
-        let key = take_apart(&token).0["kid"].as_str().unwrap().to_owned();
+        let key = decode_parts(&token).0["kid"].as_str().unwrap().to_owned();
         let fresh = raw.with_token(&token);
         // A cancelled rotation may still complete, and the key may expire in the same second.
         fresh.put(put("a", "1")).await.ok()?;
@@ -109,15 +110,16 @@ async fn lasting_login(raw: &Raw, what: &str) -> (Raw, String) {
 }
 
 #[tokio::test]
-async fn a_rotation_that_its_client_gives_up_leaves_logins_working() {
+async fn logins_work_after_a_canceled_rotation() {
     holdfast_only!();
-    let mut guarded = Guarded::platform().await;
-    let raw = guarded.anonymous();
-    let begun = Instant::now();
+    let mut auth_server = AuthServer::platform().await;
+    let raw = auth_server.anonymous();
+    let started_at = Instant::now();
     for _ in 0..4 {
-        rotate(&guarded.root, 600).await.unwrap();
+        rotate(&auth_server.root, 600).await.unwrap();
     }
-    let step = begun.elapsed() / 40;
+    // A tenth of the duration of one rotation.
+    let step = started_at.elapsed() / 40;
     let mut after = step;
     let mut keys = BTreeSet::new();
     let mut given_up = 0;
@@ -127,7 +129,7 @@ async fn a_rotation_that_its_client_gives_up_leaves_logins_working() {
         let overlap_seconds = if turn < 55 { 600 } else { 1 };
         let rotation = rotate(&root, overlap_seconds);
         // Adjust the cancellation time: later each time, until the rotation completes before it.
-        if give_up(after, rotation).await {
+        if cancel_after(after, rotation).await {
             after = after * 3 / 5;
         } else {
             given_up += 1;
@@ -142,42 +144,43 @@ async fn a_rotation_that_its_client_gives_up_leaves_logins_working() {
     // Wait in real time until the last overlap has ended.
     tokio::time::sleep(Duration::from_millis(2_200)).await;
     let (root, _) = lasting_login(&raw, "a login after the last rotation").await;
+    // The key of this login must outlast a further overlap of one second.
     tokio::time::sleep(Duration::from_millis(1_100)).await;
     root.put(put("a", "1")).await.unwrap();
-    guarded.server.kill();
-    guarded.server.restart();
-    lasting_login(&guarded.server.raw().await, "a login after a restart").await;
+    auth_server.server.kill();
+    auth_server.server.restart();
+    lasting_login(&auth_server.server.raw().await, "a login after a restart").await;
 }
 
 /// With a stolen `token-key`, an attacker can create tokens for any user. Streams opened with them
 /// end when the key is rotated.
 #[tokio::test]
-async fn what_was_opened_with_a_key_ends_with_it() {
+async fn a_stream_ends_when_the_key_of_its_token_is_retired() {
     holdfast_only!();
-    let guarded = Guarded::platform().await;
-    guarded.add_user("alice", &[(Readwrite, "a", "")]).await;
-    let alice = guarded.login("alice").await;
+    let auth_server = AuthServer::platform().await;
+    auth_server.add_user("alice", &[(Readwrite, "a", "")]).await;
+    let alice = auth_server.login("alice").await;
     let (mut watch, _) = RawWatch::on(&alice, watch_key("a")).await;
-    rotate(&guarded.root, 1).await.unwrap();
+    rotate(&auth_server.root, 1).await.unwrap();
     let ended = soon("the end of the watch", watch.message()).await;
     // Clients log in again and resume.
     assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
     bad_token(alice.range(get("a")).await);
-    let alice = guarded.login("alice").await;
+    let alice = auth_server.login("alice").await;
     let (mut watch, _) = RawWatch::on(&alice, watch_key("a")).await;
     alice.put(put("a", "1")).await.unwrap();
     assert_eq!(watch.events(1).await.len(), 1);
 }
 
 /// A server that accepts tokens of an external issuer, and the key of that issuer.
-struct External {
-    guarded: Guarded,
+struct IssuerSetup {
+    auth_server: AuthServer,
     raw: Raw,
     key: TokenKey,
     _folder: TempDir,
 }
 
-impl External {
+impl IssuerSetup {
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let key = TokenKey::generate();
@@ -189,19 +192,20 @@ impl External {
             .flag("--auth-jwt-issuer=https://issuer.example")
             .flag("--auth-jwt-audience=the store")
             .flag("--auth-jwt-roles-claim=groups");
-        let guarded = Guarded::start_with(options).await;
-        let root = &guarded.root;
+        let auth_server = AuthServer::start_with(options).await;
+        let root = &auth_server.root;
         root.role_add("r").await.unwrap();
         root.role_grant("r", (Readwrite, "r", "")).await.unwrap();
-        let raw = guarded.anonymous();
+        let raw = auth_server.anonymous();
         Self {
-            guarded,
+            auth_server,
             raw,
             key,
             _folder: folder,
         }
     }
 
+    /// A client with a token of the issuer that expires at the Unix time `ends`.
     fn as_user(&self, subject: &str, groups: Value, ends: u64) -> Raw {
         let header = json!({ "alg": "EdDSA", "kid": "ext-1", "typ": "JWT" });
         let claims = json!({
@@ -218,15 +222,15 @@ impl External {
 
 /// Asserts that the stream ended at this time because its token expired.
 #[track_caller]
-fn ended<T: std::fmt::Debug>(answer: Result<T, Status>, ends: u64) {
-    bad_token(answer);
+fn ended<T: std::fmt::Debug>(response: Result<T, Status>, ends: u64) {
+    bad_token(response);
     assert!((ends..=ends + 5).contains(&now()), "{} for {ends}", now());
 }
 
 #[tokio::test]
 async fn streams_of_an_external_token_end_with_it() {
     holdfast_only!();
-    let external = External::start().await;
+    let external = IssuerSetup::start().await;
     // Late enough for all streams that are opened before.
     let ends = now() + 10;
     let carol = external.as_user("carol", json!(["r"]), ends);
@@ -238,10 +242,10 @@ async fn streams_of_an_external_token_end_with_it() {
     let request = pb::LeaseKeepAliveRequest { id: 10 };
     sender.send(request).await.unwrap();
     let requests = ReceiverStream::new(receiver);
-    let answer = carol.lease.clone().lease_keep_alive(requests).await;
-    let mut leases = answer.unwrap().into_inner();
+    let response = carol.lease.clone().lease_keep_alive(requests).await;
+    let mut leases = response.unwrap().into_inner();
     assert!(soon("a keep-alive", leases.message()).await.is_ok());
-    let root = &external.guarded.root;
+    let root = &external.auth_server.root;
     root.put(put("r", "before")).await.unwrap();
     assert_eq!(watch.events(1).await.len(), 1);
     assert_eq!(other.events(1).await.len(), 1);
@@ -256,7 +260,7 @@ async fn streams_of_an_external_token_end_with_it() {
     ended(other, ends);
     ended(kept, ends);
     drop(sender);
-    // On the same connection.
+    // The watch with the renewed token continues, although it uses the same connection.
     root.put(put("r", "afterwards")).await.unwrap();
     assert_eq!(lasting.events(1).await.len(), 1);
 }
@@ -264,9 +268,9 @@ async fn streams_of_an_external_token_end_with_it() {
 #[tokio::test]
 async fn an_external_caller_changes_no_password() {
     holdfast_only!();
-    let external = External::start().await;
-    let guarded = &external.guarded;
-    guarded.add_user("erin", &[(Readwrite, "e", "")]).await;
+    let external = IssuerSetup::start().await;
+    let auth_server = &external.auth_server;
+    auth_server.add_user("erin", &[(Readwrite, "e", "")]).await;
     let erin = external.as_user("erin", json!([]), now() + 600);
     erin.put(put("e", "1")).await.unwrap();
     denied(erin.change_password("erin", "a password of theirs").await);
@@ -274,7 +278,7 @@ async fn an_external_caller_changes_no_password() {
     denied(carol.change_password("erin", "a password of theirs").await);
     let theirs = external.raw.login("erin", "a password of theirs").await;
     assert!(theirs.is_err());
-    let erin = guarded.login("erin").await;
+    let erin = auth_server.login("erin").await;
     // The user may change its own password.
     let own = erin.change_password("erin", "another password").await;
     own.unwrap();
@@ -288,16 +292,16 @@ async fn an_external_caller_changes_no_password() {
 }
 
 #[tokio::test]
-async fn a_null_in_place_of_roles_is_no_roles() {
+async fn a_null_roles_claim_grants_no_roles() {
     holdfast_only!();
-    let external = External::start().await;
+    let external = IssuerSetup::start().await;
     let carol = external.as_user("carol", Value::Null, now() + 600);
     denied(carol.range(get("r")).await);
     denied(carol.put(put("r", "1")).await);
     assert!(carol.auth_status().await.is_ok());
     // Add a local user with the same name, whose own roles apply.
-    let guarded = &external.guarded;
-    guarded.add_user("erin", &[(Readwrite, "e", "")]).await;
+    let auth_server = &external.auth_server;
+    auth_server.add_user("erin", &[(Readwrite, "e", "")]).await;
     let erin = external.as_user("erin", Value::Null, now() + 600);
     erin.put(put("e", "1")).await.unwrap();
     denied(erin.range(get("r")).await);

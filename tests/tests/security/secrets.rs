@@ -13,9 +13,11 @@ use base64::{
     engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD},
 };
 use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
-use holdfast_tests::security::{AuditFile, Secured, Site, TokenKey, get as page, holds, snapshot};
+use holdfast_tests::security::{
+    AuditFile, Site, TlsServer, TokenKey, get as page, holds, snapshot,
+};
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::Readwrite,
     PATIENCE, Raw, RawWatch, ServerOptions, eventually, holdfast_only, watch_key,
     wire::{get, put},
@@ -27,11 +29,12 @@ use std::{
 };
 use tonic::Status;
 
-type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::Carrier>;
+type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::MetadataChannel>;
 
 /// A secret, and the only file that may contain it.
 struct Secret {
     what: String,
+    /// The encodings of the secret to search for.
     forms: Vec<Vec<u8>>,
     /// The file that stores the secret.
     home: Option<&'static str>,
@@ -86,15 +89,16 @@ impl Secrets {
         self.add(what, &der[30..54.min(der.len())], None);
     }
 
-    fn search(&self, place: &str, bytes: &[u8], found: &mut Vec<String>) {
+    /// Adds a description to `found` for each secret in `bytes`, unless `location` is its own file.
+    fn search(&self, location: &str, bytes: &[u8], found: &mut Vec<String>) {
         for secret in &self.0 {
-            if secret.home.is_some_and(|home| place.ends_with(home)) {
+            if secret.home.is_some_and(|home| location.ends_with(home)) {
                 continue;
             }
             for form in &secret.forms {
                 if holds(bytes, form) {
                     let form = String::from_utf8_lossy(form);
-                    found.push(format!("{} as {form:?} in {place}", secret.what));
+                    found.push(format!("{} as {form:?} in {location}", secret.what));
                 }
             }
         }
@@ -115,23 +119,25 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// All data seen outside the server's files.
+/// The data to search, each with the name of its origin.
 #[derive(Default)]
-struct Seen(Vec<(String, Vec<u8>)>);
+struct CapturedOutput(Vec<(String, Vec<u8>)>);
 
-impl Seen {
-    fn add(&mut self, place: &str, bytes: impl Into<Vec<u8>>) {
-        self.0.push((place.to_owned(), bytes.into()));
+impl CapturedOutput {
+    fn add(&mut self, location: &str, bytes: impl Into<Vec<u8>>) {
+        self.0.push((location.to_owned(), bytes.into()));
     }
 
-    fn refusal<T: std::fmt::Debug>(&mut self, what: &str, answer: Result<T, Status>) {
-        let status = answer.expect_err(what);
+    /// Captures all parts of the error with which a call must have failed.
+    fn refusal<T: std::fmt::Debug>(&mut self, what: &str, response: Result<T, Status>) {
+        let status = response.expect_err(what);
         let text = format!("{status:?} {} {:?}", status.message(), status.metadata());
         self.add(what, text);
         self.add(what, status.details());
     }
 
-    async fn pages(&mut self, secured: &Secured<'_>, site: &Site) {
+    /// Captures the HTTP pages of the client and metrics listeners.
+    async fn pages(&mut self, tls_server: &TlsServer<'_>, site: &Site) {
         let shown = site.client("root");
         for path in [
             "/metrics",
@@ -142,15 +148,16 @@ impl Seen {
             "/readyz?verbose",
         ] {
             for dial in [
-                secured.http(Some(&shown)),
-                secured.metrics_http(Some(&shown)),
+                tls_server.http(Some(&shown)),
+                tls_server.metrics_http(Some(&shown)),
             ] {
                 self.add(path, page(&dial, path).await.unwrap().text);
             }
         }
     }
 
-    async fn answers(&mut self, root: &Raw) {
+    /// Captures the responses that describe the server, its users and its token keys.
+    async fn responses(&mut self, root: &Raw) {
         self.add("Status", format!("{:?}", root.status().await.unwrap()));
         self.add(
             "AuthStatus",
@@ -201,7 +208,7 @@ fn password(of: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::too_many_lines, reason = "one case after the other")]
-async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
+async fn cve_2021_28235_no_administrative_operation_leaks_a_secret() {
     holdfast_only!();
     let site = Site::new();
     let audit = AuditFile(site.path("audit.log"));
@@ -214,13 +221,15 @@ async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
         "--log-level=debug",
         "--profile=strict",
     ];
-    let mut secured = site.start_with(|options| {
+    // Encryption would hide a leak into the files from the search.
+    let mut tls_server = site.start_with(|options| {
         flags
             .into_iter()
             .fold(options.unencrypted(), ServerOptions::flag)
     });
-    let (mut secrets, mut seen) = (Secrets::default(), Seen::default());
-    let data = secured.server.data_dir();
+    let (mut secrets, mut seen) = (Secrets::default(), CapturedOutput::default());
+    let data = tls_server.server.data_dir();
+    // Collect the secrets that exist from the start.
     let token_key = |data: &Path| {
         let text = fs::read_to_string(data.join("token-key")).unwrap();
         text.lines().nth(1).unwrap().to_owned()
@@ -253,7 +262,8 @@ async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
         secrets.add(&format!("the password {of}"), password(of).as_bytes(), None);
     }
 
-    let root = secured.raw(&shown).await;
+    // Use the secrets in successful and failing calls.
+    let root = tls_server.raw(&shown).await;
     root.change_password("root", &password("root"))
         .await
         .unwrap();
@@ -263,7 +273,7 @@ async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
         root.role_grant(name, (Readwrite, "a", "c")).await.unwrap();
         root.user_grant_role(name, name).await.unwrap();
     }
-    let nobody = secured.raw(&site.nobody()).await;
+    let nobody = tls_server.raw(&site.nobody()).await;
     let mut tokens = Vec::new();
     for (name, of) in [("root", "root"), ("alice", "alice"), ("bob", "bob")] {
         tokens.push(nobody.authenticate(name, &password(of)).await.unwrap());
@@ -276,8 +286,7 @@ async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
         "an unknown user",
         nobody.authenticate("eve", &password("nobody's")).await,
     );
-    // User errors, such as a password in place of a name. It cannot be kept out of the audit log,
-    // but must not appear anywhere else.
+    // Failing administrative calls that carry a password.
     seen.refusal(
         "a user twice",
         root.user_add("alice", &password("wrong")).await,
@@ -337,6 +346,7 @@ async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
         .unwrap();
     root.user_delete("bob").await.unwrap();
     drop(watch);
+    // Every issued token is a secret, also in parts.
     for (index, token) in tokens.iter().enumerate() {
         let mut parts = token.splitn(3, '.');
         let (_, claims, signature) = (parts.next(), parts.next().unwrap(), parts.next().unwrap());
@@ -352,30 +362,31 @@ async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
             None,
         );
     }
-    seen.pages(&secured, &site).await;
-    seen.answers(&root).await;
+    seen.pages(&tls_server, &site).await;
+    seen.responses(&root).await;
     seen.add("a snapshot", snapshot(&root).await);
-    secured.server.signal(Signal::HUP);
+    tls_server.server.signal(Signal::HUP);
     // After a restart, the stored data also exists in table files.
-    secured.server.kill();
-    secured.server.restart();
-    let root = secured.raw(&shown).await;
+    tls_server.server.kill();
+    tls_server.server.restart();
+    let root = tls_server.raw(&shown).await;
     root.defragment().await;
-    let nobody = secured.raw(&site.nobody()).await;
+    let nobody = tls_server.raw(&site.nobody()).await;
     nobody
         .with_token(&tokens[3])
         .put(put("a", "3"))
         .await
         .unwrap();
-    seen.pages(&secured, &site).await;
-    seen.answers(&root).await;
+    seen.pages(&tls_server, &site).await;
+    seen.responses(&root).await;
     seen.add("a snapshot", snapshot(&root).await);
-    let told = || async { (!audit.end_of("KV/Put", "alice").await.is_null()).then_some(()) };
-    eventually(PATIENCE, "the audit log", told).await;
-    secured.server.terminate();
+    let recorded = || async { (!audit.end_of("KV/Put", "alice").await.is_null()).then_some(()) };
+    eventually(PATIENCE, "the audit log", recorded).await;
+    tls_server.server.terminate();
 
-    seen.add("the log", secured.server.log().lines().join("\n"));
-    let log = secured.server.log().lines().join("\n");
+    // Add the server log and all files, and search everything.
+    seen.add("the log", tls_server.server.log().lines().join("\n"));
+    let log = tls_server.server.log().lines().join("\n");
     assert!(
         log.contains("\"level\":\"debug\""),
         "the log is at its most talkative"
@@ -387,31 +398,35 @@ async fn cve_2021_28235_a_life_of_administration_leaves_no_secret_anywhere() {
         seen.add(&path.display().to_string(), bytes);
     }
     let mut found = Vec::new();
-    for (place, bytes) in &seen.0 {
-        secrets.search(place, bytes, &mut found);
+    for (location, bytes) in &seen.0 {
+        secrets.search(location, bytes, &mut found);
     }
-    let places = seen.0.len();
+    let locations = seen.0.len();
     eprintln!(
-        "{} secrets, {places} places, {searched} bytes of files",
+        "{} secrets, {locations} places, {searched} bytes of files",
         secrets.0.len()
     );
     assert!(found.is_empty(), "{found:#?}");
 
-    // Password hashes are only in the store, the log and snapshots.
-    let is_store =
-        |place: &str| place.contains("/store/") || place.contains("/log/") || place == "a snapshot";
+    // Password hashes are only in the store, the raft log and snapshots.
+    let is_store = |location: &str| {
+        location.contains("/store/") || location.contains("/log/") || location == "a snapshot"
+    };
     let hashed = |bytes: &[u8]| holds(bytes, b"$argon2id$");
-    let places: Vec<_> = seen
+    let locations: Vec<_> = seen
         .0
         .iter()
         .filter(|(_, bytes)| hashed(bytes))
-        .map(|(place, _)| place)
+        .map(|(location, _)| location)
         .collect();
     assert!(
-        places.iter().any(|place| is_store(place)),
-        "the search finds what is there: {places:?}"
+        locations.iter().any(|location| is_store(location)),
+        "the search finds what is there: {locations:?}"
     );
-    assert!(places.iter().all(|place| is_store(place)), "{places:?}");
+    assert!(
+        locations.iter().all(|location| is_store(location)),
+        "{locations:?}"
+    );
     // Check that the search works: these secrets must be found in their files.
     for (name, key) in [
         ("token-key", "the second token key"),
@@ -455,10 +470,10 @@ async fn files_with_keys_are_named_in_errors_and_never_quoted() {
     ] {
         fs::write(&jwt_key, &damaged).unwrap();
         let exit = holdfast_tests::Server::refusal(ServerOptions::new().flag(flag.clone()));
-        assert!(exit.failed() && exit.says("jwt.key"), "{exit:#?}");
-        assert!(!exit.says(&body[..20]), "{exit:#?}");
+        assert!(exit.failed() && exit.logged("jwt.key"), "{exit:#?}");
+        assert!(!exit.logged(&body[..20]), "{exit:#?}");
     }
-    // A secret on the command line is rejected without repeating it.
+    // A secret on the command line is rejected.
     for value in [
         "jwt,sign-method=HS256,secret=hunter2hunter2",
         "hunter2hunter2",
@@ -472,14 +487,14 @@ async fn files_with_keys_are_named_in_errors_and_never_quoted() {
 }
 
 #[tokio::test]
-async fn an_error_tells_nothing_of_what_was_wrong_with_a_secret() {
+async fn an_error_never_quotes_a_secret() {
     holdfast_only!();
-    let guarded = Guarded::start_with(ServerOptions::new().flag("--log-level=debug")).await;
+    let auth_server = AuthServer::start_with(ServerOptions::new().flag("--log-level=debug")).await;
     let secret = "hunter2-and-then-some";
-    let raw = guarded.anonymous();
+    let raw = auth_server.anonymous();
     let mut texts = Vec::new();
-    let mut keep = |answer: Result<(), Status>| {
-        let status = answer.unwrap_err();
+    let mut keep = |response: Result<(), Status>| {
+        let status = response.unwrap_err();
         texts.push(format!("{status:?} {:?}", status.metadata()));
     };
     keep(raw.authenticate("root", secret).await.map(drop));
@@ -491,15 +506,15 @@ async fn an_error_tells_nothing_of_what_was_wrong_with_a_secret() {
     );
     keep(raw.user_add("u", secret).await.map(drop));
     keep(raw.change_password("root", secret).await.map(drop));
-    keep(guarded.root.user_add("root", secret).await.map(drop));
+    keep(auth_server.root.user_add("root", secret).await.map(drop));
     keep(
-        guarded
+        auth_server
             .root
             .change_password("nobody", secret)
             .await
             .map(drop),
     );
-    keep(guarded.root.user_add("", secret).await.map(drop));
+    keep(auth_server.root.user_add("", secret).await.map(drop));
     keep(raw.with_token(secret).status().await.map(drop));
     keep(
         raw.with_metadata(&[("authorization", &format!("Bearer {secret}"))])
@@ -518,8 +533,8 @@ async fn an_error_tells_nothing_of_what_was_wrong_with_a_secret() {
         hashed_password: secret.to_owned(),
         ..Default::default()
     };
-    keep(guarded.root.user_add_call(hashed).await.map(drop));
-    texts.extend(guarded.server.log().lines());
+    keep(auth_server.root.user_add_call(hashed).await.map(drop));
+    texts.extend(auth_server.server.log().lines());
     for text in texts {
         assert!(!text.contains("hunter2"), "{text}");
     }

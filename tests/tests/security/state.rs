@@ -8,7 +8,7 @@
 
 use holdfast_proto::{authpb, etcdserverpb as pb};
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite, Write},
     PATIENCE, ROOT_PASSWORD, Raw, RawWatch, Server, eventually, holdfast_only, password_of,
     watch_key,
@@ -49,16 +49,16 @@ async fn state(root: &Raw) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn issue_14571_switching_auth_under_load_leaves_one_state_everywhere() {
     holdfast_only!();
-    let mut guarded = Guarded::start().await;
+    let mut auth_server = AuthServer::start().await;
     let token = |raw: Raw| async move { raw.login("root", ROOT_PASSWORD).await.unwrap() };
     for round in 0..3 {
         let name = format!("u{round}");
-        let root = guarded.root.clone();
-        guarded.add_user(&name, &[(Readwrite, "k", "l")]).await;
+        let root = auth_server.root.clone();
+        auth_server.add_user(&name, &[(Readwrite, "k", "l")]).await;
         let stop = Arc::new(AtomicBool::new(false));
         let mut writers = tokio::task::JoinSet::new();
         for writer in 0..6 {
-            let (anonymous, stop, name) = (guarded.anonymous(), stop.clone(), name.clone());
+            let (anonymous, stop, name) = (auth_server.anonymous(), stop.clone(), name.clone());
             writers.spawn(async move {
                 let mut last: Option<String> = None;
                 let mut done = 0_usize;
@@ -66,12 +66,12 @@ async fn issue_14571_switching_auth_under_load_leaves_one_state_everywhere() {
                     let key = format!("k{writer}");
                     // Half of the writers are unauthenticated, which works while authentication is
                     // disabled. The others have a token, which works while it is enabled.
-                    let answer = match (&last, writer % 2) {
+                    let response = match (&last, writer % 2) {
                         (Some(token), 1) => anonymous.with_token(token).put(put(&key, "v")).await,
                         _ => anonymous.put(put(&key, "v")).await,
                     };
-                    done += usize::from(answer.is_ok());
-                    if answer.is_err() && writer % 2 == 1 {
+                    done += usize::from(response.is_ok());
+                    if response.is_err() && writer % 2 == 1 {
                         last = anonymous
                             .authenticate(&name, &password_of(&name))
                             .await
@@ -81,6 +81,7 @@ async fn issue_14571_switching_auth_under_load_leaves_one_state_everywhere() {
                 done
             });
         }
+        // While the writers run, switch authentication off and on, and change users and roles.
         root.disable_auth().await.unwrap();
         root.role_grant(&name, (Write, "x", "y")).await.unwrap();
         root.user_add(&format!("other{round}"), "a long password")
@@ -97,17 +98,17 @@ async fn issue_14571_switching_auth_under_load_leaves_one_state_everywhere() {
         assert!(done > 0, "some of the puts went well");
 
         let before = state(&root).await;
-        guarded.server.kill();
-        guarded.server.restart();
-        let root = token(guarded.server.raw().await).await;
+        auth_server.server.kill();
+        auth_server.server.restart();
+        let root = token(auth_server.server.raw().await).await;
         assert_eq!(state(&root).await, before, "replayed from the log");
         // After this response, the server handles signals.
         root.status().await.unwrap();
-        guarded.server.terminate();
-        guarded.server.restart();
-        let root = token(guarded.server.raw().await).await;
+        auth_server.server.terminate();
+        auth_server.server.restart();
+        let root = token(auth_server.server.raw().await).await;
         assert_eq!(state(&root).await, before, "read from the store");
-        guarded.root = root;
+        auth_server.root = root;
     }
 }
 
@@ -138,21 +139,22 @@ async fn audit_2020_directories_that_others_can_read_are_repaired_with_a_warning
         server.kill();
     }
     server.restart();
-    let answer = server.raw().await.range(get("a")).await.unwrap();
-    assert_eq!(answer.kvs[0].value, "1");
+    let response = server.raw().await.range(get("a")).await.unwrap();
+    assert_eq!(response.kvs[0].value, "1");
 }
 
 #[tokio::test]
 async fn fuzzing_2022_unknown_enum_values_and_missing_oneofs_are_invalid_arguments() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let raw = &guarded.root;
+    let auth_server = AuthServer::start().await;
+    let raw = &auth_server.root;
     raw.put(put("a", "1")).await.unwrap();
     let mut wrong: Vec<String> = Vec::new();
-    let mut check = |what: String, answer: Result<(), Status>| match answer {
+    let mut check = |what: String, response: Result<(), Status>| match response {
         Err(status) if status.code() == Code::InvalidArgument => {}
         other => wrong.push(format!("{what}: {other:?}")),
     };
+    // None of these numbers is a value of the enums below.
     for number in [-1, 7, 99, i32::MIN, i32::MAX] {
         let sorted = |sort_order, sort_target| pb::RangeRequest {
             sort_order,
@@ -233,8 +235,8 @@ async fn fuzzing_2022_unknown_enum_values_and_missing_oneofs_are_invalid_argumen
         ..watch_key("a")
     };
     watch.request(odd).await;
-    let answered = watch.message().await;
-    assert!(matches!(answered, Ok(Some(_)) | Err(_)), "{answered:?}");
+    let next = watch.message().await;
+    assert!(matches!(next, Ok(Some(_)) | Err(_)), "{next:?}");
     let value = raw.range(get("a")).await.unwrap().kvs[0].value.clone();
     assert_eq!(value, "1");
     let alive = || async { raw.status().await.ok() };

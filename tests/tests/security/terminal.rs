@@ -4,6 +4,7 @@ use holdfast_tests::security::holdfastctl;
 use holdfast_tests::{CTL_TIMEOUTS, Kind, Screen, Server, holdfast_only, wire::put};
 use std::process::Command;
 
+/// A key with both forms of the escape sequence that clears the screen.
 const HOSTILE: &str = "k\u{1b}[2J\u{9b}2J";
 
 #[tokio::test]

@@ -36,16 +36,17 @@ fn check_one(site: &Site, endpoint: &str, flags: &str, command: &str, advice: &s
     client.args(["--endpoints", endpoint, "--dial-timeout=20s"]);
     client.args(flags.split_whitespace().chain(command.split(' ')));
     let mut running = Running::start(&mut client);
-    let said = running
+    let output = running
         .errors
         .wait_after(0, advice, holdfast_tests::PATIENCE);
     assert!(
-        said.is_some(),
+        output.is_some(),
         "{endpoint} {flags} {command}: no {advice:?}"
     );
     assert!(!running.process.wait().unwrap().success());
 }
 
+/// Checks that each of [`COMMANDS`] fails with this advice.
 #[track_caller]
 fn check(site: &Site, endpoint: &str, flags: &str, advice: &str) {
     for command in COMMANDS {
@@ -59,6 +60,7 @@ fn flags_for(site: &Site, name: &str, issued: &Issued) -> String {
     format!("--cacert=ca.crt --cert={name}.crt --key={name}.key")
 }
 
+/// A site with this server certificate, and with the files that [`ROOT`] names.
 fn site_with(server: &TestLeaf) -> Site {
     let site = Site::with_server(server);
     flags_for(&site, "root", &site.client("root"));
@@ -73,8 +75,8 @@ fn usual_server() -> TestLeaf {
 fn the_wrong_scheme_is_named() {
     holdfast_only!();
     let site = site_with(&usual_server());
-    let secured = site.strict(&[]);
-    let address = format!("localhost:{}", secured.port);
+    let tls_server = site.strict(&[]);
+    let address = format!("localhost:{}", tls_server.port);
     let advice = format!("{address} speaks TLS: write https://{address}");
     check(&site, &address, "", &advice);
     check(&site, &format!("http://{address}"), ROOT, &advice);
@@ -92,8 +94,8 @@ fn a_refused_client_certificate_is_explained() {
     let revoked = site.client("revoked");
     site.revoke(&TestCrl::of(&[&revoked]));
     let list = format!("--client-crl-file={}", site.path("list.crl").display());
-    let secured = site.strict(&[&list, "--client-cert-allowed-cn=root"]);
-    let endpoint = format!("https://127.0.0.1:{}", secured.port);
+    let tls_server = site.strict(&[&list, "--client-cert-allowed-cn=root"]);
+    let endpoint = format!("https://127.0.0.1:{}", tls_server.port);
     let advice = "the server wants a client certificate: give --cert and --key";
     check(&site, &endpoint, "--cacert=ca.crt", advice);
 
@@ -145,8 +147,8 @@ fn a_refused_server_certificate_is_explained() {
         ),
     ] {
         let site = site_with(&leaf);
-        let secured = site.strict(&[]);
-        let address = format!("127.0.0.1:{}", secured.port);
+        let tls_server = site.strict(&[]);
+        let address = format!("127.0.0.1:{}", tls_server.port);
         let advice = format!("the certificate of {address} {advice}");
         check(&site, &address, ROOT, &advice);
     }
@@ -156,8 +158,8 @@ fn a_refused_server_certificate_is_explained() {
 fn a_missing_or_wrong_ca_is_named() {
     holdfast_only!();
     let site = site_with(&usual_server());
-    let secured = site.strict(&[]);
-    let endpoint = format!("https://127.0.0.1:{}", secured.port);
+    let tls_server = site.strict(&[]);
+    let endpoint = format!("https://127.0.0.1:{}", tls_server.port);
     let advice = "this machine does not know: give that CA's certificate with --cacert";
     check(&site, &endpoint, "--cert=root.crt --key=root.key", advice);
     // The second has the name of the right CA, as after a new quick start.
@@ -202,6 +204,8 @@ fn the_wrong_port_is_named() {
     peers.write_cert(&site.path(""), "peer-ca").unwrap();
     let member = peers.issue(&TestLeaf::member("default")).unwrap();
     member.write(&site.path(""), "peer").unwrap();
+    // Starts a server, and returns it with its peer address. Another process may take the free port
+    // first, so there are five attempts.
     let start = |scheme: &str| {
         let serving = (0..5).find_map(|_| {
             let port = free_port();

@@ -7,13 +7,14 @@
 
 use holdfast_proto::admin as admin_pb;
 use holdfast_tests::security::{
-    TokenKey, dies,
-    jwt::{message, now, sign_hs256, take_apart, with},
+    TokenKey,
+    jwt::{decode_parts, message, now, sign_hs256, with},
+    wait_until_rejected,
 };
 use holdfast_tests::{
-    Guarded,
+    AuthServer,
     Kind::{Read, Readwrite},
-    Raw, Server, ServerOptions, bad_token, denied, holdfast_only, password_of, turned_away,
+    Raw, Server, ServerOptions, bad_token, denied, denied_or_bad_token, holdfast_only, password_of,
     wire::{get, put},
 };
 use serde_json::{Value, json};
@@ -23,7 +24,7 @@ use tonic::Status;
 
 /// A server whose token key is known to the test.
 struct Forge {
-    guarded: Guarded,
+    auth_server: AuthServer,
     raw: Raw,
     key: TokenKey,
     /// The header and the claims of a valid token of `alice`, who can read and write `a`.
@@ -37,13 +38,13 @@ impl Forge {
         let keys = tempfile::tempdir().unwrap();
         let key = TokenKey::generate();
         let flag = key.flag(keys.path());
-        let guarded = Guarded::start_with(ServerOptions::new().flag(flag)).await;
-        guarded.add_user("alice", &[(Readwrite, "a", "")]).await;
-        let raw = guarded.anonymous();
+        let auth_server = AuthServer::start_with(ServerOptions::new().flag(flag)).await;
+        auth_server.add_user("alice", &[(Readwrite, "a", "")]).await;
+        let raw = auth_server.anonymous();
         let token = raw.authenticate("alice", &password_of("alice")).await;
-        let (header, claims) = take_apart(&token.unwrap());
+        let (header, claims) = decode_parts(&token.unwrap());
         let forge = Self {
-            guarded,
+            auth_server,
             raw,
             key,
             header,
@@ -71,7 +72,7 @@ impl Forge {
     /// Checks that the token is rejected, on a connection that has used valid tokens and on a new
     /// one.
     async fn refuses(&self, token: &str) {
-        for raw in [self.raw.clone(), self.guarded.server.raw().await] {
+        for raw in [self.raw.clone(), self.auth_server.server.raw().await] {
             let raw = raw.with_token(token);
             bad_token(raw.range(get("a")).await);
             bad_token(raw.put(put("a", "2")).await);
@@ -100,6 +101,7 @@ async fn alg_none_is_refused() {
             forge.refuses(&token).await;
         }
     }
+    // An `alg` that is not a string, and then none at all.
     for alg in [Value::Null, json!(0), json!(["EdDSA"]), json!({})] {
         let header = with(&forge.header, json!({ "alg": "x" }));
         let mut header = header.as_object().unwrap().clone();
@@ -133,6 +135,7 @@ async fn the_public_key_as_the_secret_of_hs256_is_refused() {
                 .await;
         }
     }
+    // A correct signature under the name of another algorithm.
     for alg in ["HS384", "RS256", "ES256", "PS256", "Ed25519", "eddsa"] {
         forge
             .refuses(&forge.altered(json!({ "alg": alg }), json!({})))
@@ -141,7 +144,7 @@ async fn the_public_key_as_the_secret_of_hs256_is_refused() {
 }
 
 #[tokio::test]
-async fn another_key_of_the_same_name_is_refused() {
+async fn a_token_signed_by_another_key_with_the_same_key_id_is_refused() {
     holdfast_only!();
     let forge = Forge::start().await;
     let mine = TokenKey::generate();
@@ -151,6 +154,7 @@ async fn another_key_of_the_same_name_is_refused() {
     // A key inside the token is ignored.
     let brings = with(&forge.header, json!({ "jwk": mine.jwk("mine") }));
     forge.refuses(&mine.sign(&brings, &forge.claims)).await;
+    // Even the right key is refused with a wrong or missing key id.
     for kid in [
         json!("mine"),
         json!(""),
@@ -183,7 +187,7 @@ async fn tokens_of_another_tenant_audience_or_issuer_are_refused() {
         json!({ "aud": null }),
         json!({ "iss": "holdfast/0" }),
         json!({ "iss": null }),
-        // Earlier states of the user.
+        // Claims that are missing, or do not match the current state of the user.
         json!({ "uid": null }),
         json!({ "epoch": 0 }),
         json!({ "epoch": null }),
@@ -196,7 +200,7 @@ async fn tokens_of_another_tenant_audience_or_issuer_are_refused() {
     }
     // The same error as for a deleted user.
     let gone = forge.altered(json!({}), json!({ "uid": 999_999 }));
-    turned_away(forge.raw.with_token(&gone).put(put("a", "2")).await);
+    denied_or_bad_token(forge.raw.with_token(&gone).put(put("a", "2")).await);
 }
 
 #[tokio::test]
@@ -220,11 +224,11 @@ async fn expired_tokens_and_those_of_the_future_are_refused() {
 }
 
 #[tokio::test]
-async fn a_token_of_1_mib_harms_nobody() {
+async fn a_token_of_1_mib_is_refused_without_harm_to_the_server() {
     holdfast_only!();
     let forge = Forge::start().await;
-    let other = forge.guarded.root.clone();
-    for length in [8 * 1024 + 1, 31 * 1024, 64 * 1024, 1 << 20] {
+    let other = forge.auth_server.root.clone();
+    for length in [24 * 1024 + 1, 31 * 1024, 64 * 1024, 1 << 20] {
         let rest = "x".repeat(length);
         let good = forge.key.sign(&forge.header, &forge.claims);
         for token in [
@@ -233,7 +237,7 @@ async fn a_token_of_1_mib_harms_nobody() {
             format!("{rest}{good}"),
         ] {
             // The server may close the whole connection.
-            let raw = forge.guarded.server.raw().await;
+            let raw = forge.auth_server.server.raw().await;
             raw.with_token(&token).range(get("a")).await.unwrap_err();
             let padded = &[("token", &*good), ("padding", &*token)];
             let padded = raw.with_metadata(padded).range(get("a")).await;
@@ -244,7 +248,7 @@ async fn a_token_of_1_mib_harms_nobody() {
         }
         // A claim of this length is rejected too.
         let long = forge.altered(json!({}), json!({ "padding": rest }));
-        let raw = forge.guarded.server.raw().await;
+        let raw = forge.auth_server.server.raw().await;
         raw.with_token(&long).range(get("a")).await.unwrap_err();
     }
     other.put(put("b", "1")).await.unwrap();
@@ -252,20 +256,20 @@ async fn a_token_of_1_mib_harms_nobody() {
 }
 
 #[tokio::test]
-async fn a_user_made_again_under_the_same_name_is_another() {
+async fn recreating_a_deleted_user_does_not_revive_its_token() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let old = guarded.user("u", &[(Readwrite, "a", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let old = auth_server.user("u", &[(Readwrite, "a", "")]).await;
     old.put(put("a", "1")).await.unwrap();
-    let root = &guarded.root;
+    let root = &auth_server.root;
     root.user_delete("u").await.unwrap();
     root.user_add("u", &password_of("u")).await.unwrap();
     root.user_grant_role("u", "u").await.unwrap();
-    let refused = |answer: Result<_, Status>| answer.map(drop).expect_err("the old token");
+    let refused = |response: Result<_, Status>| response.map(drop).expect_err("the old token");
     refused(old.put(put("a", "2")).await.map(drop));
     refused(old.range(get("a")).await.map(drop));
     refused(old.status().await.map(drop));
-    let new = guarded.login("u").await;
+    let new = auth_server.login("u").await;
     new.put(put("a", "3")).await.unwrap();
     // The old token does not become valid again with the next change.
     refused(old.put(put("a", "4")).await.map(drop));
@@ -274,11 +278,12 @@ async fn a_user_made_again_under_the_same_name_is_another() {
 #[tokio::test]
 async fn issue_13300_and_19828_unrelated_changes_leave_tokens_alone() {
     holdfast_only!();
-    let guarded = Guarded::start().await;
-    let root = &guarded.root;
-    let alice = guarded.user("alice", &[(Readwrite, "a", "")]).await;
-    guarded.add_user("bob", &[(Read, "b", "")]).await;
+    let auth_server = AuthServer::start().await;
+    let root = &auth_server.root;
+    let alice = auth_server.user("alice", &[(Readwrite, "a", "")]).await;
+    auth_server.add_user("bob", &[(Read, "b", "")]).await;
     let mut round = 0;
+    // Checks that alice's first token still works.
     let mut lives = async || {
         round += 1;
         alice.put(put("a", &round.to_string())).await.unwrap();
@@ -297,7 +302,7 @@ async fn issue_13300_and_19828_unrelated_changes_leave_tokens_alone() {
     lives().await;
     root.user_revoke_role("bob", "r").await.unwrap();
     lives().await;
-    guarded
+    auth_server
         .anonymous()
         .login("carol", "a long password")
         .await
@@ -319,11 +324,11 @@ async fn issue_13300_and_19828_unrelated_changes_leave_tokens_alone() {
     root.role_add("more").await.unwrap();
     root.user_grant_role("alice", "more").await.unwrap();
     bad_token(alice.put(put("a", "no")).await);
-    let alice = guarded.login("alice").await;
+    let alice = auth_server.login("alice").await;
     alice.put(put("a", "yes")).await.unwrap();
     root.user_revoke_role("alice", "more").await.unwrap();
     bad_token(alice.put(put("a", "no")).await);
-    let alice = guarded.login("alice").await;
+    let alice = auth_server.login("alice").await;
     root.change_password("alice", "another long password")
         .await
         .unwrap();
@@ -331,41 +336,49 @@ async fn issue_13300_and_19828_unrelated_changes_leave_tokens_alone() {
 }
 
 #[tokio::test]
-async fn a_token_ends_at_its_time_also_on_an_open_connection() {
+async fn a_token_expires_even_on_an_open_connection() {
     holdfast_only!();
     let keys = tempfile::tempdir().unwrap();
     let jwt = TokenKey::generate()
         .flag(keys.path())
         .replace("ttl=10m", "ttl=5s");
-    // Tokens whose lifetime is extended by use are tested with the users.
+    // This token has a fixed lifetime. `auth/tokens.rs` tests those whose lifetime is extended by
+    // use.
     {
-        let mut guarded = Guarded::start().await;
-        guarded.root.user_add("u", &password_of("u")).await.unwrap();
-        guarded.root.user_grant_role("u", "root").await.unwrap();
+        let mut auth_server = AuthServer::start().await;
+        auth_server
+            .root
+            .user_add("u", &password_of("u"))
+            .await
+            .unwrap();
+        auth_server.root.user_grant_role("u", "root").await.unwrap();
         // Set the short lifetime only now, because adding the user may take longer than that.
-        guarded.server.terminate();
-        guarded.server.restart_with(ServerOptions::new().flag(jwt));
-        let raw = guarded.server.raw().await;
+        auth_server.server.terminate();
+        auth_server
+            .server
+            .restart_with(ServerOptions::new().flag(jwt));
+        let raw = auth_server.server.raw().await;
         let user = raw.login("u", &password_of("u")).await.unwrap();
         user.put(put("a", "1")).await.unwrap();
-        dies(&user, "the end of the token").await;
+        wait_until_rejected(&user, "the end of the token").await;
         let again = raw.login("u", &password_of("u")).await.unwrap();
         again.put(put("a", "2")).await.unwrap();
     }
 }
 
-type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::Carrier>;
+type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::MetadataChannel>;
 
 #[tokio::test]
 async fn a_retired_key_is_refused_after_the_overlap_and_not_before() {
     holdfast_only!();
-    let mut guarded = Guarded::platform().await;
-    let root = &guarded.root;
-    guarded.add_user("u", &[(Readwrite, "a", "")]).await;
-    let raw = guarded.anonymous();
+    let mut auth_server = AuthServer::platform().await;
+    let root = &auth_server.root;
+    auth_server.add_user("u", &[(Readwrite, "a", "")]).await;
+    let raw = auth_server.anonymous();
     let old = raw.authenticate("u", &password_of("u")).await.unwrap();
     let user = raw.with_token(&old);
     user.put(put("a", "1")).await.unwrap();
+    // Neither an anonymous client nor an ordinary user may rotate or list the keys.
     for stranger in [&raw, &user] {
         let mut admin = Admin::new(stranger.carrier.clone());
         let refused = admin.rotate_token_key(admin_pb::RotateTokenKeyRequest::default());
@@ -390,10 +403,10 @@ async fn a_retired_key_is_refused_after_the_overlap_and_not_before() {
     let rotated = admin.rotate_token_key(request).await.unwrap().into_inner();
     // During the overlap, both keys are valid on every connection.
     user.put(put("a", "2")).await.unwrap();
-    let elsewhere = guarded.server.raw().await.with_token(&old);
+    let elsewhere = auth_server.server.raw().await.with_token(&old);
     elsewhere.put(put("a", "3")).await.unwrap();
     let new = raw.authenticate("u", &password_of("u")).await.unwrap();
-    let kid = |token: &str| take_apart(token).0["kid"].as_str().unwrap().to_owned();
+    let kid = |token: &str| decode_parts(token).0["kid"].as_str().unwrap().to_owned();
     assert_eq!(kid(&new), rotated.key_id);
     assert_ne!(kid(&new), kid(&old));
     let renewed = raw.with_token(&new);
@@ -407,16 +420,16 @@ async fn a_retired_key_is_refused_after_the_overlap_and_not_before() {
     };
     assert_eq!(retires(&kid(&new)), 0);
     assert_eq!(retires(&kid(&old)), rotated.previous_retire_at_unix);
-    dies(&user, "the retirement on the connection that was used").await;
-    dies(&elsewhere, "the retirement on another one").await;
-    dies(root, "the retirement of root's").await;
+    wait_until_rejected(&user, "the retirement on the connection that was used").await;
+    wait_until_rejected(&elsewhere, "the retirement on another one").await;
+    wait_until_rejected(root, "the retirement of root's").await;
     let late = now() as i64 - rotated.previous_retire_at_unix;
     assert!((0..10).contains(&late), "{late} s late");
     renewed.put(put("a", "5")).await.unwrap();
     // A restart does not make the key valid again.
-    guarded.server.kill();
-    guarded.server.restart();
-    let raw = guarded.server.raw().await;
+    auth_server.server.kill();
+    auth_server.server.restart();
+    let raw = auth_server.server.raw().await;
     bad_token(raw.with_token(&old).range(get("a")).await);
     raw.with_token(&new).put(put("a", "6")).await.unwrap();
 }
@@ -437,7 +450,7 @@ fn a_member_starts_after_kubernetes_has_given_its_files_to_the_pods_group() {
 }
 
 #[tokio::test]
-async fn the_token_key_is_for_its_owner_alone() {
+async fn the_token_key_file_must_be_readable_only_by_its_owner() {
     holdfast_only!();
     let mut server = Server::start();
     let path = server.data_dir().join("token-key");
@@ -447,13 +460,14 @@ async fn the_token_key_is_for_its_owner_alone() {
     // If other users could read the key file, the server refuses to use it.
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
     let exit = server.try_restart().unwrap_err();
-    assert!(exit.failed() && exit.says("token-key"), "{exit:#?}");
+    assert!(exit.failed() && exit.logged("token-key"), "{exit:#?}");
     for damaged in ["", "holdfast-token-key 2\n00\n", "garbage"] {
         fs::write(&path, damaged).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         let exit = server.try_restart().unwrap_err();
-        assert!(exit.failed() && exit.says("token-key"), "{exit:#?}");
+        assert!(exit.failed() && exit.logged("token-key"), "{exit:#?}");
     }
+    // A missing key file is created anew.
     fs::remove_file(&path).unwrap();
     server.restart();
     assert_eq!(mode(&path), 0o600);

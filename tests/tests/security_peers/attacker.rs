@@ -29,16 +29,18 @@ use std::{
 pub(crate) struct Target {
     pub(crate) cluster: Cluster,
     pub(crate) cluster_id: u64,
-    /// By member index.
+    /// The member ids, by member index.
     pub(crate) ids: Vec<u64>,
+    /// The random number of each member's data directory, by member index.
     pub(crate) instances: Vec<u64>,
     folder: tempfile::TempDir,
+    /// Number of certificates written to `folder`, which makes their file names unique.
     written: AtomicUsize,
 }
 
 /// The result of a call.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct PeerResponse {
     /// The gRPC status code.
     pub(crate) code: u32,
     #[expect(dead_code, reason = "part of the report of a failure")]
@@ -48,7 +50,7 @@ pub(crate) struct Answer {
     pub(crate) body: Bytes,
 }
 
-impl Answer {
+impl PeerResponse {
     /// Decodes the only message of the response.
     pub(crate) fn message<T: Message + Default>(&self) -> T {
         assert_eq!(self.code, 0, "{self:?}");
@@ -68,21 +70,24 @@ pub(crate) fn framed(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// A connection to a peer port.
-pub(crate) struct Line {
+pub(crate) struct PeerConnection {
     send: SendRequest<Bytes>,
+    /// Identifies the TLS session. A proof signs it, so that the proof is useless on another
+    /// connection.
     channel: ChannelBinding,
 }
 
 /// An open call.
-pub(crate) struct Talk {
+pub(crate) struct PeerCall {
     send: SendStream<Bytes>,
-    answer: Option<ResponseFuture>,
+    /// Present until the response headers arrive. Then `head` has them, and `received` the body.
+    response: Option<ResponseFuture>,
     received: Option<RecvStream>,
     head: HeaderMap,
 }
 
-impl Line {
-    pub(crate) async fn open(dial: &Dial) -> Result<Line, String> {
+impl PeerConnection {
+    pub(crate) async fn open(dial: &Dial) -> Result<PeerConnection, String> {
         let io = dial.open().await?;
         let channel = match &io {
             Io::Plain(_) => ChannelBinding::PLAINTEXT,
@@ -98,11 +103,11 @@ impl Line {
             // Errors of the connection are reported by its calls.
             let _ = connection.await;
         });
-        Ok(Line { send, channel })
+        Ok(PeerConnection { send, channel })
     }
 
     /// Proves possession of a key to the member named in the Hello.
-    pub(crate) async fn prove(&mut self, hello: &pb::Hello, key: &MemberKey) -> Answer {
+    pub(crate) async fn prove(&mut self, hello: &pb::Hello, key: &MemberKey) -> PeerResponse {
         let statement = MemberStatement {
             channel: self.channel,
             is_dialler: true,
@@ -114,11 +119,11 @@ impl Line {
             key: key.public().to_vec().into(),
             signature: key.sign(&statement).into(),
         };
-        self.ask("Prove", &proof).await
+        self.unary("Prove", &proof).await
     }
 
     /// Starts a call.
-    pub(crate) async fn begin(&mut self, method: &str) -> Result<Talk, String> {
+    pub(crate) async fn begin(&mut self, method: &str) -> Result<PeerCall, String> {
         let request = Request::post(format!("https://peer/holdfast.peer.v1.Peer/{method}"))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
@@ -126,33 +131,37 @@ impl Line {
             .unwrap();
         let text = |error: h2::Error| error.to_string();
         let mut ready = self.send.clone().ready().await.map_err(text)?;
-        let (answer, send) = ready.send_request(request, false).map_err(text)?;
-        Ok(Talk {
+        let (response, send) = ready.send_request(request, false).map_err(text)?;
+        Ok(PeerCall {
             send,
-            answer: Some(answer),
+            response: Some(response),
             received: None,
             head: HeaderMap::new(),
         })
     }
 
     /// Sends a complete request and waits for the result.
-    pub(crate) async fn call(&mut self, method: &str, body: Vec<u8>) -> Result<Answer, String> {
-        let mut talk = self.begin(method).await?;
+    pub(crate) async fn call(
+        &mut self,
+        method: &str,
+        body: Vec<u8>,
+    ) -> Result<PeerResponse, String> {
+        let mut call = self.begin(method).await?;
         // The call may be rejected before everything is sent.
-        let _ = talk.say(body).await;
-        let _ = talk.send.send_data(Bytes::new(), true);
-        soon("the end of a call", talk.end()).await
+        let _ = call.send_bytes(body).await;
+        let _ = call.send.send_data(Bytes::new(), true);
+        soon("the end of a call", call.end()).await
     }
 
     /// Sends a request with one message.
-    pub(crate) async fn ask(&mut self, method: &str, message: &impl Message) -> Answer {
+    pub(crate) async fn unary(&mut self, method: &str, message: &impl Message) -> PeerResponse {
         self.call(method, frame(message)).await.unwrap()
     }
 }
 
-impl Talk {
+impl PeerCall {
     /// Sends bytes as fast as flow control allows.
-    pub(crate) async fn say(&mut self, bytes: impl Into<Bytes>) -> Result<(), String> {
+    pub(crate) async fn send_bytes(&mut self, bytes: impl Into<Bytes>) -> Result<(), String> {
         let mut bytes = bytes.into();
         while !bytes.is_empty() {
             self.send.reserve_capacity(bytes.len());
@@ -171,14 +180,14 @@ impl Talk {
     }
 
     /// Sends a message.
-    pub(crate) async fn tell(&mut self, message: &impl Message) -> Result<(), String> {
-        self.say(frame(message)).await
+    pub(crate) async fn send_message(&mut self, message: &impl Message) -> Result<(), String> {
+        self.send_bytes(frame(message)).await
     }
 
     /// The next bytes of the response; `None` at its end.
-    pub(crate) async fn hear(&mut self) -> Result<Option<Bytes>, String> {
-        if let Some(answer) = self.answer.take() {
-            let response = answer.await.map_err(|error| error.to_string())?;
+    pub(crate) async fn receive(&mut self) -> Result<Option<Bytes>, String> {
+        if let Some(result) = self.response.take() {
+            let response = result.await.map_err(|error| error.to_string())?;
             let (parts, body) = response.into_parts();
             self.head = parts.headers;
             self.received = Some(body);
@@ -197,9 +206,9 @@ impl Talk {
     }
 
     /// Waits for the end of the call.
-    pub(crate) async fn end(&mut self) -> Result<Answer, String> {
+    pub(crate) async fn end(&mut self) -> Result<PeerResponse, String> {
         let mut body = BytesMut::new();
-        while let Some(bytes) = self.hear().await? {
+        while let Some(bytes) = self.receive().await? {
             body.extend_from_slice(&bytes);
         }
         let trailers = match &mut self.received {
@@ -209,9 +218,10 @@ impl Talk {
                 .map_err(|error| error.to_string())?,
             None => None,
         };
+        // A call that fails at once has its status in the headers, and no trailers.
         let headers = trailers.as_ref().unwrap_or(&self.head);
         let field = |name: &str| Some(headers.get(name)?.to_str().ok()?.to_owned());
-        Ok(Answer {
+        Ok(PeerResponse {
             code: field("grpc-status")
                 .and_then(|code| code.parse().ok())
                 .ok_or("no status")?,
@@ -228,6 +238,7 @@ impl Target {
         Self::with(ClusterOptions::new().steady()).await
     }
 
+    /// Starts the cluster, and asks each running member for its id and instance.
     pub(crate) async fn with(options: ClusterOptions) -> Target {
         // Forged messages refer to the end of the log, which must not move meanwhile.
         let cluster = Cluster::start(3, options.idle_neighbour());
@@ -243,13 +254,13 @@ impl Target {
         for index in target.cluster.running() {
             let own = target.member_certificate(index);
             let described = eventually(PATIENCE, "all are published", async || {
-                let mut line = target.line(index, &own).await.ok()?;
+                let mut connection = target.connect(index, &own).await.ok()?;
                 let request = pb::DescribeRequest {
                     protocol: 2,
                     about: 0,
                 };
                 let described: pb::DescribeResponse =
-                    line.ask("Describe", &request).await.message();
+                    connection.unary("Describe", &request).await.message();
                 let published = described.members.iter();
                 let published = published.filter(|member| member.instance != 0).count();
                 (published == target.cluster.running().len()).then_some(described)
@@ -295,7 +306,7 @@ impl Target {
         ClientTls::load(&settings).unwrap()
     }
 
-    /// The settings to connect to a member's peer port.
+    /// The settings to connect to a member's peer port with the client certificate `shown`.
     pub(crate) fn dial(&self, index: usize, shown: Option<&Issued>) -> Dial {
         let ca = self.cluster.certificates().peers().files().ca_cert;
         let port = self.cluster.member(index).peer_port();
@@ -303,20 +314,24 @@ impl Target {
     }
 
     /// Connects to a member's peer port.
-    pub(crate) async fn line(&self, index: usize, shown: &Issued) -> Result<Line, String> {
-        Line::open(&self.dial(index, Some(shown))).await
+    pub(crate) async fn connect(
+        &self,
+        index: usize,
+        shown: &Issued,
+    ) -> Result<PeerConnection, String> {
+        PeerConnection::open(&self.dial(index, Some(shown))).await
     }
 
     /// Connects with everything that is stored on a member's disk: its certificate and the key of
     /// its data directory.
-    pub(crate) async fn stolen_line(&self, from: usize, to: usize) -> Line {
+    pub(crate) async fn connect_as(&self, from: usize, to: usize) -> PeerConnection {
         let certificate = self.member_certificate(from);
-        let mut line = self.line(to, &certificate).await.unwrap();
+        let mut connection = self.connect(to, &certificate).await.unwrap();
         let seed = crate::stolen_keys::seed(self.cluster.member(from).data_dir(), "member-key");
         let key = MemberKey::from_seed(&seed).unwrap();
-        let proven = line.prove(&self.hello(from, to), &key).await;
+        let proven = connection.prove(&self.hello(from, to), &key).await;
         assert_eq!(proven.code, 0, "{proven:?}");
-        line
+        connection
     }
 
     /// A valid Hello from one member to another.
@@ -337,18 +352,18 @@ impl Target {
     }
 
     /// Opens a message stream to a member with the stolen identity of another one.
-    pub(crate) async fn welcomed(&self, from: usize, to: usize) -> Talk {
-        let mut line = self.stolen_line(from, to).await;
-        let mut talk = line.begin("Messages").await.unwrap();
+    pub(crate) async fn open_stream_as(&self, from: usize, to: usize) -> PeerCall {
+        let mut connection = self.connect_as(from, to).await;
+        let mut call = connection.begin("Messages").await.unwrap();
         let first = pb::MessageBatch {
             hello: Some(self.hello(from, to)),
             ..pb::MessageBatch::default()
         };
-        talk.tell(&first).await.unwrap();
-        let ack = soon("a welcome", talk.hear()).await.unwrap().unwrap();
+        call.send_message(&first).await.unwrap();
+        let ack = soon("a welcome", call.receive()).await.unwrap().unwrap();
         let ack = pb::Ack::decode(ack.slice(5..)).unwrap();
         assert_eq!(ack.welcome.unwrap().from_member, self.ids[to]);
-        talk
+        call
     }
 
     /// The value of a series on a member's metrics page; 0 if it does not exist.
@@ -375,7 +390,9 @@ impl Target {
     }
 
     /// Checks that no process has exited and that all running members can write and read.
-    pub(crate) async fn serves(&mut self, after: &str) {
+    ///
+    /// `after` names the preceding attack, for failure messages.
+    pub(crate) async fn assert_serving(&mut self, after: &str) {
         let running = self.cluster.running();
         for index in &running {
             let ended = self.cluster.wait_exit(*index, Duration::ZERO);

@@ -1,27 +1,31 @@
 //! Unary calls with a stolen member key: invalid membership changes and excessively long lists.
 
-use super::attacker::{Line, Target, frame};
+use super::attacker::{PeerConnection, Target, frame};
 use super::messages::{command, varint};
 use holdfast_proto::peer as pb;
 use holdfast_tests::holdfast_only;
 
 /// The member whose key was stolen.
 const STOLEN: usize = 2;
+/// The gRPC code `InvalidArgument`.
 const INVALID: u32 = 3;
 
-async fn line(target: &Target, to: usize) -> Line {
-    target.stolen_line(STOLEN, to).await
+async fn connect(target: &Target, to: usize) -> PeerConnection {
+    target.connect_as(STOLEN, to).await
 }
 
+// A request has both a change of Raft's configuration and a command for the state machine. If they
+// differed, Raft and the state machine would disagree about the members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_change_of_members_is_what_it_says() {
+async fn a_membership_change_that_differs_from_its_command_is_refused() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
     let leader = target.cluster.leader().await;
     let (own, other) = (target.ids[leader], target.ids[1 - leader]);
     let term = target.raw(leader).status().await.unwrap().raft_term;
+    // The commands are encoded by hand. This is a list of one URL of 21 bytes.
     let url = [&[1, 21][..], b"http://127.0.0.1:1234"].concat();
     let remove = |id: u64| command(14, &varint(id));
     let update = |id: u64| command(15, &[varint(id), url.clone()].concat());
@@ -30,7 +34,9 @@ async fn a_change_of_members_is_what_it_says() {
     // Id, name, no URLs, instance, level, version.
     let publish = |id: u64| command(16, &[&varint(id)[..], &[1, b'x', 0, 1, 1, 0]].concat());
     let put = command(1, b"body");
+    // The values of the request's field `change`.
     let (voter, learner, removal) = (1, 2, 3);
+    // Description, Raft's change, its member id, and the command. No member has the id 77 or 78.
     let changes = [
         ("garbage", removal, other, b"garbage".to_vec()),
         ("nothing", removal, other, Vec::new()),
@@ -57,12 +63,12 @@ async fn a_change_of_members_is_what_it_says() {
             member,
             command: command.into(),
         };
-        let answer = line(&target, leader)
+        let response = connect(&target, leader)
             .await
-            .ask("ChangeMembers", &request)
+            .unary("ChangeMembers", &request)
             .await;
-        assert_eq!(answer.code, INVALID, "{what}: {answer:?}");
-        target.serves(what).await;
+        assert_eq!(response.code, INVALID, "{what}: {response:?}");
+        target.assert_serving(what).await;
         let listed = target.raw(leader).member_list().await.unwrap();
         assert_eq!(listed.len(), 3, "{what}");
         let status = target.raw(leader).status().await.unwrap();
@@ -77,20 +83,20 @@ async fn a_change_of_members_is_what_it_says() {
             member,
             command: command.into(),
         };
-        let answer = line(&target, leader)
+        let response = connect(&target, leader)
             .await
-            .ask("ChangeMembers", &request)
+            .unary("ChangeMembers", &request)
             .await;
-        assert_ne!(answer.code, 0, "{answer:?}");
+        assert_ne!(response.code, 0, "{response:?}");
     }
     target.cluster.kill(1 - leader);
     target.cluster.restart_all(&[1 - leader, STOLEN]);
-    target.serves("a restart").await;
+    target.assert_serving("a restart").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn calls_are_bounded() {
+async fn peer_calls_are_limited_in_size_and_number() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
@@ -124,6 +130,8 @@ async fn calls_are_bounded() {
         member: target.ids[1],
         command: vec![0; (1 << 20) + 1].into(),
     };
+    // Each call with its acceptable gRPC codes: 3 `InvalidArgument`, 5 `NotFound`, 8
+    // `ResourceExhausted`, 9 `FailedPrecondition`, 11 `OutOfRange`. Tenant 99 does not exist.
     let calls = [
         (keep_alive(1, b"", Vec::new()), &[3][..]),
         (keep_alive(1, b"", vec![1; 1_025]), &[3]),
@@ -139,25 +147,27 @@ async fn calls_are_bounded() {
     ];
     for ((method, body), codes) in calls {
         let bytes = body.len();
-        let answer = line(&target, leader)
+        let response = connect(&target, leader)
             .await
             .call(method, body)
             .await
             .unwrap();
         assert!(
-            codes.contains(&answer.code),
-            "{method} of {bytes}: {answer:?}"
+            codes.contains(&response.code),
+            "{method} of {bytes}: {response:?}"
         );
     }
     // As many calls as may wait at once, each announcing more data than it sends.
-    let mut line = line(&target, leader).await;
+    let mut connection = connect(&target, leader).await;
     let mut waiting = Vec::new();
     for _ in 0..100 {
-        let Ok(mut talk) = line.begin("KeepAlive").await else {
+        let Ok(mut call) = connection.begin("KeepAlive").await else {
             break;
         };
-        let _ = talk.say(vec![0, 0, 15, 0, 0, 1, 2, 3]).await;
-        waiting.push(talk);
+        let _ = call.send_bytes(vec![0, 0, 15, 0, 0, 1, 2, 3]).await;
+        waiting.push(call);
     }
-    target.serves("calls that never come to an end").await;
+    target
+        .assert_serving("calls that never come to an end")
+        .await;
 }

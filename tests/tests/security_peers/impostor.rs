@@ -12,13 +12,13 @@ use tokio::{net::TcpListener, task::JoinHandle};
 
 /// Longer than a member would need to accept the attacker's claims: it asks every five seconds
 /// while it has no leader.
-const LONG_ENOUGH: Duration = Duration::from_secs(15);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(15);
 
 /// The response to each method: a message or a refusal.
-type Answer = Arc<dyn Fn(&str) -> Result<Vec<u8>, &'static str> + Send + Sync>;
+type Handler = Arc<dyn Fn(&str) -> Result<Vec<u8>, &'static str> + Send + Sync>;
 
 /// Serves the peer port of the stopped member `index` with a certificate of its name.
-async fn impersonate(target: &Target, index: usize, answer: Answer) -> JoinHandle<()> {
+async fn impersonate(target: &Target, index: usize, handler: Handler) -> JoinHandle<()> {
     let files = target.write(&target.member_certificate(index));
     let mut settings = ServerTlsSettings::new(&files.0, &files.1);
     settings.alpn = vec!["h2".to_owned()];
@@ -27,13 +27,13 @@ async fn impersonate(target: &Target, index: usize, answer: Answer) -> JoinHandl
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
-            let (tls, answer) = (tls.clone(), answer.clone());
+            let (tls, handler) = (tls.clone(), handler.clone());
             tokio::spawn(async move {
                 let (io, _) = accept(&tls, tcp).await.ok()?;
                 let mut connection = h2::server::handshake(io).await.ok()?;
                 while let Some(Ok((request, respond))) = connection.accept().await {
                     let method = request.uri().path().rsplit('/').next().unwrap_or_default();
-                    say(respond, answer(method)).ok()?;
+                    send_response(respond, handler(method)).ok()?;
                 }
                 Some(())
             });
@@ -41,14 +41,15 @@ async fn impersonate(target: &Target, index: usize, answer: Answer) -> JoinHandl
     })
 }
 
-fn say(
+/// Sends the message, or the code `FailedPrecondition` (9) with the reason of the refusal.
+fn send_response(
     mut respond: h2::server::SendResponse<Bytes>,
-    answer: Result<Vec<u8>, &'static str>,
+    handler: Result<Vec<u8>, &'static str>,
 ) -> Result<(), h2::Error> {
     let mut head = Response::new(());
     let headers = head.headers_mut();
     headers.insert("content-type", HeaderValue::from_static("application/grpc"));
-    match answer {
+    match handler {
         Ok(message) => {
             let mut body = respond.send_response(head, false)?;
             body.send_data(message.into(), false)?;
@@ -64,16 +65,16 @@ fn say(
     }
 }
 
-/// Starts the last of three members while only the attacker can be reached. Returns its log, and
-/// whether it is still running.
-async fn alone_with(answer: impl Fn(&Target) -> Answer) -> (Vec<String>, bool) {
+/// Kills two of three members, and puts the attacker at the address of the first. Returns what the
+/// remaining member logs from then on, and whether it is still running.
+async fn start_beside_impostor(handler: impl Fn(&Target) -> Handler) -> (Vec<String>, bool) {
     let mut target = Target::with(ClusterOptions::new()).await;
-    let answer = answer(&target);
+    let handler = handler(&target);
     let mark = target.cluster.member(2).log().len();
     target.cluster.kill(0);
     target.cluster.kill(1);
-    let impostor = impersonate(&target, 0, answer).await;
-    let ended = tokio::task::block_in_place(|| target.cluster.wait_exit(2, LONG_ENOUGH));
+    let impostor = impersonate(&target, 0, handler).await;
+    let ended = tokio::task::block_in_place(|| target.cluster.wait_exit(2, OBSERVATION_PERIOD));
     impostor.abort();
     (
         target.cluster.member(2).log().lines()[mark..].to_vec(),
@@ -83,17 +84,17 @@ async fn alone_with(answer: impl Fn(&Target) -> Answer) -> (Vec<String>, bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: watches the member for 15 s"]
-async fn nobody_without_the_key_declares_a_member_removed() {
+async fn an_impostor_without_the_member_key_cannot_declare_a_member_removed() {
     holdfast_only!();
-    let (log, goes_on) = alone_with(|_| Arc::new(|_| Err("removed"))).await;
+    let (log, goes_on) = start_beside_impostor(|_| Arc::new(|_| Err("removed"))).await;
     assert!(goes_on, "{log:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: watches the member for 15 s"]
-async fn nobody_without_the_key_introduces_members() {
+async fn an_impostor_without_the_member_key_cannot_introduce_members() {
     holdfast_only!();
-    let answers = |target: &Target| -> Answer {
+    let responses = |target: &Target| -> Handler {
         let invented = pb::Member {
             id: 0x666,
             name: "m0".to_owned(),
@@ -120,8 +121,9 @@ async fn nobody_without_the_key_introduces_members() {
             _ => Err("not_met"),
         })
     };
-    let (log, goes_on) = alone_with(answers).await;
+    let (log, goes_on) = start_beside_impostor(responses).await;
     assert!(goes_on);
+    // The log would show the invented member's id in hexadecimal.
     let believed = log.iter().find(|line| line.contains("\"666\""));
     assert_eq!(believed, None);
 }

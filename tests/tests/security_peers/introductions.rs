@@ -1,4 +1,6 @@
 //! Members that claim another identity or belong to another cluster.
+//!
+//! A member introduces itself in each call with a `Hello`, which names it and its cluster.
 
 use super::attacker::{Target, frame, framed};
 use holdfast_certs::Issued;
@@ -7,6 +9,7 @@ use holdfast_tests::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_onl
 use prost::Message;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+/// The first batch of a message stream, which has only the Hello.
 fn first(hello: pb::Hello) -> pb::MessageBatch {
     pb::MessageBatch {
         hello: Some(hello),
@@ -14,8 +17,8 @@ fn first(hello: pb::Hello) -> pb::MessageBatch {
     }
 }
 
-/// Sends the same Hello in every type of call. Each must be refused for this reason and counted,
-/// and the first one logged.
+/// Sends the same Hello to member 0 in six types of call, with the client certificate `shown`. Each
+/// call must be refused for this reason and counted.
 async fn refused_in_all(target: &Target, shown: &Issued, hello: &pb::Hello, reason: &str) {
     let before = target.refused(0, reason).await;
     let hello = Some(hello.clone());
@@ -62,28 +65,28 @@ async fn refused_in_all(target: &Target, shown: &Issued, hello: &pb::Hello, reas
         ),
     ];
     // A new connection, because one without a valid Hello is closed after some seconds.
-    let mut line = target.line(0, shown).await.unwrap();
+    let mut connection = target.connect(0, shown).await.unwrap();
     let calls = requests.len();
     for (method, body) in requests {
-        let answer = line.call(method, body).await.unwrap();
+        let response = connection.call(method, body).await.unwrap();
         assert_eq!(
-            answer.refusal.as_deref(),
+            response.refusal.as_deref(),
             Some(reason),
-            "{method}: {answer:?}"
+            "{method}: {response:?}"
         );
-        assert_eq!(answer.code, 9, "{method}: {answer:?}");
+        assert_eq!(response.code, 9, "{method}: {response:?}");
     }
     let counted = target.refused(0, reason).await - before;
     assert!(counted >= calls as f64, "{reason}: counted {counted}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_speaks_for_the_member_that_it_names() {
+async fn a_peer_certificate_authenticates_only_the_member_that_it_names() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(2);
     let (one, two) = (target.member_certificate(1), target.member_certificate(2));
-    // The id and name of another member; its id with the own name; the own id with its name.
+    // With the certificate of m1, claim the id of m2, under either name.
     let as_two = target.hello(2, 0);
     let mixed = pb::Hello {
         from_name: "m1".to_owned(),
@@ -91,6 +94,7 @@ async fn a_certificate_speaks_for_the_member_that_it_names() {
     };
     refused_in_all(&target, &one, &as_two, "certificate").await;
     refused_in_all(&target, &one, &mixed, "certificate").await;
+    // With the certificate of m2, claim to be m1, or give no name.
     let as_one = target.hello(1, 0);
     refused_in_all(&target, &two, &as_one, "certificate").await;
     let nameless = pb::Hello {
@@ -101,24 +105,24 @@ async fn a_certificate_speaks_for_the_member_that_it_names() {
     // Names of no member are refused too.
     for name in ["m7", "M2", "m22", "root"] {
         let named = target.cluster.certificates().peer(name);
-        let mut line = target.line(0, &named).await.unwrap();
+        let mut connection = target.connect(0, &named).await.unwrap();
         let hello = pb::Hello {
             from_name: name.to_owned(),
             ..as_two.clone()
         };
-        let answer = line.ask("Messages", &first(hello)).await;
-        assert_eq!(answer.refusal.as_deref(), Some("certificate"), "{name:?}");
+        let response = connection.unary("Messages", &first(hello)).await;
+        assert_eq!(response.refusal.as_deref(), Some("certificate"), "{name:?}");
     }
     let log = target.cluster.member(0).log();
     assert!(log.contains("rejected a member on peer endpoint"));
-    target.serves("other names").await;
+    target.assert_serving("other names").await;
     target.cluster.restart(2);
-    target.serves("the return of the right one").await;
+    target.assert_serving("the return of the right one").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn an_introduction_that_does_not_fit_is_refused() {
+async fn an_invalid_hello_is_refused() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(2);
@@ -130,6 +134,7 @@ async fn an_introduction_that_does_not_fit_is_refused() {
         hello
     };
     let id = target.ids[0];
+    // The expected reason, and a Hello with one wrong field.
     let wrong = [
         ("other_cluster", with(&|h| h.cluster_id ^= 1)),
         ("other_member", with(&|h| h.to_member ^= 1)),
@@ -158,7 +163,9 @@ async fn an_introduction_that_does_not_fit_is_refused() {
     }
     let log = target.cluster.member(0).log();
     assert!(log.contains("rejected a member on peer endpoint"));
-    // No Hello, invalid bytes, one that is too long, two of them, and messages before the response.
+    // Invalid first batches: without a Hello, undecodable, too long, or with Raft messages before
+    // the member has responded. The gRPC codes are 3 `InvalidArgument`, 8 `ResourceExhausted` and 9
+    // `FailedPrecondition`.
     let long = with(&|h| h.from_name = "m".repeat(8 << 10));
     let eager = pb::MessageBatch {
         messages: vec![b"message".as_slice().into()],
@@ -180,29 +187,34 @@ async fn an_introduction_that_does_not_fit_is_refused() {
         ("eager", frame(&eager), 9),
     ];
     for (what, body, code) in bodies {
-        let mut line = target.stolen_line(2, 0).await;
-        let answer = line.call("Messages", body).await.unwrap();
-        assert_eq!(answer.code, code, "{what}: {answer:?}");
+        let mut connection = target.connect_as(2, 0).await;
+        let response = connection.call("Messages", body).await.unwrap();
+        assert_eq!(response.code, code, "{what}: {response:?}");
     }
     // A connection belongs to one member. A second Hello for another one is refused even if it is
     // valid.
-    let mut line = target.stolen_line(2, 0).await;
+    let mut connection = target.connect_as(2, 0).await;
     let hash = pb::HashRequest {
         hello: Some(right.clone()),
         tenant: 1,
         revision: 0,
     };
-    line.ask("Hash", &hash).await.message::<pb::HashResponse>();
-    let answer = line.ask("Messages", &first(target.hello(1, 0))).await;
-    assert!(answer.refusal.is_some(), "{answer:?}");
-    target.serves("bad introductions").await;
+    connection
+        .unary("Hash", &hash)
+        .await
+        .message::<pb::HashResponse>();
+    let response = connection
+        .unary("Messages", &first(target.hello(1, 0)))
+        .await;
+    assert!(response.refusal.is_some(), "{response:?}");
+    target.assert_serving("bad introductions").await;
     target.cluster.restart(2);
-    target.serves("the return of the right one").await;
+    target.assert_serving("the return of the right one").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn who_was_removed_or_belongs_to_another_cluster_is_refused() {
+async fn a_removed_member_and_a_member_of_another_cluster_are_refused() {
     holdfast_only!();
     let mut target = Target::start().await;
     let other = Target::with(ClusterOptions::new()).await;
@@ -216,27 +228,29 @@ async fn who_was_removed_or_belongs_to_another_cluster_is_refused() {
     drop(other);
     // When the member is removed, its open stream ends and new ones are refused.
     target.cluster.kill(2);
-    let mut stream = target.welcomed(2, 0).await;
+    let mut stream = target.open_stream_as(2, 0).await;
     let id = target.ids[2];
     target.cluster.remove(2, id).await;
     let ended = tokio::time::timeout(PATIENCE, stream.end()).await;
     assert!(ended.is_ok(), "the stream of a removed member goes on");
     eventually(PATIENCE, "the removal is applied", async || {
-        let mut line = target.line(0, &two).await.ok()?;
-        let answer = line.ask("Messages", &first(target.hello(2, 0))).await;
-        (answer.refusal.as_deref() == Some("removed")).then_some(())
+        let mut connection = target.connect(0, &two).await.ok()?;
+        let response = connection
+            .unary("Messages", &first(target.hello(2, 0)))
+            .await;
+        (response.refusal.as_deref() == Some("removed")).then_some(())
     })
     .await;
     let hello = target.hello(2, 0);
     refused_in_all(&target, &two, &hello, "removed").await;
-    target.serves("the removal").await;
+    target.assert_serving("the removal").await;
 }
 
-/// The real server with the data of one member and the key of another. Both its outgoing and its
+/// A real server runs with the data of m2 and the certificate of m1. Both its outgoing and its
 /// incoming connections must fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn an_impostor_is_neither_heard_nor_spoken_with() {
+async fn connections_from_and_to_an_impostor_fail() {
     holdfast_only!();
     let mut target = Target::start().await;
     let right = target.member_certificate(2);
@@ -249,44 +263,44 @@ async fn an_impostor_is_neither_heard_nor_spoken_with() {
     target.cluster.launch(2);
     for (index, mark) in marks.into_iter().enumerate() {
         let log = target.cluster.member(index).log().clone();
-        for said in ["rejected a member on peer endpoint", "rejected the member"] {
-            let wait = move |log: holdfast_tests::Log| log.wait_after(mark, said, PATIENCE);
+        for output in ["rejected a member on peer endpoint", "rejected the member"] {
+            let wait = move |log: holdfast_tests::Log| log.wait_after(mark, output, PATIENCE);
             let log = log.clone();
             let line = tokio::task::spawn_blocking(move || wait(log))
                 .await
                 .unwrap();
-            let line = line.unwrap_or_else(|| panic!("m{index} does not say {said:?}"));
+            let line = line.unwrap_or_else(|| panic!("m{index} does not say {output:?}"));
             assert!(line.contains("certificate"), "{line}");
         }
         assert!(target.refused(index, "certificate").await >= 2.0);
     }
     target.cluster.kill(2);
-    target.serves("an impostor").await;
+    target.assert_serving("an impostor").await;
     right.write(&folder, "peer-m2").unwrap();
     target.cluster.restart(2);
-    target.serves("the return of the right one").await;
+    target.assert_serving("the return of the right one").await;
 }
 
-/// A Hello of the maximum length is handled like a short one.
+/// A later release may add fields.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn fields_that_nobody_knows_are_passed_over() {
+async fn unknown_fields_in_a_hello_are_ignored() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(2);
     let mut bytes = first(target.hello(2, 0)).encode_to_vec();
     // Field 1000 with three bytes.
     bytes.extend([0xc2, 0x3e, 3, 1, 2, 3]);
-    let mut line = target.stolen_line(2, 0).await;
-    let mut talk = line.begin("Messages").await.unwrap();
-    talk.say(framed(&bytes)).await.unwrap();
-    assert!(talk.hear().await.unwrap().is_some());
-    target.serves("an unknown field").await;
+    let mut connection = target.connect_as(2, 0).await;
+    let mut call = connection.begin("Messages").await.unwrap();
+    call.send_bytes(framed(&bytes)).await.unwrap();
+    assert!(call.receive().await.unwrap().is_some());
+    target.assert_serving("an unknown field").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_member_shows_from_its_start_when_its_certificates_end() {
+async fn a_member_reports_the_expiry_of_its_certificates_from_its_start() {
     holdfast_only!();
     let target = Target::start().await;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -301,7 +315,7 @@ async fn a_member_shows_from_its_start_when_its_certificates_end() {
 /// A member without a leader searches one, but does not accept another node's claim to be a member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn who_is_lost_trusts_no_stranger() {
+async fn a_member_without_a_leader_refuses_an_unknown_node() {
     holdfast_only!();
     let mut target = Target::with(ClusterOptions::new()).await;
     let hello = pb::Hello {
@@ -321,5 +335,5 @@ async fn who_is_lost_trusts_no_stranger() {
     let named = target.cluster.certificates().peer("m7");
     refused_in_all(&target, &named, &hello, "unknown_member").await;
     target.cluster.restart_all(&[1, 2]);
-    target.serves("a stranger").await;
+    target.assert_serving("a stranger").await;
 }

@@ -2,7 +2,7 @@
 //! node that was reached at the member's own address, or that has the key published by the member,
 //! is accepted.
 
-use super::attacker::{Line, Target, frame};
+use super::attacker::{PeerConnection, Target, frame};
 use super::messages::{command, varint};
 use holdfast_certs::{Issued, MemberKey};
 use holdfast_proto::etcdserverpb as pb_rpc;
@@ -11,16 +11,24 @@ use holdfast_tests::raft_message::forward;
 use holdfast_tests::security::AuditFile;
 use holdfast_tests::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only, wire::put};
 
-/// The command type for changes of users and roles, and the bit for a following caller.
+/// The command type for changes of users and roles.
 const AUTH: u8 = 10;
+/// A bit in the command type, which says that the body begins with the caller.
 const WITH_CALLER: u8 = 0x80;
 
-/// Checks that all calls with a false identity are refused, with and without a proof of a key.
-async fn is_refused(target: &Target, certificate: &Issued, hello: &pb::Hello, reasons: &[&str]) {
-    is_refused_by(target, 0, certificate, hello, reasons).await;
+/// Checks that member 0 refuses all calls with a false identity, with and without a proof of the
+/// attacker's own key.
+async fn assert_refused(
+    target: &Target,
+    certificate: &Issued,
+    hello: &pb::Hello,
+    reasons: &[&str],
+) {
+    assert_refused_by(target, 0, certificate, hello, reasons).await;
 }
 
-async fn is_refused_by(
+/// Like [`assert_refused`], for the member with the index `to`.
+async fn assert_refused_by(
     target: &Target,
     to: usize,
     certificate: &Issued,
@@ -28,19 +36,20 @@ async fn is_refused_by(
     reasons: &[&str],
 ) {
     for key in [None, Some([7; 32])] {
-        let mut line = target.line(to, certificate).await.unwrap();
+        let mut connection = target.connect(to, certificate).await.unwrap();
         if let Some(seed) = key {
             let key = MemberKey::from_seed(&seed).unwrap();
-            line.prove(hello, &key).await;
+            connection.prove(hello, &key).await;
         }
         for (method, body) in requests(hello) {
-            let answer = line.call(method, body).await.unwrap();
-            let reason = answer.refusal.as_deref().unwrap_or_default();
-            assert!(reasons.contains(&reason), "{method}: {answer:?}");
+            let response = connection.call(method, body).await.unwrap();
+            let reason = response.refusal.as_deref().unwrap_or_default();
+            assert!(reasons.contains(&reason), "{method}: {response:?}");
         }
     }
 }
 
+/// Calls that carry this Hello, as method and encoded request.
 fn requests(hello: &pb::Hello) -> [(&'static str, Vec<u8>); 5] {
     let hello = Some(hello.clone());
     let messages = pb::MessageBatch {
@@ -76,27 +85,29 @@ fn requests(hello: &pb::Hello) -> [(&'static str, Vec<u8>); 5] {
     ]
 }
 
-async fn described(line: &mut Line) -> pb::DescribeResponse {
+async fn described(connection: &mut PeerConnection) -> pb::DescribeResponse {
     let request = pb::DescribeRequest {
         protocol: 2,
         about: 0,
     };
-    line.ask("Describe", &request).await.message()
+    connection.unary("Describe", &request).await.message()
 }
 
 /// Another cluster with the same CA has a member of the same name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_of_the_right_name_is_no_member() {
+async fn a_certificate_with_a_members_name_is_refused_without_the_member_key() {
     holdfast_only!();
     let mut target = Target::start().await;
     let certificate = target.member_certificate(2);
     let hello = target.hello(2, 0);
-    is_refused(&target, &certificate, &hello, &["key"]).await;
+    assert_refused(&target, &certificate, &hello, &["key"]).await;
     // The same while the real member is down.
     target.cluster.kill(2);
-    is_refused(&target, &certificate, &hello, &["key"]).await;
+    assert_refused(&target, &certificate, &hello, &["key"]).await;
     target.cluster.restart(2);
-    target.serves("a certificate of another cluster").await;
+    target
+        .assert_serving("a certificate of another cluster")
+        .await;
     let log = target.cluster.member(0).log();
     assert!(log.contains("rejected a member on peer endpoint"));
 }
@@ -104,11 +115,11 @@ async fn a_certificate_of_the_right_name_is_no_member() {
 /// The identity of an initial member that has never started is not known yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn nobody_takes_the_place_of_a_founding_member() {
+async fn an_impostor_cannot_replace_an_initial_member_that_has_not_started() {
     holdfast_only!();
     let mut target = Target::with(ClusterOptions::new().steady().missing(1)).await;
     let own = target.member_certificate(0);
-    let members = described(&mut target.line(0, &own).await.unwrap()).await;
+    let members = described(&mut target.connect(0, &own).await.unwrap()).await;
     let missing = members.members.iter().find(|one| one.name == "m2").unwrap();
     let hello = pb::Hello {
         from_member: missing.id,
@@ -116,17 +127,19 @@ async fn nobody_takes_the_place_of_a_founding_member() {
         from_instance: 7,
         ..target.hello(1, 0)
     };
+    // `not_met`: member 0 has not reached a node with this key at the peer URL of m2.
     let named = target.member_certificate(2);
-    is_refused(&target, &named, &hello, &["not_met"]).await;
+    assert_refused(&target, &named, &hello, &["not_met"]).await;
     let other = target.cluster.certificates().peer("m7");
     let as_other = pb::Hello {
         from_name: "m7".to_owned(),
         ..hello
     };
-    is_refused(&target, &other, &as_other, &["certificate"]).await;
+    assert_refused(&target, &other, &as_other, &["certificate"]).await;
     target.cluster.restart(2);
-    target.serves("the missing member has come").await;
-    // The impostor that proved a key looked like a new member, until the real key was known.
+    target.assert_serving("the missing member has come").await;
+    // The impostor's attempt is first recorded as `failed`, because it could have been the new
+    // member. Once the real key is known, a `denied` record names the same source address.
     let audit = AuditFile(target.cluster.member(0).data_dir().join("audit/audit.log"));
     let object = format!("member {:x}", missing.id);
     eventually(PATIENCE, "a denial after the failure", async || {
@@ -145,12 +158,13 @@ async fn nobody_takes_the_place_of_a_founding_member() {
 /// only the cluster that it was configured for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_pending_member_is_whoever_answers_at_its_address() {
+async fn only_the_node_at_its_peer_url_can_join_as_an_added_member() {
     holdfast_only!();
     let mut target = Target::start().await;
     let removed = target.member_certificate(2);
     let id = target.ids[2];
     target.cluster.remove(2, id).await;
+    // Add a voter, and claim its id under the removed member's name and under the new name.
     let (joiner, id) = target.cluster.add_unstarted(false).await;
     for name in ["m2", "m3"] {
         let certificate = target.cluster.certificates().peer(name);
@@ -160,7 +174,7 @@ async fn a_pending_member_is_whoever_answers_at_its_address() {
             from_instance: 7,
             ..target.hello(1, 0)
         };
-        is_refused(&target, &certificate, &hello, &["not_met"]).await;
+        assert_refused(&target, &certificate, &hello, &["not_met"]).await;
     }
     target.cluster.restart(joiner);
     let raw = target.cluster.raw(joiner);
@@ -169,14 +183,14 @@ async fn a_pending_member_is_whoever_answers_at_its_address() {
     })
     .await;
     drop(removed);
-    target.serves("the joiner has come").await;
+    target.assert_serving("the joiner has come").await;
 }
 
 /// When the member restarts, its membership still contains the removed one, which may connect
 /// before the leader does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_member_that_was_away_asks_who_was_removed() {
+async fn a_returning_member_refuses_a_peer_that_was_removed_meanwhile() {
     holdfast_only!();
     let options = ClusterOptions::new()
         .steady()
@@ -189,38 +203,38 @@ async fn a_member_that_was_away_asks_who_was_removed() {
     target.cluster.launch(1);
     let certificate = target.member_certificate(2);
     eventually(PATIENCE, "it is there", async || {
-        target.line(1, &certificate).await.ok()
+        target.connect(1, &certificate).await.ok()
     })
     .await;
     let hello = target.hello(2, 1);
-    let mut line = target.stolen_line(2, 1).await;
+    let mut connection = target.connect_as(2, 1).await;
     for (method, body) in requests(&hello) {
-        let answer = match line.call(method, body.clone()).await {
-            Ok(answer) => answer,
+        let response = match connection.call(method, body.clone()).await {
+            Ok(response) => response,
             // The connection was closed when the member learned of the removal from the leader.
             Err(_) => {
-                line = target.stolen_line(2, 1).await;
-                line.call(method, body).await.unwrap()
+                connection = target.connect_as(2, 1).await;
+                connection.call(method, body).await.unwrap()
             }
         };
-        let refusal = answer.refusal.as_deref().unwrap_or_default();
+        let refusal = response.refusal.as_deref().unwrap_or_default();
         // `removed` is returned as soon as there is a leader.
         let is_refused = ["unknown_member", "removed"].contains(&refusal);
-        assert!(is_refused, "{method}: {answer:?}");
+        assert!(is_refused, "{method}: {response:?}");
     }
-    target.serves("the removed one was refused").await;
+    target.assert_serving("the removed one was refused").await;
 }
 
 /// Until its first snapshot, a joining member does not know the membership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_joiner_hears_only_the_cluster_that_it_was_told_of() {
+async fn a_joining_member_accepts_only_its_configured_cluster() {
     holdfast_only!();
     let mut target = Target::with(ClusterOptions::new().steady().links()).await;
     let (joiner, id) = target.cluster.add_unstarted(false).await;
     target.cluster.launch(joiner);
-    // It has asked for the members of the cluster. If it already has its snapshot, it refuses the
-    // same calls.
+    // Isolate the joiner once it has asked for the members of the cluster. If its snapshot has
+    // already arrived, the joiner must refuse the same calls.
     let log = target.cluster.member(joiner).log().clone();
     let asked = move || log.wait_after(0, "starting a new member", PATIENCE);
     assert!(tokio::task::spawn_blocking(asked).await.unwrap().is_some());
@@ -231,36 +245,36 @@ async fn a_joiner_hears_only_the_cluster_that_it_was_told_of() {
     };
     let one = target.member_certificate(1);
     eventually(PATIENCE, "the joiner answers", async || {
-        let mut line = target.line(joiner, &one).await.ok()?;
+        let mut connection = target.connect(joiner, &one).await.ok()?;
         let request = frame(&pb::DescribeRequest {
             protocol: 2,
             about: 0,
         });
-        let answer = line.call("Describe", request).await.ok()?;
-        (answer.code == 0).then_some(())
+        let response = connection.call("Describe", request).await.ok()?;
+        (response.code == 0).then_some(())
     })
     .await;
-    is_refused_by(&target, joiner, &one, &hello, &["key", "not_met"]).await;
+    assert_refused_by(&target, joiner, &one, &hello, &["key", "not_met"]).await;
     let other = target.cluster.certificates().peer("m7");
     let unknown = pb::Hello {
         from_member: 7,
         from_name: "m7".to_owned(),
         ..hello
     };
-    is_refused_by(&target, joiner, &other, &unknown, &["unknown_member"]).await;
+    assert_refused_by(&target, joiner, &other, &unknown, &["unknown_member"]).await;
     target.cluster.network().heal();
     let raw = target.cluster.raw(joiner);
     eventually(PATIENCE, "the joiner takes writes", async || {
         raw.put(put("k", "v")).await.ok()
     })
     .await;
-    target.serves("what a joiner was told").await;
+    target.assert_serving("what a joiner was told").await;
 }
 
 /// An attacker with all keys of a member can submit requests in the name of any user. But it cannot
 /// use the identity of the server itself, and everything is in the audit log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_stolen_key_changes_is_in_the_leaders_audit_log() {
+async fn changes_with_a_stolen_member_key_are_in_the_leaders_audit_log() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.lead(0).await;
@@ -268,19 +282,21 @@ async fn what_a_stolen_key_changes_is_in_the_leaders_audit_log() {
     let term = target.raw(0).status().await.unwrap().raft_term;
     // Add user, with a name and without a password.
     let user_add = |name: &str| [&[3, name.len() as u8], name.as_bytes(), &[0]].concat();
+    // A command without a caller counts as the server's own, and must be refused.
     let by_server = command(AUTH, &user_add("silent"));
+    // Try a range of numeric user ids as the caller. One of them is root's.
     let by_somebody = (1..20).map(|user| {
         let caller = [&[2], &varint(user)[..]].concat();
         command(AUTH | WITH_CALLER, &[caller, user_add("mallory")].concat())
     });
     let proposals: Vec<_> = (1..).zip(by_somebody.chain([by_server])).collect();
     let before = target.refused_messages(0).await;
-    let mut talk = target.welcomed(2, 0).await;
+    let mut call = target.open_stream_as(2, 0).await;
     let batch = pb::MessageBatch {
         messages: vec![forward(9, term, &proposals).into()],
         ..pb::MessageBatch::default()
     };
-    talk.tell(&batch).await.unwrap();
+    call.send_message(&batch).await.unwrap();
     let audit = AuditFile(target.cluster.member(0).data_dir().join("audit/audit.log"));
     let record = audit.record("a forwarded change of users", |record| {
         record["rpc"] == "Peer/Forward" && record["principal"] == "root"
@@ -306,6 +322,6 @@ async fn what_a_stolen_key_changes_is_in_the_leaders_audit_log() {
         .await;
     let users = users.unwrap().into_inner().users;
     assert!(!users.contains(&"silent".to_owned()), "{users:?}");
-    drop(talk);
-    target.serves("forwarded commands").await;
+    drop(call);
+    target.assert_serving("forwarded commands").await;
 }

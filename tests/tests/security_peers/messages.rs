@@ -1,21 +1,22 @@
 //! Attacks on the message stream with a stolen member key. The real member is down, and the
 //! attacker can send any message.
 
-use super::attacker::{Talk, Target, frame, framed};
+use super::attacker::{PeerCall, Target, frame, framed};
 use bytes::Bytes;
 use holdfast_proto::peer as pb;
 use holdfast_tests::raft_message::{Entry, Raft, configuration, forward, origin, refused};
 use holdfast_tests::{PATIENCE, eventually, holdfast_only, peak_rss_bytes, wire::put};
 
+// The message types in `Raft::kind`, numbered as in the peer protocol.
 const APPEND: u8 = 0;
-const APPENDED: u8 = 1;
+const APPEND_RESPONSE: u8 = 1;
 const VOTE: u8 = 2;
 const SNAPSHOT: u8 = 4;
 const HEARTBEAT: u8 = 5;
-const HEARTBEAT_ANSWER: u8 = 6;
+const HEARTBEAT_RESPONSE: u8 = 6;
 const READ_INDEX: u8 = 8;
-const READ_INDEX_ANSWER: u8 = 9;
-const PRE_VOTE_ANSWER: u8 = 11;
+const READ_INDEX_RESPONSE: u8 = 9;
+const PRE_VOTE_RESPONSE: u8 = 11;
 
 /// The member whose key was stolen.
 const STOLEN: usize = 2;
@@ -28,16 +29,16 @@ fn batch(messages: Vec<Vec<u8>>) -> pb::MessageBatch {
 }
 
 /// The current state of the cluster.
-struct At {
+struct RaftStatus {
     term: u64,
     applied: u64,
     leader: usize,
 }
 
-async fn at(target: &Target) -> At {
+async fn raft_status(target: &Target) -> RaftStatus {
     let leader = target.cluster.leader().await;
     let status = target.raw(leader).status().await.unwrap();
-    At {
+    RaftStatus {
         term: status.raft_term,
         applied: status.raft_applied_index,
         leader,
@@ -60,20 +61,21 @@ impl Target {
 /// Sends messages to both other members on new streams and waits until they are processed.
 async fn send(target: &Target, make: impl Fn(usize) -> Vec<Vec<u8>>) {
     for to in [0, 1] {
-        let mut talk = target.welcomed(STOLEN, to).await;
-        let _ = talk.tell(&batch(make(to))).await;
+        let mut call = target.open_stream_as(STOLEN, to).await;
+        let _ = call.send_message(&batch(make(to))).await;
         // The response to the probe arrives after the earlier messages were processed.
         let probe = pb::MessageBatch {
             probe: 7,
             ..pb::MessageBatch::default()
         };
-        if talk.tell(&probe).await.is_ok() {
-            let _ = tokio::time::timeout(PATIENCE, talk.hear()).await;
+        if call.send_message(&probe).await.is_ok() {
+            let _ = tokio::time::timeout(PATIENCE, call.receive()).await;
         }
     }
 }
 
-/// Checks that both members reject, count and log all messages, and continue to work.
+/// Checks that both members reject, count and log all messages, and continue to work. `make` builds
+/// the messages for a member index.
 async fn refused_by_both(target: &mut Target, what: &str, make: impl Fn(usize) -> Vec<Vec<u8>>) {
     let before = [
         target.refused_messages(0).await,
@@ -81,22 +83,23 @@ async fn refused_by_both(target: &mut Target, what: &str, make: impl Fn(usize) -
     ];
     let count = make(0).len() as f64;
     send(target, &make).await;
-    target.serves(what).await;
+    target.assert_serving(what).await;
     for (index, before) in before.into_iter().enumerate() {
         let counted = target.refused_messages(index).await - before;
         assert!(counted >= count, "{what}: m{index} counted {counted}");
         // If there are many errors in a short time, only some are logged.
         let log = target.cluster.member(index).log();
-        let said = log.contains("a message of another member was refused");
-        assert!(said, "{what}: m{index} says nothing of it");
+        let logged = log.contains("a message of another member was refused");
+        assert!(logged, "{what}: m{index} says nothing of it");
     }
 }
 
-async fn ended_with(mut talk: Talk, code: u32, what: &str) {
-    let answer = tokio::time::timeout(PATIENCE, talk.end()).await;
-    let answer = answer.unwrap_or_else(|_| panic!("{what}: the stream goes on"));
-    let answer = answer.unwrap();
-    assert_eq!(answer.code, code, "{what}: {answer:?}");
+/// Checks that the member ends the call with this gRPC code.
+async fn ended_with(mut call: PeerCall, code: u32, what: &str) {
+    let response = tokio::time::timeout(PATIENCE, call.end()).await;
+    let response = response.unwrap_or_else(|_| panic!("{what}: the stream goes on"));
+    let response = response.unwrap();
+    assert_eq!(response.code, code, "{what}: {response:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,6 +112,8 @@ async fn batches_out_of_bounds_end_their_stream() {
         hello: Some(target.hello(STOLEN, 0)),
         ..pb::MessageBatch::default()
     };
+    // Each body with its gRPC code: 3 `InvalidArgument`, 8 `ResourceExhausted`, 9
+    // `FailedPrecondition`.
     let bodies = [
         // One byte more than the maximum request size with its overhead.
         ("oversized", vec![0, 0x10, 0x10, 0, 1], 8),
@@ -122,24 +127,24 @@ async fn batches_out_of_bounds_end_their_stream() {
         ("a second Hello", frame(&second), 9),
     ];
     for (what, body, code) in bodies {
-        let mut talk = target.welcomed(STOLEN, 0).await;
-        let _ = talk.say(body).await;
-        ended_with(talk, code, what).await;
-        target.serves(what).await;
+        let mut call = target.open_stream_as(STOLEN, 0).await;
+        let _ = call.send_bytes(body).await;
+        ended_with(call, code, what).await;
+        target.assert_serving(what).await;
     }
-    // A new stream replaces the older one.
-    let older = target.welcomed(STOLEN, 0).await;
-    let _newer = target.welcomed(STOLEN, 0).await;
+    // A new stream replaces the older one, which ends with `Aborted` (10).
+    let older = target.open_stream_as(STOLEN, 0).await;
+    let _newer = target.open_stream_as(STOLEN, 0).await;
     ended_with(older, 10, "an older stream").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn messages_that_are_none_are_refused() {
+async fn malformed_raft_messages_are_refused() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
-    let now = at(&target).await;
+    let now = raft_status(&target).await;
     let garbage = |_: usize| {
         vec![
             b"garbage".to_vec(),
@@ -201,7 +206,7 @@ async fn messages_that_would_panic_a_trusting_raft_are_refused() {
     let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
     let base = [0, 1].map(|to| target.raft(to, HEARTBEAT, 0));
-    let now = at(&target).await;
+    let now = raft_status(&target).await;
     let (term, applied) = (now.term, now.applied);
     let raft = |to: usize, kind: u8, term: u64| Raft {
         kind,
@@ -246,7 +251,8 @@ async fn messages_that_would_panic_a_trusting_raft_are_refused() {
             append(applied + 1_000, 0, Vec::new()),
             append(applied + 1_000, 0, vec![entry(applied + 1_001, term)]),
             append(applied, term + 2, Vec::new()),
-            raft(to, READ_INDEX_ANSWER, term),
+            // A response to a read, without the entry that identifies the read.
+            raft(to, READ_INDEX_RESPONSE, term),
             // Without contents, or with an invalid configuration.
             snapshot(&[]),
             snapshot(&[1, 1]),
@@ -255,6 +261,7 @@ async fn messages_that_would_panic_a_trusting_raft_are_refused() {
                 ..raft(to, SNAPSHOT, term + 1)
             },
             raft(to, SNAPSHOT, term + 1),
+            // A context that is too long, and one that resembles that of a leader transfer.
             Raft {
                 context: vec![1; 65],
                 ..raft(to, HEARTBEAT, term)
@@ -263,6 +270,7 @@ async fn messages_that_would_panic_a_trusting_raft_are_refused() {
                 context: b"CampaignTransfers".to_vec(),
                 ..raft(to, VOTE, term)
             },
+            // An extreme term, and an extreme commit index.
             raft(to, HEARTBEAT, u64::MAX),
             Raft {
                 commit: u64::MAX,
@@ -276,10 +284,10 @@ async fn messages_that_would_panic_a_trusting_raft_are_refused() {
     refused_by_both(&mut target, "impossible messages", impossible).await;
     // For the leader only: acknowledgements of entries that it has not sent, and messages of
     // another leader. The context of a read must be short and start with the sender's id.
-    let now = at(&target).await;
+    let now = raft_status(&target).await;
     let to = now.leader;
     let before = target.refused_messages(to).await;
-    let mut talk = target.welcomed(STOLEN, to).await;
+    let mut call = target.open_stream_as(STOLEN, to).await;
     let reading = |contexts: &[&[u8]]| {
         let entries = contexts.iter().map(|context| Entry {
             data: context.to_vec(),
@@ -300,7 +308,7 @@ async fn messages_that_would_panic_a_trusting_raft_are_refused() {
         reading(&[&others]),
         Raft {
             index: now.applied + 1_000,
-            ..target.raft(to, APPENDED, now.term)
+            ..target.raft(to, APPEND_RESPONSE, now.term)
         },
         Raft {
             commit: 1,
@@ -312,27 +320,31 @@ async fn messages_that_would_panic_a_trusting_raft_are_refused() {
             ..target.raft(to, APPEND, now.term)
         },
     ];
-    talk.tell(&batch(messages.iter().map(Raft::encode).collect()))
+    call.send_message(&batch(messages.iter().map(Raft::encode).collect()))
         .await
         .unwrap();
     eventually(PATIENCE, "they are counted", async || {
         (target.refused_messages(to).await >= before + messages.len() as f64).then_some(())
     })
     .await;
-    drop(talk);
-    target.serves("messages to the leader").await;
-    assert_eq!(at(&target).await.term, now.term, "no election was needed");
+    drop(call);
+    target.assert_serving("messages to the leader").await;
+    assert_eq!(
+        raft_status(&target).await.term,
+        now.term,
+        "no election was needed"
+    );
 }
 
 /// A second leader in the same term is not accepted: no member follows it or stops because of it
 /// (`LostData`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn nobody_follows_a_second_leader_of_a_term() {
+async fn no_member_follows_a_second_leader_of_the_same_term() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
-    let now = at(&target).await;
+    let now = raft_status(&target).await;
     let base = [0, 1].map(|to| target.raft(to, HEARTBEAT, now.term));
     let usurping = |to: usize| {
         let as_leader = |kind: u8, commit: u64| Raft {
@@ -353,7 +365,11 @@ async fn nobody_follows_a_second_leader_of_a_term() {
         vec![as_leader(APPEND, now.applied).encode(), heartbeat.encode()]
     };
     refused_by_both(&mut target, "a second leader", usurping).await;
-    assert_eq!(at(&target).await.term, now.term, "no election was needed");
+    assert_eq!(
+        raft_status(&target).await.term,
+        now.term,
+        "no election was needed"
+    );
 }
 
 /// A single message must not raise the term so far that no later terms are left.
@@ -380,11 +396,11 @@ async fn no_message_moves_the_term_without_bounds() {
         vec![
             raft(HEARTBEAT, b"", 0),
             raft(VOTE, b"CampaignTransfer", 0),
-            raft(PRE_VOTE_ANSWER, b"", 1),
+            raft(PRE_VOTE_RESPONSE, b"", 1),
         ]
     };
     refused_by_both(&mut target, "a term of the far future", far).await;
-    let now = at(&target).await;
+    let now = raft_status(&target).await;
     assert!(now.term < 1 << 48, "term {}", now.term);
 }
 
@@ -392,11 +408,11 @@ async fn no_message_moves_the_term_without_bounds() {
 /// again after each restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn what_cannot_be_applied_is_not_taken_into_the_log() {
+async fn a_command_that_cannot_be_applied_does_not_enter_the_log() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
-    let now = at(&target).await;
+    let now = raft_status(&target).await;
     // A command has a length, a type, a tenant and a body. These are one that is truncated, one of
     // an unknown type, and a membership change in a normal entry.
     let removal = command(14, &varint(target.ids[1]));
@@ -414,39 +430,40 @@ async fn what_cannot_be_applied_is_not_taken_into_the_log() {
     for (what, poison) in poisons {
         let leader = target.cluster.leader().await;
         let before = target.refused_messages(leader).await;
-        let mut talk = target.welcomed(STOLEN, leader).await;
+        let mut call = target.open_stream_as(STOLEN, leader).await;
         let message = forward(9, now.term, &[(1, poison)]);
-        talk.tell(&batch(vec![message])).await.unwrap();
+        call.send_message(&batch(vec![message])).await.unwrap();
         eventually(PATIENCE, "it is counted", async || {
             let ended = target.raw(leader).status().await.is_err();
             (ended || target.refused_messages(leader).await > before).then_some(())
         })
         .await;
-        drop(talk);
-        target.serves(what).await;
+        drop(call);
+        target.assert_serving(what).await;
         assert_eq!(members(&target).await, 3, "{what}");
     }
+    // A restart replays the log, and would fail on such an entry.
     for index in [0, 1] {
         target.cluster.kill(index);
     }
     target.cluster.restart_all(&[0, 1, 2]);
-    target.serves("a restart of all").await;
+    target.assert_serving("a restart of all").await;
 }
 
 /// Proposals forwarded for another process, rejections without a request, and responses to reads of
 /// others have no effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn answers_to_what_nobody_asked_come_to_nothing() {
+async fn unsolicited_responses_have_no_effect() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
-    let now = at(&target).await;
-    let base = [0, 1].map(|to| target.raft(to, READ_INDEX_ANSWER, now.term));
+    let now = raft_status(&target).await;
+    let base = [0, 1].map(|to| target.raft(to, READ_INDEX_RESPONSE, now.term));
     send(&target, |to| {
         let context = origin(base[to].to, 1, now.term);
-        let answer = Raft {
-            kind: READ_INDEX_ANSWER,
+        let response = Raft {
+            kind: READ_INDEX_RESPONSE,
             term: now.term,
             index: 1 << 40,
             to: base[to].to,
@@ -466,27 +483,27 @@ async fn answers_to_what_nobody_asked_come_to_nothing() {
             forward(u64::MAX, now.term, &[(u64::MAX, Vec::new())]),
             forward(9, now.term + 5, &[(1, b"garbage".to_vec())]),
             forward(9, 0, &[]),
-            answer.encode(),
+            response.encode(),
         ]
     })
     .await;
-    target.serves("answers to nothing").await;
+    target.assert_serving("answers to nothing").await;
 }
 
 /// A stream of invalid messages must not fill the text log or slow down the members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_flood_of_nonsense_fills_no_log() {
+async fn repeated_invalid_messages_do_not_flood_the_log() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.kill(STOLEN);
     let before = target.refused_messages(0).await;
     let mark = target.cluster.member(0).log().len();
-    let mut talk = target.welcomed(STOLEN, 0).await;
+    let mut call = target.open_stream_as(STOLEN, 0).await;
     let nonsense = Bytes::from(frame(&batch(vec![b"nonsense".to_vec(); 4_096])));
-    let began = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     for round in 0..20 {
-        talk.say(nonsense.clone()).await.unwrap();
+        call.send_bytes(nonsense.clone()).await.unwrap();
         if round % 10 == 0 {
             let raw = target.raw(0);
             let written = async || raw.put(put("during", "the flood")).await.ok();
@@ -500,16 +517,20 @@ async fn a_flood_of_nonsense_fills_no_log() {
     })
     .await;
     let lines = target.cluster.member(0).log().len() - mark;
-    let most = 100 + 30 * (began.elapsed().as_secs() as usize + 1);
-    assert!(lines < most, "{lines} lines in {:?}", began.elapsed());
-    drop(talk);
-    target.serves("a flood").await;
+    let max_lines = 100 + 30 * (started_at.elapsed().as_secs() as usize + 1);
+    assert!(
+        lines < max_lines,
+        "{lines} lines in {:?}",
+        started_at.elapsed()
+    );
+    drop(call);
+    target.assert_serving("a flood").await;
 }
 
 /// The data that a leader sends to a slow follower is bounded, however often it is requested.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_member_that_asks_without_end_fills_no_memory() {
+async fn endless_requests_of_a_follower_use_bounded_memory_on_the_leader() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.cluster.lead(0).await;
@@ -519,26 +540,27 @@ async fn a_member_that_asks_without_end_fills_no_memory() {
         let key = format!("large/{number}");
         target.raw(0).put(put(&key, &value)).await.unwrap();
     }
-    let now = at(&target).await;
+    let now = raft_status(&target).await;
     assert_eq!(now.leader, 0);
     let pid = target.cluster.member(0).pid();
     let before = peak_rss_bytes(pid);
-    let alive = target.raft(0, HEARTBEAT_ANSWER, now.term).encode();
+    // Heartbeat responses and rejected appends both ask the leader to send the large entries again.
+    let alive = target.raft(0, HEARTBEAT_RESPONSE, now.term).encode();
     let rejection = |index: u64| Raft {
         reject: 1,
         index,
         reject_hint: index - 1,
         log_term: 1,
-        ..target.raft(0, APPENDED, now.term)
+        ..target.raft(0, APPEND_RESPONSE, now.term)
     };
     let rejections = (2..now.applied)
         .rev()
         .map(|index| rejection(index).encode());
-    let mut talk = target.welcomed(STOLEN, 0).await;
+    let mut call = target.open_stream_as(STOLEN, 0).await;
     for messages in [vec![alive; 4_096], rejections.take(4_096).collect()] {
         // The attacker does not read the responses.
-        let _ = talk.tell(&batch(messages)).await;
-        target.serves("what a member asks for").await;
+        let _ = call.send_message(&batch(messages)).await;
+        target.assert_serving("what a member asks for").await;
     }
     let grown = peak_rss_bytes(pid).saturating_sub(before) >> 20;
     assert!(grown < 400, "{grown} MiB more than before");
@@ -556,6 +578,7 @@ pub(crate) fn command(kind: u8, body: &[u8]) -> Vec<u8> {
     [&length.to_le_bytes()[..], &rest].concat()
 }
 
+/// Encodes a number with seven bits in each byte, lowest bits first.
 pub(crate) fn varint(mut number: u64) -> Vec<u8> {
     let mut out = Vec::new();
     while number >= 0x80 {

@@ -1,6 +1,8 @@
 //! Snapshots sent with a stolen member key: outdated, from another cluster, damaged and forged.
+//!
+//! A refusal has the gRPC code 3 (`InvalidArgument`) or 9 (`FailedPrecondition`).
 
-use super::attacker::{Answer, Target, frame};
+use super::attacker::{PeerResponse, Target, frame};
 use holdfast_proto::peer as pb;
 use holdfast_tests::raft_message::{Raft, configuration};
 use holdfast_tests::{
@@ -13,14 +15,14 @@ const STOLEN: usize = 2;
 const PIECE_BYTES: usize = 256 << 10;
 /// Offset of the header in the stream: after the magic and version, and the length and checksum of
 /// the first block.
-const HEAD: usize = 16;
+const HEADER_OFFSET: usize = 16;
 
 /// A snapshot in the format used between members (docs/internals/formats.md, "Snapshot stream").
-struct Stream(Vec<u8>);
+struct SnapshotStream(Vec<u8>);
 
-impl Stream {
-    /// One with the members of the cluster and no keys, at the position of a member's log.
-    async fn of(target: &Target, index: usize) -> Stream {
+impl SnapshotStream {
+    /// Builds a snapshot with the cluster's members and no keys, at the position of a member's log.
+    async fn of(target: &Target, index: usize) -> SnapshotStream {
         let raw = target.raw(index);
         let (status, members) = (
             raw.status().await.unwrap(),
@@ -37,6 +39,7 @@ impl Stream {
         payload.extend(0_u32.to_be_bytes());
         let mut ids: Vec<_> = target.ids.iter().zip(&target.instances).collect();
         ids.sort_unstable();
+        // One state record (tag 1) for each member, in the order of the ids.
         for (id, instance) in ids {
             let member = members.iter().find(|member| member.id == *id).unwrap();
             let fields: [&[u8]; 8] = [
@@ -58,15 +61,18 @@ impl Stream {
             );
             payload.extend([key, value].concat());
         }
+        // The end marker (tag 3), with the numbers of state records and rows.
         payload.push(3);
         payload.extend([members.len() as u64, 0].map(u64::to_be_bytes).concat());
         let length = (payload.len() as u32).to_be_bytes();
         let stream = [&b"HFSNAP\0\x01"[..], &length, &[0; 4], &payload].concat();
-        Stream(stream).with(2, target.cluster_id)
+        // `with` fills in the checksum.
+        SnapshotStream(stream).with(2, target.cluster_id)
     }
 
-    fn number(&self, place: usize) -> u64 {
-        let bytes = self.0[HEAD + 8 * place..].first_chunk::<8>();
+    /// Reads a number of the header. `field` 0 is the index, 1 the term, 2 the cluster id.
+    fn number(&self, field: usize) -> u64 {
+        let bytes = self.0[HEADER_OFFSET + 8 * field..].first_chunk::<8>();
         u64::from_be_bytes(*bytes.unwrap())
     }
 
@@ -74,11 +80,11 @@ impl Stream {
         self.number(0)
     }
 
-    /// The same with another number in the header and valid checksums. `place` 0 is the index, 1
+    /// The same with another number in the header and valid checksums. `field` 0 is the index, 1
     /// the term, 2 the cluster.
-    fn with(&self, place: usize, number: u64) -> Stream {
+    fn with(&self, field: usize, number: u64) -> SnapshotStream {
         let mut bytes = self.0.clone();
-        let at = HEAD + 8 * place;
+        let at = HEADER_OFFSET + 8 * field;
         bytes[at..at + 8].copy_from_slice(&number.to_be_bytes());
         let (mut at, mut crc) = (8, 0);
         while at < bytes.len() {
@@ -89,15 +95,20 @@ impl Stream {
             bytes[at + 4..at + 8].copy_from_slice(&crc.to_be_bytes());
             at += 8 + length;
         }
-        Stream(bytes)
+        SnapshotStream(bytes)
     }
 }
 
 /// Sends a message and a snapshot with the stolen identity.
-async fn send(target: &Target, to: usize, message: &Raft, stream: &[u8]) -> Result<Answer, String> {
-    let mut line = target.stolen_line(STOLEN, to).await;
+async fn send(
+    target: &Target,
+    to: usize,
+    message: &Raft,
+    stream: &[u8],
+) -> Result<PeerResponse, String> {
+    let mut connection = target.connect_as(STOLEN, to).await;
     let body = body(target, to, message, stream);
-    line.call("InstallSnapshot", body).await
+    connection.call("InstallSnapshot", body).await
 }
 
 /// The complete request body.
@@ -121,6 +132,9 @@ fn body(target: &Target, to: usize, message: &Raft, stream: &[u8]) -> Vec<u8> {
 }
 
 /// A snapshot message with the configuration of all members.
+///
+/// `term` is the sender's term. `index` and `of` are the index and term of the snapshot's last
+/// entry.
 fn message(target: &Target, to: usize, term: u64, index: u64, of: u64) -> Raft {
     let mut voters = target.ids.clone();
     voters.sort_unstable();
@@ -148,7 +162,7 @@ async fn failures(target: &Target, to: usize) -> f64 {
 }
 
 /// Checks that the snapshot is refused and counted, and that the cluster keeps its state.
-async fn is_refused(
+async fn assert_refused(
     target: &mut Target,
     to: usize,
     message: &Raft,
@@ -159,11 +173,11 @@ async fn is_refused(
     let before = failures(target, to).await;
     let sent = tokio::time::timeout(PATIENCE, send(target, to, message, stream)).await;
     match sent {
-        Ok(Ok(answer)) => assert!(codes.contains(&answer.code), "{what}: {answer:?}"),
+        Ok(Ok(response)) => assert!(codes.contains(&response.code), "{what}: {response:?}"),
         Ok(Err(error)) => panic!("{what}: {error}"),
         Err(_) => panic!("{what}: no answer"),
     }
-    target.serves(what).await;
+    target.assert_serving(what).await;
     assert_eq!(failures(target, to).await, before + 1.0, "{what}");
     let found = target.raw(to).range(get("kept")).await.unwrap();
     assert_eq!(found.kvs[0].value, "kept", "{what}");
@@ -174,30 +188,31 @@ async fn is_refused(
 async fn old_foreign_and_damaged_snapshots_are_refused() {
     holdfast_only!();
     let mut target = Target::start().await;
-    let old = Stream::of(&target, 0).await;
+    let old = SnapshotStream::of(&target, 0).await;
     target.raw(0).put(put("kept", "kept")).await.unwrap();
-    let new = Stream::of(&target, 0).await;
+    let new = SnapshotStream::of(&target, 0).await;
     let foreign = {
         let other = Target::start().await;
         other.raw(0).put(put("foreign", "foreign")).await.unwrap();
-        Stream::of(&other, 0).await
+        SnapshotStream::of(&other, 0).await
     };
     target.cluster.kill(STOLEN);
     let to = target.cluster.follower().await;
     let term = term(&target, to).await;
     let ahead = new.index() + 1_000;
-    // As the leader of the next term, because the current one has another leader.
+    // `of` is the term of the snapshot's last entry. The attacker poses as the leader of the next
+    // term, because the current term has another leader. Only `usurped` claims the current term.
     let of = new.number(1);
     let announced = |index: u64| message(&target, to, term + 1, index, of);
     let usurped = message(&target, to, term, old.index(), of);
     let right = announced(old.index());
     let far = announced(ahead);
     let what = "a replayed one of another leader";
-    is_refused(&mut target, to, &usurped, &old.0, &[3], what).await;
+    assert_refused(&mut target, to, &usurped, &old.0, &[3], what).await;
     // With its original index, which is not ahead of the member.
-    is_refused(&mut target, to, &right, &old.0, &[9], "a replayed one").await;
+    assert_refused(&mut target, to, &right, &old.0, &[9], "a replayed one").await;
     // With a message that claims a higher index.
-    is_refused(
+    assert_refused(
         &mut target,
         to,
         &far,
@@ -206,9 +221,10 @@ async fn old_foreign_and_damaged_snapshots_are_refused() {
         "one that is announced as newer",
     )
     .await;
-    is_refused(&mut target, to, &far, &foreign.0, &[3], "another cluster's").await;
+    // Another cluster's snapshot, first unchanged and then with a header that fits this cluster.
+    assert_refused(&mut target, to, &far, &foreign.0, &[3], "another cluster's").await;
     let renamed = foreign.with(2, target.cluster_id).with(0, ahead);
-    is_refused(
+    assert_refused(
         &mut target,
         to,
         &far,
@@ -221,21 +237,21 @@ async fn old_foreign_and_damaged_snapshots_are_refused() {
     // Damaged: truncated, with changed bytes, with trailing data, empty.
     for cut in [0, 1, 8, 20, moved.0.len() / 2, moved.0.len() - 1] {
         let what = format!("one cut at {cut}");
-        is_refused(&mut target, to, &far, &moved.0[..cut], &[3], &what).await;
+        assert_refused(&mut target, to, &far, &moved.0[..cut], &[3], &what).await;
     }
     for at in [0, 7, 9, 13, 17, 40, moved.0.len() / 2, moved.0.len() - 1] {
         let mut flipped = moved.0.clone();
         flipped[at] ^= 0x10;
         let what = format!("one with a flipped bit at {at}");
-        is_refused(&mut target, to, &far, &flipped, &[3], &what).await;
+        assert_refused(&mut target, to, &far, &flipped, &[3], &what).await;
     }
     let longer = [&moved.0[..], &[0; 9]].concat();
-    is_refused(&mut target, to, &far, &longer, &[3], "one that is longer").await;
+    assert_refused(&mut target, to, &far, &longer, &[3], "one that is longer").await;
     // Interrupted streams.
     for pieces in [0, 1] {
-        let mut line = target.stolen_line(STOLEN, to).await;
-        let mut talk = line.begin("InstallSnapshot").await.unwrap();
-        talk.tell(&pb::SnapshotPiece {
+        let mut connection = target.connect_as(STOLEN, to).await;
+        let mut call = connection.begin("InstallSnapshot").await.unwrap();
+        call.send_message(&pb::SnapshotPiece {
             hello: Some(target.hello(STOLEN, to)),
             message: far.encode().into(),
             ..pb::SnapshotPiece::default()
@@ -248,22 +264,22 @@ async fn old_foreign_and_damaged_snapshots_are_refused() {
                 chunk,
                 ..pb::SnapshotPiece::default()
             };
-            talk.tell(&piece).await.unwrap();
+            call.send_message(&piece).await.unwrap();
         }
     }
-    target.serves("broken streams").await;
+    target.assert_serving("broken streams").await;
     target.cluster.restart(STOLEN);
-    target.serves("the return of the right one").await;
+    target.assert_serving("the return of the right one").await;
 }
 
 /// Repeated invalid snapshots must not fill the text log. Each is counted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: sends 450 snapshots"]
-async fn a_flood_of_bad_snapshots_fills_no_log() {
+async fn repeated_invalid_snapshots_do_not_flood_the_log() {
     const ROUNDS: usize = 150;
     holdfast_only!();
     let mut target = Target::start().await;
-    let new = Stream::of(&target, 0).await;
+    let new = SnapshotStream::of(&target, 0).await;
     target.cluster.kill(STOLEN);
     let to = target.cluster.follower().await;
     let term = term(&target, to).await;
@@ -279,32 +295,36 @@ async fn a_flood_of_bad_snapshots_fills_no_log() {
     let before = failures(&target, to).await;
     let log = target.cluster.member(to).log().clone();
     let mark = log.len();
-    let began = std::time::Instant::now();
-    let mut line = target.stolen_line(STOLEN, to).await;
+    let started_at = std::time::Instant::now();
+    let mut connection = target.connect_as(STOLEN, to).await;
     for _ in 0..ROUNDS {
         for body in &bodies {
-            let call = line.call("InstallSnapshot", body.clone());
-            let answer = tokio::time::timeout(PATIENCE, call).await.unwrap().unwrap();
-            assert_eq!(answer.code, 3, "{answer:?}");
+            let call = connection.call("InstallSnapshot", body.clone());
+            let response = tokio::time::timeout(PATIENCE, call).await.unwrap().unwrap();
+            assert_eq!(response.code, 3, "{response:?}");
         }
     }
     let sent = (ROUNDS * bodies.len()) as f64;
     assert_eq!(failures(&target, to).await - before, sent);
     let lines = log.len() - mark;
-    let most = 50 + 10 * (began.elapsed().as_secs() as usize + 1);
-    assert!(lines < most, "{lines} lines in {:?}", began.elapsed());
+    let max_lines = 50 + 10 * (started_at.elapsed().as_secs() as usize + 1);
+    assert!(
+        lines < max_lines,
+        "{lines} lines in {:?}",
+        started_at.elapsed()
+    );
     let look = move || log.wait_after(mark, "rejected a snapshot", PATIENCE);
-    let said = tokio::task::spawn_blocking(look).await.unwrap();
-    assert!(said.is_some(), "not a word in the log");
-    target.serves("a flood").await;
+    let logged = tokio::task::spawn_blocking(look).await.unwrap();
+    assert!(logged.is_some(), "not a word in the log");
+    target.assert_serving("a flood").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_is_not_its_messages_stops_nobody() {
+async fn a_snapshot_that_contradicts_its_raft_message_stops_no_member() {
     holdfast_only!();
     let mut target = Target::start().await;
     target.raw(0).put(put("kept", "kept")).await.unwrap();
-    let new = Stream::of(&target, 0).await;
+    let new = SnapshotStream::of(&target, 0).await;
     target.cluster.kill(STOLEN);
     let to = target.cluster.follower().await;
     let term = term(&target, to).await;
@@ -313,6 +333,8 @@ async fn a_snapshot_that_is_not_its_messages_stops_nobody() {
     let of = new.number(1);
     let mut ids = target.ids.clone();
     ids.sort_unstable();
+    // The snapshot is valid, but the message has another configuration, index or term. The first
+    // two lists of a configuration are the voters and the learners.
     let with = |lists: &[&[u64]; 4]| Raft {
         snapshot: Some((ahead, of, configuration(lists))),
         ..message(&target, to, term + 1, ahead, of)
@@ -345,10 +367,10 @@ async fn a_snapshot_that_is_not_its_messages_stops_nobody() {
         ),
     ];
     for (what, message) in &wrong {
-        is_refused(&mut target, to, message, &moved.0, &[3, 9], what).await;
+        assert_refused(&mut target, to, message, &moved.0, &[3, 9], what).await;
     }
     target.cluster.restart(STOLEN);
-    target.serves("the return of the right one").await;
+    target.assert_serving("the return of the right one").await;
 }
 
 /// Otherwise, the other tests could pass because their snapshots are invalid anyway.
@@ -357,7 +379,7 @@ async fn a_snapshot_that_is_not_its_messages_stops_nobody() {
 async fn the_forged_snapshot_is_accepted_if_nothing_is_wrong_with_it() {
     holdfast_only!();
     let mut target = Target::start().await;
-    let new = Stream::of(&target, 0).await;
+    let new = SnapshotStream::of(&target, 0).await;
     target.cluster.kill(STOLEN);
     let to = target.cluster.follower().await;
     let ahead = new.index() + 1_000;
@@ -368,8 +390,8 @@ async fn the_forged_snapshot_is_accepted_if_nothing_is_wrong_with_it() {
         ahead,
         new.number(1),
     );
-    let answer = send(&target, to, &right, &new.with(0, ahead).0)
+    let response = send(&target, to, &right, &new.with(0, ahead).0)
         .await
         .unwrap();
-    assert_eq!(answer.code, 0, "{answer:?}");
+    assert_eq!(response.code, 0, "{response:?}");
 }

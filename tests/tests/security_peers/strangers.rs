@@ -1,6 +1,6 @@
 //! Clients without a peer certificate.
 
-use super::attacker::{Line, Target};
+use super::attacker::{PeerConnection, Target};
 use holdfast_certs::{
     Issued, LeafRequest,
     testing::{TestCa, TestLeaf},
@@ -11,22 +11,22 @@ use holdfast_tests::{PATIENCE, eventually, holdfast_only};
 use std::{path::Path, time::Duration};
 use tokio::io::AsyncReadExt;
 
-/// CPU time that identifies the thread that handles handshakes.
+/// The CPU time to spend on handshakes: enough to show clearly which thread handles them.
 const HANDSHAKES_TIME: Duration = Duration::from_millis(300);
 
 /// Checks that the connection is refused, counted and logged.
-async fn is_kept_out(target: &Target, dial: &Dial, what: &str) {
+async fn assert_handshake_refused(target: &Target, dial: &Dial, what: &str) {
     let log = target.cluster.member(0).log();
     let before = target.refused(0, "handshake").await;
     let mark = log.len();
-    if let Ok(mut line) = Line::open(dial).await {
+    if let Ok(mut connection) = PeerConnection::open(dial).await {
         // With TLS 1.3, the rejection may arrive after the handshake has completed on the client.
         let request = super::attacker::frame(&pb::DescribeRequest {
             protocol: 2,
             about: 0,
         });
-        let answer = line.call("Describe", request).await;
-        assert!(answer.is_err(), "{what}: {answer:?}");
+        let response = connection.call("Describe", request).await;
+        assert!(response.is_err(), "{what}: {response:?}");
     }
     eventually(PATIENCE, "it is counted", async || {
         (target.refused(0, "handshake").await > before).then_some(())
@@ -34,12 +34,12 @@ async fn is_kept_out(target: &Target, dial: &Dial, what: &str) {
     .await;
     let log = log.clone();
     let look = move || log.wait_after(mark, "rejected connection on peer endpoint", PATIENCE);
-    let said = tokio::task::spawn_blocking(look).await.unwrap();
-    assert!(said.is_some(), "{what} in the log");
+    let logged = tokio::task::spawn_blocking(look).await.unwrap();
+    assert!(logged.is_some(), "{what} in the log");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_no_member_is_kept_out_at_the_handshake() {
+async fn a_client_without_a_peer_certificate_is_refused_at_the_handshake() {
     holdfast_only!();
     let mut target = Target::start().await;
     let certificates = target.cluster.certificates();
@@ -79,35 +79,35 @@ async fn who_is_no_member_is_kept_out_at_the_handshake() {
         ),
     ];
     for (what, shown) in &shown {
-        is_kept_out(&target, &target.dial(0, shown.as_ref()), what).await;
+        assert_handshake_refused(&target, &target.dial(0, shown.as_ref()), what).await;
     }
-    target.serves("strangers").await;
+    target.assert_serving("strangers").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits for the handshake timeout"]
-async fn plaintext_is_not_answered() {
+async fn the_peer_port_refuses_plaintext() {
     holdfast_only!();
     let mut target = Target::start().await;
     let dial = Dial::plain(target.cluster.member(0).peer_port());
-    is_kept_out(&target, &dial, "plaintext").await;
+    assert_handshake_refused(&target, &dial, "plaintext").await;
     // Browsers and clients of other peer protocols are refused too.
     for path in ["/version", "/raft", "/members", "/metrics", "/"] {
-        let answer = holdfast_tests::security::get(&dial, path).await;
-        assert!(answer.is_err(), "{path}: {answer:?}");
+        let response = holdfast_tests::security::get(&dial, path).await;
+        assert!(response.is_err(), "{path}: {response:?}");
     }
     // An idle connection is closed after a timeout.
     let mut silent = dial.open().await.unwrap();
     let ended = tokio::time::timeout(PATIENCE, silent.read(&mut [0])).await;
     assert!(matches!(ended, Ok(Ok(0) | Err(_))), "it is still open");
-    target.serves("plaintext").await;
+    target.assert_serving("plaintext").await;
 }
 
 /// On a plaintext peer port, any client could claim to be a member. So every start with one is
 /// refused, not only the first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_member_does_not_come_back_in_plaintext() {
+async fn a_member_refuses_to_restart_with_a_plaintext_peer_port() {
     holdfast_only!();
     let mut target = Target::start().await;
     let port = target.cluster.member(2).peer_port();
@@ -126,16 +126,16 @@ async fn a_member_does_not_come_back_in_plaintext() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn a_member_may_not_be_asked_what_clients_ask() {
+async fn client_rpcs_are_unimplemented_on_the_peer_port() {
     holdfast_only!();
     let mut target = Target::start().await;
     let certificate = target.member_certificate(2);
-    let mut line = target.line(0, &certificate).await.unwrap();
+    let mut connection = target.connect(0, &certificate).await.unwrap();
     for method in ["Put", "../../etcdserverpb.KV/Put", "", "Describe/"] {
-        let answer = line.call(method, vec![0; 5]).await.unwrap();
-        assert_eq!(answer.code, 12, "{method}: {answer:?}");
+        let response = connection.call(method, vec![0; 5]).await.unwrap();
+        assert_eq!(response.code, 12, "{method}: {response:?}");
     }
-    target.serves("other methods").await;
+    target.assert_serving("other methods").await;
 }
 
 /// CPU time of the thread with this name.
@@ -153,11 +153,12 @@ fn thread_time(pid: u32, name: &str) -> Duration {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: starts a cluster for one more case"]
-async fn handshakes_of_strangers_do_not_keep_raft_busy() {
+async fn unauthenticated_handshakes_do_not_keep_raft_busy() {
     holdfast_only!();
     let target = Target::start().await;
     let pid = target.cluster.member(0).pid();
     let dial = target.dial(0, None);
+    // `hf-peer` serves the other members and drives Raft, so the work must fall on `hf-handshake`.
     let own = thread_time(pid, "hf-peer");
     assert!(own > Duration::ZERO);
     let others = thread_time(pid, "hf-handshake");

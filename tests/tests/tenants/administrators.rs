@@ -1,6 +1,7 @@
-//! Administrators: those of the platform need not read any keys, and a tenant's take turns.
+//! The platform's administrators need no access to keys, and one administrator of a tenant cannot
+//! starve another.
 
-use super::{create, look};
+use super::{create, get_tenant};
 use futures::{StreamExt, stream::FuturesUnordered};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
@@ -34,7 +35,7 @@ async fn an_administrator_of_the_platform_needs_no_access_to_keys() {
     root.put(put("k", "v")).await.unwrap();
     for name in ["ops", "more-ops"] {
         root.user_add_without_password(name).await.unwrap();
-        denied(look(&server.raw(&site.client(name)).await, "default").await);
+        denied(get_tenant(&server.raw(&site.client(name)).await, "default").await);
     }
     root.user_grant_role("ops", ROLE).await.unwrap();
     server.server.kill();
@@ -42,17 +43,17 @@ async fn an_administrator_of_the_platform_needs_no_access_to_keys() {
 
     let ops = server.raw(&site.client("ops")).await;
     let a = create(&ops, "a").await;
-    look(&ops, "a").await.unwrap();
+    get_tenant(&ops, "a").await.unwrap();
     may_read_nothing(&ops).await;
-    // It manages other administrators, but no users.
+    // A platform administrator manages other administrators, but no users.
     denied(ops.user_add_without_password("alice").await);
     denied(ops.user_grant_role("ops", "root").await);
     denied(ops.user_grant_role("more-ops", "root").await);
     ops.user_grant_role("more-ops", ROLE).await.unwrap();
     let more = server.raw(&site.client("more-ops")).await;
-    look(&more, "a").await.unwrap();
+    get_tenant(&more, "a").await.unwrap();
     more.user_revoke_role("ops", ROLE).await.unwrap();
-    denied(look(&ops, "a").await);
+    denied(get_tenant(&ops, "a").await);
 
     // The role means nothing in a tenant.
     let of_a = a.raw(&server, "root").await;
@@ -61,7 +62,7 @@ async fn an_administrator_of_the_platform_needs_no_access_to_keys() {
     denied(of_a.user_grant_role("root", ROLE).await);
     let all = (Kind::Readwrite, "\0", "\0");
     of_a.role_grant(ROLE, all).await.unwrap();
-    denied(look(&of_a, "a").await);
+    denied(get_tenant(&of_a, "a").await);
 }
 
 #[tokio::test]
@@ -78,12 +79,12 @@ async fn root_does_not_wait_behind_the_changes_of_another_administrator() {
         root.role_add(&role).await.unwrap();
         root.role_set(&role, &[(Kind::Read, &key, "")]).await;
     }
-    // So at most a hundred of them end in a second, on any machine.
+    // With this delay, at most a hundred changes complete in a second, on any machine.
     let slow = Link {
         delay: Duration::from_millis(5),
         ..Link::default()
     };
-    cluster.network().surround(leader, slow);
+    cluster.network().set_all_links(leader, slow);
     let mut changes: FuturesUnordered<_> =
         (0..CHANGES).map(|_| alice.role_delete("none")).collect();
     changes.by_ref().take(50).count().await;

@@ -1,7 +1,8 @@
-//! Admission control: a neighbour makes no write fail, and a command is charged what it has cost.
+//! Admission control: another tenant's load must not make a write fail, and each command is charged
+//! its real cost.
 
 use super::fair_shares::user;
-use super::{create, look};
+use super::{create, get_tenant};
 use futures::future::join_all;
 use holdfast_proto::etcdserverpb::{Compare, LeaseGrantRequest, compare::CompareResult};
 use holdfast_tests::{
@@ -9,7 +10,7 @@ use holdfast_tests::{
     cluster::{Cluster, ClusterOptions, Link},
     eventually,
     security::Site,
-    wire::{Against, IntoOp, always, cmp, del_range, exists, put, put_leased, range, txn},
+    wire::{CompareOperand, IntoOp, always, cmp, del_range, exists, put, put_leased, range, txn},
 };
 use std::time::Duration;
 use tonic::Code;
@@ -72,8 +73,12 @@ async fn compared_values_are_charged_by_their_size_also_if_the_command_is_refuse
     let admin = server.root().await;
     let root = create(&admin, "a").await.raw(&server, "root").await;
     root.put(put("k", &"v".repeat(1 << 20))).await.unwrap();
-    let units = async || look(&admin, "a").await.unwrap().usage.unwrap().units;
-    let is_set = cmp("k", CompareResult::NotEqual, Against::Value("".into()));
+    let units = async || get_tenant(&admin, "a").await.unwrap().usage.unwrap().units;
+    let is_set = cmp(
+        "k",
+        CompareResult::NotEqual,
+        CompareOperand::Value("".into()),
+    );
     let compares = txn(vec![is_set; 50], vec![], vec![]).op();
     for (megabytes, error) in [(50_usize, None), (1_050, Some(Code::InvalidArgument))] {
         let before = units().await;
@@ -101,8 +106,9 @@ async fn a_deletion_is_checked_again_after_the_puts_behind_which_it_has_waited()
     let (puts, deletion) = tokio::join!(join_all(puts), root.delete(del_range("k", "l")));
     assert!(puts.iter().all(Result::is_ok));
     match deletion {
-        // The limit, and the keys of the largest window.
-        Ok(answer) => assert!(answer.deleted <= 25_000 + 21_000, "{}", answer.deleted),
+        // The deletion may exceed the limit by the keys of puts that were admitted but not yet
+        // applied, which the admission window bounds.
+        Ok(response) => assert!(response.deleted <= 25_000 + 21_000, "{}", response.deleted),
         Err(status) => assert_eq!(status.code(), Code::InvalidArgument, "{status}"),
     }
 }
@@ -117,14 +123,15 @@ async fn nested_operations_are_limited_in_total() {
         .await;
     // 32 × (1 + 15 × (1 + 16)) = 8,192 operations.
     let reads = always(vec![range("k", "l").op(); 16]);
-    let most = always(vec![always(vec![reads.op(); 15]).op(); 32]);
-    root.txn(most.clone()).await.unwrap();
+    let largest = always(vec![always(vec![reads.op(); 15]).op(); 32]);
+    root.txn(largest.clone()).await.unwrap();
+    // One more compare or operation exceeds the limit.
     for (compares, failure) in [
         (vec![exists("k")], vec![]),
         (vec![], vec![put("k", "").op()]),
     ] {
         let refusal = root
-            .txn(txn(compares, most.success.clone(), failure))
+            .txn(txn(compares, largest.success.clone(), failure))
             .await
             .unwrap_err();
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Floods do not take the audit records that matter.
+//! A flood of audit records must not rotate away the important records of other callers.
 
 use super::{create, metrics::records};
 use holdfast_proto::admin::TenantAuditRequest;
@@ -44,6 +44,7 @@ async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() 
     let bob = server.raw(&site.client("bob")).await;
     let mallory = server.raw(&site.client("mallory")).await;
     for round in 0..ROUNDS {
+        // Mallory and the hostile tenant flood the log with long records.
         for step in 0..16 {
             let key = format!("{round}-{step}{}", "\"".repeat(1_000));
             denied(
@@ -60,23 +61,28 @@ async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() 
                 .await
                 .unwrap_err();
         }
+        // The records of these three calls must survive.
         root.role_add(&format!("role-{round}")).await.unwrap();
         root.put(put("k", "v")).await.unwrap();
         denied(bob.range(get(&format!("secret-{round}"))).await);
     }
-    eventually(PATIENCE, "each role change, once", async || {
-        let rpc = Some("Auth/RoleAdd".to_owned());
-        let request = TenantAuditRequest {
-            rpc,
-            ..TenantAuditRequest::default()
-        };
-        (records(&root, request).await.unwrap().len() == ROUNDS).then_some(())
-    })
+    eventually(
+        PATIENCE,
+        "the begin and end of each role change, once",
+        async || {
+            let rpc = Some("Auth/RoleAdd".to_owned());
+            let request = TenantAuditRequest {
+                rpc,
+                ..TenantAuditRequest::default()
+            };
+            (records(&root, request).await.unwrap().len() == 2 * ROUNDS).then_some(())
+        },
+    )
     .await;
     drop((root, hostile, bob, mallory));
     tokio::task::block_in_place(|| server.server.terminate());
 
-    assert_eq!(found(&file, &["--rpc=Auth/RoleAdd"]), ROUNDS);
+    assert_eq!(found(&file, &["--rpc=Auth/RoleAdd"]), 2 * ROUNDS);
     assert_eq!(found(&file, &["--principal=bob"]), ROUNDS);
     assert_eq!(
         found(&file, &["--rpc=KV/Put", "--tenant=default"]),
@@ -84,6 +90,8 @@ async fn floods_of_denials_and_administration_rotate_no_record_of_others_away() 
     );
     let verdict = file.verify(&["--closed"]);
     assert!(verdict.is_proven, "{verdict:?}");
+    // The main log has lost its first records. The *retained* logs, which keep important records
+    // separately, have each dropped a part of the flood.
     assert!(!verdict.report["first"].as_str().unwrap().starts_with("0:"));
     let retained = |name| AuditFile(site.path(&format!("audit.log.retained/{name}.log")));
     for name in ["administration", "denied", "strict"] {

@@ -1,7 +1,9 @@
-//! `holdfastctl` keeps the owners of CAs from mistakes, and says how to continue.
+//! `holdfastctl` keeps the owners of CAs from mistakes, and says how to continue. To register a CA
+//! for a tenant, the CA's owner must *consent* by signing a challenge, such as `t/7/1/0` for the
+//! tenant `t` with UID 7 in cluster 1. The last field is above 0 once the tenant is in use.
 
-use super::{Owner, is_served, look, uri};
-use holdfast_tests::security::{Secured, Site, holdfastctl};
+use super::{Owner, get_tenant, is_served, uri};
+use holdfast_tests::security::{Site, TlsServer, holdfastctl};
 use holdfast_tests::{CTL_TIMEOUTS, PATIENCE, eventually};
 use std::process::{Command, Output};
 
@@ -27,7 +29,7 @@ fn run(site: &Site, arguments: &str) -> Output {
         .unwrap()
 }
 
-fn run_as(site: &Site, server: &Secured<'_>, user: &str, arguments: &str) -> Output {
+fn run_as(site: &Site, server: &TlsServer<'_>, user: &str, arguments: &str) -> Output {
     let endpoint = format!("--endpoints=https://127.0.0.1:{}", server.port);
     let files = format!("--cacert=ca.crt --cert={user}.crt --key={user}.key");
     run(site, &format!("{arguments} {endpoint} {files}"))
@@ -107,7 +109,7 @@ async fn a_failed_creation_says_how_to_continue() {
     fails(&ctl(create), "a deleted tenant");
     succeeds(&ctl("delete t --grace=0s"));
     eventually(PATIENCE, "the removal", async || {
-        look(&admin, "t").await.err()
+        get_tenant(&admin, "t").await.err()
     })
     .await;
     succeeds(&ctl(create));
@@ -120,7 +122,7 @@ async fn a_caller_locks_itself_out_only_by_force() {
     let admin = server.root().await;
     let ctl = |user, arguments| run_as(&site, &server, user, arguments);
     succeeds(&ctl("root", "create t"));
-    let by_uri = site.issue(&uri(&look(&admin, "t").await.unwrap().uid));
+    let by_uri = site.issue(&uri(&get_tenant(&admin, "t").await.unwrap().uid));
     by_uri.write(&site.path(""), "uri").unwrap();
     a.client("root").write(&site.path(""), "own").unwrap();
     fails(

@@ -1,6 +1,8 @@
 //! Who can register which client CA, and how owners replace theirs.
 
-use super::{Owner, create, create_with, creation, is_served, look, own, set_cas, tenants, uri};
+use super::{
+    Owner, create, create_request, create_with, get_tenant, is_served, own, set_cas, tenants, uri,
+};
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_certs::{ClientTls, ClientTlsSettings};
 use holdfast_proto::admin as pb;
@@ -16,13 +18,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
+/// From an ECDSA signature, an attacker can compute another public key for which the signature is
+/// valid. A CA with such a key must not draw the platform's root into the attacker's tenant.
 #[tokio::test]
 async fn a_key_computed_from_the_certificate_of_root_does_not_capture_root() {
     let site = Site::new();
     let server = site.strict(&[]);
     let (admin, root) = (server.root().await, site.client("root"));
     admin.put(put("k", "of default")).await.unwrap();
-    let mut request = creation("thief", &site.ca);
+    let mut request = create_request("thief", &site.ca);
     request.client_ca_pem = site.ca.with_key_computed_from(&root.cert_pem).unwrap();
     tenants(&admin)
         .tenant_create(request.clone())
@@ -47,10 +51,10 @@ async fn a_new_tenant_accepts_no_client_without_the_consent_of_each_ca() {
     let site = Site::new();
     let server = site.strict(&[]);
     let (admin, victim, thief) = (server.root().await, Owner::new(), Owner::new());
-    let mut request = creation("victim", &victim.ca);
+    let mut request = create_request("victim", &victim.ca);
     request.client_ca_pem += thief.ca.cert_pem();
     tenants(&admin).tenant_create(request).await.unwrap();
-    let by_platform = site.issue(&uri(&look(&admin, "victim").await.unwrap().uid));
+    let by_platform = site.issue(&uri(&get_tenant(&admin, "victim").await.unwrap().uid));
     for shown in [victim.client("root"), thief.client("root"), by_platform] {
         assert!(!is_served(&server, &shown).await);
     }
@@ -71,6 +75,7 @@ async fn the_platforms_ca_reaches_a_tenant_only_while_the_tenant_accepts_it() {
     let root = victim.raw(&server, "root").await;
     let by_uid = site.issue(&uri(&own(&root).await.uid));
     assert!(!is_served(&server, &by_uid).await);
+    // The last argument says whether the tenant accepts the platform's CA.
     set_cas(&root, &[&victim.ca], None, true).await.unwrap();
     let live = server.raw(&by_uid).await;
     live.put(put("k", "v")).await.unwrap();
@@ -131,13 +136,15 @@ async fn a_tenant_rotates_to_a_new_intermediate_without_a_failed_request() {
     let company = TestCa::new("company").unwrap();
     let [old, new] = [(); 2].map(|()| company.intermediate("issuing CA").unwrap());
     tenants(&cluster.admin(0))
-        .tenant_create(creation("acme", &old))
+        .tenant_create(create_request("acme", &old))
         .await
         .unwrap();
     register_ca(&cluster.admin(1), "acme", &old).await.unwrap();
     for member in 0..3 {
         own(&cluster.admin(member)).await;
     }
+    // `load` writes with certificates of the CA `in_use`. Meanwhile `rotation` adds the new CA,
+    // switches the load over, and removes the old CA.
     let (in_use, writes) = (Cell::new(Some(&old)), Cell::new(0));
     let load = async {
         while let Some(ca) = in_use.get() {

@@ -1,6 +1,6 @@
 //! `holdfastctl` as the administrators and jobs of a tenant use it.
 
-use holdfast_tests::security::{Secured, Site, holdfastctl};
+use holdfast_tests::security::{Site, TlsServer, holdfastctl};
 use holdfast_tests::{CTL_TIMEOUTS, holdfast_only, outcome};
 use std::process::Command;
 
@@ -11,7 +11,7 @@ const ROOT: &str = "acme/client";
 /// A server with the tenant `acme`.
 struct Acme<'a> {
     site: &'a Site,
-    server: Secured<'a>,
+    server: TlsServer<'a>,
 }
 
 impl<'a> Acme<'a> {
@@ -19,7 +19,7 @@ impl<'a> Acme<'a> {
         site.client("root").write(&site.path(""), PLATFORM).unwrap();
         let server = site.strict(&[]);
         let acme = Acme { site, server };
-        acme.says(PLATFORM, &format!("tenant create acme --out=acme {flags}"));
+        acme.run_ok(PLATFORM, &format!("tenant create acme --out=acme {flags}"));
         acme
     }
 
@@ -38,31 +38,35 @@ impl<'a> Acme<'a> {
     }
 
     #[track_caller]
-    fn says(&self, caller: &str, arguments: &str) -> String {
+    fn run_ok(&self, caller: &str, arguments: &str) -> String {
         self.run(caller, arguments).expect(arguments)
     }
 
     #[track_caller]
     fn refuses(&self, caller: &str, arguments: &str, parts: &[&str]) {
-        let said = self.run(caller, arguments).expect_err(arguments);
+        let output = self.run(caller, arguments).expect_err(arguments);
         for part in parts {
-            assert!(said.contains(part), "{arguments}: no {part:?} in {said}");
+            assert!(
+                output.contains(part),
+                "{arguments}: no {part:?} in {output}"
+            );
         }
     }
 
     /// Creates a user with a role, and returns it as a caller.
     fn user(&self, name: &str, role: &str) -> String {
-        self.says(ROOT, &format!("user add {name} --no-password"));
-        self.says(ROOT, &format!("user grant-role {name} {role}"));
-        self.says(
+        self.run_ok(ROOT, &format!("user add {name} --no-password"));
+        self.run_ok(ROOT, &format!("user grant-role {name} {role}"));
+        self.run_ok(
             ROOT,
             &format!("cert create-client --tenant=acme --user={name} --out=acme"),
         );
         format!("acme/client-{name}")
     }
 
+    /// Creates a certificate of `acme` that names no user, and returns it as a caller.
     fn anyone(&self) -> &'static str {
-        self.says(
+        self.run_ok(
             ROOT,
             "cert create-client --tenant=acme --no-user --out=acme",
         );
@@ -76,8 +80,8 @@ fn a_tenants_certificate_without_a_user_permits_a_login() {
     let site = Site::new();
     let acme = Acme::create(&site, "");
     let anyone = acme.anyone();
-    acme.says(ROOT, "user add alice:long-enough-password");
-    acme.says(anyone, "--user=alice:long-enough-password user get alice");
+    acme.run_ok(ROOT, "user add alice:long-enough-password");
+    acme.run_ok(anyone, "--user=alice:long-enough-password user get alice");
     acme.refuses(anyone, "user get alice", &["user name is empty"]);
 }
 
@@ -104,7 +108,7 @@ fn a_denial_names_the_missing_permission() {
     holdfast_only!();
     let site = Site::new();
     let acme = Acme::create(&site, "");
-    acme.says(ROOT, "role add app");
+    acme.run_ok(ROOT, "role add app");
     let alice = acme.user("alice", "app");
     for (command, reason) in [
         ("put x 1", "alice lacks the permission to write \"x\""),
@@ -122,7 +126,7 @@ fn a_refusal_says_whose_limit_is_reached() {
     let site = Site::new();
     let acme = Acme::create(&site, "--limit=bytes=8Ki,keys=1,value-bytes=1k,leases=0");
     let put = |bytes: usize| format!("put a {}", "v".repeat(bytes));
-    acme.says(ROOT, "put a 1 --max-request-bytes=1Ki --max-recv-bytes=1M");
+    acme.run_ok(ROOT, "put a 1 --max-request-bytes=1Ki --max-recv-bytes=1M");
     for (command, limit) in [
         ("put b 1", "keys=1"),
         (put(1001).as_str(), "value-bytes=1000"),
@@ -132,7 +136,7 @@ fn a_refusal_says_whose_limit_is_reached() {
         acme.refuses(ROOT, command, &[&reason, "tenant update"]);
     }
     let alice = acme.user("alice", "root");
-    acme.says(ROOT, "user limit alice quota-bytes=0.5Ki");
+    acme.run_ok(ROOT, "user limit alice quota-bytes=0.5Ki");
     let of_user = ["user alice holds 0 of 512 bytes", "user limit"];
     acme.refuses(&alice, &put(600), &of_user);
     // The first put raises the alarm, which refuses the second.
@@ -151,9 +155,9 @@ fn adding_root_says_what_to_do_instead() {
     for command in ["role add root", "role add holdfast:backup"] {
         acme.refuses(ROOT, command, &["Leave this step out", "grant-role"]);
     }
-    acme.says(ROOT, "role add app");
-    let said = acme.run(ROOT, "role add app").unwrap_err();
-    assert!(said.ends_with("role name already exists\n"), "{said}");
+    acme.run_ok(ROOT, "role add app");
+    let output = acme.run(ROOT, "role add app").unwrap_err();
+    assert!(output.ends_with("role name already exists\n"), "{output}");
 }
 
 #[test]
@@ -162,16 +166,16 @@ fn the_user_of_an_api_server_uses_all_keys_but_cannot_change_access() {
     let site = Site::new();
     let acme = Acme::create(&site, "--limit=user-quota-bytes=1");
     let api_server = "acme/client-kube-apiserver";
-    let granted = acme.says(api_server, "lease grant 900");
+    let granted = acme.run_ok(api_server, "lease grant 900");
     let lease = granted.split(' ').nth(1).unwrap();
-    acme.says(api_server, &format!("put /registry/a 1 --lease={lease}"));
+    acme.run_ok(api_server, &format!("put /registry/a 1 --lease={lease}"));
     for command in [
         "put compact_rev_key 2",
         "compaction 2",
         "get / --prefix",
         "endpoint status",
     ] {
-        acme.says(api_server, command);
+        acme.run_ok(api_server, command);
     }
     for command in [
         "user add other --no-password",
@@ -181,12 +185,17 @@ fn the_user_of_an_api_server_uses_all_keys_but_cannot_change_access() {
     ] {
         acme.refuses(api_server, command, &["permission denied"]);
     }
-    assert!(!acme.says(PLATFORM, "user list").contains("kube-apiserver"));
+    assert!(
+        !acme
+            .run_ok(PLATFORM, "user list")
+            .contains("kube-apiserver")
+    );
 
-    acme.says(ROOT, "snapshot save a.db");
-    acme.says(ROOT, "tenant rollback acme --snapshot=a.db --with-users");
-    acme.says(api_server, "put /registry/b 1");
-    acme.says(api_server, "defrag");
+    // The user keeps its permissions in a rollback.
+    acme.run_ok(ROOT, "snapshot save a.db");
+    acme.run_ok(ROOT, "tenant rollback acme --snapshot=a.db --with-users");
+    acme.run_ok(api_server, "put /registry/b 1");
+    acme.run_ok(api_server, "defrag");
 }
 
 #[test]
@@ -194,7 +203,7 @@ fn the_commands_of_a_job_need_only_its_built_in_role() {
     holdfast_only!();
     let site = Site::new();
     let acme = Acme::create(&site, "");
-    acme.says(ROOT, "put a 1");
+    acme.run_ok(ROOT, "put a 1");
     for (duty, commands) in [
         ("backup", "snapshot save a.db,endpoint hashkv"),
         (
@@ -208,7 +217,7 @@ fn the_commands_of_a_job_need_only_its_built_in_role() {
     ] {
         let job = acme.user(duty, &format!("holdfast:{duty}"));
         for command in commands.split(',') {
-            acme.says(&job, command);
+            acme.run_ok(&job, command);
         }
         acme.refuses(&job, "get a", &["permission denied"]);
     }
@@ -221,10 +230,10 @@ fn the_platforms_monitoring_user_sees_the_alarms_of_tenants() {
     let acme = Acme::create(&site, "--limit=bytes=1k");
     acme.refuses(ROOT, &format!("put a {}", "v".repeat(1000)), &["NOSPACE"]);
     site.client("job").write(&site.path(""), "job").unwrap();
-    acme.says(PLATFORM, "user add job --no-password");
-    acme.says(PLATFORM, "user grant-role job holdfast:monitoring");
-    assert!(acme.says("job", "tenant list").contains("NOSPACE"));
-    assert!(acme.says("job", "tenant usage").contains("acme"));
-    acme.says("job", "top --once");
+    acme.run_ok(PLATFORM, "user add job --no-password");
+    acme.run_ok(PLATFORM, "user grant-role job holdfast:monitoring");
+    assert!(acme.run_ok("job", "tenant list").contains("NOSPACE"));
+    assert!(acme.run_ok("job", "tenant usage").contains("acme"));
+    acme.run_ok("job", "top --once");
     acme.refuses("job", "alarm list", &["acme"]);
 }

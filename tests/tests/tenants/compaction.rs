@@ -1,6 +1,6 @@
 //! Tenants take turns when compacted rows are removed, and each has its own automatic compaction.
 
-use super::{create, limits::limit, look, tenants};
+use super::{create, get_tenant, limits::limit, tenants};
 use holdfast_proto::{
     admin::TenantDeleteRequest,
     etcdserverpb::{CompactionRequest, RangeRequest},
@@ -30,7 +30,7 @@ async fn a_compaction_waits_neither_for_another_tenants_nor_for_a_purge() {
         "--compaction-sleep-interval=100ms",
     ]);
     let admin = server.root().await;
-    // The rows of each take about a minute.
+    // With these flags, removing the rows of either tenant takes about a minute.
     for name in ["compacted", "deleted"] {
         let root = create(&admin, name).await.raw(&server, "root").await;
         for _ in 0..6 {
@@ -84,7 +84,7 @@ async fn a_tenants_own_retention_precedes_the_default_and_the_flags() {
     let never = create(&admin, "never").await.raw(&server, "root").await;
     let short = create(&admin, "short").await.raw(&server, "root").await;
     limit(&admin, "short", &[(LIMIT, 2)]).await.unwrap();
-    assert_eq!(look(&admin, "short").await.unwrap().limits[LIMIT], 2);
+    assert_eq!(get_tenant(&admin, "short").await.unwrap().limits[LIMIT], 2);
     for raw in [&never, &short, &admin] {
         raw.put(put("k", "old")).await.unwrap();
         raw.put(put("k", "new")).await.unwrap();

@@ -1,6 +1,7 @@
-//! What one user takes of the server leaves room for the others, and administrators can see it.
+//! One user cannot exhaust the server's watches, connections or memory, and administrators can see
+//! each user's usage.
 
-use super::{Owner, create, look, tenants};
+use super::{Owner, create, get_tenant, tenants};
 use futures::future::join_all;
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::authpb::permission::Type::Readwrite;
@@ -12,16 +13,16 @@ use holdfast_proto::etcdserverpb::{
 };
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, denied, eventually,
-    security::{Secured, Site},
+    security::{Site, TlsServer},
     watch_key, watch_prefix,
-    wire::{Against, IntoOp, always, cmp, del, get, in_groups, put, put_leased, range, txn},
+    wire::{CompareOperand, IntoOp, always, cmp, del, get, in_groups, put, put_leased, range, txn},
 };
 use tonic::{Code, Status};
 
 const SMALL_BUDGET: &str = "--memory-budget-bytes=16777216";
 
 /// Adds a user who may use all keys from `k` on, and connects as that user.
-pub(super) async fn user(server: &Secured<'_>, owner: &Owner, root: &Raw, name: &str) -> Raw {
+pub(super) async fn user(server: &TlsServer<'_>, owner: &Owner, root: &Raw, name: &str) -> Raw {
     root.user_add_without_password(name).await.unwrap();
     root.role_add(name).await.unwrap();
     root.role_set(name, &[(Readwrite, "k", "z")]).await;
@@ -73,6 +74,7 @@ async fn one_user_cannot_take_all_watches_and_top_shows_who_tried() {
         watch.events(1).await;
     }
 
+    // The platform and Alice's tenant see her usage. Another tenant and an ordinary user do not.
     for raw in [&admin, &root] {
         let first = &top(raw).await.unwrap().accounts[0];
         assert_eq!(
@@ -98,7 +100,7 @@ async fn one_user_cannot_take_all_watches_and_top_shows_who_tried() {
     eventually(PATIENCE, "the release of all memory", is_free).await;
 }
 
-/// Writes until the limit of units refuses it.
+/// Writes until the rate limit refuses a write. The error must name the account `whose`.
 async fn exceed(raw: &Raw, whose: &str) {
     let value = "v".repeat(500_000);
     let write = || async { raw.put(put("k", &value)).await.err() };
@@ -115,7 +117,7 @@ async fn exceed(raw: &Raw, whose: &str) {
 }
 
 #[tokio::test]
-async fn units_per_second_stop_only_whoever_uses_them_up() {
+async fn a_limit_of_units_per_second_refuses_only_the_account_that_exceeds_it() {
     let site = Site::new();
     let server = site.strict(&[]);
     let admin = server.root().await;
@@ -133,8 +135,9 @@ async fn units_per_second_stop_only_whoever_uses_them_up() {
     client.set_user_limits(request.clone()).await.unwrap();
     exceed(&alice, "user alice").await;
     bob.put(put("k", &"v".repeat(500_000))).await.unwrap();
-    assert!(look(&admin, "a").await.unwrap().usage.unwrap().units > 5_000);
+    assert!(get_tenant(&admin, "a").await.unwrap().usage.unwrap().units > 5_000);
 
+    // At the tenant's limit, users that have used little are still served.
     let update = pb::TenantUpdateRequest {
         name: "a".to_owned(),
         limits: limits(),
@@ -253,7 +256,7 @@ async fn the_lease_of_another_user_is_not_checked_key_by_key() {
         let puts = (first..first + 100).map(|n| put_leased(&format!("k{n}"), "", 1).op());
         root.txn(always(puts.collect())).await.unwrap();
     }
-    let units = async || look(&admin, "a").await.unwrap().usage.unwrap().units as usize;
+    let units = async || get_tenant(&admin, "a").await.unwrap().usage.unwrap().units as usize;
 
     let before = units().await;
     assert_eq!(alice.keep_alive(1).await.unwrap(), 600);
@@ -281,12 +284,14 @@ async fn reads_and_compares_in_writes_are_refused_only_beyond_their_limits() {
         let puts = (first..first + 100).map(|n| put(&format!("k{n}"), "").op());
         root.txn(always(puts.collect())).await.unwrap();
     }
+    // Alice sends a transaction with `reads` and a put, right after a write of Bob.
     let write_and = async |reads: Vec<RangeRequest>| {
         bob.put(put("m", "")).await?;
         let steps = reads.into_iter().map(IntoOp::op);
         alice.txn(in_groups(steps.chain([put("m", "").op()]))).await
     };
 
+    // etcd's lock recipe finds a lock's owner with this read.
     let owner_of_lock = RangeRequest {
         limit: 1,
         sort_order: SortOrder::Ascend.into(),
@@ -309,7 +314,7 @@ async fn reads_and_compares_in_writes_are_refused_only_beyond_their_limits() {
 
     let are_empty = Compare {
         range_end: "l".into(),
-        ..cmp("k", CompareResult::Equal, Against::Value("".into()))
+        ..cmp("k", CompareResult::Equal, CompareOperand::Value("".into()))
     };
     let guarded = txn(vec![are_empty], vec![put("m", "").op()], vec![]);
     assert!(alice.txn(guarded).await.unwrap().succeeded);

@@ -1,14 +1,20 @@
 //! Tenants that are chosen by the host name to which a client connects (`--tenant-domain`).
 
 use super::{Owner, create, own, set_cas, tenants, uri};
+use crate::security::oidc::provider::{Provider, claims};
 use holdfast_certs::{Issued, testing::TestLeaf};
 use holdfast_proto::admin as pb;
 use holdfast_tests::{
-    Kind, PATIENCE, Raw, RawWatch, bad_token, denied, eventually, refused,
-    security::{AuditFile, Dial, Secured, Site, ask, get as page, holdfastctl, sample},
+    Kind, PATIENCE, Raw, RawWatch,
+    access::{merging, trusting},
+    bad_token, denied, eventually, fails, refused,
+    security::{
+        AuditFile, Dial, Site, TlsServer, ask, get as page, holdfastctl, jwt::with, sample,
+    },
     soon, unidentified, watch_key,
     wire::{get, put},
 };
+use serde_json::json;
 use tonic::{Code, Status};
 
 const DOMAIN: &str = "--tenant-domain=etcd.example.com";
@@ -24,18 +30,18 @@ fn site() -> Site {
 }
 
 /// How a client with the certificate `shown` connects to a host name.
-fn dial(site: &Site, server: &Secured<'_>, shown: Option<&Issued>, host: &str) -> Dial {
+fn dial(site: &Site, server: &TlsServer<'_>, shown: Option<&Issued>, host: &str) -> Dial {
     Dial::tls(server.port, site.tls(shown, "h2")).to(host)
 }
 
 /// A client whose certificate names nobody, at the host name of a tenant.
-async fn at(site: &Site, server: &Secured<'_>, tenant: &str) -> Raw {
+async fn at(site: &Site, server: &TlsServer<'_>, tenant: &str) -> Raw {
     let dial = dial(site, server, Some(&site.nobody()), &host(tenant));
     dial.raw().await.unwrap()
 }
 
 /// Creates a tenant, and waits until its client certificates are accepted.
-async fn create_ready(server: &Secured<'_>, admin: &Raw, name: &str) -> Owner {
+async fn create_ready(server: &TlsServer<'_>, admin: &Raw, name: &str) -> Owner {
     let owner = create(admin, name).await;
     eventually(PATIENCE, "the tenant's CA", async || {
         let is_unknown = owner.is_unknown(server).await.is_some();
@@ -46,7 +52,7 @@ async fn create_ready(server: &Secured<'_>, admin: &Raw, name: &str) -> Owner {
 }
 
 /// Creates a tenant whose user `u` has a password and may use all keys.
-async fn create_with_user(server: &Secured<'_>, admin: &Raw, name: &str) -> (Owner, Raw) {
+async fn create_with_user(server: &TlsServer<'_>, admin: &Raw, name: &str) -> (Owner, Raw) {
     let owner = create_ready(server, admin, name).await;
     let root = owner.raw(server, "root").await;
     root.user_add("u", PASSWORD).await.unwrap();
@@ -80,9 +86,10 @@ async fn login(
     soon("a login", Box::pin(client)).await
 }
 
-/// With a client certificate that names nobody, and on a server that requires none.
+/// The client first has a certificate without a user. Then the server restarts, and requires no
+/// certificate.
 #[tokio::test]
-async fn a_host_name_and_a_password_are_enough() {
+async fn a_host_name_and_a_password_select_and_authenticate_a_tenants_user() {
     let site = site();
     let mut server = site.strict(&[DOMAIN]);
     let admin = server.root().await;
@@ -151,7 +158,8 @@ async fn a_certificate_of_the_platform_is_no_user_of_a_tenant() {
     raw.raw().await.unwrap().user_list().await.unwrap();
 }
 
-/// Certificates of each kind at each kind of host name. The value of a key tells the tenant.
+/// Tries each kind of certificate at each kind of host name. The key `tenant` shows which tenant a
+/// client has reached.
 #[tokio::test]
 async fn certificate_and_host_name_must_agree() {
     let site = site();
@@ -174,6 +182,7 @@ async fn certificate_and_host_name_must_agree() {
         "127.0.0.1".to_owned(),
     ];
     let none = None;
+    // For each certificate: the tenant that it reaches at each of `hosts`, or `none` if refused.
     for (shown, expected) in [
         (
             a.client("root"),
@@ -234,7 +243,7 @@ async fn certificate_and_host_name_must_agree() {
     }
 }
 
-/// Also if a request comes on a connection that a proxy uses for several host names.
+/// A proxy may use one connection for several host names, so each request is checked.
 #[tokio::test]
 async fn requests_for_the_host_name_of_another_tenant_are_refused() {
     let site = site();
@@ -245,6 +254,7 @@ async fn requests_for_the_host_name_of_another_tenant_are_refused() {
     let (of_a, of_platform) = (a.client("root"), site.client("root"));
     let misdirected =
         "etcdserver: the request's host name belongs to another tenant than its connection";
+    // The client certificate, the TLS server name, the request's authority, and the result.
     for (shown, to, authority, is_served) in [
         (&of_a, host("a"), "a.etcd.example.com:2379", true),
         (&of_a, host("a"), "A.etcd.EXAMPLE.com.", true),
@@ -270,16 +280,16 @@ async fn requests_for_the_host_name_of_another_tenant_are_refused() {
         ),
     ] {
         let raw = dial(&site, &server, Some(shown), &to);
-        let answer = raw
+        let response = raw
             .raw_for(authority)
             .await
             .unwrap()
             .put(put("k", "v"))
             .await;
         if is_served {
-            answer.unwrap();
+            response.unwrap();
         } else {
-            refused(answer, Code::InvalidArgument, misdirected);
+            refused(response, Code::InvalidArgument, misdirected);
         }
         let http = Dial::tls(server.port, site.tls(Some(shown), "http/1.1")).to(&to);
         let health = ask(&http, "GET", "/health", &[("Host", authority)])
@@ -291,7 +301,7 @@ async fn requests_for_the_host_name_of_another_tenant_are_refused() {
     }
 }
 
-/// Users of the same name and password in two tenants.
+/// Several tenants have a user with the same name and password.
 #[tokio::test]
 async fn a_token_of_a_host_name_is_valid_in_its_tenant_only() {
     let site = site();
@@ -313,7 +323,7 @@ async fn a_token_of_a_host_name_is_valid_in_its_tenant_only() {
     bad_token(nowhere.with_token(&token).range(get("k")).await);
 }
 
-/// The old host name then is that of no tenant, or of another one.
+/// After a rename, the old host name belongs to no tenant, or to another tenant.
 #[tokio::test]
 async fn connections_to_the_host_name_of_a_renamed_tenant_end() {
     let site = site();
@@ -323,11 +333,7 @@ async fn connections_to_the_host_name_of_a_renamed_tenant_end() {
     let user = at(&site, &server, "old").await;
     let user = user.login("u", PASSWORD).await.unwrap();
     user.put(put("k", "v")).await.unwrap();
-    let rename = pb::TenantRenameRequest {
-        name: "old".to_owned(),
-        new_name: "new".to_owned(),
-    };
-    tenants(&admin).tenant_rename(rename).await.unwrap();
+    rename(&admin, "old", "new").await.unwrap();
     eventually(PATIENCE, "the end of the connection", async || {
         user.range(get("k")).await.err()
     })
@@ -348,6 +354,84 @@ async fn connections_to_the_host_name_of_a_renamed_tenant_end() {
     other.authenticate("u", PASSWORD).await.unwrap_err();
 }
 
+async fn rename(admin: &Raw, name: &str, new_name: &str) -> Result<(), Status> {
+    let request = pb::TenantRenameRequest {
+        name: name.to_owned(),
+        new_name: new_name.to_owned(),
+    };
+    tenants(admin).tenant_rename(request).await.map(drop)
+}
+
+/// The platform's administrator gives his own tenant the victim's issuer, user and name.
+#[tokio::test]
+async fn swapped_names_capture_no_client_with_a_token_or_password() {
+    let (provider, site) = (Provider::start().await, site());
+    let [origins, ca_file] = provider.flags();
+    let server = site.strict(&[DOMAIN, &origins, &ca_file]);
+    let (admin, url) = (server.root().await, provider.add("corp"));
+    let trust = async |root: &Raw, audience: &str, require_uid| {
+        let mut spec = trusting("corp", &url);
+        spec.issuers[0].audience = audience.to_owned();
+        spec.issuers[0].require_uid = require_uid;
+        root.access_apply(merging(spec)).await
+    };
+    let write = async |label: &str, audience: &str| {
+        let claims = with(&claims(&url), json!({ "aud": audience }));
+        let token = provider
+            .key
+            .sign(&json!({ "alg": "EdDSA", "kid": "known" }), &claims);
+        let client = at(&site, &server, label).await.with_token(&token);
+        client.put(put("a", "secret")).await
+    };
+    let (victim, _) = create_with_user(&server, &admin, "bank").await;
+    let attacker = create_ready(&server, &admin, "trap").await;
+    rename(&admin, "bank", "former").await.unwrap();
+    rename(&admin, "trap", "bank").await.unwrap();
+    let victim = victim.raw(&server, "root").await;
+    let attacker = attacker.raw(&server, "root").await;
+    for root in [&victim, &attacker] {
+        trust(root, "shared", None).await.unwrap();
+    }
+    // A client of the victim now reaches the attacker. A token whose audience has no UID is refused
+    // there, and the attacker cannot turn that rule off.
+    bad_token(write("bank", "shared").await);
+    fails(
+        trust(&attacker, "shared", Some(false)).await,
+        Code::InvalidArgument,
+    );
+    attacker.user_add("u", "a guessed password").await.unwrap();
+    let misled = at(&site, &server, "bank").await;
+    fails(
+        misled.authenticate("u", PASSWORD).await,
+        Code::InvalidArgument,
+    );
+
+    // The host name with the UID still reaches the victim, and no tenant's name may look like a
+    // UID.
+    let pb::Tenant { uid, host_name, .. } = own(&victim).await;
+    assert_eq!(host_name, host(&uid));
+    write(&uid, "shared").await.unwrap();
+    at(&site, &server, &uid)
+        .await
+        .authenticate("u", PASSWORD)
+        .await
+        .unwrap();
+    fails(
+        rename(&admin, "bank", &"a".repeat(32)).await,
+        Code::InvalidArgument,
+    );
+
+    // An audience with the UID also works at the tenant's name. No other tenant can claim it.
+    let audience = format!("holdfast-{uid}");
+    trust(&victim, &audience, None).await.unwrap();
+    write("former", &audience).await.unwrap();
+    for root in [&attacker, &admin] {
+        fails(trust(root, &audience, None).await, Code::InvalidArgument);
+    }
+    bad_token(write("bank", &audience).await);
+    assert_eq!(attacker.range(get("a")).await.unwrap().count, 0);
+}
+
 /// A tenant without authentication is open to those whose certificate names it, not to everyone who
 /// knows its host name.
 #[tokio::test]
@@ -360,21 +444,21 @@ async fn a_host_name_opens_no_tenant_without_authentication() {
     root.user_grant_role("u", "root").await.unwrap();
     let anyone = at(&site, &server, "a").await;
     let user = anyone.login("u", PASSWORD).await.unwrap();
-    let closed = |answer: Result<(), Status>| {
+    let closed = |response: Result<(), Status>| {
         refused(
-            answer,
+            response,
             Code::PermissionDenied,
             "etcdserver: permission denied: without authentication, a tenant is open only to clients with a certificate that names it",
         );
     };
-    // It would lock itself out.
+    // This user would lock itself out.
     closed(user.disable_auth().await.map(drop));
     let mut watch = RawWatch::open(&user);
     watch.create(watch_key("other")).await;
     root.disable_auth().await.unwrap();
     let certified = a.raw(&server, "anyone").await;
     certified.put(put("k", "w")).await.unwrap();
-    // On a stream that is already open.
+    // A new watch is refused even on a stream that is already open.
     watch.request(watch_key("k")).await;
     closed(watch.message().await.map(drop));
     for raw in [&anyone, &user] {
@@ -387,7 +471,7 @@ async fn a_host_name_opens_no_tenant_without_authentication() {
     assert_eq!(user.range(get("k")).await.unwrap().kvs[0].value, "w");
 }
 
-/// Nobody can fill the log by trying host names.
+/// A client must not be able to flood the log by trying host names.
 #[tokio::test]
 async fn unknown_host_names_cost_few_lines_in_the_log() {
     let site = site();
@@ -410,7 +494,7 @@ async fn unknown_host_names_cost_few_lines_in_the_log() {
 
 /// The recovery socket, whose clients are root of `default`.
 #[tokio::test]
-async fn the_recovery_socket_is_of_the_default_tenant() {
+async fn the_recovery_socket_serves_the_default_tenant() {
     let site = site();
     let server = site.strict(&[DOMAIN]);
     let folder = server.server.data_dir();
@@ -429,7 +513,7 @@ async fn the_recovery_socket_is_of_the_default_tenant() {
     assert!(listed.contains("default"), "{listed}");
 }
 
-/// Also on streams that are open already.
+/// Without authentication, a tenant serves only clients whose certificate names that tenant.
 #[tokio::test]
 async fn a_watch_by_host_name_ends_when_authentication_is_switched_off() {
     let site = site();
@@ -444,7 +528,7 @@ async fn a_watch_by_host_name_ends_when_authentication_is_switched_off() {
     assert_eq!(ended.unwrap_err().code(), Code::PermissionDenied);
 }
 
-/// A password makes a client one of the tenant.
+/// A connection counts for the tenant only after its client has logged in.
 #[tokio::test]
 async fn connections_by_host_name_count_once_they_are_authenticated() {
     let site = site();

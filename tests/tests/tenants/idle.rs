@@ -1,11 +1,11 @@
 //! The indexes of idle tenants leave the memory, and no client notices.
 
-use super::{create, look};
+use super::{create, get_tenant};
 use futures::future::join_all;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, eventually,
-    security::{Secured, Site, sample},
+    security::{Site, TlsServer, sample},
     watch_key,
     wire::{IntoOp, always, everything, get, put, put_leased, values},
 };
@@ -28,13 +28,13 @@ async fn fill(raw: &Raw) {
     }
 }
 
-async fn metric(site: &Site, server: &Secured<'_>, name: &str) -> f64 {
+async fn metric(site: &Site, server: &TlsServer<'_>, name: &str) -> f64 {
     let page = server.page(Some(&site.client("root")), "/metrics").await;
     sample(page.unwrap().body(), &format!("holdfast_index_{name}")).unwrap()
 }
 
 #[tokio::test]
-async fn idle_tenants_are_unloaded_and_answer_as_before() {
+async fn idle_tenants_are_unloaded_and_respond_as_before() {
     let site = Site::new();
     let mut server = site.strict(&["--memory-budget-bytes=16777216"]);
     let admin = server.root().await;
@@ -47,7 +47,8 @@ async fn idle_tenants_are_unloaded_and_answer_as_before() {
         fill(&owner.raw(&server, "root").await).await;
         owners.push(owner);
     }
-    // Empty tenants stay loaded. With them, a measurement from before the last write has too few.
+    // Empty tenants stay loaded. Five of them, with `default`, raise the expected number of loaded
+    // tenants above that of any measurement from before the last write.
     for n in 0..4 {
         create(&admin, &format!("empty{n}")).await;
     }
@@ -60,7 +61,7 @@ async fn idle_tenants_are_unloaded_and_answer_as_before() {
 
     // None of this loads an index.
     let idle = owners[0].raw(&server, "root").await;
-    let usage = look(&admin, "t1").await.unwrap().usage.unwrap();
+    let usage = get_tenant(&admin, "t1").await.unwrap().usage.unwrap();
     assert_eq!(usage.keys, LONG_KEYS + 1);
     assert_eq!(idle.keep_alive(1).await.unwrap(), 600);
     let hash = watched.hash_kv(0).await.unwrap().hash;
@@ -68,11 +69,14 @@ async fn idle_tenants_are_unloaded_and_answer_as_before() {
     let expected = watched.range(everything()).await.unwrap().kvs;
     assert_eq!(metric(&site, &server, "loads_total").await, 0.0);
 
+    // Concurrent reads load the index once.
     for read in join_all((0..8).map(|_| idle.range(everything()))).await {
         assert!(read.unwrap().kvs == expected);
     }
     assert_eq!(metric(&site, &server, "loads_total").await, 1.0);
 
+    // After a restart, the last tenants stay unloaded until they are used. One of them gets a lease
+    // of Alice, for the check at the end.
     let owner = &owners[owners.len() - 2];
     let root = owner.raw(&server, "root").await;
     root.user_add_without_password("alice").await.unwrap();

@@ -1,18 +1,18 @@
 //! What one tenant does is not seen in another one.
 
-use super::{create, look, set_cas, tenants, uri};
+use super::{create, get_tenant, set_cas, tenants, uri};
 use holdfast_certs::testing::TestLeaf;
 use holdfast_proto::{admin, etcdserverpb as pb};
 use holdfast_tests::{
-    denied,
+    denied, fails,
     security::{Site, snapshot},
     wire::{everything, get, put},
 };
 use tonic::Code;
 
-/// Equal names, keys, users, leases and revisions do not meet.
+/// Both tenants use the same keys, user names, lease ids and revisions.
 #[tokio::test]
-async fn two_tenants_are_two_etcds() {
+async fn two_tenants_share_no_keys_users_leases_or_revisions() {
     let site = Site::new();
     let server = site.strict(&[&site.backup_key()]);
     let admin = server.root().await;
@@ -30,7 +30,8 @@ async fn two_tenants_are_two_etcds() {
     a_root.compact(5).await.unwrap();
     a_root.revoke(7).await.unwrap();
     let status = b_root.status().await.unwrap();
-    // The log's index would count the writes of all.
+    // A tenant sees its revision as the raft index. The real index would reveal other tenants'
+    // writes.
     assert_eq!((status.raft_index, status.raft_applied_index), (2, 2));
     assert_eq!(status.header.unwrap().revision, 2);
     assert_eq!(b_root.leases().await.unwrap(), [7]);
@@ -40,7 +41,8 @@ async fn two_tenants_are_two_etcds() {
     assert_eq!(b_root.compact(2).await.unwrap().header.unwrap().revision, 2);
     let hashes = [&a_root, &b_root, &admin].map(|root| root.hash_kv(2));
     let [of_a, of_b, of_default] = hashes;
-    assert!(of_a.await.is_err(), "revision 2 is compacted there");
+    // Tenant `a` has compacted revision 2.
+    fails(of_a.await, Code::OutOfRange);
     assert_ne!(of_b.await.unwrap().hash, of_default.await.unwrap().hash);
     // Neither has the other's data, even in a snapshot.
     let whole = snapshot(&b_root).await;
@@ -53,7 +55,7 @@ async fn two_tenants_are_two_etcds() {
 
 /// Root of a tenant has no rights over the platform, and users of one tenant are unknown in others.
 #[tokio::test]
-async fn a_tenants_root_is_root_only_there() {
+async fn a_tenants_root_has_no_rights_outside_its_tenant() {
     let site = Site::new();
     let server = site.strict(&[]);
     let admin = server.root().await;
@@ -74,6 +76,7 @@ async fn a_tenants_root_is_root_only_there() {
         .unwrap();
     denied(b.raw(&server, "alice").await.range(get("k")).await);
 
+    // The tenant's root sees no peer URLs, and manages neither members nor tenants.
     let members = a_root
         .cluster
         .clone()
@@ -143,6 +146,7 @@ async fn a_token_is_valid_in_one_tenant() {
         tokens.push(nobody.authenticate("u", "the same password").await.unwrap());
     }
     let [of_a, of_b] = [a.raw(&server, "").await, b.raw(&server, "").await];
+    // In its own tenant the token is valid, and only the permission is missing.
     denied(of_a.with_token(&tokens[0]).range(get("k")).await);
     for (raw, token) in [(&of_a, &tokens[1]), (&of_b, &tokens[0])] {
         holdfast_tests::bad_token(raw.with_token(token).range(get("k")).await);
@@ -165,12 +169,13 @@ async fn a_certificate_that_names_two_tenants_is_refused() {
     let admin = server.root().await;
     let (a, _b) = (create(&admin, "a").await, create(&admin, "b").await);
     let (a_uid, b_uid) = (
-        look(&admin, "a").await.unwrap().uid,
-        look(&admin, "b").await.unwrap().uid,
+        get_tenant(&admin, "a").await.unwrap().uid,
+        get_tenant(&admin, "b").await.unwrap().uid,
     );
     set_cas(&a.raw(&server, "root").await, &[&a.ca], None, true)
         .await
         .unwrap();
+    // The revision of a put shows which tenant the client has reached. `None` is a refusal.
     for (issued, revision) in [
         (a.ca.issue(&uri(&a_uid)).unwrap(), Some(2)),
         (a.ca.issue(&uri(&b_uid)).unwrap(), None),
@@ -179,16 +184,16 @@ async fn a_certificate_that_names_two_tenants_is_refused() {
         (site.issue(&uri("default")), Some(2)),
         (site.issue(&uri("c")), None),
     ] {
-        let answer = match server.try_raw(Some(&issued)).await {
+        let response = match server.try_raw(Some(&issued)).await {
             Ok(raw) => raw.put(put("k", "v")).await.ok(),
             Err(_) => None,
         };
-        let found = answer.map(|answer| answer.header.unwrap().revision);
+        let found = response.map(|response| response.header.unwrap().revision);
         assert_eq!(found, revision, "{issued:?}");
     }
 }
 
-/// Its intermediates can have any name, also that of the platform's CA.
+/// A tenant's CA can give an intermediate CA any name, including that of the platform's CA.
 #[tokio::test]
 async fn a_tenants_ca_issues_no_certificates_of_the_platform() {
     let site = Site::new();

@@ -13,8 +13,8 @@ use holdfast_tests::{
     security::Site,
     watch_key,
     wire::{
-        Against, IntoOp, b, cmp, del, del_range, everything, get, keys, numbered, put, revision,
-        txn, values,
+        CompareOperand, IntoOp, b, cmp, del, del_range, everything, get, keys, numbered, put,
+        revision, txn, values,
     },
     within,
 };
@@ -126,7 +126,7 @@ async fn long_keys_are_written_watched_and_kept_across_a_restart() {
 async fn long_command(raw: &Raw) {
     let all = pb::Compare {
         range_end: b("l"),
-        ..cmp("k", CompareResult::Equal, Against::Value(b("v")))
+        ..cmp("k", CompareResult::Equal, CompareOperand::Value(b("v")))
     };
     let guarded = txn(vec![all; 2], vec![put("m", "").op()], vec![]);
     assert!(raw.txn(guarded).await.unwrap().succeeded);

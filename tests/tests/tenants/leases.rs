@@ -45,6 +45,7 @@ async fn no_user_and_no_tenant_takes_all_leases() {
     let text = "etcdserver: too many requests: user alice holds 125 of 125 leases";
     refused(grant(&alice, 0, TTL).await, Code::ResourceExhausted, text);
 
+    // Alice's leases still count after a restart, so the other tenant gets only a part of the rest.
     server.server.terminate();
     server.server.restart();
     let other = b.raw(&server, "root").await;
@@ -57,7 +58,7 @@ async fn no_user_and_no_tenant_takes_all_leases() {
     grant(&bob, 1, TTL).await.unwrap();
     bob.revoke(1).await.unwrap();
 
-    // Nothing stays counted.
+    // Ended leases no longer count.
     let root = a.raw(&server, "root").await;
     root.user_delete("alice").await.unwrap();
     let ended = async || root.leases().await.unwrap().is_empty().then_some(());
@@ -66,7 +67,7 @@ async fn no_user_and_no_tenant_takes_all_leases() {
 }
 
 #[tokio::test]
-async fn owners_take_turns_also_under_a_new_leader() {
+async fn lease_owners_take_turns_at_expiry_even_under_a_new_leader() {
     const LEASES: i64 = 3_000;
     const LOCK: i64 = LEASES + 1;
     let site = Site::new();
@@ -107,9 +108,12 @@ async fn owners_take_turns_also_under_a_new_leader() {
     root.alarm(corrupt(AlarmAction::Deactivate)).await.unwrap();
     let events = watch.events(2).await.into_iter();
     let deleted: Vec<_> = events.map(|event| event.kv.unwrap().key).collect();
+    // Bob's one lease has not waited behind the first quarter of Alice's leases.
     assert_eq!(deleted, ["/bob", "/alice"]);
 }
 
+/// A measurement that only prints its results: how long a restart takes, and how much the expiry of
+/// one user's leases delays the lock and the puts of another user.
 #[tokio::test]
 #[ignore = "tells how long it takes; run it with --release --nocapture, also with HOLDFAST_FULL=1"]
 async fn how_long_others_wait_for_very_many_leases() {
@@ -124,9 +128,9 @@ async fn how_long_others_wait_for_very_many_leases() {
         .unwrap();
     grant_many(&server.raw(&site.client("alice")).await, leases).await;
     server.server.kill();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     server.server.restart();
-    eprintln!("{leases} leases: ready after {:?}", begun.elapsed());
+    eprintln!("{leases} leases: ready after {:?}", started_at.elapsed());
     let root = server.root().await;
     for phase in ["calm", "expiry"] {
         grant(&root, -1, 2).await.unwrap();
@@ -137,9 +141,9 @@ async fn how_long_others_wait_for_very_many_leases() {
         }
         let mut times = Vec::new();
         while root.range(get("lock")).await.unwrap().count > 0 {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             root.put(put("k", "v")).await.unwrap();
-            times.push(begun.elapsed());
+            times.push(started_at.elapsed());
         }
         let late = end.elapsed();
         times.sort_unstable();

@@ -1,6 +1,8 @@
 //! Tenants are created, limited, suspended, renamed, deleted and restored while they are used.
 
-use super::{Owner, create, create_with, creation, is_served, look, set_cas, tenants, uri};
+use super::{
+    Owner, create, create_request, create_with, get_tenant, is_served, set_cas, tenants, uri,
+};
 use holdfast_proto::{admin as pb, etcdserverpb::LeaseGrantRequest};
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, denied, eventually, refused,
@@ -16,8 +18,8 @@ async fn set_mode(admin: &Raw, name: &str, mode: pb::TenantMode) -> Result<pb::T
         name: name.to_owned(),
         mode: mode as i32,
     };
-    let answer = tenants(admin).tenant_set_mode(request).await?.into_inner();
-    Ok(answer.tenant.unwrap())
+    let response = tenants(admin).tenant_set_mode(request).await?.into_inner();
+    Ok(response.tenant.unwrap())
 }
 
 async fn delete(admin: &Raw, name: &str, force: bool, grace: Option<i64>) -> Result<(), Status> {
@@ -52,20 +54,26 @@ async fn tenants_survive_a_restart() {
         .put(put("k", "v"))
         .await
         .unwrap();
+    // Names and CAs must be unique.
     refused(
         tenants(&admin)
-            .tenant_create(creation("a", &Owner::new().ca))
+            .tenant_create(create_request("a", &Owner::new().ca))
             .await,
         Code::AlreadyExists,
         "etcdserver: tenant already exists",
     );
     refused(
-        tenants(&admin).tenant_create(creation("b", &a.ca)).await,
+        tenants(&admin)
+            .tenant_create(create_request("b", &a.ca))
+            .await,
         Code::FailedPrecondition,
         "etcdserver: another tenant has this client CA",
     );
-    // Its owner would get the certificates of the platform's administrators.
-    let refused = tenants(&admin).tenant_create(creation("b", &site.ca)).await;
+    // A tenant with the platform's CA would receive the connections of the platform's
+    // administrators.
+    let refused = tenants(&admin)
+        .tenant_create(create_request("b", &site.ca))
+        .await;
     let refused = refused.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().contains("trusted-ca-file"), "{refused}");
@@ -73,7 +81,7 @@ async fn tenants_survive_a_restart() {
     server.server.restart();
     let found = a.raw(&server, "root").await.range(get("k")).await.unwrap();
     assert_eq!(found.kvs[0].value, "v");
-    let seen = look(&server.root().await, "a").await.unwrap();
+    let seen = get_tenant(&server.root().await, "a").await.unwrap();
     let usage = seen.usage.unwrap();
     assert_eq!((usage.keys, usage.revision, usage.users), (1, 2, 1));
 }
@@ -115,6 +123,7 @@ async fn each_tenant_has_its_own_quota_and_alarm() {
     assert!(b.status().await.unwrap().errors.is_empty());
     assert!(admin.status().await.unwrap().errors.is_empty());
     a.delete(holdfast_tests::wire::del("1")).await.unwrap();
+    // The error for a misspelled limit lists the known limits.
     let request = pb::TenantUpdateRequest {
         name: "a".to_owned(),
         limits: [("kees".to_owned(), 1)].into(),
@@ -146,7 +155,7 @@ async fn a_suspended_tenant_is_not_served() {
     let mut watch = RawWatch::open(&raw);
     watch.create(watch_key("k")).await;
     set_mode(&admin, "a", pb::TenantMode::Frozen).await.unwrap();
-    // Its connections end, and so do its watches.
+    // A frozen tenant's connections end, and so do its watches.
     eventually(PATIENCE, "the end", async || {
         raw.range(get("k")).await.err()
     })
@@ -171,8 +180,8 @@ async fn a_deleted_tenant_can_be_restored_until_its_data_is_removed() {
         "etcdserver: the tenant has keys",
     );
     delete(&admin, "a", true, None).await.unwrap();
-    assert!(look(&admin, "a").await.unwrap().purged_at_unix > 0);
-    denied_anyhow(raw.range(get("k")).await);
+    assert!(get_tenant(&admin, "a").await.unwrap().purged_at_unix > 0);
+    assert_denied_or_closed(raw.range(get("k")).await);
     let undelete = pb::TenantUndeleteRequest {
         name: "a".to_owned(),
     };
@@ -182,7 +191,7 @@ async fn a_deleted_tenant_can_be_restored_until_its_data_is_removed() {
 
     delete(&admin, "a", true, Some(0)).await.unwrap();
     eventually(PATIENCE, "the removal", async || {
-        look(&admin, "a").await.err()
+        get_tenant(&admin, "a").await.err()
     })
     .await;
     // Its CA is unknown now.
@@ -196,9 +205,9 @@ async fn a_deleted_tenant_can_be_restored_until_its_data_is_removed() {
     assert_eq!(raw.range(get("k")).await.unwrap().count, 0);
 }
 
-/// Either its connection ended, or the request was refused.
-fn denied_anyhow<T>(answer: Result<T, Status>) {
-    let status = answer.map(drop).unwrap_err();
+/// Asserts that the request was refused, or that its connection was closed.
+fn assert_denied_or_closed<T>(response: Result<T, Status>) {
+    let status = response.map(drop).unwrap_err();
     // The client's own errors about its connection have a source, and one of several codes.
     let has_ended = std::error::Error::source(&status).is_some();
     let codes = [Code::PermissionDenied, Code::Unavailable, Code::Unknown];
@@ -219,7 +228,7 @@ async fn a_reused_name_does_not_revive_old_certificates() {
         .tenant_create(without_ca.clone())
         .await
         .unwrap();
-    let old = site.issue(&uri(&look(&admin, "a").await.unwrap().uid));
+    let old = site.issue(&uri(&get_tenant(&admin, "a").await.unwrap().uid));
     server.raw(&old).await.put(put("k", "v")).await.unwrap();
     let rename = pb::TenantRenameRequest {
         name: "a".to_owned(),
@@ -246,13 +255,15 @@ async fn a_tenant_replaces_its_own_ca() {
     let next = Owner::new();
     let (old, new) = (&a.ca, &next.ca);
     denied(set_cas(&a.raw(&server, "u").await, &[new], None, false).await);
-    // Even a proof does not give it the CA of the platform or of another tenant, or one below them.
+    // Even with a proof, a tenant gets neither the platform's CA, nor another tenant's, nor their
+    // intermediates. An unused CA is refused without a proof.
     let below = [&site.ca, &b.ca].map(|ca| ca.intermediate("operators").unwrap());
     let taken = [&site.ca, &b.ca, &below[0], &below[1]].map(|ca| (ca, Some(ca)));
     for (ca, prover) in taken.into_iter().chain([(new, None)]) {
         let refused = set_cas(&raw, &[old, ca], prover, false).await.unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     }
+    // The rotation adds the new CA first, and then removes the old CA.
     set_cas(&raw, &[old, new], Some(new), false).await.unwrap();
     let root = next.client("root");
     let by_next = eventually(PATIENCE, "the new CA", async || {
@@ -273,9 +284,9 @@ async fn a_tenant_replaces_its_own_ca() {
     .await;
 }
 
-/// A CA moves to another tenant, in either direction of their numbers.
+/// One CA passes from tenant to tenant, each of which is removed before the next is created.
 #[tokio::test]
-async fn a_ca_that_was_given_up_is_free_for_others() {
+async fn a_ca_that_one_tenant_has_removed_can_be_registered_by_another() {
     let site = Site::new();
     let server = site.strict(&[]);
     let admin = server.root().await;
@@ -290,13 +301,13 @@ async fn a_ca_that_was_given_up_is_free_for_others() {
         assert_eq!(raw.range(get("k")).await.unwrap().kvs[0].version, 1);
         delete(&admin, name, true, Some(0)).await.unwrap();
         eventually(PATIENCE, "the removal", async || {
-            look(&admin, name).await.err()
+            get_tenant(&admin, name).await.err()
         })
         .await;
     }
 }
 
-/// The time of its leases stops.
+/// The leases of a suspended tenant do not count down.
 #[tokio::test]
 async fn leases_outlive_a_suspension() {
     let site = Site::new();
@@ -308,7 +319,7 @@ async fn leases_outlive_a_suspension() {
     raw.grant(grant).await.unwrap();
     raw.put(put_leased("k", "v", 1)).await.unwrap();
     set_mode(&admin, "a", pb::TenantMode::Frozen).await.unwrap();
-    // Longer than its TTL.
+    // The suspension lasts longer than the lease's TTL.
     tokio::time::sleep(Duration::from_secs(6)).await;
     set_mode(&admin, "a", pb::TenantMode::Active).await.unwrap();
     let raw = a.raw(&server, "root").await;

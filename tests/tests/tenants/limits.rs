@@ -1,6 +1,6 @@
-//! Each limit of a tenant holds for it alone, and takes effect at once.
+//! Each limit of a tenant applies only to that tenant, and takes effect at once.
 
-use super::{create, look, tenants};
+use super::{create, get_tenant, tenants};
 use holdfast_proto::{admin as pb, etcdserverpb::LeaseGrantRequest};
 use holdfast_tests::{
     PATIENCE, Raw, RawWatch, eventually, refused,
@@ -10,6 +10,7 @@ use holdfast_tests::{
 };
 use tonic::{Code, Status};
 
+/// Sets limits of the tenant `name`, and returns the tenant.
 pub(crate) async fn limit(
     admin: &Raw,
     name: &str,
@@ -23,8 +24,8 @@ pub(crate) async fn limit(
             .collect(),
         ..Default::default()
     };
-    let answer = tenants(admin).tenant_update(request).await?;
-    Ok(answer.into_inner().tenant.unwrap())
+    let response = tenants(admin).tenant_update(request).await?;
+    Ok(response.into_inner().tenant.unwrap())
 }
 
 pub(super) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -142,7 +143,7 @@ async fn leases_watches_streams_users_and_roles_are_limited() {
         Code::ResourceExhausted,
         "etcdserver: too many roles",
     );
-    // The next one is possible once another is gone.
+    // A deleted user makes room for another.
     a.user_delete("alice").await.unwrap();
     a.user_add("bob", "a password of his").await.unwrap();
 
@@ -161,8 +162,8 @@ async fn leases_watches_streams_users_and_roles_are_limited() {
     eventually(PATIENCE, "the end of the stream", async || {
         let mut watch = RawWatch::open(&a);
         watch.request(watch_key("3")).await;
-        let answer = watch.message().await.ok()??;
-        (!answer.canceled).then_some(())
+        let response = watch.message().await.ok()??;
+        (!response.canceled).then_some(())
     })
     .await;
 }
@@ -208,7 +209,7 @@ async fn connections_and_rates_are_limited() {
 
 /// Transactions that are sent at once do not exceed the limit together.
 #[tokio::test]
-async fn keys_that_are_being_written_count() {
+async fn concurrent_txns_cannot_exceed_the_key_limit() {
     let site = Site::new();
     let server = site.strict(&[]);
     let admin = server.root().await;
@@ -218,9 +219,9 @@ async fn keys_that_are_being_written_count() {
         let puts = (0..5).map(|key| put(&format!("{n}/{key}"), "x").op());
         a.txn(always(puts.collect()))
     });
-    let answers = futures::future::join_all(txns).await;
-    assert!(answers.iter().any(Result::is_ok));
-    let usage = look(&admin, "a").await.unwrap().usage.unwrap();
+    let responses = futures::future::join_all(txns).await;
+    assert!(responses.iter().any(Result::is_ok));
+    let usage = get_tenant(&admin, "a").await.unwrap().usage.unwrap();
     assert!((5..=10).contains(&usage.keys), "{usage:?}");
 }
 
@@ -249,7 +250,7 @@ async fn requests_of_streams_count_for_the_rate() {
     }
 }
 
-/// The request that removes a limit must not need it.
+/// The tenant `default` cannot get a limit that would refuse the request to remove that limit.
 #[tokio::test]
 async fn no_limit_locks_out_the_administrators() {
     let site = Site::new();
@@ -279,7 +280,7 @@ async fn no_limit_locks_out_the_administrators() {
     admin.put(put("k", "")).await.unwrap();
 }
 
-/// They are for all tenants without limits of their own, but not for `default`.
+/// Default limits apply to all tenants without limits of their own, except `default`.
 #[tokio::test]
 async fn default_limits_are_inherited() {
     let site = Site::new();
@@ -296,7 +297,7 @@ async fn default_limits_are_inherited() {
     let admin = server.root().await;
     let (a, b) = (a.raw(&server, "root").await, b.raw(&server, "root").await);
     assert_eq!(
-        look(&admin, "default-limits").await.unwrap().limits["keys"],
+        get_tenant(&admin, "default-limits").await.unwrap().limits["keys"],
         1
     );
     for raw in [&a, &b, &admin] {
@@ -321,8 +322,8 @@ async fn default_limits_are_inherited() {
     };
     tenants(&admin).tenant_update(request).await.unwrap();
     a.put(put("2", "x")).await.unwrap();
-    // No tenant can have the name.
-    let taken = super::creation("default-limits", &super::Owner::new().ca);
+    // The name `default-limits` is reserved.
+    let taken = super::create_request("default-limits", &super::Owner::new().ca);
     let taken = tenants(&admin).tenant_create(taken).await;
     refused(
         taken,

@@ -46,7 +46,7 @@ async fn root_and_other_tenants_log_in_ahead_of_floods() {
     eventually(PATIENCE, "a long queue", is_long).await;
     // Hashes are counted, because times depend on the machine's load.
     let hashed = async || metric("holdfast_password_hashing_seconds_count").await;
-    let (before, begun) = (hashed().await, Instant::now());
+    let (before, started_at) = (hashed().await, Instant::now());
     tokio::try_join!(
         root.authenticate("root", PASSWORD),
         calm.authenticate("bob", PASSWORD)
@@ -55,12 +55,13 @@ async fn root_and_other_tenants_log_in_ahead_of_floods() {
     let meanwhile = hashed().await - before;
     eprintln!(
         "logged in within {:?} and {meanwhile} hashes",
-        begun.elapsed()
+        started_at.elapsed()
     );
     assert!(meanwhile < 30.0, "{meanwhile}");
 }
 
-/// A refused change must not end the turn of the one that is in progress.
+/// Of eight concurrent changes, only the first may succeed. The refusal of the second must not
+/// clear the way for the third.
 #[tokio::test]
 async fn a_caller_changes_a_password_only_once_at_a_time() {
     use crate::http2::client::{Client, stream_id};
@@ -72,7 +73,7 @@ async fn a_caller_changes_a_password_only_once_at_a_time() {
         password: "another long password".to_owned(),
         ..Default::default()
     };
-    // They arrive together, so each begins before the first can continue after its hashing.
+    // The calls arrive together, so all begin while the first is still hashing its password.
     let call = |number| {
         unary(
             stream_id(number),

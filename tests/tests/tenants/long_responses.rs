@@ -1,11 +1,12 @@
-//! A write's response has the keys as they were, although most of them are read afterwards.
+//! The response to a write shows the keys as they were when the write was applied, although the
+//! server reads most of them later.
 
 use holdfast_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_tests::{
     Raw,
     cluster::{Cluster, ClusterOptions},
-    wire::{IntoOp, always, del_range, deleted, nested, put, range, ranged, was_put},
+    wire::{IntoOp, always, del_range, deleted, nested, put, put_response, range, range_response},
 };
 use std::cell::Cell;
 
@@ -51,11 +52,14 @@ async fn each_step_returns_its_keys_while_they_are_compacted() {
             let steps = vec![range("k", "l").op(), inner.op(), range("k", "n").op()];
             let response = raw.txn(always(steps)).await.unwrap();
 
-            assert_eq!(ranged(&response, 0).kvs, before);
+            assert_eq!(range_response(&response, 0).kvs, before);
             let inner = nested(&response, 1);
-            assert_eq!(was_put(inner, 0).prev_kv.as_ref().unwrap().value, "old");
+            assert_eq!(
+                put_response(inner, 0).prev_kv.as_ref().unwrap().value,
+                "old"
+            );
             assert_eq!(deleted(inner, 1).prev_kvs, before);
-            let after = ranged(&response, 2).kvs.iter();
+            let after = range_response(&response, 2).kvs.iter();
             assert_eq!(Vec::from_iter(after.map(|kv| &kv.value)), ["new"]);
         }
         is_done.set(true);

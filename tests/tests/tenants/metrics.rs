@@ -61,6 +61,7 @@ async fn a_tenant_without_clients_has_its_series() {
     assert_eq!(sample(&server.metrics().await, series), Some(0.0));
 }
 
+/// Runs an audit search, and collects the records of all its pages.
 pub(super) async fn records(raw: &Raw, request: TenantAuditRequest) -> Result<Vec<Value>, Status> {
     let mut pages = tenants(raw).tenant_audit(request).await?.into_inner();
     let mut records = Vec::new();
@@ -109,7 +110,7 @@ async fn a_tenants_root_reads_its_own_audit_records() {
     assert!(!records(&a_root, all()).await.unwrap().is_empty());
     while let Ok(Some(_)) = held.get_mut().message().await {}
 
-    // The next tenant of that name does not see them.
+    // A later tenant with the same name does not see these records.
     let delete = holdfast_proto::admin::TenantDeleteRequest {
         name: "a".to_owned(),
         force: true,

@@ -3,7 +3,9 @@
 
 mod administrators;
 mod admission;
+mod audit_coverage;
 mod audit_floods;
+mod audit_records;
 mod ca_commands;
 mod client_cas;
 mod command_line;
@@ -20,6 +22,7 @@ mod login_floods;
 mod long_keys;
 mod long_responses;
 mod metrics;
+mod model;
 mod reflection;
 mod resources;
 mod scale;
@@ -30,11 +33,11 @@ mod user_limits;
 use holdfast_certs::Issued;
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_proto::admin::{self as pb, tenants_client::TenantsClient};
-use holdfast_tests::{Carrier, Raw, register_ca, security::Secured, wire::get};
+use holdfast_tests::{MetadataChannel, Raw, register_ca, security::TlsServer, wire::get};
 use tonic::Status;
 
 /// Clients of the service for tenants.
-fn tenants(raw: &Raw) -> TenantsClient<Carrier> {
+fn tenants(raw: &Raw) -> TenantsClient<MetadataChannel> {
     TenantsClient::new(raw.carrier.clone())
 }
 
@@ -45,7 +48,7 @@ struct Owner {
 
 impl Owner {
     fn new() -> Self {
-        // All have the same subject, as if they were made by the same tool.
+        // All CAs have the same subject, as if they were made by the same tool.
         let ca = TestCa::new("client CA").unwrap();
         Self { ca }
     }
@@ -56,19 +59,19 @@ impl Owner {
 
     /// `Some` if the server does not know the CA. With TLS 1.3, clients learn it from their first
     /// request.
-    async fn is_unknown(&self, server: &Secured<'_>) -> Option<()> {
+    async fn is_unknown(&self, server: &TlsServer<'_>) -> Option<()> {
         match server.try_raw(Some(&self.client("root"))).await {
             Ok(raw) => raw.range(get("k")).await.err().map(drop),
             Err(_) => Some(()),
         }
     }
 
-    async fn raw(&self, server: &Secured<'_>, user: &str) -> Raw {
+    async fn raw(&self, server: &TlsServer<'_>, user: &str) -> Raw {
         server.raw(&self.client(user)).await
     }
 }
 
-fn creation(name: &str, ca: &TestCa) -> pb::TenantCreateRequest {
+fn create_request(name: &str, ca: &TestCa) -> pb::TenantCreateRequest {
     pb::TenantCreateRequest {
         name: name.to_owned(),
         client_ca_pem: ca.cert_pem().to_owned(),
@@ -77,11 +80,14 @@ fn creation(name: &str, ca: &TestCa) -> pb::TenantCreateRequest {
 }
 
 async fn create_with(admin: &Raw, name: &str, ca: &TestCa) -> Result<pb::Tenant, Status> {
-    tenants(admin).tenant_create(creation(name, ca)).await?;
+    tenants(admin)
+        .tenant_create(create_request(name, ca))
+        .await?;
     register_ca(admin, name, ca).await
 }
 
-/// Replaces the CAs of the caller's tenant, with a proof from `prover`.
+/// Replaces the CAs of the caller's tenant. `prover` is a new CA, which proves its consent by
+/// signing the tenant's challenge.
 async fn set_cas(
     root: &Raw,
     cas: &[&TestCa],
@@ -108,9 +114,10 @@ async fn set_cas(
     tenants(root).tenant_set_client_cas(request).await.map(drop)
 }
 
+/// The description of the caller's own tenant.
 async fn own(root: &Raw) -> pb::Tenant {
     let found = tenants(root)
-        .tenant_get_own(pb::TenantGetOwnRequest {})
+        .tenant_get_own(pb::TenantGetOwnRequest::default())
         .await;
     found.unwrap().into_inner().tenant.unwrap()
 }
@@ -120,7 +127,8 @@ fn uri(tenant: &str) -> TestLeaf {
     TestLeaf::client_uri(&format!("spiffe://td/tenant/{tenant}/user/root"))
 }
 
-async fn is_served(server: &Secured<'_>, shown: &Issued) -> bool {
+/// Whether a client with the certificate `shown` can connect and read.
+async fn is_served(server: &TlsServer<'_>, shown: &Issued) -> bool {
     match server.try_raw(Some(shown)).await {
         Ok(raw) => raw.range(get("k")).await.is_ok(),
         Err(_) => false,
@@ -136,7 +144,7 @@ async fn create(admin: &Raw, name: &str) -> Owner {
     owner
 }
 
-async fn look(admin: &Raw, name: &str) -> Result<pb::Tenant, Status> {
+async fn get_tenant(admin: &Raw, name: &str) -> Result<pb::Tenant, Status> {
     let request = pb::TenantListRequest {
         name: name.to_owned(),
         ..pb::TenantListRequest::default()

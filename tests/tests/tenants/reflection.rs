@@ -8,7 +8,7 @@ use holdfast_proto::reflection::{
     server_reflection_response::MessageResponse,
 };
 use holdfast_tests::security::{Site, audit::AuditFile};
-use holdfast_tests::{Raw, all_methods, holdfast_only, soon, turned_away};
+use holdfast_tests::{Raw, all_methods, denied_or_bad_token, holdfast_only, soon};
 use prost::Message;
 use prost_types::FileDescriptorProto;
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use tonic::{Code, Status, Streaming};
 
 struct Reflection {
     requests: mpsc::UnboundedSender<ServerReflectionRequest>,
-    answers: Streaming<ServerReflectionResponse>,
+    responses: Streaming<ServerReflectionResponse>,
 }
 
 impl Reflection {
@@ -28,21 +28,24 @@ impl Reflection {
         requests.send(list_services()).unwrap();
         let mut client = ServerReflectionClient::new(raw.carrier.clone());
         let opened = client.server_reflection_info(UnboundedReceiverStream::new(sent));
-        let answers = soon("a stream", opened).await?.into_inner();
-        let mut stream = Self { requests, answers };
-        let services = stream.answer().await?;
+        let responses = soon("a stream", opened).await?.into_inner();
+        let mut stream = Self {
+            requests,
+            responses,
+        };
+        let services = stream.response().await?;
         Ok((stream, services))
     }
 
-    async fn answer(&mut self) -> Result<MessageResponse, Status> {
-        let answer = soon("a response", self.answers.message()).await?;
-        Ok(answer.unwrap().message_response.unwrap())
+    async fn response(&mut self) -> Result<MessageResponse, Status> {
+        let response = soon("a response", self.responses.message()).await?;
+        Ok(response.unwrap().message_response.unwrap())
     }
 
     async fn find(&mut self, symbol: &str) -> Result<MessageResponse, Status> {
         let wanted = MessageRequest::FileContainingSymbol(symbol.to_owned());
         self.requests.send(request(wanted)).unwrap();
-        self.answer().await
+        self.response().await
     }
 }
 
@@ -67,9 +70,9 @@ async fn reflection_describes_exactly_the_served_methods_in_both_versions() {
     let (mut stream, services) = Reflection::open(&root).await.unwrap();
 
     let alpha = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
-    let answer = root.call_anything(alpha, list_services().encode_to_vec().into());
-    let answer = ServerReflectionResponse::decode(answer.await.unwrap().unwrap()).unwrap();
-    assert_eq!(answer.message_response.unwrap(), services);
+    let response = root.call_by_path(alpha, list_services().encode_to_vec().into());
+    let response = ServerReflectionResponse::decode(response.await.unwrap().unwrap()).unwrap();
+    assert_eq!(response.message_response.unwrap(), services);
 
     let Ok(MessageResponse::ErrorResponse(error)) = stream.find("unknown").await else {
         panic!("an unknown name must not end the stream");
@@ -107,7 +110,7 @@ async fn a_reflection_stream_is_audited_and_ends_with_its_user() {
     file.end_of("ServerReflection/ServerReflectionInfo", "u")
         .await;
     root.user_delete("u").await.unwrap();
-    turned_away(stream.answer().await);
+    denied_or_bad_token(stream.response().await);
 }
 
 #[tokio::test]

@@ -1,11 +1,11 @@
 //! Many tenants, and large ones. `HOLDFAST_FULL=1` creates 10,000, and one with 1,000,000 keys.
 
-use super::{Owner, create, look, tenants};
+use super::{Owner, create, get_tenant, tenants};
 use futures::future::join_all;
 use holdfast_proto::admin as pb;
 use holdfast_tests::{
     PATIENCE, Raw, cpu_time, full_size, put_delay, rss_bytes,
-    security::{Secured, Site},
+    security::{Site, TlsServer},
     wire::{IntoOp, always, get, put},
 };
 use std::time::Duration;
@@ -15,7 +15,7 @@ const KEYS: usize = 100;
 const TOGETHER: usize = 8;
 
 /// Creates a tenant and writes its keys.
-async fn fill(server: &Secured<'_>, admin: &Raw, name: &str) -> Owner {
+async fn fill(server: &TlsServer<'_>, admin: &Raw, name: &str) -> Owner {
     let owner = create(admin, name).await;
     let raw = owner.raw(server, "root").await;
     let puts = (0..KEYS).map(|n| put(&format!("/registry/pods/{n}"), &"x".repeat(100)).op());
@@ -24,7 +24,7 @@ async fn fill(server: &Secured<'_>, admin: &Raw, name: &str) -> Owner {
 }
 
 /// The server's CPU time for 50 connections with one request each.
-async fn connect(server: &Secured<'_>, owner: &Owner) -> Duration {
+async fn connect(server: &TlsServer<'_>, owner: &Owner) -> Duration {
     let shown = owner.client("root");
     let before = cpu_time(server.server.pid());
     for _ in 0..50 {
@@ -60,7 +60,7 @@ async fn many_tenants_cost_little() {
         before >> 20,
         rss >> 20
     );
-    let last = look(&server.root().await, &format!("tenant-{}", count - 1)).await;
+    let last = get_tenant(&server.root().await, &format!("tenant-{}", count - 1)).await;
     assert_eq!(last.unwrap().usage.unwrap().keys, KEYS as i64);
     first
         .raw(&server, "root")
@@ -77,7 +77,7 @@ async fn many_tenants_cost_little() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_deletion_of_a_large_tenant_delays_nobody() {
+async fn the_deletion_of_a_large_tenant_delays_no_other_tenant() {
     const KEYS_OF_TXN: usize = 100;
     let keys = if full_size() { 1_000_000 } else { 20_000 };
     let site = Site::new();
@@ -105,8 +105,8 @@ async fn the_deletion_of_a_large_tenant_delays_nobody() {
     let removed = async {
         tenants(&admin).tenant_delete(delete).await.unwrap();
         let removed = "erased a removed tenant";
-        let said = tokio::task::spawn_blocking(move || log.wait_after(0, removed, 9 * PATIENCE));
-        assert!(said.await.unwrap().is_some());
+        let logged = tokio::task::spawn_blocking(move || log.wait_after(0, removed, 9 * PATIENCE));
+        assert!(logged.await.unwrap().is_some());
     };
     let ((), delay) = put_delay(server.server.pid(), &other, removed).await;
     assert!(delay < Duration::from_millis(500), "{delay:?}");

@@ -43,12 +43,13 @@ async fn a_put_with_thousands_of_limited_ranges_is_queued() {
         limit: 1,
         ..everything()
     };
+    // Nested transactions with 56 × 35 × 4 = 7,840 ranges.
     let ranges = [56, 35, 4]
         .into_iter()
         .fold(first.op(), |op, count| always(vec![op; count]).op());
     let raw = cluster.raw(0);
     tokio::select! {
-        answer = raw.txn(always(vec![put("k", "v").op(), ranges])) => panic!("answered at once: {:?}", answer.map(drop)),
+        response = raw.txn(always(vec![put("k", "v").op(), ranges])) => panic!("answered at once: {:?}", response.map(drop)),
         () = cluster.wait_backlogs(0, 1) => {}
     }
 }
@@ -56,7 +57,7 @@ async fn a_put_with_thousands_of_limited_ranges_is_queued() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs ptrace"]
 async fn no_file_of_the_store_keeps_a_queued_command_after_a_defragmentation() {
-    // It has no repetition that compression could shorten.
+    // The text has no repetition that compression could shorten.
     const SECRET: &str = "Zq8Xw3Jr7Tn1Vb5Hy9Mc";
     holdfast_only!();
     let (cluster, barrier) = held(ClusterOptions::new().unencrypted()).await;
@@ -86,19 +87,19 @@ async fn a_loop_of_defragmentations_waits_for_the_syncs_that_it_causes() {
         let owner = create(&admin, &format!("t{number}")).await;
         writers.push(owner.raw(&server, "root").await);
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for _ in 0..ROUNDS {
         for raw in &writers {
             raw.put(put("k", "v")).await.unwrap();
         }
         overwrite_and_defragment(&writers[0], "k").await;
     }
-    // Each round syncs two files of each tenant, and the first two rounds need not wait. A slow
-    // machine only lowers the rate.
+    // The limit is 50 syncs a second. Each round syncs two files of each tenant, and the first two
+    // rounds need not wait. A slow machine only lowers the rate.
     let syncs = (ROUNDS - 2) * 2 * TENANTS;
     assert!(
-        begun.elapsed() >= Duration::from_secs(1) * syncs / 50,
+        started_at.elapsed() >= Duration::from_secs(1) * syncs / 50,
         "{:?}",
-        begun.elapsed()
+        started_at.elapsed()
     );
 }

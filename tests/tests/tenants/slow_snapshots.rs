@@ -1,4 +1,5 @@
-//! A slow reader of a snapshot loses its place only to a client that waits.
+//! The number of concurrent snapshots is limited. A stalled reader loses its snapshot only if
+//! another client is waiting for one.
 
 use super::create;
 use holdfast_proto::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
@@ -29,12 +30,15 @@ async fn a_paused_snapshot_ends_only_when_others_wait() {
         stream.message().await.unwrap();
         (raw, stream)
     };
+    // Four stalled snapshots reach the limit.
     let mut all = Vec::new();
     for name in ["a", "b", "c", "d"] {
         all.push(paused(name).await);
     }
+    // No client waits, so the first snapshot can be completed even after a long pause.
     tokio::time::sleep(Duration::from_secs(33)).await;
     while all[0].1.message().await.unwrap().is_some() {}
+    // At the limit again, a new snapshot displaces a stalled one.
     all.push(paused("e").await);
     soon("a place in the pool", snapshot(&admin)).await;
 }

@@ -9,7 +9,7 @@ use holdfast_proto::etcdserverpb::{
     alarm_request::AlarmAction,
 };
 use holdfast_tests::{
-    Guarded, Kind, PATIENCE, Permission, ROOT_PASSWORD, Raw, ServerOptions,
+    AuthServer, Kind, PATIENCE, Permission, ROOT_PASSWORD, Raw, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     denied, eventually, refused,
     security::{Site, holdfastctl, snapshot},
@@ -73,15 +73,15 @@ async fn compact(root: &Raw) {
 
 #[tokio::test]
 async fn a_user_has_its_own_limit_or_the_largest_of_its_roles() {
-    let mut guarded = Guarded::platform().await;
-    let root = guarded.root.clone();
+    let mut auth_server = AuthServer::platform().await;
+    let root = auth_server.root.clone();
     let mut admin = AdminClient::new(root.carrier.clone());
-    guarded.add_user("alice", KEYS).await;
+    auth_server.add_user("alice", KEYS).await;
     for role in ["high", "low"] {
         root.role_add(role).await.unwrap();
         root.user_grant_role("alice", role).await.unwrap();
     }
-    let alice = guarded.login("alice").await;
+    let alice = auth_server.login("alice").await;
     let before = root.auth_revision().await;
     for (role, weight) in [("high", 7), ("low", 3)] {
         admin
@@ -100,6 +100,7 @@ async fn a_user_has_its_own_limit_or_the_largest_of_its_roles() {
     admin.set_user_limits(reset).await.unwrap();
     root.role_set("low", KEYS).await;
 
+    // Alice may not set limits. Invalid limits, and one that locks out `default`, are refused.
     denied(set(&alice, "alice", "weight", 9).await);
     for (name, value) in [
         ("weight", 0),
@@ -118,11 +119,12 @@ async fn a_user_has_its_own_limit_or_the_largest_of_its_roles() {
     let lockout = limit(&root, "default", &[("units-per-second", 1)]).await;
     assert_eq!(lockout.unwrap_err().code(), Code::FailedPrecondition);
 
+    // Alice's own weight was reset, so that of her remaining role applies, also after a restart.
     root.role_delete("high").await.unwrap();
-    guarded.server.terminate();
-    guarded.server.restart();
-    guarded.root = guarded.server.raw().await;
-    let alice = guarded.login("alice").await;
+    auth_server.server.terminate();
+    auth_server.server.restart();
+    auth_server.root = auth_server.server.raw().await;
+    let alice = auth_server.login("alice").await;
     assert_eq!(shown(&alice, "alice", "weight").await.effective, Some(3));
     assert_eq!(
         shown(&alice, "alice", "units-per-second").await.own,
@@ -132,10 +134,10 @@ async fn a_user_has_its_own_limit_or_the_largest_of_its_roles() {
 
 #[tokio::test]
 async fn a_quota_stops_only_the_user_who_fills_it() {
-    let mut guarded =
-        Guarded::start_with(ServerOptions::platform().flag("--user-quota-bytes=100000")).await;
-    let alice = guarded.user("alice", KEYS).await;
-    let bob = guarded.user("bob", KEYS).await;
+    let mut auth_server =
+        AuthServer::start_with(ServerOptions::platform().flag("--user-quota-bytes=100000")).await;
+    let alice = auth_server.user("alice", KEYS).await;
+    let bob = auth_server.user("bob", KEYS).await;
     assert_eq!(flood(&alice, "k").await, 9);
     let refusal = alice.txn(always(vec![large("k").op()])).await.unwrap_err();
     assert_eq!(
@@ -143,13 +145,14 @@ async fn a_quota_stops_only_the_user_who_fills_it() {
         "user alice holds 90585 of 100000 bytes"
     );
     bob.put(large("b")).await.unwrap();
-    assert_eq!(flood(&guarded.root, "r").await, 40);
+    assert_eq!(flood(&auth_server.root, "r").await, 40);
 
-    guarded.server.terminate();
-    guarded.server.restart();
-    guarded.root = guarded.server.raw().await;
-    let root = guarded.root.login("root", ROOT_PASSWORD).await.unwrap();
-    let alice = guarded.login("alice").await;
+    auth_server.server.terminate();
+    auth_server.server.restart();
+    auth_server.root = auth_server.server.raw().await;
+    let root = auth_server.root.login("root", ROOT_PASSWORD).await.unwrap();
+    let alice = auth_server.login("alice").await;
+    // Deleted versions count until they are compacted.
     alice.delete(del("k")).await.unwrap();
     assert_eq!(flood(&alice, "k").await, 0);
     compact(&root).await;
@@ -157,6 +160,7 @@ async fn a_quota_stops_only_the_user_who_fills_it() {
         [used(&root, "alice").await, used(&root, "bob").await],
         [0, 10_065]
     );
+    // The tenant's default overrides the flag, and the user's own limit overrides both.
     limit(&root, "default", &[("user-quota-bytes", 50_000)])
         .await
         .unwrap();
@@ -167,10 +171,11 @@ async fn a_quota_stops_only_the_user_who_fills_it() {
 
 #[tokio::test]
 async fn commands_in_flight_count_for_quotas() {
-    let guarded = Guarded::platform().await;
-    let (root, alice) = (&guarded.root, guarded.user("alice", KEYS).await);
+    let auth_server = AuthServer::platform().await;
+    let (root, alice) = (&auth_server.root, auth_server.user("alice", KEYS).await);
     set(root, "alice", "quota-bytes", 100_000).await.unwrap();
     alice.put(put("k", "short")).await.unwrap();
+    // These short requests each store the large value again, whose put is still in flight.
     let keep = PutRequest {
         ignore_value: true,
         ..put("k", "")
@@ -222,6 +227,7 @@ async fn an_alarm_ends_by_itself_only_if_the_server_raised_it_and_there_is_space
         assert_eq!(flood(&root, "k").await, 9);
         roots.push(root);
     }
+    // An alarm stays if it was raised by hand, or if the tenant is still full.
     let (by_hand, full, freed) = (&roots[0], &roots[1], &roots[2]);
     let raise = AlarmRequest {
         action: AlarmAction::Activate.into(),
@@ -272,8 +278,8 @@ async fn an_alarm_ends_after_a_restart_without_the_member_that_raised_it() {
 
 #[tokio::test]
 async fn the_total_size_of_users_and_roles_is_limited() {
-    let guarded = Guarded::platform().await;
-    let root = &guarded.root;
+    let auth_server = AuthServer::platform().await;
+    let root = &auth_server.root;
     let key = "k".repeat(1 << 20);
     for role in (0..16).map(|number| number.to_string()) {
         root.role_add(&role).await.unwrap();
@@ -317,13 +323,13 @@ async fn a_tenants_backup_keeps_limits_used_bytes_and_the_owners_of_leases() {
     let to = format!("--data-dir={}", data.display());
     let mut restore = std::process::Command::new(holdfastctl());
     let ended = restore
-        .args(["snapshot", "restore", &to])
+        .args(["snapshot", "restore", &to, "--ignore-other-restores"])
         .arg(file)
         .output()
         .unwrap();
     assert!(ended.status.success(), "{ended:?}");
 
-    // There it is the tenant `default`.
+    // In the restored cluster, the tenant is `default`.
     let restored = site.strict(&[&to]);
     let root = restored.root().await;
     assert_eq!(

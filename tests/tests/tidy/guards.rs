@@ -1,4 +1,5 @@
-//! A guard that is built but not used is dropped, and releases what its real holder has.
+//! Forbids building a guard in an eagerly evaluated argument, as in `then_some(Guard { .. })`. If
+//! the method discards the guard, its `Drop` releases a resource that another holder has acquired.
 
 use super::{none, root, tracked_files};
 use std::fs;

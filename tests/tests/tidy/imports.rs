@@ -10,12 +10,13 @@ use std::{
 
 /// Crates, and the maximum number of their files that import each other, directly or indirectly.
 /// With 1 there is no cycle.
-const TIED_MAX: &[(&str, usize)] = &[
+const CYCLE_SIZE_MAX: &[(&str, usize)] = &[
     ("auth", 2),
     ("auth/audit", 1),
     ("certs", 1),
     ("cluster/consensus", 4),
     ("config", 1),
+    ("ctl/client", 1),
     ("server", 4),
     ("server/node", 1),
     ("storage/backup/file", 1),
@@ -24,10 +25,10 @@ const TIED_MAX: &[(&str, usize)] = &[
 
 #[test]
 fn few_files_of_a_crate_import_each_other() {
-    for (folder, max) in TIED_MAX {
+    for (folder, max) in CYCLE_SIZE_MAX {
         none(
             &format!("files of {folder} that import each other"),
-            &Modules::of(folder).tied(*max),
+            &Modules::of(folder).cycles_above(*max),
         );
     }
 }
@@ -74,12 +75,13 @@ impl Modules {
     }
 
     /// The groups of more than `max` modules that import each other.
-    fn tied(&self, max: usize) -> Vec<String> {
+    fn cycles_above(&self, max: usize) -> Vec<String> {
         let imports: BTreeMap<&str, BTreeSet<String>> = self
             .texts
             .keys()
             .map(|module| (&**module, self.imports(module)))
             .collect();
+        // The modules that `from` imports, directly or indirectly.
         let reached = |from: &str| {
             let mut seen = BTreeSet::new();
             let mut next = vec![from];
@@ -96,6 +98,7 @@ impl Modules {
             .keys()
             .map(|module| (*module, reached(module)))
             .collect();
+        // Two modules are in one group if each reaches the other.
         let tied: BTreeSet<String> = reached
             .iter()
             .map(|(module, others)| {
@@ -118,7 +121,8 @@ impl Modules {
         let words = text.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
         let inline =
             words.filter(|word| word.starts_with("crate::") || word.starts_with("super::"));
-        // The others begin a tree in a `use` declaration.
+        // A path that ends with `::` begins a tree in a `use` declaration, which `uses` has
+        // expanded.
         paths.extend(
             inline
                 .filter(|path| !path.ends_with("::"))

@@ -23,6 +23,8 @@ const FOLDERS_MAX: usize = 12;
 /// Each crate, and the workspace crates that it uses.
 const ARROWS: &[&str] = &[
     // runtime/
+    "codec:",
+    "diagnostics:",
     "files:",
     "go-syntax:",
     "logs: terminal",
@@ -38,45 +40,50 @@ const ARROWS: &[&str] = &[
     "certs: files",
     // config/
     "config: go-syntax logs terminal",
+    "offline:",
     // auth/
     "audit: files metrics shares",
-    "auth:",
+    "auth: codec",
     // storage/
     "backup-file: auth config kms proto state storage threads",
-    "continuous-backup: auth backup-file metrics state storage threads",
-    "kms: config",
-    "state: auth shares storage",
-    "storage: files threads",
+    "continuous-backup: auth backup-file diagnostics metrics state storage threads",
+    "kms: certs config diagnostics",
+    "state: auth codec shares storage",
+    "storage: codec files threads",
     // cluster/
-    "bootstrap: certs config peer proto state storage",
-    "consensus: storage",
+    "bootstrap: certs client config diagnostics peer proto state storage",
+    "consensus: codec diagnostics storage",
     "health: proto",
     "moves: auth proto state storage",
-    "peer: certs health metrics proto streams threads",
+    "peer: certs diagnostics health metrics proto streams threads",
     "replica: auth consensus shares state storage",
     // server/
-    "connections: certs config http2 metrics shares streams threads",
+    "connections: certs config diagnostics http2 metrics shares streams threads",
     "grpc-api: auth consensus proto state storage",
     "http2:",
     "json-api: proto",
-    "login: auth certs config files metrics peer shares state storage threads",
-    "node: audit auth backup-file bootstrap certs config connections consensus grpc-api health \
-     kms login metrics moves peer proto replica shares state storage streams threads traces",
-    "server: audit auth backup-file bootstrap certs config connections consensus \
-     continuous-backup grpc-api health json-api kms login logs metrics moves node peer proto \
-     replica shares state storage streams terminal threads traces v2-api",
-    "v2-api: go-syntax proto",
+    "login: auth certs config diagnostics files metrics peer shares state storage threads",
+    "node: audit auth backup-file bootstrap certs config connections consensus diagnostics \
+     grpc-api health kms login metrics moves peer proto replica shares state storage streams \
+     threads traces",
+    "server: audit auth backup-file bootstrap certs client config connections consensus continuous-backup \
+     diagnostics grpc-api health json-api kms login logs metrics moves node offline peer proto replica \
+     shares state storage streams terminal threads traces v2-api",
+    "v2-api: go-syntax grpc-api proto",
     // ctl/
-    "console: certs proto",
-    "ctl: audit backup-file certs console files go-syntax proto terminal",
+    "client: certs diagnostics proto",
+    "console: client proto status",
+    "status: certs client diagnostics proto",
+    "ctl: audit backup-file certs client console diagnostics files go-syntax offline proto status \
+     terminal",
     // deploy/
-    "operator: certs logs metrics proto",
+    "operator: certs client diagnostics logs metrics proto",
     // tests/
     "bench: certs proto streams tests",
     "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login peer \
      proto simulator state storage tests",
     "simulator: auth backup-file consensus moves proto replica state storage",
-    "tests: certs config kms proto storage",
+    "tests: certs client config kms proto storage",
     "xtask:",
 ];
 
@@ -99,12 +106,12 @@ const OWNERS: &[&str] = &[
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: bench bootstrap certs connections console continuous-backup ctl fuzz kms login node \
-     operator peer server streams tests traces v2-api",
-    "tonic: bootstrap connections console ctl fuzz grpc-api json-api kms node operator peer proto \
-     server tests v2-api",
+    "tokio: bench bootstrap certs client connections console continuous-backup ctl fuzz kms login \
+     node operator peer server status streams tests traces v2-api",
+    "tonic: bootstrap client connections console ctl fuzz grpc-api json-api kms node operator peer \
+     proto server status tests v2-api",
     "prost: backup-file bench connections console continuous-backup ctl fuzz grpc-api json-api \
-     kms peer proto server tests",
+     kms node peer proto server tests",
 ];
 
 /// The name before the colon of each row, and the names after it.
@@ -148,7 +155,7 @@ fn layer_of(path: &str) -> (&str, usize) {
 }
 
 #[test]
-fn crates_use_exactly_what_the_arrows_allow() {
+fn crates_have_exactly_the_listed_workspace_dependencies() {
     let (packages, arrows) = (packages(), rows(ARROWS));
     let listed = arrows.iter().map(|(name, _)| *name).collect();
     let mut wrong = differences(
@@ -173,7 +180,9 @@ fn crates_use_only_their_own_folder_and_lower_layers() {
         let (folder, layer) = layer_of(text(package, "manifest_path"));
         for used in workspace_dependencies(package) {
             let (used_folder, used_layer) = layer_of(text(used, "path"));
-            if used_folder != folder && used_layer >= layer {
+            // The client lies beside its main users, but itself needs only the lowest layers.
+            let is_client = short_name(used) == "client";
+            if used_folder != folder && used_layer >= layer && !is_client {
                 wrong.push(format!("{} -> {}", short_name(package), short_name(used)));
             }
         }
@@ -182,7 +191,7 @@ fn crates_use_only_their_own_folder_and_lower_layers() {
 }
 
 #[test]
-fn few_crates_name_what_must_stay_in_one_place() {
+fn only_the_listed_crates_depend_on_restricted_libraries() {
     let packages = packages();
     let mut wrong = Vec::new();
     for (library, owners) in rows(OWNERS) {

@@ -2,11 +2,14 @@
 //!
 //! Reads only the manifests and the tracked files; runs no server.
 
+mod clients;
+mod console_styles;
 mod guards;
 mod imports;
 mod layers;
 mod pages;
 mod references;
+mod shared_code;
 
 use serde_json::Value;
 use std::{
@@ -111,6 +114,7 @@ fn rust_files() -> Vec<PathBuf> {
     files
 }
 
+/// Fails with the heading `what` and a list of the violations, unless `found` is empty.
 #[track_caller]
 fn none(what: &str, found: &[String]) {
     assert!(found.is_empty(), "{what}:\n  {}", found.join("\n  "));
@@ -172,7 +176,7 @@ fn source_files_are_short_and_their_names_say_something() {
 }
 
 #[test]
-fn no_file_knows_a_machine_or_a_registry() {
+fn no_file_names_a_machine_path_or_a_private_registry() {
     let mut wrong = Vec::new();
     for path in tracked_files() {
         // Skip binary files.
@@ -206,7 +210,7 @@ fn no_file_knows_a_machine_or_a_registry() {
 }
 
 #[test]
-fn the_wire_tables_are_there() {
+fn the_wire_tables_are_not_empty() {
     // proto/tests/wire.rs compares the API with these tables. If they were empty, it would compare
     // nothing.
     for (name, rows) in [("services", 40), ("messages", 200), ("enums", 30)] {

@@ -119,9 +119,12 @@ impl Page<'_> {
         resolve(&self.file.parent().unwrap().join(path))
     }
 
+    /// The existing file that `path` names, relative to this file or to the repository's root.
     fn find(&self, path: &str) -> Option<PathBuf> {
-        let places = [self.beside(path), resolve(Path::new(path))];
-        places.into_iter().find(|place| self.files.contains(place))
+        let candidates = [self.beside(path), resolve(Path::new(path))];
+        candidates
+            .into_iter()
+            .find(|resolved| self.files.contains(resolved))
     }
 
     fn titles_of(&self, document: &Path) -> Vec<String> {
@@ -155,6 +158,8 @@ impl Page<'_> {
         wrong
     }
 
+    /// Section numbers that do not exist. A number belongs to the document or standard that is
+    /// named before it, or else to the document in which it stands.
     fn wrong_numbers(&self) -> Vec<(usize, String)> {
         let mut wrong = Vec::new();
         for (at, sign) in self.text.match_indices('§') {
@@ -201,14 +206,15 @@ impl Page<'_> {
             if target.contains(':') || path.ends_with(".md") && self.find(path).is_none() {
                 continue;
             }
-            let place = match path {
+            let resolved = match path {
                 "" => self.file.to_owned(),
                 path => self.beside(path),
             };
-            if place != self.file && !self.files.iter().any(|known| known.starts_with(&place)) {
+            if resolved != self.file && !self.files.iter().any(|known| known.starts_with(&resolved))
+            {
                 wrong.push((at, format!("there is no {path} beside this document")));
-            } else if !anchor.is_empty() && !anchors(&self.titles_of(&place)).contains(anchor) {
-                wrong.push((at, format!("{} has no #{anchor}", place.display())));
+            } else if !anchor.is_empty() && !anchors(&self.titles_of(&resolved)).contains(anchor) {
+                wrong.push((at, format!("{} has no #{anchor}", resolved.display())));
             }
         }
         wrong

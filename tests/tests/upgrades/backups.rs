@@ -1,4 +1,4 @@
-//! A backup has the level of its cluster, and a restore keeps it.
+//! A backup has the format level of its cluster, and a restore keeps that level.
 
 use super::{
     Release::{self, New, Old},
@@ -101,14 +101,14 @@ async fn a_restore_keeps_the_level_of_its_backup_and_names_the_release_that_it_n
             "release"
         };
         assert_fails(restore(Old, command, &mut restored), refusal);
-        let said = restore(New, command, &mut restored).unwrap();
-        assert!(said.contains(&needed), "{said}");
+        let output = restore(New, command, &mut restored).unwrap();
+        assert!(output.contains(&needed), "{output}");
         Old.install(&mut restored);
         assert!(
             restored
                 .try_restart(0)
                 .unwrap_err()
-                .says("use a newer program")
+                .logged("use a newer program")
         );
         New.roll_out(&mut restored, &[0]);
         assert!(is_finalized(&restored, 0).await, "{command}");

@@ -1,4 +1,5 @@
-//! The conversion of the store's catalog to fjall. A new member makes it, too.
+//! The conversion of the store's catalog from its old format to fjall. A newly created member also
+//! goes through this conversion.
 
 use super::{
     Release::{New, Old},
@@ -66,7 +67,8 @@ async fn members_convert_their_catalogs_in_the_order_of_their_ids() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: restarts a member in several syncs of the conversion"]
 async fn a_full_disk_or_a_power_cut_during_the_conversion_loses_nothing() {
-    // The first syncs only create the empty database.
+    // Each round fails a later sync, until a conversion completes. The first 40 syncs only create
+    // the empty database, so few of them are tried.
     let step = if holdfast_tests::full_size() { 1 } else { 5 };
     for syncs in (0..40).step_by(13 * step).chain((40..).step_by(step)) {
         let disk = FaultDisk::new();

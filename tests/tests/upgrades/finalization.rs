@@ -43,7 +43,7 @@ fn assert_old_release_refuses_untouched(cluster: &mut Cluster, index: usize) {
     Old.install(cluster);
     let exit = cluster.try_restart(index).unwrap_err();
     assert!(
-        exit.failed() && exit.says("use a newer program"),
+        exit.failed() && exit.logged("use a newer program"),
         "{exit:#?}"
     );
     assert_eq!(change_times(cluster.member(index).data_dir()), before);
@@ -51,7 +51,7 @@ fn assert_old_release_refuses_untouched(cluster: &mut Cluster, index: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_level_rises_only_on_request_and_only_if_all_members_are_new_and_answer() {
+async fn the_level_rises_only_on_request_and_only_if_all_members_are_new_and_reachable() {
     holdfast_only!();
     let mut cluster = Cluster::start(3, Old.with(ClusterOptions::new()));
     New.roll_out(&mut cluster, &[1, 2]);
@@ -77,7 +77,7 @@ async fn the_level_rises_only_on_request_and_only_if_all_members_are_new_and_ans
     );
     ctl(&cluster, &[0], "upgrade status").unwrap_err();
     cluster.restart(2);
-    // The refused attempts have left nothing in the log that the old release minds.
+    // The refused attempts have left nothing in the log that the old release cannot read.
     Old.roll_out(&mut cluster, &ALL);
     New.roll_out(&mut cluster, &ALL);
     assert!(!is_finalized(&cluster, 0).await);
@@ -173,13 +173,13 @@ async fn a_new_cluster_has_the_newest_level_and_refuses_a_member_of_the_old_rele
     Old.install(&mut cluster);
     let exit = cluster.try_restart(joiner).unwrap_err();
     assert!(
-        exit.says("format level is below the cluster's"),
+        exit.logged("format level is below the cluster's"),
         "{exit:#?}"
     );
     New.install(&mut cluster);
     cluster.restart(joiner);
     cluster.raw(joiner).role_add(NEW_ROLE).await.unwrap();
-    // It has the level from a snapshot.
+    // The new member got the level from a snapshot, and must record it, too.
     finalize(&cluster, joiner).await;
     assert_old_release_refuses_untouched(&mut cluster, joiner);
 }
@@ -209,8 +209,16 @@ async fn a_member_that_cannot_record_the_level_is_named_until_it_can() {
     holdfast_only!();
     let mut cluster = Cluster::start(1, Old.with(ClusterOptions::new().idle_neighbour()));
     let folder = cluster.member(0).data_dir().to_owned();
+    // With a directory in its place, the member cannot write this file.
     fs::create_dir(folder.join("upgrade-started")).unwrap();
     New.roll_out(&mut cluster, &[0]);
+    // The old release may have been killed before it recorded its own level.
+    let is_recorded = async || {
+        ctl(&cluster, &[0], "upgrade status")
+            .ok()
+            .filter(|status| !status.contains("cannot be finalized"))
+    };
+    eventually(PATIENCE, "the old level is recorded", is_recorded).await;
     let format = fs::read(folder.join("FORMAT")).unwrap();
     fs::write(folder.join("FORMAT"), "damaged").unwrap();
     assert_fails(

@@ -1,11 +1,15 @@
 //! Upgrades from an old to a new release, the way back, and the finalization.
 //!
+//! The *format level* determines which formats a cluster may write. *Finalization* raises it after
+//! all members are upgraded. Until then, the old release can still run on the data.
+//!
 //! The new release is this build with the format level for tests. The old one is this build without
 //! that level, except in the suite `upgrade`, which names the real previous release.
 
 mod backups;
 mod catalog;
 mod finalization;
+mod health;
 mod moves;
 mod under_load;
 
@@ -18,7 +22,7 @@ use holdfast_tests::{
 };
 use std::{env, path::PathBuf, process::Command};
 
-/// For the new release, adding this role is a command of its level.
+/// For the new release, adding this role needs the new format level.
 const NEW_ROLE: &str = "next-level";
 
 #[derive(Clone, Copy, Debug)]
@@ -118,6 +122,6 @@ async fn is_finalized(cluster: &Cluster, index: usize) -> bool {
 
 #[track_caller]
 fn assert_fails(result: Result<String, String>, text: &str) {
-    let said = Vec::from_iter(result.unwrap_err().split_whitespace()).join(" ");
-    assert!(said.contains(text), "no {text:?} in {said}");
+    let output = Vec::from_iter(result.unwrap_err().split_whitespace()).join(" ");
+    assert!(output.contains(text), "no {text:?} in {output}");
 }

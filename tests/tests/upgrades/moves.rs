@@ -40,7 +40,7 @@ async fn a_tenant_moves_to_the_old_release_only_before_the_finalization() {
     finalize(&new.cluster, 0).await;
     old.move_to(&new).await;
     fails_with(new.order(&old.to()), "upgrade the target").await;
-    // No copy has begun.
+    // No copy has begun: both sides still show the end of the previous move.
     new.reaches(MovePhase::Received).await;
     old.reaches(MovePhase::Moved).await;
     assert_eq!(keys.len(), 2);
@@ -75,7 +75,7 @@ async fn a_finalization_of_the_source_completes_a_move_whose_target_has_opened()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_goes_back_after_a_move_and_opens_its_copy_after_the_finalization() {
+async fn a_source_is_downgraded_after_a_move_and_opens_its_copy_after_the_finalization() {
     holdfast_only!();
     let (mut new, mut old) = Box::pin(new_and_old()).await;
     new.move_to(&old).await;

@@ -24,9 +24,9 @@ const CALLS_PER_STEP: usize = 300;
 
 async fn serve_calls(cluster: &Cluster, work: &Work) {
     cluster.wait_healthy().await;
-    let wanted = work.answered() + CALLS_PER_STEP;
-    let are_answered = async || (work.answered() >= wanted).then_some(());
-    eventually(3 * PATIENCE, "the members answer calls", are_answered).await;
+    let wanted = work.completed() + CALLS_PER_STEP;
+    let are_completed = async || (work.completed() >= wanted).then_some(());
+    eventually(3 * PATIENCE, "the members answer calls", are_completed).await;
 }
 
 /// Each member is down until it needs a snapshot.
@@ -65,6 +65,7 @@ async fn a_cluster_goes_forward_and_back_and_is_finalized_without_losing_a_write
     for release in [New, Old, New] {
         roll_out_slowly(release, &mut cluster, &works[0]).await;
     }
+    // Before the finalization, the old release can restore the new release's backups.
     let revision = cluster.raw(0).revision().await;
     for command in backups.of(&cluster).await {
         restore(Old, &command, &mut restored).unwrap();

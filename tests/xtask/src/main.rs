@@ -18,6 +18,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 const USAGE: &str = "usage: cargo xtask COMMAND
 
   install            install the programs that .ci/run needs
+  advisories         check the dependencies for known vulnerabilities; needs the network
   book               build the documentation in target/book, and check its links
   tier2 [FILTER...]  run the tests of tier 2, or those whose names contain a FILTER
   list               list the long suites
@@ -30,6 +31,7 @@ fn main() -> ExitCode {
         ["install"] => tools::install(
             [
                 &tools::DENY,
+                &tools::LINTERS,
                 &tools::LYCHEE,
                 &tools::MDBOOK,
                 &tools::NEXTEST,
@@ -37,6 +39,7 @@ fn main() -> ExitCode {
             .into_iter()
             .chain(tools::TIER_2),
         ),
+        ["advisories"] => check_advisories(),
         ["book"] => build_book(),
         ["tier2", filters @ ..] => run_tier_2(filters),
         ["list"] => {
@@ -52,6 +55,11 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
+}
+
+fn check_advisories() -> Result {
+    tools::install([&tools::DENY])?;
+    run(&mut command("cargo deny check advisories"))
 }
 
 fn build_book() -> Result {
@@ -80,12 +88,12 @@ fn run_suites(names: &[&str]) -> Result {
     let (mut summary, mut failed) = (String::new(), Vec::new());
     for suite in SUITES.iter().filter(is_selected) {
         println!("\n=== {}: {}", suite.name, suite.about);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         if let Err(error) = run_suite(suite) {
             eprintln!("{error}");
             failed.push(suite.name);
         }
-        summary += &format!("{:5} s  {}\n", begun.elapsed().as_secs(), suite.name);
+        summary += &format!("{:5} s  {}\n", started_at.elapsed().as_secs(), suite.name);
     }
     println!("\n{summary}");
     if !failed.is_empty() {

@@ -28,7 +28,9 @@ pub(crate) fn of_all_tiers(tests: Tests) -> Result<Command> {
     select(tests, "all", "all()")
 }
 
-/// Fails if any prefix matches no test. Otherwise a renamed module would leave its suite unnoticed.
+/// The command that runs those of `tests` that match the filter `within`. `ignored` is the value of
+/// `--run-ignored`. Fails if any prefix matches no test, because the tests of a renamed module
+/// would otherwise silently drop out of their suite.
 fn select(tests: Tests, ignored: &str, within: &str) -> Result<Command> {
     tools::install([&tools::NEXTEST])?;
     for prefixes in tests.prefixes.split(' ') {
@@ -53,6 +55,7 @@ fn select(tests: Tests, ignored: &str, within: &str) -> Result<Command> {
     ))
 }
 
+/// The filter for all tests that are neither in tier 3 nor manual.
 fn tiers_1_and_2() -> String {
     let tier_3 = SUITES.iter().filter_map(|suite| match suite.action {
         Action::Ignored(tests) | Action::Upgrade(tests) => Some(tests),

@@ -1,8 +1,8 @@
 //! The long suites. An ignored test that this file does not assign is in tier 2.
 
 use crate::tools::{
-    BBOLT, CHROMIUM, ETCD, GO, JAVA, KUBERNETES, KUBERNETES_NODE, MINIO, NPM, PACKAGING, PATRONI,
-    PROMETHEUS, PROXIES, PYTHON, SCRIPTING, TIER_2, Tool,
+    BBOLT, CHROMIUM, DEBIAN_ROOT, ETCD, GO, JAVA, KUBERNETES, KUBERNETES_NODE, MINIO, NPM,
+    PACKAGING, PATRONI, PROMETHEUS, PROXIES, PYTHON, SCRIPTING, TIER_2, Tool,
 };
 use Action::{Ignored, Repeat, Script, Upgrade};
 
@@ -60,8 +60,8 @@ const fn fault_seconds(seconds: &'static str) -> Variable {
 pub(crate) const MANUAL_TESTS: &[Tests] = &[
     tests("holdfast-peer", "tests::cost::"),
     tests("holdfast-storage", "index_scale::measure_one_million_keys"),
-    tests("holdfast-storage", "lease::tests::how_long_"),
-    tests("holdfast-storage", "backend::tests::catalog::how_long_"),
+    tests("holdfast-storage", "lease::tests::measure_"),
+    tests("holdfast-storage", "backend::tests::catalog::measure_"),
     tests("holdfast-state", "install::how_long_"),
     blackbox("tenants::leases::how_long_"),
     blackbox("fixtures::generate::"),
@@ -76,6 +76,16 @@ pub(crate) const SUITES: &[Suite] = &[
             "cluster_faults::one_member_ cluster_faults::three_members_",
         )),
         variable: fault_seconds("60"),
+    },
+    Suite {
+        name: "faults/backups",
+        about: "a year of continuous backups with injected time",
+        tools: &[],
+        action: Ignored(tests(
+            "holdfast-continuous-backup",
+            "tests::year::in_a_year_",
+        )),
+        variable: None,
     },
     Suite {
         name: "faults/disk",
@@ -168,14 +178,14 @@ pub(crate) const SUITES: &[Suite] = &[
         name: "clients/patroni",
         about: "a failover of PostgreSQL under Patroni",
         tools: &[&[SCRIPTING, PATRONI]],
-        action: Script("deploy/patroni/drill"),
+        action: Script("tests/drills/patroni"),
         variable: None,
     },
     Suite {
         name: "clients/proxies",
         about: "the configurations for haproxy and nginx",
         tools: &[&[SCRIPTING, PROXIES]],
-        action: Script("deploy/proxies/drill"),
+        action: Script("tests/drills/proxies"),
         variable: None,
     },
     Suite {
@@ -203,14 +213,21 @@ pub(crate) const SUITES: &[Suite] = &[
         name: "packages/install",
         about: "the packages and the container image",
         tools: &[&[SCRIPTING, PACKAGING]],
-        action: Script("deploy/package-drill"),
+        action: Script("tests/drills/packages"),
+        variable: None,
+    },
+    Suite {
+        name: "packages/systemd",
+        about: "the unit under a real systemd",
+        tools: &[&[SCRIPTING, DEBIAN_ROOT]],
+        action: Script("tests/drills/systemd"),
         variable: None,
     },
     Suite {
         name: "packages/alerts",
         about: "the alert rules and the dashboard on a real Prometheus",
         tools: &[&[SCRIPTING, PROMETHEUS]],
-        action: Script("deploy/prometheus/drill"),
+        action: Script("tests/drills/prometheus"),
         variable: None,
     },
     Suite {
@@ -268,7 +285,7 @@ pub(crate) const SUITES: &[Suite] = &[
         tools: &[],
         action: Repeat(blackbox(
             "api::limits:: auth::races:: auth::revocation:: auth::txn:: node::crash:: \
-             node::mutilation:: tenants::scale::",
+             node::mutilation:: tenants::model:: tenants::scale::",
         )),
         variable: FULL_SIZE,
     },

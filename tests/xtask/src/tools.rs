@@ -18,8 +18,10 @@ enum Source {
     Debian(&'static str),
     /// Names of packages, and a command that builds the tool if there is no micromamba.
     CondaForge(&'static str, Option<&'static str>),
-    /// `cargo install` or `go install`, with arguments.
+    /// `cargo install`, `go install` or `npm install`, with arguments.
     Build(&'static str),
+    /// A file of requirements for pip, which go into the virtual environment `target/tools/python`.
+    PyPi(&'static str),
 }
 
 const fn debian(packages: &'static str, check: &'static str) -> Tool {
@@ -52,12 +54,26 @@ pub(crate) const LYCHEE: Tool = Tool {
         Some("cargo install --locked lychee@0.23.0"),
     ),
 };
+/// For `.ci/lint`. Other versions report other findings, so linters that are installed elsewhere on
+/// the machine are ignored.
+pub(crate) const LINTERS: Tool = Tool {
+    check: "cd target/tools/conda/bin && ls actionlint docker-compose shellcheck",
+    source: Source::CondaForge(
+        "actionlint=1.7.12 docker-compose=5.5.1 shellcheck=0.11.0",
+        None,
+    ),
+};
 pub(crate) const MINIO: Tool = Tool {
     check: "hash minio",
     source: Source::CondaForge(
         "minio-server",
         Some("go install github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c"),
     ),
+};
+/// Needs [`NPM`].
+const AZURITE: Tool = Tool {
+    check: "hash azurite-blob",
+    source: Source::Build("npm install --global --ignore-scripts --no-audit azurite@3.35.0"),
 };
 const GRPCURL: Tool = Tool {
     check: "hash grpcurl",
@@ -94,7 +110,7 @@ pub(crate) const BBOLT: Tool = Tool {
     check: "hash bbolt",
     source: Source::Build("go install go.etcd.io/bbolt/cmd/bbolt@v1.4.3"),
 };
-/// Also with `ETCD_BIN`, because Debian's etcd still has the v2 API.
+/// Needed even if `ETCD_BIN` names another etcd, because Debian's etcd still has the v2 API.
 pub(crate) const ETCD: Tool = debian("etcd-server etcd-client", "hash etcd etcdctl");
 /// From version 1.21, Go fetches the toolchain that a module asks for. Debian 12 has 1.19.
 pub(crate) const GO: Tool = Tool {
@@ -105,6 +121,12 @@ pub(crate) const CHROMIUM: Tool = debian("chromium", "hash chromium");
 pub(crate) const JAVA: Tool = debian("default-jdk-headless maven", "hash javac mvn");
 pub(crate) const NPM: Tool = debian("npm", "hash npm");
 pub(crate) const PYTHON: Tool = debian("python3-venv", "python3 -c 'import ensurepip'");
+/// Needs [`PYTHON`]. Without an index, pip succeeds only if the pinned versions are installed.
+const PYTHON_EXAMPLE: Tool = Tool {
+    check: "target/tools/python/bin/python -m pip install --no-index \
+            -r docs/examples/python/requirements.txt",
+    source: Source::PyPi("docs/examples/python/requirements.txt"),
+};
 pub(crate) const PROMETHEUS: Tool = debian(
     "prometheus python3-yaml",
     "hash prometheus promtool && /usr/bin/python3 -c 'import yaml'",
@@ -122,6 +144,7 @@ pub(crate) const PACKAGING: Tool = debian(
     "binutils ca-certificates dnsmasq-base python3 runc skopeo systemd umoci xz-utils",
     "hash readelf update-ca-certificates dnsmasq python3 runc skopeo systemd-analyze umoci xz",
 );
+pub(crate) const DEBIAN_ROOT: Tool = debian("mmdebstrap procps", "hash mmdebstrap pgrep");
 /// What the drills and the pages of the documentation use.
 pub(crate) const SCRIPTING: Tool = debian(
     "curl etcd-client iproute2 jq openssl",
@@ -130,12 +153,16 @@ pub(crate) const SCRIPTING: Tool = debian(
 
 /// What the tests of tier 2 and `deploy/prometheus/check` need.
 pub(crate) const TIER_2: &[Tool] = &[
+    AZURITE,
     CHROMIUM,
     ETCD,
     GO,
     GRPCURL,
     MINIO,
+    NPM,
     PROMETHEUS,
+    PYTHON,
+    PYTHON_EXAMPLE,
     SCRIPTING,
     VAULT,
     debian("e2fsprogs", "hash mkfs.ext4"),
@@ -152,9 +179,11 @@ pub(crate) fn install<'a>(tools: impl IntoIterator<Item = &'a Tool>) -> Result {
         .collect();
     let has_micromamba = succeeds("hash micromamba");
     let (mut debian, mut conda, mut builds) = (Vec::new(), Vec::new(), Vec::new());
+    let mut pypi = Vec::new();
     for tool in &missing {
         match tool.source {
             Source::Debian(packages) => debian.push(packages),
+            Source::PyPi(requirements) => pypi.push(requirements),
             Source::CondaForge(packages, _) if has_micromamba => conda.push(packages),
             Source::CondaForge(_, Some(line)) | Source::Build(line) => builds.push(line),
             Source::CondaForge(packages, None) => {
@@ -168,9 +197,14 @@ pub(crate) fn install<'a>(tools: impl IntoIterator<Item = &'a Tool>) -> Result {
     if !conda.is_empty() {
         install_from_conda_forge(&conda.join(" "))?;
     }
+    for requirements in pypi {
+        run(&mut command("python3 -m venv target/tools/python"))?;
+        run(command("target/tools/python/bin/python -m pip install -q -r").arg(requirements))?;
+    }
     for line in builds {
         run(command(line)
             .env("CARGO_INSTALL_ROOT", tools_dir())
+            .env("npm_config_prefix", tools_dir())
             .env("GOBIN", tools_dir().join("bin")))?;
     }
     match missing.iter().find(|tool| !succeeds(tool.check)) {

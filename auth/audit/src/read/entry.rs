@@ -5,7 +5,7 @@ use std::{fmt, path::Path, sync::Arc};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Deserializer, de::Error};
 
-use crate::{KeySpan, line::Copied, text};
+use crate::{HashKey, KeySpan, hex, line::CopiedLine, text};
 
 /// A line about a request or about the log itself. Headers, seals and checkpoints are not entries.
 #[derive(Clone, Debug)]
@@ -25,6 +25,10 @@ pub struct Entry {
     pub tenant: Option<Text>,
     /// The tenant's number; none for `default`.
     pub tenant_id: Option<u32>,
+    /// The tenant's UID; none for `default`, and in the records of 0.1.0.
+    pub tenant_uid: Option<u128>,
+    /// See [`crate::PlatformAction::target`].
+    pub(super) target: Option<String>,
     /// The authenticated user; none if there is none.
     pub principal: Option<Text>,
     /// How the principal was authenticated.
@@ -45,6 +49,12 @@ pub struct Entry {
     pub reason: Option<String>,
     /// Keys (one element) and ranges (two elements).
     keys: Vec<Vec<Option<Text>>>,
+    pub(super) keys_hashed: Vec<Vec<Option<String>>>,
+    pub(super) keys_truncated: bool,
+    /// Serial number of the client's certificate.
+    pub certificate: Option<String>,
+    /// Whether the record names a user, a role or another object.
+    pub has_object: bool,
 }
 
 /// Kinds of lines.
@@ -74,24 +84,26 @@ impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         #[serde(untagged)]
-        enum Written {
+        enum RawText {
             Plain(String),
             Base64 { b64: String },
         }
-        match Written::deserialize(deserializer)? {
-            Written::Plain(text) => Ok(Self(text.into_bytes())),
-            Written::Base64 { b64 } => STANDARD.decode(b64).map(Self).map_err(D::Error::custom),
+        match RawText::deserialize(deserializer)? {
+            RawText::Plain(text) => Ok(Self(text.into_bytes())),
+            RawText::Base64 { b64 } => STANDARD.decode(b64).map(Self).map_err(D::Error::custom),
         }
     }
 }
 
 #[derive(Deserialize)]
-struct Written {
+struct RawLine {
     r#type: String,
     time: String,
     node: Option<Text>,
     tenant: Option<Text>,
     tenant_id: Option<u32>,
+    tenant_uid: Option<String>,
+    target: Option<String>,
     principal: Option<Text>,
     auth: Option<String>,
     source: Option<String>,
@@ -103,47 +115,64 @@ struct Written {
     reason: Option<String>,
     #[serde(default)]
     keys: Vec<Vec<Option<Text>>>,
+    #[serde(default)]
+    keys_hashed: Vec<Vec<Option<String>>>,
+    #[serde(default)]
+    keys_truncated: bool,
+    certificate: Option<String>,
+    object: Option<serde::de::IgnoredAny>,
 }
 
 impl Entry {
+    #[cfg(test)]
+    pub(super) fn parse(line: &str) -> Option<Self> {
+        Self::read(&Path::new("").into(), line.as_bytes())
+    }
+
     /// Parses a line without its newline. Returns none for lines of the chain.
     pub(super) fn read(file: &Arc<Path>, line: &[u8]) -> Option<Self> {
         let chain = [
             br#"{"type":"seal","#.as_slice(),
             br#"{"type":"checkpoint","#,
             br#"{"type":"header","#,
-            Copied::START,
+            CopiedLine::START,
         ];
         if chain.iter().any(|begin| line.starts_with(begin)) {
             return None;
         }
-        let shown = printable(line);
-        let Ok(written) = serde_json::from_slice::<Written>(line) else {
-            return Some(Self::unknown(file, shown));
+        let printable_line = printable(line);
+        let Ok(raw) = serde_json::from_slice::<RawLine>(line) else {
+            return Some(Self::unknown(file, printable_line));
         };
-        let kind = match written.r#type.as_str() {
+        let kind = match raw.r#type.as_str() {
             "rpc" => Kind::Rpc,
             "start" | "stop" | "rules" | "lost" | "resumed" => Kind::Event,
             _ => Kind::Unknown,
         };
         Some(Self {
             file: Arc::clone(file),
-            line: shown,
+            line: printable_line,
             kind,
-            time: written.time,
-            node: written.node,
-            tenant: written.tenant,
-            tenant_id: written.tenant_id,
-            principal: written.principal,
-            auth: written.auth,
-            source: written.source,
-            rpc: written.rpc,
-            stage: written.stage,
-            id: written.id,
-            outcome: written.outcome,
-            class: written.class,
-            reason: written.reason,
-            keys: written.keys,
+            time: raw.time,
+            node: raw.node,
+            tenant: raw.tenant,
+            tenant_id: raw.tenant_id,
+            tenant_uid: raw.tenant_uid.as_deref().and_then(hex::parse_uid),
+            target: raw.target,
+            principal: raw.principal,
+            auth: raw.auth,
+            source: raw.source,
+            rpc: raw.rpc,
+            stage: raw.stage,
+            id: raw.id,
+            outcome: raw.outcome,
+            class: raw.class,
+            reason: raw.reason,
+            keys: raw.keys,
+            keys_hashed: raw.keys_hashed,
+            keys_truncated: raw.keys_truncated,
+            certificate: raw.certificate,
+            has_object: raw.object.is_some(),
         })
     }
 
@@ -156,6 +185,8 @@ impl Entry {
             node: None,
             tenant: None,
             tenant_id: None,
+            tenant_uid: None,
+            target: None,
             principal: None,
             auth: None,
             source: None,
@@ -166,6 +197,18 @@ impl Entry {
             class: None,
             reason: None,
             keys: Vec::new(),
+            keys_hashed: Vec::new(),
+            keys_truncated: false,
+            certificate: None,
+            has_object: false,
+        }
+    }
+
+    /// The hash that a key name has, or would have, in this record.
+    pub fn hash_of(&self, key: &HashKey, name: &[u8]) -> String {
+        match (self.tenant_uid, self.tenant_id) {
+            (None, Some(id)) => key.hash_by_tenant_id(id, name),
+            (uid, _) => key.hash(uid, name),
         }
     }
 

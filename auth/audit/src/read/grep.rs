@@ -8,10 +8,11 @@ use std::{
     sync::Arc,
 };
 
-use super::{Entry, Kind, ReadError, Text, opening::Opening};
+use super::{Entry, Kind, ReadError, Text, key_filter::KeyFilter, opening::LogFiles, owner::Owner};
 use crate::{
     Code,
-    lines::{Lines, Shape},
+    chain::NodeIdentity,
+    lines::{LineShape, Lines},
     record::OutcomeClass,
     rules::Pattern,
 };
@@ -24,10 +25,10 @@ pub struct Filter {
     pub principal: Option<NamePattern>,
     /// The RPC: `KV/Put`, `KV/*`.
     pub rpc: Option<NamePattern>,
-    /// The tenant.
+    /// The tenant's name or UID.
     pub tenant: Option<NamePattern>,
-    /// The tenant's number.
-    pub tenant_id: Option<u32>,
+    /// The tenant that searches, if it may only see its own records.
+    pub owner: Option<Owner>,
     /// The outcome. Begin records have none and do not match.
     pub outcome: Option<OutcomeFilter>,
     /// A range of the request contains keys with this prefix. Records without keys or with hashed
@@ -37,20 +38,76 @@ pub struct Filter {
     pub since: Option<TimePrefix>,
     /// Latest time.
     pub until: Option<TimePrefix>,
+    /// The request may concern these keys.
+    pub keys: Option<KeyFilter>,
+    /// Serial number of the client's certificate, in lower-case hexadecimal digits.
+    pub certificate: Option<String>,
+    /// An additional condition, for callers that know what the RPCs mean. This crate does not.
+    pub predicate: Option<fn(&Entry) -> bool>,
 }
 
 impl Filter {
+    /// Returns a matching entry as the owner may read it. `writer` is from the header of its file.
+    pub(super) fn select(&self, entry: Entry, writer: Option<&NodeIdentity>) -> Option<Entry> {
+        let entry = match &self.owner {
+            Some(owner) => owner.view(entry, writer)?,
+            None => entry,
+        };
+        self.matches(&entry).then_some(entry)
+    }
+
     /// Whether an entry is a request that meets all conditions.
-    pub fn matches(&self, entry: &Entry) -> bool {
-        let named = |pattern: &Option<NamePattern>, name: &Option<Text>| match pattern {
+    fn matches(&self, entry: &Entry) -> bool {
+        let has_serial = |wanted: &String| {
+            let serial = entry.certificate.as_ref();
+            serial.is_some_and(|serial| {
+                serial.trim_start_matches('0') == wanted.trim_start_matches('0')
+            })
+        };
+        self.certificate.as_ref().is_none_or(has_serial) && self.matches_ignoring_certificate(entry)
+    }
+
+    /// Whether it is unknown if a record written by 0.1.0 matches, because such records have
+    /// neither a certificate nor a tenant UID. The search omits the record and reports a gap.
+    pub(super) fn is_undecidable(&self, entry: &Entry, writer: Option<&NodeIdentity>) -> bool {
+        if entry.tenant_uid.is_some() || entry.certificate.is_some() {
+            return false;
+        }
+        let rpc = entry.rpc.as_ref();
+        let needs_certificate =
+            self.certificate.is_some() && rpc.is_some_and(|rpc| !rpc.0.starts_with(b"Peer/"));
+        match &self.owner {
+            // The record has the tenant's name, but cannot be attributed to it by id, for example
+            // because a reset changed the id. The other conditions are not checked: the reported
+            // gap would reveal the contents of a record that may be another tenant's.
+            Some(owner) if !owner.matches_by_tenant_id(entry, writer) => entry
+                .tenant
+                .as_ref()
+                .is_some_and(|name| name.0 == owner.name.as_bytes()),
+            None if entry.source.is_none() || entry.auth.as_deref() != Some("certificate") => false,
+            _ => needs_certificate && self.matches_ignoring_certificate(entry),
+        }
+    }
+
+    /// Whether the filter's period includes any time from `from` to `to`.
+    pub fn overlaps(&self, from: &str, to: &str) -> bool {
+        let (since, until) = (self.since.as_ref(), self.until.as_ref());
+        since.is_none_or(|since| *to >= *since.0)
+            && until.is_none_or(|until| *from <= *until.0 || from.starts_with(&until.0))
+    }
+
+    fn matches_ignoring_certificate(&self, entry: &Entry) -> bool {
+        let name_matches = |pattern: &Option<NamePattern>, name: &Option<Text>| match pattern {
             None => true,
             Some(pattern) => pattern.matches(name.as_ref()),
         };
         entry.kind == Kind::Rpc
-            && named(&self.principal, &entry.principal)
-            && named(&self.rpc, &entry.rpc)
-            && named(&self.tenant, &entry.tenant)
-            && self.tenant_id.is_none_or(|id| entry.tenant_id == Some(id))
+            && name_matches(&self.principal, &entry.principal)
+            && name_matches(&self.rpc, &entry.rpc)
+            && match self.tenant.as_ref().and_then(|pattern| pattern.0.uid()) {
+                None => name_matches(&self.tenant, &entry.tenant),
+                uid => uid == entry.tenant_uid,
+            }
             && match self.outcome {
                 None => true,
                 Some(OutcomeFilter::Class(class)) => entry.class.as_deref() == Some(class.name()),
@@ -60,13 +117,9 @@ impl Filter {
                 None => true,
                 Some(prefix) => entry.keys().any(|span| span.touches(prefix)),
             }
-            && self
-                .since
-                .as_ref()
-                .is_none_or(|since| entry.time.as_str() >= since.0.as_str())
-            && self.until.as_ref().is_none_or(|until| {
-                entry.time.as_str() <= until.0.as_str() || entry.time.starts_with(&until.0)
-            })
+            && self.overlaps(&entry.time, &entry.time)
+            && self.keys.as_ref().is_none_or(|keys| keys.may_match(entry))
+            && self.predicate.is_none_or(|predicate| predicate(entry))
     }
 }
 
@@ -159,17 +212,17 @@ pub enum FilterError {
 /// written meanwhile.
 pub fn grep(files: &[PathBuf], filter: Filter) -> Grep {
     Grep {
-        files: Opening::new(files),
+        files: LogFiles::new(files),
         filter,
-        open: None,
+        open_file: None,
     }
 }
 
 /// The iterator of [`grep`]. After an error it continues with the next file.
 pub struct Grep {
-    files: Opening,
+    files: LogFiles,
     filter: Filter,
-    open: Option<(Arc<Path>, Lines<File>)>,
+    open_file: Option<(Arc<Path>, Lines<File>)>,
 }
 
 impl Grep {
@@ -178,24 +231,24 @@ impl Grep {
     /// # Errors
     /// A file cannot be read. The next call continues with the next file.
     fn next_line(&mut self) -> Option<Result<Option<Entry>, ReadError>> {
-        let Some((path, lines)) = &mut self.open else {
+        let Some((path, lines)) = &mut self.open_file else {
             let opened = self.files.next()?;
             return Some(opened.map(|opened| {
-                self.open = Some((opened.path.into(), Lines::new(opened.file, 0)));
+                self.open_file = Some((opened.path.into(), Lines::new(opened.file, 0)));
                 None
             }));
         };
         match lines.next() {
-            Ok(None) => self.open = None,
-            Ok(Some(line)) if line.shape != Shape::Whole => {}
+            Ok(None) => self.open_file = None,
+            Ok(Some(line)) if line.shape != LineShape::Whole => {}
             Ok(Some(line)) => {
                 let text = line.bytes.strip_suffix(b"\n").unwrap_or(line.bytes);
                 let entry = Entry::read(path, text);
-                return Some(Ok(entry.filter(|entry| self.filter.matches(entry))));
+                return Some(Ok(entry.and_then(|entry| self.filter.select(entry, None))));
             }
             Err(source) => {
                 let path = path.to_path_buf();
-                self.open = None;
+                self.open_file = None;
                 return Some(Err(ReadError { path, source }));
             }
         }

@@ -18,19 +18,19 @@ use crate::sink::names;
 /// Device and inode, which identify a file after a rename.
 pub(super) type FileId = (u64, u64);
 
-pub(super) fn identity(file: &File) -> io::Result<FileId> {
-    let found = file.metadata()?;
-    Ok((found.dev(), found.ino()))
+pub(super) fn file_id(file: &File) -> io::Result<FileId> {
+    let metadata = file.metadata()?;
+    Ok((metadata.dev(), metadata.ino()))
 }
 
 /// The identity of the file that is at a path now.
-pub(super) fn identity_at(path: &Path) -> Option<FileId> {
-    let found = fs::metadata(path).ok()?;
-    Some((found.dev(), found.ino()))
+pub(super) fn file_id_at(path: &Path) -> Option<FileId> {
+    let metadata = fs::metadata(path).ok()?;
+    Some((metadata.dev(), metadata.ino()))
 }
 
 /// Opens a file if it exists.
-pub(super) fn open_if_there(path: &Path) -> Result<Option<File>, ReadError> {
+pub(super) fn open_if_exists(path: &Path) -> Result<Option<File>, ReadError> {
     match super::open(path) {
         Ok(file) => Ok(Some(file)),
         Err(error) if error.is_not_found() => Ok(None),
@@ -39,14 +39,21 @@ pub(super) fn open_if_there(path: &Path) -> Result<Option<File>, ReadError> {
 }
 
 /// Opens the current file, if it exists, and lists the rotated ones, the oldest first.
-pub(super) fn look(current: &Path) -> Result<(Option<File>, Vec<PathBuf>), ReadError> {
-    let failed = ReadError::at(current);
+pub(super) fn open_current_and_list_rotated(
+    current: &Path,
+) -> Result<(Option<File>, Vec<PathBuf>), ReadError> {
+    let to_read_error = ReadError::at(current);
     loop {
-        let file = open_if_there(current)?;
-        let own = file.as_ref().map(identity).transpose().map_err(&failed)?;
-        let rotated = names::all_rotated(current).map_err(&failed)?;
-        // Otherwise the log was rotated meanwhile, and the list may be incomplete.
-        if identity_at(current) == own {
+        let file = open_if_exists(current)?;
+        let opened_id = file
+            .as_ref()
+            .map(file_id)
+            .transpose()
+            .map_err(&to_read_error)?;
+        let rotated = names::all_rotated(current).map_err(&to_read_error)?;
+        // If the path leads to another file now, the log was rotated meanwhile and the list may be
+        // incomplete: try again.
+        if file_id_at(current) == opened_id {
             return Ok((file, rotated));
         }
     }
@@ -54,7 +61,7 @@ pub(super) fn look(current: &Path) -> Result<(Option<File>, Vec<PathBuf>), ReadE
 
 /// Returns the last file of a log, open. If there is no current file, that is the newest rotated
 /// one, which is removed from `rotated`.
-pub(super) fn end(
+pub(super) fn open_newest(
     current: &Path,
     file: Option<File>,
     rotated: &mut Vec<PathBuf>,
@@ -68,24 +75,24 @@ pub(super) fn end(
 
 /// Opens files in order. Each is opened when it is needed, except the last: it is opened at once,
 /// since its path may soon lead to another file.
-pub(super) struct Opening {
+pub(super) struct LogFiles {
     earlier: VecDeque<PathBuf>,
     last: Option<Result<(PathBuf, File), ReadError>>,
     /// The previous file.
-    before: Option<PathBuf>,
+    previous: Option<PathBuf>,
 }
 
 /// An opened file.
-pub(super) struct Opened {
+pub(super) struct OpenedLogFile {
     pub(super) path: PathBuf,
     pub(super) file: File,
-    /// No file was read before this one, or all of those were deleted since, possibly with unread
-    /// ones.
+    /// Whether the chain starts anew here: this is the first file, or rotation deleted the files
+    /// before it while they were being read.
     pub(super) is_first: bool,
     pub(super) is_last: bool,
 }
 
-impl Opening {
+impl LogFiles {
     /// `files` are from [`super::files`]. If the last one is the current file, files that were
     /// rotated since are inserted before it.
     pub(super) fn new(files: &[PathBuf]) -> Self {
@@ -94,29 +101,33 @@ impl Opening {
             if names::is_rotated(&last) {
                 return super::open(&last).map(|file| (last, file));
             }
-            let (file, rotated) = look(&last)?;
-            let known = earlier.last().and_then(|path| path.file_name());
-            let known = known.map(OsStr::to_owned);
-            let since = rotated.into_iter();
-            earlier.extend(since.filter(|path| path.file_name() > known.as_deref()));
-            end(&last, file, &mut earlier)
+            let (file, rotated) = open_current_and_list_rotated(&last)?;
+            let newest_listed = earlier.last().and_then(|path| path.file_name());
+            let newest_listed = newest_listed.map(OsStr::to_owned);
+            let candidates = rotated.into_iter();
+            earlier.extend(candidates.filter(|path| path.file_name() > newest_listed.as_deref()));
+            open_newest(&last, file, &mut earlier)
         });
         Self {
             earlier: earlier.into(),
             last,
-            before: None,
+            previous: None,
         }
     }
 
     /// Whether a missing file was deleted by a rotation. Then all files before it were deleted,
     /// too.
-    fn is_outdated(&self, path: &Path) -> bool {
-        names::is_rotated(path) && !self.before.as_ref().is_some_and(|before| before.exists())
+    fn was_deleted_by_rotation(&self, path: &Path) -> bool {
+        names::is_rotated(path)
+            && !self
+                .previous
+                .as_ref()
+                .is_some_and(|previous| previous.exists())
     }
 }
 
-impl Iterator for Opening {
-    type Item = Result<Opened, ReadError>;
+impl Iterator for LogFiles {
+    type Item = Result<OpenedLogFile, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let opened = loop {
@@ -124,12 +135,14 @@ impl Iterator for Opening {
                 break self.last.take()?;
             };
             match super::open(&path) {
-                Err(error) if error.is_not_found() && self.is_outdated(&path) => self.before = None,
+                Err(error) if error.is_not_found() && self.was_deleted_by_rotation(&path) => {
+                    self.previous = None
+                }
                 result => break result.map(|file| (path, file)),
             }
         };
-        Some(opened.map(|(path, file)| Opened {
-            is_first: self.before.replace(path.clone()).is_none(),
+        Some(opened.map(|(path, file)| OpenedLogFile {
+            is_first: self.previous.replace(path.clone()).is_none(),
             is_last: self.last.is_none(),
             path,
             file,

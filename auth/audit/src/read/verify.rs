@@ -8,14 +8,14 @@ use std::{
 
 use super::{
     ReadError,
-    opening::{Opened, Opening},
+    opening::{LogFiles, OpenedLogFile},
 };
 use crate::{
     PublicKey,
-    chain::{Header, Parsed, Position, parse},
-    chain_verifier::{ChainVerifier, Step},
+    chain::{Header, ParsedLine, Position, parse},
+    chain_verifier::{ChainVerifier, LineKind},
     line,
-    lines::{Line, Lines, MAX_LINE_BYTES, Shape},
+    lines::{Line, LineShape, Lines, MAX_LINE_BYTES},
 };
 
 /// Maximum problems in the report; further ones are only counted.
@@ -114,7 +114,7 @@ impl fmt::Display for Problem {
 ///
 /// A file cannot be read. Problems *in* a file are in the report.
 pub fn verify(files: &[PathBuf], options: &VerifyOptions) -> Result<Report, ReadError> {
-    let mut verifier = Verifier {
+    let mut verifier = LogVerifier {
         options,
         chain_verifier: ChainVerifier::at(None, Vec::new()),
         report: Report {
@@ -122,99 +122,103 @@ pub fn verify(files: &[PathBuf], options: &VerifyOptions) -> Result<Report, Read
             ..Report::default()
         },
         is_expected_found: options.expect.is_none(),
-        wrong: Vec::new(),
+        pending_problems: Vec::new(),
     };
-    for opened in Opening::new(files) {
-        verifier.file(opened?)?;
+    for opened in LogFiles::new(files) {
+        verifier.verify_file(opened?)?;
     }
     Ok(verifier.finish(files.last()))
 }
 
-struct Verifier<'a> {
+struct LogVerifier<'a> {
     options: &'a VerifyOptions,
     chain_verifier: ChainVerifier,
     report: Report,
+    /// Whether [`VerifyOptions::expect`] was seen, or is not set.
     is_expected_found: bool,
     /// Problems that are not yet in the report.
-    wrong: Vec<String>,
+    pending_problems: Vec<String>,
 }
 
 /// A position in a file.
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct LineLocation {
     line: u64,
     offset: u64,
 }
 
-impl Verifier<'_> {
-    fn file(&mut self, opened: Opened) -> Result<(), ReadError> {
+impl LogVerifier<'_> {
+    fn verify_file(&mut self, opened: OpenedLogFile) -> Result<(), ReadError> {
         if opened.is_first {
-            self.begin();
+            self.restart_chain();
         }
         let path = opened.path.as_path();
         let mut lines = Lines::new(opened.file, 0);
-        let mut place = Place { line: 1, offset: 0 };
+        let mut location = LineLocation { line: 1, offset: 0 };
         let mut is_torn = false;
         let mut is_empty = true;
         self.report.files += 1;
         while let Some(line) = lines.next().map_err(ReadError::at(path))? {
-            place = Place {
+            location = LineLocation {
                 line: line.number,
                 offset: line.offset,
             };
             self.report.lines = self
                 .report
                 .lines
-                .saturating_add(u64::from(line.shape != Shape::Part));
+                .saturating_add(u64::from(line.shape != LineShape::Part));
             if std::mem::take(&mut is_empty) {
-                self.first_line(&line);
+                self.verify_first_line(&line);
             } else {
                 match line.shape {
-                    Shape::Whole => {
-                        self.check_name(path, line.bytes);
-                        self.line(line.bytes);
+                    LineShape::Whole => {
+                        self.check_retained_log_name(path, line.bytes);
+                        self.verify_line(line.bytes);
                     }
-                    Shape::Part => {
+                    LineShape::Part => {
                         if line.bytes.len() == MAX_LINE_BYTES {
-                            self.wrong.push("the line is too long".to_owned());
+                            self.pending_problems
+                                .push("the line is too long".to_owned());
                         }
-                        self.chain_verifier.part(line.bytes);
+                        self.chain_verifier.add_bytes(line.bytes);
                     }
-                    Shape::Torn => is_torn = true,
+                    LineShape::Torn => is_torn = true,
                 }
             }
-            self.tell(path, place);
+            self.report_problems(path, location);
             if is_torn {
                 // The file ended here when it was read; a later write continues this line.
                 break;
             }
         }
         if is_empty {
-            self.wrong.push("the file is empty".to_owned());
+            self.pending_problems.push("the file is empty".to_owned());
         }
-        self.chain_verifier.end(&mut self.wrong);
+        self.chain_verifier.finish(&mut self.pending_problems);
+        // Only the last file of a running log may end without a checkpoint.
         if !opened.is_last || self.options.closed {
-            self.end_of_file(is_torn);
+            self.check_clean_end(is_torn);
         }
-        self.report.unsealed_lines = self.chain_verifier.open_lines() + u64::from(is_torn);
-        self.tell(path, place);
+        self.report.unsealed_lines = self.chain_verifier.unsealed_line_count() + u64::from(is_torn);
+        self.report_problems(path, location);
         Ok(())
     }
 
-    /// All logs of a node have the same key, so a retained one must not pass for another.
-    fn check_name(&mut self, path: &Path, line: &[u8]) {
-        let Some(line::Copied { log, .. }) = line::Copied::parse(line) else {
+    /// Checks that a copied block is in the retained log that it names. All logs of a node are
+    /// signed with the same key, so signatures alone would not reveal that files were swapped.
+    fn check_retained_log_name(&mut self, path: &Path, line: &[u8]) {
+        let Some(line::CopiedLine { log, .. }) = line::CopiedLine::parse(line) else {
             return;
         };
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if !name.starts_with(&format!("{log}.log")) {
-            self.wrong
+            self.pending_problems
                 .push(format!("the block belongs to the retained log {log}.log"));
         }
     }
 
     /// Starts anew after the previous files were deleted. Keeps their problems in the report.
-    fn begin(&mut self) {
+    fn restart_chain(&mut self) {
         self.chain_verifier = ChainVerifier::at(None, Vec::new());
         self.report = Report {
             is_trusted: true,
@@ -225,27 +229,28 @@ impl Verifier<'_> {
     }
 
     /// A properly closed file ends with a seal and a checkpoint.
-    fn end_of_file(&mut self, is_torn: bool) {
-        let open = self.chain_verifier.open_lines();
+    fn check_clean_end(&mut self, is_torn: bool) {
+        let unsealed = self.chain_verifier.unsealed_line_count();
         if is_torn {
-            self.wrong.push("the last line is incomplete".to_owned());
-        } else if open > 0 {
-            self.wrong.push(format!(
-                "the file ends with {open} lines without a seal: it was cut off, or lines were added"
+            self.pending_problems
+                .push("the last line is incomplete".to_owned());
+        } else if unsealed > 0 {
+            self.pending_problems.push(format!(
+                "the file ends with {unsealed} lines without a seal: it was cut off, or lines were added"
             ));
         } else if self.chain_verifier.is_checkpoint_due() {
-            self.wrong.push(
+            self.pending_problems.push(
                 "the file does not end with a checkpoint: it was cut off, or not closed cleanly"
                     .to_owned(),
             );
         }
     }
 
-    fn first_line(&mut self, line: &Line<'_>) {
+    fn verify_first_line(&mut self, line: &Line<'_>) {
         let header = match (line.shape, parse(line.bytes)) {
-            (Shape::Whole, Parsed::Header(header)) => header,
+            (LineShape::Whole, ParsedLine::Header(header)) => header,
             _ => {
-                self.wrong.push(
+                self.pending_problems.push(
                     "the file does not begin with the header of an audit log of this version"
                         .to_owned(),
                 );
@@ -255,32 +260,34 @@ impl Verifier<'_> {
             }
         };
         self.note_time(line.bytes);
-        self.header(&header);
+        self.verify_header(&header);
         self.chain_verifier.begin_file(header.position, line.bytes);
-        self.pass(header.position);
+        self.note_position(header.position);
     }
 
-    fn header(&mut self, header: &Header) {
+    /// Checks that a file continues the previous one, and selects the keys for its checkpoints.
+    fn verify_header(&mut self, header: &Header) {
         let key = header.identity.public;
         match self.chain_verifier.position() {
-            Some(before) if before != header.position => self.wrong.push(format!(
+            Some(previous) if previous != header.position => self.pending_problems.push(format!(
                 "the file continues block {}, and the file before ends with {}: a file is missing, repeated, or was cut off",
                 header.position.seq,
-                if before.seq == header.position.seq { "a different block of the same number".to_owned() } else { format!("block {}", before.seq) }
+                if previous.seq == header.position.seq { "a different block of the same number".to_owned() } else { format!("block {}", previous.seq) }
             )),
             _ => {}
         }
         self.report.first.get_or_insert(header.position);
         let is_trusted = self.options.trusted.contains(&key);
+        // Without trusted keys, the header's own key is used, but it must not change between files.
         if self.options.trusted.is_empty() {
             self.report.is_trusted = false;
             if self.report.keys.last().is_some_and(|last| *last != key) {
-                self.wrong
+                self.pending_problems
                     .push(format!("the signing key changes here to {key}"));
             }
         } else if !is_trusted {
             self.report.is_trusted = false;
-            self.wrong
+            self.pending_problems
                 .push(format!("the file names a key that is not trusted: {key}"));
         }
         if !self.report.keys.contains(&key) {
@@ -294,30 +301,33 @@ impl Verifier<'_> {
             });
     }
 
-    fn line(&mut self, line: &[u8]) {
-        match self.chain_verifier.line(line, &mut self.wrong) {
-            Step::Seal => {
+    fn verify_line(&mut self, line: &[u8]) {
+        match self
+            .chain_verifier
+            .verify_line(line, &mut self.pending_problems)
+        {
+            LineKind::Seal => {
                 self.report.seals += 1;
                 self.report.unsigned_blocks += 1;
                 if let Some(position) = self.chain_verifier.position() {
-                    self.pass(position);
+                    self.note_position(position);
                 }
                 return;
             }
-            Step::Checkpoint => {
+            LineKind::Checkpoint => {
                 self.report.checkpoints += 1;
                 self.report.unsigned_blocks = 0;
             }
-            Step::Header => self
-                .wrong
+            LineKind::Header => self
+                .pending_problems
                 .push("unexpected header in the middle of the file".to_owned()),
-            Step::Line if line.starts_with(line::RPC) => self.report.records += 1,
-            Step::Line => self.report.lost += lost(line),
+            LineKind::Line if line.starts_with(line::RPC) => self.report.records += 1,
+            LineKind::Line => self.report.lost += lost(line),
         }
         self.note_time(line);
     }
 
-    fn pass(&mut self, position: Position) {
+    fn note_position(&mut self, position: Position) {
         self.is_expected_found |= self.options.expect == Some(position);
     }
 
@@ -333,13 +343,13 @@ impl Verifier<'_> {
         }
     }
 
-    fn tell(&mut self, path: &Path, place: Place) {
-        for what in self.wrong.drain(..) {
+    fn report_problems(&mut self, path: &Path, location: LineLocation) {
+        for what in self.pending_problems.drain(..) {
             if self.report.problems.len() < MAX_PROBLEMS {
                 self.report.problems.push(Problem {
                     file: path.to_owned(),
-                    line: place.line,
-                    offset: place.offset,
+                    line: location.line,
+                    offset: location.offset,
                     what,
                 });
             } else {
@@ -352,12 +362,12 @@ impl Verifier<'_> {
         if let Some(expected) = self.options.expect
             && !self.is_expected_found
         {
-            self.wrong.push(format!(
+            self.pending_problems.push(format!(
                 "the expected checkpoint of block {} is not in these files: they were cut off before it, or changed",
                 expected.seq
             ));
             let path = last.cloned().unwrap_or_default();
-            self.tell(&path, Place::default());
+            self.report_problems(&path, LineLocation::default());
         }
         self.report.last = self.chain_verifier.position();
         self.report.last_checkpoint = self.chain_verifier.last_checkpoint();

@@ -17,19 +17,19 @@ const MAX_PREFIX_BYTES: usize = 1024;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Document {
-    rules: Vec<Written>,
+    rules: Vec<RawRule>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct RawRule {
     #[serde(default)]
-    rpc: Words,
+    rpc: PatternList,
     #[serde(default)]
-    principal: Words,
+    principal: PatternList,
     #[serde(default)]
-    tenant: Words,
-    outcome: Option<WrittenOutcome>,
+    tenant: PatternList,
+    outcome: Option<RawOutcome>,
     key_prefix: Option<String>,
     level: Level,
     delivery: Option<Delivery>,
@@ -37,7 +37,7 @@ struct Written {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum WrittenOutcome {
+enum RawOutcome {
     Any,
     Ok,
     Denied,
@@ -47,23 +47,23 @@ enum WrittenOutcome {
 /// One word or a list of words. An empty list is rejected: it could be taken for nothing or for
 /// everything.
 #[derive(Default)]
-struct Words(Vec<String>);
+struct PatternList(Vec<String>);
 
-impl<'de> Deserialize<'de> for Words {
+impl<'de> Deserialize<'de> for PatternList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct OneOrMany;
         impl<'de> Visitor<'de> for OneOrMany {
-            type Value = Words;
+            type Value = PatternList;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("text, or a list of text")
             }
 
-            fn visit_str<E: Error>(self, text: &str) -> Result<Words, E> {
-                Ok(Words(vec![text.to_owned()]))
+            fn visit_str<E: Error>(self, text: &str) -> Result<PatternList, E> {
+                Ok(PatternList(vec![text.to_owned()]))
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Words, A::Error> {
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<PatternList, A::Error> {
                 let mut words = Vec::new();
                 while let Some(word) = list.next_element()? {
                     words.push(word);
@@ -75,7 +75,7 @@ impl<'de> Deserialize<'de> for Words {
                 if words.is_empty() {
                     return Err(Error::custom("an empty list (leave the field out)"));
                 }
-                Ok(Words(words))
+                Ok(PatternList(words))
             }
         }
         deserializer.deserialize_any(OneOrMany)
@@ -100,8 +100,8 @@ pub(super) fn parse(text: &str) -> Result<Rules, RulesError> {
         prefixes: Vec::new(),
         digest: None,
     };
-    for (index, written) in document.rules.into_iter().enumerate() {
-        let rule = check(written, &mut rules.prefixes).map_err(|reason| RulesError::Rule {
+    for (index, raw) in document.rules.into_iter().enumerate() {
+        let rule = validate_rule(raw, &mut rules.prefixes).map_err(|reason| RulesError::Rule {
             number: index + 1,
             reason,
         })?;
@@ -110,48 +110,48 @@ pub(super) fn parse(text: &str) -> Result<Rules, RulesError> {
     Ok(rules)
 }
 
-fn check(written: Written, prefixes: &mut Vec<Box<[u8]>>) -> Result<Rule, String> {
-    let outcome = match written.outcome {
-        None | Some(WrittenOutcome::Any) => None,
-        Some(WrittenOutcome::Ok) => Some(OutcomeClass::Ok),
-        Some(WrittenOutcome::Denied) => Some(OutcomeClass::Denied),
-        Some(WrittenOutcome::Failed) => Some(OutcomeClass::Failed),
+fn validate_rule(raw: RawRule, prefixes: &mut Vec<Box<[u8]>>) -> Result<Rule, String> {
+    let outcome = match raw.outcome {
+        None | Some(RawOutcome::Any) => None,
+        Some(RawOutcome::Ok) => Some(OutcomeClass::Ok),
+        Some(RawOutcome::Denied) => Some(OutcomeClass::Denied),
+        Some(RawOutcome::Failed) => Some(OutcomeClass::Failed),
     };
-    let delivery = written.delivery.unwrap_or(Delivery::BestEffort);
+    let delivery = raw.delivery.unwrap_or(Delivery::ChangesFirst);
     if delivery == Delivery::Strict && outcome.is_some() {
         return Err(
             "delivery strict is decided before the outcome is known: it cannot have an outcome"
                 .to_owned(),
         );
     }
-    if delivery == Delivery::Strict && written.level == Level::None {
+    if delivery == Delivery::Strict && raw.level == Level::None {
         return Err("delivery strict needs a level other than none".to_owned());
     }
-    let prefix = match written.key_prefix {
+    let prefix = match raw.key_prefix {
         None => None,
         Some(prefix) if prefix.is_empty() || prefix.len() > MAX_PREFIX_BYTES => {
             return Err(format!(
                 "key_prefix: expected 1 to {MAX_PREFIX_BYTES} bytes"
             ));
         }
-        Some(prefix) => Some(number_of(prefix.as_bytes(), prefixes)?),
+        Some(prefix) => Some(intern_prefix(prefix.as_bytes(), prefixes)?),
     };
-    for rpc in &written.rpc.0 {
+    for rpc in &raw.rpc.0 {
         check_rpc(rpc)?;
     }
     Ok(Rule {
-        rpcs: patterns("rpc", &written.rpc)?,
-        principals: patterns("principal", &written.principal)?,
-        tenants: patterns("tenant", &written.tenant)?,
+        rpcs: patterns("rpc", &raw.rpc)?,
+        principals: patterns("principal", &raw.principal)?,
+        tenants: patterns("tenant", &raw.tenant)?,
         outcome,
         prefix,
-        level: written.level,
+        level: raw.level,
         delivery,
     })
 }
 
 /// The index of a prefix. Rules with the same prefix share it.
-fn number_of(prefix: &[u8], prefixes: &mut Vec<Box<[u8]>>) -> Result<usize, String> {
+fn intern_prefix(prefix: &[u8], prefixes: &mut Vec<Box<[u8]>>) -> Result<usize, String> {
     if let Some(index) = prefixes.iter().position(|known| **known == *prefix) {
         return Ok(index);
     }
@@ -168,11 +168,11 @@ fn number_of(prefix: &[u8], prefixes: &mut Vec<Box<[u8]>>) -> Result<usize, Stri
 fn check_rpc(text: &str) -> Result<(), String> {
     let is_word =
         |word: &str| !word.is_empty() && !word.contains(['*', '/']) && !word.contains(' ');
-    let is_good = text == "*"
+    let is_valid = text == "*"
         || text.split_once('/').is_some_and(|(service, method)| {
             is_word(service) && (method == "*" || is_word(method))
         });
-    if !is_good {
+    if !is_valid {
         return Err(format!(
             "rpc: {text:?} is not \"*\", \"Service/*\" or \"Service/Method\""
         ));
@@ -180,7 +180,7 @@ fn check_rpc(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn patterns(field: &str, words: &Words) -> Result<Vec<Pattern>, String> {
+fn patterns(field: &str, words: &PatternList) -> Result<Vec<Pattern>, String> {
     let mut patterns = Vec::with_capacity(words.0.len());
     for word in &words.0 {
         if word.len() > MAX_PATTERN_BYTES {
@@ -200,7 +200,7 @@ mod tests {
     use crate::{AuthMethod, Subject};
 
     #[track_caller]
-    fn refused(text: &str, expected: &[&str]) {
+    fn assert_rejected(text: &str, expected: &[&str]) {
         let error = Rules::parse(text).unwrap_err().to_string();
         for part in expected {
             assert!(error.contains(part), "{error:?} does not say {part:?}");
@@ -208,63 +208,63 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_place() {
-        refused(
+    fn a_parse_error_names_its_position() {
+        assert_rejected(
             "rules:\n- level: all\n",
             &["rules[0].level", "all", "line 2"],
         );
-        refused(
+        assert_rejected(
             "rules:\n- level: keys\n  levle: keys\n",
             &["rules[0]", "levle", "line 3"],
         );
-        refused("rules:\n- rpc: KV/Put\n", &["rules[0]", "level"]);
-        refused("rule: []\n", &["unknown field `rule`"]);
-        refused("{\"rules\":[{\"level\":1}]}", &["line 1"]);
-        refused("", &["audit rules"]);
-        refused("- level: keys", &["audit rules"]);
-        refused(
+        assert_rejected("rules:\n- rpc: KV/Put\n", &["rules[0]", "level"]);
+        assert_rejected("rule: []\n", &["unknown field `rule`"]);
+        assert_rejected("{\"rules\":[{\"level\":1}]}", &["line 1"]);
+        assert_rejected("", &["audit rules"]);
+        assert_rejected("- level: keys", &["audit rules"]);
+        assert_rejected(
             "rules: [{level: keys, level: none}]",
             &["duplicate", "level"],
         );
-        refused(
+        assert_rejected(
             "rules: [{level: keys, delivery: sure}]",
             &["delivery", "sure"],
         );
-        refused("rules: [{level: keys, rpc: []}]", &["rpc", "empty list"]);
+        assert_rejected("rules: [{level: keys, rpc: []}]", &["rpc", "empty list"]);
     }
 
     #[test]
-    fn rules_that_cannot_be_kept_are_refused() {
+    fn invalid_rules_are_rejected_with_the_reason() {
         let second = |rule: &str| format!("rules: [{{level: none}}, {{{rule}}}]");
-        refused(
+        assert_rejected(
             &second("level: keys, delivery: strict, outcome: denied"),
             &["rule 2", "outcome"],
         );
-        refused(
+        assert_rejected(
             &second("level: none, delivery: strict"),
             &["rule 2", "none"],
         );
         for rpc in ["Put", "KV/", "/Put", "K*/Put", "KV/P*", "a/b/c", "''"] {
-            refused(
+            assert_rejected(
                 &second(&format!("level: keys, rpc: {rpc}")),
                 &["rule 2", "rpc"],
             );
         }
-        refused(
+        assert_rejected(
             &second("level: keys, principal: 'a*b'"),
             &["rule 2", "principal"],
         );
-        refused(&second("level: keys, tenant: 'a**'"), &["rule 2", "tenant"]);
-        refused(
+        assert_rejected(&second("level: keys, tenant: 'a**'"), &["rule 2", "tenant"]);
+        assert_rejected(
             &second("level: keys, key_prefix: ''"),
             &["rule 2", "key_prefix"],
         );
         let many: Vec<String> = (0..65)
             .map(|n| format!("{{level: keys, key_prefix: k{n}}}"))
             .collect();
-        refused(&format!("rules: [{}]", many.join(", ")), &["rule 65"]);
+        assert_rejected(&format!("rules: [{}]", many.join(", ")), &["rule 65"]);
         let many = vec!["{level: none}"; 257].join(", ");
-        refused(&format!("rules: [{many}]"), &["256"]);
+        assert_rejected(&format!("rules: [{many}]"), &["256"]);
     }
 
     #[test]
@@ -287,6 +287,8 @@ mod tests {
         let levels = |tenant, principal, rpc| -> Vec<Level> {
             let subject = Subject {
                 tenant_id: None,
+                tenant_uid: None,
+                certificate: None,
                 tenant,
                 principal,
                 auth: AuthMethod::None,
@@ -297,7 +299,7 @@ mod tests {
         };
         assert_eq!(levels("default", Some("svc-1"), "KV/Put"), [Level::Keys]);
         assert_eq!(levels("default", None, "KV/Put"), [Level::KeysHashed]);
-        // No rule can match this call.
+        // Only a rule of level `none` is reached, so nothing is recorded.
         assert_eq!(levels("default", Some("alice"), "KV/Put"), []);
         assert_eq!(
             levels("other", Some("alice"), "KV/Put"),

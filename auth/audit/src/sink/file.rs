@@ -1,12 +1,13 @@
 //! An audit file with a hash chain: append, checkpoint, rotate, and continue after a restart or an
 //! error.
 
+mod lifecycle;
 pub(crate) mod names;
-mod place;
 mod retained;
 
 pub(crate) use retained::RetainingSink;
 
+use rustix::io::Errno;
 use std::{
     fs::File,
     io::{self, IoSlice, Write},
@@ -15,11 +16,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Notices, Refused, Sink, is_disk_full, private_file, resume::Known};
+use super::{Notices, Sink, SinkWriteError, is_disk_full, private_file, resume::SealLocation};
 use crate::{
     FileConfig, NodeKey, Notice, SinkConfig, SyncPolicy,
     block::Block,
-    chain::{self, Chain, Identity, Position},
+    chain::{self, Chain, NodeIdentity, Position},
     line,
 };
 
@@ -57,7 +58,7 @@ impl Disk for RealDisk {
 #[derive(Clone)]
 pub(crate) struct FileSinkConfig {
     pub(crate) file: FileConfig,
-    pub(crate) identity: Identity,
+    pub(crate) identity: NodeIdentity,
     pub(crate) key: NodeKey,
     pub(crate) checkpoint_every: Duration,
     /// Interval between checks that the path still leads to the same, unchanged file, and between
@@ -71,45 +72,47 @@ pub(crate) struct FileSinkConfig {
 pub(crate) struct FileSink {
     config: FileSinkConfig,
     /// None after an error: the file must be read again before the next write.
-    open: Option<Open>,
+    open: Option<OpenFile>,
     /// The last seal that was certainly written.
-    known: Option<Known>,
-    looked_at: Instant,
+    last_seal: Option<SealLocation>,
+    path_checked_at: Instant,
     /// Earliest time of the next attempt to rotate, after a failure.
     rotate_after: Instant,
     /// The last line is the stop line, and must stay the last one.
-    is_ended: bool,
+    has_stop_line: bool,
 }
 
 /// An open file. It ends with a seal, or with a seal and a checkpoint.
-struct Open {
+struct OpenFile {
     file: File,
     bytes: u64,
     chain: Chain,
     /// The position in the file's header.
-    first: Position,
+    header_position: Position,
     /// A block was written since the file was opened. Before that, the file never counts as full,
     /// so a tiny size limit cannot cause endless rotation.
     has_blocks: bool,
     is_checkpoint_due: bool,
-    checkpoint_at: Instant,
+    last_checkpoint_at: Instant,
 }
 
 impl FileSink {
-    /// Opens or creates the file. If the disk is full, retries later: the server must start, so
-    /// that users can delete keys to free space.
+    /// Opens or creates the file. If the disk is full or broken, retries later: the server must
+    /// start, so that it serves keys, and users can delete some to free space.
     pub(crate) fn open(config: FileSinkConfig) -> io::Result<Self> {
         let now = Instant::now();
         let mut sink = Self {
             config,
             open: None,
-            known: None,
-            looked_at: now,
+            last_seal: None,
+            path_checked_at: now,
             rotate_after: now,
-            is_ended: false,
+            has_stop_line: false,
         };
         match sink.reopen() {
-            Err(error) if is_disk_full(&error) => {
+            Err(error)
+                if is_disk_full(&error) || Errno::from_io_error(&error) == Some(Errno::IO) =>
+            {
                 sink.config.notices.push(Notice::Failed {
                     sink: format!("file:{}", sink.config.file.path.display()),
                     error: error.to_string(),
@@ -126,11 +129,13 @@ impl FileSink {
             return Ok(());
         }
         let folder = private_file::folder(&self.config.file.path);
-        if !(self.config.has_room)(folder, block.is_awaited()) {
+        if !(self.config.has_room)(folder, block.has_waiters()) {
             let text = "the disk is nearly full, and the remaining space is reserved";
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
-        if self.looked_at.elapsed() >= self.config.retry_after && !self.is_still_ours() {
+        // Reopen the file if another process has moved or changed it.
+        if self.path_checked_at.elapsed() >= self.config.retry_after && !self.check_path_unchanged()
+        {
             self.open = None;
         }
         if self.open.is_none() {
@@ -139,23 +144,25 @@ impl FileSink {
         let Some(mut open) = self.open.take() else {
             return Err(io::ErrorKind::NotFound.into());
         };
-        let said = if lost > 0 {
+        let lost_line = if lost > 0 {
             line::lost(lost)
         } else {
             Vec::new()
         };
-        open.chain.add(&said);
+        open.chain.add(&lost_line);
         open.chain.add(&block.lines);
         let seal = open.chain.seal();
-        self.append(&mut open, &[&said, &block.lines, &seal])?;
-        self.known = Some(Known {
+        self.append(&mut open, &[&lost_line, &block.lines, &seal])?;
+        self.last_seal = Some(SealLocation {
             position: open.chain.position(),
             offset: open.bytes,
         });
         open.has_blocks = true;
         open.is_checkpoint_due = true;
-        self.is_ended = last_line(&block.lines).starts_with(chain::STOP);
-        if self.config.file.sync == SyncPolicy::Block {
+        self.has_stop_line = last_line(&block.lines).starts_with(chain::STOP);
+        // By default, only a block with the begin record of a change of access is synced at once.
+        let sync = self.config.file.sync;
+        if sync == SyncPolicy::Block || (sync == SyncPolicy::Checkpoint && block.needs_sync()) {
             self.config.disk.sync(&mut open.file)?;
         }
         // Set only after success: after an error, the file must be read again.
@@ -163,7 +170,7 @@ impl FileSink {
         Ok(())
     }
 
-    fn append(&self, open: &mut Open, parts: &[&[u8]]) -> io::Result<()> {
+    fn append(&self, open: &mut OpenFile, parts: &[&[u8]]) -> io::Result<()> {
         let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
         self.config.disk.append(&mut open.file, &mut slices)?;
         open.bytes += parts.iter().map(|part| part.len() as u64).sum::<u64>();
@@ -180,7 +187,7 @@ impl FileSink {
             open.chain.add(&line);
             self.append(&mut open, &[&line])?;
             open.is_checkpoint_due = false;
-            open.checkpoint_at = Instant::now();
+            open.last_checkpoint_at = Instant::now();
             if self.config.file.sync != SyncPolicy::None {
                 self.config.disk.sync(&mut open.file)?;
             }
@@ -192,7 +199,7 @@ impl FileSink {
     fn is_full(&self) -> bool {
         let max = self.config.file.max_bytes;
         let open = self.open.as_ref();
-        !self.is_ended && open.is_some_and(|open| open.has_blocks && open.bytes >= max)
+        !self.has_stop_line && open.is_some_and(|open| open.has_blocks && open.bytes >= max)
     }
 }
 
@@ -203,17 +210,17 @@ fn last_line(lines: &[u8]) -> &[u8] {
 }
 
 impl Sink for FileSink {
-    fn take(&mut self, block: &Block, lost: u64) -> Result<(), Refused> {
+    fn write_block(&mut self, block: &Block, lost: u64) -> Result<(), SinkWriteError> {
         Ok(self.write(block, lost)?)
     }
 
-    fn due(&self) -> Option<Instant> {
+    fn next_tick_at(&self) -> Option<Instant> {
         let open = self.open.as_ref()?;
         if self.is_full() {
             return Some(self.rotate_after);
         }
         open.is_checkpoint_due
-            .then(|| open.checkpoint_at + self.config.checkpoint_every)
+            .then(|| open.last_checkpoint_at + self.config.checkpoint_every)
     }
 
     fn tick(&mut self) -> io::Result<()> {

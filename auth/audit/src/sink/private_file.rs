@@ -15,26 +15,26 @@ pub(crate) fn open(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     let flags = i32::try_from(flags.bits()).map_err(io::Error::other)?;
     let file = options.custom_flags(flags).open(path).map_err(|error| {
         if error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error()) {
-            refused("it is a symbolic link")
+            permission_denied("it is a symbolic link")
         } else {
             error
         }
     })?;
-    let found = file.metadata()?;
-    if !found.is_file() {
-        return Err(refused("it is not a regular file"));
+    let metadata = file.metadata()?;
+    if !metadata.is_file() {
+        return Err(permission_denied("it is not a regular file"));
     }
-    if found.uid() != rustix::process::geteuid().as_raw() {
-        return Err(refused("it belongs to another user"));
+    if metadata.uid() != rustix::process::geteuid().as_raw() {
+        return Err(permission_denied("it belongs to another user"));
     }
-    if found.nlink() > 1 {
-        return Err(refused("it has more than one hard link"));
+    if metadata.nlink() > 1 {
+        return Err(permission_denied("it has more than one hard link"));
     }
     Ok(file)
 }
 
-fn refused(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, why)
+fn permission_denied(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, reason)
 }
 
 /// The permission bits.
@@ -43,7 +43,7 @@ pub(crate) fn mode(file: &File) -> io::Result<u32> {
 }
 
 /// Creates the directory of `path`, with access for this user only, if it does not exist.
-pub(crate) fn make_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn create_parent_directory(path: &Path) -> io::Result<()> {
     let folder = folder(path);
     if !folder.is_dir() {
         DirBuilder::new()

@@ -6,7 +6,7 @@ use std::{
     os::fd::AsFd,
 };
 
-use super::{Refused, Sink};
+use super::{Sink, SinkWriteError};
 use crate::{block::Block, line};
 
 /// Writes lines to a byte stream.
@@ -22,13 +22,13 @@ impl StreamSink<File> {
     /// Standard output without the process-wide lock and buffer: a write that hangs here must not
     /// block other threads that print.
     pub(crate) fn stdout() -> io::Result<Self> {
-        let own = io::stdout().as_fd().try_clone_to_owned()?;
-        Ok(Self::new(File::from(own)))
+        let descriptor = io::stdout().as_fd().try_clone_to_owned()?;
+        Ok(Self::new(File::from(descriptor)))
     }
 }
 
 impl<W: Write + Send> Sink for StreamSink<W> {
-    fn take(&mut self, block: &Block, lost: u64) -> Result<(), Refused> {
+    fn write_block(&mut self, block: &Block, lost: u64) -> Result<(), SinkWriteError> {
         if lost > 0 {
             self.0.write_all(&line::lost(lost))?;
         }

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use super::{Refused, Sink};
+use super::{Sink, SinkWriteError};
 use crate::{SyslogTarget, block::Block, line, timestamp_formatter};
 
 /// Facility 10 (security messages), severity 6 (informational).
@@ -71,11 +71,11 @@ impl SyslogSink {
                     .to_socket_addrs()?
                     .next()
                     .ok_or_else(|| io::Error::other("the host name has no address"))?;
-                let any: SocketAddr = match address {
+                let local_address: SocketAddr = match address {
                     SocketAddr::V4(_) => ([0; 4], 0).into(),
                     SocketAddr::V6(_) => ([0_u16; 8], 0).into(),
                 };
-                let socket = UdpSocket::bind(any)?;
+                let socket = UdpSocket::bind(local_address)?;
                 socket.connect(address)?;
                 socket.set_write_timeout(Some(self.timeout))?;
                 Ok(Socket::Udp(socket))
@@ -119,11 +119,11 @@ fn time_of(line: &[u8]) -> Option<&[u8]> {
 }
 
 impl Sink for SyslogSink {
-    fn take(&mut self, block: &Block, lost: u64) -> Result<(), Refused> {
-        let mut taken = 0;
-        let said = (lost > 0).then(|| line::lost(lost));
-        let said = said.as_deref().unwrap_or_default();
-        for (is_said, lines) in [(true, said), (false, &block.lines)] {
+    fn write_block(&mut self, block: &Block, lost: u64) -> Result<(), SinkWriteError> {
+        let mut written_lines = 0;
+        let lost_line = (lost > 0).then(|| line::lost(lost));
+        let lost_line = lost_line.as_deref().unwrap_or_default();
+        for (is_lost_line, lines) in [(true, lost_line), (false, &block.lines)] {
             for line in lines.split(|byte| *byte == b'\n') {
                 if line.is_empty() {
                     continue;
@@ -131,9 +131,12 @@ impl Sink for SyslogSink {
                 if let Err(error) = self.send(line) {
                     // The daemon may have restarted: open a new socket at the next attempt.
                     self.socket = None;
-                    return Err(Refused { taken, error });
+                    return Err(SinkWriteError {
+                        written_lines,
+                        error,
+                    });
                 }
-                taken += u64::from(!is_said);
+                written_lines += u64::from(!is_lost_line);
             }
         }
         Ok(())

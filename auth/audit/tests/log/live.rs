@@ -1,9 +1,9 @@
 //! Reading logs while they are written and rotated.
 
 use crate::{
-    LONG, Log, Node,
-    rotation::{fill, small},
-    until,
+    LONG_TIMEOUT, TestLog, TestNode,
+    rotation::{fill, small_files_config},
+    wait_until,
 };
 use holdfast_audit::{
     Auditor, AuditorConfig, SinkConfig,
@@ -22,26 +22,28 @@ fn ids(entries: impl IntoIterator<Item = Entry>) -> Vec<u64> {
         .collect()
 }
 
+/// The ids of all requests in these files.
 fn found(files: &[PathBuf]) -> Vec<u64> {
     ids(read::grep(files, Filter::default()).map(Result::unwrap))
 }
 
+/// The ids of the requests that `tail` can return without waiting.
 fn rest(tail: &mut Tail) -> Vec<u64> {
     ids(std::iter::from_fn(|| tail.poll().unwrap()))
 }
 
 /// A stopped log that consists of several files.
-fn rotated() -> (Log, Vec<PathBuf>) {
-    let log = Log::new();
-    let (auditor, _) = Auditor::start(small(&log, 100)).unwrap();
+fn rotated() -> (TestLog, Vec<PathBuf>) {
+    let log = TestLog::new();
+    let (auditor, _) = Auditor::start(small_files_config(&log, 100)).unwrap();
     fill(&log, &auditor, 4);
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     let files = read::files(&log.path).unwrap();
     (log, files)
 }
 
 /// Does the first half of a rotation: renames the current file, so that for a moment there is none.
-fn half_rotate(log: &Log) -> PathBuf {
+fn half_rotate(log: &TestLog) -> PathBuf {
     let text = log.text();
     let (_, rest) = text.split_once(r#""seq":"#).unwrap();
     let number: u64 = rest.split(',').next().unwrap().parse().unwrap();
@@ -52,13 +54,13 @@ fn half_rotate(log: &Log) -> PathBuf {
 
 #[test]
 fn files_that_were_rotated_since_they_were_listed_are_read() {
-    let log = Log::new();
-    log.session(3);
+    let log = TestLog::new();
+    log.run_node(3);
     for rotations in 1..4 {
         let listed = read::files(&log.path).unwrap();
-        let (auditor, _) = Auditor::start(small(&log, 100)).unwrap();
+        let (auditor, _) = Auditor::start(small_files_config(&log, 100)).unwrap();
         fill(&log, &auditor, listed.len() + rotations);
-        auditor.stop(LONG);
+        auditor.stop(LONG_TIMEOUT);
         let now = read::files(&log.path).unwrap();
         assert!(now.len() > listed.len() + rotations);
         let report = read::verify(&listed, &log.options()).unwrap();
@@ -80,13 +82,14 @@ fn a_log_without_a_current_file_ends_with_the_newest_rotated_one() {
     }
     let mut tail = read::tail(&log.path, 10_000, true).unwrap();
     assert_eq!(rest(&mut tail), all);
-    log.session(2);
+    log.run_node(2);
     assert_eq!(rest(&mut tail), [0, 1]);
 }
 
 #[test]
-fn old_files_that_are_deleted_since_they_were_listed_are_no_problem_and_others_are() {
+fn a_listed_file_may_be_missing_only_if_all_older_files_are() {
     let (log, listed) = rotated();
+    // The oldest files are missing, as after a rotation: that is no error.
     fs::remove_file(&listed[0]).unwrap();
     fs::remove_file(&listed[1]).unwrap();
     let report = read::verify(&listed, &log.options()).unwrap();
@@ -94,12 +97,14 @@ fn old_files_that_are_deleted_since_they_were_listed_are_no_problem_and_others_a
     assert_eq!(report.files, listed.len() as u64 - 2);
     assert_eq!(found(&listed), found(&listed[2..]));
 
+    // A file in the middle is missing: that is an error.
     fs::remove_file(&listed[3]).unwrap();
     let error = read::verify(&listed, &log.options()).unwrap_err();
     assert_eq!(error.path, listed[3]);
     let mut entries = read::grep(&listed, Filter::default());
     assert!(entries.any(|entry| entry.is_err()));
     assert!(!log.verify().is_intact());
+    // It is also an error if none of the files exists.
     let nothing = [log.folder.path().join("nothing")];
     assert!(read::verify(&nothing, &log.options()).is_err());
     assert!(read::verify(&listed[..2], &log.options()).is_err());
@@ -133,7 +138,7 @@ fn files_that_are_deleted_while_older_ones_are_read_are_no_problem() {
 }
 
 /// A node that fills a file with every block.
-fn rotating(log: &Log, keep: usize) -> AuditorConfig {
+fn rotating(log: &TestLog, keep: usize) -> AuditorConfig {
     let mut file = log.file();
     file.max_bytes = 1;
     file.keep = keep;
@@ -144,8 +149,8 @@ fn rotating(log: &Log, keep: usize) -> AuditorConfig {
 }
 
 #[test]
-fn a_log_is_intact_whenever_it_is_looked_at() {
-    let log = Log::new();
+fn a_log_verifies_while_it_is_written_and_rotated() {
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(rotating(&log, 3)).unwrap();
     let options = VerifyOptions {
         closed: false,
@@ -153,10 +158,10 @@ fn a_log_is_intact_whenever_it_is_looked_at() {
     };
     thread::scope(|scope| {
         let node = scope.spawn(|| {
-            let node = Node::new(&auditor);
+            let node = TestNode::new(&auditor);
             for id in 0..crate::quick_or_full(100, 300) {
                 node.put(id);
-                assert!(auditor.flush(LONG));
+                assert!(auditor.flush(LONG_TIMEOUT));
             }
         });
         while !node.is_finished() {
@@ -169,29 +174,29 @@ fn a_log_is_intact_whenever_it_is_looked_at() {
             assert!(last.windows(2).all(follows), "{last:?}");
         }
     });
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
 }
 
 #[test]
-fn a_follower_misses_nothing_whenever_it_looks() {
+fn tail_misses_no_record_while_the_log_is_rotated() {
     let count: u64 = crate::quick_or_full(100, 300);
-    let log = Log::new();
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(rotating(&log, 10_000)).unwrap();
     let mut tail = read::tail(&log.path, 10, true).unwrap();
     thread::scope(|scope| {
         scope.spawn(|| {
-            let node = Node::new(&auditor);
+            let node = TestNode::new(&auditor);
             for id in 0..count {
                 node.put(id);
-                assert!(auditor.flush(LONG));
+                assert!(auditor.flush(LONG_TIMEOUT));
             }
         });
         let mut seen = Vec::new();
-        until("all records", || {
+        wait_until("all records", || {
             seen.extend(rest(&mut tail));
             seen.len() as u64 >= count
         });
         assert_eq!(seen, (0..count).collect::<Vec<u64>>());
     });
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
 }

@@ -7,7 +7,8 @@
 )]
 
 mod live;
-mod place;
+mod owners;
+mod permissions;
 mod reading;
 mod records;
 mod reload;
@@ -29,16 +30,16 @@ use std::{
 use tempfile::TempDir;
 
 /// Longer than any operation here takes.
-pub(crate) const LONG: Duration = Duration::from_secs(60);
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A directory with a log.
-pub(crate) struct Log {
+pub(crate) struct TestLog {
     pub(crate) folder: TempDir,
     pub(crate) path: PathBuf,
     pub(crate) key: NodeKey,
 }
 
-impl Log {
+impl TestLog {
     pub(crate) fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("audit.log");
@@ -57,21 +58,21 @@ impl Log {
         AuditorConfig {
             sinks: vec![SinkConfig::File(self.file())],
             // A disk that is slow for a while must not cause lost records.
-            deadline: LONG,
+            deadline: LONG_TIMEOUT,
             retry_after: Duration::from_millis(20),
             ..AuditorConfig::new("node-1", "cluster-1", "0.1.0", self.key.clone())
         }
     }
 
     /// Runs a node that records `count` requests, each in its own block, and stops.
-    pub(crate) fn session(&self, count: u64) {
+    pub(crate) fn run_node(&self, count: u64) {
         let (auditor, _) = Auditor::start(self.config()).unwrap();
-        let node = Node::new(&auditor);
+        let node = TestNode::new(&auditor);
         for id in 0..count {
             node.put(id);
-            assert!(auditor.flush(LONG));
+            assert!(auditor.flush(LONG_TIMEOUT));
         }
-        auditor.stop(LONG);
+        auditor.stop(LONG_TIMEOUT);
     }
 
     pub(crate) fn options(&self) -> VerifyOptions {
@@ -100,12 +101,12 @@ impl Log {
 }
 
 /// A node that serves requests.
-pub(crate) struct Node {
+pub(crate) struct TestNode {
     pub(crate) writer: Writer,
     pub(crate) plan: Plan,
 }
 
-impl Node {
+impl TestNode {
     pub(crate) fn new(auditor: &Auditor) -> Self {
         Self {
             writer: auditor.writer(),
@@ -121,6 +122,7 @@ impl Node {
             keys: &keys,
             object: None,
             request_bytes: 100,
+            action: None,
         };
         self.writer.end(&self.plan, &record, &ok());
     }
@@ -129,6 +131,8 @@ impl Node {
 pub(crate) fn alice() -> Subject<'static> {
     Subject {
         tenant_id: None,
+        tenant_uid: None,
+        certificate: None,
         tenant: "default",
         principal: Some("alice"),
         auth: AuthMethod::Certificate,
@@ -150,10 +154,10 @@ pub(crate) fn rules(text: &str) -> Rules {
 
 /// Waits for a condition that other threads make true.
 #[track_caller]
-pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !is_so() {
-        assert!(start.elapsed() < LONG, "not in time: {what}");
+    while !condition() {
+        assert!(start.elapsed() < LONG_TIMEOUT, "not in time: {what}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }

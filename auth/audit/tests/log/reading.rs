@@ -1,6 +1,6 @@
 //! Following and searching files.
 
-use crate::{LONG, Log, Node, alice, ok, rules};
+use crate::{LONG_TIMEOUT, TestLog, TestNode, alice, ok, rules};
 use holdfast_audit::{
     Auditor, Code, End, KeySpan, Outcome, Record, SinkConfig, Subject,
     read::{self, Entry, Filter, Kind},
@@ -14,20 +14,20 @@ fn ids(entries: impl IntoIterator<Item = Entry>) -> Vec<u64> {
 }
 
 #[test]
-fn the_end_of_a_log_reaches_into_rotated_files() {
-    let log = Log::new();
+fn tail_includes_entries_of_rotated_files() {
+    let log = TestLog::new();
     let mut config = log.config();
     let mut file = log.file();
     file.max_bytes = 2000;
     file.keep = 100;
     config.sinks = vec![SinkConfig::File(file)];
     let (auditor, _) = Auditor::start(config).unwrap();
-    let node = Node::new(&auditor);
+    let node = TestNode::new(&auditor);
     for id in 0..50 {
         node.put(id);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
     }
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     assert!(read::files(&log.path).unwrap().len() > 3);
     let last = |count| -> Vec<Entry> {
         let tail = read::tail(&log.path, count, false).unwrap();
@@ -45,21 +45,21 @@ fn the_end_of_a_log_reaches_into_rotated_files() {
 
 #[test]
 fn a_log_is_followed_through_rotations() {
-    let log = Log::new();
+    let log = TestLog::new();
     let mut config = log.config();
     let mut file = log.file();
     file.max_bytes = 2000;
     file.keep = 100;
     config.sinks = vec![SinkConfig::File(file)];
     let (auditor, _) = Auditor::start(config).unwrap();
-    let node = Node::new(&auditor);
+    let node = TestNode::new(&auditor);
     node.put(0);
-    assert!(auditor.flush(LONG));
+    assert!(auditor.flush(LONG_TIMEOUT));
     let mut tail = read::tail(&log.path, 1, true).unwrap();
     let mut seen = Vec::new();
     for id in 1..60 {
         node.put(id);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
         // Let several rotations happen between two polls.
         if id % 25 == 0 {
             while let Some(entry) = tail.poll().unwrap() {
@@ -67,7 +67,7 @@ fn a_log_is_followed_through_rotations() {
             }
         }
     }
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     while let Some(entry) = tail.poll().unwrap() {
         seen.push(entry);
     }
@@ -76,9 +76,9 @@ fn a_log_is_followed_through_rotations() {
 }
 
 #[test]
-fn half_a_line_is_waited_for() {
-    let log = Log::new();
-    log.session(1);
+fn tail_waits_until_a_partial_line_is_complete() {
+    let log = TestLog::new();
+    log.run_node(1);
     let mut tail = read::tail(&log.path, 0, true).unwrap();
     let mut file = fs::OpenOptions::new().append(true).open(&log.path).unwrap();
     file.write_all(br#"{"type":"start","ti"#).unwrap();
@@ -92,13 +92,14 @@ fn half_a_line_is_waited_for() {
     assert_eq!(entry.kind, Kind::Unknown);
     assert_eq!(entry.line, r"\u{1b}[31mred");
     assert!(tail.poll().unwrap().is_none());
+    // A file that becomes shorter is an error.
     file.set_len(10).unwrap();
     assert!(tail.poll().unwrap_err().to_string().contains("truncated"));
 }
 
 #[test]
-fn requests_are_found_by_what_they_are() {
-    let log = Log::new();
+fn grep_finds_the_requests_that_match_each_filter() {
+    let log = TestLog::new();
     let mut config = log.config();
     config.rules = rules("rules: [{level: keys}]");
     let (auditor, _) = Auditor::start(config).unwrap();
@@ -107,7 +108,7 @@ fn requests_are_found_by_what_they_are() {
         code: Code::PermissionDenied,
         reason: "no",
     };
-    let nobody = Subject {
+    let anonymous = Subject {
         principal: None,
         ..alice()
     };
@@ -122,10 +123,11 @@ fn requests_are_found_by_what_they_are() {
         KeySpan::From(b"/z\xff"),
         KeySpan::Point(b"/b/\n"),
     ];
+    // Four requests with the ids 0 to 3, one hour apart from the start of 1970.
     for (id, (subject, rpc, outcome)) in [
         (alice(), "KV/Put", Outcome::Ok),
         (bob, "KV/Range", Outcome::Ok),
-        (nobody, "KV/Range", denied),
+        (anonymous, "KV/Range", denied),
         (alice(), "Auth/UserAdd", denied),
     ]
     .into_iter()
@@ -139,10 +141,11 @@ fn requests_are_found_by_what_they_are() {
             keys: &keys,
             object: None,
             request_bytes: 1,
+            action: None,
         };
         writer.end(&plan, &record, &End { outcome, ..ok() });
     }
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     let files = read::files(&log.path).unwrap();
     let found = |filter: Filter| ids(read::grep(&files, filter).map(Result::unwrap));
     assert_eq!(found(Filter::default()), [0, 1, 2, 3]);

@@ -1,6 +1,6 @@
 //! Contents of records.
 
-use crate::{LONG, Log, alice, ok, rules};
+use crate::{LONG_TIMEOUT, TestLog, alice, ok, rules};
 use holdfast_audit::{
     Auditor, AuthMethod, Code, End, KeySpan, Keys, Outcome, Plan, Record, Subject,
 };
@@ -14,16 +14,17 @@ fn record(keys: &Keys) -> Record<'_> {
         keys,
         object: None,
         request_bytes: 321,
+        action: None,
     }
 }
 
 /// Returns the request lines that a node writes under the given rules.
-fn written(log: &Log, text: &str, requests: impl FnOnce(&Auditor)) -> Vec<String> {
+fn written(log: &TestLog, text: &str, requests: impl FnOnce(&Auditor)) -> Vec<String> {
     let mut config = log.config();
     config.rules = rules(text);
     let (auditor, _) = Auditor::start(config).unwrap();
     requests(&auditor);
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     log.assert_intact();
     let text = log.text();
     let lines = text.lines().filter(|line| line.contains(r#""type":"rpc""#));
@@ -36,7 +37,7 @@ fn send(auditor: &Auditor, plan: &Plan, keys: &Keys, end: &End<'_>) {
 
 #[test]
 fn a_record_has_the_documented_fields() {
-    let log = Log::new();
+    let log = TestLog::new();
     let lines = written(&log, "rules: [{level: keys}]", |auditor| {
         let plan = auditor.plan(&alice(), "KV/Put");
         let keys = plan.keys([KeySpan::Span(b"a", b"b")]);
@@ -52,25 +53,27 @@ fn a_record_has_the_documented_fields() {
 }
 
 #[test]
-fn what_clients_send_cannot_break_a_line() {
-    let log = Log::new();
-    let evil = "x\",\"class\":\"ok\"}\n{\"type\":\"rpc\"";
+fn hostile_names_and_keys_cannot_break_a_line() {
+    let log = TestLog::new();
+    let hostile = "x\",\"class\":\"ok\"}\n{\"type\":\"rpc\"";
     let lines = written(&log, "rules: [{level: keys}]", |auditor| {
         let subject = Subject {
             tenant_id: None,
-            tenant: evil,
-            principal: Some(evil),
+            tenant_uid: None,
+            certificate: None,
+            tenant: hostile,
+            principal: Some(hostile),
             auth: AuthMethod::None,
             source: None,
         };
-        let plan = auditor.plan(&subject, evil);
-        let keys = plan.keys([KeySpan::Point(evil.as_bytes()), KeySpan::From(b"\xff\n")]);
+        let plan = auditor.plan(&subject, hostile);
+        let keys = plan.keys([KeySpan::Point(hostile.as_bytes()), KeySpan::From(b"\xff\n")]);
         let outcome = Outcome::Denied {
             code: Code::PermissionDenied,
-            reason: evil,
+            reason: hostile,
         };
         let record = Record {
-            object: Some(evil),
+            object: Some(hostile),
             ..record(&keys)
         };
         auditor
@@ -82,8 +85,8 @@ fn what_clients_send_cannot_break_a_line() {
     };
     let read: Value = serde_json::from_str(line).unwrap();
     assert_eq!(read["class"], "denied");
-    assert_eq!(read["reason"], evil);
-    assert_eq!(read["object"], evil);
+    assert_eq!(read["reason"], hostile);
+    assert_eq!(read["object"], hostile);
     assert_eq!(read["principal"]["b64"], read["tenant"]["b64"]);
     assert!(read["principal"]["b64"].is_string());
     assert_eq!(read["keys"][1][0]["b64"], "/wo=");
@@ -92,7 +95,7 @@ fn what_clients_send_cannot_break_a_line() {
 
 #[test]
 fn rules_choose_by_outcome_and_keys() {
-    let log = Log::new();
+    let log = TestLog::new();
     let text = "rules:\n\
         - {key_prefix: /secret/, level: keys_hashed}\n\
         - {outcome: denied, level: keys}\n\
@@ -135,8 +138,8 @@ fn rules_choose_by_outcome_and_keys() {
 }
 
 #[test]
-fn strict_rules_say_that_a_request_begins() {
-    let log = Log::new();
+fn a_strict_rule_writes_a_begin_record() {
+    let log = TestLog::new();
     let text = "rules: [{outcome: denied, level: keys}, {rpc: KV/Put, level: metadata, delivery: strict}, {level: metadata}]";
     let lines = written(&log, text, |auditor| {
         let put = auditor.plan(&alice(), "KV/Put");
@@ -145,14 +148,14 @@ fn strict_rules_say_that_a_request_begins() {
         assert!(put.is_strict(&keys));
         assert!(!range.is_strict(&keys));
         let (sender, receiver) = std::sync::mpsc::channel();
-        let told = sender.clone();
+        let on_recorded = sender.clone();
         let writer = auditor.writer();
         writer.begin(
             &put,
             &record(&keys),
-            Box::new(move |taken| told.send(taken).unwrap()),
+            Box::new(move |taken| on_recorded.send(taken).unwrap()),
         );
-        assert_eq!(receiver.recv_timeout(LONG), Ok(Ok(())));
+        assert_eq!(receiver.recv_timeout(LONG_TIMEOUT), Ok(Ok(())));
         writer.end(&put, &record(&keys), &ok());
         // Not strict: succeeds immediately and writes nothing.
         writer.begin(
@@ -160,7 +163,7 @@ fn strict_rules_say_that_a_request_begins() {
             &record(&keys),
             Box::new(move |taken| sender.send(taken).unwrap()),
         );
-        assert_eq!(receiver.recv_timeout(LONG), Ok(Ok(())));
+        assert_eq!(receiver.recv_timeout(LONG_TIMEOUT), Ok(Ok(())));
     });
     assert_eq!(lines.len(), 2, "{lines:?}");
     assert!(
@@ -172,9 +175,9 @@ fn strict_rules_say_that_a_request_begins() {
 
 #[test]
 fn denials_of_strict_requests_are_not_folded() {
-    let log = Log::new();
+    let log = TestLog::new();
     let mut config = log.config();
-    config.fold_interval = Some(LONG);
+    config.fold_interval = Some(LONG_TIMEOUT);
     config.rules = rules("rules: [{level: metadata, delivery: strict}]");
     let (auditor, _) = Auditor::start(config).unwrap();
     let (put, keys) = (auditor.plan(&alice(), "KV/Put"), Keys::none());
@@ -185,28 +188,32 @@ fn denials_of_strict_requests_are_not_folded() {
         },
         ..ok()
     };
+    // Each writer folds only its own records.
+    let writer = auditor.writer();
     for id in 0..50 {
         let record = Record {
             id,
             ..record(&keys)
         };
-        auditor.writer().end(&put, &record, &denied);
+        writer.end(&put, &record, &denied);
     }
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     // Each needs the id of its begin record.
     assert_eq!(log.text().matches(r#""stage":"end""#).count(), 50);
 }
 
 #[test]
 fn without_a_matching_rule_or_a_sink_nothing_is_planned() {
-    let log = Log::new();
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
+    // The default rules do not record successful keep-alives.
     let keep_alive = auditor.plan(&alice(), "Lease/LeaseKeepAlive");
     assert!(!keep_alive.wants_keys());
     send(&auditor, &keep_alive, &Keys::none(), &ok());
-    assert!(auditor.flush(LONG));
+    assert!(auditor.flush(LONG_TIMEOUT));
     assert!(!log.text().contains("KeepAlive"));
     assert!(!auditor.plan(&alice(), "KV/Range").is_silent());
+    // Without a sink, nothing is recorded, and a strict rule is an error.
     let mut config = log.config();
     config.sinks.clear();
     assert!(
@@ -219,20 +226,22 @@ fn without_a_matching_rule_or_a_sink_nothing_is_planned() {
     config.rules = rules("rules: [{level: keys, delivery: strict}]");
     let error = Auditor::start(config).unwrap_err().to_string();
     assert!(error.contains("strict"), "{error}");
+    // An auditor that is off accepts all calls and records nothing.
     let off = Auditor::off();
     let plan = off.plan(&alice(), "KV/Put");
     assert!(plan.is_silent());
     send(&off, &plan, &Keys::none(), &ok());
-    assert!(off.flush(LONG));
-    off.stop(LONG);
+    assert!(off.flush(LONG_TIMEOUT));
+    off.stop(LONG_TIMEOUT);
 }
 
 #[test]
 fn no_request_makes_a_record_larger_than_56_kib() {
-    let log = Log::new();
+    let log = TestLog::new();
     let mut config = log.config();
     config.rules = rules("rules: [{key_prefix: s, level: keys}]");
     let (auditor, _) = Auditor::start(config).unwrap();
+    // Fill the fields with the characters whose escapes are longest.
     let (quotes, controls) = ("\"".repeat(100_000), "\0".repeat(100_000));
     let subject = Subject {
         principal: Some(&quotes),
@@ -248,9 +257,10 @@ fn no_request_makes_a_record_larger_than_56_kib() {
     let record = Record {
         time: SystemTime::now(),
         id: 1,
-        keys: &plan.keys(spans.repeat(500)),
+        keys: &plan.keys_with_writes(spans.repeat(500), spans.repeat(500)),
         object: Some(&controls),
         request_bytes: u64::MAX,
+        action: None,
     };
     let outcome = Outcome::Denied {
         code: Code::PermissionDenied,
@@ -259,7 +269,18 @@ fn no_request_makes_a_record_larger_than_56_kib() {
     auditor
         .writer()
         .end(&plan, &record, &End { outcome, ..ok() });
-    auditor.stop(LONG);
+    let outcome = Outcome::Failed {
+        code: Code::PermissionDenied,
+        reason: &controls,
+    };
+    auditor
+        .writer()
+        .end(&plan, &record, &End { outcome, ..ok() });
+    auditor.stop(LONG_TIMEOUT);
+    // A denied request gets one line, and any other at most eight.
+    let lines = ["denied", "failed"]
+        .map(|class| log.text().matches(&format!(r#""class":"{class}""#)).count());
+    assert_eq!(lines, [1, 8]);
     let longest = log.text().lines().map(str::len).max().unwrap();
     assert!((48 << 10..56 << 10).contains(&longest), "{longest}");
 }

@@ -1,11 +1,11 @@
 //! Reloading rules and sinks without a gap.
 
-use crate::{LONG, Log, Node, alice, rules};
+use crate::{LONG_TIMEOUT, TestLog, TestNode, alice, rules};
 use holdfast_audit::{Auditor, FileConfig, SinkConfig, StartError, SyslogTarget};
 
 #[test]
-fn new_rules_hold_for_new_plans() {
-    let log = Log::new();
+fn reloaded_rules_apply_to_new_plans() {
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
     let before = auditor.generation();
     assert!(!auditor.plan(&alice(), "KV/Put").is_silent());
@@ -16,7 +16,7 @@ fn new_rules_hold_for_new_plans() {
     let plan = auditor.plan(&alice(), "KV/Put");
     assert!(plan.is_silent());
     assert_eq!(plan.generation(), auditor.generation());
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     let text = log.text();
     // Turning auditing off is itself recorded.
     assert!(text.contains(r#"{"type":"rules","#), "{text}");
@@ -28,26 +28,26 @@ fn new_rules_hold_for_new_plans() {
 }
 
 #[test]
-fn sinks_come_and_go_and_those_that_stay_have_no_gap() {
-    let log = Log::new();
-    let mut second = Log::new();
+fn a_sink_loses_no_record_when_a_reload_adds_or_removes_another() {
+    let log = TestLog::new();
+    let mut second = TestLog::new();
     second.key = log.key.clone();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
-    let node = Node::new(&auditor);
+    let node = TestNode::new(&auditor);
     node.put(1);
-    assert!(auditor.flush(LONG));
+    assert!(auditor.flush(LONG_TIMEOUT));
 
     let mut both = log.config();
     both.sinks.push(SinkConfig::File(second.file()));
     auditor.reload(both).unwrap();
     node.put(2);
-    assert!(auditor.flush(LONG));
+    assert!(auditor.flush(LONG_TIMEOUT));
 
     let mut only_second = log.config();
     only_second.sinks = vec![SinkConfig::File(second.file())];
     auditor.reload(only_second).unwrap();
     node.put(3);
-    assert!(auditor.flush(LONG));
+    assert!(auditor.flush(LONG_TIMEOUT));
     let names: Vec<String> = auditor
         .stats()
         .sinks
@@ -55,9 +55,9 @@ fn sinks_come_and_go_and_those_that_stay_have_no_gap() {
         .map(|sink| sink.name)
         .collect();
     assert_eq!(names, [format!("file:{}", second.path.display())]);
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
 
-    crate::until("the first sink is closed", || log.verify().is_intact());
+    crate::wait_until("the first sink is closed", || log.verify().is_intact());
     assert_eq!(log.assert_intact().records, 2);
     assert_eq!(second.assert_intact().records, 2);
     assert!(!log.text().contains(r#""type":"resumed""#));
@@ -65,7 +65,7 @@ fn sinks_come_and_go_and_those_that_stay_have_no_gap() {
 
 #[test]
 fn a_reload_that_fails_changes_nothing() {
-    let log = Log::new();
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
     let generation = auditor.generation();
     let mut config = log.config();
@@ -84,24 +84,27 @@ fn a_reload_that_fails_changes_nothing() {
     ));
     let mut config = log.config();
     config.sinks.extend(log.config().sinks);
-    assert!(matches!(auditor.reload(config), Err(StartError::Twice(_))));
+    assert!(matches!(
+        auditor.reload(config),
+        Err(StartError::DuplicateSink(_))
+    ));
 
     assert_eq!(auditor.generation(), generation);
-    Node::new(&auditor).put(1);
-    auditor.stop(LONG);
+    TestNode::new(&auditor).put(1);
+    auditor.stop(LONG_TIMEOUT);
     assert_eq!(log.assert_intact().records, 1);
     assert!(matches!(auditor.reload(log.config()), Err(StartError::Off)));
 }
 
 #[test]
-fn records_after_the_end_are_counted() {
-    let log = Log::new();
+fn records_after_the_stop_are_counted_as_lost() {
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
-    let node = Node::new(&auditor);
+    let node = TestNode::new(&auditor);
     node.put(1);
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     node.put(2);
-    Node::new(&auditor).put(3);
+    TestNode::new(&auditor).put(3);
     let stats = auditor.stats();
     assert_eq!((stats.records, stats.lost), (1, 2), "{stats:?}");
     assert_eq!(stats.sinks[0].written, 1, "{stats:?}");
@@ -110,15 +113,15 @@ fn records_after_the_end_are_counted() {
 
 #[test]
 fn a_sink_that_is_not_there_yet_does_not_keep_a_node_from_starting() {
-    let log = Log::new();
+    let log = TestLog::new();
     let mut config = log.config();
     let socket = log.folder.path().join("log.sock");
     config
         .sinks
         .push(SinkConfig::Syslog(SyslogTarget::Socket(socket)));
     let (auditor, mut notices) = Auditor::start(config).unwrap();
-    Node::new(&auditor).put(1);
-    assert!(auditor.flush(LONG));
+    TestNode::new(&auditor).put(1);
+    assert!(auditor.flush(LONG_TIMEOUT));
     let stats = auditor.stats();
     assert_eq!(stats.sinks[0].written, 1, "{stats:?}");
     assert_eq!(
@@ -131,5 +134,5 @@ fn a_sink_that_is_not_there_yet_does_not_keep_a_node_from_starting() {
     notices.extend(auditor.notices());
     assert_eq!(notices.len(), 1, "{notices:?}");
     assert!(notices[0].to_string().contains("log.sock"), "{notices:?}");
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
 }

@@ -1,6 +1,6 @@
 //! Files are continued after a stop, a crash or damage.
 
-use crate::{LONG, Log, Node, offsets};
+use crate::{LONG_TIMEOUT, TestLog, TestNode, offsets};
 use holdfast_audit::{Auditor, NodeKey, Notice, read};
 use std::{
     fs::{self, OpenOptions, Permissions},
@@ -9,10 +9,10 @@ use std::{
 };
 
 #[test]
-fn sessions_continue_one_chain() {
-    let log = Log::new();
+fn a_restarted_node_continues_the_chain() {
+    let log = TestLog::new();
     for _ in 0..3 {
-        log.session(2);
+        log.run_node(2);
     }
     let report = log.assert_intact();
     assert_eq!(report.records, 6);
@@ -25,17 +25,17 @@ fn sessions_continue_one_chain() {
 }
 
 /// Starts on the files left by a crash, records one request and stops. Returns the notices.
-fn recover(log: &Log) -> Vec<Notice> {
+fn recover(log: &TestLog) -> Vec<Notice> {
     let (auditor, notices) = Auditor::start(log.config()).unwrap();
-    Node::new(&auditor).put(99);
-    auditor.stop(LONG);
+    TestNode::new(&auditor).put(99);
+    auditor.stop(LONG_TIMEOUT);
     notices
 }
 
 #[test]
-fn a_file_that_a_crash_cut_off_anywhere_is_continued_and_nothing_is_cut() {
-    let whole = Log::new();
-    whole.session(2);
+fn a_file_torn_at_any_offset_is_continued_without_losing_bytes() {
+    let whole = TestLog::new();
+    whole.run_node(2);
     let good = fs::read(&whole.path).unwrap();
     // The header, its seal and its checkpoint are never there in part: the file gets its name only
     // afterwards.
@@ -48,7 +48,7 @@ fn a_file_that_a_crash_cut_off_anywhere_is_continued_and_nothing_is_cut() {
         .filter(|at| *at >= created)
         .chain([good.len()])
     {
-        let log = Log::new();
+        let log = TestLog::new();
         fs::write(&log.path, &good[..length]).unwrap();
         fs::set_permissions(&log.path, Permissions::from_mode(0o600)).unwrap();
         let notices = recover(&log);
@@ -57,8 +57,11 @@ fn a_file_that_a_crash_cut_off_anywhere_is_continued_and_nothing_is_cut() {
         let report = log.assert_intact();
         assert_eq!(report.first.unwrap().seq, 0, "{length}");
         let text = String::from_utf8(after).unwrap();
+        // The record of `recover`, with the id 99.
         assert!(text.contains(r#""id":"0000000000000063""#), "{length}");
 
+        // The restart reports the torn line. A file that lacks only its last newline still counts
+        // as stopped cleanly.
         let before = &good[..length];
         let torn = length - before.iter().rposition(|byte| *byte == b'\n').unwrap() - 1;
         let is_whole = length == good.len() || length == good.len() - 1;
@@ -74,14 +77,14 @@ fn a_file_that_a_crash_cut_off_anywhere_is_continued_and_nothing_is_cut() {
 }
 
 #[test]
-fn an_empty_file_is_begun_and_a_foreign_one_left_alone() {
-    let log = Log::new();
+fn an_empty_file_is_initialized_and_a_foreign_file_is_not_modified() {
+    let log = TestLog::new();
     fs::write(&log.path, "").unwrap();
     fs::set_permissions(&log.path, Permissions::from_mode(0o644)).unwrap();
     assert_eq!(recover(&log), []);
     log.assert_intact();
 
-    let log = Log::new();
+    let log = TestLog::new();
     fs::write(&log.path, "root:x:0:0:\n").unwrap();
     let error = Auditor::start(log.config()).unwrap_err().to_string();
     assert!(
@@ -93,8 +96,8 @@ fn an_empty_file_is_begun_and_a_foreign_one_left_alone() {
 
 #[test]
 fn a_file_that_was_changed_is_set_aside_and_the_chain_goes_on() {
-    let log = Log::new();
-    log.session(2);
+    let log = TestLog::new();
+    log.run_node(2);
     let text = log.text().replacen("alice", "mallo", 1);
     fs::write(&log.path, &text).unwrap();
     let notices = recover(&log);
@@ -111,9 +114,9 @@ fn a_file_that_was_changed_is_set_aside_and_the_chain_goes_on() {
 }
 
 #[test]
-fn another_key_begins_another_file() {
-    let mut log = Log::new();
-    log.session(1);
+fn a_changed_signing_key_starts_a_new_file() {
+    let mut log = TestLog::new();
+    log.run_node(1);
     let first = log.key.public();
     log.key = NodeKey::from_seed([8; 32]).unwrap();
     let notices = recover(&log);
@@ -134,43 +137,44 @@ fn another_key_begins_another_file() {
 }
 
 #[test]
-fn lines_that_others_append_are_not_passed_off_as_ours() {
-    let log = Log::new();
+fn lines_appended_by_another_process_are_detected() {
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
-    let node = Node::new(&auditor);
+    let node = TestNode::new(&auditor);
     node.put(1);
-    assert!(auditor.flush(LONG));
+    assert!(auditor.flush(LONG_TIMEOUT));
     let mut file = OpenOptions::new().append(true).open(&log.path).unwrap();
     writeln!(file, r#"{{"type":"rpc","time":"forged"}}"#).unwrap();
     // Long enough that the sink checks the file again.
-    crate::until("the sink sees it", || {
+    crate::wait_until("the sink sees it", || {
         node.put(2);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
         log.text().contains("resumed") || !log.verify().is_intact()
     });
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
+    // Either the sink has recorded an unclean end, or the verification fails.
     let says = log.text().contains(r#""was_stopped":false"#);
     assert!(says || !log.verify().is_intact());
 }
 
 #[test]
-fn a_file_that_others_cut_off_is_set_aside_and_the_chain_goes_on() {
-    let log = Log::new();
+fn an_externally_truncated_file_is_set_aside_and_the_chain_continues() {
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
-    let node = Node::new(&auditor);
+    let node = TestNode::new(&auditor);
     for id in 0..5 {
         node.put(id);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
     }
     let length = log.text().len() as u64;
     let file = OpenOptions::new().write(true).open(&log.path).unwrap();
     file.set_len(length / 2).unwrap();
-    crate::until("the sink sees it", || {
+    crate::wait_until("the sink sees it", || {
         node.put(5);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
         read::files(&log.path).unwrap().len() == 2
     });
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     let notices = auditor.notices();
     assert!(
         matches!(notices.as_slice(), [Notice::SetAside { why, .. }] if why.contains("shorter")),
@@ -187,11 +191,11 @@ fn a_file_that_others_cut_off_is_set_aside_and_the_chain_goes_on() {
 
 #[test]
 fn only_one_process_writes_to_a_file() {
-    let log = Log::new();
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
     let error = Auditor::start(log.config()).unwrap_err().to_string();
     assert!(error.contains("another process"), "{error}");
-    auditor.stop(LONG);
-    log.session(1);
+    auditor.stop(LONG_TIMEOUT);
+    log.run_node(1);
     log.assert_intact();
 }

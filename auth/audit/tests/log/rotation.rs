@@ -1,10 +1,10 @@
 //! Rotation of full files within one chain.
 
-use crate::{LONG, Log, Node, offsets, until};
+use crate::{LONG_TIMEOUT, TestLog, TestNode, offsets, wait_until};
 use holdfast_audit::{Auditor, AuditorConfig, SinkConfig, read};
 use std::fs;
 
-pub(crate) fn small(log: &Log, keep: usize) -> AuditorConfig {
+pub(crate) fn small_files_config(log: &TestLog, keep: usize) -> AuditorConfig {
     let mut file = log.file();
     file.max_bytes = 3000;
     file.keep = keep;
@@ -15,12 +15,12 @@ pub(crate) fn small(log: &Log, keep: usize) -> AuditorConfig {
 }
 
 /// Records requests until the given number of rotated files exists.
-pub(crate) fn fill(log: &Log, auditor: &Auditor, files: usize) {
-    let node = Node::new(auditor);
+pub(crate) fn fill(log: &TestLog, auditor: &Auditor, files: usize) {
+    let node = TestNode::new(auditor);
     let mut id = 0;
-    until("rotation", || {
+    wait_until("rotation", || {
         node.put(id);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
         id += 1;
         read::files(&log.path).unwrap().len() > files
     });
@@ -28,12 +28,12 @@ pub(crate) fn fill(log: &Log, auditor: &Auditor, files: usize) {
 
 #[test]
 fn rotated_files_are_one_chain() {
-    let log = Log::new();
+    let log = TestLog::new();
     for round in 1..4 {
-        let (auditor, notices) = Auditor::start(small(&log, 100)).unwrap();
+        let (auditor, notices) = Auditor::start(small_files_config(&log, 100)).unwrap();
         assert_eq!(notices, []);
         fill(&log, &auditor, round * 3);
-        auditor.stop(LONG);
+        auditor.stop(LONG_TIMEOUT);
     }
     let report = log.assert_intact();
     assert_eq!(report.first.unwrap().seq, 0);
@@ -48,10 +48,10 @@ fn rotated_files_are_one_chain() {
 
 #[test]
 fn a_file_that_is_missing_cut_off_or_out_of_place_is_noticed() {
-    let log = Log::new();
-    let (auditor, _) = Auditor::start(small(&log, 100)).unwrap();
+    let log = TestLog::new();
+    let (auditor, _) = Auditor::start(small_files_config(&log, 100)).unwrap();
     fill(&log, &auditor, 4);
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     let files = read::files(&log.path).unwrap();
     let verify = |files: &[std::path::PathBuf]| read::verify(files, &log.options()).unwrap();
     assert!(verify(&files).is_intact());
@@ -61,12 +61,14 @@ fn a_file_that_is_missing_cut_off_or_out_of_place_is_noticed() {
         report.is_intact() && report.first.unwrap().seq > 0,
         "{report:#?}"
     );
+    // A file in the middle is missing.
     let aside = log.folder.path().join("aside");
     for missing in &files[1..files.len() - 1] {
         fs::rename(missing, &aside).unwrap();
         assert!(!log.verify().is_intact(), "{}", missing.display());
         fs::rename(&aside, missing).unwrap();
     }
+    // Two files are swapped.
     for first in 0..files.len() {
         for second in first + 1..files.len() {
             let mut some = files.clone();
@@ -74,6 +76,7 @@ fn a_file_that_is_missing_cut_off_or_out_of_place_is_noticed() {
             assert!(!verify(&some).is_intact(), "{first} {second}");
         }
     }
+    // A file is cut off.
     let whole = fs::read(&files[1]).unwrap();
     for length in offsets(&whole) {
         fs::write(&files[1], &whole[..length]).unwrap();
@@ -82,40 +85,40 @@ fn a_file_that_is_missing_cut_off_or_out_of_place_is_noticed() {
 }
 
 #[test]
-fn only_so_many_files_are_kept() {
-    let log = Log::new();
-    let (auditor, _) = Auditor::start(small(&log, 2)).unwrap();
-    let node = Node::new(&auditor);
+fn rotation_keeps_only_the_configured_number_of_files() {
+    let log = TestLog::new();
+    let (auditor, _) = Auditor::start(small_files_config(&log, 2)).unwrap();
+    let node = TestNode::new(&auditor);
     let first = || log.verify().first.map_or(0, |position| position.seq);
     let mut id = 0;
-    until("old files go", || {
+    wait_until("old files go", || {
         node.put(id);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
         id += 1;
         let count = read::files(&log.path).unwrap().len();
         assert!(count <= 4, "{count}");
         count == 3 && first() > 20
     });
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     assert!(read::files(&log.path).unwrap().len() <= 3);
     log.assert_intact();
 }
 
 #[test]
-fn a_file_that_others_moved_or_deleted_is_begun_again() {
-    let log = Log::new();
+fn an_externally_moved_or_deleted_file_is_recreated() {
+    let log = TestLog::new();
     let (auditor, _) = Auditor::start(log.config()).unwrap();
-    let node = Node::new(&auditor);
+    let node = TestNode::new(&auditor);
     node.put(1);
-    assert!(auditor.flush(LONG));
+    assert!(auditor.flush(LONG_TIMEOUT));
     let moved = log.folder.path().join("moved");
     fs::rename(&log.path, &moved).unwrap();
-    until("a new file", || {
+    wait_until("a new file", || {
         node.put(2);
-        assert!(auditor.flush(LONG));
+        assert!(auditor.flush(LONG_TIMEOUT));
         log.path.exists()
     });
-    auditor.stop(LONG);
+    auditor.stop(LONG_TIMEOUT);
     let files = [moved, log.path.clone()];
     let report = read::verify(&files, &log.options()).unwrap();
     // The chain continues. Only the last checkpoint of the old file is missing, which can no longer
@@ -126,17 +129,18 @@ fn a_file_that_others_moved_or_deleted_is_begun_again() {
 }
 
 #[test]
-fn after_a_crash_between_two_names_the_chain_goes_on() {
-    let log = Log::new();
-    log.session(2);
+fn the_chain_continues_after_a_crash_during_rotation() {
+    let log = TestLog::new();
+    log.run_node(2);
     let end = log.verify().last.unwrap();
+    // The crash came after the old file was renamed, and before the new one got its name.
     fs::rename(
         &log.path,
         log.folder.path().join("audit.log.00000000000000000000"),
     )
     .unwrap();
     fs::write(log.folder.path().join("audit.log.new"), "half").unwrap();
-    log.session(1);
+    log.run_node(1);
     let report = log.assert_intact();
     assert_eq!((report.files, report.records), (2, 3), "{report:?}");
     assert!(report.last.unwrap().seq > end.seq);
@@ -145,7 +149,7 @@ fn after_a_crash_between_two_names_the_chain_goes_on() {
 
 #[test]
 fn the_stop_line_stays_the_last_one() {
-    let log = Log::new();
+    let log = TestLog::new();
     for round in 0..10 {
         let mut file = log.file();
         // Every block fills a file.
@@ -157,8 +161,8 @@ fn the_stop_line_stays_the_last_one() {
         };
         let (auditor, notices) = Auditor::start(config).unwrap();
         assert_eq!(notices, []);
-        Node::new(&auditor).put(round);
-        auditor.stop(LONG);
+        TestNode::new(&auditor).put(round);
+        auditor.stop(LONG_TIMEOUT);
         let text = log.text();
         let last: Vec<&str> = text.lines().rev().take(3).collect();
         for (line, kind) in last.iter().zip(["checkpoint", "seal", "stop"]) {

@@ -1,6 +1,6 @@
 //! Verification detects every change that the chain can prove.
 
-use crate::{Log, offsets};
+use crate::{TestLog, offsets};
 use aws_lc_rs::digest;
 use holdfast_audit::{
     NodeKey,
@@ -9,10 +9,10 @@ use holdfast_audit::{
 use std::{fs, path::Path};
 
 /// A log of two runs: four checkpoints, and a `resumed` line in the middle.
-fn two_sessions() -> Log {
-    let log = Log::new();
-    log.session(3);
-    log.session(2);
+fn log_of_two_runs() -> TestLog {
+    let log = TestLog::new();
+    log.run_node(3);
+    log.run_node(2);
     let report = log.assert_intact();
     assert_eq!((report.records, report.checkpoints), (5, 4), "{report:?}");
     log
@@ -28,44 +28,44 @@ fn verify(path: &Path, bytes: &[u8], options: &VerifyOptions) -> Report {
 }
 
 #[track_caller]
-fn noticed(log: &Log, bytes: &[u8], what: &str) {
+fn assert_detected(log: &TestLog, bytes: &[u8], what: &str) {
     let path = log.folder.path().join("tampered");
     let report = verify(&path, bytes, &log.options());
     assert!(!report.is_intact(), "not noticed: {what}");
 }
 
 #[test]
-fn every_bit_counts() {
-    let log = two_sessions();
+fn a_flipped_bit_is_detected_anywhere_in_the_log() {
+    let log = log_of_two_runs();
     let good = fs::read(&log.path).unwrap();
     for at in offsets(&good) {
         for mask in [1, 0x20] {
             let mut bad = good.clone();
             bad[at] ^= mask;
-            noticed(&log, &bad, &format!("byte {at} ^ {mask:#x}"));
+            assert_detected(&log, &bad, &format!("byte {at} ^ {mask:#x}"));
         }
     }
 }
 
 #[test]
 fn every_byte_that_is_removed_or_added_is_noticed() {
-    let log = two_sessions();
+    let log = log_of_two_runs();
     let good = fs::read(&log.path).unwrap();
     for at in offsets(&good) {
         let mut bad = good.clone();
         bad.remove(at);
-        noticed(&log, &bad, &format!("byte {at} removed"));
+        assert_detected(&log, &bad, &format!("byte {at} removed"));
     }
     for at in offsets(&good).chain([good.len()]) {
         let mut bad = good.clone();
         bad.insert(at, b'\n');
-        noticed(&log, &bad, &format!("an empty line at byte {at}"));
+        assert_detected(&log, &bad, &format!("an empty line at byte {at}"));
     }
 }
 
 #[test]
 fn lines_removed_repeated_reordered_or_inserted_are_noticed() {
-    let log = two_sessions();
+    let log = log_of_two_runs();
     let good = fs::read(&log.path).unwrap();
     let lines = lines_of(&good);
     let record = lines
@@ -75,7 +75,7 @@ fn lines_removed_repeated_reordered_or_inserted_are_noticed() {
     for at in 0..=lines.len() {
         let mut bad = lines.clone();
         bad.insert(at, record);
-        noticed(
+        assert_detected(
             &log,
             &bad.concat(),
             &format!("record inserted before line {at}"),
@@ -85,13 +85,13 @@ fn lines_removed_repeated_reordered_or_inserted_are_noticed() {
         for to in 0..=lines.len() {
             let mut bad = lines.clone();
             bad.insert(to, lines[at]);
-            noticed(&log, &bad.concat(), &format!("line {at} repeated at {to}"));
+            assert_detected(&log, &bad.concat(), &format!("line {at} repeated at {to}"));
         }
         for other in at + 1..lines.len() {
             let mut bad = lines.clone();
             bad.swap(at, other);
             if bad != lines {
-                noticed(&log, &bad.concat(), &format!("{at} and {other} swapped"));
+                assert_detected(&log, &bad.concat(), &format!("{at} and {other} swapped"));
             }
         }
     }
@@ -99,7 +99,7 @@ fn lines_removed_repeated_reordered_or_inserted_are_noticed() {
 
 #[test]
 fn any_run_of_lines_that_is_missing_is_noticed() {
-    let log = two_sessions();
+    let log = log_of_two_runs();
     let good = fs::read(&log.path).unwrap();
     let lines = lines_of(&good);
     let last = log.verify().last_checkpoint;
@@ -128,6 +128,7 @@ fn any_run_of_lines_that_is_missing_is_noticed() {
             assert!(!report.is_intact(), "lines {from}..{to}");
         }
     }
+    // The cuts after the first three of the four checkpoints.
     assert_eq!(undetectable, 3);
     let options = VerifyOptions {
         expect: last,
@@ -137,8 +138,8 @@ fn any_run_of_lines_that_is_missing_is_noticed() {
 }
 
 #[test]
-fn one_damage_is_one_problem_with_its_place() {
-    let log = two_sessions();
+fn a_changed_record_is_reported_once_with_its_location() {
+    let log = log_of_two_runs();
     let mut bad = fs::read(&log.path).unwrap();
     let text = String::from_utf8(bad.clone()).unwrap();
     let at = text.find("alice").unwrap();
@@ -188,8 +189,8 @@ fn rehashed(good: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn hashes_computed_anew_do_not_fit_the_signatures() {
-    let log = two_sessions();
+fn a_recomputed_chain_fails_the_signature_check() {
+    let log = log_of_two_runs();
     let good = fs::read(&log.path).unwrap();
     let path = log.folder.path().join("tampered");
     let report = verify(&path, &rehashed(&good), &log.options());
@@ -207,29 +208,29 @@ fn hashes_computed_anew_do_not_fit_the_signatures() {
 }
 
 #[test]
-fn a_log_of_another_key_is_noticed_if_ours_is_known() {
-    let ours = two_sessions();
-    let mut forged = Log::new();
+fn a_log_signed_by_another_key_fails_if_a_trusted_key_is_given() {
+    let ours = log_of_two_runs();
+    let mut forged = TestLog::new();
     forged.key = NodeKey::from_seed([66; 32]).unwrap();
-    forged.session(3);
+    forged.run_node(3);
     let files = [forged.path.clone()];
     let report = read::verify(&files, &ours.options()).unwrap();
     assert!(!report.is_intact());
     assert!(!report.is_trusted);
     // Without a trusted key the file verifies, and the report says that its key is not trusted.
-    let own_word = VerifyOptions {
+    let without_trusted_keys = VerifyOptions {
         closed: true,
         ..VerifyOptions::default()
     };
-    let report = read::verify(&files, &own_word).unwrap();
+    let report = read::verify(&files, &without_trusted_keys).unwrap();
     assert!(report.is_intact(), "{report:#?}");
     assert!(!report.is_trusted);
     assert_eq!(report.keys, [forged.key.public()]);
 }
 
 #[test]
-fn a_growing_log_has_an_end_that_is_not_proven_yet() {
-    let log = two_sessions();
+fn an_unsigned_end_is_valid_only_in_a_growing_log() {
+    let log = log_of_two_runs();
     let good = fs::read(&log.path).unwrap();
     let path = log.folder.path().join("growing");
     let growing = VerifyOptions {
@@ -237,7 +238,8 @@ fn a_growing_log_has_an_end_that_is_not_proven_yet() {
         ..log.options()
     };
     let lines = lines_of(&good);
-    // Removes everything after the last but one checkpoint: resumed, seal | checkpoint | start …
+    // Cut the log after each line from the last but one checkpoint on. Each result is valid, but
+    // only the one that ends with the checkpoint is completely signed.
     let signed = lines
         .iter()
         .take(lines.len() - 1)
@@ -256,8 +258,8 @@ fn a_growing_log_has_an_end_that_is_not_proven_yet() {
 }
 
 #[test]
-fn files_that_are_no_logs_are_problems_and_not_panics() {
-    let log = Log::new();
+fn a_file_that_is_not_an_audit_log_is_reported_without_a_panic() {
+    let log = TestLog::new();
     for bytes in [
         b"".as_slice(),
         b"\n",
@@ -266,10 +268,10 @@ fn files_that_are_no_logs_are_problems_and_not_panics() {
         b"\xff\xff\n{\"type\":\"checkpoint\",\n",
         b"{\"type\":\"seal\",\"seq\":18446744073709551615,\"lines\":0,\"chain\":\"0000000000000000000000000000000000000000000000000000000000000000\"}\n\n",
     ] {
-        noticed(&log, bytes, &String::from_utf8_lossy(bytes));
+        assert_detected(&log, bytes, &String::from_utf8_lossy(bytes));
     }
     let mut long = vec![b'x'; 1 << 20];
     long.push(b'\n');
-    noticed(&log, &long, "a line of a mebibyte");
+    assert_detected(&log, &long, "a line of a mebibyte");
     assert_eq!(Position::default().seq, 0);
 }

@@ -67,9 +67,9 @@ impl Resolver {
     /// Looks up the name, also in the search domains. Has no total timeout.
     ///
     /// # Errors
-    /// A server answers that there are no records, or all servers fail.
+    /// A server responds that there are no records, or all servers fail.
     pub(super) async fn srv(&self, name: &str) -> Result<Vec<Srv>, NetError> {
-        let lookup = self.ask_in_order(name).await?;
+        let lookup = self.query_in_order(name).await?;
         let mut found = Vec::new();
         for record in lookup.answers() {
             if let RData::SRV(srv) = &record.data {
@@ -85,11 +85,13 @@ impl Resolver {
 
     /// As in glibc, a server is asked only if those before it fail or are silent. A fallback is
     /// often a public server, whose records must not add members to those of an internal zone.
-    async fn ask_in_order(&self, name: &str) -> Result<Lookup, NetError> {
+    async fn query_in_order(&self, name: &str) -> Result<Lookup, NetError> {
         let mut servers = self.0.iter();
         let mut pending = FuturesUnordered::new();
         let mut last_error = NetError::NoConnections;
         loop {
+            // Ask one more server, and wait for any pending query. After the delay, ask the next
+            // one too.
             let ended = match servers.next() {
                 Some(server) => {
                     pending.push(server.srv_lookup(name));
@@ -103,7 +105,7 @@ impl Resolver {
             };
             match ended {
                 Some(Err(error)) if !error.is_no_records_found() => last_error = error,
-                Some(answer) => return answer,
+                Some(response) => return response,
                 None => return Err(last_error),
             }
         }

@@ -1,7 +1,7 @@
 //! DNS discovery with a DNS server on loopback.
 
 use super::*;
-use responder::{Answer, Responder, Zone, name, srv};
+use responder::{Responder, Zone, ZoneEntry, name, srv};
 use simple_dns::rdata::{RData, SRV};
 use simple_dns::{Label, Name, RCODE, TYPE};
 
@@ -11,9 +11,9 @@ const TLS: &str = "_etcd-server-ssl._tcp.example.com";
 const PLAIN: &str = "_etcd-server._tcp.example.com";
 
 /// Longer than any response takes on a busy machine.
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-const THREE: [(&str, u16); 3] = [
+const THREE_MEMBERS: [(&str, u16); 3] = [
     ("c.example.com", 2380),
     ("a.example.com", 2380),
     ("b.example.com", 2381),
@@ -34,7 +34,11 @@ fn config(name: &str, advertised: &str, more: &[&str]) -> Config {
     }
 }
 
-async fn ask(responder: &Responder, config: &Config, within: Duration) -> Result<String, String> {
+async fn discover_with(
+    responder: &Responder,
+    config: &Config,
+    within: Duration,
+) -> Result<String, String> {
     let discovery = config.discovery_srv.as_ref().expect("given");
     let found = responder.dns(within).members(config, discovery).await;
     let members = found.map_err(|error| error.to_string())?;
@@ -47,13 +51,13 @@ async fn ask(responder: &Responder, config: &Config, within: Duration) -> Result
 
 /// Runs discovery on the member `a` with the given advertised URLs. Returns the cluster in the form
 /// of `--initial-cluster`.
-async fn seen(zone: Zone, advertised: &str) -> Result<String, String> {
+async fn discover(zone: Zone, advertised: &str) -> Result<String, String> {
     let responder = Responder::start(zone).await;
-    ask(&responder, &config("a", advertised, &[]), LONG).await
+    discover_with(&responder, &config("a", advertised, &[]), LONG_TIMEOUT).await
 }
 
 #[track_caller]
-fn refused(found: Result<String, String>, expected: &[&str]) {
+fn assert_refused(found: Result<String, String>, expected: &[&str]) {
     let error = found.expect_err("refused");
     for part in expected {
         assert!(error.contains(part), "{error:?} has no {part:?}");
@@ -63,7 +67,7 @@ fn refused(found: Result<String, String>, expected: &[&str]) {
 #[tokio::test]
 async fn each_member_finds_itself_among_the_same_urls() {
     for (service, scheme) in [(TLS, "https"), (PLAIN, "http")] {
-        let responder = Responder::start(Zone::default().srv(service, &THREE)).await;
+        let responder = Responder::start(Zone::default().srv(service, &THREE_MEMBERS)).await;
         for (name, host, expected) in [
             (
                 "one",
@@ -83,7 +87,7 @@ async fn each_member_finds_itself_among_the_same_urls() {
             ),
         ] {
             let config = config(name, &format!("{scheme}://{host}"), &[]);
-            let found = ask(&responder, &config, LONG).await;
+            let found = discover_with(&responder, &config, LONG_TIMEOUT).await;
             assert_eq!(found, Ok(expected.replace('S', scheme)));
         }
         assert_eq!(responder.queries_over_tcp(), 0);
@@ -91,21 +95,23 @@ async fn each_member_finds_itself_among_the_same_urls() {
 }
 
 #[tokio::test]
-async fn what_both_services_name_is_one_cluster() {
+async fn records_of_the_tls_and_plaintext_services_form_one_cluster() {
     let zone = || {
         Zone::default()
             .srv(TLS, &[("b.example.com", 2380)])
             .srv(PLAIN, &[("a.example.com", 2380), ("b.example.com", 2381)])
     };
     assert_eq!(
-        seen(zone(), "https://b.example.com:2380").await.as_deref(),
+        discover(zone(), "https://b.example.com:2380")
+            .await
+            .as_deref(),
         Ok(
             "a.example.com:2380=http://a.example.com:2380,b.example.com:2381=http://b.example.com:2381,a=https://b.example.com:2380"
         )
     );
     let twice = zone().srv(TLS, &[("A.example.com", 2380)]);
-    refused(
-        seen(twice, "http://a.example.com:2380").await,
+    assert_refused(
+        discover(twice, "http://a.example.com:2380").await,
         &[TLS, PLAIN, "both name a.example.com:2380"],
     );
 }
@@ -138,42 +144,45 @@ async fn a_suffix_and_an_alias_lead_to_other_records() {
     for (suffix, port) in [("prod", 1), ("test", 2), ("next", 2)] {
         let url = format!("http://a.example.com:{port}");
         let config = config("a", &url, &[&format!("--discovery-srv-name={suffix}")]);
-        assert_eq!(ask(&responder, &config, LONG).await, Ok(format!("a={url}")));
+        assert_eq!(
+            discover_with(&responder, &config, LONG_TIMEOUT).await,
+            Ok(format!("a={url}"))
+        );
     }
     let config = config(
         "a",
         "http://a.example.com:2",
         &["--discovery-srv-name=loop"],
     );
-    refused(
-        ask(&responder, &config, LONG).await,
+    assert_refused(
+        discover_with(&responder, &config, LONG_TIMEOUT).await,
         &["_etcd-server-loop._tcp.example.com: "],
     );
-    let asked = responder.asked();
+    let queried_names = responder.queried_names();
     for service in [
         "_etcd-server-prod",
         "_etcd-server-ssl-prod",
         "_etcd-server-ssl-test",
     ] {
         let name = format!("{service}._tcp.example.com.");
-        assert!(asked.contains(&name), "{asked:?}");
+        assert!(queried_names.contains(&name), "{queried_names:?}");
     }
 }
 
 #[tokio::test]
-async fn nobody_is_found() {
+async fn discovery_fails_without_usable_records() {
     let own = "http://a.example.com:2380";
-    refused(
-        seen(Zone::default(), own).await,
+    assert_refused(
+        discover(Zone::default(), own).await,
         &[&format!(
             "{TLS}: DNS has no such name; {PLAIN}: DNS has no such name"
         )],
     );
     let empty = Zone::default()
-        .with(TLS, TYPE::SRV, Answer::Data(Vec::new()))
-        .with(PLAIN, TYPE::SRV, Answer::Code(RCODE::ServerFailure));
-    refused(
-        seen(empty, own).await,
+        .with(TLS, TYPE::SRV, ZoneEntry::Data(Vec::new()))
+        .with(PLAIN, TYPE::SRV, ZoneEntry::Code(RCODE::ServerFailure));
+    assert_refused(
+        discover(empty, own).await,
         &[
             &format!("{TLS}: DNS has no such record"),
             &format!("{PLAIN}: the DNS server answers Server Failure"),
@@ -181,27 +190,27 @@ async fn nobody_is_found() {
     );
     // RFC 2782: the service is explicitly not available.
     let none = Zone::default().srv(TLS, &[("", 0)]);
-    refused(
-        seen(none, own).await,
+    assert_refused(
+        discover(none, own).await,
         &[&format!("{TLS}: no SRV record has a target")],
     );
     let plain_only = Zone::default()
         .srv(TLS, &[("", 0)])
-        .srv(PLAIN, &THREE[1..2]);
-    assert_eq!(seen(plain_only, own).await, Ok(format!("a={own}")));
+        .srv(PLAIN, &THREE_MEMBERS[1..2]);
+    assert_eq!(discover(plain_only, own).await, Ok(format!("a={own}")));
 }
 
 #[tokio::test]
 async fn one_service_is_enough_if_this_member_is_there() {
     let zone = || {
-        let zone = Zone::default().srv(PLAIN, &THREE[1..2]);
-        zone.with(TLS, TYPE::SRV, Answer::Code(RCODE::Refused))
+        let zone = Zone::default().srv(PLAIN, &THREE_MEMBERS[1..2]);
+        zone.with(TLS, TYPE::SRV, ZoneEntry::Code(RCODE::Refused))
     };
     let own = "http://a.example.com:2380";
-    assert_eq!(seen(zone(), own).await, Ok(format!("a={own}")));
+    assert_eq!(discover(zone(), own).await, Ok(format!("a={own}")));
     // A member with TLS must not fall back to a plaintext URL from DNS.
-    refused(
-        seen(zone(), "https://a.example.com:2380").await,
+    assert_refused(
+        discover(zone(), "https://a.example.com:2380").await,
         &[
             "no SRV record matches",
             "http://a.example.com:2380 has the wrong scheme",
@@ -213,7 +222,7 @@ async fn one_service_is_enough_if_this_member_is_there() {
 async fn a_member_that_advertises_an_address_finds_its_name() {
     let zone = || {
         Zone::default()
-            .srv(PLAIN, &THREE)
+            .srv(PLAIN, &THREE_MEMBERS)
             .address("a.example.com", [10, 0, 0, 1])
             .address("b.example.com", [10, 0, 0, 2])
             .address("alias.example.net", [10, 0, 0, 1])
@@ -225,15 +234,20 @@ async fn a_member_that_advertises_an_address_finds_its_name() {
         "http://[::ffff:10.0.0.1]:2380",
         "http://alias.example.net:2380",
     ] {
-        assert_eq!(seen(zone(), own).await.as_deref(), Ok(expected), "{own}");
+        assert_eq!(
+            discover(zone(), own).await.as_deref(),
+            Ok(expected),
+            "{own}"
+        );
     }
+    // Another port, address or scheme does not match.
     for own in [
         "http://10.0.0.1:2381",
         "http://10.0.0.3:2380",
         "https://10.0.0.1:2380",
     ] {
-        refused(
-            seen(zone(), own).await,
+        assert_refused(
+            discover(zone(), own).await,
             &[
                 "no SRV record matches",
                 own,
@@ -241,13 +255,14 @@ async fn a_member_that_advertises_an_address_finds_its_name() {
             ],
         );
     }
-    refused(
-        seen(zone(), "http://10.0.0.3:2380").await,
+    assert_refused(
+        discover(zone(), "http://10.0.0.3:2380").await,
         &["c.example.com: Name or service not known"],
     );
+    // Two records with this member's address are ambiguous.
     let same = zone().address("c.example.com", [10, 0, 0, 1]);
-    refused(
-        seen(same, "http://10.0.0.1:2380").await,
+    assert_refused(
+        discover(same, "http://10.0.0.1:2380").await,
         &["http://a.example.com:2380, http://c.example.com:2380 all lead to this member"],
     );
 }
@@ -255,35 +270,41 @@ async fn a_member_that_advertises_an_address_finds_its_name() {
 #[tokio::test]
 async fn a_new_member_has_one_record_and_a_name_of_its_own() {
     let own = "http://a.example.com:2380,http://b.example.com:2381";
-    let responder = Responder::start(Zone::default().srv(PLAIN, &THREE)).await;
+    let responder = Responder::start(Zone::default().srv(PLAIN, &THREE_MEMBERS)).await;
     let founder = config("a", own, &[]);
-    refused(
-        ask(&responder, &founder, LONG).await,
+    assert_refused(
+        discover_with(&responder, &founder, LONG_TIMEOUT).await,
         &["all lead to this member"],
     );
     // `member add` has already announced the URLs of a joining member.
     let joiner = config("a", own, &["--initial-cluster-state=existing"]);
-    let found = ask(&responder, &joiner, LONG).await.expect("found");
+    let found = discover_with(&responder, &joiner, LONG_TIMEOUT)
+        .await
+        .expect("found");
     assert!(
         found.starts_with("a=http://a.example.com:2380,a=http://b.example.com:2381,"),
         "{found}"
     );
 
     let misleading = config("b.example.com:2381", "http://a.example.com:2380", &[]);
-    refused(
-        ask(&responder, &misleading, LONG).await,
+    assert_refused(
+        discover_with(&responder, &misleading, LONG_TIMEOUT).await,
         &["choose another --name"],
     );
 }
 
 #[tokio::test]
-async fn targets_are_hosts() {
+async fn an_srv_target_must_be_a_valid_host_name() {
     let own = "http://a.example.com:2380";
     let with = |labels: &[&[u8]], port| {
         let labels: Vec<Label<'_>> = labels.iter().copied().map(Label::new_unchecked).collect();
         let target = Name::new_with_labels(&labels).into_owned();
         let own = srv(name("a.example.com"), 2380);
-        Zone::default().with(PLAIN, TYPE::SRV, Answer::Data(vec![own, srv(target, port)]))
+        Zone::default().with(
+            PLAIN,
+            TYPE::SRV,
+            ZoneEntry::Data(vec![own, srv(target, port)]),
+        )
     };
     for (labels, port, expected) in [
         (
@@ -317,7 +338,7 @@ async fn targets_are_hosts() {
         (&[b"b", b"com"], 0, "has port 0 for \"b.com\""),
         (&[[b'b'; 60].as_slice(); 4], 1, "more than 240 bytes"),
     ] {
-        let found = seen(with(labels, port), own).await;
+        let found = discover(with(labels, port), own).await;
         let error = found.expect_err(expected);
         assert!(
             error.starts_with(&format!("a record of {PLAIN} ")),
@@ -329,6 +350,7 @@ async fn targets_are_hosts() {
             "{error:?}"
         );
     }
+    // These unusual targets are valid.
     for (labels, port, url) in [
         (
             &[b"xn--bcher-kva".as_slice(), b"example"][..],
@@ -339,7 +361,7 @@ async fn targets_are_hosts() {
         (&[b"10", b"0", b"0", b"2"], 2380, "10.0.0.2:2380"),
         (&[b"node"], 2380, "node:2380"),
     ] {
-        let found = seen(with(labels, port), own).await.expect(url);
+        let found = discover(with(labels, port), own).await.expect(url);
         assert!(found.contains(&format!("{url}=http://{url}")), "{found}");
     }
     // Records that differ only in priority or weight are one member.
@@ -351,28 +373,28 @@ async fn targets_are_hosts() {
             target: name("a.example.com"),
         })
     });
-    let zone = Zone::default().with(PLAIN, TYPE::SRV, Answer::Data(twice.into()));
-    assert_eq!(seen(zone, own).await, Ok(format!("a={own}")));
+    let zone = Zone::default().with(PLAIN, TYPE::SRV, ZoneEntry::Data(twice.into()));
+    assert_eq!(discover(zone, own).await, Ok(format!("a={own}")));
 }
 
 #[tokio::test]
-async fn as_many_members_as_a_cluster_can_have_come_over_tcp() {
+async fn the_records_of_the_largest_cluster_are_read_over_tcp() {
     let hosts: Vec<String> = (0..65).map(|n| format!("member-{n}.example.com")).collect();
     let targets: Vec<(&str, u16)> = hosts.iter().map(|host| (host.as_str(), 2380)).collect();
     let own = "http://member-7.example.com:2380";
 
     let responder = Responder::start(Zone::default().srv(PLAIN, &targets[..64])).await;
-    let found = ask(&responder, &config("a", own, &[]), LONG).await;
+    let found = discover_with(&responder, &config("a", own, &[]), LONG_TIMEOUT).await;
     assert_eq!(found.expect("found").split(',').count(), 64);
     assert_eq!(responder.queries_over_tcp(), 1);
 
-    refused(
-        seen(Zone::default().srv(PLAIN, &targets), own).await,
+    assert_refused(
+        discover(Zone::default().srv(PLAIN, &targets), own).await,
         &["65 records are too many: a cluster has at most 64 members"],
     );
     // The error message lists only some of the records.
-    let short = seen(Zone::default().srv(PLAIN, &targets[..64]), "http://x:1").await;
-    refused(short, &["member-0.example.com:2380", "and 56 more"]);
+    let short = discover(Zone::default().srv(PLAIN, &targets[..64]), "http://x:1").await;
+    assert_refused(short, &["member-0.example.com:2380", "and 56 more"]);
 }
 
 /// As many SRV records as fit into a message. The targets differ, and each record has a pointer to
@@ -390,7 +412,7 @@ fn flood() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn hostile_answers_are_refused() {
+async fn malformed_dns_responses_are_refused() {
     // An invalid response may be forged, so the resolver waits for another.
     const IGNORED: &str = "_etcd-server._tcp.example.com: no answer";
     let own = "http://a.example.com:2380";
@@ -418,13 +440,13 @@ async fn hostile_answers_are_refused() {
         (1, vec![0xff; 400], IGNORED),
         (0, Vec::new(), "DNS has no such record"),
     ] {
-        let zone = Zone::default().with(PLAIN, TYPE::SRV, Answer::Bytes(count, bytes));
+        let zone = Zone::default().with(PLAIN, TYPE::SRV, ZoneEntry::Bytes(count, bytes));
         let responder = Responder::start(zone).await;
         let within = match expected {
             IGNORED => Duration::from_millis(200),
-            _ => LONG,
+            _ => LONG_TIMEOUT,
         };
-        let found = ask(&responder, &config("a", own, &[]), within).await;
+        let found = discover_with(&responder, &config("a", own, &[]), within).await;
         let error = found.expect_err(expected);
         assert!(
             error.len() < 500 && error.contains(expected),
@@ -434,14 +456,14 @@ async fn hostile_answers_are_refused() {
 }
 
 #[tokio::test]
-async fn silence_ends() {
+async fn a_lookup_without_a_response_times_out() {
     let own = "http://10.0.0.1:2380";
     let short = Duration::from_millis(300);
-    let silent = || Zone::default().with(TLS, TYPE::SRV, Answer::Silence);
+    let silent = || Zone::default().with(TLS, TYPE::SRV, ZoneEntry::Silence);
 
-    let responder = Responder::start(silent().with(PLAIN, TYPE::SRV, Answer::Silence)).await;
-    let found = ask(&responder, &config("a", own, &[]), short).await;
-    refused(
+    let responder = Responder::start(silent().with(PLAIN, TYPE::SRV, ZoneEntry::Silence)).await;
+    let found = discover_with(&responder, &config("a", own, &[]), short).await;
+    assert_refused(
         found,
         &[&format!(
             "{TLS}: no answer within 300ms; {PLAIN}: no answer within 300ms"
@@ -452,22 +474,28 @@ async fn silence_ends() {
 #[tokio::test]
 async fn a_failed_service_and_a_silent_address_lookup_do_not_stop_discovery() {
     let zone = Zone::default()
-        .with(TLS, TYPE::SRV, Answer::Code(RCODE::ServerFailure))
-        .srv(PLAIN, &THREE)
+        .with(TLS, TYPE::SRV, ZoneEntry::Code(RCODE::ServerFailure))
+        .srv(PLAIN, &THREE_MEMBERS)
         .address("a.example.com", [10, 0, 0, 1])
-        .with("b.example.com", TYPE::A, Answer::Silence);
+        .with("b.example.com", TYPE::A, ZoneEntry::Silence);
     let responder = Responder::start(zone).await;
     let member = config("a", "http://10.0.0.1:2380", &[]);
-    let found = ask(&responder, &member, LONG).await.expect("found");
+    let found = discover_with(&responder, &member, LONG_TIMEOUT)
+        .await
+        .expect("found");
     assert!(found.starts_with("a=http://a.example.com:2380,"), "{found}");
 
     // Only the lookup that gets no response runs with a short timeout.
     let other = config("a", "http://10.0.0.9:2381", &[]);
     let discovery = other.discovery_srv.as_ref().expect("given");
-    let urls = responder.dns(LONG).urls(discovery).await.expect("found");
+    let urls = responder
+        .dns(LONG_TIMEOUT)
+        .look_up_urls(discovery)
+        .await
+        .expect("found");
     let dns = responder.dns(Duration::from_millis(10));
-    let own = dns.own(&other, discovery, &urls).await;
-    refused(
+    let own = dns.find_own_urls(&other, discovery, &urls).await;
+    assert_refused(
         Err(own.expect_err("no match").to_string()),
         &[
             "no SRV record matches",

@@ -1,9 +1,11 @@
 //! Connections to a discovery service: TLS, login, timeouts, and which errors are retried.
 
 use super::registry::REGISTRATION_BYTES_MAX;
-use super::{ServiceError, shown};
+use super::{ServiceError, sanitize};
 use holdfast_certs::{ClientTls, ClientTlsSettings, Target, TlsConnector, TlsVersion};
+use holdfast_client::{ChannelOptions, ErrorKind};
 use holdfast_config::{Config, DiscoveryService, MAX_MEMBERS, Profile};
+use holdfast_diagnostics::with_causes;
 use holdfast_proto::WithoutDetails;
 use holdfast_proto::etcdserverpb::{
     AuthenticateRequest, RangeRequest, RangeResponse, TxnRequest, auth_client::AuthClient,
@@ -12,20 +14,11 @@ use holdfast_proto::etcdserverpb::{
 use std::error::Error;
 use tokio::time::timeout;
 use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 /// Maximum length of a response: the largest cluster, with 1 KiB for each key and its revisions.
 const RESPONSE_BYTES_MAX: usize = MAX_MEMBERS * (REGISTRATION_BYTES_MAX + 1024);
-
-/// Errors after which a new login helps: the token has expired, or authentication was just enabled.
-const NEEDS_LOGIN: [&str; 3] = [
-    "etcdserver: invalid auth token",
-    "etcdserver: revision of auth store is old",
-    "etcdserver: user name is empty",
-];
-
-const AUTH_DISABLED: &str = "etcdserver: authentication is not enabled";
 
 /// Why an attempt at one endpoint ended.
 pub(super) enum RequestError {
@@ -75,18 +68,19 @@ impl<'a> Endpoints<'a> {
     /// Connects, and logs in if there is a user.
     pub(super) async fn connect(&self, target: &Target) -> Result<Connection<'a>, RequestError> {
         let service = self.service;
-        let mut endpoint = Endpoint::from(target.dial_uri())
-            .origin(target.origin())
-            .keep_alive_timeout(service.keepalive_timeout);
-        if let Some(interval) = service.keepalive_time {
-            endpoint = endpoint.http2_keep_alive_interval(interval);
-        }
+        let options = ChannelOptions {
+            connect_timeout: service.dial_timeout,
+            ping_interval: service.keepalive_time,
+            ping_timeout: service.keepalive_timeout,
+            pings_while_idle: false,
+        };
+        let endpoint = options.endpoint(target);
         let connector = TlsConnector::fixed(self.tls.clone(), target.clone());
         let limit = service.dial_timeout;
         let channel = timeout(limit, endpoint.connect_with_connector(connector))
             .await
             .map_err(|_| RequestError::Temporary(format!("no connection within {limit:?}")))?
-            .map_err(|error| RequestError::Temporary(causes(&error)))?;
+            .map_err(|error| RequestError::Temporary(sanitize(&with_causes(&error))))?;
         let mut connection = Connection {
             service,
             channel: WithoutDetails(channel),
@@ -97,6 +91,7 @@ impl<'a> Endpoints<'a> {
     }
 }
 
+/// Parses an endpoint, and refuses plaintext unless the settings permit it.
 fn target(config: &Config, service: &DiscoveryService, endpoint: &str) -> Result<Target, String> {
     let target = Target::parse(endpoint, service.wants_tls).map_err(|error| error.to_string())?;
     if target.is_tls() {
@@ -134,7 +129,7 @@ fn load_tls(config: &Config, service: &DiscoveryService) -> Result<ClientTls, Se
         },
         ..ClientTlsSettings::default()
     })
-    .map_err(|error| ServiceError::Settings(format!("cannot set up TLS: {error}")))?;
+    .map_err(|error| ServiceError::Tls(format!("cannot set up TLS: {error}")))?;
     for warning in tls.warnings() {
         tracing::warn!(%warning, "TLS to the discovery service");
     }
@@ -150,12 +145,14 @@ pub(super) struct Connection<'a> {
 
 impl Connection<'_> {
     pub(super) async fn range(&self, range: RangeRequest) -> Result<RangeResponse, RequestError> {
-        let response = self.limited(self.kv().range(self.request(range))).await;
+        let response = self
+            .with_timeout(self.kv().range(self.request(range)))
+            .await;
         response.map_err(|status| self.classify(&status))
     }
 
     pub(super) async fn txn(&self, txn: TxnRequest) -> Result<(), RequestError> {
-        let response = self.limited(self.kv().txn(self.request(txn))).await;
+        let response = self.with_timeout(self.kv().txn(self.request(txn))).await;
         response.map(drop).map_err(|status| self.classify(&status))
     }
 
@@ -169,9 +166,9 @@ impl Connection<'_> {
         };
         let mut auth =
             AuthClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let token = match self.limited(auth.authenticate(request)).await {
+        let token = match self.with_timeout(auth.authenticate(request)).await {
             Ok(response) => response.token,
-            Err(status) if status.message() == AUTH_DISABLED => {
+            Err(status) if ErrorKind::of(&status) == ErrorKind::AuthDisabled => {
                 tracing::warn!(
                     "--discovery-user has no effect: authentication is off at the discovery service"
                 );
@@ -199,7 +196,7 @@ impl Connection<'_> {
         request
     }
 
-    async fn limited<T>(
+    async fn with_timeout<T>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, Status> {
@@ -209,12 +206,14 @@ impl Connection<'_> {
         response.map(Response::into_inner)
     }
 
+    /// Decides whether a failed request is retried, or ends the start of this member.
     fn classify(&self, status: &Status) -> RequestError {
         if let Some(transport) = status.source() {
-            return RequestError::Temporary(causes(transport));
+            return RequestError::Temporary(sanitize(&with_causes(transport)));
         }
         let message = self.without_secrets(status.message());
-        if self.service.login.is_some() && NEEDS_LOGIN.contains(&status.message()) {
+        // The next attempt connects and logs in again.
+        if self.service.login.is_some() && ErrorKind::of(status).needs_login() {
             return RequestError::Temporary(message);
         }
         let refusal = match status.code() {
@@ -229,7 +228,8 @@ impl Connection<'_> {
         ServiceError::Refused(refusal).into()
     }
 
-    /// A service or a proxy may quote the request in its error.
+    /// Masks the password and the token, because a service or a proxy may quote the request in its
+    /// error.
     fn without_secrets(&self, message: &str) -> String {
         let password = self.service.login.iter().map(|(_, password)| password);
         let secrets = password.chain([&self.service.token]);
@@ -238,19 +238,6 @@ impl Connection<'_> {
             .fold(message.to_owned(), |text, secret| {
                 text.replace(secret.expose(), "***")
             });
-        shown(&hidden)
+        sanitize(&hidden)
     }
-}
-
-/// The causes of a transport error; its own text is only "transport error".
-fn causes(error: &(dyn Error + 'static)) -> String {
-    let mut text = String::new();
-    for cause in std::iter::successors(Some(error), |error| (*error).source()) {
-        let cause = cause.to_string();
-        if !text.contains(&cause) {
-            text.push_str(if text.is_empty() { "" } else { ": " });
-            text.push_str(&cause);
-        }
-    }
-    shown(&text)
 }

@@ -1,6 +1,6 @@
 //! The keys of one token at a discovery service, in etcd's layout. All contents are untrusted.
 
-use super::{ServiceError, shown};
+use super::{ServiceError, sanitize};
 use holdfast_config::{InitialMember, ListenUrl, MAX_MEMBERS};
 use holdfast_proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
@@ -108,12 +108,12 @@ impl Keys {
         let mut found = Registrations::default();
         for row in rows.iter().take(size) {
             let key = row.key.strip_prefix(self.root.as_bytes());
-            let key = shown(&String::from_utf8_lossy(key.unwrap_or_default()));
+            let key = sanitize(&String::from_utf8_lossy(key.unwrap_or_default()));
             let member = parse_member(&row.value)
                 .and_then(|member| found.conflict(&member).map_or(Ok(member), Err))
                 .map_err(|reason| ServiceError::Invalid {
                     key: key.clone(),
-                    reason: shown(&reason),
+                    reason: sanitize(&reason),
                 })?;
             if key == self.own {
                 found.own = Some(found.members.len());
@@ -139,7 +139,7 @@ impl Registrations {
         }
         Err(ServiceError::Taken(format!(
             "the registration for this member's peer URLs is {}",
-            shown(&describe(member))
+            sanitize(&describe(member))
         )))
     }
 
@@ -165,6 +165,7 @@ impl Registrations {
         }
     }
 
+    /// Describes the name or URL of `new` that is already registered, if there is one.
     fn conflict(&self, new: &InitialMember) -> Option<String> {
         self.members.iter().find_map(|member| {
             if member.name == new.name {
@@ -190,7 +191,7 @@ pub(super) fn size(response: &RangeResponse) -> Result<usize, ServiceError> {
         Ok(size @ 1..=MAX_MEMBERS) => Ok(size),
         _ => Err(invalid_size(format!(
             "expected a size from 1 to {MAX_MEMBERS}, found {:?}",
-            shown(&text)
+            sanitize(&text)
         ))),
     }
 }

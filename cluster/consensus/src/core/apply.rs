@@ -1,8 +1,9 @@
 //! Applies committed entries on the thread that drives the core.
 //!
-//! Raft must go on, because a leader that sends no heartbeats is replaced. So entries are postponed
-//! after a cost of [`APPLY_COST_MAX`], and while the state machine cannot take them. They stay in the
-//! log and are read from there later, so they take no memory.
+//! The same thread sends heartbeats, and a leader that sends none is replaced. So one call of
+//! [`Core::advance`] applies entries only up to a cost of [`APPLY_COST_MAX`], and only while the
+//! state machine can take them. The remaining entries are *postponed*: they are dropped from
+//! memory, and a later call reads them from the log again.
 
 use super::{Core, Io, fail};
 use crate::failure::{CoreError, Failure};
@@ -22,12 +23,12 @@ const READ_BYTES_MAX: usize = 16 << 20;
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// The progress of applying entries.
-pub(super) struct Applying {
+pub(super) struct ApplyProgress {
     /// The last entry that was applied.
     applied: u64,
     /// The last entry that raft handed over to be applied.
     committed: u64,
-    /// Bytes of the entries between the two.
+    /// Bytes of the postponed entries: those after `applied`, up to `committed`.
     waiting_bytes: usize,
     /// The cost that may still be spent on the driving thread in this call of [`Core::advance`].
     cost_left: u64,
@@ -37,9 +38,9 @@ pub(super) struct Applying {
     blocked_by: Option<Bytes>,
 }
 
-impl Applying {
-    pub(super) fn new(applied: u64) -> Applying {
-        Applying {
+impl ApplyProgress {
+    pub(super) fn new(applied: u64) -> ApplyProgress {
+        ApplyProgress {
             applied,
             committed: applied,
             waiting_bytes: 0,
@@ -65,32 +66,34 @@ impl Applying {
     }
 
     /// Whether committed entries wait to be applied.
-    pub(super) fn is_late(&self) -> bool {
+    pub(super) fn has_postponed(&self) -> bool {
         self.applied < self.committed
     }
 
-    /// Whether so much waits that this member accepts no more entries, and does not campaign.
+    /// Whether the postponed entries exceed [`WAITING_BYTES_MAX`]. This member then accepts no more
+    /// entries, and does not campaign.
     pub(super) fn is_far_behind(&self) -> bool {
         self.waiting_bytes > WAITING_BYTES_MAX
     }
 
     /// Whether so many entries were postponed in this call that ticks and messages should be
     /// handled first.
-    pub(super) fn has_postponed_much(&self) -> bool {
+    pub(super) fn should_yield(&self) -> bool {
         self.postponed_bytes >= READ_BYTES_MAX
     }
 
     /// Resets the progress to that of an installed snapshot.
-    pub(super) fn installed(&mut self, index: u64) {
-        *self = Applying {
+    pub(super) fn reset_to_snapshot(&mut self, index: u64) {
+        *self = ApplyProgress {
             cost_left: self.cost_left,
-            ..Applying::new(index)
+            ..ApplyProgress::new(index)
         };
     }
 
-    /// Continues after a snapshot of a postponed entry. Later ones no longer count as waiting bytes.
+    /// Skips the postponed entries up to `index`, which an installed state already contains. Later
+    /// postponed entries no longer count in `waiting_bytes`.
     pub(super) fn skip_to(&mut self, index: u64) {
-        self.is_applied(index);
+        self.mark_applied(index);
         (self.waiting_bytes, self.blocked_by) = (0, None);
     }
 
@@ -100,15 +103,15 @@ impl Applying {
         self.postponed_bytes += entry.data.len();
     }
 
-    fn is_applied(&mut self, index: u64) {
+    fn mark_applied(&mut self, index: u64) {
         self.applied = index;
         self.committed = self.committed.max(index);
     }
 
     /// Records that a postponed entry was applied.
-    fn is_caught_up_with(&mut self, index: u64, bytes: usize) {
-        self.is_applied(index);
-        self.waiting_bytes = if self.is_late() {
+    fn mark_postponed_applied(&mut self, index: u64, bytes: usize) {
+        self.mark_applied(index);
+        self.waiting_bytes = if self.has_postponed() {
             self.waiting_bytes.saturating_sub(bytes)
         } else {
             0
@@ -124,8 +127,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
 
     /// Whether [`Core::advance`] would apply postponed entries.
     pub fn has_entries_to_apply(&self) -> bool {
-        let Applying { blocked_by, .. } = &self.applying;
-        self.applying.is_late()
+        let ApplyProgress { blocked_by, .. } = &self.applying;
+        self.applying.has_postponed()
             && !self.status.disk_full()
             && !self.status.is_state_lost()
             && self.writes.synced.commit >= self.writes.needed_commit
@@ -144,7 +147,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             if self.may_apply(&entry) {
                 let index = entry.index;
                 self.apply_entry(entry, io)?;
-                self.applying.is_applied(index);
+                self.applying.mark_applied(index);
             } else {
                 self.applying.postpone(&entry);
             }
@@ -152,7 +155,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         Ok(())
     }
 
-    /// Applies postponed entries, as far as that is quick.
+    /// Applies postponed entries, until the cost budget of this call is used up.
     pub(super) fn apply_postponed(&mut self, io: &mut Io<'_, M>) -> Result<(), CoreError> {
         while self.applying.cost_left > 0 && self.has_entries_to_apply() {
             let before = self.applying.applied;
@@ -162,7 +165,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 }
                 let (index, bytes) = (entry.index, entry.data.len());
                 self.apply_entry(entry, io)?;
-                self.applying.is_caught_up_with(index, bytes);
+                self.applying.mark_postponed_applied(index, bytes);
             }
             if self.applying.applied == before {
                 break;
@@ -184,7 +187,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             raft.become_follower(term, 0);
         }
         self.publish();
-        let readable = self.reads.readable(self.applying.applied);
+        let readable = self.reads.take_readable(self.applying.applied);
         io.done
             .extend(readable.into_iter().map(|t| (t, Ok(Done::Readable))));
     }
@@ -199,8 +202,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     fn read_unapplied(&self) -> Result<Vec<RaftEntry>, CoreError> {
         let (from, to) = (self.applying.applied + 1, self.applying.committed + 1);
         let context = GetEntriesContext::empty(false);
-        let most = READ_BYTES_MAX as u64;
-        Ok(self.node.store().entries(from, to, most, context)?)
+        let max_bytes = READ_BYTES_MAX as u64;
+        Ok(self.node.store().entries(from, to, max_bytes, context)?)
     }
 
     /// Whether an entry is the next one, and can be applied now.
@@ -211,9 +214,10 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         {
             return false;
         }
-        if !is_plain(entry) && self.writes.synced.commit < entry.index {
-            // That the change is committed must survive a power failure. With the old configuration,
-            // this member might wait for the vote of a member that was removed since.
+        if !is_normal_entry(entry) && self.writes.synced.commit < entry.index {
+            // Sync the commit index before a membership change is applied. Otherwise a power
+            // failure could bring back the old configuration, and this member might wait for the
+            // vote of a removed member.
             self.writes.needed_commit = entry.index;
             return false;
         }
@@ -228,7 +232,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             reason,
         };
         // Entries of earlier terms that did not arrive by now will never arrive.
-        let outlived = self.proposals.outlived(position.term);
+        let outlived = self.proposals.take_before_term(position.term);
         fail(outlived, Failure::LeaderChanged, io.done);
         let origin = Origin::decode(&entry.context).map(|(origin, _)| origin);
         let data =
@@ -238,10 +242,10 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             .machine
             .apply(position, data, is_awaited, &mut self.outcomes);
         self.applying.cost_left = self.applying.cost_left.saturating_sub(cost.map_err(fault)?);
-        if !is_plain(&entry) {
-            self.follow_members().map_err(fault)?;
+        if !is_normal_entry(&entry) {
+            self.apply_member_change().map_err(fault)?;
         }
-        // The state is not stalled any more.
+        // An entry was applied, so this member no longer needs to ask for another member's state.
         self.repair = None;
         self.complete(position, origin, io.done)?;
         self.status.applied.store(position.index, Ordering::Release);
@@ -249,8 +253,10 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 }
 
+/// The encoded commands of an entry. A membership change has its command in the entry's context,
+/// because its data is raft's `ConfChange`.
 fn commands(entry: &RaftEntry) -> Option<Bytes> {
-    match is_plain(entry) {
+    match is_normal_entry(entry) {
         true => Some(entry.data.clone()),
         false => Origin::decode(&entry.context).map(|(_, command)| command),
     }
@@ -264,6 +270,6 @@ fn position(entry: &RaftEntry) -> LogPosition {
 }
 
 /// Whether an entry does not change the membership.
-pub(super) fn is_plain(entry: &RaftEntry) -> bool {
+pub(super) fn is_normal_entry(entry: &RaftEntry) -> bool {
     entry.entry_type == EntryType::EntryNormal
 }

@@ -1,5 +1,11 @@
-//! Members report their disk space and write rate to each other. So each applies the backpressure
-//! that the whole group needs: a write costs all members the same, whichever member accepts it.
+//! Cluster-wide backpressure: members exchange their disk space and write rate limit.
+//!
+//! Every member must store a write, whichever member has accepted it. If each looked only at its
+//! own disk, a member with free space would fill the disks of its peers. So each broadcasts its
+//! [`Condition`], and derives two limits from the reports: the tenant size for which a quorum has
+//! space, and the write rate that the leader has set.
+//!
+//! For example, if three voters have space for tenants below 0, 1 and 4 GB, the limit is 1 GB.
 
 use super::Core;
 use crate::machine::{Outgoing, StateMachine};
@@ -15,23 +21,23 @@ const SILENT_ELECTION_TIMEOUTS: u64 = 3;
 
 /// The last reports of the other members.
 #[derive(Default)]
-pub(super) struct Conditions {
+pub(super) struct ConditionReports {
     /// Each report with the tick at which it arrived.
     others: BTreeMap<u64, (Condition, u64)>,
     /// The last report that was sent to the others, and its tick.
-    told: Condition,
-    told_at: u64,
+    last_sent: Condition,
+    last_sent_at: u64,
 }
 
 impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Reports this member's condition to the others: immediately after a change, and periodically,
     /// because messages can be lost.
-    pub(super) fn tell_condition(&mut self) {
+    pub(super) fn broadcast_condition(&mut self) {
         let condition = self.status.condition();
         let conditions = &mut self.conditions;
-        let is_due = self.now >= conditions.told_at + self.options.election_ticks as u64;
-        if condition != conditions.told || is_due {
-            (conditions.told, conditions.told_at) = (condition, self.now);
+        let is_due = self.now >= conditions.last_sent_at + self.options.election_ticks as u64;
+        if condition != conditions.last_sent || is_due {
+            (conditions.last_sent, conditions.last_sent_at) = (condition, self.now);
             let me = self.options.member;
             let members = self.members.voters.iter().chain(&self.members.learners);
             let bytes = message::encode(&PeerMessage::Condition(condition));
@@ -43,41 +49,43 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 });
             self.outbox.extend(messages);
         }
-        self.judge_conditions();
+        self.update_write_limits();
     }
 
-    pub(super) fn hear_condition(&mut self, from: u64, condition: Condition) {
+    pub(super) fn record_condition(&mut self, from: u64, condition: Condition) {
         if self.members.contains(from) {
             self.conditions.others.insert(from, (condition, self.now));
         }
     }
 
-    fn judge_conditions(&mut self) {
+    /// Derives the limits for this member's clients from the reports, and publishes them in the
+    /// status.
+    fn update_write_limits(&mut self) {
         let own = self.status.condition();
         let (me, members) = (self.options.member, &self.members);
         let others = &mut self.conditions.others;
         others.retain(|member, _| members.contains(*member));
-        let recent = self
+        let oldest_valid_tick = self
             .now
             .saturating_sub(SILENT_ELECTION_TIMEOUTS * self.options.election_ticks as u64);
         let (mut lowest, mut limits) = (u64::MAX, Vec::new());
         for voter in &members.voters {
-            let (condition, heard) = match others.get(voter) {
+            let (condition, reported_at) = match others.get(voter) {
                 _ if *voter == me => (own, self.now),
-                Some(heard) => *heard,
+                Some(report) => *report,
                 // After startup, members without a report count as if they had reported at tick 0.
                 None => (Condition::default(), 0),
             };
             lowest = lowest.min(condition.tenant_bytes_max);
             // An unreachable member does not count as having room.
-            if heard >= recent {
+            if reported_at >= oldest_valid_tick {
                 limits.push(condition.tenant_bytes_max);
             }
         }
-        // Without a quorum that has room, full disks would stop the group, and nobody could delete
-        // anything.
+        // Use the highest limit that a quorum meets. Beyond it, full disks would stop the group,
+        // and even deletes could not be committed.
         limits.sort_unstable();
-        let of_quorum = limits.into_iter().nth_back(members.voters.len() / 2);
+        let quorum_limit = limits.into_iter().nth_back(members.voters.len() / 2);
         let raft = &self.node.raft;
         let leader = others.get(&raft.leader_id);
         let leader = leader.map_or_else(Condition::default, |(condition, _)| *condition);
@@ -86,8 +94,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             _ => leader.write_rate,
         };
         let status = &self.status;
-        // The loss of a quorum alone is no lack of space.
-        status.tenant_bytes_max.set(of_quorum.unwrap_or(lowest));
+        // If no quorum is reachable, use the lowest report: a lost quorum must not look like a full
+        // disk.
+        status.tenant_bytes_max.set(quorum_limit.unwrap_or(lowest));
         status.write_rate.store(write_rate, Ordering::Relaxed);
     }
 

@@ -1,4 +1,5 @@
-//! Does the work that raft requests: send, queue for the log, apply.
+//! The `Ready` loop of raft-rs: sends messages, queues new entries for the log, and applies
+//! committed ones. One iteration is called a *round*.
 
 use super::propose::to_conf_change;
 use super::{Core, Io};
@@ -17,8 +18,8 @@ use std::sync::atomic::Ordering;
 const ROUNDS_MAX: usize = 10_000;
 
 impl<M: StateMachine, D: Disk> Core<M, D> {
-    /// Does all the work that raft requests, except for the writes of [`Core::begin_write`]. It waits
-    /// for the disk only to install a snapshot.
+    /// Does all the work that raft requests, except for the writes of [`Core::begin_write`]. It
+    /// waits for the disk only to install a snapshot.
     ///
     /// # Errors
     /// [`CoreError`]: the process must stop.
@@ -31,7 +32,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         }
         self.check_history()?;
         if self.status.disk_full() {
-            // These were accepted at the moment when the disk filled up.
+            // These proposals were accepted just before the disk filled up.
             self.fail_in_flight(Failure::DiskFull, io.done);
             return Ok(());
         }
@@ -39,20 +40,20 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.flush(io);
         self.applying.begin_advance();
         self.apply_postponed(io)?;
-        self.begin_work(io);
+        self.start_pending_work(io);
         let mut rounds = 0;
-        while self.node.has_ready() && rounds < ROUNDS_MAX && !self.applying.has_postponed_much() {
+        while self.node.has_ready() && rounds < ROUNDS_MAX && !self.applying.should_yield() {
             rounds += 1;
-            self.round(io)?;
-            self.begin_work(io);
+            self.handle_ready(io)?;
+            self.start_pending_work(io);
         }
         if rounds == 0 {
-            // For example, the disk has room again.
+            // The status can change without a round, for example when the disk has space again.
             self.publish();
         }
         self.check_unreadable_entry()?;
         self.install_state(io)?;
-        self.answer_state_request()?;
+        self.respond_to_state_request()?;
         self.prepare_snapshot()?;
         self.flush(io);
         Ok(())
@@ -70,8 +71,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         Ok(())
     }
 
-    /// Starts what waits for a leader, or for an earlier round.
-    pub(super) fn begin_work(&mut self, io: &mut Io<'_, M>) {
+    /// Sends the proposals that were waiting for a leader, and starts a ReadIndex request for the
+    /// waiting reads.
+    pub(super) fn start_pending_work(&mut self, io: &mut Io<'_, M>) {
         let raft = &self.node.raft;
         let (term, leader) = (raft.term, raft.leader_id);
         if leader != 0 && raft.lead_transferee.is_none() && self.proposals.has_parked() {
@@ -88,11 +90,11 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             }
         }
         self.fill_windows();
-        // A follower repeats the request if half an election timeout brought no answer.
+        // A follower repeats the request if half an election timeout brought no response.
         let deadline = self
             .now
             .saturating_sub((self.options.election_ticks as u64 / 2).max(1));
-        // A leader that has committed nothing in its term does not answer, so it is not asked.
+        // A leader that has committed nothing in its term does not respond, so it is not asked.
         let can_read = !self.is_suspended() && !self.status.is_state_lost();
         let leader = if self.node.raft.commit_to_current_term() && can_read {
             leader
@@ -105,7 +107,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         }
     }
 
-    pub(super) fn round(&mut self, io: &mut Io<'_, M>) -> Result<(), CoreError> {
+    /// Handles one `Ready`. It queues the new entries for the log, and does not wait for their
+    /// sync.
+    pub(super) fn handle_ready(&mut self, io: &mut Io<'_, M>) -> Result<(), CoreError> {
         let mut ready = self.node.ready();
         let snapshot_index = ready.snapshot().get_metadata().index;
         if snapshot_index != 0 {
@@ -120,7 +124,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             _ => ready.take_persisted_messages(),
         };
         let (number, entries) = (ready.number(), ready.take_entries());
-        // These are also synced here, so the store is never ahead of the log.
+        // Raft hands over only entries that this member has synced, so the store is never ahead of
+        // the log.
         let committed = ready.take_committed_entries();
         self.node.advance_append_async(ready);
         // An installed snapshot is synced, even if entries of the same round are not.
@@ -135,7 +140,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     /// Puts one of raft's messages into the outbox.
-    pub(super) fn post(&mut self, message: Message) {
+    pub(super) fn push_to_outbox(&mut self, message: Message) {
         if self.is_obsolete(&message) {
             return;
         }
@@ -152,7 +157,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         };
         match self.prepared.take_if(|prepared| prepared.to == to) {
             Some(prepared) => {
-                self.node.store().wanted().offer = None;
+                self.node.store().snapshot_requests().offer = None;
                 self.transfers.begin(to, position.index, self.now);
                 self.outbox.push(Outgoing::Snapshot {
                     to,
@@ -174,9 +179,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     /// Informs raft of a membership change that an entry made.
-    pub(super) fn follow_members(&mut self) -> Result<(), String> {
+    pub(super) fn apply_member_change(&mut self) -> Result<(), String> {
         let after = self.machine.members();
-        let changes = differences(&self.members, &after);
+        let changes = member_changes_between(&self.members, &after);
         match changes[..] {
             [] => return Ok(()),
             [MemberChange::Remove(_)] if is_planted(Defect::RemovedVotes) => {}
@@ -202,7 +207,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
 }
 
 /// The changes that lead from one set of members to another.
-pub(super) fn differences(before: &Members, after: &Members) -> Vec<MemberChange> {
+pub(super) fn member_changes_between(before: &Members, after: &Members) -> Vec<MemberChange> {
     let voters = after
         .voters
         .iter()

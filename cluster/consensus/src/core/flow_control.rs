@@ -1,7 +1,9 @@
 //! Flow control from the leader to each follower: a sliding window of unacknowledged bytes.
 //!
-//! Raft's own window counts messages, and each heartbeat response opens it again. So raft sends only
-//! new entries by itself. Entries that must be read from the log are sent from here.
+//! Raft's own window counts messages, and each heartbeat response opens it again. A follower that
+//! is far behind would make the leader read and queue its log without limit. So raft sends only new
+//! entries by itself. Entries that must be read from the log are sent by this module, while the
+//! follower has at most [`WINDOW_BYTES`] unacknowledged.
 
 use super::{Core, IN_FLIGHT_MESSAGES_MAX};
 use crate::failure::CoreError;
@@ -13,7 +15,8 @@ use raft::{Progress, ProgressState, StateRole};
 /// Unacknowledged bytes at which a follower gets no more entries. The send queue must hold them,
 /// and writes wait while the leader reads them.
 const WINDOW_BYTES: u64 = 8 << 20;
-/// The same in entries: limits the time for adding up their sizes.
+/// Unacknowledged entries at which a follower gets no more. Bounds the time for adding up their
+/// sizes.
 const WINDOW_ENTRIES: u64 = 4_096;
 
 /// What was last read from the log for a follower.
@@ -42,7 +45,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.node.mut_store().append_reads = AppendReads::Deferred;
     }
 
-    /// A snapshot takes the place of an unreadable entry only if that entry is applied.
+    /// Handles a failed read of the log for a follower. If the entry is applied, the follower can
+    /// get a snapshot instead. Otherwise this member needs the entry itself, and must stop.
     pub(super) fn check_unreadable_entry(&mut self) -> Result<(), CoreError> {
         let store = self.node.store();
         let (Some(error), index) = (store.read_error.take(), store.unreadable_index.get()) else {
@@ -68,7 +72,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let sent = store.end_index().min(next.saturating_sub(1));
         let is_full = progress.state == ProgressState::Replicate
             && (sent > progress.matched + WINDOW_ENTRIES
-                || store.exceed(progress.matched, sent, WINDOW_BYTES));
+                || store.exceeds_bytes(progress.matched, sent, WINDOW_BYTES));
         let is_in_log = (store.log.first_index()..=store.end_index()).contains(&next)
             && next > store.unreadable_index.get();
         // A full window also stops the new entries, which raft sends by itself.
@@ -81,6 +85,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             return false;
         }
         let last = self.last_appends.entry(to).or_default();
+        // These entries were sent before.
         if next <= last.first_index {
             // A follower that drops or rejects entries must not keep the leader reading.
             if self.now < last.resend_at {

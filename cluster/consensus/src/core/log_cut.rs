@@ -1,4 +1,10 @@
-//! Decides how much of the log is kept for other members.
+//! Log compaction (a *cut*): decides how much of the log is kept for other members.
+//!
+//! After a checkpoint of the store, this member no longer needs the entries up to there. But a
+//! lagging follower does, or it needs a snapshot. A follower that is receiving a snapshot needs all
+//! entries after that snapshot, or it would need one snapshot after another. So the leader keeps
+//! entries for both kinds, within a [`LogAllowance`]. It may also throttle clients for a bounded
+//! time, so that a follower can catch up after its snapshot.
 
 use super::Core;
 use crate::machine::StateMachine;
@@ -12,20 +18,22 @@ use std::sync::atomic::Ordering;
 /// has installed its snapshot.
 const SILENT_ELECTION_TIMEOUTS: u64 = 10;
 
-/// Election timeouts for which writers may be slowed in total, for members that were sent snapshots.
-/// A member that the quorum needs requires no rate limit: commits wait for it.
-const SLOWED_ELECTION_TIMEOUTS_MAX: u64 = 30;
-/// That time starts anew after this many election timeouts without such members. Catching up does
-/// not renew it, because a member can fall behind again, or lie.
-const RENEWAL_ELECTION_TIMEOUTS: u64 = 600;
+/// The budget, in election timeouts, for throttling writes while followers catch up after
+/// snapshots. A follower that the quorum needs requires no throttling, because commits wait for it.
+const THROTTLED_ELECTION_TIMEOUTS_MAX: u64 = 30;
+/// The throttling budget is reset after this many election timeouts in which no follower was
+/// catching up. It is not reset when a follower has caught up, because that follower can fall
+/// behind again, or lie about its progress.
+const THROTTLE_RESET_ELECTION_TIMEOUTS: u64 = 600;
 
-/// Maximum entries kept for such members, however short these are: each takes 12 bytes of memory.
+/// Maximum entries kept for lagging members, however short the entries are: each takes 12 bytes of
+/// memory.
 const ENTRIES_MAX: u64 = 4 << 20;
 
 /// How much of the log, in bytes on the disk, may be kept for members that are behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogAllowance {
-    /// For a member that was sent a snapshot: without the entries behind it, the member would need
+    /// For a member that was sent a snapshot: without the entries after it, the member would need
     /// the next snapshot.
     pub after_snapshot: u64,
     /// For any other member, which may be offline. More than the size of a snapshot is useless.
@@ -59,7 +67,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         }
         let log = &self.node.store().log;
         if self.members.len() > 1 {
-            let keep = log.reach_back(
+            let keep = log.cut_index_keeping(
                 checkpointed,
                 self.options.keep_entries,
                 self.options.keep_bytes.min(allowance.recent),
@@ -69,12 +77,12 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.request_cut(index);
     }
 
-    /// Cuts the entries of keys before `kept`, up to `checkpointed`. Only a member that catches up
-    /// after a snapshot delays that.
+    /// For key rotation: cuts the entries that are encrypted with a key older than `kept`, up to
+    /// `checkpointed`. Only a member that catches up after a snapshot delays the cut.
     pub fn expire_log_keys(&mut self, checkpointed: LogPosition, kept: KeyId) {
         let expired = self.node.store().log.last_index_before_key(kept);
         let applied = checkpointed.index.min(self.node.raft.raft_log.applied);
-        self.request_cut(expired.min(applied).min(self.transfers.least()));
+        self.request_cut(expired.min(applied).min(self.transfers.min_needed_index()));
     }
 
     /// The oldest key that an encrypted log still needs; `None` during a write.
@@ -93,49 +101,57 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         if self.node.raft.state != StateRole::Leader {
             self.transfers.clear();
         }
-        self.follow_transfers(u64::MAX);
+        self.update_transfers(u64::MAX);
         let (transfers, timeout) = (&mut self.transfers, self.options.election_ticks as u64);
+        // Count the ticks with throttled writes. Once their budget is used up, 0 bytes are
+        // reported, which ends the throttling.
         if !transfers.is_empty() {
-            transfers.renew_at = self.now + RENEWAL_ELECTION_TIMEOUTS * timeout;
-        } else if self.now >= transfers.renew_at {
-            transfers.slowed_ticks = 0;
+            transfers.throttle_reset_at = self.now + THROTTLE_RESET_ELECTION_TIMEOUTS * timeout;
+        } else if self.now >= transfers.throttle_reset_at {
+            transfers.throttled_ticks = 0;
         }
-        transfers.slowed_ticks += u64::from(self.status.condition().write_rate > 0);
-        let bytes = match transfers.slowed_ticks < SLOWED_ELECTION_TIMEOUTS_MAX * timeout {
-            true => self.node.store().log.disk_bytes_behind(transfers.least()),
+        transfers.throttled_ticks += u64::from(self.status.condition().write_rate > 0);
+        let bytes = match transfers.throttled_ticks < THROTTLED_ELECTION_TIMEOUTS_MAX * timeout {
+            true => self
+                .node
+                .store()
+                .log
+                .disk_bytes_after(transfers.min_needed_index()),
             false => 0,
         };
         let status = &self.status;
         status.catch_up_log_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    fn follow_transfers(&mut self, target: u64) {
+    fn update_transfers(&mut self, target: u64) {
         let raft = &self.node.raft;
-        let silent = SILENT_ELECTION_TIMEOUTS * self.options.election_ticks as u64;
+        let silent_ticks = SILENT_ELECTION_TIMEOUTS * self.options.election_ticks as u64;
         let matched = |to| raft.prs().get(to).map(|progress| progress.matched);
-        self.transfers.follow(self.now, silent, target, matched);
+        self.transfers
+            .update_progress(self.now, silent_ticks, target, matched);
     }
 
-    /// The index behind which the log is needed by members that lack entries up to `checkpointed`.
+    /// The highest index up to which the log can be cut without removing entries that are kept for
+    /// a lagging member.
     fn needed_by_others(&mut self, checkpointed: u64, allowance: LogAllowance) -> u64 {
-        self.follow_transfers(checkpointed);
+        self.update_transfers(checkpointed);
         let raft = &self.node.raft;
         let log = &self.node.store().log;
-        let fewest = log.last_index().saturating_sub(ENTRIES_MAX);
-        let reach = |bytes| log.reach_back_on_disk(bytes).max(fewest);
-        let after_snapshot = reach(allowance.after_snapshot);
-        for member in self.transfers.give_up_before(after_snapshot) {
+        let min_index = log.last_index().saturating_sub(ENTRIES_MAX);
+        let oldest_index_within = |bytes| log.cut_index_for_disk_bytes(bytes).max(min_index);
+        let after_snapshot = oldest_index_within(allowance.after_snapshot);
+        for member in self.transfers.abandon_before(after_snapshot) {
             tracing::warn!(
                 member = format!("{member:x}"),
                 limit_bytes = allowance.after_snapshot,
                 "a member does not catch up after its snapshot: the log that it needs exceeds the limit; sending it another snapshot"
             );
         }
-        let behind = reach(allowance.behind);
+        let behind = oldest_index_within(allowance.behind);
         let matched = raft.prs().iter().map(|(_, progress)| progress.matched);
         // A member that needs entries from before the log's beginning needs a snapshot anyway.
         let matched = matched.filter(|matched| *matched >= log.mark().index.max(behind));
         let needed = matched.min().unwrap_or(u64::MAX);
-        needed.min(self.transfers.least())
+        needed.min(self.transfers.min_needed_index())
     }
 }

@@ -1,4 +1,5 @@
-//! One write of the log, and the state that waits for it.
+//! One asynchronous write of the raft log ([`LogJob`]), and the core's record of what is not synced
+//! yet ([`LogWrites`]). `log_writes.rs` explains the mechanism.
 
 use crate::machine::Observer;
 use holdfast_storage::disk::Disk;
@@ -50,25 +51,29 @@ impl<D: Disk> LogJob<D> {
     }
 }
 
-/// What waits for the disk, beside the unsynced entries in the storage.
+/// The state that waits for a sync of the log. The unsynced entries themselves are in `LogStorage`.
 #[derive(Default)]
 pub(super) struct LogWrites {
+    /// The term, vote and commit index that the disk has synced.
     pub(super) synced: HardState,
     /// The commit index that must be synced.
     pub(super) needed_commit: u64,
     /// The index up to which the log is to be cut.
     pub(super) cut: Option<u64>,
-    /// The numbers of raft's last round, and of the last one that is synced.
+    /// The number of raft's last `Ready`, and of the last one whose entries are synced.
     pub(super) round: u64,
     pub(super) synced_round: u64,
-    /// Whether entries were replaced since the running job began. The next one then repeats it.
+    /// Whether raft has replaced entries since the running job began. The next job then writes the
+    /// unsynced entries again.
     pub(super) is_superseded: bool,
+    /// Messages that must not be sent before a sync has ended.
     pub(super) held: VecDeque<Message>,
     /// The tick from which a write is retried on a full disk, or only records the commit index.
     pub(super) idle_write_at: u64,
     /// No unsynced entry is older than this tick.
     pub(super) unsynced_since: u64,
-    /// On a leader: the tick at which the others had committed its oldest unsynced entry.
+    /// On a leader: the tick at which a quorum of followers committed an entry that this member has
+    /// not synced yet.
     pub(super) overtaken_at: Option<u64>,
     /// The last tick at which this member did not lead.
     pub(super) followed_at: u64,

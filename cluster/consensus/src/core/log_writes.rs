@@ -1,8 +1,14 @@
 //! Asynchronous writes of the log (`docs/internals/request-paths.md`).
 //!
-//! Raft goes on while the disk works. New entries wait in memory, and one [`LogJob`] at a time takes
-//! all of them to the disk: group commit without a timer. Only promises wait for the sync. These are
-//! acknowledgements of entries, and all messages of a term or vote that is not synced yet.
+//! Raft keeps running while the disk works. New entries wait in memory, and one [`LogJob`] at a
+//! time writes all of them: group commit without a timer.
+//!
+//! A message is *held* until the sync if it promises something that a power failure could undo: an
+//! acknowledgement of entries, or any message of a term or vote that is not synced yet. All other
+//! messages are sent at once, so a slow disk delays neither heartbeats nor reads.
+//!
+//! While its disk is full, or has hung for very long, a member is *suspended*: it takes no part in
+//! raft until a write succeeds.
 
 use super::log_job::{Append, LogJob};
 use super::{Core, encoded};
@@ -19,13 +25,15 @@ use std::sync::atomic::Ordering;
 
 /// Bytes of unsynced entries above which this member accepts no more.
 const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
-/// Raft keeps 56 bytes for each of its rounds until the sync. After this many, this member takes no
-/// part until the sync has ended.
+/// Raft keeps 56 bytes for each `Ready` until the sync. After this many, the member is suspended
+/// until the sync has ended.
 const UNSYNCED_ROUNDS_MAX: u64 = 200_000;
 /// Messages that wait for a sync. Beyond it the oldest are dropped, as on a network.
 const HELD_MESSAGES_MAX: usize = 1_024;
-/// A leader's disk counts as hung if it takes this many times longer for an entry than a quorum of
-/// the others. Equal disks differ by up to two, because an entry may wait for the previous sync.
+/// A leader's disk counts as hung if its sync takes this many times longer than a quorum of
+/// followers needed for the same entry, and at least an election timeout. For example, if the
+/// followers needed 0.5 s, the limit is 2 s. Equal disks differ by up to a factor of two, because
+/// an entry may wait for the previous sync.
 const HUNG_RATIO: u64 = 4;
 /// For this many election timeouts, a new leader tolerates [`HUNG_RATIO`] times longer hangs.
 /// Otherwise short hangs of all disks in turn would make the leadership circle.
@@ -34,6 +42,8 @@ const NEW_LEADER_TIMEOUTS: u64 = 60;
 impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Whether [`Core::begin_write`] has work.
     pub fn has_write(&self) -> bool {
+        // On a full disk, the write is only retried periodically. Otherwise entries, terms and
+        // votes are written at once, and a new commit index alone periodically.
         let (log, writes) = (&self.node.store().log, &self.writes);
         let is_due = self.now >= writes.idle_write_at;
         let appends = match self.status.disk_full() {
@@ -100,7 +110,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         }))
     }
 
-    /// Takes back a job that has run. [`Core::advance`] then does what has waited for it.
+    /// Records the result of a job that has run. The next [`Core::advance`] sends the held
+    /// messages, and applies the entries that waited for the sync.
     ///
     /// # Errors
     /// [`CoreError`]: the process must stop.
@@ -166,7 +177,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.node.on_persist_ready(round);
     }
 
-    /// From now on, this member takes no part until a retry of the write succeeds.
+    /// Suspends this member after its disk has filled up, until a retry of the write succeeds.
     fn wait_for_space(&mut self, error: &LogError, done: &mut Completed<M>) {
         if self.status.disk_full.swap(true, Ordering::Relaxed) {
             return;
@@ -200,6 +211,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.count_unsynced_if_planted();
     }
 
+    /// A planted defect that the simulator must detect: treats unsynced entries as synced.
     fn count_unsynced_if_planted(&mut self) {
         let (raft, me) = (&mut self.node.raft, self.options.member);
         if is_planted(Defect::CheckpointAheadOfLog) && raft.state == StateRole::Follower {
@@ -250,7 +262,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.node.store().unsynced_bytes() > UNSYNCED_BYTES_MAX || self.is_suspended()
     }
 
-    /// Sends the messages, and held ones, that promise nothing unsynced. Holds the others.
+    /// Sends the new and held messages that depend on nothing unsynced, and holds the rest.
     pub(super) fn send_or_hold(&mut self, new: Vec<Message>) {
         // Held messages become ready in their order.
         while self
@@ -260,11 +272,13 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             .is_some_and(|first| !self.must_wait(first))
         {
             let first = self.writes.held.pop_front();
-            first.into_iter().for_each(|first| self.post(first));
+            first
+                .into_iter()
+                .for_each(|first| self.push_to_outbox(first));
         }
         for message in new {
             if !self.must_wait(&message) {
-                self.post(message);
+                self.push_to_outbox(message);
                 continue;
             }
             if self.writes.held.len() == HELD_MESSAGES_MAX {
@@ -279,6 +293,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         (1..self.node.raft.term).contains(&message.term)
     }
 
+    /// Whether a message must be held until the next sync.
     fn must_wait(&self, message: &Message) -> bool {
         match message.msg_type {
             _ if self.is_obsolete(message) => false,
@@ -295,27 +310,31 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         }
     }
 
-    /// A leader with a hung disk applies nothing and renews no lease, but still sends heartbeats. So
-    /// it transfers the leadership after an election timeout, and steps down after another. It does
-    /// so only if the others commit without it, because otherwise none of them could do better.
+    /// A leader with a hung disk applies nothing and renews no lease, but still sends heartbeats.
+    /// So it transfers the leadership after an election timeout, and steps down after another. It
+    /// does so only if the others commit without it, because otherwise none of them could do
+    /// better.
     pub(super) fn leave_leadership_if_hung(&mut self) {
         let (raft, writes) = (&self.node.raft, &mut self.writes);
         if raft.state != StateRole::Leader {
             writes.followed_at = self.now;
         }
+        // The disk can count as hung only while followers have committed entries that it has not
+        // synced.
         if raft.state != StateRole::Leader || raft.raft_log.committed <= raft.raft_log.persisted {
             writes.overtaken_at = None;
             return;
         }
-        let of_quorum = *writes.overtaken_at.get_or_insert(self.now) - writes.unsynced_since;
+        let quorum_sync_ticks =
+            *writes.overtaken_at.get_or_insert(self.now) - writes.unsynced_since;
         let timeout = self.options.election_ticks as u64;
         let is_new = writes.unsynced_since < writes.followed_at + NEW_LEADER_TIMEOUTS * timeout;
-        let patience = if is_new {
+        let min_hang_ticks = if is_new {
             HUNG_RATIO * timeout
         } else {
             timeout
         };
-        let hung_at = writes.unsynced_since + patience.max(HUNG_RATIO * of_quorum);
+        let hung_at = writes.unsynced_since + min_hang_ticks.max(HUNG_RATIO * quorum_sync_ticks);
         if self.now == hung_at {
             tracing::warn!(
                 "a sync of the raft log hangs, and the other members are ahead: transferring the leadership"

@@ -26,20 +26,20 @@ use crate::message::StateRequest;
 use crate::proposals::Proposals;
 use crate::raft_logger::raft_logger;
 use crate::reads::Reads;
-use crate::snapshots::{Prepared, StateRepair, Transfers};
+use crate::snapshots::{PreparedSnapshot, SnapshotTransfers, StateRepair};
 use crate::status::Status;
 use crate::submission::Ticket;
 use crate::waiters::Waiters;
-use apply::Applying;
+use apply::ApplyProgress;
 use bytes::Bytes;
-use conditions::Conditions;
+use conditions::ConditionReports;
 use holdfast_storage::LogPosition;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::{HardState, LogBatch, LogError, RaftLog, SparePool};
 use holdfast_storage::planted::{Defect, is_planted};
 use log_job::LogWrites;
 use raft::{Config, RawNode, ReadOnlyOption, StateRole};
-use start::{check_reach, record_installed};
+use start::{check_log_covers_state, record_installed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -50,7 +50,7 @@ use std::time::Duration;
 pub struct CoreOptions {
     /// This member's id, not 0.
     pub member: u64,
-    /// A different number at each start of the process, so that an answer to an earlier process is
+    /// A different number at each start of the process, so that a response to an earlier process is
     /// never accepted by this one.
     pub incarnation: u64,
     /// Minimum ticks without a leader before an election.
@@ -64,8 +64,8 @@ pub struct CoreOptions {
     /// is a leader, its heartbeat arrives even sooner.
     pub advance_first_election: bool,
     /// Ticks that a command or read waits for a leader.
-    pub patience_ticks: u64,
-    /// Entries behind a checkpoint that the log keeps for slow members, if there are others.
+    pub request_timeout_ticks: u64,
+    /// Entries after a checkpoint that the log keeps for slow members, if there are others.
     pub keep_entries: u64,
     /// Maximum bytes of these entries.
     pub keep_bytes: u64,
@@ -93,24 +93,24 @@ struct FastElection {
     left: u8,
 }
 
-/// Enough if two campaigns collide by chance. Without a limit, a group that lacks a quorum would
-/// campaign without pause.
-const HURRIED_CAMPAIGNS: u8 = 3;
+/// Maximum campaigns that start early after the leader's process has ended: enough if two campaigns
+/// collide by chance. Without a limit, a group that lacks a quorum would campaign without pause.
+const FAST_CAMPAIGNS_MAX: u8 = 3;
 
 /// One member of a raft group, driven by one thread at a time.
 pub struct Core<M: StateMachine, D: Disk> {
     node: RawNode<LogStorage<D>>,
     machine: M,
     admission: M::Admission,
-    applying: Applying,
+    applying: ApplyProgress,
     writes: LogWrites,
     members: Members,
     proposals: Proposals,
     waiters: Waiters,
     reads: Reads,
-    prepared: Option<Prepared<M::View>>,
-    transfers: Transfers,
-    conditions: Conditions,
+    prepared: Option<PreparedSnapshot<M::View>>,
+    transfers: SnapshotTransfers,
+    conditions: ConditionReports,
     /// A snapshot whose message raft has not accepted yet.
     incoming: Option<(LogPosition, M::Incoming)>,
     /// Set while this member needs another member's state.
@@ -129,10 +129,12 @@ pub struct Core<M: StateMachine, D: Disk> {
     campaigns: u64,
     /// Set while the leader's process is known to have ended: elections then start earlier.
     fast_election: Option<FastElection>,
+    /// The term in which the state machine was last told that this member leads.
     led_term: u64,
+    /// The index that the leader says this member has acknowledged, if the log lacks it.
     lost_data: Option<u64>,
     /// Sent to the others when the leader has another entry than the one committed here.
-    question: Option<replaced_history::Question>,
+    committed_term_query: Option<replaced_history::CommittedTermQuery>,
     outcomes: Vec<M::Outcome>,
 }
 
@@ -170,9 +172,11 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         if installed {
             record_installed(&mut log, &members, applied)?;
             machine
-                .recorded()
+                .mark_snapshot_recorded()
                 .map_err(|reason| snapshot_fault(applied, reason))?;
         } else if is_new && members.len() > 0 {
+            // The first start of an initial member. A store with applied entries cannot belong to
+            // an empty log.
             if applied.index > 1 {
                 return Err(CoreError::Ahead {
                     applied: applied.index,
@@ -197,7 +201,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 mark: mark.index,
             });
         }
-        check_reach(&log, applied)?;
+        check_log_covers_state(&log, applied)?;
         let applied_index = applied.index.max(mark.index);
         let writes = LogWrites::new(log.hard_state());
         let store = LogStorage::new(log, applied_index, members.clone());
@@ -210,12 +214,12 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             node,
             admission: machine.admission(),
             machine,
-            applying: Applying::new(applied_index),
+            applying: ApplyProgress::new(applied_index),
             writes,
             members,
             prepared: None,
-            transfers: Transfers::default(),
-            conditions: Conditions::default(),
+            transfers: SnapshotTransfers::default(),
+            conditions: ConditionReports::default(),
             incoming: None,
             repair: is_state_lost.then(StateRepair::new),
             state_requested: None,
@@ -230,12 +234,14 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             fast_election: None,
             led_term: 0,
             lost_data: None,
-            question: None,
+            committed_term_query: None,
             outcomes: Vec::new(),
         };
         if core.is_sole_voter() {
             core.node.campaign()?;
         } else if core.options.advance_first_election {
+            // Move the election timer forward, so that the minimum timeout ends in three
+            // heartbeats.
             let left = (3 * core.options.heartbeat_ticks).min(core.options.election_ticks);
             core.node.raft.election_elapsed = core.options.election_ticks - left;
         }
@@ -298,13 +304,13 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.leave_leadership_if_hung();
         let may_campaign = self.may_campaign();
         self.track_catch_up();
-        self.tell_condition();
-        self.ask_for_state();
+        self.broadcast_condition();
+        self.send_state_request();
         if self.tick_without_campaign() {
             return self.expire_requests(done);
         }
         let raft = &mut self.node.raft;
-        let (least, span) = (self.options.election_ticks, self.options.election_ticks);
+        let (min_ticks, span) = (self.options.election_ticks, self.options.election_ticks);
         let random = mix(&[
             self.options.seed,
             self.options.member,
@@ -313,15 +319,16 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         ]);
         // Raft's own choice uses the thread's random numbers. With this one, a seed reproduces a
         // whole cluster.
-        raft.set_randomized_election_timeout(least + (random % span as u64) as usize);
+        raft.set_randomized_election_timeout(min_ticks + (random % span as u64) as usize);
         if raft.leader_id != 0 {
             self.fast_election = None;
         } else if let Some(fast_election) = &mut self.fast_election
             && fast_election.campaign <= self.campaigns
             && fast_election.left > 0
         {
-            // Long enough for one election, and different for each member. If two campaigns
-            // collide, the next ones start as early.
+            // The leader's process has ended, so campaign early. The delay is long enough for one
+            // election, and different for each member. If two campaigns collide, the next ones
+            // start as early.
             fast_election.campaign = self.campaigns + 1;
             fast_election.left -= 1;
             let soon = 1 + (random % (span * 3 / 10).max(4) as u64) as usize;
@@ -333,12 +340,15 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             // serve clients before it has applied them.
             raft.election_elapsed = 0;
         }
+        // Hold the election timer just before its end, until all entries are synced.
         if !may_campaign && raft.state != StateRole::Leader {
             let before_last_tick = raft.randomized_election_timeout().saturating_sub(2);
             raft.election_elapsed = raft.election_elapsed.min(before_last_tick);
         }
         let before = raft.election_elapsed;
         self.node.tick();
+        // Raft resets the timer when it fires. Counting that gives the next campaign another
+        // timeout.
         if self.node.raft.election_elapsed <= before {
             self.campaigns += 1;
         }
@@ -348,9 +358,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Gives up the commands, reads and snapshots that have waited for too long.
     fn expire_requests(&mut self, done: &mut Completed<M>) {
         let timeout = self.options.election_ticks as u64;
-        let oldest = self.now.saturating_sub(self.options.patience_ticks);
-        let given_up = self.proposals.take_before(oldest);
-        fail(given_up, Failure::NoLeader, done);
+        let oldest = self.now.saturating_sub(self.options.request_timeout_ticks);
+        let timed_out = self.proposals.take_before(oldest);
+        fail(timed_out, Failure::NoLeader, done);
         let lost = self.now.saturating_sub(2 * timeout);
         fail(
             self.proposals.take_lost(lost),
@@ -367,13 +377,13 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 member = prepared.to,
                 "dropped a prepared snapshot that no member asked for again"
             );
-            self.node.store().wanted().offer = None;
+            self.node.store().snapshot_requests().offer = None;
         }
     }
 
-    /// From now on, delayed commands are left out before they are sent if `wait` returns that no
-    /// client waits for them any more.
-    pub fn ask_who_waits(&mut self, wait: impl Fn(Ticket) -> bool + Send + Sync + 'static) {
+    /// Sets the function that tells whether a client still waits for a ticket. Delayed commands for
+    /// which it returns false are dropped before they are proposed.
+    pub fn set_is_awaited(&mut self, wait: impl Fn(Ticket) -> bool + Send + Sync + 'static) {
         self.waiters = Waiters::new(wait);
     }
 
@@ -437,6 +447,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.members.voters.as_slice() == [self.options.member]
     }
 
+    /// Copies raft's state to the shared [`Status`].
     fn publish(&mut self) {
         let raft = &self.node.raft;
         let status = &self.status;
@@ -469,7 +480,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         status.leads.store(leads, Ordering::Release);
         // A learner may have applied, and served, entries that still wait here. Without other
         // members, no client can have seen them.
-        let is_latest = !self.applying.is_late() || self.members.len() == 1;
+        let is_latest = !self.applying.has_postponed() || self.members.len() == 1;
         let alone = leads && self.is_sole_voter() && is_latest;
         status.leads_alone.store(alone, Ordering::Release);
     }

@@ -1,13 +1,13 @@
 //! Handles messages of other members, and reports about their connections and processes.
 
-use super::{Core, FastElection, HURRIED_CAMPAIGNS, fail};
+use super::{Core, FAST_CAMPAIGNS_MAX, FastElection, fail};
 use crate::failure::Failure;
 use crate::log_storage::AppendReads;
 use crate::machine::{Admission, Completed, Outgoing, StateMachine};
-use crate::message::{self, Forwarded, MessageFault, PeerMessage};
+use crate::message::{self, ForwardedProposal, MessageFault, PeerMessage};
 use crate::proposals::Origin;
 use crate::submission::ENTRY_BYTES_MAX;
-use crate::validate::{self, Verdict};
+use crate::validate::{self, MessageVerdict};
 use bytes::Bytes;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::planted::{Defect, is_planted};
@@ -54,27 +54,27 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 incarnation,
                 term,
                 proposals,
-            }) => self.take_forwarded(from, incarnation, term, proposals, is_late),
+            }) => self.handle_forwarded(from, incarnation, term, proposals, is_late),
             Ok(PeerMessage::Refused {
                 incarnation,
                 overloaded,
                 sequences,
             }) => {
                 if incarnation == self.proposals.incarnation() {
-                    self.take_refusal(from, overloaded, &sequences, done);
+                    self.handle_refusal(from, overloaded, &sequences, done);
                 }
                 Ok(())
             }
             Ok(PeerMessage::AskCommitted { index, term }) => {
-                self.tell_committed(from, index, term);
+                self.send_committed_term(from, index, term);
                 Ok(())
             }
             Ok(PeerMessage::Committed { index, term }) => {
-                self.hear_committed(from, index, term);
+                self.record_committed_term(from, index, term);
                 Ok(())
             }
             Ok(PeerMessage::Condition(condition)) => {
-                self.hear_condition(from, condition);
+                self.record_condition(from, condition);
                 Ok(())
             }
             Ok(PeerMessage::StateRequest(request)) => {
@@ -86,16 +86,20 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             )),
             Err(fault) => Err(fault),
         };
-        self.count(result)
+        self.count_if_refused(result)
     }
 
-    pub(super) fn count(&self, result: Result<(), MessageFault>) -> Result<(), MessageFault> {
+    pub(super) fn count_if_refused(
+        &self,
+        result: Result<(), MessageFault>,
+    ) -> Result<(), MessageFault> {
         if result.is_err() {
             self.status.refused_messages.fetch_add(1, Ordering::Relaxed);
         }
         result
     }
 
+    /// Validates a raft message and passes it to raft, unless this member cannot take it now.
     pub(super) fn step(&mut self, from: u64, message: Message) -> Result<(), MessageFault> {
         if self.is_suspended()
             || (message.msg_type == MessageType::MsgTimeoutNow && !self.may_campaign())
@@ -117,17 +121,18 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             return Ok(());
         }
         match validate::check(&self.node, from, &message)? {
-            Verdict::Sound => {}
-            Verdict::Late => return Ok(()),
-            Verdict::LostData { known } => {
+            MessageVerdict::Valid => {}
+            MessageVerdict::StaleLeader => return Ok(()),
+            MessageVerdict::LostData { known } => {
                 self.lost_data = Some(known);
                 return Ok(());
             }
-            Verdict::ReplacesCommitted { index } => {
-                self.ask_for_committed(index);
+            MessageVerdict::ReplacesCommitted { index } => {
+                self.query_committed_term(index);
                 return Err(MessageFault::Invalid("it replaces a committed entry"));
             }
         }
+        // A heartbeat response must not make raft read the log: see `flow_control.rs`.
         if message.msg_type == MessageType::MsgHeartbeatResponse {
             self.node.mut_store().append_reads = AppendReads::Empty;
         }
@@ -141,14 +146,14 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
 
     /// The connection to a member was lost. Proposals that were sent over it are given up if there
     /// is no new leader soon.
-    pub fn unreachable(&mut self, member: u64) {
+    pub fn report_unreachable(&mut self, member: u64) {
         self.node.report_unreachable(member);
-        self.proposals.lost(member, self.now);
+        self.proposals.mark_connection_lost(member, self.now);
     }
 
     /// A member's process has ended. If it was the leader, the others need not wait for the full
     /// election timeout.
-    pub fn gone(&mut self, member: u64) {
+    pub fn report_process_ended(&mut self, member: u64) {
         let raft = &mut self.node.raft;
         // Without PreVote, each early election would disturb the members that can win one.
         if raft.leader_id == member && member != raft.id && self.options.pre_vote {
@@ -156,24 +161,26 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             raft.become_follower(term, 0);
             self.fast_election = Some(FastElection {
                 campaign: 0,
-                left: HURRIED_CAMPAIGNS,
+                left: FAST_CAMPAIGNS_MAX,
             });
         }
     }
 
-    /// Appends another member's proposals to the log, or replies that they were refused.
-    pub(super) fn take_forwarded(
+    /// Appends another member's proposals to the log, or responds that they were refused.
+    pub(super) fn handle_forwarded(
         &mut self,
         from: u64,
         incarnation: u64,
         term: u64,
-        proposals: Vec<Forwarded>,
+        proposals: Vec<ForwardedProposal>,
         is_late: bool,
     ) -> Result<(), MessageFault> {
-        let mut senseless = false;
+        let mut has_invalid_proposal = false;
+        // The sender tries `refused` proposals again, and fails `overloaded` ones, which include
+        // the invalid ones.
         let mut refused = Vec::new();
         let mut overloaded = Vec::new();
-        for Forwarded { sequence, data } in proposals {
+        for ForwardedProposal { sequence, data } in proposals {
             let raft = &self.node.raft;
             let leads = raft.state == StateRole::Leader
                 && raft.term == term
@@ -194,7 +201,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                     reason,
                     "a proposal of another member was refused"
                 );
-                senseless = true;
+                has_invalid_proposal = true;
                 overloaded.push(sequence);
                 continue;
             }
@@ -222,7 +229,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
                 });
             }
         }
-        if senseless {
+        if has_invalid_proposal {
             return Err(MessageFault::Invalid(
                 "it forwards a proposal that cannot be applied",
             ));
@@ -230,7 +237,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         Ok(())
     }
 
-    pub(super) fn take_refusal(
+    /// Handles the leader's refusal of forwarded proposals. After an overload they fail. Otherwise
+    /// they wait for another attempt.
+    pub(super) fn handle_refusal(
         &mut self,
         from: u64,
         overloaded: bool,
@@ -240,11 +249,11 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         for &sequence in sequences {
             if overloaded {
                 fail(
-                    self.proposals.overloaded(sequence, from),
+                    self.proposals.take_refused(sequence, from),
                     Failure::Overloaded,
                     done,
                 );
-            } else if let Err(tickets) = self.proposals.refused(sequence, from, self.now) {
+            } else if let Err(tickets) = self.proposals.park_refused(sequence, from, self.now) {
                 fail(tickets, Failure::Overloaded, done);
             }
         }

@@ -3,7 +3,7 @@
 use super::{Core, fail};
 use crate::failure::{CoreError, Failure};
 use crate::machine::{Completed, Done, MemberChange, Members, Outgoing, StateMachine};
-use crate::message::{self, Forwarded, PeerMessage, context_fits};
+use crate::message::{self, ForwardedProposal, PeerMessage, context_fits};
 use crate::proposals::{CONTEXT_BYTES, Origin};
 use crate::submission::Ticket;
 use bytes::Bytes;
@@ -53,6 +53,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.propose(data, tickets, done);
     }
 
+    /// Appends a proposal if this member leads, forwards it if another member does, and otherwise
+    /// keeps (parks) it until there is a leader.
     pub(super) fn send_or_park(
         &mut self,
         data: Bytes,
@@ -65,10 +67,10 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             if self.is_log_behind() {
                 return fail(tickets, Failure::Overloaded, done);
             }
-            let sequence = self.proposals.next();
+            let sequence = self.proposals.next_sequence();
             let origin = self.origin(sequence);
             match self.node.propose(origin.encode(), data.into()) {
-                Ok(()) => self.proposals.wait(sequence, term, tickets, now),
+                Ok(()) => self.proposals.add_local(sequence, term, tickets, now),
                 Err(raft::Error::ProposalDropped) => fail(tickets, Failure::Overloaded, done),
                 Err(_) => fail(tickets, Failure::NoLeader, done),
             }
@@ -76,17 +78,17 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             if !self.proposals.may_forward(data.len()) {
                 return fail(tickets, Failure::Overloaded, done);
             }
-            let sequence = self.proposals.next();
+            let sequence = self.proposals.next_sequence();
             let message = PeerMessage::Forward {
                 incarnation: self.proposals.incarnation(),
                 term,
-                proposals: vec![Forwarded {
+                proposals: vec![ForwardedProposal {
                     sequence,
                     data: data.clone(),
                 }],
             };
             self.proposals
-                .wait_for(sequence, term, tickets, leader, data, now);
+                .add_forwarded(sequence, term, tickets, leader, data, now);
             self.outbox.push(Outgoing::Message {
                 to: leader,
                 bytes: message::encode(&message),
@@ -130,7 +132,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             return fail(vec![ticket], failure, done);
         }
         let term = raft.term;
-        let sequence = self.proposals.next();
+        let sequence = self.proposals.next_sequence();
         let mut context = self.origin(sequence).encode();
         context.extend_from_slice(data);
         if !context_fits(context.len()) {
@@ -140,11 +142,15 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             .node
             .propose_conf_change(context, to_conf_change(change))
         {
-            Ok(()) => self.proposals.wait(sequence, term, vec![ticket], self.now),
+            Ok(()) => self
+                .proposals
+                .add_local(sequence, term, vec![ticket], self.now),
             Err(_) => fail(vec![ticket], Failure::Overloaded, done),
         }
     }
 
+    /// Passes the outcomes of an applied entry to the waiting clients, if this process has proposed
+    /// it.
     pub(super) fn complete(
         &mut self,
         position: LogPosition,
@@ -152,7 +158,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         done: &mut Completed<M>,
     ) -> Result<(), CoreError> {
         let me = self.options.member;
-        if let Some(tickets) = origin.and_then(|origin| self.proposals.applied(origin, me)) {
+        if let Some(tickets) = origin.and_then(|origin| self.proposals.take_applied(origin, me)) {
             if tickets.len() != self.outcomes.len() {
                 return Err(CoreError::Apply {
                     index: position.index,

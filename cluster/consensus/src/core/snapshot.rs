@@ -5,7 +5,7 @@ use crate::conf_state;
 use crate::failure::CoreError;
 use crate::machine::StateMachine;
 use crate::message::{self, MessageFault, PeerMessage};
-use crate::snapshots::Prepared;
+use crate::snapshots::PreparedSnapshot;
 use crate::validate;
 use bytes::Bytes;
 use holdfast_storage::LogPosition;
@@ -22,7 +22,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     ///
     /// # Errors
     /// [`MessageFault`]: what is wrong with the message.
-    pub fn wants(&self, from: u64, message: Bytes) -> Result<bool, MessageFault> {
+    pub fn needs_snapshot(&self, from: u64, message: Bytes) -> Result<bool, MessageFault> {
         let raft = &self.node.raft;
         let is_wanted = match message::decode(message.clone()) {
             Ok(PeerMessage::StateOffer(offer)) => self.wants_state(offer),
@@ -36,6 +36,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         is_wanted
     }
 
+    /// Decodes and validates a `MsgSnapshot`. Also returns the snapshot's position.
     pub(super) fn snapshot_message(
         &self,
         from: u64,
@@ -71,21 +72,21 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         message: Bytes,
         incoming: M::Incoming,
     ) -> Result<bool, MessageFault> {
-        let taken = self.take_snapshot(from, message, incoming);
+        let taken = self.accept_snapshot(from, message, incoming);
         if taken.is_err() {
             self.status.refused_messages.fetch_add(1, Ordering::Relaxed);
         }
         taken
     }
 
-    fn take_snapshot(
+    fn accept_snapshot(
         &mut self,
         from: u64,
         message: Bytes,
         incoming: M::Incoming,
     ) -> Result<bool, MessageFault> {
         if let PeerMessage::StateOffer(offer) = message::decode(message.clone())? {
-            return self.take_state(offer, incoming);
+            return self.accept_state(offer, incoming);
         }
         let (message, position) = self.snapshot_message(from, message)?;
         let state = message.get_snapshot().get_metadata().get_conf_state();
@@ -112,7 +113,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         if pending == Some((position.index, position.term)) {
             // Raft's members are already those of the snapshot: no earlier membership change may be
             // applied any more.
-            self.applying.installed(self.applying.applied());
+            self.applying.reset_to_snapshot(self.applying.applied());
             return Ok(true);
         }
         // Raft did not accept the snapshot.
@@ -123,7 +124,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Reports the result of sending a snapshot.
     pub fn snapshot_sent(&mut self, to: u64, installed: bool) {
         let status = if installed {
-            self.transfers.installed(to, self.now);
+            self.transfers.mark_installed(to, self.now);
             SnapshotStatus::Finish
         } else {
             self.transfers.end(to);
@@ -135,13 +136,15 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Takes a view for the next member that needs compacted entries.
     pub(super) fn prepare_snapshot(&mut self) -> Result<(), CoreError> {
         let raft = &self.node.raft;
-        let mut wanted = self.node.store().wanted();
+        let mut wanted = self.node.store().snapshot_requests();
         let by = std::mem::take(&mut wanted.by);
         if self.prepared.is_some() || raft.state != StateRole::Leader {
             return Ok(());
         }
         let machine = &mut self.machine;
-        // Otherwise the member may have applied that entry. Raft asks again.
+        // A snapshot may carry commands that are still queued here. It suits only a member that has
+        // not received the first of those entries, which it could have applied already. Raft asks
+        // again for the other members.
         let can_use = |to: u64| {
             let next = raft.prs().get(to).map(|progress| progress.next_idx);
             machine
@@ -170,7 +173,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let view = machine
             .view()
             .map_err(|reason| snapshot_fault(position, reason))?;
-        self.prepared = Some(Prepared {
+        self.prepared = Some(PreparedSnapshot {
             to,
             view,
             since: self.now,
@@ -192,7 +195,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let Some((_, incoming)) = self.incoming.take_if(|(at, _)| *at == position) else {
             return Err(snapshot_fault(position, "its content is missing".into()));
         };
-        // Entries behind the snapshot may be committed already; they reach the log with the next
+        // Entries after the snapshot may be committed already; they reach the log with the next
         // batch.
         let hard_state = HardState {
             commit: position.index,
@@ -211,7 +214,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         }
         if is_planted(Defect::InstallNoteForgotten) {
             machine
-                .recorded()
+                .mark_snapshot_recorded()
                 .map_err(|reason| snapshot_fault(position, reason))?;
         }
         let store = self.node.mut_store();
@@ -221,9 +224,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         store.mark_synced(u64::MAX);
         self.writes.synced = hard_state;
         machine
-            .recorded()
+            .mark_snapshot_recorded()
             .map_err(|reason| snapshot_fault(position, reason))?;
-        self.applying.installed(position.index);
+        self.applying.reset_to_snapshot(position.index);
         self.finish_install(position, io);
         Ok(())
     }

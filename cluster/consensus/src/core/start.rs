@@ -16,7 +16,8 @@ pub fn founding_voters<D: Disk>(log: &RaftLog<D>) -> Vec<u64> {
     conf_state::decode(log.conf_state()).map_or_else(Vec::new, |state| state.voters)
 }
 
-/// Makes the log match a state that was installed from a snapshot.
+/// Completes the installation of a snapshot after a crash: if the log lacks the snapshot's last
+/// entry, it is reset to begin there.
 pub(super) fn record_installed<D: Disk>(
     log: &mut RaftLog<D>,
     members: &Members,
@@ -43,7 +44,7 @@ pub(super) fn record_installed<D: Disk>(
 }
 
 /// Checks that the last applied entry is in the log, or directly before it.
-pub(super) fn check_reach<D: Disk>(
+pub(super) fn check_log_covers_state<D: Disk>(
     log: &RaftLog<D>,
     applied: LogPosition,
 ) -> Result<(), CoreError> {
@@ -54,6 +55,7 @@ pub(super) fn check_reach<D: Disk>(
             last,
         });
     }
+    // The log's mark is its last compacted entry. The terms of earlier entries are unknown.
     if applied.index < log.mark().index {
         return Ok(());
     }

@@ -3,10 +3,10 @@
 //! Raft sends a snapshot only to a member that lacks entries, and that snapshot replaces the log.
 //! Here the log is sound, and has entries that this member has acknowledged. So the member goes on
 //! appending and voting, and asks the others in turn for their applied state. Any member can
-//! answer, because applied entries are committed. That matters if this member has the longest log:
+//! respond, because applied entries are committed. That matters if this member has the longest log:
 //! then there may be no leader until it is repaired.
 
-use super::drive::differences;
+use super::drive::member_changes_between;
 use super::propose::to_conf_change;
 use super::{Core, Io, fail, snapshot_fault};
 use crate::conf_state;
@@ -22,9 +22,10 @@ use raft::eraftpb::Snapshot;
 use raft::{ProgressState, StateRole};
 use std::sync::atomic::Ordering;
 
-/// A member answers one request per election timeout, or per this many heartbeats if that is less.
+/// A member serves one state request per election timeout, or per this many heartbeats if that is
+/// less.
 const OFFER_INTERVAL_HEARTBEATS_MAX: usize = 10;
-/// Such intervals without a sign of a transfer, after which the next member is asked.
+/// If no transfer begins within this many offer intervals, the next member is asked.
 const RETRY_OFFER_INTERVALS: u64 = 2;
 /// Entry 1 only stands for the first configuration, so no state has its position.
 const FIRST_STATE_INDEX: u64 = 2;
@@ -33,7 +34,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// Asks the other members for a newer state, because this one cannot apply its next entry. A
     /// leader transfers the leadership. The request ends with a snapshot or an applied entry.
     pub fn request_snapshot(&mut self) {
-        if self.applying.is_late() && !self.is_sole_voter() {
+        if self.applying.has_postponed() && !self.is_sole_voter() {
             self.repair.get_or_insert_with(StateRepair::new);
         }
     }
@@ -57,11 +58,12 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     /// Sends the next request, if it is due. Called once per tick.
-    pub(super) fn ask_for_state(&mut self) {
+    pub(super) fn send_state_request(&mut self) {
         let (request, ask_at) = (self.state_request(), self.next_request_at());
         let Some(repair) = self.repair.as_mut() else {
             return;
         };
+        // Ask the reachable members round-robin, in the order of their ids.
         let mut later = repair
             .reachable
             .iter()
@@ -82,8 +84,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         }
     }
 
-    /// Takes the place of raft's tick on a member that cannot lead before its repair. Returns
-    /// whether it did. Such a member must still forget a silent leader, or it would refuse to vote.
+    /// Replaces raft's tick on a member that must not campaign before its repair. Returns false on
+    /// any other member. The member must still forget a silent leader, or it would refuse to vote.
     pub(super) fn tick_without_campaign(&mut self) -> bool {
         let raft = &mut self.node.raft;
         let is_stalled = self.repair.is_some() && self.applying.is_far_behind();
@@ -99,13 +101,15 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     /// Sends this member's state to the member that has asked, if that member can use it.
-    pub(super) fn answer_state_request(&mut self) -> Result<(), CoreError> {
+    pub(super) fn respond_to_state_request(&mut self) -> Result<(), CoreError> {
         let Some((to, request)) = self.state_requested.take() else {
             return Ok(());
         };
         let (raft, index) = (&self.node.raft, self.status.applied());
         let progress = raft.prs().get(to);
         let unfinished = self.machine.unfinished_index();
+        // Send nothing to a non-member, during another snapshot, or within the rate limit. Neither
+        // send a state that is too old, or whose queued commands the requester may have applied.
         if progress.is_none_or(|progress| progress.state == ProgressState::Snapshot)
             || self.now < self.next_state_offer_at
             || index < request.index_min.max(FIRST_STATE_INDEX)
@@ -116,7 +120,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let Some(term) = committed_term(raft, index) else {
             return Ok(());
         };
-        // A view takes memory and a transfer, so a member must not cause them at any rate.
+        // Rate-limit the offers, because each takes memory and a snapshot transfer.
         self.next_state_offer_at = self.now + self.offer_interval_ticks();
         let position = LogPosition { index, term };
         let offer = StateOffer {
@@ -146,7 +150,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     /// Returns whether a received state will be installed.
-    pub(super) fn take_state(
+    pub(super) fn accept_state(
         &mut self,
         offer: StateOffer,
         incoming: M::Incoming,
@@ -177,6 +181,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             let term = raft.term.max(offer.sender_term);
             raft.become_follower(term, 0);
         }
+        // The log has the state's last entry, so the log is kept. `install_state` does the rest.
         if is_in_log && let Some(repair) = &mut self.repair {
             raft.raft_log.commit_to(position.index);
             repair.received = Some((position, incoming));
@@ -190,7 +195,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let is_taken = raft.restore(snapshot);
         if is_taken {
             self.incoming = Some((position, incoming));
-            self.applying.installed(self.applying.applied());
+            self.applying.reset_to_snapshot(self.applying.applied());
         }
         Ok(is_taken)
     }
@@ -210,9 +215,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         }
         let fault = |reason| snapshot_fault(position, reason);
         self.machine.install(position, incoming).map_err(fault)?;
-        self.machine.recorded().map_err(fault)?;
+        self.machine.mark_snapshot_recorded().map_err(fault)?;
         let members = self.machine.members();
-        for change in differences(&self.members, &members) {
+        for change in member_changes_between(&self.members, &members) {
             self.node.apply_conf_change(&to_conf_change(change))?;
         }
         self.members = members;
@@ -230,7 +235,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.status.applied.store(position.index, Ordering::Release);
         self.status.is_state_lost.store(false, Ordering::Release);
         // It is unknown whether the snapshot includes the proposals in flight.
-        let waiting = self.proposals.take_waiting();
+        let waiting = self.proposals.take_in_flight();
         fail(waiting, Failure::LeaderChanged, io.done);
     }
 }

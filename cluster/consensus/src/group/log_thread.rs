@@ -20,8 +20,8 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         self.write_next()
     }
 
-    /// Like [`Group::cut_log`], for [`Core::expire_log_keys`](crate::Core::expire_log_keys). Returns
-    /// the oldest key that an encrypted log still needs.
+    /// Like [`Group::cut_log`], for [`Core::expire_log_keys`](crate::Core::expire_log_keys).
+    /// Returns the oldest key that an encrypted log still needs.
     ///
     /// # Errors
     /// [`CoreError`]: the process must stop.
@@ -36,6 +36,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         Ok(self.core.lock().oldest_needed_log_key())
     }
 
+    /// The loop of the thread `hf-log`. The flag `failed` is also set at a normal shutdown.
     pub(super) fn write_until_stopped(&self) {
         let has_ended = || self.failed.load(Ordering::Relaxed);
         loop {
@@ -54,7 +55,8 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         }
     }
 
-    /// Runs the next write, and then what has waited for it. The caller must hold `log_writer`.
+    /// Runs the next write of the log, and then the work that waited for its sync. The caller must
+    /// hold `log_writer`.
     pub(super) fn write_next(&self) -> Result<(), CoreError> {
         let mut core = self.core.lock();
         let result = core.begin_write().and_then(|job| {
@@ -64,11 +66,11 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             parking_lot::MutexGuard::unlocked(&mut core, || job.run());
             let mut done = Vec::new();
             core.finish_write(job, &mut done)?;
-            self.hand_over(&mut done);
+            self.deliver_completions(&mut done);
             self.drive(&mut core)
         });
         if result.is_err() {
-            self.give_up(&mut core);
+            self.fail_all(&mut core);
         }
         drop(core);
         if result.is_err() || !self.queue.lock().is_empty() {

@@ -2,8 +2,8 @@
 //! without timers.
 //!
 //! Commands are submitted to a queue. The group's thread drains it into as few entries as possible.
-//! If little is waiting and no thread drives the core, the submitting thread drives it itself, which
-//! saves a thread switch. Only the log's own thread waits for the syncs of entries.
+//! If little is waiting and no thread drives the core, the submitting thread drives it itself,
+//! which saves a thread switch. Only the log's own thread waits for the syncs of entries.
 
 mod log_thread;
 
@@ -15,6 +15,7 @@ use crate::queue::{Queue, Task};
 use crate::status::Status;
 use crate::submission::{Submission, Ticket, pack};
 use bytes::Bytes;
+use holdfast_diagnostics::LogLimiter;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::SparePool;
 use parking_lot::{Condvar, Mutex};
@@ -55,18 +56,18 @@ pub struct GroupOptions {
 /// network.
 const INCOMING_BYTES_MAX: usize = 128 << 20;
 
-/// After this many messages of other members, the resulting work is done. It takes memory, up to a
-/// megabyte per message.
-const TASKS_BETWEEN: usize = 128;
-/// A leader that is the only voter holds no elections. It wakes once for so many ticks.
-const LONE_TICKS: u32 = 10;
-/// Minimum time between two log lines about refused messages.
-const COMPLAINT_INTERVAL: Duration = Duration::from_secs(1);
+/// The core is advanced after this many messages of other members, because their pending work takes
+/// up to a megabyte of memory per message.
+const TASKS_PER_ADVANCE: usize = 128;
+/// A leader that is the only voter holds no elections, so its thread wakes only once per this many
+/// ticks.
+const SOLE_VOTER_TICKS_PER_WAKEUP: u32 = 10;
 
 /// A raft group that several threads submit to and one drives.
 pub struct Group<M: StateMachine, D: Disk> {
     core: Mutex<Core<M, D>>,
     queue: Mutex<Queue>,
+    /// Wakes the group's thread when the queue has work.
     arrived: Condvar,
     status: Arc<Status>,
     completions: Arc<dyn Completions<M::Outcome>>,
@@ -77,10 +78,12 @@ pub struct Group<M: StateMachine, D: Disk> {
     /// Wakes the log's thread for [`Queue::has_write`].
     write_wanted: Condvar,
     pending: AtomicUsize,
+    /// Set once the core must not be driven any more: after an error, or at the end of a shutdown.
     failed: AtomicBool,
+    /// The error that another thread has met, for [`Group::run`] to return.
     fault: Mutex<Option<CoreError>>,
-    /// When a refused message was last logged.
-    complained: Mutex<Option<Instant>>,
+    /// Limits the log lines about refused messages.
+    refusal_lines: LogLimiter,
 }
 
 impl<M: StateMachine, D: Disk> Group<M, D> {
@@ -92,7 +95,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         options: GroupOptions,
     ) -> Group<M, D> {
         let waiting = completions.clone();
-        core.ask_who_waits(move |ticket| waiting.is_awaited(ticket));
+        core.set_is_awaited(move |ticket| waiting.is_awaited(ticket));
         Group {
             status: core.status().clone(),
             core: Mutex::new(core),
@@ -106,7 +109,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             pending: AtomicUsize::new(0),
             failed: AtomicBool::new(false),
             fault: Mutex::new(None),
-            complained: Mutex::new(None),
+            refusal_lines: LogLimiter::per_second(1),
         }
     }
 
@@ -216,12 +219,12 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         self.drive_or_wake(true);
     }
 
-    /// Whether this member needs a snapshot; see [`Core::wants`].
+    /// Whether this member needs a snapshot; see [`Core::needs_snapshot`].
     ///
     /// # Errors
-    /// See [`Core::wants`].
-    pub fn wants(&self, from: u64, message: Bytes) -> Result<bool, MessageFault> {
-        self.core.lock().wants(from, message)
+    /// See [`Core::needs_snapshot`].
+    pub fn needs_snapshot(&self, from: u64, message: Bytes) -> Result<bool, MessageFault> {
+        self.core.lock().needs_snapshot(from, message)
     }
 
     /// Accepts a completely received snapshot and installs it; see [`Core::receive_snapshot`].
@@ -253,17 +256,17 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
 
     /// Reports the result of sending a snapshot; see [`Core::snapshot_sent`].
     pub fn snapshot_sent(&self, to: u64, installed: bool) {
-        self.task(Task::SnapshotSent(to, installed));
+        self.push_task(Task::SnapshotSent(to, installed));
     }
 
-    /// The connection to a member was lost; see [`Core::unreachable`].
-    pub fn unreachable(&self, member: u64) {
-        self.task(Task::Unreachable(member));
+    /// The connection to a member was lost; see [`Core::report_unreachable`].
+    pub fn report_unreachable(&self, member: u64) {
+        self.push_task(Task::Unreachable(member));
     }
 
-    /// A member's process has ended; see [`Core::gone`].
-    pub fn gone(&self, member: u64) {
-        self.task(Task::Gone(member));
+    /// A member's process has ended; see [`Core::report_process_ended`].
+    pub fn report_process_ended(&self, member: u64) {
+        self.push_task(Task::Gone(member));
     }
 
     /// Proposes a membership change, on the leader; see [`Core::propose_change`].
@@ -277,7 +280,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         data: Vec<u8>,
         ticket: Ticket,
     ) -> Result<(), Failure> {
-        self.awaited(Task::Change(change, before, data, ticket), 1)
+        self.push_awaited_task(Task::Change(change, before, data, ticket), 1)
     }
 
     /// Submits commands to this member's own log only, while it is the leader in `term`; see
@@ -288,11 +291,11 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
     pub fn submit_in_term(&self, term: u64, submission: Submission) -> Result<(), Failure> {
         let Submission { data, tickets, .. } = submission;
         let count = tickets.len();
-        self.awaited(Task::InTerm(term, data, tickets), count)
+        self.push_awaited_task(Task::InTerm(term, data, tickets), count)
     }
 
     /// Adds a task that a client waits for.
-    fn awaited(&self, task: Task, tickets: usize) -> Result<(), Failure> {
+    fn push_awaited_task(&self, task: Task, tickets: usize) -> Result<(), Failure> {
         {
             let mut queue = self.queue.lock();
             if queue.stopped || self.failed.load(Ordering::Relaxed) {
@@ -305,7 +308,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         Ok(())
     }
 
-    fn task(&self, task: Task) {
+    fn push_task(&self, task: Task) {
         self.queue.lock().tasks.push(task);
         self.arrived.notify_one();
     }
@@ -333,8 +336,8 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
     /// Drives the group until it is stopped. Needs its own thread, and starts `hf-log`.
     ///
     /// # Errors
-    /// The [`CoreError`] that stopped the member, on whichever thread it occurred, except for errors
-    /// that [`Group::cut_log`] has returned.
+    /// The [`CoreError`] that stopped the member, on whichever thread it occurred, except for
+    /// errors that [`Group::cut_log`] has returned.
     pub fn run(&self) -> Result<(), CoreError> {
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("hf-log".to_owned());
@@ -350,7 +353,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         let mut next_tick = Instant::now() + self.options.tick;
         loop {
             let wake_at = match self.status.leads_alone() {
-                true => next_tick + self.options.tick * (LONE_TICKS - 1),
+                true => next_tick + self.options.tick * (SOLE_VOTER_TICKS_PER_WAKEUP - 1),
                 false => next_tick,
             };
             let stopped = {
@@ -362,6 +365,8 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
                 }
                 queue.stopped && queue.is_empty()
             };
+            // Sealing the log at shutdown needs the writer's lock, which must be taken before the
+            // core's.
             let _writer = stopped.then(|| self.log_writer.lock());
             let mut core = self.core.lock();
             if self.failed.load(Ordering::Relaxed) {
@@ -380,11 +385,11 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
                 // The process was paused for long; missed ticks are not made up for.
                 next_tick = now + self.options.tick;
             }
-            self.hand_over(&mut done);
+            self.deliver_completions(&mut done);
             // One round only, so that ticks continue and other threads get the core under constant
             // load.
             if let Err(error) = self.drive(&mut core) {
-                self.give_up(&mut core);
+                self.fail_all(&mut core);
                 return Err(error);
             }
             if stopped && core.must_sync() && core.has_write() {
@@ -398,7 +403,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             }
             if stopped {
                 let sealed = core.seal_log();
-                self.give_up(&mut core);
+                self.fail_all(&mut core);
                 return Ok(sealed?);
             }
         }
@@ -418,7 +423,7 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
     /// The state machine may now take an entry that it could not take before.
     pub fn retry_apply(&self) {
         if self.status.applied() < self.status.committed() {
-            self.task(Task::Apply);
+            self.push_task(Task::Apply);
         }
     }
 
@@ -428,14 +433,14 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
     }
 
     fn fail(&self, core: &mut Core<M, D>, error: CoreError) {
-        self.give_up(core);
+        self.fail_all(core);
         *self.fault.lock() = Some(error);
         self.arrived.notify_one();
     }
 
-    /// Accepts nothing more and fails all pending work, so that no client waits for an answer that
+    /// Accepts nothing more and fails all pending work, so that no client waits for a response that
     /// cannot come. From then on, no thread drives the core: raft panics if it cannot read its log.
-    fn give_up(&self, core: &mut Core<M, D>) {
+    fn fail_all(&self, core: &mut Core<M, D>) {
         let mut done = Vec::new();
         core.fail_in_flight(Failure::Stopped, &mut done);
         let (waiting, reads, tasks) = {
@@ -464,14 +469,15 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             .chain(reads)
             .chain(others);
         done.extend(tickets.map(|ticket| (ticket, Err(Failure::Stopped))));
-        self.hand_over(&mut done);
+        self.deliver_completions(&mut done);
     }
 
-    /// Processes what waits, as far as [`Queue::take_round`] takes it.
+    /// Takes one batch from the queue ([`Queue::take_round`]), passes it to the core, and advances
+    /// the core.
     fn drive(&self, core: &mut Core<M, D>) -> Result<(), CoreError> {
         if self.failed.load(Ordering::Relaxed) {
             // Other members' messages still arrive.
-            self.give_up(core);
+            self.fail_all(core);
             return Ok(());
         }
         let mut done = Vec::new();
@@ -484,11 +490,11 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             })
         };
         for (count, task) in round.tasks.into_iter().enumerate() {
-            self.work(core, task, &mut done);
-            if count % TASKS_BETWEEN == TASKS_BETWEEN - 1
+            self.run_task(core, task, &mut done);
+            if count % TASKS_PER_ADVANCE == TASKS_PER_ADVANCE - 1
                 && let Err(error) = advance(core, &mut done)
             {
-                self.hand_over(&mut done);
+                self.deliver_completions(&mut done);
                 return Err(error);
             }
         }
@@ -508,22 +514,22 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
             self.write_wanted.notify_one();
         }
         if core.has_entries_to_apply() {
-            self.task(Task::Apply);
+            self.push_task(Task::Apply);
         }
         // Also after a failure: what was applied before is durable.
-        self.hand_over(&mut done);
+        self.deliver_completions(&mut done);
         result
     }
 
-    fn work(&self, core: &mut Core<M, D>, task: Task, done: &mut Completed<M>) {
+    fn run_task(&self, core: &mut Core<M, D>, task: Task, done: &mut Completed<M>) {
         let (from, taken) = match task {
             Task::Message(from, message, is_late) => {
                 (from, core.receive_at(from, message, is_late, done))
             }
             Task::SnapshotSent(to, installed) => return core.snapshot_sent(to, installed),
-            Task::Unreachable(member) => return core.unreachable(member),
+            Task::Unreachable(member) => return core.report_unreachable(member),
             Task::Apply => return,
-            Task::Gone(member) => return core.gone(member),
+            Task::Gone(member) => return core.report_process_ended(member),
             Task::Change(change, before, data, ticket) => {
                 return core.propose_change(change, &before, &data, ticket, done);
             }
@@ -536,17 +542,15 @@ impl<M: StateMachine, D: Disk> Group<M, D> {
         }
     }
 
-    /// Logs a refused message, at most once per interval. There may be many, and a counter has all
+    /// Logs a refused message, at most once per second. There may be many, and a counter has all
     /// of them.
     fn complain(&self, from: u64, fault: &MessageFault) {
-        let mut said = self.complained.lock();
-        if said.is_none_or(|at| at.elapsed() > COMPLAINT_INTERVAL) {
-            *said = Some(Instant::now());
+        if self.refusal_lines.admit(Instant::now()).is_some() {
             tracing::warn!(member = format!("{from:x}"), %fault, "a message of another member was refused");
         }
     }
 
-    fn hand_over(&self, done: &mut Completed<M>) {
+    fn deliver_completions(&self, done: &mut Completed<M>) {
         if !done.is_empty() {
             self.pending.fetch_sub(done.len(), Ordering::Relaxed);
             self.completions.complete(done);

@@ -1,6 +1,6 @@
 //! One member on an in-memory disk that can lose power, fill up and fail to sync.
 
-use crate::machine::{Counter, LONG, Machine, State, core_options, numbers};
+use crate::machine::{LONG, LogCounter, Machine, State, core_options, numbers};
 use bytes::Bytes;
 use holdfast_consensus::{
     Completed, Core, CoreError, Done, Failure, Io, LogAllowance, Status, Ticket,
@@ -17,7 +17,7 @@ type Recorder = Machine<(u64, u32)>;
 
 struct Member {
     core: Core<Recorder, MemDisk>,
-    observer: Arc<Counter>,
+    observer: Arc<LogCounter>,
     done: Completed<Recorder>,
 }
 
@@ -41,7 +41,7 @@ fn start_with(
         ..LogOptions::default()
     };
     let (log, _) = RaftLog::open(disk.clone(), options)?;
-    let observer = Arc::new(Counter::default());
+    let observer = Arc::new(LogCounter::default());
     // Empty, whatever `applied` says, so that the test sees all later entries.
     let machine = Machine::new(&State::of(&[1]), |at, number| (at.index, number));
     let core = Core::new(
@@ -259,7 +259,7 @@ fn a_cut_log_goes_on_from_the_applied_position_and_refuses_an_older_one() {
 /// The log was replaced, or lost its tail with syncs turned off. New proposals would get indexes
 /// that the state already counts as applied, and would never be applied.
 #[test]
-fn a_state_that_the_log_does_not_reach_is_refused() {
+fn a_state_that_is_ahead_of_the_log_is_refused() {
     let disk = MemDisk::new();
     let mut member = fresh(&disk);
     member.write(0..3);
@@ -288,9 +288,9 @@ fn a_state_that_the_log_does_not_reach_is_refused() {
 }
 
 /// A small random number generator, so that a failing seed can be run again.
-struct Dice(u64);
+struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     fn below(&mut self, n: u64) -> u64 {
         self.0 = self
             .0
@@ -307,8 +307,9 @@ fn a_crash_loses_no_completed_command() {
     }
 }
 
+/// Six times: restarts a member, writes with random disk faults and log cuts, and cuts the power.
 fn crash_run(seed: u64) {
-    let mut dice = Dice(seed);
+    let mut dice = SeededRng(seed);
     let disk = MemDisk::new();
     // All applied entries, and the commands that were answered.
     let mut history: Vec<(LogPosition, Bytes)> = Vec::new();
@@ -417,12 +418,14 @@ fn a_member_whose_disk_was_full_goes_on_by_itself() {
         }
         member.done.clear();
     };
+    // While the disk is full, new commands fail at once.
     wait(&mut member);
     member.write(7..8);
     assert_eq!(member.done, [(ticket(7), Err(Failure::DiskFull))]);
     member.core.seal_log().unwrap();
     assert!(member.status().disk_full());
 
+    // With space again, the member also commits the entry that had found none.
     disk.set_capacity(None);
     wait(&mut member);
     assert!(!member.status().disk_full());
@@ -435,7 +438,7 @@ fn a_member_whose_disk_was_full_goes_on_by_itself() {
 }
 
 #[test]
-fn a_failed_sync_ends_the_member_without_an_answer() {
+fn a_failed_sync_stops_the_member_without_completing_the_command() {
     let disk = MemDisk::new();
     let mut member = fresh(&disk);
     member.write(0..2);
@@ -462,6 +465,7 @@ fn a_failed_sync_ends_the_member_without_an_answer() {
 #[test]
 fn an_entry_that_cannot_be_applied_ends_the_member() {
     let mut member = fresh(&MemDisk::new());
+    // Three bytes are no valid command.
     member
         .core
         .propose(vec![1, 2, 3], vec![ticket(0)], &mut member.done);
@@ -480,7 +484,7 @@ fn an_entry_that_cannot_be_applied_ends_the_member() {
 }
 
 #[test]
-fn more_than_may_wait_uncommitted_is_refused_at_once() {
+fn proposals_beyond_the_uncommitted_limit_are_refused_at_once() {
     let mut member = fresh(&MemDisk::new());
     let mut refused = 0;
     for n in 0..40 {
@@ -531,7 +535,7 @@ fn entries_wait_in_the_log_for_the_state_machine_and_the_core_goes_on() {
 }
 
 #[test]
-fn a_process_that_ends_while_it_applies_applies_again() {
+fn entries_are_applied_again_after_a_crash_during_apply() {
     let disk = MemDisk::new();
     let mut member = fresh(&disk);
     member.write([7, LONG].into_iter());

@@ -1,6 +1,6 @@
 //! A member whose committed entries were replaced stops, but not because of a single other member.
 
-use crate::machine::{Counter, Machine, State, core_options};
+use crate::machine::{LogCounter, Machine, State, core_options};
 use bytes::Bytes;
 use holdfast_consensus::{Core, CoreError, CoreOptions, Io, Outgoing, Ticket};
 use holdfast_storage::disk::MemDisk;
@@ -32,7 +32,7 @@ impl Member {
             keep_bytes: 1 << 20,
             ..core_options()
         };
-        let observer = Arc::new(Counter::default());
+        let observer = Arc::new(LogCounter::default());
         let core = Core::new(log, machine, applied, false, options, observer).unwrap();
         Member { core, disk, state }
     }
@@ -50,7 +50,9 @@ struct Cluster {
     members: BTreeMap<u64, Member>,
     /// These members neither send nor receive.
     cut: BTreeSet<u64>,
+    /// The messages in flight, each with its sender and receiver.
     packets: VecDeque<(u64, u64, Bytes)>,
+    /// The members that have stopped, each with its error.
     ended: Vec<(u64, CoreError)>,
 }
 
@@ -63,7 +65,7 @@ impl Cluster {
         }
     }
 
-    fn work(&mut self, id: u64) {
+    fn advance_member(&mut self, id: u64) {
         let (packets, cut) = (&mut self.packets, &self.cut);
         let Some(member) = self.members.get_mut(&id) else {
             return;
@@ -91,7 +93,7 @@ impl Cluster {
         if let Some(member) = self.members.get_mut(&to) {
             // Refused messages are part of this test.
             let _ = member.core.receive(from, bytes, &mut Vec::new());
-            self.work(to);
+            self.advance_member(to);
         }
     }
 
@@ -101,7 +103,7 @@ impl Cluster {
                 if let Some(member) = self.members.get_mut(&id) {
                     member.core.tick(&mut Vec::new());
                 }
-                self.work(id);
+                self.advance_member(id);
             }
             while let Some((from, to, bytes)) = self.packets.pop_front() {
                 self.receive(from, to, bytes);
@@ -136,7 +138,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_member_stops_when_the_others_have_replaced_what_was_committed() {
+fn a_member_stops_when_a_majority_has_replaced_its_committed_entry() {
     let mut cluster = Cluster::start();
     let leader = cluster.write(1);
     let others: Vec<u64> = [1, 2, 3].into_iter().filter(|id| *id != leader).collect();
@@ -162,8 +164,8 @@ fn a_member_stops_when_the_others_have_replaced_what_was_committed() {
     }
 }
 
-/// A forged append (type 0) of a leader, with one empty entry, and its answer to the question that
-/// follows; see `message.rs`.
+/// A forged append (type 0) of a leader, with one empty entry, and its response to the question
+/// that follows; see `message.rs`.
 fn forged(from: u64, to: u64, term: u64, index: u64) -> [Bytes; 2] {
     let numbers = |numbers: &[u64]| numbers.iter().flat_map(|n| n.to_le_bytes()).collect();
     let fields: Vec<u8> = numbers(&[to, from, term, term - 1, index - 1, 0, 0, 0]);
@@ -181,7 +183,7 @@ fn forged(from: u64, to: u64, term: u64, index: u64) -> [Bytes; 2] {
 }
 
 #[test]
-fn one_member_alone_stops_nobody() {
+fn a_single_peer_that_reports_another_history_cannot_stop_a_member() {
     let mut cluster = Cluster::start();
     cluster.write(1);
     let bad = 3;
@@ -191,10 +193,10 @@ fn one_member_alone_stops_nobody() {
         for to in [1, 2] {
             let status = cluster.members[&to].core.status().clone();
             let before = status.refused_messages();
-            let [append, answer] = forged(bad, to, status.term() + 1, status.committed());
+            let [append, response] = forged(bad, to, status.term() + 1, status.committed());
             cluster.receive(bad, to, append);
             assert_eq!(status.refused_messages(), before + 1, "round {round}");
-            cluster.receive(bad, to, answer);
+            cluster.receive(bad, to, response);
         }
         cluster.ticks(1);
     }

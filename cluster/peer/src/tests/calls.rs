@@ -3,7 +3,7 @@ use crate::hello::PROTOCOL_VERSION;
 use holdfast_proto::peer as pb;
 
 #[test]
-fn calls_are_answered() {
+fn each_call_returns_the_response_of_the_peers_handler() {
     let [one, _two] = pair([plain(), plain()]);
     let net = &one.net;
     client(async {
@@ -12,15 +12,16 @@ fn calls_are_answered() {
             caller: Bytes::from_static(b"caller"),
             leases: vec![10, 20],
         };
-        let ttls = net.keep_alive(2, request.clone(), SOON).await;
+        let ttls = net.keep_alive(2, request.clone(), TIMEOUT).await;
+        // The test's handler returns each lease's id plus the sender's id.
         assert_eq!(ttls.expect("an answer"), [11, 21]);
         // The status of the other member is returned unchanged.
         let denied = KeepAlive {
             tenant: 9,
             ..request.clone()
         };
-        match net.keep_alive(2, denied, SOON).await {
-            Err(CallError::Answered(status)) => {
+        match net.keep_alive(2, denied, TIMEOUT).await {
+            Err(CallError::Status(status)) => {
                 assert_eq!(status.code(), tonic::Code::PermissionDenied);
                 assert_eq!(status.message(), "etcdserver: permission denied");
             }
@@ -30,14 +31,17 @@ fn calls_are_answered() {
             leases: Vec::new(),
             ..request
         };
-        assert!(net.keep_alive(2, none, SOON).await.is_err());
+        assert!(net.keep_alive(2, none, TIMEOUT).await.is_err());
         for (lease, expected) in [(5, Some(42)), (6, None)] {
             let request = TimeToLive {
                 tenant: 0,
                 caller: Bytes::new(),
                 lease,
             };
-            let times = net.time_to_live(2, request, SOON).await.expect("an answer");
+            let times = net
+                .time_to_live(2, request, TIMEOUT)
+                .await
+                .expect("an answer");
             assert_eq!(times.map(|times| times.remaining_secs), expected);
         }
         let change = ChangeMembers {
@@ -46,7 +50,7 @@ fn calls_are_answered() {
             command: Bytes::from_static(b"ab"),
         };
         assert_eq!(
-            net.change_members(2, change, SOON, std::future::pending())
+            net.change_members(2, change, TIMEOUT, std::future::pending())
                 .await
                 .expect("an answer"),
             42
@@ -55,13 +59,13 @@ fn calls_are_answered() {
             tenant: 0,
             revision: 17,
         };
-        let hashes = net.hash(2, at, SOON, SOON).await.expect("an answer");
+        let hashes = net.hash(2, at, TIMEOUT, TIMEOUT).await.expect("an answer");
         assert_eq!((hashes.hash_revision, hashes.applied_index), (17, 9));
     });
 }
 
 #[test]
-fn a_call_has_a_deadline_and_a_member() {
+fn a_call_fails_after_its_deadline_or_for_an_unknown_member() {
     let [one, _two] = pair([plain(), plain()]);
     let soon = Duration::from_millis(100);
     let at = |tenant| HashAt {
@@ -69,17 +73,20 @@ fn a_call_has_a_deadline_and_a_member() {
         revision: 17,
     };
     client(async {
-        let silent = one.net.hash(2, at(NO_ANSWER), SOON, soon).await;
+        let silent = one
+            .net
+            .hash(2, at(UNRESPONSIVE_TENANT), TIMEOUT, soon)
+            .await;
         assert!(matches!(silent, Err(CallError::Deadline)));
-        let nobody = one.net.hash(5, at(0), SOON, soon).await;
-        assert!(matches!(nobody, Err(CallError::Unreachable(_))));
+        let unknown = one.net.hash(5, at(0), TIMEOUT, soon).await;
+        assert!(matches!(unknown, Err(CallError::Unreachable(_))));
         // A member that cannot be reached.
         let urls = vec!["http://127.0.0.1:1".to_owned()];
         one.net.set_members(&[PeerAddress { id: 3, urls }]);
-        let away = one.net.hash(3, at(0), SOON, soon).await;
+        let away = one.net.hash(3, at(0), TIMEOUT, soon).await;
         assert!(matches!(away, Err(CallError::Deadline)));
-        let away = one.net.hash(3, at(0), soon, SOON).await;
-        assert!(matches!(away, Err(CallError::NobodyListens(_))));
+        let away = one.net.hash(3, at(0), soon, TIMEOUT).await;
+        assert!(matches!(away, Err(CallError::ConnectionRefused(_))));
     });
 }
 
@@ -90,13 +97,13 @@ fn requests_out_of_bounds_are_refused() {
     client(async {
         let mut connection = connect(&one).await;
         macro_rules! refused {
-            ($method:literal, $answer:ty, $request:expr) => {
-                let answer: Result<$answer, _> = connection
+            ($method:literal, $response:ty, $request:expr) => {
+                let response: Result<$response, _> = connection
                     .requests
                     .call($method, &$request, |_| Ok(()))
                     .await;
-                match answer {
-                    Err(CallError::Answered(status)) => {
+                match response {
+                    Err(CallError::Status(status)) => {
                         assert_eq!(status.code(), tonic::Code::InvalidArgument, $method)
                     }
                     other => panic!("{}: {other:?}", $method),
@@ -109,6 +116,7 @@ fn requests_out_of_bounds_are_refused() {
             ..pb::KeepAliveRequest::default()
         };
         refused!("KeepAlive", pb::KeepAliveResponse, leases);
+        // Three unknown kinds of change, the member ID 0, and a command that is too long.
         for (change, member, command) in [
             (0, 1, 0),
             (4, 1, 0),
@@ -134,13 +142,13 @@ fn requests_out_of_bounds_are_refused() {
 }
 
 #[test]
-fn a_new_member_asks_who_is_there() {
+fn a_new_member_gets_the_member_list_before_it_runs() {
     let one = Node::new(me(1), plain());
     let closed = "http://127.0.0.1:1".to_owned();
-    let description = describe(&[closed.clone(), one.url()], &plain(), SOON).expect("an answer");
+    let description = describe(&[closed.clone(), one.url()], &plain(), TIMEOUT).expect("an answer");
     assert_eq!(description, [(1, one.handler.describe())]);
-    assert!(describe(&[closed], &plain(), SOON).is_err());
-    assert!(describe(&[], &plain(), SOON).is_err());
+    assert!(describe(&[closed], &plain(), TIMEOUT).is_err());
+    assert!(describe(&[], &plain(), TIMEOUT).is_err());
 }
 
 #[test]

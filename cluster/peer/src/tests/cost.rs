@@ -21,7 +21,7 @@ struct Echo {
 }
 
 impl PeerHandler for Echo {
-    fn check(&self, hello: &Hello) -> Result<Known, Refusal> {
+    fn check(&self, hello: &Hello) -> Result<KnownMember, Refusal> {
         self.inner.check(hello)
     }
     fn receive(&self, from: u64, messages: Vec<Bytes>, _: bool) {
@@ -34,48 +34,52 @@ impl PeerHandler for Echo {
         self.net
             .send(messages.into_iter().map(|message| (from, message)));
     }
-    fn met(&self, member: u64, name: &str) {
-        self.inner.met(member, name);
+    fn on_key_learned(&self, member: u64, name: &str) {
+        self.inner.on_key_learned(member, name);
     }
-    fn refused_inbound(&self, refused: &RefusedPeer<'_>) {
-        self.inner.refused_inbound(refused);
+    fn on_inbound_refused(&self, refused: &RefusedPeer<'_>) {
+        self.inner.on_inbound_refused(refused);
     }
-    fn connected(&self, peer: u64) {
-        self.inner.connected(peer);
+    fn on_connected(&self, peer: u64) {
+        self.inner.on_connected(peer);
     }
-    fn lost(&self, peer: u64) {
-        self.inner.lost(peer);
+    fn on_messages_lost(&self, peer: u64) {
+        self.inner.on_messages_lost(peer);
     }
-    fn refused(&self, peer: u64, refusal: Refusal) {
-        self.inner.refused(peer, refusal);
+    fn on_refused(&self, peer: u64, refusal: Refusal) {
+        self.inner.on_refused(peer, refusal);
     }
-    fn gone(&self, peer: u64) {
-        self.inner.gone(peer);
+    fn on_process_ended(&self, peer: u64) {
+        self.inner.on_process_ended(peer);
     }
     fn store_state(&self) -> StoreState {
         StoreState::default()
     }
 
-    fn snapshot_sent(&self, to: u64, ok: bool) {
-        self.inner.snapshot_sent(to, ok);
+    fn on_snapshot_sent(&self, to: u64, ok: bool) {
+        self.inner.on_snapshot_sent(to, ok);
     }
     fn begin_snapshot(&self, from: u64, message: Bytes) -> Result<Box<dyn SnapshotSink>, Status> {
         self.inner.begin_snapshot(from, message)
     }
-    fn keep_alive(&self, from: u64, request: KeepAlive) -> Reply<'_, Vec<i64>> {
+    fn keep_alive(&self, from: u64, request: KeepAlive) -> ResponseFuture<'_, Vec<i64>> {
         self.inner.keep_alive(from, request)
     }
-    fn time_to_live(&self, from: u64, request: TimeToLive) -> Reply<'_, Option<LeaseTimes>> {
+    fn time_to_live(
+        &self,
+        from: u64,
+        request: TimeToLive,
+    ) -> ResponseFuture<'_, Option<LeaseTimes>> {
         self.inner.time_to_live(from, request)
     }
-    fn change_members(&self, from: u64, request: ChangeMembers) -> Reply<'_, u64> {
+    fn change_members(&self, from: u64, request: ChangeMembers) -> ResponseFuture<'_, u64> {
         self.inner.change_members(from, request)
     }
-    fn verify(&self, _: u64) -> Reply<'_, Option<VerifiedTenants>> {
+    fn verify(&self, _: u64) -> ResponseFuture<'_, Option<VerifiedTenants>> {
         Box::pin(async { Ok(None) })
     }
 
-    fn hash(&self, from: u64, at: HashAt) -> Reply<'_, Hashes> {
+    fn hash(&self, from: u64, at: HashAt) -> ResponseFuture<'_, Hashes> {
         self.inner.hash(from, at)
     }
     fn describe(&self) -> Description {
@@ -83,30 +87,31 @@ impl PeerHandler for Echo {
     }
 }
 
+/// Bounces a message of `length` bytes between two members, and prints the rate and the CPU time.
 fn ping_pong(length: usize, there: &Security, here: &Security) {
     const MESSAGES: u64 = 40_000;
     let (done, ended) = channel();
     let nodes = [(1, there), (2, here)].map(|(id, security)| {
-        let (told, events) = channel();
+        let (sender, events) = channel();
         let inner = Arc::new(Recorder {
-            told: Mutex::new(told),
+            events: Mutex::new(sender),
             check: Mutex::new(Box::new(|hello| {
-                Ok(Known {
+                Ok(KnownMember {
                     name: Some(name(hello.from).to_owned()),
                     key: Some(key(hello.from).public()),
-                    ..Known::default()
+                    ..KnownMember::default()
                 })
             })),
-            begin: Mutex::new(Arc::new(nobody)),
+            begin: Mutex::new(Arc::new(refuse_snapshots)),
             gate: Mutex::default(),
         });
         let net = PeerNet::new(PeerOptions {
             me: me(id),
             security: security.clone(),
-            read_timeout: SOON,
-            write_timeout: SOON,
+            read_timeout: TIMEOUT,
+            write_timeout: TIMEOUT,
             late_after: Duration::from_secs(1),
-            patience: Duration::from_secs(7),
+            request_timeout: Duration::from_secs(7),
             metrics: PeerMetrics::detached(),
         })
         .expect("a net");
@@ -130,13 +135,13 @@ fn ping_pong(length: usize, there: &Security, here: &Security) {
     one.0.set_members(std::slice::from_ref(&two.2));
     two.0.set_members(std::slice::from_ref(&one.2));
     for (node, peer) in [(one, 2), (two, 1)] {
-        let told = node.1.recv_timeout(SOON).expect("told");
-        assert_eq!(told, Told::Connected(peer));
+        let event = node.1.recv_timeout(TIMEOUT).expect("told");
+        assert_eq!(event, HandlerEvent::Connected(peer));
     }
-    let (begun, used) = (Instant::now(), cpu());
+    let (started_at, used) = (Instant::now(), cpu());
     one.0.send([(2, Bytes::from(vec![1; length]))]);
-    ended.recv_timeout(6 * SOON).expect("the end");
-    let (took, used) = (begun.elapsed(), cpu().saturating_sub(used));
+    ended.recv_timeout(6 * TIMEOUT).expect("the end");
+    let (took, used) = (started_at.elapsed(), cpu().saturating_sub(used));
     println!(
         "{length:>8} bytes, tls {}: {:.0} round trips/s, {:.1} µs of CPU for each message",
         one.2.urls[0].starts_with("https"),

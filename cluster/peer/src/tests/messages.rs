@@ -1,12 +1,13 @@
 use super::*;
 use crate::bounds::QUEUE_BYTES_MAX;
-use crate::frames::{Frames, frame, frame_batch, whole};
+use crate::frames::{Frames, frame, frame_batch, unary_body};
 use holdfast_proto::peer as pb;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
+/// Sends batches of several sizes in both directions, and checks their order and the metrics.
 fn exchange(security: [Security; 2]) {
     let nodes = pair(security);
     let [one, two] = &nodes;
@@ -30,7 +31,7 @@ fn exchange(security: [Security; 2]) {
         (0, 0, 1)
     );
     // The first batch has a probe; its response may still be on the way.
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TIMEOUT;
     while sent.round_trip.get_sample_count() == 0 {
         assert!(Instant::now() < deadline, "no round trip was measured");
         std::thread::yield_now();
@@ -61,27 +62,27 @@ fn large_messages_arrive_whole() {
 }
 
 #[test]
-fn a_broken_stream_is_told_and_dialled_again() {
+fn a_broken_stream_is_reported_and_reconnected() {
     let one = Node::new(me(1), plain());
     // Use a separate address, so that no other process gets the port while it is free.
     let own = "127.1.1.1:0".parse().expect("address");
     let two = Node::at(own, me(2), plain());
     one.net.set_members(&[two.peer()]);
-    one.wait_for(&Told::Connected(2));
+    one.wait_for(&HandlerEvent::Connected(2));
     let address = two.address;
     drop(two);
-    one.wait_for(&Told::Lost(2));
+    one.wait_for(&HandlerEvent::Lost(2));
     assert!(one.net.connected().is_empty());
     // The port is closed, so the process has ended.
-    one.wait_for(&Told::Gone(2));
+    one.wait_for(&HandlerEvent::Gone(2));
     let two = Node::at(address, me(2), plain());
-    one.wait_for(&Told::Connected(2));
+    one.wait_for(&HandlerEvent::Connected(2));
     one.net.send([(2, Bytes::from_static(b"again"))]);
     assert_eq!(two.received(1, 1), [Bytes::from_static(b"again")]);
 }
 
 #[test]
-fn the_url_that_answers_is_used() {
+fn the_reachable_one_of_several_urls_is_used() {
     let one = Node::new(me(1), plain());
     let two = Node::new(me(2), plain());
     // The port is bound, but no process listens.
@@ -97,26 +98,26 @@ fn the_url_that_answers_is_used() {
     let mut urls: Vec<String> = urls.map(str::to_owned).to_vec();
     urls.push(two.url());
     one.net.set_members(&[PeerAddress { id: 2, urls }]);
-    one.wait_for(&Told::Connected(2));
+    one.wait_for(&HandlerEvent::Connected(2));
 }
 
 #[test]
-fn a_peer_that_does_not_read_overflows_and_loses() {
+fn messages_to_a_peer_that_does_not_read_are_dropped_and_reported() {
     let nodes = pair([plain(), plain()]);
     let [one, two] = &nodes;
     let gate = two.handler.gate.lock();
     let large = Bytes::from(vec![1; 1 << 20]);
     let count = 2 * QUEUE_BYTES_MAX / large.len();
     one.net.send((0..count).map(|_| (2, large.clone())));
-    one.wait_for(&Told::Lost(2));
+    one.wait_for(&HandlerEvent::Lost(2));
     let dropped = one.metrics.to(2).dropped.get();
     drop(gate);
     assert!(dropped > 20, "{dropped}");
     // Queued messages arrive without a gap, and later ones are accepted again.
     two.received(1, count - usize::try_from(dropped).expect("few"));
     one.net.send([(2, Bytes::from_static(b"later"))]);
-    let later = |told| match told {
-        Told::Received(1, messages) => messages
+    let later = |event| match event {
+        HandlerEvent::Received(1, messages) => messages
             .contains(&Bytes::from_static(b"later"))
             .then_some(()),
         _ => None,
@@ -125,7 +126,7 @@ fn a_peer_that_does_not_read_overflows_and_loses() {
 }
 
 #[test]
-fn a_member_that_is_removed_is_let_go() {
+fn a_removed_member_is_disconnected_and_refused() {
     let [one, two] = pair([plain(), plain()]);
     one.net.send([(2, Bytes::from_static(b"before"))]);
     two.received(1, 1);
@@ -133,19 +134,19 @@ fn a_member_that_is_removed_is_let_go() {
     one.net.set_members(&[]);
     assert!(one.net.connected().is_empty());
     // The removed member's connection is closed. When it reconnects, it learns the reason.
-    two.wait_for(&Told::Lost(1));
-    two.wait_for(&Told::Refused(1, Refusal::Removed));
+    two.wait_for(&HandlerEvent::Lost(1));
+    two.wait_for(&HandlerEvent::Refused(1, Refusal::Removed));
     one.net.send([(2, Bytes::from_static(b"after"))]);
     // If it is accepted again, it receives only messages sent from then on.
     *one.handler.check.lock() = Box::new(|hello| {
-        Ok(Known {
+        Ok(KnownMember {
             key: Some(key(hello.from).public()),
-            ..Known::default()
+            ..KnownMember::default()
         })
     });
-    two.wait_for(&Told::Connected(1));
+    two.wait_for(&HandlerEvent::Connected(1));
     one.net.set_members(&[two.peer()]);
-    one.wait_for(&Told::Connected(2));
+    one.wait_for(&HandlerEvent::Connected(2));
     one.net.send([(2, Bytes::from_static(b"anew"))]);
     assert_eq!(two.received(1, 1), [Bytes::from_static(b"anew")]);
 }
@@ -166,11 +167,11 @@ async fn open(
     let body = UnboundedReceiverStream::new(waiting);
     let body = tokio_stream::StreamExt::map(body, |bytes| Ok(Frame::data(bytes)));
     let body = BodyExt::boxed_unsync(StreamBody::new(body));
-    let mut answers = connection.requests.begin("Messages", body, 1 << 20).await?;
-    let welcome = answers.next().await?.expect("a welcome");
+    let mut responses = connection.requests.begin("Messages", body, 1 << 20).await?;
+    let welcome = responses.next().await?.expect("a welcome");
     let welcome: pb::Ack = prost::Message::decode(welcome).expect("an ack");
     assert_eq!(welcome.welcome.expect("a hello").from_member, 1);
-    Ok((sender, answers))
+    Ok((sender, responses))
 }
 
 #[test]
@@ -178,13 +179,13 @@ fn a_newer_stream_takes_the_place_of_the_older() {
     let one = Node::new(me(1), plain());
     client(async {
         let mut first = connect(&one).await;
-        let (old, mut old_answers) = open(&mut first, me(2).hello(1)).await.expect("welcome");
+        let (old, mut old_acks) = open(&mut first, me(2).hello(1)).await.expect("welcome");
         let _ = old.send(frame_batch(&[Bytes::from_static(b"old")], 0, 0));
         assert_eq!(one.received(2, 1), [Bytes::from_static(b"old")]);
         let mut second = connect(&one).await;
-        let (new, _new_answers) = open(&mut second, me(2).hello(1)).await.expect("welcome");
-        assert!(old_answers.next().await.expect("the end").is_none());
-        assert_eq!(old_answers.status().code(), tonic::Code::Aborted);
+        let (new, _new_acks) = open(&mut second, me(2).hello(1)).await.expect("welcome");
+        assert!(old_acks.next().await.expect("the end").is_none());
+        assert_eq!(old_acks.status().code(), tonic::Code::Aborted);
         let _ = new.send(frame_batch(&[Bytes::from_static(b"new")], 0, 0));
         assert_eq!(one.received(2, 1), [Bytes::from_static(b"new")]);
     });
@@ -192,7 +193,7 @@ fn a_newer_stream_takes_the_place_of_the_older() {
 
 /// Invalid data after a valid start ends only that stream.
 #[test]
-fn nonsense_ends_a_stream_and_nothing_else() {
+fn invalid_data_ends_its_stream_but_not_the_connection() {
     let one = Node::new(me(1), plain());
     let twice = pb::MessageBatch {
         hello: Some(me(2).hello(1)),
@@ -212,14 +213,14 @@ fn nonsense_ends_a_stream_and_nothing_else() {
     client(async {
         for bytes in nonsense {
             let mut connection = connect(&one).await;
-            let (sender, mut answers) = open(&mut connection, me(2).hello(1))
+            let (sender, mut responses) = open(&mut connection, me(2).hello(1))
                 .await
                 .expect("welcome");
             let _ = sender.send(bytes.clone());
-            assert!(matches!(answers.next().await, Ok(None)), "{bytes:?}");
-            assert_ne!(answers.status().code(), tonic::Code::Ok, "{bytes:?}");
+            assert!(matches!(responses.next().await, Ok(None)), "{bytes:?}");
+            assert_ne!(responses.status().code(), tonic::Code::Ok, "{bytes:?}");
             // The connection can still be used.
-            let (sender, _answers) = open(&mut connection, me(2).hello(1))
+            let (sender, _acks) = open(&mut connection, me(2).hello(1))
                 .await
                 .expect("welcome");
             let _ = sender.send(frame_batch(std::slice::from_ref(&bytes), 0, 0));
@@ -229,7 +230,7 @@ fn nonsense_ends_a_stream_and_nothing_else() {
 }
 
 #[test]
-fn nonsense_instead_of_a_beginning_is_refused() {
+fn a_call_with_an_invalid_first_message_is_refused() {
     let one = Node::new(me(1), plain());
     client(async {
         for method in [
@@ -267,6 +268,7 @@ fn nonsense_instead_of_a_beginning_is_refused() {
             )
             .await;
         assert_eq!(described.expect("an answer").cluster_id, 7);
+        // The first batch may have only the Hello, and no messages.
         let messages = pb::MessageBatch {
             hello: Some(me(2).hello(1)),
             messages: vec![Bytes::from_static(b"early")],
@@ -275,7 +277,7 @@ fn nonsense_instead_of_a_beginning_is_refused() {
         };
         let early = connection
             .requests
-            .begin("Messages", whole(&messages), 1 << 20);
+            .begin("Messages", unary_body(&messages), 1 << 20);
         assert!(matches!(
             early.await.err(),
             Some(CallError::Refused(Refusal::Malformed))

@@ -5,7 +5,7 @@ use holdfast_certs::testing::TestLeaf;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// A DNS server that does not respond for the names in `dead` until the test ends. All other names
+/// A resolver that hangs for names that end in `.dead`, until `silence` is dropped. All other names
 /// resolve to this machine.
 struct Dns {
     silence: Sender<()>,
@@ -36,7 +36,7 @@ impl Dns {
 }
 
 #[test]
-fn names_that_cannot_be_looked_up_hold_up_no_other_member() {
+fn hanging_dns_lookups_do_not_delay_other_members() {
     let dns = Dns::new();
     let mut security = plain();
     security.resolver = dns.resolver.clone();
@@ -49,7 +49,7 @@ fn names_that_cannot_be_looked_up_hold_up_no_other_member() {
         })
         .collect();
     one.net.set_members(&others);
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TIMEOUT;
     while dns.asked.load(Ordering::SeqCst) < 5 {
         assert!(Instant::now() < deadline, "nobody is looked up");
         std::thread::sleep(Duration::from_millis(10));
@@ -59,12 +59,12 @@ fn names_that_cannot_be_looked_up_hold_up_no_other_member() {
         urls: vec![format!("http://two.alive:{}", two.address.port())],
     });
     one.net.set_members(&others);
-    one.wait_for(&Told::Connected(2));
+    one.wait_for(&HandlerEvent::Connected(2));
     drop(dns.silence);
 }
 
 #[test]
-fn names_of_a_certificate_that_cannot_be_looked_up_do_not_keep_its_holder_out() {
+fn hanging_lookups_of_certificate_names_do_not_block_a_connection() {
     let dir = tempfile::tempdir().expect("directory");
     let peers = TestPeers::new(dir.path(), &["one"]).expect("certificates");
     let mut leaf = TestLeaf::member("two");
@@ -87,14 +87,14 @@ fn names_of_a_certificate_that_cannot_be_looked_up_do_not_keep_its_holder_out() 
         }
     };
     let one = Node::new(me(1), security("one"));
-    let described = describe(&[one.url()], &security("two"), SOON);
+    let described = describe(&[one.url()], &security("two"), TIMEOUT);
     assert_eq!(described.expect("an answer")[0].1.cluster, 7);
     drop(dns.silence);
 }
 
 #[test]
-fn a_lookup_that_takes_long_is_not_begun_again() {
-    let (answer, wait) = channel::<()>();
+fn a_slow_lookup_is_shared_and_its_result_cached() {
+    let (response, wait) = channel::<()>();
     let wait = Mutex::new(wait);
     let asked = Arc::new(AtomicUsize::new(0));
     let counted = asked.clone();
@@ -107,17 +107,17 @@ fn a_lookup_that_takes_long_is_not_begun_again() {
         // The first attempt starts the lookup. The others take the second that makes it a slow one.
         for _ in 0..11 {
             let asking = resolver.resolve("slow.example", Origin::Url);
-            let answer = tokio::time::timeout(Duration::from_millis(100), asking).await;
-            assert!(answer.is_err(), "{answer:?}");
+            let response = tokio::time::timeout(Duration::from_millis(100), asking).await;
+            assert!(response.is_err(), "{response:?}");
         }
         // No caller is waiting when the response arrives.
-        answer.send(()).expect("a lookup");
+        response.send(()).expect("a lookup");
         tokio::time::sleep(Duration::from_millis(100)).await;
         let found = resolver.resolve("slow.example", Origin::Url).await;
         assert_eq!(found.expect("the late answer").len(), 1);
         assert_eq!(asked.load(Ordering::SeqCst), 1);
         // The result of a fast lookup is not cached, since it may change.
-        drop(answer);
+        drop(response);
         for _ in 0..2 {
             let found = resolver.resolve("quick.example", Origin::Url).await;
             assert!(found.is_ok());

@@ -8,55 +8,55 @@ use std::net::TcpStream;
 
 /// Member 2 connects to member 1, which refuses it.
 fn refused(
-    two: Me,
-    at_one: impl Fn(&Hello) -> Result<Known, Refusal> + Send + Sync + 'static,
+    two: LocalMember,
+    at_one: impl Fn(&Hello) -> Result<KnownMember, Refusal> + Send + Sync + 'static,
     expected: Refusal,
 ) {
     let one = Node::new(me(1), plain());
     *one.handler.check.lock() = Box::new(at_one);
     let two = Node::new(two, plain());
     two.net.set_members(&[one.peer()]);
-    two.wait_for(&Told::Refused(1, expected));
+    two.wait_for(&HandlerEvent::Refused(1, expected));
     // Each retry is reported, since a refusal may be confirmed only later.
-    two.wait_for(&Told::Refused(1, expected));
-    two.wait_for(&Told::Refused(1, expected));
+    two.wait_for(&HandlerEvent::Refused(1, expected));
+    two.wait_for(&HandlerEvent::Refused(1, expected));
     assert!(one.metrics.refusals(expected.label()) >= 3);
     assert!(two.net.connected().is_empty());
 }
 
-fn anybody(_: &Hello) -> Result<Known, Refusal> {
-    Ok(Known::default())
+fn accept_any_member(_: &Hello) -> Result<KnownMember, Refusal> {
+    Ok(KnownMember::default())
 }
 
 #[test]
-fn another_cluster() {
-    let two = Me {
+fn a_member_of_another_cluster_is_refused() {
+    let two = LocalMember {
         cluster: 8,
         ..me(2)
     };
-    refused(two, anybody, Refusal::OtherCluster);
+    refused(two, accept_any_member, Refusal::OtherCluster);
 }
 
 #[test]
-fn another_data_directory() {
-    let two = Me {
+fn a_member_with_another_data_directory_is_refused_as_wiped() {
+    let two = LocalMember {
         instance: 999,
         ..me(2)
     };
     let check = |hello: &Hello| match hello.instance {
-        102 => Ok(Known::default()),
+        102 => Ok(KnownMember::default()),
         _ => Err(Refusal::Wiped),
     };
     refused(two, check, Refusal::Wiped);
 }
 
 #[test]
-fn a_member_that_was_removed() {
+fn a_removed_member_is_refused() {
     refused(me(2), |_| Err(Refusal::Removed), Refusal::Removed);
 }
 
 #[test]
-fn a_member_that_nobody_knows() {
+fn an_unknown_member_is_refused() {
     refused(
         me(2),
         |_| Err(Refusal::UnknownMember),
@@ -65,32 +65,32 @@ fn a_member_that_nobody_knows() {
 }
 
 #[test]
-fn another_member_at_the_address() {
+fn a_hello_addressed_to_another_member_is_refused() {
     let one = Node::new(me(1), plain());
     let two = Node::new(me(2), plain());
     let urls = vec![one.url()];
     two.net.set_members(&[PeerAddress { id: 3, urls }]);
-    two.wait_for(&Told::Refused(3, Refusal::OtherMember));
+    two.wait_for(&HandlerEvent::Refused(3, Refusal::OtherMember));
 }
 
 #[test]
-fn the_one_who_dials_judges_as_well() {
+fn the_connecting_member_also_checks_its_peer() {
     let one = Node::new(me(1), plain());
     let two = Node::new(me(2), plain());
     *two.handler.check.lock() = Box::new(|_| Err(Refusal::Wiped));
     two.net.set_members(&[one.peer()]);
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TIMEOUT;
     while two.metrics.refusals("wiped") == 0 {
         assert!(Instant::now() < deadline, "never judged");
         std::thread::sleep(Duration::from_millis(10));
     }
     two.net.send([(1, Bytes::from_static(b"not for you"))]);
     assert!(two.net.connected().is_empty());
-    assert!(one.told.try_recv().is_err() && two.told.try_recv().is_err());
+    assert!(one.events.try_recv().is_err() && two.events.try_recv().is_err());
 }
 
 #[test]
-fn another_protocol_in_every_call() {
+fn every_call_refuses_another_protocol_version() {
     let one = Node::new(me(1), plain());
     let hello = Some(pb::Hello {
         protocol: 3,
@@ -99,15 +99,15 @@ fn another_protocol_in_every_call() {
     client(async {
         // Each call needs a new connection: without a valid Hello, a connection is soon closed.
         macro_rules! refused {
-            ($method:literal, $request:ident, $answer:ty) => {
+            ($method:literal, $request:ident, $response:ty) => {
                 let mut connection = connect(&one).await;
                 let request = pb::$request {
                     hello: hello.clone(),
                     ..pb::$request::default()
                 };
-                let answer: Result<$answer, _> = connection.requests.call($method, &request, |_| Ok(())).await;
+                let response: Result<$response, _> = connection.requests.call($method, &request, |_| Ok(())).await;
                 let refusal = Refusal::Protocol;
-                assert!(matches!(answer.err(), Some(CallError::Refused(why)) if why == refusal), $method);
+                assert!(matches!(response.err(), Some(CallError::Refused(why)) if why == refusal), $method);
             };
         }
         refused!("Messages", MessageBatch, pb::Ack);
@@ -121,24 +121,30 @@ fn another_protocol_in_every_call() {
         );
         refused!("Hash", HashRequest, pb::HashResponse);
         refused!("Verify", VerifyRequest, pb::VerifyResponse);
+        refused!(
+            "Certificates",
+            CertificatesRequest,
+            pb::CertificatesResponse
+        );
+        refused!("Usage", UsageRequest, pb::UsageResponse);
         refused!("Audit", AuditRequest, pb::AuditResponse);
         let mut connection = connect(&one).await;
         let request = pb::DescribeRequest {
             protocol: 3,
             about: 0,
         };
-        let answer: Result<pb::DescribeResponse, _> = connection
+        let response: Result<pb::DescribeResponse, _> = connection
             .requests
             .call("Describe", &request, |_| Ok(()))
             .await;
         assert!(matches!(
-            answer.err(),
+            response.err(),
             Some(CallError::Refused(Refusal::Protocol))
         ));
     });
 }
 
-/// Checks that the calls above are complete.
+/// Checks that each method in the protocol's definition has a handler.
 #[test]
 fn every_call_of_the_protocol_is_served() {
     let set = prost_types::FileDescriptorSet::decode(holdfast_proto::PEER_FILE_DESCRIPTOR_SET);
@@ -153,12 +159,12 @@ fn every_call_of_the_protocol_is_served() {
         for method in &service.method {
             let method: &'static str = method.name().to_owned().leak();
             let mut connection = connect(&one).await;
-            let answer: Result<pb::Ack, _> = connection
+            let response: Result<pb::Ack, _> = connection
                 .requests
                 .call(method, &pb::Ack::default(), |_| Ok(()))
                 .await;
-            let unknown = matches!(&answer, Err(CallError::Answered(status)) if status.code() == tonic::Code::Unimplemented);
-            assert!(answer.is_err() && !unknown, "{method}: {answer:?}");
+            let unknown = matches!(&response, Err(CallError::Status(status)) if status.code() == tonic::Code::Unimplemented);
+            assert!(response.is_err() && !unknown, "{method}: {response:?}");
         }
     });
 }
@@ -166,18 +172,18 @@ fn every_call_of_the_protocol_is_served() {
 use prost::Message;
 
 #[test]
-fn a_certificate_speaks_for_its_member_alone() {
+fn a_members_certificate_cannot_authenticate_another_member() {
     let dir = tempfile::tempdir().expect("directory");
     let peers = TestPeers::new(dir.path(), &["one", "two", "three"]).expect("certificates");
     let one = Node::new(me(1), strict(&peers, "one"));
     // Member 3 claims to be member 2.
     let three = Node::new(me(2), strict(&peers, "three"));
     three.net.set_members(&[one.peer()]);
-    three.wait_for(&Told::Refused(1, Refusal::Certificate));
+    three.wait_for(&HandlerEvent::Refused(1, Refusal::Certificate));
     assert!(one.metrics.refusals("certificate") > 0);
     // Member 1 does not connect to it, either.
     one.net.set_members(&[three.peer()]);
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TIMEOUT;
     let refused = one.metrics.refusals("certificate");
     while one.metrics.refusals("certificate") < refused + 10 {
         assert!(Instant::now() < deadline, "never dialled");
@@ -187,13 +193,13 @@ fn a_certificate_speaks_for_its_member_alone() {
 }
 
 #[test]
-fn strangers_do_not_come_in() {
+fn clients_without_a_member_certificate_are_refused() {
     let dir = tempfile::tempdir().expect("directory");
     let peers = TestPeers::new(dir.path(), &["one", "two"]).expect("certificates");
     let leaf = TestLeaf::client("two");
     peers.add("user", &leaf).expect("a client's certificate");
     let one = Node::new(me(1), strict(&peers, "one"));
-    let ask = |security: &Security| describe(&[one.url()], security, SOON);
+    let ask = |security: &Security| describe(&[one.url()], security, TIMEOUT);
     assert_eq!(
         ask(&strict(&peers, "two")).expect("an answer")[0].1.cluster,
         7
@@ -218,12 +224,12 @@ fn strangers_do_not_come_in() {
     }
     // Outgoing plaintext connections are refused, too.
     let url = format!("http://{}", one.address);
-    let refused = describe(&[url], &strict(&peers, "two"), SOON);
+    let refused = describe(&[url], &strict(&peers, "two"), TIMEOUT);
     assert!(matches!(refused, Err(CallError::Unreachable(why)) if why.contains("plaintext")));
 }
 
 #[test]
-fn garbage_is_cut_off() {
+fn a_connection_that_sends_invalid_bytes_is_closed() {
     let one = Node::new(me(1), plain());
     for garbage in [
         &b"GET /version HTTP/1.1\r\n\r\n"[..],
@@ -231,7 +237,7 @@ fn garbage_is_cut_off() {
         &[22, 3, 1, 0, 0],
     ] {
         let mut stream = TcpStream::connect(one.address).expect("a connection");
-        stream.set_read_timeout(Some(SOON)).expect("a deadline");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a deadline");
         // The connection may be closed before all bytes are written.
         let _ = stream.write_all(garbage);
         if let Err(error) = stream.read_to_end(&mut Vec::new()) {
@@ -239,19 +245,19 @@ fn garbage_is_cut_off() {
         }
     }
     // Other connections still work.
-    assert!(describe(&[one.url()], &plain(), SOON).is_ok());
+    assert!(describe(&[one.url()], &plain(), TIMEOUT).is_ok());
 }
 
 #[test]
 #[ignore = "slow: waits for the 5 s hello deadline"]
-fn silence_is_cut_off() {
+fn a_connection_that_sends_nothing_is_closed() {
     let one = Node::new(me(1), plain());
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut silent = TcpStream::connect(one.address).expect("a connection");
-    silent.set_read_timeout(Some(SOON)).expect("a deadline");
+    silent.set_read_timeout(Some(TIMEOUT)).expect("a deadline");
     let _ = silent.read_to_end(&mut Vec::new()).expect("the end");
-    assert!(begun.elapsed() >= HELLO_DEADLINE);
+    assert!(started_at.elapsed() >= HELLO_DEADLINE);
     assert!(one.metrics.refusals("timeout") >= 1);
     // Other connections still work.
-    assert!(describe(&[one.url()], &plain(), SOON).is_ok());
+    assert!(describe(&[one.url()], &plain(), TIMEOUT).is_ok());
 }

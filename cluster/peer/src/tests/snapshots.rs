@@ -9,9 +9,11 @@ const AHEAD: usize = (4 << 20) + 2 * PIECE;
 
 /// Receives pieces, and checks how far the reader is ahead.
 struct Sink {
+    /// The bytes that the receiver has accepted.
     taken: usize,
+    /// The bytes that the sender has read. Tests set this to [`AHEAD`] to skip the wait in `push`.
     read: Arc<AtomicUsize>,
-    most_ahead: Arc<AtomicUsize>,
+    max_ahead: Arc<AtomicUsize>,
     end: Sender<Result<usize, &'static str>>,
     verdict: Result<(), Status>,
     finished: bool,
@@ -21,7 +23,7 @@ impl SnapshotSink for Sink {
     fn push(&mut self, piece: Bytes) -> Result<(), Status> {
         if self.taken == 0 {
             // Wait until the reader stops by itself.
-            let deadline = Instant::now() + SOON;
+            let deadline = Instant::now() + TIMEOUT;
             while self.read.load(Ordering::SeqCst) < AHEAD && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(5));
             }
@@ -29,7 +31,7 @@ impl SnapshotSink for Sink {
         }
         self.taken += piece.len();
         let ahead = self.read.load(Ordering::SeqCst).saturating_sub(self.taken);
-        self.most_ahead.fetch_max(ahead, Ordering::SeqCst);
+        self.max_ahead.fetch_max(ahead, Ordering::SeqCst);
         Ok(())
     }
 
@@ -51,7 +53,7 @@ impl Drop for Sink {
 struct Transfer {
     nodes: [Node; 2],
     read: Arc<AtomicUsize>,
-    most_ahead: Arc<AtomicUsize>,
+    max_ahead: Arc<AtomicUsize>,
     end: Receiver<Result<usize, &'static str>>,
 }
 
@@ -59,15 +61,15 @@ struct Transfer {
 fn transfer(verdict: Result<(), Status>) -> Transfer {
     let nodes = pair([plain(), plain()]);
     let read = Arc::new(AtomicUsize::new(0));
-    let most_ahead = Arc::new(AtomicUsize::new(0));
+    let max_ahead = Arc::new(AtomicUsize::new(0));
     let (sender, end) = channel();
-    let (at_sink, ahead) = (read.clone(), most_ahead.clone());
+    let (at_sink, ahead) = (read.clone(), max_ahead.clone());
     *nodes[1].handler.begin.lock() = Arc::new(move |from, message| {
         assert_eq!((from, &message[..]), (1, &b"message"[..]));
         Ok(Box::new(Sink {
             taken: 0,
             read: at_sink.clone(),
-            most_ahead: ahead.clone(),
+            max_ahead: ahead.clone(),
             end: sender.clone(),
             verdict: verdict.clone(),
             finished: false,
@@ -76,7 +78,7 @@ fn transfer(verdict: Result<(), Status>) -> Transfer {
     Transfer {
         nodes,
         read,
-        most_ahead,
+        max_ahead,
         end,
     }
 }
@@ -97,16 +99,18 @@ impl Transfer {
             .send_snapshot(2, message, Box::new(pieces));
     }
 
+    /// Waits for the sender's result, and checks whether it is a success.
     fn sent(&self, ok: bool) {
-        let told = |told| match told {
-            Told::SnapshotSent(2, ok) => Some(ok),
+        let result = |event| match event {
+            HandlerEvent::SnapshotSent(2, ok) => Some(ok),
             _ => None,
         };
-        assert_eq!(self.nodes[0].wait("what came of a snapshot", told), ok);
+        assert_eq!(self.nodes[0].wait("what came of a snapshot", result), ok);
     }
 
+    /// Waits for the receiver's result: the bytes of a complete snapshot, or an error.
     fn end(&self) -> Result<usize, &'static str> {
-        self.end.recv_timeout(SOON).expect("an end")
+        self.end.recv_timeout(TIMEOUT).expect("an end")
     }
 }
 
@@ -117,7 +121,7 @@ fn a_snapshot_is_read_no_faster_than_it_is_taken() {
     transfer.send(transfer.pieces(pieces));
     assert_eq!(transfer.end(), Ok(pieces * PIECE));
     transfer.sent(true);
-    let ahead = transfer.most_ahead.load(Ordering::SeqCst);
+    let ahead = transfer.max_ahead.load(Ordering::SeqCst);
     assert!((4 << 20..12 << 20).contains(&ahead), "{ahead}");
 }
 
@@ -144,7 +148,7 @@ fn pieces_of_any_size_arrive() {
 }
 
 #[test]
-fn a_reader_that_fails_breaks_the_snapshot_off() {
+fn a_read_error_aborts_the_snapshot_transfer() {
     let transfer = transfer(Ok(()));
     let pieces = transfer.pieces(30);
     transfer.send(pieces.chain([Err(io::Error::other("bad sector"))]));
@@ -157,7 +161,7 @@ fn a_reader_that_fails_breaks_the_snapshot_off() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_used_is_told() {
+fn a_rejected_snapshot_is_reported_to_its_sender() {
     let transfer = transfer(Err(Status::data_loss("checksum")));
     transfer.read.store(AHEAD, Ordering::SeqCst);
     transfer.send(transfer.pieces(3));
@@ -166,15 +170,16 @@ fn a_snapshot_that_cannot_be_used_is_told() {
 }
 
 #[test]
-fn a_receiver_that_wants_none_is_told_of_at_once() {
+fn a_transfer_fails_at_once_if_the_receiver_refuses_to_begin() {
     let transfer = transfer(Ok(()));
-    *transfer.nodes[1].handler.begin.lock() = Arc::new(nobody);
+    *transfer.nodes[1].handler.begin.lock() = Arc::new(refuse_snapshots);
     transfer.send(transfer.pieces(1_000));
     transfer.sent(false);
+    // A snapshot for an unknown member fails, too.
     transfer.nodes[0]
         .net
         .send_snapshot(9, Bytes::from_static(b"m"), Box::new(std::iter::empty()));
-    transfer.nodes[0].wait_for(&Told::SnapshotSent(9, false));
+    transfer.nodes[0].wait_for(&HandlerEvent::SnapshotSent(9, false));
 }
 
 #[test]
@@ -184,7 +189,7 @@ fn a_member_gets_one_snapshot_at_a_time() {
     let wait = Mutex::new(wait);
     // The reader blocks the first transfer.
     let held = transfer.pieces(1).inspect(move |_| {
-        let _ = wait.lock().recv_timeout(SOON);
+        let _ = wait.lock().recv_timeout(TIMEOUT);
     });
     transfer.send(held);
     transfer.send(transfer.pieces(1));
@@ -198,18 +203,18 @@ fn a_member_gets_one_snapshot_at_a_time() {
 }
 
 #[test]
-fn a_sender_that_goes_away_leaves_nothing_behind() {
+fn the_receiver_drops_a_partial_snapshot_when_the_sender_stops() {
     let transfer = transfer(Ok(()));
     transfer.read.store(AHEAD, Ordering::SeqCst);
     let (_go, wait) = channel::<()>();
     let wait = Mutex::new(wait);
     let pieces = transfer.pieces(2).chain(std::iter::once_with(move || {
-        let _ = wait.lock().recv_timeout(SOON);
+        let _ = wait.lock().recv_timeout(TIMEOUT);
         Err(io::Error::other("too late"))
     }));
     transfer.send(pieces);
-    let deadline = Instant::now() + SOON;
-    while transfer.most_ahead.load(Ordering::SeqCst) == 0 {
+    let deadline = Instant::now() + TIMEOUT;
+    while transfer.max_ahead.load(Ordering::SeqCst) == 0 {
         assert!(Instant::now() < deadline, "nothing arrived");
         std::thread::sleep(Duration::from_millis(5));
     }

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use axum::response::Response;
 use futures::{StreamExt, TryStreamExt, stream};
+use holdfast_client::ErrorKind;
 use holdfast_proto::{
     admin::{
         AccessExportRequest, AccessSpec, GetLimitsRequest, IssuerSpec, RoleSpec, UserSpec,
@@ -25,14 +26,14 @@ use crate::{
     names::{escape, shown},
     request::{Context, link},
     rights::{CONCURRENT_REQUESTS, ROOT_ROLE, Rights, permissions, verbs},
-    span::Span,
+    span::KeySpan,
 };
 
 /// Users, roles, issuers, and subjects or groups of one issuer in the lists.
-const LISTED_NAMES: usize = 50;
+const MAX_LISTED_NAMES: usize = 50;
 /// The search for those who may read a key ends after this many roles or users, or this time.
-const SEARCHED_NAMES: usize = 10_000;
-const SEARCH_TIME: Duration = Duration::from_secs(5);
+const MAX_SEARCHED_NAMES: usize = 10_000;
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Roles in one row of a table, and ranges on the page of a user.
 const SHOWN_ROLES: usize = 20;
 const SHOWN_RANGES: usize = 200;
@@ -56,25 +57,25 @@ async fn roles_of(cluster: &Cluster, name: String) -> Result<Vec<String>, Status
     match read!(cluster, auth.user_get, pb::AuthUserGetRequest { name }).await {
         Ok(user) => Ok(user.roles),
         // The user was deleted after the list was read.
-        Err(status) if status.message().ends_with("user name not found") => Ok(Vec::new()),
+        Err(status) if ErrorKind::of(&status) == ErrorKind::UserNotFound => Ok(Vec::new()),
         Err(status) => Err(status),
     }
 }
 
-/// Reads something about each name, until a limit is reached. Also says whether all were read.
-async fn each<T, F: Future<Output = Result<T, Status>>>(
+/// Calls `read` for each name, until a limit is reached. Also returns whether all names were read.
+async fn read_each_name<T, F: Future<Output = Result<T, Status>>>(
     names: Vec<String>,
     limit: usize,
     read: impl Fn(String) -> F,
 ) -> Result<(Vec<(String, T)>, bool), Status> {
     let count = names.len();
     let with_name = |name: String| {
-        let answer = read(name.clone());
-        async move { Ok::<_, Status>((name, answer.await?)) }
+        let response = read(name.clone());
+        async move { Ok::<_, Status>((name, response.await?)) }
     };
-    let answers = stream::iter(names).take(limit).map(with_name);
-    let found: Vec<_> = (answers.buffered(CONCURRENT_REQUESTS))
-        .take_until(tokio::time::sleep(SEARCH_TIME))
+    let responses = stream::iter(names).take(limit).map(with_name);
+    let found: Vec<_> = (responses.buffered(CONCURRENT_REQUESTS))
+        .take_until(tokio::time::sleep(SEARCH_TIMEOUT))
         .try_collect()
         .await?;
     let is_complete = found.len() == count;
@@ -93,11 +94,11 @@ pub(super) async fn show(context: Context) -> Response {
     let content = async {
         let rights = context.rights().await?;
         match rights.user(context.cluster()) {
-            _ if rights.is_auditor() => directory(&context, &rights).await,
+            _ if rights.is_auditor() => users_and_roles(&context, &rights).await,
             Some(user) if !rights.is_unknown => Ok(html! {
                 h1 { "Access" }
                 (note("Only administrators and auditors see others. These are your own rights."))
-                (abilities(&context, user, &rights).await)
+                (rights_cards(&context, user, &rights).await)
             }),
             _ => Err("The server shows your user neither its own roles nor other users.".into()),
         }
@@ -106,36 +107,36 @@ pub(super) async fn show(context: Context) -> Response {
 }
 
 /// The first users and roles whose names contain a text, and the issuers.
-struct Listed {
+struct AccessListing {
     spec: AccessSpec,
     has_all_users: bool,
     has_all_roles: bool,
 }
 
-async fn listed(cluster: &Cluster, filter: &str) -> Result<Listed, Status> {
+async fn list_access(cluster: &Cluster, filter: &str) -> Result<AccessListing, Status> {
     let export = read!(cluster, access.access_export, AccessExportRequest {}).await?;
     let mut spec = export.spec.unwrap_or_default();
     spec.users.retain(|user| user.name.contains(filter));
     spec.roles.retain(|role| role.name.contains(filter));
-    let has_all_users = spec.users.len() <= LISTED_NAMES;
-    let has_all_roles = spec.roles.len() <= LISTED_NAMES;
-    spec.users.truncate(LISTED_NAMES);
-    spec.roles.truncate(LISTED_NAMES);
-    spec.issuers.truncate(LISTED_NAMES);
-    Ok(Listed {
+    let has_all_users = spec.users.len() <= MAX_LISTED_NAMES;
+    let has_all_roles = spec.roles.len() <= MAX_LISTED_NAMES;
+    spec.users.truncate(MAX_LISTED_NAMES);
+    spec.roles.truncate(MAX_LISTED_NAMES);
+    spec.issuers.truncate(MAX_LISTED_NAMES);
+    Ok(AccessListing {
         spec,
         has_all_users,
         has_all_roles,
     })
 }
 
-async fn listed_on_etcd(cluster: &Cluster, filter: &str) -> Result<Listed, Status> {
+async fn list_access_on_etcd(cluster: &Cluster, filter: &str) -> Result<AccessListing, Status> {
     let (mut users, mut roles) = all_names(cluster).await?;
     users.retain(|name| name.contains(filter));
     roles.retain(|name| name.contains(filter));
     let ((users, has_all_users), (roles, has_all_roles)) = tokio::try_join!(
-        each(users, LISTED_NAMES, |name| roles_of(cluster, name)),
-        each(roles, LISTED_NAMES, |name| permissions(cluster, name)),
+        read_each_name(users, MAX_LISTED_NAMES, |name| roles_of(cluster, name)),
+        read_each_name(roles, MAX_LISTED_NAMES, |name| permissions(cluster, name)),
     )?;
     let users = users.into_iter().map(|(name, roles)| UserSpec {
         name,
@@ -152,18 +153,19 @@ async fn listed_on_etcd(cluster: &Cluster, filter: &str) -> Result<Listed, Statu
         roles: roles.collect(),
         issuers: Vec::new(),
     };
-    Ok(Listed {
+    Ok(AccessListing {
         spec,
         has_all_users,
         has_all_roles,
     })
 }
 
-async fn directory(context: &Context, rights: &Rights) -> Result<Markup, Problem> {
+async fn users_and_roles(context: &Context, rights: &Rights) -> Result<Markup, Problem> {
     let filter = context.name("filter");
+    // Only Holdfast reports an identity.
     let found = match rights.identity {
-        Some(_) => listed(context.cluster(), &filter).await?,
-        None => Box::pin(listed_on_etcd(context.cluster(), &filter)).await?,
+        Some(_) => list_access(context.cluster(), &filter).await?,
+        None => Box::pin(list_access_on_etcd(context.cluster(), &filter)).await?,
     };
     let user_rows = html! {
         @for user in &found.spec.users {
@@ -196,7 +198,7 @@ async fn directory(context: &Context, rights: &Rights) -> Result<Markup, Problem
         h1 { "Access" }
         @if rights.is_auth_off { (note("Authentication is off, so these rights have no effect.")) }
         div.columns {
-            @if rights.is_admin { (question("")) }
+            @if rights.is_admin { (who_form("")) }
             form.row action="access" role="search" {
                 (field("Users and roles whose name contains", "filter", context.text("filter")))
                 button { "Search" }
@@ -229,7 +231,7 @@ fn issuer(issuer: &IssuerSpec, filter: &str) -> Markup {
     let mut bindings = Vec::from_iter(groups.chain(subjects));
     bindings.retain(|(_, binding)| binding.name.contains(filter));
     let rows = html! {
-        @for (kind, binding) in bindings.iter().take(LISTED_NAMES) {
+        @for (kind, binding) in bindings.iter().take(MAX_LISTED_NAMES) {
             tr {
                 th scope="row" { (kind) " " (shown(&binding.name)) }
                 td { (role_links(&binding.roles)) }
@@ -243,12 +245,12 @@ fn issuer(issuer: &IssuerSpec, filter: &str) -> Markup {
             " for the audience " code { (shown(&issuer.audience)) }
             ". To change it: " code { "holdfastctl access apply -f FILE" }
         }
-        (list(&title, &["Group or subject", "Roles"], &rows, bindings.len() <= LISTED_NAMES))
+        (list(&title, &["Group or subject", "Roles"], &rows, bindings.len() <= MAX_LISTED_NAMES))
     };
     card(&title, &content)
 }
 
-fn question(key: &str) -> Markup {
+fn who_form(key: &str) -> Markup {
     html! {
         form.row action="who" { (field("Who may read this key?", "key", key)) button { "Ask" } }
     }
@@ -270,7 +272,7 @@ struct Grant {
 /// By kind and name, as in the response of WhoCan.
 type Grants = BTreeMap<(String, String), Grant>;
 
-/// This and the next function also say whether the list is complete.
+/// The grants for `key`, and whether that list is complete.
 async fn grants(cluster: &Cluster, key: &[u8]) -> Result<(Grants, bool), Status> {
     let (mut grants, mut is_complete) = (Grants::new(), true);
     for kind in [Type::Read, Type::Write] {
@@ -279,9 +281,9 @@ async fn grants(cluster: &Cluster, key: &[u8]) -> Result<(Grants, bool), Status>
             key: key.to_vec().into(),
             ..Default::default()
         });
-        let answer = read!(cluster, access.who_can, WhoCanRequest { permission }).await?;
-        is_complete &= answer.grantees.len() <= SEARCHED_NAMES;
-        for grantee in answer.grantees.into_iter().take(SEARCHED_NAMES) {
+        let response = read!(cluster, access.who_can, WhoCanRequest { permission }).await?;
+        is_complete &= response.grantees.len() <= MAX_SEARCHED_NAMES;
+        for grantee in response.grantees.into_iter().take(MAX_SEARCHED_NAMES) {
             let grant = grants.entry((grantee.kind, grantee.name)).or_default();
             grant.may_read |= kind == Type::Read;
             grant.may_write |= kind == Type::Write;
@@ -293,32 +295,37 @@ async fn grants(cluster: &Cluster, key: &[u8]) -> Result<(Grants, bool), Status>
     Ok((grants, is_complete))
 }
 
+/// Like [`grants`]: finds the roles that cover `key`, and then the users that have those roles.
 async fn grants_on_etcd(cluster: &Cluster, key: &[u8]) -> Result<(Grants, bool), Status> {
     let (users, roles) = all_names(cluster).await?;
     let verbs_of = |role| async move {
         let granted = permissions(cluster, role).await?;
-        let covers = |p: &&authpb::Permission| Span::from_wire(&p.key, &p.range_end).contains(key);
+        let covers =
+            |p: &&authpb::Permission| KeySpan::from_wire(&p.key, &p.range_end).contains(key);
         let all = granted.iter().filter(covers).map(verbs);
         Ok(all.fold((false, false), |a, b| (a.0 || b.0, a.1 || b.1)))
     };
-    let (roles, has_all_roles) = each(roles, SEARCHED_NAMES, verbs_of).await?;
+    let (roles, has_all_roles) = read_each_name(roles, MAX_SEARCHED_NAMES, verbs_of).await?;
     let mut roles: BTreeMap<_, _> = roles.into_iter().filter(|(_, v)| v.0 || v.1).collect();
     roles.insert(ROOT_ROLE.to_owned(), (true, true));
     let roles = &roles;
     let relevant = |user| async move {
-        let mut held = roles_of(cluster, user).await?;
-        held.retain(|role| roles.contains_key(role));
-        Ok(held)
+        let mut granted_roles = roles_of(cluster, user).await?;
+        granted_roles.retain(|role| roles.contains_key(role));
+        Ok(granted_roles)
     };
-    let (users, has_all_users) = each(users, SEARCHED_NAMES, relevant).await?;
+    let (users, has_all_users) = read_each_name(users, MAX_SEARCHED_NAMES, relevant).await?;
     let mut grants = Grants::new();
-    for (user, held) in users.into_iter().filter(|(_, held)| !held.is_empty()) {
+    for (user, granted_roles) in users
+        .into_iter()
+        .filter(|(_, granted_roles)| !granted_roles.is_empty())
+    {
         let grant = grants.entry(("user".to_owned(), user)).or_default();
-        for (may_read, may_write) in held.iter().filter_map(|role| roles.get(role)) {
+        for (may_read, may_write) in granted_roles.iter().filter_map(|role| roles.get(role)) {
             grant.may_read |= *may_read;
             grant.may_write |= *may_write;
         }
-        grant.roles = held;
+        grant.roles = granted_roles;
     }
     Ok((grants, has_all_roles && has_all_users))
 }
@@ -333,7 +340,7 @@ async fn readers(context: &Context) -> Result<Markup, Problem> {
         Some(_) => grants(context.cluster(), &key).await?,
         None => Box::pin(grants_on_etcd(context.cluster(), &key)).await?,
     };
-    let word = |is_so: bool| if is_so { "yes" } else { "no" };
+    let yes_or_no = |is_granted: bool| if is_granted { "yes" } else { "no" };
     let rows = html! {
         @for ((kind, name), grant) in &grants {
             tr {
@@ -341,8 +348,8 @@ async fn readers(context: &Context) -> Result<Markup, Problem> {
                     @if kind == "user" { (user_link(name)) }
                     @else { (shown(kind)) " " (shown(name)) }
                 }
-                td { (word(grant.may_read)) }
-                td { (word(grant.may_write)) }
+                td { (yes_or_no(grant.may_read)) }
+                td { (yes_or_no(grant.may_write)) }
                 td { (role_links(&grant.roles)) }
             }
         }
@@ -361,7 +368,7 @@ async fn readers(context: &Context) -> Result<Markup, Problem> {
                 p.problem { "This list is incomplete: there are too many users or roles to read." }
             }
         }
-        (question(context.text("key")))
+        (who_form(context.text("key")))
     })
 }
 
@@ -392,7 +399,7 @@ async fn user_limits(context: &Context, name: &str) -> Markup {
 }
 
 /// What a user may do.
-async fn abilities(context: &Context, name: &str, rights: &Rights) -> Markup {
+async fn rights_cards(context: &Context, name: &str, rights: &Rights) -> Markup {
     let limits = match &rights.identity {
         Some(own) if own.method == "oidc" => note("Callers of an issuer have no user to show."),
         _ => user_limits(context, name).await,
@@ -422,23 +429,23 @@ pub(super) async fn user(context: Context) -> Response {
         // Only root may use CanI for others. Without authentication, it would ignore the roles.
         let rights = if own.identity.is_some() && own.is_admin && !own.is_auth_off {
             let request = pb::AuthUserGetRequest { name: name.clone() };
-            let held = read!(cluster, auth.user_get, request).await?.roles;
-            Rights::ask(cluster, &name, held).await?
+            let granted_roles = read!(cluster, auth.user_get, request).await?.roles;
+            Rights::ask(cluster, &name, granted_roles).await?
         } else {
             Rights::of(cluster, &name).await?
         };
         Ok(html! {
             h1 { "User " (shown(&name)) }
-            (abilities(&context, &name, &rights).await)
+            (rights_cards(&context, &name, &rights).await)
             @if own.is_admin { (user_forms(&context, &own, &escape(&name), &rights.roles)) }
         })
     };
     context.page(Section::Access, "User", content.await)
 }
 
-fn user_forms(context: &Context, own: &Rights, name: &str, held: &[String]) -> Markup {
+fn user_forms(context: &Context, own: &Rights, name: &str, granted_roles: &[String]) -> Markup {
     let rows = html! {
-        @for role in held {
+        @for role in granted_roles {
             @let hidden = [("change", "revoke"), ("name", name), ("role", &escape(role))];
             tr {
                 th scope="row" { (roles::anchor(role)) }
@@ -465,7 +472,7 @@ fn user_forms(context: &Context, own: &Rights, name: &str, held: &[String]) -> M
     let consequence = "The user can no longer log in. This cannot be undone.";
     html! {
         (card("Roles", &html! {
-            @if !held.is_empty() { (table("Roles", &["Role", "#Action"], &rows)) }
+            @if !granted_roles.is_empty() { (table("Roles", &["Role", "#Action"], &rows)) }
             (context.form("user", &[("change", "grant"), ("name", name)], &grant))
         }))
         (context.confirm(

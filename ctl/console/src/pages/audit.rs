@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use super::key::{get, heading};
 use crate::{
-    audit::{self, Best, Record, user_of},
+    audit::{self, Record, TopRecords, user_of},
     cluster::Problem,
     format,
     html::{self, Section, card, choice, field, note, table},
@@ -57,13 +57,13 @@ fn request(context: &Context) -> (TenantAuditRequest, u32) {
 
 /// The calls that can have stored the current value of a key.
 #[derive(Default)]
-struct Writers {
+struct CandidateWriters {
     /// The put, or else the earliest call.
     likeliest: Option<Record>,
     users: BTreeSet<String>,
 }
 
-impl Writers {
+impl CandidateWriters {
     fn add(&mut self, record: &Record) {
         if self.users.len() < SHOWN_RECORDS {
             self.users.insert(user_of(record));
@@ -99,16 +99,22 @@ impl Writers {
 async fn records(context: &Context) -> Result<Markup, Problem> {
     let key = context.key("key")?;
     let rights = context.rights().await?;
+    // The revision of the key's current value, which identifies the record of its writer.
     let current = match key.is_empty() || !rights.is_auditor() || !rights.may_read(&key) {
         true => None,
         false => get(context, &key, 0).await?.map(|found| found.mod_revision),
     };
     let (request, period) = request(context);
     let is_unfiltered = period == 0 && request.principal.is_none();
-    let (mut newest, mut truncated) = (Best::newest(SHOWN_RECORDS), Best::newest(SHOWN_RECORDS));
-    let mut writers = Writers::default();
+    let (mut newest, mut truncated) = (
+        TopRecords::newest(SHOWN_RECORDS),
+        TopRecords::newest(SHOWN_RECORDS),
+    );
+    let mut writers = CandidateWriters::default();
     let (user, sources) = (rights.user(context.cluster()), &context.cluster().sources);
     let (shows_all, mut hidden) = (context.has("all"), 0_u64);
+    // Without a key, list all but routine calls. With a key, list the calls that may have changed
+    // it, and separately the writes whose records omit keys.
     let search = audit::search(&context.app, request, |record| {
         if key.is_empty() {
             if shows_all || !record.is_routine(user, sources) {
@@ -119,7 +125,7 @@ async fn records(context: &Context) -> Result<Markup, Problem> {
         } else if current.is_some_and(|revision| record.may_have_stored(&key, revision)) {
             writers.add(&record);
             newest.add(record);
-        } else if record.is_write() && record.names(&key) {
+        } else if record.is_write() && record.names_key(&key) {
             newest.add(record);
         } else if record.omits_keys() {
             truncated.add(record);
@@ -143,7 +149,7 @@ async fn records(context: &Context) -> Result<Markup, Problem> {
         (writers.verdict(is_unfiltered && gaps.is_empty()))
         section.card {
             (list("Records", &mut newest))
-            @if truncated.seen > 0 {
+            @if truncated.match_count > 0 {
                 p.problem { "These calls may have changed it too: their records omit some keys." }
                 (list("Records that omit keys", &mut truncated))
             }
@@ -183,8 +189,8 @@ fn duration(record: &Record) -> String {
     format::seconds(record.duration_us as f64 / 1e6)
 }
 
-fn list(label: &str, newest: &mut Best) -> Markup {
-    let seen = newest.seen;
+fn list(label: &str, newest: &mut TopRecords) -> Markup {
+    let match_count = newest.match_count;
     let rows = html! {
         @for record in newest.sorted() {
             tr {
@@ -210,24 +216,24 @@ fn list(label: &str, newest: &mut Best) -> Markup {
         "From",
     ];
     html! {
-        @if seen == 0 { (note("No record matches.")) } @else {
+        @if match_count == 0 { (note("No record matches.")) } @else {
             (table(label, &headings, &rows))
         }
-        @if seen > SHOWN_RECORDS as u64 {
-            (note(&format!("These are the newest 100 of {} records.", format::number(seen))))
+        @if match_count > SHOWN_RECORDS as u64 {
+            (note(&format!("These are the newest 100 of {} records.", format::number(match_count))))
         }
     }
 }
 
 /// The lower part of the overview, which is also a page of its own.
 pub(super) async fn activity(context: Context) -> Response {
-    let brief = |label, best: &mut Best, last: &str, cell: fn(&Record) -> String| {
+    let summary_table = |label, best: &mut TopRecords, last: &str, cell: fn(&Record) -> String| {
         let rows = html! {
             @for record in best.sorted() {
                 tr { td { (user_of(record)) } td { (call(record)) } td.number { (cell(record)) } }
             }
         };
-        match best.seen {
+        match best.match_count {
             0 => note("The audit log has none in the last 15 minutes."),
             _ => table(label, &["User", "Request", last], &rows),
         }
@@ -236,11 +242,11 @@ pub(super) async fn activity(context: Context) -> Response {
     let (denied, slowest) = match audit::activity(&context.app).await {
         Ok(mut found) => (
             html! {
-                (brief("Denied requests", &mut found.denied, "#Time (UTC)", clock))
+                (summary_table("Denied requests", &mut found.denied, "#Time (UTC)", clock))
                 @for gap in &found.gaps { p.problem { (gap) } }
                 p.note { a href="audit?outcome=denied" { "All denied requests" } }
             },
-            brief("Slowest requests", &mut found.slowest, "#Took", duration),
+            summary_table("Slowest requests", &mut found.slowest, "#Took", duration),
         ),
         Err(problem) => (
             html! { (note(&problem.0)) (denied_count(&context).await) },
@@ -260,7 +266,7 @@ pub(super) async fn activity(context: Context) -> Response {
     context.page(Section::Overview, "Denied and slow requests", Ok(content))
 }
 
-/// What the metrics say about denials, for those who have no audit log.
+/// The number of denied requests from the metrics, for users who cannot read an audit log.
 async fn denied_count(context: &Context) -> Markup {
     let history = context.app.samples.history(Default::default()).await;
     let metrics = history.latest().into_iter().flat_map(|s| s.metrics());

@@ -1,5 +1,5 @@
-//! Creates, changes and deletes keys. Each change is a transaction that compares the revision which
-//! the user saw, so that it overwrites nothing that he has not seen.
+//! Creates, changes and deletes keys. Each change is a transaction that compares the revision shown
+//! on the page, so that it never overwrites a value that the user has not seen.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use holdfast_proto::{
@@ -30,7 +30,7 @@ const HEX_LINE_BYTES: usize = 32;
 
 /// The contents of the form.
 struct Draft<'a> {
-    /// As a parameter.
+    /// The key, encoded as a URL parameter.
     key: &'a str,
     /// The revision of the value that is replaced; 0 for a new key.
     revision: i64,
@@ -112,8 +112,8 @@ fn form(context: &Context, draft: &Draft<'_>, remark: &Markup) -> Result<Markup,
     })
 }
 
-/// Runs `request` if the key was last changed at `revision`. Returns whether it was.
-async fn if_unchanged(
+/// Executes `request` if the key was last changed at `revision`. Returns whether it was executed.
+async fn execute_if_unchanged(
     context: &Context,
     key: &[u8],
     revision: i64,
@@ -136,13 +136,13 @@ async fn if_unchanged(
     Ok(response.succeeded)
 }
 
-enum Saving {
+enum SaveOutcome {
     Saved(Vec<u8>),
     /// The key as it is now, and the value that was not saved.
     Conflict(Option<KeyValue>, Vec<u8>),
 }
 
-async fn put(context: &Context, draft: &Draft<'_>) -> Result<Saving, Problem> {
+async fn put(context: &Context, draft: &Draft<'_>) -> Result<SaveOutcome, Problem> {
     let key = context.key("key")?;
     let value = decode(draft.format, draft.text)?;
     let put = Request::RequestPut(pb::PutRequest {
@@ -152,9 +152,9 @@ async fn put(context: &Context, draft: &Draft<'_>) -> Result<Saving, Problem> {
         ..Default::default()
     });
     Ok(
-        match if_unchanged(context, &key, draft.revision, put).await? {
-            true => Saving::Saved(key),
-            false => Saving::Conflict(get(context, &key, 0).await?, value),
+        match execute_if_unchanged(context, &key, draft.revision, put).await? {
+            true => SaveOutcome::Saved(key),
+            false => SaveOutcome::Conflict(get(context, &key, 0).await?, value),
         },
     )
 }
@@ -169,15 +169,15 @@ pub(super) async fn save(context: Context) -> Response {
     };
     let alert = |text: &str| html! { p.problem role="alert" { (text) } };
     let remark = match put(&context, &draft).await {
-        Ok(Saving::Saved(key)) => {
+        Ok(SaveOutcome::Saved(key)) => {
             let next = context.key_link("key", &key) + "&done=saved";
             return Redirect::to(&next).into_response();
         }
-        Ok(Saving::Conflict(None, _)) => {
+        Ok(SaveOutcome::Conflict(None, _)) => {
             draft.revision = 0;
             alert("Not saved: somebody has deleted this key. Save again to create it anew.")
         }
-        Ok(Saving::Conflict(Some(theirs), mine)) => {
+        Ok(SaveOutcome::Conflict(Some(theirs), mine)) => {
             draft.revision = theirs.mod_revision;
             html! {
                 (alert("Not saved: somebody else has written this key. \
@@ -198,7 +198,7 @@ pub(super) async fn delete(context: Context) -> Response {
             ..Default::default()
         });
         let revision = context.number("revision").unwrap_or(-1);
-        match if_unchanged(&context, &key, revision, delete).await? {
+        match execute_if_unchanged(&context, &key, revision, delete).await? {
             true => Ok(context.folder_link(folder_of(&key)) + "&done=deleted"),
             false => Err("Not deleted: somebody has changed this key. Look at it again.".into()),
         }

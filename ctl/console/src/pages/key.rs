@@ -4,11 +4,12 @@ use axum::{
     http::header,
     response::{IntoResponse, Response},
 };
+use holdfast_client::ErrorKind;
 use holdfast_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue};
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{keys::crumbs, leases};
+use super::{keys::breadcrumbs, leases};
 use crate::{
     cluster::{Problem, read},
     diff, format,
@@ -22,7 +23,7 @@ use crate::{
 const HISTORY_REVISIONS: usize = 10;
 const HISTORY_BYTES: usize = 4 << 20;
 
-/// The key at a revision; 0 is now.
+/// Reads the key at a revision; 0 means the latest.
 pub(super) async fn get(
     context: &Context,
     key: &[u8],
@@ -46,7 +47,7 @@ pub(super) async fn readable_key(context: &Context) -> Result<Vec<u8>, Problem> 
     }
 }
 
-/// The revision of the request; 0 is now.
+/// The revision in the request's parameters; 0 means the latest.
 fn revision(context: &Context) -> i64 {
     context.number("revision").unwrap_or(0).max(0)
 }
@@ -66,7 +67,7 @@ pub(super) fn heading(context: &Context, key: &[u8], current: &str) -> Markup {
     tabs.extend(rights.is_admin.then_some(("who", "Who may read it?")));
     tabs.extend(rights.is_auditor().then_some(("audit", "Who changed it?")));
     html! {
-        (crumbs(context, super::keys::folder_of(key)))
+        (breadcrumbs(context, super::keys::folder_of(key)))
         h1.key { (shown(key)) }
         nav.tabs aria-label="Pages of this key" {
             @for (page, label) in tabs {
@@ -86,7 +87,7 @@ pub(super) async fn show(context: Context) -> Response {
             (heading(&context, &key, "key"))
             @match found {
                 Ok(Some(found)) => (details(&context, &found, may_write)),
-                Ok(None) => (absent(&context, &key)),
+                Ok(None) => (missing_key_note(&context, &key)),
                 Err(status) => (note(&Problem::from(status).0)),
             }
         })
@@ -94,7 +95,7 @@ pub(super) async fn show(context: Context) -> Response {
     context.page(Section::Keys, "Key", content.await)
 }
 
-fn absent(context: &Context, key: &[u8]) -> Markup {
+fn missing_key_note(context: &Context, key: &[u8]) -> Markup {
     html! {
         (note(match revision(context) {
             0 => "This key does not exist. If it was deleted, an earlier revision may have it.",
@@ -114,6 +115,7 @@ fn revision_form(context: &Context, key: &[u8]) -> Markup {
     }
 }
 
+/// A key's metadata, its value in the chosen view, and the buttons that change it.
 fn details(context: &Context, found: &KeyValue, may_write: bool) -> Markup {
     let at = revision(context);
     let known = VIEWS.iter().find(|(name, _)| *name == context.text("view"));
@@ -189,7 +191,7 @@ pub(super) async fn download(context: Context) -> Response {
     }
 }
 
-/// The value before this one. `None` if this one created the key.
+/// Reads the previous version of a key. `None` if the given version created the key.
 pub(super) async fn previous(
     context: &Context,
     newer: &KeyValue,
@@ -205,7 +207,7 @@ pub(super) async fn history(context: Context) -> Response {
         let key = readable_key(&context).await?;
         let changes = match get(&context, &key, revision(&context)).await {
             Ok(Some(newest)) => changes(&context, newest).await,
-            Ok(None) => absent(&context, &key),
+            Ok(None) => missing_key_note(&context, &key),
             Err(status) => note(&Problem::from(status).0),
         };
         Ok(html! { (heading(&context, &key, "history")) (changes) })
@@ -232,7 +234,7 @@ async fn changes(context: &Context, mut newer: KeyValue) -> Markup {
                     (revision_form(context, &newer.key))
                 };
             }
-            Err(status) if status.message().contains("compacted") => {
+            Err(status) if ErrorKind::of(&status) == ErrorKind::Compacted => {
                 break note("Older revisions are compacted.");
             }
             Err(status) => break note(&Problem::from(status).0),

@@ -7,14 +7,14 @@ use crate::{
     cluster::Problem,
     format,
     html::{self, Section, field, note, table},
-    listing::{Entry, Scan},
+    listing::{Entry, FolderScan},
     names::{MAX_LINK_KEY_BYTES, shown},
     request::{Context, link},
     rights::Rights,
-    span::{Span, common_prefix},
+    span::{KeySpan, common_prefix},
 };
 
-const MAX_CRUMBS: usize = 16;
+const MAX_BREADCRUMBS: usize = 16;
 
 pub(super) async fn show(context: Context) -> Response {
     let content = folder(&context).await;
@@ -28,23 +28,23 @@ pub(super) fn folder_of(key: &[u8]) -> &[u8] {
 }
 
 /// The innermost folder that contains everything the user may read.
-fn home(rights: &Rights) -> Vec<u8> {
-    let stems = rights.readable.iter().map(Span::stem);
-    folder_of(stems.reduce(common_prefix).unwrap_or_default()).to_vec()
+fn home_folder(rights: &Rights) -> Vec<u8> {
+    let prefixes = rights.readable.iter().map(KeySpan::stem);
+    folder_of(prefixes.reduce(common_prefix).unwrap_or_default()).to_vec()
 }
 
 async fn scan<'a>(
     context: &'a Context,
     rights: &Rights,
     prefix: &[u8],
-) -> Result<Scan<'a>, Problem> {
-    let rest = Span {
+) -> Result<FolderScan<'a>, Problem> {
+    let rest = KeySpan {
         start: context.key("from")?,
         end: None,
     };
-    let range = Span::prefix(prefix).intersect(&rest);
+    let range = KeySpan::prefix(prefix).intersect(&rest);
     let spans = range.map_or(Vec::new(), |range| rights.readable_in(&range));
-    let mut scan = Scan::new(&context.app.hints, prefix, context.has("flat"), spans);
+    let mut scan = FolderScan::new(&context.app.hints, prefix, context.has("flat"), spans);
     scan.run(context.cluster()).await?;
     Ok(scan)
 }
@@ -53,11 +53,11 @@ async fn folder(context: &Context) -> Result<Markup, Problem> {
     let rights = context.rights().await?;
     let mut prefix = match context.has("prefix") {
         true => context.key("prefix")?,
-        false => home(&rights),
+        false => home_folder(&rights),
     };
     let mut found = scan(context, &rights, &prefix).await;
     // Most clusters have all keys below one slash, which would be a page with one link.
-    let is_only_slash = |scan: &Scan<'_>| scan.entries.iter().map(|e| &e.name[..]).eq([b"/"]);
+    let is_only_slash = |scan: &FolderScan<'_>| scan.entries.iter().map(|e| &e.name[..]).eq([b"/"]);
     if !context.has("prefix") && prefix.is_empty() && found.as_ref().is_ok_and(is_only_slash) {
         prefix = b"/".to_vec();
         found = scan(context, &rights, &prefix).await;
@@ -84,7 +84,7 @@ async fn folder(context: &Context) -> Result<Markup, Problem> {
             p.note { "You may read " (html::spans(&rights.readable, 5)) "." }
         }
         section.card {
-            (crumbs(context, &prefix))
+            (breadcrumbs(context, &prefix))
             @match &found {
                 Ok(scan) => (entries(context, &prefix, scan)),
                 Err(problem) => (note(&problem.0)),
@@ -94,11 +94,11 @@ async fn folder(context: &Context) -> Result<Markup, Problem> {
 }
 
 /// Links to the folders above a key or a prefix.
-pub(super) fn crumbs(context: &Context, key: &[u8]) -> Markup {
+pub(super) fn breadcrumbs(context: &Context, key: &[u8]) -> Markup {
     let start = &key[..key.len().min(MAX_LINK_KEY_BYTES)];
     let parts = folder_of(start).split_inclusive(|byte| *byte == b'/');
     let (mut links, mut length) = (Vec::new(), 0);
-    for part in parts.take(MAX_CRUMBS) {
+    for part in parts.take(MAX_BREADCRUMBS) {
         length += part.len();
         links.push(html! { a href=(context.folder_link(&key[..length])) { (shown(part)) } });
     }
@@ -111,7 +111,7 @@ pub(super) fn crumbs(context: &Context, key: &[u8]) -> Markup {
     }
 }
 
-fn entries(context: &Context, prefix: &[u8], scan: &Scan<'_>) -> Markup {
+fn entries(context: &Context, prefix: &[u8], scan: &FolderScan<'_>) -> Markup {
     let hidden = folder_of(prefix).len();
     let rows = html! { @for entry in &scan.entries { (row(context, entry, hidden)) } };
     let next = scan.next_start().map(|start| {
@@ -134,6 +134,7 @@ fn entries(context: &Context, prefix: &[u8], scan: &Scan<'_>) -> Markup {
     }
 }
 
+/// A row of the table. The first `hidden` bytes of the name are its folder, and are not shown.
 fn row(context: &Context, entry: &Entry, hidden: usize) -> Markup {
     // A key can have the name of its folder.
     let name = entry.name.get(hidden..).filter(|name| !name.is_empty());

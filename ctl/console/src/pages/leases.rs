@@ -64,6 +64,7 @@ async fn page(context: &Context) -> Result<Markup, Problem> {
     let mut ids: Vec<i64> = all.leases.iter().map(|lease| lease.id).collect();
     ids.retain(|id| Some(*id) > after);
     ids.sort_unstable();
+    // The last id of this page, if another page follows.
     let last = ids.get(PAGE_LEASES).map(|_| ids[PAGE_LEASES - 1]);
     ids.truncate(PAGE_LEASES);
     let leases: Vec<_> = stream::iter(ids)
@@ -81,7 +82,7 @@ async fn page(context: &Context) -> Result<Markup, Problem> {
                         td.number { (format::seconds(lease.granted_ttl as f64)) }
                         td.number { (format::seconds(lease.ttl as f64)) }
                         td {
-                            (html::bar_of_rest(lease.ttl as f64 / lease.granted_ttl.max(1) as f64))
+                            (html::remaining_bar(lease.ttl as f64 / lease.granted_ttl.max(1) as f64))
                         }
                     }
                     Err(status) => td colspan="3" { (Problem::from(status).0) },
@@ -109,6 +110,7 @@ pub(super) async fn show(context: Context) -> Response {
 
 async fn lease(context: &Context) -> Result<Markup, Problem> {
     let (id, rights) = (id_of(context)?, context.rights().await?);
+    // If the request with keys fails, still show the lease's times.
     let (lease, problem) = match time_to_live(context, id, true).await {
         Ok(lease) => (lease, None),
         Err(status) => (time_to_live(context, id, false).await?, Some(status)),

@@ -63,7 +63,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
     Router::new()
         .route(&format!("{base}/"), get(start))
         .nest(&base, pages)
-        .fallback(missing)
+        .fallback(not_found)
         .layer(middleware::from_fn_with_state(app.clone(), session::guard))
         .with_state(app)
 }
@@ -75,7 +75,7 @@ fn asset(kind: &'static str, content: &'static str) -> MethodRouter<Arc<App>> {
 /// Operators begin at the overview, auditors at the audit log, and other users at their keys.
 async fn start(context: Context) -> Redirect {
     if context.app.rights.last().is_none() {
-        // Without a quorum they do not come, and then the overview is the right page.
+        // Without a quorum the rights cannot be read, and then the overview is the right page.
         let _ = tokio::time::timeout(FIRST_PAGE_WAIT, context.rights()).await;
     }
     match context.app.rights.last() {
@@ -86,7 +86,7 @@ async fn start(context: Context) -> Redirect {
     }
 }
 
-async fn missing(context: Context) -> Response {
+async fn not_found(context: Context) -> Response {
     let sentence = "The console has no page at this address.";
     let page = context.page(Section::Overview, "Not found", Err(sentence.into()));
     (StatusCode::NOT_FOUND, page).into_response()

@@ -93,13 +93,13 @@ fn chart(
     history: &History,
     value: fn(&Point) -> Option<f64>,
     text: fn(f64) -> String,
-    without: &str,
+    empty_note: &str,
 ) -> Markup {
     let start = history.points.front().map(|point| point.at);
-    let place = |point: &Point| Some(((point.at - start?).as_secs_f64(), value(point)?));
-    let points: Vec<_> = history.points.iter().filter_map(place).collect();
+    let to_coordinates = |point: &Point| Some(((point.at - start?).as_secs_f64(), value(point)?));
+    let points: Vec<_> = history.points.iter().filter_map(to_coordinates).collect();
     let Some((seconds, _)) = points.last() else {
-        return tile(title, "–", &note(without));
+        return tile(title, "–", &note(empty_note));
     };
     let peak = text(points.iter().map(|point| point.1).fold(0.0, f64::max));
     let summary = format!(
@@ -113,19 +113,19 @@ fn chart(
 }
 
 fn writes(history: &History) -> Markup {
-    let without = "The chart begins with the second sample.";
+    let empty_note = "The chart begins with the second sample.";
     let value = |point: &Point| point.writes_per_second;
     chart(
         "Writes per second",
         history,
         value,
         format::rounded,
-        without,
+        empty_note,
     )
 }
 
 /// Why a tile has no value, if it comes from the metrics.
-fn without_metrics<'a>(sample: &'a Sample, otherwise: &'a str) -> &'a str {
+fn missing_value_note<'a>(sample: &'a Sample, otherwise: &'a str) -> &'a str {
     match sample.members.first().map(|member| &member.metrics) {
         Some(Err(problem)) if sample.metrics().next().is_none() => &problem.0,
         _ if is_tenant_view(sample) => "The cluster shows this only to the tenant default.",
@@ -139,23 +139,29 @@ fn is_tenant_view(sample: &Sample) -> bool {
 }
 
 fn latency(history: &History, sample: &Sample) -> Markup {
-    let (title, without) = match sample.has_request_times() {
+    let (title, empty_note) = match sample.has_request_times() {
         true => ("Request time, p99", "There was no request for keys yet."),
         false => (
             "Log sync time, p99",
             "There was no write yet. With --metrics=extensive, this shows request times.",
         ),
     };
-    let without = without_metrics(sample, without);
-    chart(title, history, |p| p.p99_seconds, format::seconds, without)
+    let empty_note = missing_value_note(sample, empty_note);
+    chart(
+        title,
+        history,
+        |p| p.p99_seconds,
+        format::seconds,
+        empty_note,
+    )
 }
 
 fn quota(history: &History, sample: &Sample) -> Markup {
     let Some(size) = sample.size_bytes() else {
-        return tile("Quota", "–", &note("No member tells the size of the data."));
+        return tile("Quota", "–", &note("No member reports its database size."));
     };
     let Some(quota) = sample.quota_bytes() else {
-        let sentence = "The server has no quota, or does not tell it.";
+        let sentence = "The server has no quota, or does not report it.";
         return tile("Quota", &format::bytes(size), &note(sentence));
     };
     let basis = history.growth().filter(|g| g.1 >= MIN_FORECAST_SECONDS);
@@ -184,7 +190,7 @@ fn members(history: &History, sample: &Sample) -> Markup {
         "Version",
     ];
     let rows = html! { @for one in &sample.members { (member(history, sample, one)) } };
-    let reason = without_metrics(sample, "");
+    let reason = missing_value_note(sample, "");
     html! {
         (table("Members", &headings, &rows))
         @if !reason.is_empty() { (note(&format!("Sync time and uptime are missing. {reason}"))) }
@@ -230,6 +236,7 @@ fn backup(sample: &Sample) -> Markup {
     let sentence = match sample.of_leader().is_some() {
         _ if sample.only_tenant().is_some() => "Only administrators of the platform see backups.",
         _ if sample.leader().is_none() => "Only a leader reports backups, and there is none.",
+        true if health::is_backup_pending(sample) => "The leader knows no complete backup yet.",
         true => "No continuous backup runs. The setting --backup-url starts one.",
         false => "This server does not report backups.",
     };
@@ -265,12 +272,12 @@ fn alarms(sample: &Sample) -> Markup {
     tile("Alarms", &figure, &note(sentence))
 }
 
-/// The usage of users or tenants, summed over the members.
+/// The usage of users or tenants, summed over the members. `kind` is "User" or "Tenant".
 fn busiest(sample: &Sample, rights: Option<&Rights>, kind: &str) -> Markup {
-    let answers = || sample.members.iter().filter_map(|m| m.top.as_ref());
-    let tops: Vec<&TopResponse> = answers().flatten().collect();
+    let responses = || sample.members.iter().filter_map(|m| m.top.as_ref());
+    let tops: Vec<&TopResponse> = responses().flatten().collect();
     if tops.is_empty() {
-        return match answers().next() {
+        return match responses().next() {
             Some(Err(problem)) => note(&problem.0),
             _ if rights.is_some_and(|rights| !rights.is_operator()) => {
                 note("Only administrators and holdfast:monitoring may see who uses the cluster.")

@@ -16,7 +16,7 @@ use crate::{
     rights::{
         AUDITOR_ROLE, DEFAULT_TENANT, MONITORING_ROLE, PLATFORM_ROLE, ROOT_ROLE, Rights, verbs,
     },
-    span::Span,
+    span::KeySpan,
 };
 
 /// Permissions in the list of roles, and on the page of one. The second is Holdfast's limit.
@@ -41,12 +41,12 @@ const BUILT_IN: [(&str, &str); 6] = [
     (PLATFORM_ROLE, "This role administers members and tenants."),
 ];
 
-const VERBS: [(&str, &str); 3] = [
+const ACCESS_TYPES: [(&str, &str); 3] = [
     ("READ", "read"),
     ("READWRITE", "read and write"),
     ("WRITE", "write"),
 ];
-const SHAPES: [(&str, &str); 3] = [
+const RANGE_KINDS: [(&str, &str); 3] = [
     ("prefix", "keys with the prefix"),
     ("key", "the key"),
     ("range", "keys from"),
@@ -56,14 +56,14 @@ pub(super) fn anchor(name: &str) -> Markup {
     html! { a href=(link("role", &[("name", &escape(name))])) { (shown(name)) } }
 }
 
-fn in_words(permission: &Permission) -> Markup {
+fn describe_permission(permission: &Permission) -> Markup {
     let verb = match verbs(permission) {
         (true, true) => "read and write ",
         (true, false) => "read ",
         (false, true) => "write ",
         (false, false) => "unknown access to ",
     };
-    html! { (verb) (html::span(&Span::from_wire(&permission.key, &permission.range_end))) }
+    html! { (verb) (html::span(&KeySpan::from_wire(&permission.key, &permission.range_end))) }
 }
 
 /// What a built-in role permits.
@@ -87,7 +87,7 @@ pub(super) fn summary(name: &str, granted: &[Permission]) -> Markup {
     html! {
         @if let Some(sentence) = built_in(name) { (sentence) } @else {
             @for permission in granted.iter().take(SUMMARY_PERMISSIONS) {
-                div { (in_words(permission)) }
+                div { (describe_permission(permission)) }
             }
             @if granted.len() > SUMMARY_PERMISSIONS {
                 "and " (granted.len() - SUMMARY_PERMISSIONS) " more"
@@ -118,7 +118,7 @@ async fn role(context: &Context) -> Result<Markup, Problem> {
             @let end = context.parameter(&permission.range_end);
             @let hidden = [("change", "revoke"), ("name", name), ("key", &key), ("end", &end)];
             tr {
-                td { (in_words(permission)) }
+                td { (describe_permission(permission)) }
                 td.number { @if is_admin {
                     (context.confirm(
                         "Revoke",
@@ -131,8 +131,8 @@ async fn role(context: &Context) -> Result<Markup, Problem> {
         }
     };
     let grant = html! { div.row {
-        (choice("Permit to", "verb", &VERBS, "READ"))
-        (choice("What", "shape", &SHAPES, "prefix"))
+        (choice("Permit to", "verb", &ACCESS_TYPES, "READ"))
+        (choice("What", "shape", &RANGE_KINDS, "prefix"))
         (field("Key or prefix", "key", ""))
         (field("To before (only for a range)", "end", ""))
         button { "Grant" }
@@ -169,7 +169,7 @@ fn permission(context: &Context) -> Result<Permission, Problem> {
         return Err("Give a key. For all keys, choose a range from \\x00 to \\x00.".into());
     }
     let (key, range_end) = match (context.text("shape"), end.is_empty()) {
-        ("prefix", true) => Span::prefix(&start).to_wire(),
+        ("prefix", true) => KeySpan::prefix(&start).to_wire(),
         ("key", true) => (start.into(), Bytes::new()),
         ("range", false) => (start.into(), end.into()),
         _ => return Err("A range needs an end, and a key or a prefix must have none.".into()),

@@ -6,6 +6,7 @@ use axum::response::Response;
 use holdfast_proto::admin::{
     Move, MovePhase, Tenant, TenantGetOwnRequest, TenantListRequest, TenantMode,
 };
+use holdfast_status::UsageGaps;
 use maud::{Markup, html};
 use tonic::{Code, Status};
 
@@ -13,7 +14,7 @@ use crate::{
     cluster::{Problem, read},
     format,
     html::{self, Section, card, choice, field, note, table},
-    names::{escape, shown},
+    names::{escape, message, shown},
     request::{Context, link},
     rights::{DEFAULT_TENANT, Rights},
 };
@@ -21,17 +22,18 @@ use crate::{
 const PAGE_TENANTS: usize = 100;
 /// With 44 KiB of CAs each, this many tenants still fit into one response.
 const TENANTS_PER_REQUEST: usize = 300;
-/// Holdfast's limit.
+/// The maximum number of tenants in a Holdfast cluster.
 const MAX_TENANTS: usize = 100_000;
-/// More than there are kinds of limits.
+/// Bounds the limits shown for a tenant. The server has fewer kinds of limits.
 const MAX_LIMITS: usize = 40;
 /// The name under which the server keeps the limits of tenants that have none of their own.
 const DEFAULT_LIMITS: &str = "default-limits";
 const NOT_PERMITTED: &str = "Only administrators and holdfast:monitoring may see tenants.";
-const ONE_MEMBER: &str =
-    "Connections and traffic are those of the member that answered, since its start.";
+const TRAFFIC_NOTE: &str = "Rates are of the last second, and totals since each member's start.";
+/// Stands for a value that no member reports, which must not look like zero.
+const UNKNOWN: &str = "unknown";
 
-const ORDERS: [(&str, &str); 9] = [
+const SORT_ORDERS: [(&str, &str); 9] = [
     ("name", "name"),
     ("state", "problems first"),
     ("keys", "most keys"),
@@ -44,17 +46,18 @@ const ORDERS: [(&str, &str); 9] = [
 ];
 
 /// The limits of tenants that have none of their own.
-struct Defaults {
-    /// Only the platform may read them.
+struct DefaultLimits {
+    /// The record of the default limits, which only the platform's users may read.
     record: Option<Tenant>,
+    /// The tenant of the console's user, and its quota according to the latest sample.
     own_tenant: String,
     own_quota: Option<f64>,
 }
 
-impl Defaults {
+impl DefaultLimits {
     async fn read(context: &Context, rights: &Rights) -> Self {
         let record = match is_platform(rights) {
-            true => named(context, DEFAULT_LIMITS.to_owned()).await.ok(),
+            true => get_tenant(context, DEFAULT_LIMITS.to_owned()).await.ok(),
             false => None,
         };
         let history = context.app.samples.history(Default::default()).await;
@@ -65,6 +68,7 @@ impl Defaults {
         }
     }
 
+    /// A tenant's own limits, and the defaults for the others. The tenant `default` inherits none.
     fn limits<'a>(&'a self, tenant: &'a Tenant) -> BTreeMap<&'a str, i64> {
         let inherited = self.record.iter().filter(|_| tenant.name != DEFAULT_TENANT);
         inherited
@@ -75,6 +79,13 @@ impl Defaults {
     }
 
     fn quota(&self, tenant: &Tenant) -> Option<f64> {
+        if let Some(cluster) = &tenant.cluster_usage {
+            return cluster
+                .quota_bytes
+                .filter(|bytes| *bytes > 0)
+                .map(|bytes| bytes as f64);
+        }
+        // Members of 0.1.0 do not report the quota in effect.
         let quota = self.limits(tenant).get("bytes").map(|bytes| *bytes as f64);
         let own = self.own_quota.filter(|_| tenant.name == self.own_tenant);
         quota.or(own).filter(|quota| *quota > 0.0)
@@ -85,7 +96,7 @@ fn is_platform(rights: &Rights) -> bool {
     rights.tenant().is_none_or(|name| name == DEFAULT_TENANT)
 }
 
-fn explain(status: Status) -> Problem {
+fn explain_error(status: Status) -> Problem {
     match status.code() {
         Code::Unimplemented => "Only Holdfast has tenants; this server has none.".into(),
         Code::PermissionDenied => NOT_PERMITTED.into(),
@@ -93,19 +104,20 @@ fn explain(status: Status) -> Problem {
     }
 }
 
-async fn named(context: &Context, name: String) -> Result<Tenant, Problem> {
+async fn get_tenant(context: &Context, name: String) -> Result<Tenant, Problem> {
     let request = TenantListRequest {
         name,
         limit: 1,
+        all_members: true,
         ..Default::default()
     };
     let list = read!(context.cluster(), tenants.tenant_list, request).await;
-    let found = list.map_err(explain)?.tenants.pop();
+    let found = list.map_err(explain_error)?.tenants.pop();
     found.ok_or_else(|| "There is no such tenant.".into())
 }
 
-/// The place of a tenant in one of [`ORDERS`]. The lowest comes first, and then names decide.
-fn rank(order: &str, tenant: &Tenant, defaults: &Defaults) -> i64 {
+/// A tenant's rank in one of [`SORT_ORDERS`]. The lowest comes first; names break ties.
+fn rank(order: &str, tenant: &Tenant, defaults: &DefaultLimits) -> i64 {
     let usage = tenant.usage.unwrap_or_default();
     let millionths = |quota: f64| (usage.bytes as f64 / quota * 1e6) as i64;
     let amount: i64 = match order {
@@ -117,7 +129,7 @@ fn rank(order: &str, tenant: &Tenant, defaults: &Defaults) -> i64 {
         "leases" => usage.leases,
         "users" => usage.users,
         "connections" => usage.connections,
-        "requests" => usage.requests,
+        "requests" => request_rate(tenant).map_or(usage.requests, |rate| rate as i64),
         _ => 0,
     };
     amount.saturating_neg()
@@ -125,24 +137,26 @@ fn rank(order: &str, tenant: &Tenant, defaults: &Defaults) -> i64 {
 
 /// One page of a search.
 #[derive(Default)]
-struct Found {
+struct SearchPage {
     /// By rank and name.
     page: BTreeMap<(i64, String), Tenant>,
     has_next_page: bool,
-    /// On all pages.
+    /// The number of matching tenants on all pages.
     matches: u64,
 }
 
 /// The server lists tenants only by name. So this reads all, and keeps those of one page.
-async fn search(context: &Context, defaults: &Defaults) -> Result<Found, Status> {
+async fn search(context: &Context, defaults: &DefaultLimits) -> Result<SearchPage, Status> {
     let filter = context.text("filter").trim().to_lowercase();
+    // The sort key of the last tenant on the previous page.
     let previous = (
         context.number("rank").unwrap_or(i64::MIN),
         context.name("after"),
     );
-    let mut found = Found::default();
+    let mut found = SearchPage::default();
     let mut request = TenantListRequest {
         limit: TENANTS_PER_REQUEST as i64,
+        all_members: true,
         ..Default::default()
     };
     for _ in 0..MAX_TENANTS.div_ceil(TENANTS_PER_REQUEST) {
@@ -153,12 +167,12 @@ async fn search(context: &Context, defaults: &Defaults) -> Result<Found, Status>
                 continue;
             }
             found.matches += 1;
-            let place = (
+            let sort_key = (
                 rank(context.text("order"), &tenant, defaults),
                 tenant.name.clone(),
             );
-            if place > previous {
-                found.page.insert(place, tenant);
+            if sort_key > previous {
+                found.page.insert(sort_key, tenant);
             }
             if found.page.len() > PAGE_TENANTS {
                 found.page.pop_last();
@@ -182,13 +196,13 @@ async fn tenants(context: &Context) -> Result<Markup, Problem> {
     if !rights.is_operator() {
         return Err(NOT_PERMITTED.into());
     }
-    let defaults = Defaults::read(context, &rights).await;
+    let defaults = DefaultLimits::read(context, &rights).await;
     if !is_platform(&rights) {
-        let request = TenantGetOwnRequest {};
+        let request = TenantGetOwnRequest { all_members: true };
         let own = read!(context.cluster(), tenants.tenant_get_own, request).await?;
         return Ok(details(&own.tenant.unwrap_or_default(), &defaults));
     }
-    let found = search(context, &defaults).await.map_err(explain)?;
+    let found = search(context, &defaults).await.map_err(explain_error)?;
     let (filter, order) = (context.text("filter"), context.text("order"));
     let last = found.page.keys().next_back();
     let next = last.filter(|_| found.has_next_page).map(|(rank, name)| {
@@ -211,7 +225,8 @@ async fn tenants(context: &Context) -> Result<Markup, Problem> {
         "#Leases",
         "#Users",
         "#Connections",
-        "#Requests",
+        "#Requests/s",
+        "Last backup",
         "Limits",
     ];
     let rows = html! { @for tenant in found.page.values() { (row(tenant, &defaults)) } };
@@ -219,12 +234,13 @@ async fn tenants(context: &Context) -> Result<Markup, Problem> {
         h1 { "Tenants" }
         form.row action="tenants" role="search" {
             (field("Tenants whose name contains", "filter", filter))
-            (choice("Sort by", "order", &ORDERS, order))
+            (choice("Sort by", "order", &SORT_ORDERS, order))
             button { "Search" }
         }
         section.card {
             @if !found.page.is_empty() { (table("Tenants", &headings, &rows)) }
-            p.note { "Tenants found: " (format::number(found.matches)) ". " (ONE_MEMBER) }
+            p.note { "Tenants found: " (format::number(found.matches)) "." }
+            (gap_notes(found.page.values()))
             @if let Some(next) = &next {
                 p.pager { a.button rel="next" href=(next) { "Next page" } }
             }
@@ -240,6 +256,7 @@ fn phase_name(phase: MovePhase) -> String {
     name.trim_start_matches("MOVE_PHASE_").to_lowercase()
 }
 
+/// Tags for a tenant's mode, for the phase of its move, and for its first problems.
 fn state(tenant: &Tenant) -> Markup {
     use MovePhase::{Aborting, Copying, Following, Moved, Receiving};
     let phase = tenant.last_move.as_ref().map(Move::phase);
@@ -262,8 +279,36 @@ fn state(tenant: &Tenant) -> Markup {
     }
 }
 
-fn data(tenant: &Tenant, defaults: &Defaults) -> Markup {
-    let bytes = tenant.usage.unwrap_or_default().bytes as f64;
+fn request_rate(tenant: &Tenant) -> Option<u64> {
+    Some(tenant.cluster_usage.as_ref()?.requests_per_second)
+}
+
+fn count(value: Option<impl Into<i128>>) -> String {
+    value.map_or(UNKNOWN.to_owned(), format::number)
+}
+
+fn last_backup(tenant: &Tenant) -> String {
+    match tenant
+        .cluster_usage
+        .as_ref()
+        .map_or(0, |cluster| cluster.last_backup_at_unix)
+    {
+        0 => "none known".to_owned(),
+        at => format!(
+            "{} ago",
+            format::seconds((format::now() - at as f64).max(1.0))
+        ),
+    }
+}
+
+fn gap_notes<'a>(tenants: impl IntoIterator<Item = &'a Tenant>) -> Markup {
+    html! { @for text in &UsageGaps::of(tenants).notes { (note(&message(text))) } }
+}
+
+fn data(tenant: &Tenant, defaults: &DefaultLimits) -> Markup {
+    let Some(bytes) = tenant.usage.map(|usage| usage.bytes as f64) else {
+        return html! { (UNKNOWN) };
+    };
     html! {
         (format::bytes(bytes))
         @if let Some(quota) = defaults.quota(tenant) {
@@ -273,7 +318,7 @@ fn data(tenant: &Tenant, defaults: &Defaults) -> Markup {
 }
 
 /// The limits other than the quota.
-fn limits(tenant: &Tenant, defaults: &Defaults) -> Markup {
+fn limits(tenant: &Tenant, defaults: &DefaultLimits) -> Markup {
     let mut limits = defaults.limits(tenant);
     limits.remove("bytes");
     html! {
@@ -282,39 +327,41 @@ fn limits(tenant: &Tenant, defaults: &Defaults) -> Markup {
     }
 }
 
-fn row(tenant: &Tenant, defaults: &Defaults) -> Markup {
-    let usage = tenant.usage.unwrap_or_default();
+fn row(tenant: &Tenant, defaults: &DefaultLimits) -> Markup {
+    let usage = tenant.usage;
     let page = link("tenant", &[("name", &escape(&tenant.name))]);
     html! {
         tr {
             th scope="row" { a href=(page) { (shown(&tenant.name)) } }
             td { (state(tenant)) }
-            td.number { (format::number(usage.keys)) }
+            td.number { (count(usage.map(|usage| usage.keys))) }
             td { (data(tenant, defaults)) }
-            @for count in [usage.leases, usage.users, usage.connections, usage.requests] {
-                td.number { (format::number(count)) }
-            }
+            td.number { (count(usage.map(|usage| usage.leases))) }
+            td.number { (count(usage.map(|usage| usage.users))) }
+            td.number { (count(usage.map(|usage| usage.connections))) }
+            td.number { (count(request_rate(tenant))) }
+            td { (last_backup(tenant)) }
             td { (limits(tenant, defaults)) }
         }
     }
 }
 
 pub(super) async fn show(context: Context) -> Response {
-    let content = one(&context).await;
+    let content = tenant_page(&context).await;
     context.page(Section::Tenants, "Tenant", content)
 }
 
-async fn one(context: &Context) -> Result<Markup, Problem> {
+async fn tenant_page(context: &Context) -> Result<Markup, Problem> {
     let rights = context.rights().await?;
     if !rights.is_operator() || !is_platform(&rights) {
         return Err("Only operators of the platform may open a tenant by its name.".into());
     }
-    let tenant = named(context, context.name("name")).await?;
-    let defaults = Defaults::read(context, &rights).await;
+    let tenant = get_tenant(context, context.name("name")).await?;
+    let defaults = DefaultLimits::read(context, &rights).await;
     Ok(details(&tenant, &defaults))
 }
 
-fn details(tenant: &Tenant, defaults: &Defaults) -> Markup {
+fn details(tenant: &Tenant, defaults: &DefaultLimits) -> Markup {
     let times = [
         ("Created", tenant.created_at_unix),
         ("Data is removed", tenant.purged_at_unix),
@@ -344,6 +391,7 @@ fn details(tenant: &Tenant, defaults: &Defaults) -> Markup {
         dt { "Own client CAs" } dd { (tenant.client_ca_pem.matches("BEGIN CERTIFICATE").count()) }
         dt { "Platform's CA" } dd { @if accepts_platform_ca { "accepted" } @else { "refused" } }
         dt { "Limits" } dd { (limits(tenant, defaults)) }
+        dt { "Last backup" } dd { (last_backup(tenant)) }
     } };
     let usage = html! {
         @if let Some(usage) = &tenant.usage {
@@ -355,18 +403,42 @@ fn details(tenant: &Tenant, defaults: &Defaults) -> Markup {
                 dt { "Users" } dd { (format::number(usage.users)) }
                 dt { "Connections" } dd { (format::number(usage.connections)) }
                 dt { "Watch streams" } dd { (format::number(usage.watch_streams)) }
+                @if let Some(cluster) = &tenant.cluster_usage {
+                    dt { "Requests/s" } dd { (format::number(cluster.requests_per_second)) }
+                    dt { "Units/s" } dd { (format::number(cluster.units_per_second)) }
+                }
                 dt { "Requests" } dd { (format::number(usage.requests)) }
                 dt { "Request units" } dd { (format::number(usage.units)) }
                 dt { "Received" } dd { (format::bytes(usage.received_bytes as f64)) }
                 dt { "Sent" } dd { (format::bytes(usage.sent_bytes as f64)) }
             }
-            (note(ONE_MEMBER))
+            (note(TRAFFIC_NOTE))
         } @else {
-            (note("The member that answered has not loaded this tenant."))
+            (note("No member that responded has a sound and loaded copy of this tenant."))
         }
+        (gap_notes([tenant]))
     };
     html! {
         h1 { "Tenant " (shown(&tenant.name)) }
         div.columns { (card("Settings", &settings)) (card("Usage", &usage)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenant_without_a_sound_copy_does_not_look_empty() {
+        let defaults = DefaultLimits {
+            record: None,
+            own_tenant: String::new(),
+            own_quota: None,
+        };
+        let row = row(&Tenant::default(), &defaults).into_string();
+        assert!(
+            row.contains("<td>unknown</td>") && !row.contains(">0"),
+            "{row}"
+        );
     }
 }

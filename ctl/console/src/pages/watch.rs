@@ -11,6 +11,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use futures::{StreamExt, stream};
+use holdfast_client::{Retry, status_of_cancel_reason};
 use holdfast_proto::{
     etcdserverpb::{self as pb, watch_request::RequestUnion},
     mvccpb::{Event, event::EventType},
@@ -19,18 +20,18 @@ use maud::html;
 use serde_json::{Value, json};
 use tokio::{
     sync::OwnedSemaphorePermit,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, timeout_at},
 };
 use tonic::Streaming;
 
-use super::{key::heading, keys::crumbs};
+use super::{key::heading, keys::breadcrumbs};
 use crate::{
-    cluster::{Problem, is_stale, read},
+    cluster::Problem,
     format,
     html::{Section, table},
     names::{self, MAX_LINK_KEY_BYTES},
     request::{Context, link},
-    span::Span,
+    span::KeySpan,
     value,
 };
 
@@ -47,7 +48,7 @@ pub(super) async fn show(context: Context) -> Response {
         let source = link("events", &[(name, context.text(name))]);
         html! {
             @if name == "key" { (heading(&context, &key, "watch")) }
-            @else { (crumbs(&context, &key)) h1 { "Watch" } }
+            @else { (breadcrumbs(&context, &key)) h1 { "Watch" } }
             section.card #watch data-source=(source) {
                 div.title {
                     p #watch-state role="status" { "The watch needs JavaScript." }
@@ -68,7 +69,7 @@ pub(super) async fn show(context: Context) -> Response {
 struct Watch {
     context: Context,
     responses: Streaming<pb::WatchResponse>,
-    _slot: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 fn message(content: &Value) -> String {
@@ -91,11 +92,11 @@ pub(super) async fn events(context: Context) -> Response {
 }
 
 async fn open(context: Context) -> Result<(Watch, &'static str), Problem> {
-    let slot = (context.app.watches.clone().try_acquire_owned())
+    let permit = (context.app.watches.clone().try_acquire_owned())
         .map_err(|_| "Four watches are open already. Close one, and reload this page.")?;
     let range = match context.has("key") {
-        true => Span::key(&context.key("key")?),
-        false => Span::prefix(&context.key("prefix")?),
+        true => KeySpan::key(&context.key("key")?),
+        false => KeySpan::prefix(&context.key("prefix")?),
     };
     let mut spans = context.rights().await?.readable_in(&range);
     let state = match spans.len() {
@@ -104,28 +105,17 @@ async fn open(context: Context) -> Result<(Watch, &'static str), Problem> {
         _ => "Watching the first 100 of your ranges.",
     };
     spans.truncate(MAX_RANGES);
-    let cluster = context.cluster();
-    let token = cluster.token().await;
-    let mut responses = create(&context, &spans).await;
-    // A watch reports a refused token in its first response, and not as a status.
-    if responses
-        .as_ref()
-        .is_err_and(|status| is_stale(status.message()))
-    {
-        cluster.renew(token).await?;
-        responses = create(&context, &spans).await;
-    }
     let watch = Watch {
-        responses: responses?,
+        responses: create(&context, &spans).await?,
         context,
-        _slot: slot,
+        _permit: permit,
     };
     Ok((watch, state))
 }
 
 async fn create(
     context: &Context,
-    spans: &[Span],
+    spans: &[KeySpan],
 ) -> Result<Streaming<pb::WatchResponse>, tonic::Status> {
     let requests = spans.iter().map(|span| {
         let (key, range_end) = span.to_wire();
@@ -140,17 +130,23 @@ async fn create(
     });
     let requests = stream::iter(requests.collect::<Vec<_>>());
     let cluster = context.cluster();
-    // The server continues a watch after the last request.
-    let mut responses = read!(cluster, watch.watch, requests).await?;
-    match timeout(cluster.settings.request_timeout, responses.message()).await {
-        Ok(Ok(Some(first))) if first.canceled => Err(tonic::Status::aborted(first.cancel_reason)),
-        Ok(Ok(Some(_))) => Ok(responses),
-        Ok(Err(status)) => Err(status),
-        _ => Err(tonic::Status::unavailable("the watch was not confirmed")),
-    }
+    let confirmed = cluster.call(Retry::Safe, requests, |link, requests| {
+        Box::pin(async move {
+            // The server continues a watch after the last request.
+            let mut responses = link.watch().watch(requests).await?;
+            // A watch reports a rejected token in its first response, and not as a status.
+            match responses.get_mut().message().await? {
+                Some(first) if first.canceled => Err(status_of_cancel_reason(&first.cancel_reason)),
+                Some(_) => Ok(responses),
+                None => Err(tonic::Status::unavailable("the watch was not confirmed")),
+            }
+        })
+    });
+    confirmed.await
 }
 
-/// Waits for events, and returns the message with those of one interval.
+/// The watch is `None` once it has ended. Waits for events, and returns the message with those of
+/// one interval.
 async fn next(watch: Option<Watch>) -> Option<(String, Option<Watch>)> {
     let mut watch = watch?;
     let (mut rows, mut count) = (VecDeque::new(), 0);
@@ -195,6 +191,7 @@ fn cancellation(response: &pb::WatchResponse) -> Problem {
 fn row(context: &Context, event: &Event) -> Option<Value> {
     let changed = event.kv.as_ref()?;
     let is_deleted = event.r#type == i32::from(EventType::Delete);
+    // The link of a deletion leads to the last revision at which the key existed.
     let revision = changed.mod_revision.saturating_sub(is_deleted.into());
     // Long keys get no link here: a flood of them would displace those of open pages.
     let link = (changed.key.len() <= MAX_LINK_KEY_BYTES).then(|| {

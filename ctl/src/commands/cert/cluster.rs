@@ -6,7 +6,7 @@ use holdfast_certs::{BACKUP_KEY_FILE, ClusterCa, ENCRYPTION_KEY_FILE, LeafReques
 
 use super::{
     failed,
-    files::{Plan, ca_dir, day, open_ca, out_dir, out_flag},
+    files::{FilePlan, ca_dir, day, open_ca, out_dir, out_flag},
 };
 use crate::{
     Failure,
@@ -24,11 +24,11 @@ const QUICK_START_DIR: &str = "holdfast-keys";
 
 pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure> {
     let (out, validity) = (out_dir(&args.out)?, args.validity);
-    let mut plan = Plan::new(false);
+    let mut plan = FilePlan::new(false);
     let mut create = |kind: &str| {
         let (ca, own) =
             ClusterCa::create(&format!("Holdfast {kind} CA"), validity).map_err(failed)?;
-        plan.pair(out, &format!("{kind}-ca"), &own);
+        plan.add_pair(out, &format!("{kind}-ca"), &own);
         Ok::<_, Failure>((ca, day(own.not_after)))
     };
     create("server")?;
@@ -36,14 +36,14 @@ pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure
     let (clients, end) = create("client")?;
     let request = client("root", args.root_validity);
     let root = clients.issue(&request).map_err(failed)?;
-    plan.pair(out, "client-root", &root);
+    plan.add_pair(out, "client-root", &root);
     for name in [BACKUP_KEY_FILE, ENCRYPTION_KEY_FILE] {
-        plan.key_file(out, name, &new_key_line().map_err(failed)?);
+        plan.add_key_file(out, name, &new_key_line().map_err(failed)?);
     }
     plan.write("a CA is never replaced: give another directory with --out")?;
 
     let (dir, root_end, flag) = (out.display(), day(root.not_after), out_flag(&args.out));
-    let said = format!(
+    let message = format!(
         "Wrote to {dir}:\n  \
          server-ca, client-ca, peer-ca (.crt, .key)  the CAs, until {end}\n  \
          client-root (.crt, .key)                    the user root, until {root_end}\n  \
@@ -52,7 +52,7 @@ pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure
          Keep the keys secret: they give full access. Next, with your names and hosts:\n  \
          holdfastctl cert create-server{flag} n1=HOST1 n2=HOST2 n3=HOST3\n"
     );
-    plan.report(style, &said)
+    plan.report(style, &message)
 }
 
 pub(super) fn create_client(args: &CreateClientArgs, style: Style) -> Result<(), Failure> {
@@ -62,20 +62,20 @@ pub(super) fn create_client(args: &CreateClientArgs, style: Style) -> Result<(),
         None => (ca_dir(&args.issue)?, "client-ca", "server-ca.crt"),
     };
     let ca = open_ca(dir, client_ca)?;
-    let mut plan = Plan::new(args.issue.renew);
-    let mut said = format!("Wrote to {}:\n", out.display());
+    let mut plan = FilePlan::new(args.issue.renew);
+    let mut message = format!("Wrote to {}:\n", out.display());
     for user in &users {
         let request = client(user, args.issue.validity);
         let issued = ca.issue(&request).map_err(failed)?;
         let (name, end) = (file_stem(user), day(issued.not_after));
-        plan.pair(out, &name, &issued);
-        said.push_str(&format!("  {name}.crt, {name}.key, until {end}\n"));
+        plan.add_pair(out, &name, &issued);
+        message.push_str(&format!("  {name}.crt, {name}.key, until {end}\n"));
     }
     plan.write(RENEW_ADVICE)?;
     if let Some(user) = users.first() {
-        said.push_str(&next_step(args, user, &dir.join(server_ca)));
+        message.push_str(&next_step(args, user, &dir.join(server_ca)));
     }
-    plan.report(style, &said)
+    plan.report(style, &message)
 }
 
 /// Without a client CA, finds the one CA that the quick start and `dev-cluster` use for both sides.
@@ -102,12 +102,12 @@ fn next_step(args: &CreateClientArgs, user: &str, ca: &Path) -> String {
 }
 
 /// The requested users. An empty name stands for a certificate without a user.
-fn users(args: &CreateClientArgs) -> Result<Vec<String>, Failure> {
+pub(super) fn users(args: &CreateClientArgs) -> Result<Vec<String>, Failure> {
     let mut users = args.users.clone();
     users.extend(args.user.clone());
-    let is_unfit =
+    let is_invalid =
         |user: &&String| user.is_empty() || user.contains('/') || user.contains(char::is_control);
-    if let Some(user) = users.iter().find(is_unfit) {
+    if let Some(user) = users.iter().find(is_invalid) {
         return bad_arguments(format!(
             "the user {} cannot be part of a file name: it is empty, or has a slash or a control \
              character",

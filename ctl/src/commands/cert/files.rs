@@ -113,43 +113,43 @@ struct PlannedFile {
 }
 
 /// The files of one command. Nothing is written before all of them are known and permitted.
-pub(super) struct Plan {
+pub(super) struct FilePlan {
     may_replace: bool,
     files: Vec<PlannedFile>,
 }
 
-impl Plan {
-    pub(super) fn new(may_replace: bool) -> Plan {
-        Plan {
+impl FilePlan {
+    pub(super) fn new(may_replace: bool) -> FilePlan {
+        FilePlan {
             may_replace,
             files: Vec::new(),
         }
     }
 
     /// Adds `<name>.key` and `<name>.crt`.
-    pub(super) fn pair(&mut self, dir: &Path, name: &str, issued: &Issued) {
+    pub(super) fn add_pair(&mut self, dir: &Path, name: &str, issued: &Issued) {
         let key = format!("{name}.key");
         self.add(dir, &key, &issued.key_pem, Access::Owner);
-        self.public(dir, &format!("{name}.crt"), &issued.cert_pem);
+        self.add_public(dir, &format!("{name}.crt"), &issued.cert_pem);
     }
 
     /// Adds a file that is no secret.
-    pub(super) fn public(&mut self, dir: &Path, name: &str, text: &str) {
+    pub(super) fn add_public(&mut self, dir: &Path, name: &str, text: &str) {
         self.add(dir, name, text, Access::Everyone);
     }
 
     /// Adds a file of settings if it does not exist, since the user may have edited it. Returns
     /// whether it was added.
-    pub(super) fn settings(&mut self, dir: &Path, name: &str, text: &str) -> bool {
+    pub(super) fn add_settings(&mut self, dir: &Path, name: &str, text: &str) -> bool {
         let is_new = fs::symlink_metadata(dir.join(name)).is_err();
         if is_new {
-            self.public(dir, name, text);
+            self.add_public(dir, name, text);
         }
         is_new
     }
 
-    /// Adds a key file unless `dir` has it, because existing data or backups may need that.
-    pub(super) fn key_file(&mut self, dir: &Path, name: &str, text: &str) {
+    /// Adds a key file unless `dir` has one, because existing data or backups may need the old key.
+    pub(super) fn add_key_file(&mut self, dir: &Path, name: &str, text: &str) {
         if fs::symlink_metadata(dir.join(name)).is_err() {
             self.add(dir, name, text, Access::Owner);
         }
@@ -176,7 +176,8 @@ impl Plan {
         }
         let mut created = Vec::new();
         let outcome = write_all(&new, &old, &mut created);
-        // The newest first, because a directory is removed with the first file that it got.
+        // Dropping `files` removes them. The newest go first, because a new directory is removed
+        // together with its first file, and must be empty then.
         while let Some(files) = created.pop() {
             if outcome.is_ok() {
                 files.keep();
@@ -185,10 +186,10 @@ impl Plan {
         outcome
     }
 
-    /// Prints `said`, or with `-w json` the files.
-    pub(super) fn report(&self, style: Style, said: &str) -> Result<(), Failure> {
+    /// Prints `message`, or with `-w json` the files.
+    pub(super) fn report(&self, style: Style, message: &str) -> Result<(), Failure> {
         if style.format != Format::Json {
-            return output::write_stdout(said.as_bytes());
+            return output::write_stdout(message.as_bytes());
         }
         let path = |file: &PlannedFile| file.dir.join(&file.name).display().to_string();
         let files: Vec<String> = self.files.iter().map(path).collect();

@@ -14,7 +14,7 @@ use holdfast_certs::{
 use super::{
     cluster::RENEW_ADVICE,
     failed,
-    files::{Plan, ca_dir, ca_pem, day, open_ca, out_dir, out_flag, read_keys},
+    files::{FilePlan, ca_dir, ca_pem, day, open_ca, out_dir, out_flag, read_keys},
 };
 use crate::{
     Failure, cli::MemberCertArgs, commands::bad_arguments, go_syntax::quote, output::Style, shell,
@@ -29,8 +29,8 @@ const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The default of `cert create-ca`.
 const FLEET_CA_VALIDITY: Duration = Duration::from_secs(87_600 * 3_600);
-const SETTINGS: &str = "holdfast.env";
-const WIDTH: usize = 80;
+const SETTINGS_FILE: &str = "holdfast.env";
+const LINE_WIDTH: usize = 80;
 
 struct Member {
     name: String,
@@ -44,7 +44,7 @@ impl Member {
         hosts.find(|host| !host.starts_with('*'))
     }
 
-    /// Whether only this machine can reach it, so that it runs in its folder.
+    /// Whether the member has only loopback hosts. It then runs directly in its folder.
     fn is_local(&self) -> bool {
         let is_loopback = |host: &String| match host.parse::<IpAddr>() {
             Ok(address) => address.is_loopback(),
@@ -57,19 +57,19 @@ impl Member {
 pub(super) fn create_server(args: &MemberCertArgs, style: Style) -> Result<(), Failure> {
     let (out, ca_dir) = (out_dir(&args.issue.out)?, ca_dir(&args.issue)?);
     let members = members(args, "server")?;
-    let mut plan = Plan::new(args.issue.renew);
+    let mut plan = FilePlan::new(args.issue.renew);
     let end = add_certificates(args, &members, "server", "client-ca", &mut plan)?;
     let has_variables = root_variables(&members, ca_dir)
-        .is_some_and(|variables| plan.settings(out, "root.env", &variables));
+        .is_some_and(|variables| plan.add_settings(out, "root.env", &variables));
     plan.write(RENEW_ADVICE)?;
 
-    let mut said = wrote(out, &members);
-    said.push_str(&format!(
+    let mut message = written_folders_text(out, &members);
+    message.push_str(&format!(
         "  server.crt (until {end}), server.key, server-ca.crt, client-ca.crt\n"
     ));
     if has_variables {
         let file = out.join("root.env");
-        said.push_str(&format!("Wrote root's variables to {}.\n", file.display()));
+        message.push_str(&format!("Wrote root's variables to {}.\n", file.display()));
     }
     let lacks_peer = |member: &Member| !out.join(&member.name).join("peer.crt").exists();
     if members.iter().any(lacks_peer) {
@@ -87,14 +87,15 @@ pub(super) fn create_server(args: &MemberCertArgs, style: Style) -> Result<(), F
             "  holdfastctl cert create-peer{}",
             out_flag(&args.issue.out)
         );
-        said.push_str(&format!("Next:\n{}", wrapped(start, words, " \\")));
+        message.push_str(&format!("Next:\n{}", wrap_words(start, words, " \\")));
     } else {
-        said.push_str(COPY_AGAIN);
+        message.push_str(RENEWAL_NEXT_STEP);
     }
-    plan.report(style, &said)
+    plan.report(style, &message)
 }
 
-const COPY_AGAIN: &str = "Next, copy the files to the members. They load them without a restart.\n";
+const RENEWAL_NEXT_STEP: &str =
+    "Next, copy the files to the members. They load them without a restart.\n";
 
 pub(super) fn create_peer(
     args: &MemberCertArgs,
@@ -103,10 +104,11 @@ pub(super) fn create_peer(
 ) -> Result<(), Failure> {
     let (out, install_dir) = (out_dir(&args.issue.out)?, checked_install_dir(install_dir)?);
     let members = members(args, "peer")?;
-    let mut plan = Plan::new(args.issue.renew);
+    let mut plan = FilePlan::new(args.issue.renew);
     let end = add_certificates(args, &members, "peer", "", &mut plan)?;
     let joins = has_other_members(out, &members);
     let ca_dir = ca_dir(&args.issue)?;
+    // `first_new` is the first member that gets a settings file. The printed steps use its name.
     let (mut first_new, keys) = (None, read_keys(ca_dir, BACKUP_KEY_FILE)?);
     // Members need not share their root key, so CAs of other tools can do without one.
     let root_keys = match read_keys(ca_dir, ENCRYPTION_KEY_FILE)? {
@@ -119,45 +121,45 @@ pub(super) fn create_peer(
         let founders = (!joins).then_some(members.as_slice());
         let mut key_setting = format!("HOLDFAST_ENCRYPTION_KEY={root_key_file}\n");
         if let Some(keys) = &keys {
-            plan.key_file(&dir, BACKUP_KEY_FILE, keys);
+            plan.add_key_file(&dir, BACKUP_KEY_FILE, keys);
             key_setting.push_str(&format!(
                 "HOLDFAST_BACKUP_KEY_FILE={install_dir}/{BACKUP_KEY_FILE}\n"
             ));
         }
         if let Some(text) = settings(member, &dir, install_dir, founders)
-            && plan.settings(&dir, SETTINGS, &(key_setting + &text))
+            && plan.add_settings(&dir, SETTINGS_FILE, &(key_setting + &text))
         {
             // Only with new settings: an existing member has data under its own key.
-            plan.key_file(&dir, ENCRYPTION_KEY_FILE, &root_keys);
+            plan.add_key_file(&dir, ENCRYPTION_KEY_FILE, &root_keys);
             first_new = first_new.or(Some(member));
         }
     }
     plan.write(RENEW_ADVICE)?;
 
-    let mut said = wrote(out, &members);
-    said.push_str(&format!("  peer.crt (until {end}), peer.key, peer-ca.crt"));
+    let mut message = written_folders_text(out, &members);
+    message.push_str(&format!("  peer.crt (until {end}), peer.key, peer-ca.crt"));
     match first_new {
         Some(member) => {
-            said.extend(keys.map(|_| format!(", {BACKUP_KEY_FILE}")));
-            said.push_str(&format!(
-                ", {SETTINGS}\n  {ENCRYPTION_KEY_FILE}\n\
+            message.extend(keys.map(|_| format!(", {BACKUP_KEY_FILE}")));
+            message.push_str(&format!(
+                ", {SETTINGS_FILE}\n  {ENCRYPTION_KEY_FILE}\n\
                  A member encrypts its data with {root_key_file}.\n\
                  That key protects the data only if you keep the two on different disks.\n"
             ));
-            said.push_str(&next_steps(member, out, install_dir, joins));
+            message.push_str(&next_steps(member, out, install_dir, joins));
         }
-        None if args.issue.renew => said.push_str(&format!(
-            "\n{SETTINGS} is not changed. Edit it if a host is new.\n{COPY_AGAIN}"
+        None if args.issue.renew => message.push_str(&format!(
+            "\n{SETTINGS_FILE} is not changed. Edit it if a host is new.\n{RENEWAL_NEXT_STEP}"
         )),
-        None => said.push_str("\nNext, copy each folder to its member.\n"),
+        None => message.push_str("\nNext, copy each folder to its member.\n"),
     }
-    plan.report(style, &said)
+    plan.report(style, &message)
 }
 
 pub(super) fn create_fleet(args: &MemberCertArgs, style: Style) -> Result<(), Failure> {
     let (issue, clusters) = (&args.issue, members(args, "fleet")?);
     let (out, ca_dir) = (out_dir(&issue.out)?, ca_dir(issue)?);
-    let (mut plan, mut said) = (Plan::new(issue.renew), String::new());
+    let (mut plan, mut message) = (FilePlan::new(issue.renew), String::new());
     let ca_file = ca_dir.join("fleet-ca.crt");
     let (ca, trusted) = if ca_file.exists() {
         (open_ca(ca_dir, "fleet-ca")?, ca_pem(ca_dir, "fleet-ca")?)
@@ -169,8 +171,8 @@ pub(super) fn create_fleet(args: &MemberCertArgs, style: Style) -> Result<(), Fa
     } else {
         let (ca, own) =
             ClusterCa::create("Holdfast fleet CA", FLEET_CA_VALIDITY).map_err(failed)?;
-        plan.pair(ca_dir, "fleet-ca", &own);
-        said = format!(
+        plan.add_pair(ca_dir, "fleet-ca", &own);
+        message = format!(
             "Created the CA {}. Keep its key secret.\n",
             ca_file.display()
         );
@@ -185,17 +187,17 @@ pub(super) fn create_fleet(args: &MemberCertArgs, style: Style) -> Result<(), Fa
             ..LeafRequest::server(cluster.hosts.clone())
         };
         let (issued, dir) = (ca.issue(&request).map_err(failed)?, out.join(&cluster.name));
-        plan.pair(&dir, "fleet", &issued);
-        plan.public(&dir, "fleet-ca.crt", &trusted);
+        plan.add_pair(&dir, "fleet", &issued);
+        plan.add_public(&dir, "fleet-ca.crt", &trusted);
         end = day(issued.not_after);
     }
     plan.write(RENEW_ADVICE)?;
-    said.push_str(&wrote(out, &clusters));
-    said.push_str(&format!(
+    message.push_str(&written_folders_text(out, &clusters));
+    message.push_str(&format!(
         "  fleet.crt (until {end}), fleet.key, fleet-ca.crt\n\
          Next, copy each folder to all members of its cluster.\n"
     ));
-    plan.report(style, &said)
+    plan.report(style, &message)
 }
 
 /// Adds `<kind>.crt`, its key, its CA and `other_ca` for each member. Returns their last day.
@@ -204,14 +206,14 @@ fn add_certificates(
     members: &[Member],
     kind: &str,
     other_ca: &str,
-    plan: &mut Plan,
+    plan: &mut FilePlan,
 ) -> Result<String, Failure> {
-    let (out, ca_dir, own_ca) = (
+    let (out, ca_dir, ca_file_name) = (
         out_dir(&args.issue.out)?,
         ca_dir(&args.issue)?,
         format!("{kind}-ca"),
     );
-    let ca = open_ca(ca_dir, &own_ca)?;
+    let ca = open_ca(ca_dir, &ca_file_name)?;
     let is_peer = kind == "peer";
     let mut end = String::new();
     for member in members {
@@ -228,10 +230,10 @@ fn add_certificates(
             ..LeafRequest::server(hosts)
         };
         let (issued, dir) = (ca.issue(&request).map_err(failed)?, out.join(&member.name));
-        plan.pair(&dir, kind, &issued);
-        for name in [own_ca.as_str(), other_ca] {
+        plan.add_pair(&dir, kind, &issued);
+        for name in [ca_file_name.as_str(), other_ca] {
             if !name.is_empty() {
-                plan.public(&dir, &format!("{name}.crt"), &ca_pem(ca_dir, name)?);
+                plan.add_public(&dir, &format!("{name}.crt"), &ca_pem(ca_dir, name)?);
             }
         }
         end = day(issued.not_after);
@@ -239,6 +241,7 @@ fn add_certificates(
     Ok(end)
 }
 
+/// Parses the arguments `NAME=HOSTS`. A name alone keeps the hosts of its existing `<kind>.crt`.
 fn members(args: &MemberCertArgs, kind: &str) -> Result<Vec<Member>, Failure> {
     let mut members: Vec<Member> = Vec::new();
     for argument in &args.members {
@@ -359,7 +362,7 @@ fn listen_url(host: &str, port: u16) -> String {
     }
 }
 
-/// The host that clients use: that of the members if the server certificate has it.
+/// The host that clients use: `peer_host`, if the server certificate covers it.
 fn client_host(dir: &Path, peer_host: &str) -> String {
     let hosts = hosts_in(&dir.join("server.crt")).unwrap_or_default();
     let own = hosts.iter().find(|host| !host.starts_with('*'));
@@ -413,7 +416,7 @@ fn settings(
     ))
 }
 
-/// The variables with which a shell is root; `None` if an endpoint is unknown.
+/// The variables with which a shell connects as root; `None` if an endpoint is unknown.
 fn root_variables(members: &[Member], ca_dir: &Path) -> Option<String> {
     let endpoint = |member: &Member| Some(url(member.host()?, CLIENT_PORT));
     let endpoints: Vec<String> = members.iter().map(endpoint).collect::<Option<_>>()?;
@@ -431,12 +434,12 @@ fn root_variables(members: &[Member], ca_dir: &Path) -> Option<String> {
     ))
 }
 
-fn wrote(out: &Path, members: &[Member]) -> String {
+fn written_folders_text(out: &Path, members: &[Member]) -> String {
     let folders = members.iter().zip(1..).map(|(member, number)| {
         let end = if number == members.len() { ':' } else { ',' };
         format!("{}{end}", out.join(&member.name).display())
     });
-    wrapped("Wrote to".to_owned(), folders, "")
+    wrap_words("Wrote to".to_owned(), folders, "")
 }
 
 fn next_steps(member: &Member, out: &Path, install_dir: &str, joins: bool) -> String {
@@ -448,31 +451,31 @@ fn next_steps(member: &Member, out: &Path, install_dir: &str, joins: bool) -> St
         steps.push_str(&format!(
             "There are other members, so {name} joins their cluster. Add it first:\n  \
              holdfastctl member add {name} --peer-urls {} |\n    \
-             grep ^ETCD_ >> {folder}/{SETTINGS}\n",
+             grep ^ETCD_ >> {folder}/{SETTINGS_FILE}\n",
             url(host, PEER_PORT)
         ));
     }
     if install_dir.starts_with('/') {
         steps.push_str(&format!(
             "Next, copy each folder's files to {install_dir} on its machine, and run there:\n  \
-             cp {install_dir}/{SETTINGS} /etc/default/holdfast\n  \
+             cp {install_dir}/{SETTINGS_FILE} /etc/default/holdfast\n  \
              chown -R holdfast: {install_dir}\n  \
              systemctl enable --now --no-block holdfast\n"
         ));
     } else {
         steps.push_str(&format!(
             "Next, start each member in its folder:\n  \
-             (cd {folder} && set -a && . ./{SETTINGS} && holdfast --data-dir data)\n"
+             (cd {folder} && set -a && . ./{SETTINGS_FILE} && holdfast --data-dir data)\n"
         ));
     }
     steps + &format!("Then, here:\n  . {variables} && holdfastctl endpoint health\n")
 }
 
 /// Appends words to `start`, in lines that fit a terminal and end with `continuation`.
-fn wrapped(start: String, words: impl Iterator<Item = String>, continuation: &str) -> String {
+fn wrap_words(start: String, words: impl Iterator<Item = String>, continuation: &str) -> String {
     let (mut text, mut line) = (String::new(), start);
     for word in words {
-        if line.len() + 1 + word.len() + continuation.len() > WIDTH {
+        if line.len() + 1 + word.len() + continuation.len() > LINE_WIDTH {
             text.push_str(&format!("{line}{continuation}\n"));
             "   ".clone_into(&mut line);
         }

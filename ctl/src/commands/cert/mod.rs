@@ -1,16 +1,28 @@
-//! The commands of `cert`. They work on files and need no server.
+//! The commands of `cert`.
 
 mod cluster;
 mod files;
+mod list;
 mod members;
+mod revoke;
 mod show;
 mod tenant;
 
 use holdfast_certs::IssueError;
 
-use crate::{Exit, Failure, cli::CertCommand, output::Style};
+use super::Context;
+use crate::{
+    Exit, Failure,
+    cli::{CertCommand, Globals},
+    output::Style,
+};
 
-pub(super) fn run(command: &CertCommand, style: Style) -> Result<(), Failure> {
+pub(super) async fn run<'a>(
+    command: &CertCommand,
+    globals: &Globals,
+    style: Style,
+    context: impl FnOnce() -> Result<Context<'a>, Failure>,
+) -> Result<(), Failure> {
     match command {
         CertCommand::CreateCa(args) => match &args.tenant {
             Some(name) => tenant::create_ca(name, args, style),
@@ -18,13 +30,20 @@ pub(super) fn run(command: &CertCommand, style: Style) -> Result<(), Failure> {
         },
         CertCommand::CreateClient(args) => match &args.tenant {
             Some(name) => tenant::create_client(name, args, style),
-            None => cluster::create_client(args, style),
+            None => match tenant::tenant_of_caller(globals, &args.issue) {
+                Some((name, dir)) => tenant::create_clients_of_caller(&name, dir, args, style),
+                None => cluster::create_client(args, style),
+            },
         },
         CertCommand::CreateServer(args) => members::create_server(args, style),
         CertCommand::CreatePeer { args, install_dir } => {
             members::create_peer(args, install_dir, style)
         }
         CertCommand::CreateFleet(args) => members::create_fleet(args, style),
+        CertCommand::List { name } => list::run(&context()?, name.clone()).await,
+        CertCommand::Revoke(args) => revoke::revoke(&context()?, args).await,
+        CertCommand::Unrevoke(args) => revoke::unrevoke(&context()?, args).await,
+        CertCommand::ListRevoked => revoke::list(&context()?).await,
         CertCommand::Show { files } => show::run(files, style),
     }
 }

@@ -44,7 +44,7 @@ fn as_json(file: &Path, summary: &CertificateSummary) -> Value {
         "hosts": summary.hosts,
         "uris": summary.uris,
         "usage": usage(summary),
-        "identifies": identifies(summary),
+        "identifies": identity_text(summary),
         "issuer": summary.issuer,
         "serial": summary.serial_hex,
         "not_before": utc(summary.not_before),
@@ -58,7 +58,7 @@ fn as_text(file: &Path, summary: &CertificateSummary, now: SystemTime) -> String
         ("Subject", summary.subject.clone()),
         ("Names", names.cloned().collect::<Vec<_>>().join(", ")),
         ("Usage", usage(summary).to_owned()),
-        ("Identifies", identifies(summary)),
+        ("Identifies", identity_text(summary)),
         ("Issuer", summary.issuer.clone()),
         ("Serial", summary.serial_hex.clone()),
         ("Validity", validity(summary, now)),
@@ -91,7 +91,7 @@ fn usage(summary: &CertificateSummary) -> &'static str {
     }
 }
 
-fn identifies(summary: &CertificateSummary) -> String {
+fn identity_text(summary: &CertificateSummary) -> String {
     if summary.is_ca {
         let tenant = summary.subject_tenant.as_ref();
         return tenant.map_or(String::new(), |name| {
@@ -120,16 +120,19 @@ fn identifies(summary: &CertificateSummary) -> String {
 fn validity(summary: &CertificateSummary, now: SystemTime) -> String {
     let (start, end) = (utc(summary.not_before), utc(summary.not_after));
     if let Ok(wait) = summary.not_before.duration_since(now) {
-        return format!("NOT YET VALID: from {start} (in {}) to {end}", span(wait));
+        return format!(
+            "NOT YET VALID: from {start} (in {}) to {end}",
+            duration_text(wait)
+        );
     }
     match summary.not_after.duration_since(now) {
-        Ok(left) => format!("ends in {}, on {end}", span(left)),
-        Err(past) => format!("EXPIRED {} ago, on {end}", span(past.duration())),
+        Ok(left) => format!("ends in {}, on {end}", duration_text(left)),
+        Err(past) => format!("EXPIRED {} ago, on {end}", duration_text(past.duration())),
     }
 }
 
 /// A duration in the largest unit of which it has at least two, rounded.
-fn span(duration: Duration) -> String {
+fn duration_text(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let units = [
         (365 * 86_400, "years"),

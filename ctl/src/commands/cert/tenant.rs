@@ -2,19 +2,23 @@
 
 use std::{path::Path, time::SystemTime};
 
-use holdfast_certs::{ClientCa, IssueError, Issued, utc};
+use holdfast_certs::{CertificateSummary, ClientCa, IssueError, Issued, utc};
 
-use super::{cluster::file_stem, failed, files::Plan};
+use super::{
+    cluster::{file_stem, users},
+    failed,
+    files::FilePlan,
+};
 use crate::{
     Exit, Failure,
-    cli::{CreateCaArgs, CreateClientArgs},
+    cli::{CreateCaArgs, CreateClientArgs, Globals, IssueArgs},
     commands::{
         bad_arguments,
         tenant_files::{CA_CERT, CA_KEY, ROOT_CERT, ROOT_KEY},
     },
     go_syntax::quote,
     new_files::{Access, NewFiles},
-    output::{self, Answer, ClientCertificate, Style},
+    output::{self, ClientCertificate, CommandOutput, Style},
 };
 
 pub(super) fn create_ca(tenant: &str, args: &CreateCaArgs, style: Style) -> Result<(), Failure> {
@@ -65,20 +69,90 @@ pub(super) fn create_client(
         "" => Path::new(out),
         dir => Path::new(dir),
     };
-    let ca = own_ca(ca_dir, tenant)?;
-    let issued = match args.no_user {
-        true => ca.issue_without_user(args.issue.validity),
-        false => ca.issue(user, args.issue.validity),
+    issue(
+        &open_tenant_ca(ca_dir, tenant)?,
+        &[user.to_owned()],
+        Path::new(out),
+        &args.issue,
+        style,
+    )
+}
+
+/// The tenant of the caller's own certificate, and the directory in which its CA is expected.
+/// `None` if the certificate names no tenant, or if the flags choose a CA of the platform.
+pub(super) fn tenant_of_caller<'a>(
+    globals: &'a Globals,
+    args: &'a IssueArgs,
+) -> Option<(String, &'a Path)> {
+    let first_in = |file: &Path| CertificateSummary::read(file).ok()?.into_iter().next();
+    let cert_file = Path::new(globals.tls.cert.as_ref()?);
+    let own = first_in(cert_file)?;
+    let tenant = own
+        .issuer_tenant
+        .or_else(|| own.user.ok()??.tenant)
+        .filter(|name| name != "default")?;
+    let ca_in = |dir: &Path| first_in(&dir.join(CA_CERT)).or_else(|| first_in(&dir.join("ca.crt")));
+    // A directory that the flags name counts only if its CA is a tenant's. Without such a flag, the
+    // CA is expected beside the caller's certificate.
+    let chosen = match args.ca_dir.as_str() {
+        "" => args
+            .out
+            .as_deref()
+            .map(Path::new)
+            .filter(|out| ca_in(out).is_some()),
+        dir => Some(Path::new(dir)),
     };
-    let issued = issued.map_err(failed)?;
+    match chosen {
+        Some(dir) => ca_in(dir)?.subject_tenant.map(|_| (tenant, dir)),
+        None => Some((
+            tenant,
+            cert_file
+                .parent()
+                .filter(|dir| *dir != Path::new(""))
+                .unwrap_or(Path::new(".")),
+        )),
+    }
+}
 
-    let name = file_stem(user);
-    let (cert, key) = (format!("{name}.crt"), format!("{name}.key"));
-    let mut plan = Plan::new(args.issue.renew);
-    plan.pair(Path::new(out), &name, &issued);
+/// Issues certificates with the CA of the caller's tenant. Otherwise a tenant's root would get
+/// certificates for `default` from a CA in the working directory.
+pub(super) fn create_clients_of_caller(
+    tenant: &str,
+    ca_dir: &Path,
+    args: &CreateClientArgs,
+    style: Style,
+) -> Result<(), Failure> {
+    let ca = open_tenant_ca(ca_dir, tenant).map_err(|failure| {
+        let tenant = quote(tenant.as_bytes());
+        failure.with_advice(format!(
+            "Your certificate is of tenant {tenant}. Name the CA that is to sign with --ca-dir.\n"
+        ))
+    })?;
+    let out = args.issue.out.as_deref().map_or(ca_dir, Path::new);
+    issue(&ca, &users(args)?, out, &args.issue, style)
+}
+
+/// Writes a certificate for each user. An empty name stands for a certificate without a user.
+fn issue(
+    ca: &ClientCa,
+    users: &[String],
+    out: &Path,
+    args: &IssueArgs,
+    style: Style,
+) -> Result<(), Failure> {
+    let (mut plan, mut all) = (FilePlan::new(args.renew), Vec::new());
+    for user in users {
+        let issued = match user.as_str() {
+            "" => ca.issue_without_user(args.validity),
+            user => ca.issue(user, args.validity),
+        };
+        let (name, issued) = (file_stem(user), issued.map_err(failed)?);
+        plan.add_pair(out, &name, &issued);
+        all.push((user, issued, format!("{name}.crt"), format!("{name}.key")));
+    }
     plan.write("use another directory, or move the file away")?;
-
-    show(style, Path::new(out), user, &issued, [&cert, &key])
+    all.iter()
+        .try_for_each(|(user, issued, cert, key)| show(style, out, user, issued, [cert, key]))
 }
 
 fn show(
@@ -90,19 +164,19 @@ fn show(
 ) -> Result<(), Failure> {
     let path = |name: &str| dir.join(name).display().to_string();
     let since_1970 = issued.not_after.duration_since(SystemTime::UNIX_EPOCH);
-    let answer = ClientCertificate {
+    let certificate = ClientCertificate {
         user: user.to_owned(),
         cert_file: path(cert),
         key_file: path(key),
         serial: issued.serial_hex.clone(),
         expires_at_unix: since_1970.map_or(0, |since| since.as_secs()),
     };
-    output::show(style, Answer::ClientCertificate(&answer))
+    output::show(style, CommandOutput::ClientCertificate(&certificate))
 }
 
 /// Opens the client CA in `dir`, which must be that of the tenant: any other CA's certificates
 /// would identify a user of another tenant, or nobody.
-fn own_ca(dir: &Path, tenant: &str) -> Result<ClientCa, Failure> {
+fn open_tenant_ca(dir: &Path, tenant: &str) -> Result<ClientCa, Failure> {
     let cert_file = dir.join(CA_CERT);
     let ca = ClientCa::read(&cert_file, &dir.join(CA_KEY)).map_err(|error| match error {
         IssueError::CaExpired { path, not_after } => Failure::new(

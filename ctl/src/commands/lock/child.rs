@@ -1,4 +1,8 @@
 //! Runs the command of `lock`, and ends it when the lock is lost.
+//!
+//! A command that outlived its lock would run at the same time as the next holder. So the command
+//! starts only after the watchdog (`watchdog.rs`) is *armed*, which means that the watchdog has the
+//! command's process id and the expiry of the lease.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -33,22 +37,22 @@ const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The processes that get the signals for the command.
 #[derive(Clone, Copy)]
-pub(super) struct Target {
+pub(super) struct SignalTarget {
     pid: Pid,
     is_group: bool,
 }
 
-impl Target {
+impl SignalTarget {
     /// As for kill(2), a negative number is a group.
     pub(super) fn number(self) -> i32 {
         let pid = self.pid.as_raw_nonzero().get();
         if self.is_group { -pid } else { pid }
     }
 
-    pub(super) fn from_number(number: i32) -> Option<Target> {
+    pub(super) fn from_number(number: i32) -> Option<SignalTarget> {
         // For kill(2), -1 means all processes.
         let pid = Pid::from_raw(number.checked_abs().filter(|pid| *pid > 1)?)?;
-        Some(Target {
+        Some(SignalTarget {
             pid,
             is_group: number < 0,
         })
@@ -69,7 +73,8 @@ impl Target {
     }
 }
 
-/// In a container, there may be no process that collects orphans that have ended.
+/// Whether all processes of a group have ended, but were not reaped. In a container, there may be
+/// no process that collects orphans that have ended.
 fn has_only_zombies(group: Pid) -> bool {
     let group = group.as_raw_nonzero().to_string();
     let is_zombie = |entry: fs::DirEntry| {
@@ -99,6 +104,7 @@ pub(super) async fn run(
     let expiry = session.expiry();
     let first = *expiry.borrow();
     watchdog.arm(target, first).await.map_err(failed)?;
+    // The watchdog is armed, so this byte lets the command start.
     if let Some(mut pipe) = child.stdin.take() {
         pipe.write_all(b"\n").await.map_err(failed)?;
     }
@@ -128,14 +134,14 @@ pub(super) async fn run(
             return outcome(status);
         }
         Err(failure) => {
-            end(&mut child, target, session.grace())
+            terminate(&mut child, target, session.grace())
                 .await
                 .map_err(failed)?;
             failure
         }
     };
     watchdog.stop().await;
-    Err(failure.wrapped(|text| format!("{text}: the lock is lost, so the command was ended")))
+    Err(failure.map_text(|text| format!("{text}: the lock is lost, so the command was ended")))
 }
 
 /// Starts the process of the command, which waits in [`start_when_armed`].
@@ -143,7 +149,7 @@ fn spawn(
     command: &[OsString],
     session: &Session<'_>,
     revision: i64,
-) -> io::Result<(Child, Target)> {
+) -> io::Result<(Child, SignalTarget)> {
     // In a process group of its own, signals also reach the command's children. But it could then
     // not ask for a password at the terminal.
     let is_group = !io::stdin().is_terminal();
@@ -161,10 +167,11 @@ fn spawn(
     let child = starter.spawn()?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
     let pid = pid.ok_or_else(|| io::Error::other("it has no process id"))?;
-    Ok((child, Target { pid, is_group }))
+    Ok((child, SignalTarget { pid, is_group }))
 }
 
-/// Becomes the command, once a byte says that the watchdog knows it. Returns only on failure.
+/// Waits for the byte that says that the watchdog is armed, and then replaces this process with the
+/// command. Returns only on failure.
 pub(crate) fn start_when_armed(arguments: &[Vec<u8>]) -> Failure {
     let error = match io::stdin()
         .read_exact(&mut [0])
@@ -183,7 +190,11 @@ pub(crate) fn start_when_armed(arguments: &[Vec<u8>]) -> Failure {
 
 /// Waits for the command. After a signal, this also waits for its group, because a shell ends at
 /// once while its children still work.
-async fn wait(child: &mut Child, target: Target, is_signaled: bool) -> io::Result<ExitStatus> {
+async fn wait(
+    child: &mut Child,
+    target: SignalTarget,
+    is_signaled: bool,
+) -> io::Result<ExitStatus> {
     let status = child.wait().await?;
     while (is_signaled || status.signal().is_some()) && target.has_running_group() {
         sleep(GROUP_POLL_INTERVAL).await;
@@ -191,7 +202,11 @@ async fn wait(child: &mut Child, target: Target, is_signaled: bool) -> io::Resul
     Ok(status)
 }
 
-async fn end(child: &mut Child, target: Target, grace: Duration) -> io::Result<ExitStatus> {
+async fn terminate(
+    child: &mut Child,
+    target: SignalTarget,
+    grace: Duration,
+) -> io::Result<ExitStatus> {
     target.send(Signal::TERM);
     if timeout(grace, wait(child, target, true)).await.is_err() {
         target.send(Signal::KILL);
@@ -206,5 +221,8 @@ fn outcome(status: ExitStatus) -> Result<(), Failure> {
         (Some(code), _) => (code, format!("exit status {code}")),
         (None, signal) => (255, format!("signal: {}", signal.unwrap_or_default())),
     };
-    Err(Failure::of_child(code.try_into().unwrap_or(u8::MAX), text))
+    Err(Failure::from_child(
+        code.try_into().unwrap_or(u8::MAX),
+        text,
+    ))
 }

@@ -20,13 +20,13 @@ use crate::{
     Exit, Failure,
     cli::{ElectArgs, LockArgs},
     failover::Failover,
-    output::Answer,
+    output::CommandOutput,
     signals::Signals,
 };
 
 pub(super) async fn lock(context: &Context<'_>, args: &LockArgs) -> Result<(), Failure> {
     let name = args.name.as_bytes();
-    compete(context, args.ttl, name, b"", &args.command, "").await
+    campaign(context, args.ttl, name, b"", &args.command, "").await
 }
 
 pub(super) async fn elect(context: &Context<'_>, args: &ElectArgs) -> Result<(), Failure> {
@@ -41,15 +41,16 @@ pub(super) async fn elect(context: &Context<'_>, args: &ElectArgs) -> Result<(),
             }
         }
         (Some(proposal), false) => {
-            compete(context, args.ttl, name, proposal.as_bytes(), &[], "elect: ").await
+            campaign(context, args.ttl, name, proposal.as_bytes(), &[], "elect: ").await
         }
         (None, false) => bad_arguments("no proposal argument but -l not set"),
         (Some(_), true) => bad_arguments("proposal given but -l is set"),
     }
 }
 
-/// Waits for the first place, keeps it until the command ends or a signal arrives, and leaves.
-async fn compete(
+/// Waits until this client's key is the oldest, holds the lock until the command ends or a signal
+/// arrives, and releases it.
+async fn campaign(
     context: &Context<'_>,
     ttl: i64,
     name: &[u8],
@@ -61,7 +62,7 @@ async fn compete(
         return bad_arguments("--ttl must be at least 1");
     }
     let connection = Failover::connect(&context.client).await?;
-    // After the connection, so that Ctrl-C still ends a password prompt.
+    // Signals are caught only after connecting, so that Ctrl-C still ends a password prompt.
     let mut signals = Signals::new()?;
     let session = Session::grant(connection, name, ttl, error_prefix).await?;
     let outcome = hold(context, &session, value, command, &mut signals).await;
@@ -72,6 +73,7 @@ async fn compete(
     outcome.and(released)
 }
 
+/// Acquires the lock, and holds it until the command ends, or without one until a signal arrives.
 async fn hold(
     context: &Context<'_>,
     session: &Session<'_>,
@@ -90,13 +92,13 @@ async fn hold(
     let lost = async {
         tokio::select! {
             failure = expired => failure,
-            failure = session.key_deleted() => failure,
+            failure = session.wait_for_key_deletion() => failure,
         }
     };
     if !command.is_empty() {
         return Box::pin(child::run(command, session, revision, lost, signals)).await;
     }
-    context.show(Answer::Get(&own))?;
+    context.show(CommandOutput::Get(&own))?;
     tokio::select! {
         _ = signals.next() => Ok(()),
         failure = lost => Err(failure),
@@ -106,7 +108,7 @@ async fn hold(
 /// Prints each leader, and each new proposal of a leader.
 async fn observe(
     context: &Context<'_>,
-    mut connection: Failover<'_>,
+    mut connection: Failover,
     name: &[u8],
 ) -> Result<(), Failure> {
     let (key, range_end) = prefix_range(&[name, b"/"].concat());
@@ -128,13 +130,13 @@ async fn observe(
             }
             response => response?,
         };
-        let seen = match oldest.revision {
+        let read_revision = match oldest.revision {
             0 => response.header.unwrap_or_default().revision,
             revision => revision,
         };
         let leader = response.kvs.first().cloned();
         if leader.is_some() && leader != shown {
-            context.show(Answer::Get(&RangeResponse {
+            context.show(CommandOutput::Get(&RangeResponse {
                 more: false,
                 count: 0,
                 ..response
@@ -146,7 +148,7 @@ async fn observe(
         };
         shown = leader;
         // Reading at the revision of the change also finds a leader that has resigned since.
-        let changed = wait_for_change(&mut connection, range, seen).await?;
+        let changed = wait_for_change(&mut connection, range, read_revision).await?;
         oldest.revision = changed.unwrap_or(0);
     }
 }

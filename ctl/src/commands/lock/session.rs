@@ -1,4 +1,4 @@
-//! A lease with one key, which is a place in the queue of a lock or an election.
+//! A lease with one key, which is an entry in the queue of a lock or an election.
 
 use std::time::Duration;
 
@@ -24,14 +24,14 @@ use crate::{
     Exit, Failure,
     commands::kv::prefix_range,
     connect::Link,
-    failover::{AttemptError, Failover, RETRY_DELAY},
+    failover::{Failover, RETRY_DELAY},
 };
 
 /// etcd's longest TTL. It keeps a server's number from overflowing the clock.
 const MAX_TTL_SECONDS: i64 = 9_000_000_000;
 
 pub(super) struct Session<'a> {
-    connection: Failover<'a>,
+    connection: Failover,
     lease: i64,
     ttl: Duration,
     /// When the grant was sent. The server counts the TTL from a later moment.
@@ -44,7 +44,7 @@ pub(super) struct Session<'a> {
 
 impl<'a> Session<'a> {
     pub(super) async fn grant(
-        mut connection: Failover<'a>,
+        mut connection: Failover,
         name: &[u8],
         ttl: i64,
         error_prefix: &'a str,
@@ -99,8 +99,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Returns when the successful renewal was sent.
-    async fn renew(&self, connection: &mut Failover<'_>) -> Result<Instant, Failure> {
+    /// Renews the lease, and returns the time at which the successful request was sent.
+    async fn renew(&self, connection: &mut Failover) -> Result<Instant, Failure> {
         let id = self.lease;
         let renew = |link: Link| async move {
             let requests = stream::iter([LeaseKeepAliveRequest { id }]).chain(stream::pending());
@@ -114,9 +114,9 @@ impl<'a> Session<'a> {
             match timeout(self.ttl / 4, connection.attempt(renew)).await {
                 Ok(Ok(response)) if response.ttl > 0 => return Ok(sent_at),
                 Ok(Ok(_)) => return Err(self.expired()),
-                Ok(Err(AttemptError::Final(failure))) => return Err(failure),
+                Ok(Err(error)) if !error.outcome().is_temporary() => return Err(error.into()),
                 Ok(Err(_)) => sleep(RETRY_DELAY).await,
-                Err(_) => {}
+                Err(_) => connection.disconnect(),
             }
         }
     }
@@ -139,6 +139,7 @@ impl<'a> Session<'a> {
         loop {
             let response = read(&mut connection, &own_and_previous).await?;
             let revision = response.header.unwrap_or_default().revision;
+            // Only the next older key is watched. If the own key is missing, its lease has ended.
             let previous = match response.kvs.as_slice() {
                 [first] if first.key == self.key => {
                     return Ok(RangeResponse {
@@ -153,11 +154,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn enqueue(
-        &self,
-        connection: &mut Failover<'_>,
-        value: &[u8],
-    ) -> Result<KeyValue, Failure> {
+    async fn enqueue(&self, connection: &mut Failover, value: &[u8]) -> Result<KeyValue, Failure> {
         let put = PutRequest {
             key: self.key.clone(),
             value: Bytes::copy_from_slice(value),
@@ -188,7 +185,7 @@ impl<'a> Session<'a> {
     }
 
     /// Returns when the key is gone: its lease was revoked, or somebody has deleted it.
-    pub(super) async fn key_deleted(&self) -> Failure {
+    pub(super) async fn wait_for_key_deletion(&self) -> Failure {
         let mut connection = self.connection.clone();
         loop {
             let revision = match read(&mut connection, &self.own_key()).await {
@@ -238,7 +235,7 @@ fn seconds(ttl: i64) -> Duration {
 }
 
 pub(super) async fn read(
-    connection: &mut Failover<'_>,
+    connection: &mut Failover,
     request: &RangeRequest,
 ) -> Result<RangeResponse, Failure> {
     let send = |link: Link| {
@@ -251,7 +248,7 @@ pub(super) async fn read(
 /// Waits for the first change in a range after `revision`, and returns its revision. Returns `None`
 /// if the watch has ended; the caller then reads again.
 pub(super) async fn wait_for_change(
-    connection: &mut Failover<'_>,
+    connection: &mut Failover,
     (key, range_end): (Bytes, Bytes),
     revision: i64,
 ) -> Result<Option<i64>, Failure> {

@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::child::Target;
+use super::child::SignalTarget;
 use crate::{Exit, Failure, signals::Signals};
 
 /// The first argument that makes this program call [`run`].
@@ -41,7 +41,7 @@ impl Watchdog {
     }
 
     /// Tells the watchdog when to kill the target.
-    pub(super) async fn arm(&mut self, target: Target, expiry: Instant) -> io::Result<()> {
+    pub(super) async fn arm(&mut self, target: SignalTarget, expiry: Instant) -> io::Result<()> {
         // In this order, a pause between the two clocks makes the deadline earlier, not later.
         let deadline = monotonic_time() + expiry.duration_since(Instant::now());
         let line = format!("{} {}\n", target.number(), deadline.as_millis());
@@ -50,7 +50,11 @@ impl Watchdog {
     }
 
     /// Reports each new expiry. Returns only if the watchdog has ended.
-    pub(super) async fn report(&mut self, target: Target, mut expiry: watch::Receiver<Instant>) {
+    pub(super) async fn report(
+        &mut self,
+        target: SignalTarget,
+        mut expiry: watch::Receiver<Instant>,
+    ) {
         while expiry.changed().await.is_ok() {
             let latest = *expiry.borrow_and_update();
             if self.arm(target, latest).await.is_err() {
@@ -59,7 +63,7 @@ impl Watchdog {
         }
     }
 
-    /// Ends the watchdog, and spares what the command has left running.
+    /// Stops the watchdog without killing the processes that the command has left running.
     pub(super) async fn stop(mut self) {
         // An error means that it has ended. The pipe is closed only after the signal.
         let _ = self.0.kill().await;
@@ -101,8 +105,8 @@ pub(crate) fn run() -> Result<(), Failure> {
         })
 }
 
-fn parse(line: &str) -> Option<(Target, Duration)> {
+fn parse(line: &str) -> Option<(SignalTarget, Duration)> {
     let (target, deadline) = line.split_once(' ')?;
     let deadline = Duration::from_millis(deadline.parse().ok()?);
-    Some((Target::from_number(target.parse().ok()?)?, deadline))
+    Some((SignalTarget::from_number(target.parse().ok()?)?, deadline))
 }

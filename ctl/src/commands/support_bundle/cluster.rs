@@ -1,4 +1,4 @@
-//! What the members tell over gRPC and on their HTTP pages.
+//! Collects the members' gRPC responses and HTTP pages.
 
 use std::collections::BTreeSet;
 
@@ -8,22 +8,22 @@ use holdfast_proto::etcdserverpb::{
 };
 use tonic::{Response, Status};
 
-use super::{Part, file_name, http::Pages, redact::Redactor};
+use super::{BundleFile, file_name, http::HttpClient, redact::Redactor};
 use crate::{
     Failure,
     cli::{Globals, SupportBundleArgs},
-    connect::{Client, Link, LinkError},
+    connect::{Client, Link},
     failure::status_text,
-    output::{self, Answer, EndpointAnswer, Format, Style},
+    output::{self, CommandOutput, EndpointResponse, Format, Style},
 };
 
 /// A cluster has at most this many members.
 const MAX_MEMBERS: usize = 64;
 
-/// What one endpoint has told.
+/// The files collected from one endpoint.
 #[derive(Default)]
-struct Collected {
-    parts: Vec<Part>,
+struct EndpointFiles {
+    parts: Vec<BundleFile>,
     members: MemberListResponse,
     token: Option<String>,
 }
@@ -32,34 +32,47 @@ pub(super) async fn collect(
     globals: &Globals,
     args: &SupportBundleArgs,
     redactor: &mut Redactor,
-) -> Vec<Part> {
-    let pages = Pages::new(globals);
+) -> Vec<BundleFile> {
+    let http_client = HttpClient::new(globals);
     let mut parts = match Client::new(globals) {
-        Ok(client) => members(&client, &pages, redactor).await,
+        Ok(client) => members(&client, &http_client, redactor).await,
         Err(failure) => vec![("members".to_owned(), Err(failure.to_string()))],
     };
     let urls = args.metrics_urls.iter();
     for (url, number) in urls.filter(|url| !url.is_empty()).zip(1..) {
         let name = format!("metrics/{}.txt", label(url, number));
-        parts.push((name, pages.get(url, "/metrics", None).await));
+        parts.push((name, http_client.get(url, "/metrics", None).await));
     }
     parts
 }
 
 /// Asks the given endpoints, and then the members that are not among them.
-async fn members(client: &Client<'_>, pages: &Pages, redactor: &mut Redactor) -> Vec<Part> {
+async fn members(
+    client: &Client<'_>,
+    http_client: &HttpClient,
+    redactor: &mut Redactor,
+) -> Vec<BundleFile> {
     let globals = client.globals();
     let mut collected = Vec::new();
     // One after the other, so that a wrong password is tried only once.
     for (endpoint, number) in globals.endpoints.iter().zip(1..) {
         match client.link(endpoint).await {
-            Err(error @ LinkError::Refused(_)) => {
+            Err(error) if !error.outcome().is_temporary() => {
                 let reason = Failure::from(error).to_string();
                 return vec![("members".to_owned(), Err(reason))];
             }
             link => {
                 let link = link.map_err(Failure::from);
-                collected.push(Box::pin(ask(client, pages, link, endpoint, number)).await);
+                collected.push(
+                    Box::pin(collect_endpoint(
+                        client,
+                        http_client,
+                        link,
+                        endpoint,
+                        number,
+                    ))
+                    .await,
+                );
             }
         }
     }
@@ -67,7 +80,7 @@ async fn members(client: &Client<'_>, pages: &Pages, redactor: &mut Redactor) ->
     let numbered = others.iter().zip(collected.len() + 1..);
     let asked = numbered.map(|(url, number)| async move {
         let link = client.link(url).await.map_err(Failure::from);
-        Box::pin(ask(client, pages, link, url, number)).await
+        Box::pin(collect_endpoint(client, http_client, link, url, number)).await
     });
     collected.extend(join_all(asked).await);
 
@@ -80,18 +93,19 @@ async fn members(client: &Client<'_>, pages: &Pages, redactor: &mut Redactor) ->
 }
 
 /// One client URL of each member that has not been asked: a safe one, if it has any.
-fn other_members(client: &Client<'_>, collected: &[Collected]) -> Vec<String> {
+fn other_members(client: &Client<'_>, collected: &[EndpointFiles]) -> Vec<String> {
+    let is_tls_default = client.globals().tls.is_default();
     let asked = &client.globals().endpoints;
     let headers = collected.iter().filter_map(|each| each.members.header);
-    let mut seen: BTreeSet<u64> = headers.map(|header| header.member_id).collect();
+    let mut seen_ids: BTreeSet<u64> = headers.map(|header| header.member_id).collect();
     let members = collected.iter().flat_map(|each| &each.members.members);
     members
-        .filter(|member| seen.insert(member.id))
+        .filter(|member| seen_ids.insert(member.id))
         .filter(|member| !member.client_ur_ls.iter().any(|url| asked.contains(url)))
         .filter_map(|member| {
             let urls = &member.client_ur_ls;
             urls.iter()
-                .find(|url| client.accepts(url))
+                .find(|url| client.check_url(url, is_tls_default).is_ok())
                 .or(urls.first())
                 .cloned()
         })
@@ -104,27 +118,27 @@ fn label(endpoint: &str, number: usize) -> String {
     format!("{number}-{}", file_name(address.unwrap_or_default()))
 }
 
-/// Each member is asked for everything, and without a quorum: in an outage, their views differ.
-async fn ask(
+/// Collects all files from one member, with requests that need no quorum. In an outage, the
+/// members' views differ.
+async fn collect_endpoint(
     client: &Client<'_>,
-    pages: &Pages,
+    http_client: &HttpClient,
     link: Result<Link, Failure>,
     endpoint: &str,
     number: usize,
-) -> Collected {
+) -> EndpointFiles {
     let folder = format!("members/{}", label(endpoint, number));
     let link = match link {
         Ok(link) => link,
         Err(failure) => {
-            return Collected {
+            return EndpointFiles {
                 parts: vec![(folder, Err(failure.to_string()))],
-                ..Collected::default()
+                ..EndpointFiles::default()
             };
         }
     };
-    let token = link.token();
-    let token = token.and_then(|token| token.to_str().ok().map(str::to_owned));
-    let page = |path| pages.get(endpoint, path, token.as_deref());
+    let token = client.token();
+    let page = |path| http_client.get(endpoint, path, token.clone());
     let (status, members, alarms, auth, version, health, metrics) = tokio::join!(
         send(client, &link, |link| async move {
             link.maintenance().status(StatusRequest {}).await
@@ -145,25 +159,34 @@ async fn ask(
     );
     let status = status.and_then(|response| {
         let endpoint = endpoint.to_owned();
-        json(Answer::Status(&[EndpointAnswer { endpoint, response }]))
+        json(CommandOutput::Status(&[EndpointResponse {
+            endpoint,
+            response,
+        }]))
     });
     let listed = members.clone().unwrap_or_default();
     let parts = [
         ("status.json", status),
         (
             "members.json",
-            members.and_then(|m| json(Answer::Members(&m))),
+            members.and_then(|m| json(CommandOutput::Members(&m))),
         ),
-        ("alarms.json", alarms.and_then(|a| json(Answer::Alarms(&a)))),
-        ("auth.json", auth.and_then(|a| json(Answer::AuthStatus(&a)))),
+        (
+            "alarms.json",
+            alarms.and_then(|a| json(CommandOutput::Alarms(&a))),
+        ),
+        (
+            "auth.json",
+            auth.and_then(|a| json(CommandOutput::AuthStatus(&a))),
+        ),
         ("version.json", version),
         ("health.json", health),
         ("metrics.txt", metrics),
     ];
-    Collected {
+    EndpointFiles {
         parts: (parts.map(|(name, text)| (format!("{folder}/{name}"), text))).into(),
         members: listed,
-        token,
+        token: token.and_then(|token| token.to_str().ok().map(str::to_owned)),
     }
 }
 
@@ -179,13 +202,13 @@ where
     sent.map_err(|status| status_text(&status))
 }
 
-fn json(answer: Answer<'_>) -> Result<String, String> {
+fn json(command_output: CommandOutput<'_>) -> Result<String, String> {
     let style = Style {
         format: Format::Json,
         hex: false,
         value_only: false,
         width: usize::MAX,
     };
-    let printed = output::render(style, answer).map_err(|failure| failure.to_string())?;
+    let printed = output::render(style, command_output).map_err(|failure| failure.to_string())?;
     Ok(String::from_utf8_lossy(&printed.out).into_owned())
 }

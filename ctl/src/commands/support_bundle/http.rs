@@ -1,35 +1,32 @@
 //! Reads the HTTP pages of a member.
 
-use std::{error::Error, time::Duration};
+use std::time::Duration;
 
-use holdfast_certs::{ClientTls, ClientTlsSettings, Target, TlsConnector};
-use holdfast_console::http_get;
+use holdfast_certs::{ClientTls, ClientTlsSettings, Target};
+use holdfast_client::{
+    BoxError, Token,
+    http::{self, Page},
+};
 use tokio::time::timeout;
 
 use super::MAX_FILE_BYTES;
 use crate::{cli::Globals, failure::DEADLINE};
 
-type AnyError = Box<dyn Error + Send + Sync>;
-
 /// An HTTP client with the user's certificate.
-pub(crate) struct Pages {
+pub(crate) struct HttpClient {
     tls: Result<ClientTls, String>,
     is_tls_default: bool,
     limit: Duration,
 }
 
-impl Pages {
-    pub(crate) fn new(globals: &Globals) -> Pages {
+impl HttpClient {
+    pub(crate) fn new(globals: &Globals) -> HttpClient {
         let files = &globals.tls;
         let settings = ClientTlsSettings {
-            ca_file: files.ca.as_ref().map(Into::into),
-            cert_file: files.cert.as_ref().map(Into::into),
-            key_file: files.key.as_ref().map(Into::into),
-            insecure_skip_verify: files.insecure_skip_verify,
             alpn: vec!["http/1.1".to_owned()],
-            ..ClientTlsSettings::default()
+            ..files.settings()
         };
-        Pages {
+        HttpClient {
             tls: ClientTls::load(&settings).map_err(|error| error.to_string()),
             is_tls_default: files.is_default(),
             limit: globals.dial_timeout + globals.command_timeout,
@@ -41,30 +38,26 @@ impl Pages {
         &self,
         endpoint: &str,
         path: &str,
-        token: Option<&str>,
+        token: Option<Token>,
     ) -> Result<String, String> {
-        match timeout(self.limit, self.request(endpoint, path, token)).await {
-            Ok(outcome) => outcome.map_err(|error| error.to_string()),
-            Err(_) => Err(DEADLINE.to_owned()),
-        }
+        let text = match self.fetch(endpoint, path, token).await {
+            // An unhealthy member gives its reason with this status.
+            Ok(page) if path == "/health" && page.status.is_server_error() => Ok(page.text),
+            page => page.and_then(Page::into_text),
+        };
+        text.map_err(|error| error.to_string())
     }
 
-    async fn request(
+    /// A page with any HTTP status.
+    pub(crate) async fn fetch(
         &self,
         endpoint: &str,
         path: &str,
-        token: Option<&str>,
-    ) -> Result<String, AnyError> {
+        token: Option<Token>,
+    ) -> Result<Page, BoxError> {
         let target = Target::parse(endpoint, self.is_tls_default)?;
         let tls = target.is_tls().then(|| self.tls.clone()).transpose()?;
-        let stream = TlsConnector::new(tls).connect(&target).await?;
-        let token = token.map(str::as_bytes);
-        let (status, text) = http_get(stream, &target, path, token, MAX_FILE_BYTES).await?;
-        // An unhealthy member gives its reason with this status.
-        let is_diagnosis = path == "/health" && status.is_server_error();
-        match status.is_success() || is_diagnosis {
-            true => Ok(text),
-            false => Err(format!("HTTP {status}: {text}").into()),
-        }
+        let page = http::get(tls, &target, path, token, MAX_FILE_BYTES);
+        timeout(self.limit, page).await.map_err(|_| DEADLINE)?
     }
 }

@@ -1,4 +1,4 @@
-//! What this machine has: versions, the settings of its servers, and their logs.
+//! Collects from this machine: versions, the settings of its servers, and their logs.
 
 use std::{
     fs::{self, File},
@@ -12,8 +12,8 @@ use rustix::fs::{Mode, OFlags};
 use tokio::{io::AsyncReadExt, process::Command, time::timeout};
 
 use super::{
-    MAX_FILE_BYTES, Part, file_name,
-    process::{self, Owner},
+    BundleFile, MAX_FILE_BYTES, file_name,
+    process::{self, ProcessOwner},
     redact::Redactor,
 };
 use crate::{cli::SupportBundleArgs, server_program};
@@ -41,24 +41,26 @@ pub(super) async fn versions(args: &SupportBundleArgs) -> String {
 
 /// How a server is started.
 #[derive(Default)]
-struct Start {
+struct ServerLaunch {
     /// The name of the program, which selects the profile.
     program_name: Option<String>,
     arguments: Vec<String>,
     variables: Vec<(String, String)>,
     directory: Option<PathBuf>,
-    owner: Option<Owner>,
+    owner: Option<ProcessOwner>,
 }
 
 /// The output of `--print-config` for the named files or process, or else for each running server.
-pub(super) async fn settings(args: &SupportBundleArgs, redactor: &mut Redactor) -> Vec<Part> {
+pub(super) async fn settings(args: &SupportBundleArgs, redactor: &mut Redactor) -> Vec<BundleFile> {
     let own = std::env::vars_os();
-    own.for_each(|(name, value)| redactor.learn(&name.to_string_lossy(), &value.to_string_lossy()));
+    own.for_each(|(name, value)| {
+        redactor.add_if_secret(&name.to_string_lossy(), &value.to_string_lossy())
+    });
     let mut parts = Vec::new();
     for (name, start) in starts(args) {
         let text = match start {
             Ok(start) => {
-                learn_secrets(&start, redactor);
+                collect_secrets(&start, redactor);
                 print_config(args, &start).await
             }
             Err(reason) => Err(reason),
@@ -68,7 +70,9 @@ pub(super) async fn settings(args: &SupportBundleArgs, redactor: &mut Redactor) 
     parts
 }
 
-fn starts(args: &SupportBundleArgs) -> Vec<(String, Result<Start, String>)> {
+/// The servers whose settings are collected, each with the name of its file in the archive. If no
+/// running server can be used, this falls back to the systemd unit's environment file.
+fn starts(args: &SupportBundleArgs) -> Vec<(String, Result<ServerLaunch, String>)> {
     let (env_file, config_file) = (args.env_file.as_str(), args.config_file.as_str());
     let has_files = !env_file.is_empty() || !config_file.is_empty();
     let pids = match args.pid {
@@ -80,27 +84,30 @@ fn starts(args: &SupportBundleArgs) -> Vec<(String, Result<Start, String>)> {
         }
     };
     let of_pid = |(pid, trusted): (i64, Result<(), String>)| {
-        let start = trusted.and_then(|()| of_process(pid));
+        let start = trusted.and_then(|()| launch_of_process(pid));
         (format!("settings/process-{pid}.txt"), start)
     };
     let mut starts: Vec<_> = pids.into_iter().map(of_pid).collect();
     let name = "settings/files.txt".to_owned();
     if has_files {
-        starts.push((name, of_files(env_file, config_file)));
+        starts.push((name, launch_of_files(env_file, config_file)));
     } else if starts.iter().all(|(_, start)| start.is_err()) {
-        let start = of_files(DEFAULT_ENV_FILE, "")
+        let start = launch_of_files(DEFAULT_ENV_FILE, "")
             .map_err(|reason| format!("{reason}; give --pid, --env-file or --config-file"));
         starts.push((name, start));
     }
     starts
 }
 
-fn of_process(pid: i64) -> Result<Start, String> {
-    let (dir, owner) = (PathBuf::from(format!("/proc/{pid}")), Owner::of(pid)?);
+fn launch_of_process(pid: i64) -> Result<ServerLaunch, String> {
+    let (dir, owner) = (
+        PathBuf::from(format!("/proc/{pid}")),
+        ProcessOwner::of(pid)?,
+    );
     let (command, variables) = (tail(&dir.join("cmdline"))?, tail(&dir.join("environ"))?);
     let mut words = command.split_terminator('\0').map(str::to_owned);
     let variables = variables.split('\0').filter_map(|v| v.split_once('='));
-    Ok(Start {
+    Ok(ServerLaunch {
         program_name: words.next(),
         arguments: words.collect(),
         variables: variables.map(|(n, v)| (n.into(), v.into())).collect(),
@@ -109,8 +116,8 @@ fn of_process(pid: i64) -> Result<Start, String> {
     })
 }
 
-fn of_files(env_file: &str, config_file: &str) -> Result<Start, String> {
-    let mut start = Start::default();
+fn launch_of_files(env_file: &str, config_file: &str) -> Result<ServerLaunch, String> {
+    let mut start = ServerLaunch::default();
     if !env_file.is_empty() {
         start.variables = assignments(&tail(Path::new(env_file))?, '=');
     }
@@ -133,7 +140,7 @@ fn assignments(text: &str, separator: char) -> Vec<(String, String)> {
 }
 
 /// Tells the redactor the secrets among a server's variables, flags and configuration file.
-fn learn_secrets(start: &Start, redactor: &mut Redactor) {
+fn collect_secrets(start: &ServerLaunch, redactor: &mut Redactor) {
     let mut pairs = start.variables.clone();
     let mut words = start.arguments.iter().peekable();
     while let Some(word) = words.next() {
@@ -146,20 +153,21 @@ fn learn_secrets(start: &Start, redactor: &mut Redactor) {
     }
     let directory = start.directory.clone().unwrap_or_default();
     for (name, value) in &pairs {
-        redactor.learn(name, value);
+        redactor.add_if_secret(name, value);
         if name == "ETCD_CONFIG_FILE" || name.ends_with("-config-file") {
             let text = tail(&directory.join(value)).unwrap_or_default();
             for (name, value) in assignments(&text, ':') {
-                redactor.learn(&name, &value);
+                redactor.add_if_secret(&name, &value);
             }
         }
     }
 }
 
-/// Any user can start a process of this name, and root may run this command. So this never runs the
-/// process's own program, passes on only the server's variables, and keeps `--print-config` on.
-/// The settings name files, which are read with the rights of the process's owner.
-async fn print_config(args: &SupportBundleArgs, start: &Start) -> Result<String, String> {
+/// Runs `--print-config` with the settings of a server process. Any user can start a process of
+/// this name, and root may run this command. So this never runs the process's own program, passes
+/// on only the server's variables, and keeps `--print-config` on. The settings name files, which
+/// are read with the rights of the process's owner.
+async fn print_config(args: &SupportBundleArgs, start: &ServerLaunch) -> Result<String, String> {
     let program = server_program::find(&args.server.holdfast).map_err(|error| error.to_string())?;
     let is_setting =
         |(name, _): &&(String, String)| name.starts_with("ETCD_") || name.starts_with("HOLDFAST_");
@@ -167,7 +175,8 @@ async fn print_config(args: &SupportBundleArgs, start: &Start) -> Result<String,
     let name = start.program_name.as_deref().unwrap_or("holdfast");
     let mut command = process::command_as(start.owner, &program, name)?;
     command
-        .arg("--print-config")
+        // A process without settings does not have those of the systemd unit.
+        .args(["--print-config", "--env-file="])
         .args(arguments.filter(|word| !word.contains("print-config")))
         .env_clear()
         .envs(start.variables.iter().filter(is_setting).cloned());
@@ -178,7 +187,7 @@ async fn print_config(args: &SupportBundleArgs, start: &Start) -> Result<String,
 }
 
 /// The ends of the named files, or else the journal.
-pub(super) async fn logs(args: &SupportBundleArgs) -> Vec<Part> {
+pub(super) async fn logs(args: &SupportBundleArgs) -> Vec<BundleFile> {
     if args.log_file.iter().all(String::is_empty) {
         let journal = journal(args).await;
         let journal = journal.map_err(|reason| format!("{reason}; name a log with --log-file"));
@@ -230,9 +239,9 @@ fn tail(path: &Path) -> Result<String, String> {
 }
 
 /// A line that has lost its beginning is dropped, since the rest of a secret is not recognized.
-fn whole_lines(bytes: &[u8], is_cut: bool) -> String {
+fn whole_lines(bytes: &[u8], is_truncated: bool) -> String {
     let text = String::from_utf8_lossy(bytes);
-    if !is_cut {
+    if !is_truncated {
         return text.into_owned();
     }
     let rest = text.split_once('\n').map_or("", |(_, rest)| rest);
@@ -250,19 +259,23 @@ async fn output_of(command: &mut Command) -> Result<String, String> {
         let (Some(mut stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) else {
             return Err(io::Error::other("it has no output"));
         };
-        let (mut output, mut errors, mut is_cut) = (Vec::new(), Vec::new(), false);
+        let (mut output, mut errors, mut is_truncated) = (Vec::new(), Vec::new(), false);
         let read_output = async {
             while stdout.read_buf(&mut output).await? > 0 {
                 if output.len() > MAX_FILE_BYTES {
                     output.drain(..output.len() - MAX_FILE_BYTES / 4 * 3);
-                    is_cut = true;
+                    is_truncated = true;
                 }
             }
             Ok(())
         };
         let mut stderr = stderr.take(MAX_ERROR_BYTES);
         tokio::try_join!(read_output, stderr.read_to_end(&mut errors))?;
-        Ok((child.wait().await?, whole_lines(&output, is_cut), errors))
+        Ok((
+            child.wait().await?,
+            whole_lines(&output, is_truncated),
+            errors,
+        ))
     };
     match timeout(PROGRAM_TIMEOUT, run).await {
         Ok(Ok((status, output, _))) if status.success() => Ok(output),

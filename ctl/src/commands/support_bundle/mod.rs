@@ -31,7 +31,7 @@ use crate::{
 const MAX_FILE_BYTES: usize = 16 << 20;
 
 /// A file of the archive: its name, and its text or why that is missing.
-type Part = (String, Result<String, String>);
+type BundleFile = (String, Result<String, String>);
 
 pub(super) async fn run(
     globals: &Globals,
@@ -114,13 +114,13 @@ fn pack(folder: &str, now: SystemTime, files: &[(String, String)]) -> io::Result
 fn report(style: Style, path: &Path, files: usize, missing: &[String]) -> Result<(), Failure> {
     let path = path.display().to_string();
     if style.format == Format::Json {
-        let answer = serde_json::json!({ "file": path, "missing": missing });
-        return output::write_stdout(format!("{answer}\n").as_bytes());
+        let summary = serde_json::json!({ "file": path, "missing": missing });
+        return output::write_stdout(format!("{summary}\n").as_bytes());
     }
-    let mut said = format!("Wrote {path} with {files} files.\n");
+    let mut message = format!("Wrote {path} with {files} files.\n");
     if !missing.is_empty() {
-        said.push_str(&format!("Not collected:\n  {}\n", missing.join("\n  ")));
+        message.push_str(&format!("Not collected:\n  {}\n", missing.join("\n  ")));
     }
-    said.push_str("It has names of hosts, users and keys. Read it before you pass it on.\n");
-    output::write_stdout(said.as_bytes())
+    message.push_str("It has names of hosts, users and keys. Read it before you pass it on.\n");
+    output::write_stdout(message.as_bytes())
 }

@@ -20,13 +20,13 @@ const SET_ID_BITS: u32 = 0o6000;
 
 /// The real user and group of a process.
 #[derive(Clone, Copy)]
-pub(super) struct Owner {
+pub(super) struct ProcessOwner {
     uid: u32,
     gid: u32,
 }
 
-impl Owner {
-    pub(super) fn of(pid: i64) -> Result<Owner, String> {
+impl ProcessOwner {
+    pub(super) fn of(pid: i64) -> Result<ProcessOwner, String> {
         let read = || {
             let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
             // Such a program may belong to root, and still have the variables of any user.
@@ -39,7 +39,7 @@ impl Owner {
             };
             let owner = id("Uid:").zip(id("Gid:"));
             let (uid, gid) = owner.ok_or_else(|| io::Error::other("it has no owner"))?;
-            Ok(Owner { uid, gid })
+            Ok(ProcessOwner { uid, gid })
         };
         read().map_err(|error| format!("cannot examine the process {pid}: {error}"))
     }
@@ -69,8 +69,10 @@ pub(super) fn servers(program: &Path, unit: &str) -> Vec<(i64, Result<(), String
     servers
 }
 
+/// A process is trusted if it is in the systemd unit, or if it runs `program` as root or the
+/// caller.
 fn check(pid: i64, program: &Path, unit: &str) -> Result<(), String> {
-    let owner = Owner::of(pid)?;
+    let owner = ProcessOwner::of(pid)?;
     // The unit's process is trusted even if an upgrade has replaced its program.
     let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     if is_in_unit(&cgroups, unit) {
@@ -90,7 +92,8 @@ fn check(pid: i64, program: &Path, unit: &str) -> Result<(), String> {
     ))
 }
 
-/// Only slices may lie above the unit: users and containers name the cgroups below their own.
+/// Whether `/proc/<pid>/cgroup` places a process in the system's `unit`. Only slices may lie above
+/// the unit: users and containers name the cgroups below their own.
 fn is_in_unit(cgroups: &str, unit: &str) -> bool {
     let service = format!("{}.service", unit.trim_end_matches(".service"));
     let mut paths = cgroups
@@ -106,11 +109,11 @@ fn is_in_unit(cgroups: &str, unit: &str) -> bool {
 
 /// A command that runs `program` under `name`, with no more rights than `owner` has.
 pub(super) fn command_as(
-    owner: Option<Owner>,
+    owner: Option<ProcessOwner>,
     program: &Path,
     name: &str,
 ) -> Result<Command, String> {
-    let Some(Owner { uid, gid }) = owner.filter(|owner| !owner.is_caller()) else {
+    let Some(ProcessOwner { uid, gid }) = owner.filter(|owner| !owner.is_caller()) else {
         let mut command = Command::new(program);
         command.arg0(name);
         return Ok(command);
@@ -126,7 +129,7 @@ pub(super) fn command_as(
 
 /// Replaces this process with the program of [`command_as`]. Returns only on failure.
 pub(crate) fn run_as(arguments: &[Vec<u8>]) -> Failure {
-    let misused = || {
+    let usage_error = || {
         Failure::new(
             Exit::BadArguments,
             "this command is only for support-bundle itself",
@@ -134,10 +137,10 @@ pub(crate) fn run_as(arguments: &[Vec<u8>]) -> Failure {
     };
     let id = |word: &[u8]| str::from_utf8(word).ok()?.parse::<u32>().ok();
     let [uid, gid, program, name, flags @ ..] = arguments else {
-        return misused();
+        return usage_error();
     };
     let (Some(uid), Some(gid)) = (id(uid), id(gid)) else {
-        return misused();
+        return usage_error();
     };
     let program = OsStr::from_bytes(program);
     // The user can attach a debugger to the program, so it must not keep the caller's terminal.
@@ -162,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_unit_of_the_system_counts() {
+    fn only_the_cgroup_of_a_system_unit_is_trusted() {
         for (path, expected) in [
             ("/system.slice/holdfast.service", true),
             ("/user.slice/user@7.service/holdfast.service", false),

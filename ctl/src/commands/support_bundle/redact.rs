@@ -1,5 +1,5 @@
-//! Removes secrets from text. The server prints none, so this is for what else gets into logs and
-//! error messages: lines of systemd, of scripts, or of etcd.
+//! Removes secrets from text. The server prints no secrets, but logs and error messages can also
+//! contain lines of systemd, of scripts, or of etcd.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +7,20 @@ const REDACTED: &str = "[redacted]";
 /// A shorter value would be found in many places where it is not the secret.
 const MIN_SECRET_BYTES: usize = 4;
 /// How the names of secrets end, in lower case and with `_` for `-`.
-const SECRET_NAMES: [&str; 10] = [
+const SECRET_NAMES: [&str; 17] = [
     "password",
     "passwd",
     "secret",
     "token",
     "access_key",
     "access_key_id",
+    "account_key",
+    "master_key",
+    "sas_key",
+    "storage_encryption_key",
+    "customer_key_base64",
+    "connection_string",
+    "accountkey",
     "authorization",
     "credential",
     "credentials",
@@ -22,7 +29,7 @@ const SECRET_NAMES: [&str; 10] = [
 /// Settings with such a name that hold no secret, but a method or the name of a cluster.
 const PUBLIC_NAMES: [&str; 2] = ["auth_token", "initial_cluster_token"];
 /// How a JWT, a hash of bcrypt, and the ids of AWS's access keys begin.
-const SECRET_STARTS: [&str; 6] = ["eyJ", "$2a$", "$2b$", "$2y$", "AKIA", "ASIA"];
+const SECRET_PREFIXES: [&str; 6] = ["eyJ", "$2a$", "$2b$", "$2y$", "AKIA", "ASIA"];
 const MIN_PATTERN_BYTES: usize = 20;
 
 /// Knows some secrets by their value, and recognizes others by their form.
@@ -40,7 +47,7 @@ impl Redactor {
     }
 
     /// Adds the value of a setting or variable, if its name says that it is a secret.
-    pub(super) fn learn(&mut self, name: &str, value: &str) {
+    pub(super) fn add_if_secret(&mut self, name: &str, value: &str) {
         if is_secret_name(name) {
             self.add(value);
         } else if let Some((_, password)) = value.split_once(':')
@@ -50,7 +57,8 @@ impl Redactor {
         }
     }
 
-    /// Every rule searches the original text, so that no replacement hides a secret from another.
+    /// Replaces all secrets in `text`. Every rule searches the original text, so that no
+    /// replacement hides a secret from another.
     pub(super) fn apply(&self, text: &str) -> String {
         let mut is_secret = vec![false; text.len()];
         // Each part is a slice of `text`.
@@ -151,6 +159,8 @@ fn value_after<'a>(name: &str, after: &'a str, is_first: bool) -> Option<&'a str
     let unquoted = after.trim_start_matches(QUOTES);
     let value = match unquoted.trim_start_matches(' ').split_at_checked(1)? {
         ("=", value) => value,
+        // Sentences have colons, too. So a colon counts only after a line's first word, beside a
+        // quote, or in the header Authorization.
         (":", value) => {
             let is_quoted = unquoted.len() < after.len() || value.trim_start().starts_with(QUOTES);
             let is_header = name.eq_ignore_ascii_case("authorization");
@@ -164,6 +174,8 @@ fn value_after<'a>(name: &str, after: &'a str, is_first: bool) -> Option<&'a str
     Some(quotes.find_map(|q| value.strip_prefix(q)).unwrap_or(value))
 }
 
+/// A quoted value ends at its closing quote, one after a colon or in the header Authorization at
+/// the end of the line, and any other at white space.
 fn value_length(name: &str, separator: &str, value: &str) -> usize {
     let line_end = value.trim_end_matches(['\n', '\r']).len();
     let end = if separator.ends_with("\\\"") {
@@ -201,7 +213,7 @@ fn find_logins(line: &str, hide: &mut impl FnMut(&str)) {
 fn find_patterns(line: &str, hide: &mut impl FnMut(&str)) {
     let is_part = |c: char| c.is_ascii_alphanumeric() || "._-/+$".contains(c);
     for word in line.split(|c| !is_part(c)) {
-        let is_secret = SECRET_STARTS.iter().any(|start| word.starts_with(start));
+        let is_secret = SECRET_PREFIXES.iter().any(|start| word.starts_with(start));
         if is_secret && word.len() >= MIN_PATTERN_BYTES {
             hide(word);
         }
@@ -219,6 +231,18 @@ mod tests {
             (r#"{"token":"a \" b","n":1}"#, r#"{"token":"*","n":1}"#),
             (r#""{\"secret\":\"é b\"}""#, r#""{\"secret\":\"*\"}""#),
             ("  discovery-password: a b\nc", "  discovery-password: *\nc"),
+            (
+                "AZURE_STORAGE_ACCOUNT_KEY=a+b== c",
+                "AZURE_STORAGE_ACCOUNT_KEY=* c",
+            ),
+            (
+                "AZURE_STORAGE_SAS_KEY='sv=1&sig=a'",
+                "AZURE_STORAGE_SAS_KEY='*'",
+            ),
+            (
+                "GOOGLE_SERVICE_ACCOUNT_KEY='{a b}'",
+                "GOOGLE_SERVICE_ACCOUNT_KEY='*'",
+            ),
             ("run --password 'a b' c", "run --password '*' c"),
             ("> Authorization: Bearer abc\n", "> Authorization: *\n"),
             ("s3://id:a/b@bucket/x, y", "s3://*@bucket/x, y"),
@@ -251,10 +275,10 @@ mod tests {
     }
 
     #[test]
-    fn diagnostics_stay() {
+    fn text_without_secrets_is_unchanged() {
         let mut redactor = Redactor::default();
-        redactor.learn("ETCD_AUTH_TOKEN", "simple");
-        redactor.learn("--min-password-length", "1234");
+        redactor.add_if_secret("ETCD_AUTH_TOKEN", "simple");
+        redactor.add_if_secret("--min-password-length", "1234");
         for text in [
             "auth-token     simple   # default\n",
             "min-password-length 1234\n",

@@ -88,7 +88,7 @@ spec:
                 nullable: true
                 properties:
                   credentialsSecret:
-                    description: A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT.
+                    description: A Secret with the variables of the store, such as AWS_ACCESS_KEY_ID.
                     nullable: true
                     type: string
                   keySecret:
@@ -99,9 +99,9 @@ spec:
                     type: string
                   url:
                     description: |-
-                      `s3://bucket/prefix`, or `file:///path` on a shared volume. Give each cluster its own.
+                      An `s3://`, `az://` or `gs://` URL, or `file://` on a shared volume. Give each cluster its own.
                       Intervals and retention are `settings`, such as backup-interval.
-                    pattern: ^(s3|file)://.+
+                    pattern: ^(s3|az|gs|file)://.+
                     type: string
                 required:
                 - url

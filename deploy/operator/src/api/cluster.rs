@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
-/// The most members of a cluster.
+/// The maximum number of members of a cluster.
 pub(crate) const MEMBERS_MAX: u32 = 7;
 /// The condition of a cluster that has a quorum.
 pub(crate) const AVAILABLE: &str = "Available";
@@ -131,11 +131,11 @@ impl Default for Storage {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Backup {
-    /// `s3://bucket/prefix`, or `file:///path` on a shared volume. Give each cluster its own.
+    /// An `s3://`, `az://` or `gs://` URL, or `file://` on a shared volume. Give each cluster its own.
     /// Intervals and retention are `settings`, such as backup-interval.
-    #[schemars(regex(pattern = "^(s3|file)://.+"))]
+    #[schemars(regex(pattern = "^(s3|az|gs|file)://.+"))]
     pub(crate) url: String,
-    /// A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT.
+    /// A Secret with the variables of the store, such as AWS_ACCESS_KEY_ID.
     pub(crate) credentials_secret: Option<String>,
     /// A Secret whose entry backup.key encrypts backups. By default, the operator creates
     /// `<cluster>-backup-key`.

@@ -1,30 +1,32 @@
-//! Takes one step. A write fails if its object has changed since it was observed.
+//! Executes one step. A write fails if its object has changed since it was observed.
 
 use super::names::{self, MEMBER_ANNOTATION};
-use super::step::{KEEPING_VOLUME, Step, View};
-use super::{observe::Inventory, record::Record};
+use super::step::{ClusterView, KEEPING_VOLUME, Step};
+use super::{observe::Inventory, record::BootstrapRecord};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::objects::Object;
+use holdfast_client::{Client, Link, Retry};
 use holdfast_proto::FORCE_HEADER;
-use holdfast_proto::etcdserverpb::{self as pb, cluster_client::ClusterClient};
+use holdfast_proto::etcdserverpb as pb;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{ResourceExt, core::NamespaceResourceScope};
 use serde_json::json;
-use tonic::{Code, Request, metadata::MetadataValue, transport::Channel};
+use tonic::{Code, Request, metadata::MetadataValue};
 
-/// The observation on which a step was decided.
-pub(super) struct Executor<'a> {
+/// Executes a step against the observation from which the step was decided.
+pub(super) struct StepExecutor<'a> {
     pub(super) context: &'a Context,
     pub(super) inventory: &'a Inventory,
-    pub(super) view: &'a View,
-    pub(super) channel: Option<Channel>,
+    pub(super) view: &'a ClusterView,
+    /// A client of a member that has a quorum, if there is one.
+    pub(super) client: Option<Client>,
 }
 
-impl Executor<'_> {
+impl StepExecutor<'_> {
     /// Returns whether something has happened that is worth an event.
-    pub(super) async fn take(&self, step: Step, mut record: Record) -> Result<bool> {
+    pub(super) async fn execute(&self, step: Step, mut record: BootstrapRecord) -> Result<bool> {
         let (context, cluster) = (self.context, &self.inventory.cluster);
         match step {
             Step::Done | Step::Wait(_) => return Ok(false),
@@ -42,7 +44,7 @@ impl Executor<'_> {
             }
             Step::AddLearner(ordinal) => {
                 let url = names::peer_url(&names::pod(cluster, ordinal), &context.settings);
-                let request = pb::MemberAddRequest {
+                let request = &pb::MemberAddRequest {
                     peer_ur_ls: vec![url],
                     is_learner: true,
                 };
@@ -52,9 +54,9 @@ impl Executor<'_> {
                 let request = pb::MemberPromoteRequest {
                     id: self.member(ordinal),
                 };
-                match self.client()?.member_promote(request).await {
+                match self.client()?.member_promote(&request).await {
                     // The learner has not caught up yet.
-                    Err(status) if status.code() == Code::FailedPrecondition => return Ok(false),
+                    Err(error) if error.code() == Code::FailedPrecondition => return Ok(false),
                     result => drop(result?),
                 }
             }
@@ -62,7 +64,10 @@ impl Executor<'_> {
                 // After the removal, only the annotation tells whether the claim can be reused.
                 self.annotate_claim(ordinal, step == Step::Remove(ordinal))
                     .await?;
-                self.client()?.member_remove(self.removal(ordinal)).await?;
+                let remove = |link: Link| async move {
+                    link.cluster().member_remove(self.removal(ordinal)).await
+                };
+                self.client()?.call(Retry::Unsafe, remove).await?;
             }
             Step::DiscardData(ordinal) => {
                 let is_new = self.delete(self.inventory.claim("data", ordinal)).await?;
@@ -74,8 +79,8 @@ impl Executor<'_> {
         Ok(true)
     }
 
-    /// The cluster keeps a member that may have the last good copy of a tenant. It cannot know that
-    /// a stopped member has lost its data.
+    /// The request that removes a member. The cluster refuses to remove a member that may have the
+    /// last good copy of a tenant, so the removal is forced if that member has lost its data.
     fn removal(&self, ordinal: u32) -> Request<pb::MemberRemoveRequest> {
         let mut request = Request::new(pb::MemberRemoveRequest {
             id: self.member(ordinal),
@@ -92,17 +97,18 @@ impl Executor<'_> {
         request
     }
 
-    fn client(&self) -> Result<ClusterClient<Channel>> {
-        let client = self.channel.clone().map(ClusterClient::new);
+    fn client(&self) -> Result<&Client> {
+        let client = self.client.as_ref();
         client.ok_or_else(|| Error::blocked("NoQuorum", "no member has a quorum"))
     }
 
-    /// No member has the id 0.
+    /// The id of the member with this ordinal, or else 0, which no member has.
     fn member(&self, ordinal: u32) -> u64 {
         let slot = self.view.members().find(|slot| slot.ordinal == ordinal);
         slot.and_then(|slot| slot.member).unwrap_or(0)
     }
 
+    /// Records on the data claim which member's data it has, or removes that record.
     async fn annotate_claim(&self, ordinal: u32, has_data: bool) -> Result<()> {
         let Some(claim) = self.inventory.claim("data", ordinal) else {
             return Ok(());
@@ -146,7 +152,7 @@ impl Executor<'_> {
     pub(super) fn describe(&self, step: Step) -> (&'static str, String) {
         let (reason, verb, ordinal) = match step {
             Step::Done => return ("Healthy", "all members are healthy".to_owned()),
-            Step::Wait(reason) => return (reason, self.waits_for(reason)),
+            Step::Wait(reason) => return (reason, self.wait_message(reason)),
             Step::RecordFounding => {
                 return ("Founding", "the cluster has its first quorum".to_owned());
             }
@@ -173,7 +179,7 @@ impl Executor<'_> {
         )
     }
 
-    fn waits_for(&self, reason: &str) -> String {
+    fn wait_message(&self, reason: &str) -> String {
         let mut parts = self.inventory.problems(self.view);
         if reason == "NoQuorum" {
             let advice = "there is no quorum, and the operator never forces one: if these members \

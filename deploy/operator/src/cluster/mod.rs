@@ -30,11 +30,12 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::runtime::{Controller, controller::Action, reflector::ObjectRef, watcher};
 use kube::{Api, ResourceExt};
 use observe::Inventory;
-use record::Record;
+use record::BootstrapRecord;
 use std::{sync::Arc, time::Duration};
-use step::{Step, View};
+use step::{ClusterView, Step};
 
-/// No watch reports links and leaders. This is less than a third of any certificate's lifetime.
+/// Peer links and leaders must be polled, because no Kubernetes watch reports them. The interval is
+/// less than a third of any certificate's lifetime, so renewals are in time.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const BUSY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -76,13 +77,14 @@ async fn reconcile(
         return Ok(Action::await_change());
     };
     let is_deleted = cluster.metadata.deletion_timestamp.is_some();
+    // Nothing is created without the finalizer. Adding it triggers the next reconciliation.
     if !finalizer::is_set(&cluster) {
         if !is_deleted {
             finalizer::set(&context.api(), &mut cluster, true).await?;
         }
         return Ok(Action::await_change());
     }
-    let mut pass = Pass {
+    let mut pass = Reconciliation {
         context: &context,
         cluster: &cluster,
         status: cluster.status.clone().unwrap_or_default(),
@@ -114,6 +116,7 @@ async fn reconcile(
     result
 }
 
+/// Stops the members of a deleted cluster, and removes the finalizer once all pods are gone.
 async fn finalize(
     context: &Context,
     cluster: &HoldfastCluster,
@@ -128,7 +131,7 @@ async fn finalize(
 }
 
 /// One reconciliation, and the status that it will write.
-struct Pass<'a> {
+struct Reconciliation<'a> {
     context: &'a Context,
     cluster: &'a HoldfastCluster,
     status: HoldfastClusterStatus,
@@ -136,15 +139,17 @@ struct Pass<'a> {
     tenants_left: usize,
 }
 
-impl Pass<'_> {
+impl Reconciliation<'_> {
+    /// Applies the spec to the Kubernetes objects, observes the members, and executes one step.
     async fn converge(&mut self, inventory: &Inventory) -> Result<Action> {
         let (context, cluster) = (self.context, self.cluster);
         let mut record = Box::pin(self.record(inventory)).await?;
         let awaited = Box::pin(self.choose_image(&mut record, inventory)).await?;
-        // An invalid spec must not hide the loss of the quorum.
+        // An error is returned only after the observation, so that an invalid spec does not hide
+        // the loss of the quorum.
         let applied = Box::pin(self.apply(&record)).await;
         let revision = applied.as_ref().ok().and_then(Option::as_ref);
-        let (view, channel) = inventory
+        let (view, client) = inventory
             .observe(context, &cluster.spec, &record, revision)
             .await?;
         self.set_observed(&view);
@@ -153,30 +158,32 @@ impl Pass<'_> {
             Some(_) => step::decide(&view),
             None => Step::Wait("Updating"),
         };
-        // A member whose volume is full may not become healthy before this.
+        // Volumes grow even in an unhealthy cluster, because a full volume may be the cause. A
+        // failure is reported only when no other step is left.
         let grown = resources::grow_volumes(context, cluster, inventory).await;
         if step == Step::Done {
             grown?;
         }
         let images = record.images.clone();
         if step == Step::Done {
-            record.images.note_healthy();
+            record.images.record_healthy();
         }
-        Box::pin(self.finalize_if_due(&view, step == Step::Done, awaited, channel.clone())).await;
+        Box::pin(self.finalize_if_due(&view, step == Step::Done, awaited, client.clone())).await;
+        // The previous image cannot run at a higher format level.
         if self.status.format_level > cluster.format_level() {
             record.images.previous.clear();
         }
         if record.images != images {
             record.store(context, &inventory.cluster).await?;
         }
-        let executor = act::Executor {
+        let executor = act::StepExecutor {
             context,
             inventory,
             view: &view,
-            channel,
+            client,
         };
         let (reason, message) = executor.describe(step);
-        if Box::pin(executor.take(step, record)).await? {
+        if Box::pin(executor.execute(step, record)).await? {
             status::event(context, cluster, EventType::Normal, reason, &message).await;
         }
         self.set_ready(
@@ -193,12 +200,14 @@ impl Pass<'_> {
     }
 
     /// Stores the bootstrap record, before any pod that depends on it exists.
-    async fn record(&mut self, inventory: &Inventory) -> Result<Record> {
+    async fn record(&mut self, inventory: &Inventory) -> Result<BootstrapRecord> {
         let (context, name) = (self.context, &inventory.cluster);
-        let stored = Record::load(context, name).await?;
-        let mut record = Record::next(stored.as_ref(), self.cluster, inventory.extent());
+        let stored = BootstrapRecord::load(context, name).await?;
+        let mut record =
+            BootstrapRecord::next(stored.as_ref(), self.cluster, inventory.ordinal_count());
         if stored.as_ref() != Some(&record) {
-            // A later object finds the record, and then creates no keys.
+            // Keys are created before the record, because a later object that finds the record
+            // creates none.
             if !record.is_founded {
                 secrets::ensure_keys(context, self.cluster, &record).await?;
             }
@@ -208,7 +217,7 @@ impl Pass<'_> {
             return Ok(record);
         }
         resources::stop(context, inventory).await?;
-        self.set_observed(&View::default());
+        self.set_observed(&ClusterView::default());
         let selector = format!("{CLUSTER_LABEL}={name},{}=data", names::VOLUME_LABEL);
         let message = format!(
             "the members are stopped for spec.restore: discard their data with \
@@ -218,7 +227,9 @@ impl Pass<'_> {
         Err(Error::blocked("RestorePending", message))
     }
 
-    async fn apply(&self, record: &Record) -> Result<Option<String>> {
+    /// Writes the cluster's Secrets, Services, policies and StatefulSet. Returns the revision of
+    /// the pod template, once Kubernetes uses it.
+    async fn apply(&self, record: &BootstrapRecord) -> Result<Option<String>> {
         let (context, cluster) = (self.context, self.cluster);
         secrets::ensure_certificates(context, cluster).await?;
         secrets::ensure_keys(context, cluster, record).await?;
@@ -229,7 +240,8 @@ impl Pass<'_> {
         resources::apply_stateful_set(context, &admitted, record).await
     }
 
-    fn set_observed(&mut self, view: &View) {
+    /// Sets the member counts, the leader and the condition `Available`.
+    fn set_observed(&mut self, view: &ClusterView) {
         let status = &mut self.status;
         if view.cluster_id.is_some() {
             status.members = view.members().map(|_| 1).sum();
@@ -253,7 +265,8 @@ impl Pass<'_> {
         );
     }
 
-    async fn set_backed_up(&mut self, view: &View) {
+    /// Sets the condition `BackedUp` from the leader's health report.
+    async fn set_backed_up(&mut self, view: &ClusterView) {
         let leader = view
             .members()
             .find(|slot| slot.is_leader && slot.is_healthy && !slot.is_outdated);
@@ -264,7 +277,10 @@ impl Pass<'_> {
                 reason,
                 "`holdfastctl status` in a member's pod shows the cause",
             ),
-            Some(None) => ("Current", "the continuous backup has all tenants"),
+            Some(None) => (
+                "Current",
+                "the continuous backup has all tenants, except unfinished imports",
+            ),
         };
         let (conditions, generation) = (
             &mut self.status.conditions,
@@ -290,6 +306,7 @@ impl Pass<'_> {
         }
     }
 
+    /// Sets the condition `Ready`. Publishes an event if it changes to healthy, or to a problem.
     async fn set_ready(&mut self, reason: &str, message: &str, is_problem: bool) {
         let waiting = format!(
             "the deletion waits for {} bound tenants, including retained ones: \

@@ -38,6 +38,7 @@ pub(super) fn peer_url(pod: &str, settings: &Settings) -> String {
     format!("https://{}:{PEER_PORT}", peer_host(pod, settings))
 }
 
+/// The ConfigMap with the bootstrap record.
 pub(super) fn record(cluster: &str) -> String {
     format!("{cluster}-bootstrap")
 }
@@ -46,6 +47,7 @@ pub(super) fn certificates(cluster: &str) -> String {
     format!("{cluster}-certificates")
 }
 
+/// The Secret with the backup key.
 pub(super) fn backup_key(cluster: &HoldfastCluster) -> String {
     let own = cluster
         .spec
@@ -55,7 +57,7 @@ pub(super) fn backup_key(cluster: &HoldfastCluster) -> String {
     own.unwrap_or_else(|| format!("{}-backup-key", cluster.name_any()))
 }
 
-/// `None` if all root keys come from other sources.
+/// The Secret with the root key. `None` if all root keys come from other sources.
 pub(super) fn encryption_key(cluster: &HoldfastCluster) -> Option<String> {
     let encryption = &cluster.spec.encryption;
     let is_used =

@@ -1,33 +1,45 @@
 //! Reads the state of a cluster from the API server and the members, never from a cache.
 
 use super::names::{self, COMPONENT_LABEL, FOUNDER_ANNOTATION, MEMBER_ANNOTATION};
-use super::record::Record;
-use super::step::{Process, Slot, View};
+use super::record::BootstrapRecord;
+use super::step::{ClusterView, MemberSlot, ProcessState};
 use crate::api::cluster::{HoldfastClusterSpec, MEMBERS_MAX};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::objects::{CLUSTER_LABEL, METRICS_PORT};
-use holdfast_proto::etcdserverpb::{
-    self as pb, cluster_client::ClusterClient, maintenance_client::MaintenanceClient,
+use crate::objects::CLUSTER_LABEL;
+use holdfast_client::{Client, Link, Retry};
+use holdfast_proto::{
+    ServerExit,
+    admin::{HealthProblem, PlatformHealth},
+    etcdserverpb as pb,
 };
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::{ResourceExt, api::ListParams};
-use std::{collections::BTreeSet, io, net::IpAddr, time::Duration};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::{net::TcpStream, time::timeout};
-use tonic::transport::Channel;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// Outlasts an election. A member that needs longer counts as unhealthy.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Far more than a member's metrics, whose series are limited.
-const METRICS_MAX_BYTES: u64 = 32 << 20;
 
-// The server's fatal errors. The first two follow "member <id>".
-const WIPED: &str = " of the cluster has these peer URLs, but ran on another data directory";
-const EMPTIED: &str = " had data in this directory, but its raft log and its store are empty";
-const CANNOT_JOIN: [&str; 2] = [
+// Values of `HealthProblem::kind`.
+const UNHEALTHY_KINDS: &[&str] = &["member_degraded", "member_unavailable"];
+const DAMAGE_KINDS: &[&str] = &[
+    "damaged",
+    "quarantined",
+    "no_good_copy",
+    "awaiting_rollback",
+];
+const BACKUP_FAILURE: &[&str] = &["backup_fails", "backup_unreadable", "backup_not_renewed"];
+const BACKUP_PENDING: &[&str] = &["backup_unknown"];
+
+// The fatal errors of 0.1.0, whose only exit code is 1. The first two follow "member <id>".
+const WIPED_MESSAGE: &str =
+    " of the cluster has these peer URLs, but ran on another data directory";
+const EMPTIED_MESSAGE: &str =
+    " had data in this directory, but its raft log and its store are empty";
+const CANNOT_JOIN_MESSAGES: [&str; 2] = [
     "cannot get the list of members from any member",
     "the cluster has no member with the peer URLs",
 ];
@@ -40,11 +52,11 @@ pub(super) struct Inventory {
 }
 
 /// The result of a linearizable read at one pod.
-struct Answer {
+struct ProbeResponse {
     header: pb::ResponseHeader,
     members: Vec<pb::Member>,
     leader: u64,
-    channel: Channel,
+    client: Client,
 }
 
 impl Inventory {
@@ -72,34 +84,38 @@ impl Inventory {
     }
 
     /// The highest ordinal of a pod or data claim, plus one.
-    pub(super) fn extent(&self) -> u32 {
+    pub(super) fn ordinal_count(&self) -> u32 {
         let exists = |at: &u32| self.pod(*at).is_some() || self.claim("data", *at).is_some();
         (0..MEMBERS_MAX).rfind(exists).map_or(0, |last| last + 1)
     }
 
-    /// Asks all members. Also returns a channel to one that has a quorum. `revision` is that of
+    /// Asks all members. Also returns a client of one that has a quorum. `revision` is that of
     /// the StatefulSet's template.
     pub(super) async fn observe(
         &self,
         context: &Context,
         spec: &HoldfastClusterSpec,
-        record: &Record,
+        record: &BootstrapRecord,
         revision: Option<&String>,
-    ) -> Result<(View, Option<Channel>)> {
+    ) -> Result<(ClusterView, Option<Client>)> {
         let probes = (0..MEMBERS_MAX).map(|ordinal| self.probe(context, ordinal));
         let probes = futures::future::join_all(probes).await;
-        let mut answers = probes.iter().filter_map(|(answer, _)| answer.as_ref());
-        let first = answers.next();
+        let mut responses = probes.iter().filter_map(|(response, _)| response.as_ref());
+        let first = responses.next();
         let cluster_id = first.map(|first| first.header.cluster_id);
-        if answers.any(|other| Some(other.header.cluster_id) != cluster_id) {
+        if responses.any(|other| Some(other.header.cluster_id) != cluster_id) {
             let message = "the pods belong to different clusters: check their volumes";
             return Err(Error::blocked("UnknownMember", message));
         }
+        // Match members to ordinals by their peer URLs. A member that is left over has no pod here.
         let mut members = first.map(|first| first.members.clone()).unwrap_or_default();
         let mut slots = Vec::new();
-        for (ordinal, (answer, metrics)) in (0..).zip(&probes) {
+        for (ordinal, (response, report)) in (0..).zip(&probes) {
             let url = names::peer_url(&names::pod(&self.cluster, ordinal), &context.settings);
             let mut slot = self.slot(ordinal, cluster_id, revision);
+            if let Some(report) = report {
+                apply_report(&mut slot, report);
+            }
             slot.is_endpoint = self
                 .pod(ordinal)
                 .is_some_and(|pod| was_ready_within(pod, spec.pod.shutdown_delay_seconds()));
@@ -110,19 +126,15 @@ impl Inventory {
                 slot.is_leader = first.is_some_and(|first| first.leader == member.id);
                 slot.is_healthy = slot.is_running()
                     && !member.is_learner
-                    && metrics.sickness.is_none()
+                    && slot.health_problem.is_none()
                     && self
                         .pod(ordinal)
                         .and_then(server)
                         .is_some_and(|it| it.ready)
-                    && answer
+                    && response
                         .as_ref()
                         .is_some_and(|it| it.header.member_id == member.id);
-                slot.links.clone_from(&metrics.links);
-                slot.has_all_tenants = metrics.has_all_tenants;
-                slot.backup_problem = metrics.backup_problem;
             }
-            slot.sickness.clone_from(&metrics.sickness);
             slots.push(slot);
         }
         if let Some(pb::Member { id, .. }) = members.first() {
@@ -131,28 +143,28 @@ impl Inventory {
             );
             return Err(Error::blocked("UnknownMember", message));
         }
-        let view = View {
+        let view = ClusterView {
             wanted: spec.members,
             replicas: record.replicas,
             is_founded: record.is_founded,
             cluster_id,
             slots,
         };
-        Ok((view, first.map(|first| first.channel.clone())))
+        Ok((view, first.map(|first| first.client.clone())))
     }
 
     /// What Kubernetes knows about an ordinal.
-    fn slot(&self, ordinal: u32, cluster_id: Option<u64>, revision: Option<&String>) -> Slot {
+    fn slot(&self, ordinal: u32, cluster_id: Option<u64>, revision: Option<&String>) -> MemberSlot {
         let claim = self.claim("data", ordinal);
         let claim_owner = claim.and_then(|claim| {
             let owner = claim.annotations().get(MEMBER_ANNOTATION)?;
             parse_id(owner.strip_prefix(&format!("{:x}/", cluster_id?))?)
         });
-        let mut slot = Slot {
+        let mut slot = MemberSlot {
             ordinal,
             has_claim: claim.is_some(),
             claim_owner,
-            ..Slot::default()
+            ..MemberSlot::default()
         };
         if let Some(pod) = self.pod(ordinal) {
             slot.process = process(pod);
@@ -160,60 +172,77 @@ impl Inventory {
             slot.has_restarted = server(pod).is_some_and(|it| it.restart_count > 0);
             slot.is_founder = pod.annotations().contains_key(FOUNDER_ANNOTATION);
             // The successor of a terminating pod has the current template.
-            slot.is_outdated = slot.process != Process::Absent
+            slot.is_outdated = slot.process != ProcessState::Absent
                 && pod.labels().get("controller-revision-hash") != revision;
         }
         slot
     }
 
-    async fn probe(&self, context: &Context, ordinal: u32) -> (Option<Answer>, MemberMetrics) {
+    /// Reads the membership and the health report from one pod. Each is `None` if its request
+    /// fails.
+    async fn probe(
+        &self,
+        context: &Context,
+        ordinal: u32,
+    ) -> (Option<ProbeResponse>, Option<PlatformHealth>) {
         let running = self
             .pod(ordinal)
-            .filter(|pod| matches!(process(pod), Process::Running { .. }));
+            .filter(|pod| matches!(process(pod), ProcessState::Running { .. }));
         let Some(ip) = running.and_then(|pod| pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok())
         else {
             return Default::default();
         };
         let pod = names::pod(&self.cluster, ordinal);
-        let answer = async { ask(context.pod_channel(&self.cluster, &pod, ip).await?).await };
-        let (answer, metrics) = tokio::join!(
-            timeout(PROBE_TIMEOUT, answer),
-            timeout(PROBE_TIMEOUT, scrape(ip))
+        let client = match timeout(PROBE_TIMEOUT, context.pod_client(&self.cluster, &pod, ip)).await
+        {
+            Ok(Ok(client)) => client,
+            Ok(Err(error)) => {
+                tracing::debug!(pod, %error, "cannot create a client for a member");
+                return Default::default();
+            }
+            Err(_) => return Default::default(),
+        };
+        let (response, report) = tokio::join!(
+            timeout(PROBE_TIMEOUT, read_membership(&client)),
+            timeout(PROBE_TIMEOUT, client.platform_health())
         );
-        if let Ok(Err(error)) = &answer {
+        if let Ok(Err(error)) = &response {
             tracing::debug!(pod, %error, "a member does not serve reads");
         }
+        if let Ok(Err(error)) = &report {
+            tracing::debug!(pod, %error, "a member gives no health report");
+        }
         (
-            answer.ok().and_then(Result::ok),
-            metrics.ok().and_then(Result::ok).unwrap_or_default(),
+            response.ok().and_then(Result::ok),
+            report.ok().and_then(Result::ok),
         )
     }
 
     /// What is wrong with each member, for a condition.
-    pub(super) fn problems(&self, view: &View) -> Vec<String> {
-        let name = |slot: &Slot| names::pod(&self.cluster, slot.ordinal);
-        let problem = |slot: &Slot| {
+    pub(super) fn problems(&self, view: &ClusterView) -> Vec<String> {
+        let name = |slot: &MemberSlot| names::pod(&self.cluster, slot.ordinal);
+        let problem = |slot: &MemberSlot| {
             let text = match slot.process {
-                Process::Absent => "is missing or terminating".to_owned(),
-                Process::LostData { .. } => "has lost its data".to_owned(),
-                Process::Restoring => "is restoring the backup".to_owned(),
-                Process::CannotJoin => "has no data, and cannot join".to_owned(),
-                Process::Pending | Process::Failed => {
-                    let why = self.pod(slot.ordinal).and_then(why_down);
+                ProcessState::Absent => "is missing or terminating".to_owned(),
+                ProcessState::LostData { .. } => "has lost its data".to_owned(),
+                ProcessState::Restoring => "is restoring the backup".to_owned(),
+                ProcessState::CannotJoin => "has no data, and cannot join".to_owned(),
+                ProcessState::Pending | ProcessState::Failed => {
+                    let why = self.pod(slot.ordinal).and_then(down_reason);
                     format!(
                         "does not run ({:.250})",
                         why.as_deref().unwrap_or("pending")
                     )
                 }
-                Process::Running { .. } if !slot.is_healthy => {
+                ProcessState::Running { .. } if !slot.is_healthy => {
                     format!(
                         "is {}",
-                        slot.sickness
+                        slot.health_problem
                             .as_deref()
                             .unwrap_or("not ready, or does not answer")
                     )
                 }
-                Process::Running { .. } => {
+                ProcessState::Running { .. } => {
                     let other = view
                         .members()
                         .find(|other| other.is_healthy && !slot.reaches(other))?;
@@ -226,89 +255,34 @@ impl Inventory {
     }
 }
 
-async fn ask(channel: Channel) -> Result<Answer> {
-    let mut client = ClusterClient::new(channel.clone());
+async fn read_membership(client: &Client) -> Result<ProbeResponse> {
     let request = pb::MemberListRequest { linearizable: true };
-    let list = match client.member_list(request).await {
-        Ok(list) => list.into_inner(),
+    let list = match client.member_list(&request).await {
+        Ok(list) => list,
         // A leader change fails the reads in progress.
-        Err(_) => client.member_list(request).await?.into_inner(),
+        Err(_) => client.member_list(&request).await?,
     };
-    let status = MaintenanceClient::new(channel.clone())
-        .status(pb::StatusRequest {})
-        .await?;
-    Ok(Answer {
+    let status = |link: Link| async move { link.maintenance().status(pb::StatusRequest {}).await };
+    Ok(ProbeResponse {
         header: list.header.unwrap_or_default(),
         members: list.members,
-        leader: status.get_ref().leader,
-        channel,
+        leader: client.call(Retry::Safe, status).await?.leader,
+        client: client.clone(),
     })
 }
 
-/// What the operator needs of a member's metrics.
-#[derive(Default)]
-struct MemberMetrics {
-    /// The members to which it has a stream.
-    links: BTreeSet<u64>,
-    backup_problem: Option<&'static str>,
-    sickness: Option<String>,
-    has_all_tenants: bool,
-}
-
-async fn scrape(ip: IpAddr) -> io::Result<MemberMetrics> {
-    let mut stream = TcpStream::connect((ip, METRICS_PORT)).await?;
-    // With HTTP/1.0, the body is not chunked, and ends with the connection.
-    stream
-        .write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")
-        .await?;
-    let mut lines = BufReader::new(stream.take(METRICS_MAX_BYTES)).lines();
-    let mut found = MemberMetrics::default();
-    let mut has_damage = None;
-    while let Some(line) = lines.next_line().await? {
-        found.links.extend(active_peer(&line));
-        found.backup_problem = found.backup_problem.or(backup_problem(&line));
-        found.sickness = found.sickness.or_else(|| sickness(&line));
-        has_damage = has_damage.max(damage(&line));
-    }
-    found.has_all_tenants = has_damage == Some(false);
-    Ok(found)
-}
-
-fn backup_problem(line: &str) -> Option<&'static str> {
-    let labels = line
-        .strip_prefix("holdfast_health_problems{kind=\"")?
-        .strip_suffix("} 1")?;
-    match labels.split('"').next()? {
-        "backup_fails" => Some("Failing"),
-        "backup_unknown" => Some("Pending"),
-        _ => None,
-    }
-}
-
-/// For a series that counts damaged tenants, whether there are any.
-fn damage(line: &str) -> Option<bool> {
-    let labels = line.strip_prefix("holdfast_health_problems{kind=\"")?;
-    let kind = labels.split('"').next()?;
-    matches!(
-        kind,
-        "damaged" | "quarantined" | "no_good_copy" | "awaiting_rollback"
-    )
-    .then(|| !line.ends_with("} 0"))
-}
-
-fn sickness(line: &str) -> Option<String> {
-    let labels = line
-        .strip_prefix("holdfast_member_health{cause=\"")?
-        .strip_suffix("\"} 1")?;
-    let (cause, verdict) = labels.split_once("\",verdict=\"")?;
-    (verdict != "healthy").then(|| format!("{verdict:.20} ({cause:.20})"))
-}
-
-fn active_peer(line: &str) -> Option<u64> {
-    let labels = line
-        .strip_prefix("etcd_network_active_peers{")?
-        .strip_suffix("} 1")?;
-    parse_id(labels.split_once("Remote=\"")?.1.split('"').next()?)
+/// Copies what the steps need from a member's health report. A member without a report has no
+/// links and no complete data. So the operator does not rely on it when it stops another member.
+fn apply_report(slot: &mut MemberSlot, report: &PlatformHealth) {
+    let find = |kinds: &[&str]| -> Option<&HealthProblem> {
+        report.problems.iter().find(|it| kinds.contains(&&*it.kind))
+    };
+    slot.links = report.connected_peers.iter().copied().collect();
+    slot.has_all_tenants = find(DAMAGE_KINDS).is_none();
+    slot.health_problem =
+        find(UNHEALTHY_KINDS).map(|problem| format!("sick ({:.200})", problem.summary));
+    slot.backup_problem =
+        (find(BACKUP_FAILURE).map(|_| "Failing")).or(find(BACKUP_PENDING).map(|_| "Pending"));
 }
 
 fn parse_id(text: &str) -> Option<u64> {
@@ -319,11 +293,13 @@ fn seconds_since(time: Option<&Time>) -> i64 {
     time.map_or(0, |time| Timestamp::now().as_second() - time.0.as_second())
 }
 
+/// The status of the container that runs the server.
 fn server(pod: &Pod) -> Option<&ContainerStatus> {
     let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
     containers.iter().find(|it| it.name == names::CONTAINER)
 }
 
+/// Whether the pod is ready, or stopped being ready at most `seconds` ago.
 fn was_ready_within(pod: &Pod, seconds: i64) -> bool {
     let conditions = pod.status.iter().flat_map(|it| &it.conditions);
     let ready = conditions.flatten().find(|it| it.type_ == "Ready");
@@ -332,12 +308,12 @@ fn was_ready_within(pod: &Pod, seconds: i64) -> bool {
     })
 }
 
-fn process(pod: &Pod) -> Process {
+fn process(pod: &Pod) -> ProcessState {
     if pod.metadata.deletion_timestamp.is_some() {
-        return Process::Absent;
+        return ProcessState::Absent;
     }
     if let Some(running) = server(pod).and_then(|it| it.state.as_ref()?.running.as_ref()) {
-        return Process::Running {
+        return ProcessState::Running {
             seconds: seconds_since(running.started_at.as_ref()),
         };
     }
@@ -349,40 +325,85 @@ fn process(pod: &Pod) -> Process {
         .and_then(|it| it.state.as_ref()?.running.as_ref())
         .is_some()
     {
-        return Process::Restoring;
+        return ProcessState::Restoring;
     }
-    let Some(error) = server(pod).and_then(fatal_error) else {
-        return Process::Pending;
+    let Some(ended) = server(pod).and_then(termination) else {
+        return ProcessState::Pending;
     };
+    match (ended.exit, ended.lost_member) {
+        (Some(exit @ (ServerExit::Wiped | ServerExit::Emptied)), Some(member)) => {
+            ProcessState::LostData {
+                member,
+                has_identity: exit == ServerExit::Emptied,
+            }
+        }
+        (Some(ServerExit::CannotJoin), _) => ProcessState::CannotJoin,
+        (Some(ServerExit::Other | ServerExit::Wiped | ServerExit::Emptied), _) => {
+            process_by_text(&ended.error)
+        }
+        _ => ProcessState::Failed,
+    }
+}
+
+/// Classifies a fatal error by its text, for members of 0.1.0 and for logs that are not JSON.
+fn process_by_text(error: &str) -> ProcessState {
     let lost = |text, has_identity| {
         let member = parse_id(error.split_once(text)?.0.rsplit(' ').next()?)?;
-        Some(Process::LostData {
+        Some(ProcessState::LostData {
             member,
             has_identity,
         })
     };
-    match lost(WIPED, false).or_else(|| lost(EMPTIED, true)) {
+    match lost(WIPED_MESSAGE, false).or_else(|| lost(EMPTIED_MESSAGE, true)) {
         Some(lost) => lost,
-        None if CANNOT_JOIN.iter().any(|text| error.contains(text)) => Process::CannotJoin,
-        None => Process::Failed,
+        None if CANNOT_JOIN_MESSAGES.iter().any(|text| error.contains(text)) => {
+            ProcessState::CannotJoin
+        }
+        None => ProcessState::Failed,
     }
 }
 
-/// Why a container has ended. The kubelet reports the end of its log.
-fn fatal_error(container: &ContainerStatus) -> Option<String> {
-    let mut states = container.state.iter().chain(&container.last_state);
-    let ended = states.find_map(|state| state.terminated.as_ref())?;
-    // The last line of a killed process is no fatal error, and may quote a client.
-    let log = ended.message.as_deref().filter(|_| ended.exit_code == 1);
-    let Some(line) = log.and_then(|log| log.trim_end().lines().next_back()) else {
-        let reason = ended.reason.as_deref().unwrap_or("Error");
-        return Some(format!("{reason}, exit code {}", ended.exit_code));
-    };
-    let fields = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
-    Some(fields["error"].as_str().unwrap_or(line).to_owned())
+/// Why a container has ended.
+struct Termination {
+    /// `None` if it was killed.
+    exit: Option<ServerExit>,
+    error: String,
+    lost_member: Option<u64>,
 }
 
-fn why_down(pod: &Pod) -> Option<String> {
+/// The kubelet reports the exit code, and the end of the log.
+fn termination(container: &ContainerStatus) -> Option<Termination> {
+    let mut states = container.state.iter().chain(&container.last_state);
+    let ended = states.find_map(|state| state.terminated.as_ref())?;
+    let exit = ServerExit::from_code(ended.exit_code);
+    // The last line of a killed process is no fatal error, and may quote a client.
+    let log = ended.message.as_deref().filter(|_| exit.is_some());
+    let Some(line) = log.and_then(|log| log.trim_end().lines().next_back()) else {
+        let reason = ended.reason.as_deref().unwrap_or("Error");
+        return Some(Termination {
+            exit,
+            error: format!("{reason}, exit code {}", ended.exit_code),
+            lost_member: None,
+        });
+    };
+    let fields = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
+    Some(Termination {
+        exit,
+        error: fields["error"].as_str().unwrap_or(line).to_owned(),
+        lost_member: fields["lost_member"].as_str().and_then(parse_id),
+    })
+}
+
+fn fatal_error(container: &ContainerStatus) -> Option<String> {
+    let Termination { exit, error, .. } = termination(container)?;
+    Some(match exit.filter(|exit| exit.is_permanent()) {
+        Some(exit) => format!("permanent failure {}: {error}", exit.code()),
+        None => error,
+    })
+}
+
+/// Why a pod does not run: a container's error or reason to wait, or else a condition's message.
+fn down_reason(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let mut init = status.init_container_statuses.iter().flatten();
     match init.find(|it| !it.ready).or(server(pod)) {
@@ -403,10 +424,14 @@ mod tests {
     #[test]
     fn the_server_has_the_errors_that_the_operator_recognises() {
         let source = include_str!("../../../../cluster/bootstrap/src/member.rs");
-        for text in [WIPED, EMPTIED] {
+        for text in [WIPED_MESSAGE, EMPTIED_MESSAGE] {
             assert!(source.contains(&format!("member {{member:x}}{text}")));
         }
-        assert!(CANNOT_JOIN.iter().all(|text| source.contains(text)));
+        assert!(
+            CANNOT_JOIN_MESSAGES
+                .iter()
+                .all(|text| source.contains(text))
+        );
     }
 
     #[test]
@@ -416,33 +441,61 @@ mod tests {
             let pod = json!({"status": {"containerStatuses": [{"name": "holdfast", "lastState": state}]}});
             process(&serde_json::from_value(pod).unwrap())
         };
-        let log = format!("start\n{{\"error\":\"member 1f{WIPED}\"}}\n");
+        // Release 0.1.0 exits with 1, so the text decides.
+        let log = format!("start\n{{\"error\":\"member 1f{WIPED_MESSAGE}\"}}\n");
         assert_eq!(
             after(1, &log),
-            Process::LostData {
+            ProcessState::LostData {
                 member: 31,
                 has_identity: false
             }
         );
-        assert_eq!(after(137, &log), Process::Failed);
-        assert_eq!(after(1, &format!("{log}disk full\n")), Process::Failed);
+        // Later releases have an exit code for each cause, whatever the text is.
+        let reworded = r#"{"error":"any text","lost_member":"1f"}"#;
+        for (code, has_identity) in [(86, false), (87, true)] {
+            assert_eq!(
+                after(code, reworded),
+                ProcessState::LostData {
+                    member: 31,
+                    has_identity
+                }
+            );
+        }
+        assert_eq!(after(75, reworded), ProcessState::CannotJoin);
+        // Another exit code, a kill (137), or a later line in the log rules out a report of lost
+        // data.
+        assert_eq!(after(78, &log), ProcessState::Failed);
+        assert_eq!(after(137, reworded), ProcessState::Failed);
+        assert_eq!(after(137, &log), ProcessState::Failed);
+        assert_eq!(after(1, &format!("{log}disk full\n")), ProcessState::Failed);
     }
 
     #[test]
-    fn a_sick_member_is_named_with_its_cause() {
-        let of = |cause, verdict| {
-            sickness(&format!(
-                r#"holdfast_member_health{{cause="{cause}",verdict="{verdict}"}} 1"#
-            ))
+    fn a_health_report_gives_links_sickness_damage_and_the_state_of_the_backup() {
+        let with = |kind: &str| {
+            let problem = HealthProblem {
+                kind: kind.to_owned(),
+                summary: "the cause".to_owned(),
+                ..HealthProblem::default()
+            };
+            let report = PlatformHealth {
+                problems: vec![problem],
+                connected_peers: vec![31],
+                ..PlatformHealth::default()
+            };
+            let mut slot = MemberSlot::default();
+            apply_report(&mut slot, &report);
+            assert_eq!(slot.links, [31].into());
+            (
+                slot.health_problem,
+                slot.has_all_tenants,
+                slot.backup_problem,
+            )
         };
-        assert_eq!(of("log_disk", "degraded").unwrap(), "degraded (log_disk)");
-        assert_eq!(of("", "healthy"), None);
-    }
-
-    #[test]
-    fn only_an_active_stream_counts_as_a_link() {
-        let series = r#"etcd_network_active_peers{Local="a",Remote="1f"}"#;
-        assert_eq!(active_peer(&format!("{series} 1")), Some(31));
-        assert_eq!(active_peer(&format!("{series} 0")), None);
+        assert_eq!(with("near_quota"), (None, true, None));
+        assert_eq!(with("member_degraded").0.unwrap(), "sick (the cause)");
+        assert_eq!(with("quarantined"), (None, false, None));
+        assert_eq!(with("backup_fails"), (None, true, Some("Failing")));
+        assert_eq!(with("backup_unknown"), (None, true, Some("Pending")));
     }
 }

@@ -1,7 +1,7 @@
 //! The pods of members, and what Jobs that read a cluster's backup share with them.
 
 use super::names::{self, FOUNDER_ANNOTATION};
-use super::record::Record;
+use super::record::BootstrapRecord;
 use crate::api::cluster::{HoldfastCluster, HoldfastClusterSpec};
 use crate::error::{Error, Result};
 use crate::objects::{CLIENT_PORT, FLEET_PORT, METRICS_PORT, PEER_PORT, member_host};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Connections beyond the tenants' reservations: administrators, and clients that reconnect.
 const SPARE_CONNECTIONS: u64 = 1000;
 /// The time from SIGTERM to SIGKILL. It is Kubernetes' default for a pod without a preStop hook.
-const STOP_SECONDS: i64 = 30;
+const STOP_TIMEOUT_SECONDS: i64 = 30;
 /// The beginnings of flags that `settings` must not have, besides those that the operator passes.
 const RESERVED_FLAGS: [&str; 10] = [
     "auto-tls",
@@ -58,7 +58,7 @@ pub(crate) fn backup_access(
 pub(super) fn template(
     cluster: &HoldfastCluster,
     settings: &Settings,
-    record: &Record,
+    record: &BootstrapRecord,
 ) -> Result<Value> {
     let (name, options) = (cluster.name_any(), &cluster.spec.pod);
     // The pods of a StatefulSet cannot have different Secrets, and a mount with subPath would
@@ -87,7 +87,7 @@ pub(super) fn template(
         // A client that is routed to a vanished pod gets no answer, and gRPC then waits for 20 s.
         let delay = options.shutdown_delay_seconds();
         pod["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": delay}}});
-        pod["terminationGracePeriodSeconds"] = (delay + STOP_SECONDS).into();
+        pod["terminationGracePeriodSeconds"] = (delay + STOP_TIMEOUT_SECONDS).into();
     } else {
         annotations.insert(FOUNDER_ANNOTATION.to_owned(), "true".to_owned());
         pod["initContainers"] = restore(cluster, settings, record).into_iter().collect();
@@ -114,6 +114,7 @@ fn append(list: &mut Value, more: impl IntoIterator<Item = Value>) {
     }
 }
 
+/// The fields of a pod's spec that members and Jobs share. `keys` are projected into one volume.
 fn base_pod(cluster: &HoldfastCluster, settings: &Settings, keys: &[Value]) -> Value {
     let options = &cluster.spec.pod;
     let mut pod = json!({
@@ -206,13 +207,18 @@ fn member_container(cluster: &HoldfastCluster, settings: &Settings) -> Value {
     container
 }
 
-fn server(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Result<Value> {
+fn server(
+    cluster: &HoldfastCluster,
+    settings: &Settings,
+    record: &BootstrapRecord,
+) -> Result<Value> {
     let mut container = member_container(cluster, settings);
     container["name"] = names::CONTAINER.into();
     container["command"] = json!(["/usr/local/bin/holdfast"]);
     container["args"] =
         with_settings(server_flags(cluster, settings, record), &cluster.spec)?.into();
-    // For `kubectl exec`, which could also run `holdfastctl recover root`.
+    // Configures `holdfastctl` as root for `kubectl exec`. That gives no new access, because a user
+    // who can execute commands in the pod could also run `holdfastctl recover root`.
     let client = [
         ("ETCDCTL_ENDPOINTS", "https://localhost:2379"),
         ("ETCDCTL_CACERT", "/etc/holdfast/server-ca.crt"),
@@ -224,7 +230,8 @@ fn server(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Re
         &mut container["env"],
         client.map(|(name, value)| json!({"name": name, "value": value})),
     );
-    // Clients reach all members through the Services. 0.1.0 would reject a flag, but not this.
+    // A degraded member may refuse clients, because the Services lead them to the others. This is a
+    // variable, because 0.1.0 would reject an unknown flag.
     if !cluster
         .spec
         .settings
@@ -261,7 +268,12 @@ fn probe(path: &str, period_seconds: u32, timeout_seconds: u32, failures: u32) -
     })
 }
 
-fn restore(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Option<Value> {
+/// The init container that restores the backup, if the cluster is founded from one.
+fn restore(
+    cluster: &HoldfastCluster,
+    settings: &Settings,
+    record: &BootstrapRecord,
+) -> Option<Value> {
     if record.restore.is_empty() {
         return None;
     }
@@ -287,6 +299,7 @@ fn backup_flags(spec: &HoldfastClusterSpec) -> Vec<String> {
         .collect()
 }
 
+/// The flags that the server and the restore must agree on.
 fn identity_flags(cluster: &HoldfastCluster, settings: &Settings) -> Vec<String> {
     let keys = match cluster.spec.encryption.keys.as_slice() {
         [] => names::ENCRYPTION_KEY_FILE.to_owned(),
@@ -306,7 +319,11 @@ fn identity_flags(cluster: &HoldfastCluster, settings: &Settings) -> Vec<String>
     flags
 }
 
-fn server_flags(cluster: &HoldfastCluster, settings: &Settings, record: &Record) -> Vec<String> {
+fn server_flags(
+    cluster: &HoldfastCluster,
+    settings: &Settings,
+    record: &BootstrapRecord,
+) -> Vec<String> {
     let any = if cluster.spec.pod.ipv6 {
         "[::]"
     } else {
@@ -399,9 +416,9 @@ mod tests {
     fn rendered(spec: Value, is_founded: bool) -> Result<String> {
         let cluster = HoldfastCluster::new("main", serde_json::from_value(spec)?);
         let settings = Settings::parse_from(["run", "--namespace=db", "--image=holdfast"]);
-        let record = Record {
+        let record = BootstrapRecord {
             is_founded,
-            ..Record::new(&cluster)
+            ..BootstrapRecord::new(&cluster)
         };
         Ok(template(&cluster, &settings, &record)?.to_string())
     }

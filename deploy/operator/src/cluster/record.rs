@@ -1,7 +1,11 @@
 //! The bootstrap record: a ConfigMap that outlives the HoldfastCluster, so that the cluster is
 //! founded exactly once. Every write is a compare-and-swap.
+//!
+//! To *found* a cluster is to start its first members with `--initial-cluster-state=new`. If pods
+//! with empty volumes did that again, they would form a second, empty cluster behind the same
+//! Service. So the record notes the first quorum, and later pods can only join.
 
-use super::{names, upgrade::Images};
+use super::{names, upgrade::ImageHistory};
 use crate::api::cluster::{HoldfastCluster, MEMBERS_MAX};
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -11,7 +15,7 @@ use kube::ResourceExt;
 use kube::api::PostParams;
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Record {
+pub(super) struct BootstrapRecord {
     /// The ConfigMap's resource version; `None` until it is stored.
     pub(super) version: Option<String>,
     /// Random, so that no other founding has the same cluster id.
@@ -23,41 +27,48 @@ pub(super) struct Record {
     pub(super) replicas: u32,
     /// The flags that select the backup from which the cluster is founded, one in each line.
     pub(super) restore: String,
-    pub(super) images: Images,
+    pub(super) images: ImageHistory,
 }
 
-impl Record {
-    pub(super) fn new(cluster: &HoldfastCluster) -> Record {
-        Record {
+impl BootstrapRecord {
+    pub(super) fn new(cluster: &HoldfastCluster) -> BootstrapRecord {
+        BootstrapRecord {
             version: None,
             token: hex::encode(rand::random::<[u8; 16]>()),
             founder: cluster.uid().unwrap_or_default(),
             is_founded: false,
             replicas: cluster.spec.members,
             restore: restore_flags(cluster),
-            images: Images::default(),
+            images: ImageHistory::default(),
         }
     }
 
-    /// The record that applies. `extent` is the highest ordinal of a pod or data claim, plus one.
-    pub(super) fn next(stored: Option<&Record>, cluster: &HoldfastCluster, extent: u32) -> Record {
-        let new = Record::new(cluster);
+    /// The record that applies. `ordinal_count` is the highest ordinal of a pod or data claim,
+    /// plus one.
+    pub(super) fn next(
+        stored: Option<&BootstrapRecord>,
+        cluster: &HoldfastCluster,
+        ordinal_count: u32,
+    ) -> BootstrapRecord {
+        let new = BootstrapRecord::new(cluster);
+        // Pods or claims without a record mean that the record of a founded cluster was lost.
         let Some(stored) = stored.cloned() else {
-            return Record {
-                is_founded: extent > 0,
-                replicas: new.replicas.max(extent),
+            return BootstrapRecord {
+                is_founded: ordinal_count > 0,
+                replicas: new.replicas.max(ordinal_count),
                 ..new
             };
         };
-        if stored.awaits_restore(cluster) && extent == 0 {
-            return Record {
+        // A restore founds the cluster anew, but only after all its pods and data claims are gone.
+        if stored.awaits_restore(cluster) && ordinal_count == 0 {
+            return BootstrapRecord {
                 version: stored.version,
                 ..new
             };
         }
         // The cluster of an earlier object may have served clients while no operator ran.
         let is_founded = stored.is_founded || stored.founder != new.founder;
-        Record {
+        BootstrapRecord {
             is_founded,
             ..stored
         }
@@ -68,28 +79,28 @@ impl Record {
         cluster.spec.restore.is_some() && self.restore != restore_flags(cluster)
     }
 
-    pub(super) async fn load(context: &Context, cluster: &str) -> Result<Option<Record>> {
+    pub(super) async fn load(context: &Context, cluster: &str) -> Result<Option<BootstrapRecord>> {
         let name = names::record(cluster);
         let Some(map) = context.api::<ConfigMap>().get_opt(&name).await? else {
             return Ok(None);
         };
         let message = format!("the ConfigMap {name} is no valid bootstrap record: delete it");
-        Record::parse(map)
+        BootstrapRecord::parse(map)
             .map(Some)
             .ok_or(Error::blocked("RecordDamaged", message))
     }
 
-    fn parse(map: ConfigMap) -> Option<Record> {
+    fn parse(map: ConfigMap) -> Option<BootstrapRecord> {
         let mut data = map.data?;
         let replicas = u32::try_from(data.get("members")?.split(',').count()).ok();
-        Some(Record {
+        Some(BootstrapRecord {
             version: map.metadata.resource_version,
             token: data.remove("token")?,
             founder: data.remove("founder")?,
             is_founded: data.get("state")? != "new",
             replicas: replicas.filter(|replicas| *replicas <= MEMBERS_MAX)?,
             restore: data.remove("restore")?,
-            images: Images {
+            images: ImageHistory {
                 current: data.remove("image").unwrap_or_default(),
                 healthy: data.remove("healthyImage").unwrap_or_default(),
                 previous: data.remove("previousImage").unwrap_or_default(),
@@ -149,26 +160,26 @@ mod tests {
 
     #[test]
     fn claims_or_the_record_of_an_earlier_object_prevent_a_second_founding() {
-        let first = Record::next(None, &cluster("a", json!({})), 0);
+        let first = BootstrapRecord::next(None, &cluster("a", json!({})), 0);
         assert!(!first.is_founded);
         assert_eq!(
-            Record::next(Some(&first), &cluster("a", json!({"members": 5})), 3),
+            BootstrapRecord::next(Some(&first), &cluster("a", json!({"members": 5})), 3),
             first
         );
         let again = cluster("b", json!({}));
-        assert!(Record::next(Some(&first), &again, 0).is_founded);
-        assert!(Record::next(None, &again, 1).is_founded);
-        assert_ne!(Record::next(None, &again, 0).token, first.token);
+        assert!(BootstrapRecord::next(Some(&first), &again, 0).is_founded);
+        assert!(BootstrapRecord::next(None, &again, 1).is_founded);
+        assert_ne!(BootstrapRecord::next(None, &again, 0).token, first.token);
     }
 
     #[test]
     fn a_restore_waits_until_all_data_is_deleted_and_happens_once() {
-        let old = Record::next(None, &cluster("a", json!({})), 3);
+        let old = BootstrapRecord::next(None, &cluster("a", json!({})), 3);
         let restoring = cluster("a", json!({"restore": {"timeline": "7"}}));
-        assert_eq!(Record::next(Some(&old), &restoring, 1), old);
-        let mut new = Record::next(Some(&old), &restoring, 0);
+        assert_eq!(BootstrapRecord::next(Some(&old), &restoring, 1), old);
+        let mut new = BootstrapRecord::next(Some(&old), &restoring, 0);
         assert!(!new.is_founded && new.token != old.token);
         new.is_founded = true;
-        assert_eq!(Record::next(Some(&new), &restoring, 0), new);
+        assert_eq!(BootstrapRecord::next(Some(&new), &restoring, 0), new);
     }
 }

@@ -4,7 +4,7 @@
 //! finalizer still waits for tenants.
 
 use super::names::{self, VOLUME_LABEL};
-use super::{observe::Inventory, pod, record::Record};
+use super::{observe::Inventory, pod, record::BootstrapRecord};
 use crate::api::cluster::{HoldfastCluster, MEMBERS_MAX, parse_bytes};
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -30,6 +30,7 @@ fn port(name: &str, number: u16) -> Value {
     json!({"name": name, "port": number, "targetPort": name})
 }
 
+/// Writes a peer Service for each member, the headless Service, and the Service for clients.
 pub(super) async fn apply_services(
     context: &Context,
     cluster: &HoldfastCluster,
@@ -69,7 +70,7 @@ pub(super) async fn apply_services(
 }
 
 async fn delete_peer_services(api: &Api<Service>, cluster: &str, from: u32) -> Result<()> {
-    // A list would include the Services of all tenants.
+    // Deletes by name, because a list would include the Services of all tenants.
     for ordinal in from..MEMBERS_MAX {
         delete(api, &names::peer_service(&names::pod(cluster, ordinal))).await?;
     }
@@ -79,7 +80,7 @@ async fn delete_peer_services(api: &Api<Service>, cluster: &str, from: u32) -> R
 pub(super) async fn apply_policies(context: &Context, cluster: &HoldfastCluster) -> Result<()> {
     let (name, spec) = (cluster.name_any(), &cluster.spec);
     let members = json!({"matchLabels": names::member_labels(&name)});
-    // Also of five members, which then survive a failure during maintenance.
+    // The budget is one even with five members, so that they survive a failure during maintenance.
     let budget = json!({"maxUnavailable": 1, "selector": members});
     apply_if(
         &context.api::<PodDisruptionBudget>(),
@@ -123,6 +124,7 @@ pub(super) async fn apply_policies(context: &Context, cluster: &HoldfastCluster)
     .await
 }
 
+/// Writes the object, or deletes it if the spec has turned it off.
 async fn apply_if<K: Object>(
     api: &Api<K>,
     enabled: Option<bool>,
@@ -144,7 +146,7 @@ fn volumes(cluster: &HoldfastCluster) -> [(&'static str, &str); 2] {
 pub(super) async fn apply_stateful_set(
     context: &Context,
     cluster: &HoldfastCluster,
-    record: &Record,
+    record: &BootstrapRecord,
 ) -> Result<Option<String>> {
     let (api, name) = (context.api::<StatefulSet>(), cluster.name_any());
     let claims = volumes(cluster).map(|(volume, size)| {
@@ -175,7 +177,8 @@ pub(super) async fn apply_stateful_set(
             .get(STORAGE_ANNOTATION)
             .is_some_and(|old| *old != storage)
         {
-            // The pods keep running, and the next StatefulSet adopts them.
+            // Claim templates are immutable, so the StatefulSet is replaced. The pods keep running,
+            // and the next StatefulSet adopts them.
             api.delete(&name, &DeleteParams::orphan()).await?;
             return Ok(None);
         }
@@ -189,6 +192,7 @@ pub(super) async fn apply_stateful_set(
     Ok(status.and_then(|status| status.update_revision))
 }
 
+/// Raises the size of each claim that neither requests nor has the size in the spec.
 pub(super) async fn grow_volumes(
     context: &Context,
     cluster: &HoldfastCluster,

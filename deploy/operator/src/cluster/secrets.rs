@@ -1,6 +1,6 @@
 //! A cluster's keys and certificates. The members reload renewed files without a restart.
 
-use super::{names, record::Record};
+use super::{names, record::BootstrapRecord};
 use crate::api::cluster::{HoldfastCluster, MEMBERS_MAX};
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -21,11 +21,13 @@ fn missing(name: &str) -> Error {
     )
 }
 
-/// Creates the keys of a new cluster. Later, a new key would replace the last copy in the pods.
+/// Creates the encryption and backup keys of a new cluster, unless the administrator provides them.
+/// In a founded cluster, a missing key is an error: a new one would overwrite the last copy of the
+/// old key, which is mounted in the pods.
 pub(super) async fn ensure_keys(
     context: &Context,
     cluster: &HoldfastCluster,
-    record: &Record,
+    record: &BootstrapRecord,
 ) -> Result<()> {
     let (api, spec) = (context.api::<Secret>(), &cluster.spec);
     let has_backup_key =
@@ -92,7 +94,8 @@ pub(super) async fn ensure_certificates(
             mutual(&name, fleet_hosts.map(qualified).concat()),
         ),
     ];
-    // All possible members have one, so that a new pod never waits for the Secret to propagate.
+    // Every possible member gets a certificate, so that a new pod never waits for the Secret to
+    // propagate.
     for pod in (0..MEMBERS_MAX).map(|ordinal| names::pod(&name, ordinal)) {
         let mut request = mutual(&pod, vec![names::peer_host(&pod, settings)]);
         request.uris.push(format!("spiffe://holdfast/member/{pod}"));
@@ -120,7 +123,8 @@ pub(super) async fn ensure_certificates(
     Ok(())
 }
 
-/// The client and peer CAs. Members have root's certificate, so no other cluster may trust it.
+/// Loads or creates the cluster's client and peer CAs. Clusters do not share the client CA, because
+/// every member's pod has a certificate for root.
 async fn own_cas(context: &Context, cluster: &str, is_in_use: bool) -> Result<(Ca, Ca)> {
     let (api, name) = (context.api::<Secret>(), objects::ca_secret(cluster));
     let mut secret = match api.get_opt(&name).await? {
@@ -131,7 +135,7 @@ async fn own_cas(context: &Context, cluster: &str, is_in_use: bool) -> Result<(C
             pki::write_ca(&mut secret, "client", &pki::new_ca("Holdfast client CA")?);
             pki::write_ca(&mut secret, "peer", &pki::new_ca("Holdfast peer CA")?);
             // An earlier cluster of this name had another CA.
-            context.channels.clear();
+            context.root_clients.clear();
             objects::create_once(&api, &secret).await?
         }
     };

@@ -1,4 +1,11 @@
 //! Decides the one next step from an observation, without memory of earlier steps.
+//!
+//! The operator can stop at any time, so it keeps no plan. [`decide`] tries its rules in order, and
+//! returns the step of the first rule that applies. Repairs come before scaling, and scaling before
+//! upgrades. Without a quorum, only pods are repaired, and the membership stays unchanged.
+//!
+//! An *ordinal* is the number of a pod in the StatefulSet. A *claim* is a PersistentVolumeClaim. A
+//! *link* is a working peer stream from one member to another. `record.rs` defines *founding*.
 
 use std::collections::BTreeSet;
 
@@ -12,27 +19,32 @@ pub(super) const KEEPING_VOLUME: &str = "KeepingVolume";
 
 /// The state of a cluster.
 #[derive(Clone, Debug, Default)]
-pub(super) struct View {
+pub(super) struct ClusterView {
+    /// The number of members in the spec.
     pub(super) wanted: u32,
+    /// The number of pods in the StatefulSet.
     pub(super) replicas: u32,
     pub(super) is_founded: bool,
     /// From a linearizable read. `None` means no quorum, and the membership is then unknown.
     pub(super) cluster_id: Option<u64>,
     /// One for each possible ordinal.
-    pub(super) slots: Vec<Slot>,
+    pub(super) slots: Vec<MemberSlot>,
 }
 
 /// The member, pod and data claim of one ordinal.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Slot {
+pub(super) struct MemberSlot {
     pub(super) ordinal: u32,
+    /// The id of the member with this ordinal's peer URL, if the cluster has one.
     pub(super) member: Option<u64>,
     pub(super) is_learner: bool,
     pub(super) is_leader: bool,
-    pub(super) process: Process,
+    pub(super) process: ProcessState,
     pub(super) pod_age_seconds: i64,
     pub(super) has_restarted: bool,
+    /// The pod was created from an earlier template.
     pub(super) is_outdated: bool,
+    /// The pod may start with `--initial-cluster-state=new`.
     pub(super) is_founder: bool,
     /// The pod is ready, and has caught up: it has just served a linearizable read as `member`.
     pub(super) is_healthy: bool,
@@ -40,11 +52,11 @@ pub(super) struct Slot {
     pub(super) is_endpoint: bool,
     /// The members to which this one has a stream.
     pub(super) links: BTreeSet<u64>,
-    /// Its own verdict and the cause, if it is degraded or unavailable.
-    pub(super) sickness: Option<String>,
+    /// The member's own health verdict and its cause, if it is degraded or unavailable.
+    pub(super) health_problem: Option<String>,
     /// On the leader: why the condition `BackedUp` is false.
     pub(super) backup_problem: Option<&'static str>,
-    /// Its metrics were read, and show no damaged tenant.
+    /// The member's health report was read, and shows no damaged tenant.
     pub(super) has_all_tenants: bool,
     pub(super) has_claim: bool,
     /// The member of this cluster whose data the claim is known to have.
@@ -53,7 +65,7 @@ pub(super) struct Slot {
 
 /// What the kubelet reports about the server's container.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum Process {
+pub(super) enum ProcessState {
     /// The pod is missing or terminating.
     #[default]
     Absent,
@@ -64,55 +76,59 @@ pub(super) enum Process {
         seconds: i64,
     },
     Failed,
-    /// It has no data, and could not join.
+    /// The server has no data, and could not join the cluster.
     CannotJoin,
-    /// It found that the data of `member` is lost. A remaining identity file prevents a new join.
+    /// The server found that the data of `member` is lost. A remaining identity file prevents a new
+    /// join.
     LostData {
         member: u64,
         has_identity: bool,
     },
 }
 
-/// Each step has the ordinal to which it applies, unless it says otherwise.
+/// One action of the controller. The number is an ordinal, except in `SetReplicas`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Step {
     RecordFounding,
     RecordClaimOwner(u32),
-    /// Has the number of pods.
+    /// Scales the StatefulSet to this number of pods.
     SetReplicas(u32),
     AddLearner(u32),
     Promote(u32),
     Remove(u32),
-    /// Removes a member whose claim has no data, and can serve its successor.
+    /// Removes a member whose claim has no data, so that the next member can reuse the claim.
     RemoveEmpty(u32),
     /// Deletes the data claim of a removed member, and its pod.
     DiscardData(u32),
     Restart(u32),
-    /// Has the reason for the condition.
+    /// Does nothing. The text is the reason of the condition `Ready`.
     Wait(&'static str),
     Done,
 }
 
-impl Slot {
+impl MemberSlot {
     pub(super) fn is_running(&self) -> bool {
-        matches!(self.process, Process::Running { .. })
+        matches!(self.process, ProcessState::Running { .. })
     }
 
     pub(super) fn lacks_data(&self) -> bool {
-        matches!(self.process, Process::CannotJoin | Process::LostData { .. })
+        matches!(
+            self.process,
+            ProcessState::CannotJoin | ProcessState::LostData { .. }
+        )
     }
 
-    pub(super) fn reaches(&self, other: &Slot) -> bool {
+    pub(super) fn reaches(&self, other: &MemberSlot) -> bool {
         self.ordinal == other.ordinal || other.member.is_some_and(|id| self.links.contains(&id))
     }
 }
 
-impl View {
-    pub(super) fn members(&self) -> impl DoubleEndedIterator<Item = &Slot> + Clone {
+impl ClusterView {
+    pub(super) fn members(&self) -> impl DoubleEndedIterator<Item = &MemberSlot> + Clone {
         self.slots.iter().filter(|slot| slot.member.is_some())
     }
 
-    pub(super) fn pods(&self) -> impl Iterator<Item = &Slot> {
+    pub(super) fn pods(&self) -> impl Iterator<Item = &MemberSlot> {
         self.slots
             .iter()
             .filter(|slot| slot.ordinal < self.replicas)
@@ -128,7 +144,7 @@ impl View {
     }
 
     /// Whether these members have caught up, and have links to each other in both directions.
-    fn are_connected(&self, chosen: impl Fn(&Slot) -> bool) -> bool {
+    fn are_connected(&self, chosen: impl Fn(&MemberSlot) -> bool) -> bool {
         let group = self.members().filter(|slot| chosen(slot));
         group
             .clone()
@@ -136,20 +152,22 @@ impl View {
     }
 
     /// Whether these members can go on without the others.
-    fn can_continue(&self, remains: impl Fn(&Slot) -> bool) -> bool {
+    fn can_continue(&self, remains: impl Fn(&MemberSlot) -> bool) -> bool {
         // A cluster that is being founded has no clients that a pause would disturb.
-        let least = if self.is_founding() {
+        let min_seconds = if self.is_founding() {
             i64::MIN
         } else {
             LINK_SETTLE_SECONDS
         };
-        let is_settled =
-            |slot: &Slot| matches!(slot.process, Process::Running { seconds } if seconds >= least);
+        let is_settled = |slot: &MemberSlot| match slot.process {
+            ProcessState::Running { seconds } => seconds >= min_seconds,
+            _ => false,
+        };
         self.are_connected(&remains) && self.members().filter(|slot| remains(slot)).all(is_settled)
     }
 }
 
-pub(super) fn decide(view: &View) -> Step {
+pub(super) fn decide(view: &ClusterView) -> Step {
     if view.cluster_id.is_none() {
         let reason = if view.is_founding() {
             "Founding"
@@ -162,7 +180,10 @@ pub(super) fn decide(view: &View) -> Step {
         return Step::RecordFounding;
     }
     // No member starts in the directory of an interrupted restore.
-    if view.pods().any(|slot| slot.process == Process::Restoring) {
+    if view
+        .pods()
+        .any(|slot| slot.process == ProcessState::Restoring)
+    {
         return Step::Wait("Founding");
     }
     let rules = [
@@ -184,7 +205,7 @@ pub(super) fn decide(view: &View) -> Step {
 }
 
 /// A pod starts after its member was added, and stops after its member was removed.
-fn follow_membership(view: &View) -> Option<Step> {
+fn follow_membership(view: &ClusterView) -> Option<Step> {
     let needed = view.members().next_back()?.ordinal + 1;
     if view.replicas < needed || view.replicas > needed.max(view.wanted) {
         // A removed member exits by itself, so no preStop hook keeps the pod's address.
@@ -202,9 +223,9 @@ fn follow_membership(view: &View) -> Option<Step> {
 }
 
 /// Only the member's own report counts as a loss. An unreachable member may return with its data.
-fn remove_lost(view: &View) -> Option<Step> {
+fn remove_lost(view: &ClusterView) -> Option<Step> {
     view.members().find_map(|slot| match slot.process {
-        Process::LostData {
+        ProcessState::LostData {
             member,
             has_identity,
         } if slot.member == Some(member) => Some(match has_identity {
@@ -216,33 +237,37 @@ fn remove_lost(view: &View) -> Option<Step> {
 }
 
 /// Replaces pods that add nothing to a quorum, so that a corrected spec takes effect.
-fn repair_pod(view: &View) -> Option<Step> {
+fn repair_pod(view: &ClusterView) -> Option<Step> {
     // An old pod that has crashed may recover, unlike a new one with a bad image or setting.
     let is_template_suspect = view.pods().any(|slot| {
         let works = slot.is_healthy || (slot.is_running() && !slot.has_restarted);
         !slot.is_outdated && !works && !slot.lacks_data()
     });
-    let mut present = view.pods().filter(|slot| slot.process != Process::Absent);
+    let mut present = view
+        .pods()
+        .filter(|slot| slot.process != ProcessState::Absent);
     let found = present.find(|slot| {
+        // An outdated pod is replaced at once if the cluster does not depend on it.
         let is_down = !slot.is_running() || (view.replicas == 1 && !slot.is_healthy);
         let is_expendable =
             !view.is_founded || slot.is_learner || (is_down && !is_template_suspect);
         // A pod that was created while its claim was terminating may never get a new one.
-        let is_stuck = slot.process == Process::Pending && !slot.has_claim;
+        let is_stuck = slot.process == ProcessState::Pending && !slot.has_claim;
         (slot.is_outdated && is_expendable) || (is_stuck && slot.pod_age_seconds >= RETRY_SECONDS)
     })?;
     Some(Step::Restart(found.ordinal))
 }
 
 /// A pod that failed before it could join would wait up to five minutes for its next start.
-fn end_back_off(view: &View) -> Option<Step> {
+fn end_back_off(view: &ClusterView) -> Option<Step> {
     let found = view
         .members()
         .find(|slot| slot.lacks_data() && slot.pod_age_seconds >= RETRY_SECONDS)?;
     Some(Step::Restart(found.ordinal))
 }
 
-fn finish_learner(view: &View) -> Option<Step> {
+/// Promotes a learner once it has links to all healthy voters, or removes it if it is not wanted.
+fn finish_learner(view: &ClusterView) -> Option<Step> {
     let learner = view.members().find(|slot| slot.is_learner)?;
     let mut voters = view.members().filter(|slot| slot.is_healthy);
     Some(if learner.ordinal >= view.wanted {
@@ -257,7 +282,8 @@ fn finish_learner(view: &View) -> Option<Step> {
     })
 }
 
-fn grow(view: &View) -> Option<Step> {
+/// Adds a learner at the lowest vacant ordinal, after deleting the data of a former member there.
+fn grow(view: &ClusterView) -> Option<Step> {
     let vacant = view
         .slots
         .iter()
@@ -274,11 +300,12 @@ fn grow(view: &View) -> Option<Step> {
     })
 }
 
-fn shrink(view: &View) -> Option<Step> {
+/// Removes one member beyond the wanted number: unhealthy ones first, then the highest ordinal.
+fn shrink(view: &ClusterView) -> Option<Step> {
     let surplus = view.members().filter(|slot| slot.ordinal >= view.wanted);
     let next = surplus.max_by_key(|slot| (!slot.is_healthy, slot.ordinal))?;
     // Two unhealthy surplus members must not wait for each other.
-    let remains = |slot: &Slot| {
+    let remains = |slot: &MemberSlot| {
         slot.ordinal != next.ordinal && (slot.ordinal < view.wanted || slot.is_healthy)
     };
     Some(match view.can_continue(remains) {
@@ -287,8 +314,8 @@ fn shrink(view: &View) -> Option<Step> {
     })
 }
 
-/// The leader is last, and transfers its leadership when it stops.
-fn upgrade(view: &View) -> Option<Step> {
+/// Restarts one outdated pod. The leader is last, and transfers its leadership when it stops.
+fn upgrade(view: &ClusterView) -> Option<Step> {
     let outdated = view.members().filter(|slot| slot.is_outdated);
     let next = outdated.max_by_key(|slot| (!slot.is_healthy, !slot.is_leader, slot.ordinal))?;
     let knows_leader = view.members().any(|slot| slot.is_leader);
@@ -307,27 +334,27 @@ mod tests {
     use super::*;
 
     /// A member's id is its ordinal, and member 2 leads.
-    fn healthy(members: u32) -> View {
+    fn healthy(members: u32) -> ClusterView {
         let slot = |ordinal: u32| match ordinal < members {
-            true => Slot {
+            true => MemberSlot {
                 ordinal,
                 member: Some(ordinal.into()),
                 is_leader: ordinal == 2,
-                process: Process::Running { seconds: 60 },
+                process: ProcessState::Running { seconds: 60 },
                 pod_age_seconds: 60,
                 is_healthy: true,
                 links: (0..7).collect(),
                 has_all_tenants: true,
                 has_claim: true,
                 claim_owner: Some(ordinal.into()),
-                ..Slot::default()
+                ..MemberSlot::default()
             },
-            false => Slot {
+            false => MemberSlot {
                 ordinal,
-                ..Slot::default()
+                ..MemberSlot::default()
             },
         };
-        View {
+        ClusterView {
             wanted: members,
             replicas: members,
             is_founded: true,
@@ -336,16 +363,16 @@ mod tests {
         }
     }
 
-    impl View {
+    impl ClusterView {
         /// Makes a change, and checks the step that follows.
         #[track_caller]
-        fn check(mut self, change: impl FnOnce(&mut View), step: Step) -> View {
+        fn check(mut self, change: impl FnOnce(&mut ClusterView), step: Step) -> ClusterView {
             change(&mut self);
             assert_eq!(decide(&self), step);
             self
         }
 
-        fn stop(&mut self, ordinal: usize, process: Process) {
+        fn stop(&mut self, ordinal: usize, process: ProcessState) {
             self.slots[ordinal].process = process;
             self.slots[ordinal].is_healthy = false;
         }
@@ -374,14 +401,14 @@ mod tests {
     #[test]
     fn the_slowest_restore_is_not_interrupted() {
         healthy(3)
-            .check(View::change_spec, Restart(1))
-            .check(|v| v.stop(1, Process::Restoring), Wait("Founding"));
+            .check(ClusterView::change_spec, Restart(1))
+            .check(|v| v.stop(1, ProcessState::Restoring), Wait("Founding"));
     }
 
     #[test]
     fn an_upgrade_restarts_the_leader_last() {
         healthy(3)
-            .check(View::change_spec, Restart(1))
+            .check(ClusterView::change_spec, Restart(1))
             .check(|v| v.slots[1].is_outdated = false, Restart(0))
             .check(|v| v.slots[0].is_outdated = false, Restart(2))
             .check(|v| v.slots[2].is_outdated = false, Done);
@@ -389,12 +416,12 @@ mod tests {
 
     #[test]
     fn a_member_stops_only_if_all_others_have_caught_up_and_reach_each_other() {
-        let faults: [fn(&mut View); 5] = [
+        let faults: [fn(&mut ClusterView); 5] = [
             |v| v.slots[0].links.retain(|id| *id != 1),
             |v| v.slots[1].links.retain(|id| *id != 0),
             |v| v.slots[0].is_healthy = false,
-            |v| v.slots[0].process = Process::Running { seconds: 1 },
-            |v| v.stop(0, Process::Absent),
+            |v| v.slots[0].process = ProcessState::Running { seconds: 1 },
+            |v| v.stop(0, ProcessState::Absent),
         ];
         for fault in faults {
             let view = healthy(5).check(|v| v.slots[2].is_outdated = true, Restart(2));
@@ -405,16 +432,16 @@ mod tests {
     #[test]
     fn a_bad_spec_stops_after_one_pod_and_its_correction_repairs_that_pod() {
         let stuck = healthy(5)
-            .check(|v| v.stop(1, Process::Failed), Wait("Degraded"))
-            .check(View::change_spec, Restart(1))
+            .check(|v| v.stop(1, ProcessState::Failed), Wait("Degraded"))
+            .check(ClusterView::change_spec, Restart(1))
             .check(|v| v.slots[1].is_outdated = false, Wait("Upgrading"));
-        stuck.clone().check(View::change_spec, Restart(1));
-        stuck.check(|v| v.stop(0, Process::Failed), Wait("Upgrading"));
+        stuck.clone().check(ClusterView::change_spec, Restart(1));
+        stuck.check(|v| v.stop(0, ProcessState::Failed), Wait("Upgrading"));
     }
 
     #[test]
     fn a_member_that_lost_its_data_is_replaced_only_with_a_quorum() {
-        let lost = Process::LostData {
+        let lost = ProcessState::LostData {
             member: 1,
             has_identity: false,
         };
@@ -425,8 +452,11 @@ mod tests {
             .check(|v| v.slots[1].claim_owner = None, RemoveEmpty(1))
             .check(|v| v.slots[1].member = None, AddLearner(1))
             .check(|v| v.add_learner(1), Restart(1))
-            .check(|v| v.stop(1, Process::Pending), Wait("AddingMember"))
-            .check(|v| v.stop(1, Process::Running { seconds: 1 }), Promote(1));
+            .check(|v| v.stop(1, ProcessState::Pending), Wait("AddingMember"))
+            .check(
+                |v| v.stop(1, ProcessState::Running { seconds: 1 }),
+                Promote(1),
+            );
     }
 
     #[test]
@@ -447,7 +477,7 @@ mod tests {
             .check(|v| v.slots[2].has_all_tenants = false, Wait(KEEPING_VOLUME));
         waiting
             .clone()
-            .check(|v| v.stop(1, Process::CannotJoin), DiscardData(1));
+            .check(|v| v.stop(1, ProcessState::CannotJoin), DiscardData(1));
         waiting.check(|v| v.slots[1].claim_owner = None, AddLearner(1));
     }
 
@@ -456,7 +486,7 @@ mod tests {
         healthy(3)
             .check(|v| v.cluster_id = None, Wait("NoQuorum"))
             .check(|v| v.wanted = 1, Wait("NoQuorum"))
-            .check(View::change_spec, Wait("NoQuorum"));
+            .check(ClusterView::change_spec, Wait("NoQuorum"));
     }
 
     #[test]
@@ -465,7 +495,7 @@ mod tests {
             .check(|v| v.wanted = 3, Remove(4))
             .check(|v| v.slots[4].member = None, SetReplicas(4))
             .check(|v| v.replicas = 4, Remove(3))
-            .check(|v| v.stop(0, Process::Failed), Wait("RemovingMember"))
+            .check(|v| v.stop(0, ProcessState::Failed), Wait("RemovingMember"))
             .check(|v| v.wanted = 5, DiscardData(4))
             .check(|v| v.slots[4].claim_owner = None, AddLearner(4))
             .check(|v| v.add_learner(4), SetReplicas(5));

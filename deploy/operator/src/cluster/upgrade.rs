@@ -1,41 +1,44 @@
 //! Gives a new image to one cluster at a time, and finalizes each upgrade after a healthy period.
+//!
+//! A faulty release that reached all clusters at once would stop all tenants. So a cluster waits
+//! while another one is being upgraded, has failed with the same image, or was rolled back from it.
 
-use super::step::{Process, View};
-use super::{Pass, names, observe::Inventory, record::Record};
+use super::step::{ClusterView, ProcessState};
+use super::{Reconciliation, names, observe::Inventory, record::BootstrapRecord};
 use crate::api::cluster::{HoldfastCluster, Upgrade};
 use crate::checked::Checked;
 use crate::error::Result;
 use crate::status::{self, EventType, READY, set_condition};
-use holdfast_proto::admin::{
-    FinalizeUpgradeRequest, UpgradeStatusRequest, UpgradeStatusResponse, admin_client::AdminClient,
-};
+use holdfast_client::Client;
+use holdfast_proto::admin::{FinalizeUpgradeRequest, UpgradeStatusRequest, UpgradeStatusResponse};
 use k8s_openapi::jiff::Timestamp;
 use kube::{ResourceExt, api::ListParams};
 use std::time::Duration;
-use tonic::{Code, transport::Channel};
+use tonic::Code;
 
 /// The type of the condition, and its reason if it holds.
 const FINALIZED: &str = "Finalized";
 
 /// The images of a cluster, in its bootstrap record. An empty one is unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Images {
+pub(super) struct ImageHistory {
     /// The image of new pods.
     pub(super) current: String,
     /// The last image with which all members were healthy.
     pub(super) healthy: String,
-    /// The image before that one, unless the cluster has gone back or was finalized.
+    /// The healthy image before `healthy`, unless the cluster was rolled back or finalized.
     pub(super) previous: String,
     /// The image of the last upgrade, if the cluster was ready before it.
     pub(super) tried: String,
 }
 
-impl Images {
+impl ImageHistory {
     fn is_upgrading(&self) -> bool {
         !self.healthy.is_empty() && self.current != self.healthy
     }
 
-    /// A founding, the correction of a running upgrade, and the way back never wait.
+    /// Whether a change to `wanted` must wait for other clusters. A founding, the correction of a
+    /// running upgrade, and a rollback never wait.
     fn waits_for_others(&self, wanted: &str) -> bool {
         !self.healthy.is_empty() && !self.is_upgrading() && wanted != self.previous
     }
@@ -46,11 +49,13 @@ impl Images {
         self.is_upgrading() || (self.current == wanted && !is_ready)
     }
 
-    /// Whether the cluster has gone back from this image, and still wants `own` instead.
+    /// Whether the cluster was rolled back from the image `wanted`, and the image in its spec,
+    /// `own`, is still a different one.
     fn rejects(&self, wanted: &str, own: &str) -> bool {
         self.tried == wanted && self.current != wanted && own != wanted
     }
 
+    /// Makes `wanted` the image of new pods. Unless this is a rollback, it also sets `tried`.
     fn begin(&mut self, wanted: &str, is_ready: bool) {
         if wanted != self.healthy && wanted != self.previous {
             (if is_ready { wanted } else { "" }).clone_into(&mut self.tried);
@@ -59,7 +64,7 @@ impl Images {
     }
 
     /// Notes that all members are healthy with the current image. Returns whether that is new.
-    pub(super) fn note_healthy(&mut self) -> bool {
+    pub(super) fn record_healthy(&mut self) -> bool {
         if self.healthy == self.current {
             return false;
         }
@@ -74,7 +79,7 @@ impl Images {
     }
 }
 
-impl Pass<'_> {
+impl Reconciliation<'_> {
     fn wanted_image(&self) -> &String {
         self.cluster
             .spec
@@ -86,7 +91,7 @@ impl Pass<'_> {
     /// Records the image that new pods get. Returns the cluster for which a newer one waits.
     pub(super) async fn choose_image(
         &self,
-        record: &mut Record,
+        record: &mut BootstrapRecord,
         inventory: &Inventory,
     ) -> Result<Option<String>> {
         let (wanted, before) = (self.wanted_image(), record.images.clone());
@@ -95,7 +100,7 @@ impl Pass<'_> {
         }
         let images = &mut record.images;
         if images.current.is_empty() && record.is_founded {
-            // The record was lost, or is of 0.1.0.
+            // Derive the history from the pods. The record was lost, or is of 0.1.0.
             let specs = inventory.pods.iter().filter_map(|pod| pod.spec.as_ref());
             let servers = specs
                 .flat_map(|spec| &spec.containers)
@@ -126,7 +131,7 @@ impl Pass<'_> {
         Ok(awaited)
     }
 
-    /// Another cluster that [blocks](Images::blocks) this one's image.
+    /// Another cluster that [blocks](ImageHistory::blocks) or rejects this cluster's wanted image.
     async fn blocking_cluster(&self) -> Result<Option<String>> {
         let api = self.context.api::<Checked<HoldfastCluster>>();
         for other in api.list(&ListParams::default()).await? {
@@ -140,7 +145,7 @@ impl Pass<'_> {
                 self.wanted_image(),
             );
             if name != self.cluster.name_any()
-                && let Some(record) = Record::load(self.context, &name).await?
+                && let Some(record) = BootstrapRecord::load(self.context, &name).await?
                 && (record.images.blocks(wanted, is_ready) || record.images.rejects(wanted, own))
             {
                 return Ok(Some(name));
@@ -149,15 +154,16 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    /// Also sets the condition `Finalized`. A failure here does not stop the cluster's other steps.
+    /// Raises the format level if that is due. `awaited` is the result of `choose_image`. Also sets
+    /// the condition `Finalized`. A failure here does not stop the cluster's other steps.
     pub(super) async fn finalize_if_due(
         &mut self,
-        view: &View,
+        view: &ClusterView,
         is_healthy: bool,
         awaited: Option<String>,
-        channel: Option<Channel>,
+        client: Option<Client>,
     ) {
-        let (reason, message) = match (awaited, channel) {
+        let (reason, message) = match (awaited, client) {
             (Some(other), _) => (
                 "WaitingForCluster",
                 format!(
@@ -165,8 +171,8 @@ impl Pass<'_> {
                     self.wanted_image()
                 ),
             ),
-            (None, Some(channel)) if is_healthy => {
-                let result = self.finalize_healthy(view, AdminClient::new(channel)).await;
+            (None, Some(client)) if is_healthy => {
+                let result = self.finalize_healthy(view, &client).await;
                 result.unwrap_or_else(|error| ("Failed", error.to_string()))
             }
             _ => (
@@ -191,17 +197,17 @@ impl Pass<'_> {
     /// Returns the reason and the message of the condition.
     async fn finalize_healthy(
         &mut self,
-        view: &View,
-        mut admin: AdminClient<Channel>,
+        view: &ClusterView,
+        client: &Client,
     ) -> Result<(&'static str, String)> {
-        let found = match admin.upgrade_status(UpgradeStatusRequest {}).await {
+        let found = match client.upgrade_status(&UpgradeStatusRequest {}).await {
             // The members run 0.1.0.
-            Err(status) if status.code() == Code::Unimplemented => UpgradeStatusResponse {
+            Err(error) if error.code() == Code::Unimplemented => UpgradeStatusResponse {
                 level: 1,
                 target_level: 1,
                 ..UpgradeStatusResponse::default()
             },
-            result => result?.into_inner(),
+            result => result?,
         };
         self.status.format_level = found.level;
         let (level, options) = (found.target_level, &self.cluster.spec.upgrade);
@@ -209,6 +215,7 @@ impl Pass<'_> {
         if found.level == level {
             return Ok((FINALIZED, done));
         }
+        // `finalizeLevel` skips both the healthy period and the wait for other clusters.
         if options.finalize_level < Some(level) {
             if !is_period_over(options, healthy_seconds(self.cluster, view)) {
                 let message = format!(
@@ -217,7 +224,7 @@ impl Pass<'_> {
                 );
                 return Ok(("Reversible", message));
             }
-            // If the release fails there, this cluster may have to go back, too.
+            // If the release fails in another cluster, this cluster may need a rollback, too.
             if let Some(other) = self.blocking_cluster().await? {
                 let message = format!(
                     "the finalization of level {level} waits for the cluster {other}, which is not ready or has gone back"
@@ -225,7 +232,7 @@ impl Pass<'_> {
                 return Ok(("WaitingForCluster", message));
             }
         }
-        admin.finalize_upgrade(FinalizeUpgradeRequest {}).await?;
+        client.finalize_upgrade(&FinalizeUpgradeRequest {}).await?;
         self.status.format_level = level;
         status::event(
             self.context,
@@ -241,13 +248,13 @@ impl Pass<'_> {
 
 /// How long all members have been healthy. The age of their processes counts, too, because one may
 /// have crashed between two observations.
-fn healthy_seconds(cluster: &HoldfastCluster, view: &View) -> i64 {
+fn healthy_seconds(cluster: &HoldfastCluster, view: &ClusterView) -> i64 {
     let ready = cluster.true_condition(READY).map_or(0, |ready| {
         Timestamp::now().as_second() - ready.last_transition_time.0.as_second()
     });
     view.members()
-        .fold(ready, |least, slot| match slot.process {
-            Process::Running { seconds } => least.min(seconds),
+        .fold(ready, |min_seconds, slot| match slot.process {
+            ProcessState::Running { seconds } => min_seconds.min(seconds),
             _ => 0,
         })
 }
@@ -260,16 +267,16 @@ fn is_period_over(options: &Upgrade, healthy_seconds: i64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::step::Slot;
+    use super::super::step::MemberSlot;
     use super::*;
     use serde_json::json;
 
     /// A cluster that was healthy with each of these images in turn.
-    fn after(history: &[&str]) -> Images {
-        let mut images = Images::default();
+    fn after(history: &[&str]) -> ImageHistory {
+        let mut images = ImageHistory::default();
         for image in history {
             images.current = (*image).to_owned();
-            assert!(images.note_healthy() && !images.note_healthy());
+            assert!(images.record_healthy() && !images.record_healthy());
         }
         images
     }
@@ -280,7 +287,7 @@ mod tests {
         assert!(!images.blocks("2", false));
         images.current = "2".to_owned();
         assert!(images.blocks("2", true) && images.blocks("3", true));
-        images.note_healthy();
+        images.record_healthy();
         assert!(!images.blocks("2", true));
         assert!(images.blocks("2", false) && !images.blocks("3", false));
     }
@@ -313,17 +320,17 @@ mod tests {
             let ready = json!({"type": READY, "status": "True", "lastTransitionTime": since.unwrap().to_string()});
             let object = json!({"metadata": {}, "spec": {"upgrade": upgrade}, "status": {"conditions": [ready]}});
             let cluster: HoldfastCluster = serde_json::from_value(object).unwrap();
-            let process = Process::Running {
+            let process = ProcessState::Running {
                 seconds: running_days * 86_400,
             };
-            let slots = vec![Slot {
+            let slots = vec![MemberSlot {
                 member: Some(1),
                 process,
-                ..Slot::default()
+                ..MemberSlot::default()
             }];
-            let view = View {
+            let view = ClusterView {
                 slots,
-                ..View::default()
+                ..ClusterView::default()
             };
             is_period_over(&cluster.spec.upgrade, healthy_seconds(&cluster, &view))
         };

@@ -16,8 +16,9 @@ pub(super) const DRAIN_LABEL: &str = "holdfast.io/drain";
 /// Concurrent moves from one cluster, whose leader copies them all.
 const MOVES_MAX: usize = 2;
 /// How long a finished TenantMove stays. Its name is taken meanwhile, so this is also the back-off.
-const FINISHED_KEPT_SECONDS: i64 = 300;
+const FINISHED_RETENTION_SECONDS: i64 = 300;
 
+/// Deletes the expired TenantMoves of drains, and creates the next ones.
 pub(super) async fn advance(fleet: &Fleet, moves: &[Arc<TenantMove>]) -> Result<()> {
     let api = fleet.context.api::<TenantMove>();
     for object in moves.iter().filter(|object| is_expired(object)) {
@@ -56,11 +57,12 @@ fn is_expired(object: &TenantMove) -> bool {
     object.labels().contains_key(DRAIN_LABEL)
         && object.phase().is_final()
         && conditions.all(|ended| {
-            now_unix() - ended.last_transition_time.0.as_second() > FINISHED_KEPT_SECONDS
+            now_unix() - ended.last_transition_time.0.as_second() > FINISHED_RETENTION_SECONDS
         })
 }
 
-/// The tenants that get a TenantMove now. `phases` has the existing ones by name.
+/// `fits` tells whether another cluster can take a tenant. The tenants that get a TenantMove now.
+/// `phases` has the existing ones by name.
 fn next_tenants<'a>(
     tenants: &[&'a Binding],
     phases: &HashMap<String, Phase>,
@@ -71,6 +73,7 @@ fn next_tenants<'a>(
         match phases.get(&move_name(tenant)) {
             _ if tenant.active_move.is_some() => running += 1,
             None => idle.push(tenant),
+            // A move that has not begun counts as running only if a cluster can take its tenant.
             Some(phase) if phase.is_final() => {}
             Some(_) if fits(tenant) => running += 1,
             Some(_) => is_any_waiting = true,
@@ -111,7 +114,8 @@ fn new_move(binding: &Binding) -> TenantMove {
 mod tests {
     use super::*;
 
-    /// The next of the tenants a to d, if a's move is in `phase`.
+    /// Which of the tenants a to d get a move, if a's move is in `phase` and only the tenants in
+    /// `fitting` fit into another cluster.
     fn next(phase: Option<Phase>, fitting: &str) -> String {
         let tenants = ["a", "b", "c", "d"].map(|name| Binding {
             tenant_name: name.to_owned(),

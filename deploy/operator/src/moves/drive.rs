@@ -1,31 +1,31 @@
 //! Takes one step of a move. The binding and the two clusters have all of its state.
 
 use super::routes;
-use super::step::{self, Order, Side, Step};
+use super::step::{self, Goal, ObservedMove, Step};
 use crate::api::tenant_move::Phase;
 use crate::error::{Error, Result};
 use crate::objects::{FLEET_PORT, service_host};
 use crate::tenant::binding::{ActiveMove, Binding};
-use crate::tenant::fleet::{Fleet, Stored, now_unix};
+use crate::tenant::fleet::{Fleet, StoredBinding, now_unix};
 use crate::tenant::service;
 use holdfast_proto::admin::{MoveAction, MovePhase, TenantMoveRequest};
 use std::time::Duration;
 
-/// A source that has died must not delay the question to the target for long.
+/// A source that is down must not delay the request to the target for long.
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Sets `phase`, also if the step fails, and returns a message. With a final phase, the Service and
 /// the binding are up to date, and the caller ends the binding's `active_move`.
 pub(super) async fn advance(
     fleet: &Fleet,
-    stored: &mut Stored,
+    stored: &mut StoredBinding,
     active: &ActiveMove,
-    order: Order,
+    goal: Goal,
     accept: &[String],
     phase: &mut Phase,
 ) -> Result<String> {
     let context = &fleet.context;
-    let (step, detail) = decide(fleet, &stored.binding, active, order, phase).await;
+    let (step, detail) = decide(fleet, &stored.binding, active, goal, phase).await;
     match step {
         Step::Wait => {}
         Step::Start => {
@@ -36,13 +36,15 @@ pub(super) async fn advance(
                 {
                     routes::remove_source(context, &stored.binding).await?;
                     *phase = Phase::Aborted;
-                    return Ok(refusal.message().to_owned());
+                    return Ok(refusal.to_string());
                 }
                 Err(error) => return Err(error),
             }
         }
         Step::Abort => send(fleet, &stored.binding, active, MoveAction::Abort, &[]).await?,
         Step::Finish | Step::RouteToBoth => {
+            // Before the source is fenced, the Service must lead to both clusters: to the source by
+            // an extra EndpointSlice, and to the target by its selector.
             if !routes::add_source(context, &stored.binding, &active.source).await? {
                 return Ok("The source has no ready member.".to_owned());
             }
@@ -62,6 +64,7 @@ pub(super) async fn advance(
             return Ok(format!("The cluster {} serves the tenant.", active.target));
         }
         Step::EndOnSource => {
+            // The extra route to the source stays until the selector leads there again.
             select(fleet, stored, None).await?;
             if !routes::is_selector_in_effect(context, &stored.binding).await? {
                 return Ok(
@@ -75,66 +78,73 @@ pub(super) async fn advance(
     Ok(detail)
 }
 
+/// Returns the next step and a message, and updates `phase`. The target is asked only if the source
+/// does not report the move.
 async fn decide(
     fleet: &Fleet,
     binding: &Binding,
     active: &ActiveMove,
-    order: Order,
+    goal: Goal,
     phase: &mut Phase,
 ) -> (Step, String) {
     if binding.cluster == active.target {
         return (Step::EndOnTarget, String::new());
     }
     let (source, mut detail) = observe(fleet, binding, &active.source, active).await;
-    let mut target = Side::Unknown;
+    let mut target = ObservedMove::Unknown;
     match source {
-        Side::In(MovePhase::Copying) => *phase = Phase::Copying,
-        Side::In(MovePhase::Following) => *phase = Phase::Following,
-        Side::In(MovePhase::Fenced) => *phase = Phase::Fenced,
-        Side::In(MovePhase::Aborting) => *phase = Phase::Aborting,
-        Side::In(_) => {}
-        Side::Unknown | Side::Missing | Side::Unaware => {
+        ObservedMove::In(MovePhase::Copying) => *phase = Phase::Copying,
+        ObservedMove::In(MovePhase::Following) => *phase = Phase::Following,
+        ObservedMove::In(MovePhase::Fenced) => *phase = Phase::Fenced,
+        ObservedMove::In(MovePhase::Aborting) => *phase = Phase::Aborting,
+        ObservedMove::In(_) => {}
+        ObservedMove::Unknown | ObservedMove::Missing | ObservedMove::NotInMove => {
             let target_detail;
             (target, target_detail) = observe(fleet, binding, &active.target, active).await;
-            if target == Side::Unknown {
+            if target == ObservedMove::Unknown {
                 detail = format!("{detail} {target_detail}");
             }
         }
     }
     (
-        step::next(source, target, order, active.switched_at_unix.is_some()),
+        step::next(source, target, goal, active.switched_at_unix.is_some()),
         detail,
     )
 }
 
+/// The state of the move in one cluster, and a message for the condition.
 async fn observe(
     fleet: &Fleet,
     binding: &Binding,
     cluster: &str,
     active: &ActiveMove,
-) -> (Side, String) {
+) -> (ObservedMove, String) {
     let Ok(Ok(record)) =
         tokio::time::timeout(OBSERVE_TIMEOUT, fleet.record(cluster, binding)).await
     else {
         return (
-            Side::Unknown,
+            ObservedMove::Unknown,
             format!("The cluster {cluster} does not answer."),
         );
     };
     match record.map(|record| (record.last_move, record.purged_at_unix)) {
         Some((Some(last), _)) if last.reference == active.reference => {
-            (Side::In(last.phase()), last.message)
+            (ObservedMove::In(last.phase()), last.message)
         }
-        Some((_, 0)) => (Side::Unaware, String::new()),
+        Some((_, 0)) => (ObservedMove::NotInMove, String::new()),
         _ => (
-            Side::Missing,
+            ObservedMove::Missing,
             format!("The cluster {cluster} does not have the tenant."),
         ),
     }
 }
 
-/// Lets the Service select the target, or with `None` the binding's cluster.
-async fn select(fleet: &Fleet, stored: &mut Stored, switched_at_unix: Option<i64>) -> Result<()> {
+/// Points the tenant's Service at the target, or with `None` at the binding's cluster.
+async fn select(
+    fleet: &Fleet,
+    stored: &mut StoredBinding,
+    switched_at_unix: Option<i64>,
+) -> Result<()> {
     if let Some(active) = &mut stored.binding.active_move {
         active.switched_at_unix = switched_at_unix;
     }
@@ -144,6 +154,7 @@ async fn select(fleet: &Fleet, stored: &mut Stored, switched_at_unix: Option<i64
         .map(drop)
 }
 
+/// Sends `action` to the source. A move starts on hold, so that the Service can be switched first.
 async fn send(
     fleet: &Fleet,
     binding: &Binding,
@@ -163,10 +174,7 @@ async fn send(
         request.target_urls = vec![format!("https://{host}:{FLEET_PORT}")];
         request.hold = true;
     }
-    fleet
-        .tenants(&active.source)
-        .await?
-        .tenant_move(request)
-        .await?;
+    let source = fleet.context.cluster_client(&active.source).await?;
+    source.tenant_move(&request).await?;
     Ok(())
 }

@@ -14,7 +14,7 @@ use kube::runtime::{Config, Controller, watcher};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often drains and abandoned moves are looked for. That needs no request.
+/// The interval of the scans for drains and for moves whose TenantMove is gone. They read caches.
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// Each report of progress triggers the next reconciliation, which may find more progress.
 const DEBOUNCE: Duration = Duration::from_millis(100);

@@ -1,12 +1,12 @@
 //! One reconciliation of a TenantMove.
 
 use super::drain::DRAIN_LABEL;
-use super::{drive, step::Order};
+use super::{drive, step::Goal};
 use crate::api::tenant_move::{Phase, TenantMove, TenantMoveStatus};
 use crate::error::{Error, Result};
 use crate::status::{self, EventType};
 use crate::tenant::binding::{self, ActiveMove};
-use crate::tenant::fleet::{Fleet, Stored, now_unix};
+use crate::tenant::fleet::{Fleet, StoredBinding, now_unix};
 use crate::{finalizer, tenant::service};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::runtime::controller::Action;
@@ -16,7 +16,8 @@ use std::time::Duration;
 
 pub(super) const COMPLETE: &str = "Complete";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// After the switch, half of the new connections reach the wrong cluster until the end is noticed.
+/// The *switch* makes the tenant's Service lead to both clusters. After the switch, half of the new
+/// connections reach the wrong cluster until the end is noticed.
 const SWITCH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A switch that takes longer waits for a cluster that is down.
 const SWITCH_POLL_SECONDS: i64 = 15;
@@ -56,18 +57,19 @@ pub(super) async fn reconcile(fleet: &Fleet, cached: &TenantMove) -> Result<Acti
             POLL_INTERVAL
         }));
     }
+    // The final phase is stored, so the binding can be freed for other moves.
     if let Some(stored) = &mut stored {
         stored
             .binding
             .active_move
-            .take_if(|active| is_of(active, &object));
+            .take_if(|active| belongs_to(active, &object));
         fleet.save(stored).await?;
     }
     finalizer::set(&api, &mut object, false).await?;
     Ok(Action::await_change())
 }
 
-fn is_of(active: &ActiveMove, object: &TenantMove) -> bool {
+fn belongs_to(active: &ActiveMove, object: &TenantMove) -> bool {
     object.metadata.uid.as_ref() == Some(&active.reference)
 }
 
@@ -93,7 +95,7 @@ async fn namespace(fleet: &Fleet, name: &str) -> Result<Option<Namespace>> {
 async fn binding_key(fleet: &Fleet, object: &TenantMove) -> Result<String> {
     if let Some((key, _)) = active_moves(fleet)
         .into_iter()
-        .find(|(_, active)| is_of(active, object))
+        .find(|(_, active)| belongs_to(active, object))
     {
         return Ok(key);
     }
@@ -107,30 +109,32 @@ async fn binding_key(fleet: &Fleet, object: &TenantMove) -> Result<String> {
     Ok(binding::key(&uid.unwrap_or_default(), &tenant.name))
 }
 
+/// Begins the move or takes its next step. Returns a message for the condition.
 async fn advance(
     fleet: &Fleet,
     object: &TenantMove,
-    stored: Option<&mut Stored>,
+    stored: Option<&mut StoredBinding>,
     status: &mut TenantMoveStatus,
 ) -> Result<String> {
-    let order = if object.spec.abort || object.metadata.deletion_timestamp.is_some() {
-        Order::Abort
+    let goal = if object.spec.abort || object.metadata.deletion_timestamp.is_some() {
+        Goal::Abort
     } else if object.spec.hold {
-        Order::Hold
+        Goal::Hold
     } else {
-        Order::Finish
+        Goal::Finish
     };
     let binding = stored.as_ref().map(|stored| &stored.binding);
     let own = binding
         .and_then(|binding| binding.active_move.clone())
-        .filter(|active| is_of(active, object));
+        .filter(|active| belongs_to(active, object));
+    // A drain's move is obsolete if the tenant has left the cluster, or the drain was turned off.
     let is_obsolete = object.labels().get(DRAIN_LABEL).is_some_and(|drained| {
         binding.is_none_or(|binding| binding.cluster != *drained)
             || !fleet
                 .cluster(drained)
                 .is_ok_and(|cluster| cluster.spec.drain)
     });
-    if own.is_none() && (order == Order::Abort || is_obsolete) {
+    if own.is_none() && (goal == Goal::Abort || is_obsolete) {
         status.phase = Phase::Aborted;
         return Ok("The move was withdrawn before it began.".to_owned());
     }
@@ -147,7 +151,7 @@ async fn advance(
         fleet,
         stored,
         &active,
-        order,
+        goal,
         &object.spec.accept,
         &mut status.phase,
     )
@@ -155,13 +159,18 @@ async fn advance(
 }
 
 /// Chooses the target, and enters the move in the binding.
-async fn begin(fleet: &Fleet, object: &TenantMove, stored: &mut Stored) -> Result<ActiveMove> {
+async fn begin(
+    fleet: &Fleet,
+    object: &TenantMove,
+    stored: &mut StoredBinding,
+) -> Result<ActiveMove> {
     if let Some(other) = &stored.binding.active_move {
         return Err(Error::blocked(
             "AnotherMove",
             format!("The TenantMove {} must end first.", other.object),
         ));
     }
+    // The choice of the target depends on the namespace's current labels.
     let namespace = namespace(fleet, &stored.binding.namespace).await?;
     if let Some(namespace) =
         namespace.filter(|live| live.uid().as_ref() == Some(&stored.binding.namespace_uid))
@@ -197,6 +206,7 @@ async fn begin(fleet: &Fleet, object: &TenantMove, stored: &mut Stored) -> Resul
     Ok(active)
 }
 
+/// Writes the status, and publishes an event if the condition has changed.
 async fn report(
     fleet: &Fleet,
     object: &TenantMove,
@@ -244,17 +254,17 @@ async fn report(
 /// Ends the moves whose objects were deleted without their finalizers.
 pub(super) async fn abort_abandoned(fleet: &Fleet, cached: &[Arc<TenantMove>]) -> Result<()> {
     for (key, active) in active_moves(fleet) {
-        if cached.iter().any(|object| is_of(&active, object)) {
+        if cached.iter().any(|object| belongs_to(&active, object)) {
             continue;
         }
         let (_lock, stored) = fleet.lock(&key).await?;
         let live = fleet.context.api().get_opt(&active.object).await?;
         if let Some(mut stored) = stored
             && stored.binding.active_move.as_ref() == Some(&active)
-            && !live.is_some_and(|object| is_of(&active, &object))
+            && !live.is_some_and(|object| belongs_to(&active, &object))
         {
             let mut phase = Phase::Pending;
-            drive::advance(fleet, &mut stored, &active, Order::Abort, &[], &mut phase).await?;
+            drive::advance(fleet, &mut stored, &active, Goal::Abort, &[], &mut phase).await?;
             stored.binding.active_move.take_if(|_| phase.is_final());
             fleet.save(&mut stored).await?;
         }

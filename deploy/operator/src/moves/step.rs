@@ -1,22 +1,22 @@
-//! Decides the next step of a move from what the two clusters say.
+//! Decides the next step of a move from the states that source and target report.
 
 use holdfast_proto::admin::MovePhase;
 
-/// What a cluster says about one move.
+/// The state of one move, as one cluster reports it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Side {
-    /// It did not answer, or was not asked.
+pub(super) enum ObservedMove {
+    /// The cluster did not respond, or was not asked.
     Unknown,
-    /// It does not have the tenant.
+    /// The cluster does not have the tenant.
     Missing,
-    /// It has the tenant, but does not know this move.
-    Unaware,
+    /// The cluster has the tenant, but does not know this move.
+    NotInMove,
     In(MovePhase),
 }
 
 /// What the TenantMove asks for.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Order {
+pub(super) enum Goal {
     Finish,
     Hold,
     Abort,
@@ -26,49 +26,58 @@ pub(super) enum Order {
 pub(super) enum Step {
     Wait,
     Start,
-    /// Routes clients to both clusters, and then ends the hold.
+    /// Routes clients to both clusters, and then lets the source fence the tenant and hand it over.
     Finish,
     /// Keeps the routes to both clusters up to date, because either may open.
     RouteToBoth,
     Abort,
+    /// The move is aborted: routes clients only to the source.
     EndOnSource,
+    /// The tenant has moved: routes clients only to the target.
     EndOnTarget,
 }
 
-/// `is_switched` says that the hold may have been ended, so that the target may have opened.
-pub(super) fn next(source: Side, target: Side, order: Order, is_switched: bool) -> Step {
+/// The next step. `is_switched` says that [`Step::Finish`] has begun, so the target may have
+/// opened.
+pub(super) fn next(
+    source: ObservedMove,
+    target: ObservedMove,
+    goal: Goal,
+    is_switched: bool,
+) -> Step {
     use MovePhase::{Aborted, Aborting, Copying, Fenced, Following, Moved, Received};
-    match (source, order) {
-        (Side::In(Moved), _) => Step::EndOnTarget,
-        (Side::In(Aborted), _) => Step::EndOnSource,
-        (Side::In(Copying | Following | Fenced), Order::Abort) => Step::Abort,
-        (Side::In(Following), Order::Finish) => Step::Finish,
-        (Side::In(Fenced | Aborting), _) => Step::RouteToBoth,
-        (Side::In(_), _) => Step::Wait,
-        _ if target == Side::In(Received) => Step::EndOnTarget,
-        (Side::Unknown, _) => Step::Wait,
+    match (source, goal) {
+        (ObservedMove::In(Moved), _) => Step::EndOnTarget,
+        (ObservedMove::In(Aborted), _) => Step::EndOnSource,
+        (ObservedMove::In(Copying | Following | Fenced), Goal::Abort) => Step::Abort,
+        (ObservedMove::In(Following), Goal::Finish) => Step::Finish,
+        (ObservedMove::In(Fenced | Aborting), _) => Step::RouteToBoth,
+        (ObservedMove::In(_), _) => Step::Wait,
+        // From here on, the source does not report the move.
+        _ if target == ObservedMove::In(Received) => Step::EndOnTarget,
+        (ObservedMove::Unknown, _) => Step::Wait,
         // The source has purged its copy, or was restored from a backup.
-        _ if target == Side::Unknown && is_switched => Step::Wait,
-        (Side::Unaware, Order::Finish | Order::Hold) if !is_switched => Step::Start,
-        (Side::Missing | Side::Unaware, _) => Step::EndOnSource,
+        _ if target == ObservedMove::Unknown && is_switched => Step::Wait,
+        (ObservedMove::NotInMove, Goal::Finish | Goal::Hold) if !is_switched => Step::Start,
+        (ObservedMove::Missing | ObservedMove::NotInMove, _) => Step::EndOnSource,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Side::{In, Missing, Unaware, Unknown};
+    use super::ObservedMove::{In, Missing, NotInMove, Unknown};
     use super::Step::{Abort, EndOnSource, EndOnTarget, Finish, RouteToBoth, Start, Wait};
     use super::*;
 
-    fn steps(source: Side, target: Side, is_switched: bool) -> [Step; 3] {
-        [Order::Finish, Order::Hold, Order::Abort]
-            .map(|order| next(source, target, order, is_switched))
+    /// The steps for the goals `Finish`, `Hold` and `Abort`.
+    fn steps(source: ObservedMove, target: ObservedMove, is_switched: bool) -> [Step; 3] {
+        [Goal::Finish, Goal::Hold, Goal::Abort].map(|goal| next(source, target, goal, is_switched))
     }
 
     #[test]
     fn the_phase_on_the_source_and_the_order_decide() {
         for (source, expected) in [
-            (Unaware, [Start, Start, EndOnSource]),
+            (NotInMove, [Start, Start, EndOnSource]),
             (In(MovePhase::Copying), [Wait, Wait, Abort]),
             (In(MovePhase::Following), [Finish, Wait, Abort]),
             (In(MovePhase::Fenced), [RouteToBoth, RouteToBoth, Abort]),
@@ -82,7 +91,7 @@ mod tests {
 
     #[test]
     fn the_target_decides_if_the_source_does_not_know() {
-        for source in [Unknown, Missing, Unaware] {
+        for source in [Unknown, Missing, NotInMove] {
             assert_eq!(
                 steps(source, In(MovePhase::Received), true),
                 [EndOnTarget; 3]

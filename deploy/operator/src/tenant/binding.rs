@@ -1,4 +1,9 @@
-//! The binding: what the operator knows about a tenant, where the tenant's author cannot change it.
+//! A *binding* records which tenant in which cluster belongs to a Tenant object.
+//!
+//! The author of a Tenant is not trusted. If this record were in the Tenant's status or
+//! annotations, the author could name another tenant there, and get its credentials. So the binding
+//! is a Secret in the operator's namespace. A *retained* tenant is one whose Tenant object was
+//! deleted with the policy `Retain`: its data and its binding remain.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -17,19 +22,22 @@ pub(crate) struct Binding {
     /// The name in the cluster, and that of the Service.
     pub(crate) tenant_name: String,
     pub(crate) cluster: String,
-    /// Recorded before the tenant gets a CA. So a tenant without it has no data.
+    /// The tenant's UID. It is recorded before the tenant gets a CA, so a tenant without a recorded
+    /// UID has no data.
     pub(crate) uid: Option<String>,
     pub(crate) reserved: Reservation,
     /// The last known labels and selector, with which a retained tenant is placed.
     pub(crate) namespace_labels: BTreeMap<String, String>,
     pub(crate) cluster_selector: BTreeMap<String, String>,
     pub(crate) service_type: Option<String>,
-    /// Its Tenant was deleted, so one in a later namespace of this name may start empty.
+    /// The Tenant object was deleted, so a Tenant in a later namespace of this name may start
+    /// empty.
     #[serde(default)]
     pub(crate) is_released: bool,
-    /// The names of its Secrets in its namespace.
+    /// The names of the Secrets with credentials, in the Tenant's namespace.
     #[serde(default)]
     pub(crate) secrets: Vec<String>,
+    /// Whether a Kamaji DataStore may exist for the tenant.
     pub(crate) has_data_store: bool,
     /// The CA's certificate before its latest renewal, which the cluster may still have.
     pub(crate) previous_ca_pem: Option<String>,
@@ -57,12 +65,13 @@ pub(crate) struct RestoreSource {
     pub(crate) requester: Option<String>,
 }
 
-/// Excludes other moves, and reserves capacity in both clusters.
+/// A move in progress. It excludes other moves, and reserves capacity in both clusters.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ActiveMove {
-    /// The name and the UID of the TenantMove.
+    /// The name of the TenantMove.
     pub(crate) object: String,
+    /// The UID of the TenantMove, by which the clusters identify the move.
     pub(crate) reference: String,
     pub(crate) source: String,
     pub(crate) target: String,
@@ -79,7 +88,7 @@ pub(crate) struct Departure {
 }
 
 impl Binding {
-    /// The name of its Secret.
+    /// The name of the Secret that stores this binding.
     pub(crate) fn key(&self) -> String {
         key(&self.namespace_uid, &self.name)
     }
@@ -89,6 +98,7 @@ impl Binding {
         self.uid.is_some() && self.restore.is_none()
     }
 
+    /// Whether the tenant is in this cluster, or is moving to it.
     pub(crate) fn occupies(&self, cluster: &str) -> bool {
         self.cluster == cluster
             || self

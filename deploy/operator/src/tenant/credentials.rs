@@ -1,7 +1,8 @@
-//! The Secrets in the consumer's namespace, and Kamaji's DataStore.
+//! Delivers a tenant's credentials: as Secrets in the Tenant's namespace and, for Kamaji (which
+//! hosts Kubernetes control planes), as a DataStore object that refers to them.
 
 use super::binding::Binding;
-use super::fleet::{Fleet, Stored, TENANT_LABEL};
+use super::fleet::{Fleet, StoredBinding, TENANT_LABEL};
 use super::service;
 use crate::api::tenant::{SecretFormat, Tenant};
 use crate::context::Context;
@@ -9,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::objects;
 use crate::pki::{self, Ca};
 use holdfast_certs::LeafRequest;
-use holdfast_proto::admin::{self as pb, access_client::AccessClient};
+use holdfast_proto::admin as pb;
 use holdfast_proto::authpb::{Permission, permission::Type};
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{
@@ -23,15 +24,16 @@ use std::time::Duration;
 const API_SERVER_USER: &str = "kube-apiserver";
 /// Cluster API caches only Secrets with this label.
 const CLUSTER_API_LABEL: &str = "cluster.x-k8s.io/cluster-name";
-/// Cluster API copies the certificate only to new machines. The third that is left at renewal
-/// outlasts kubeadm's certificates of one year. A CA always has more than the whole left.
+/// Cluster API copies the certificate only to new machines. At renewal, a third of this lifetime
+/// (400 days) remains, which outlasts kubeadm's certificates of one year. A CA always has more than
+/// this lifetime left.
 const CLUSTER_API_LIFETIME: Duration = Duration::from_hours(1200 * 24);
 
 /// Creates, repairs or renews the credentials. Returns the time until the next renewal.
 pub(super) async fn deliver(
     fleet: &Fleet,
     tenant: &Tenant,
-    stored: &mut Stored,
+    stored: &mut StoredBinding,
     ca: &Ca,
 ) -> Result<Duration> {
     let (context, binding, format) = (&*fleet.context, &stored.binding, tenant.spec.secret.format);
@@ -42,7 +44,7 @@ pub(super) async fn deliver(
         .as_ref()
         .unwrap_or(&binding.name)
         .clone();
-    let secrets = Secrets {
+    let secrets = TenantSecrets {
         api: Api::namespaced(context.client.clone(), &binding.namespace),
         tenant,
         binding,
@@ -86,8 +88,9 @@ pub(super) async fn deliver(
         }
     }
     secrets.write(old, &texts).await?;
-    stored.binding.secrets = secrets.delete_earlier(suffix).await?;
+    stored.binding.secrets = secrets.delete_outdated(suffix).await?;
     if format == SecretFormat::Kamaji {
+        // Recorded first, so that the DataStore is cleaned up even after an interruption.
         stored.binding.has_data_store = true;
         fleet.save(stored).await?;
         ensure_data_store(context, &stored.binding, &name).await?;
@@ -98,14 +101,14 @@ pub(super) async fn deliver(
 }
 
 /// The Secrets of one Tenant, which Kubernetes deletes with it.
-struct Secrets<'a> {
+struct TenantSecrets<'a> {
     api: Api<Secret>,
     tenant: &'a Tenant,
     binding: &'a Binding,
     base_name: &'a str,
 }
 
-impl Secrets<'_> {
+impl TenantSecrets<'_> {
     /// The stored Secret, or an empty one without a UID.
     async fn read(&self, suffix: &str) -> Result<Secret> {
         let name = format!("{}{suffix}", self.base_name);
@@ -124,8 +127,9 @@ impl Secrets<'_> {
         }
     }
 
-    /// Deletes those of an earlier name or format, which would keep valid keys. Returns the others.
-    async fn delete_earlier(&self, suffix: &str) -> Result<Vec<String>> {
+    /// Deletes the Secrets of an earlier name or format, which would keep valid keys. Returns the
+    /// names of the current Secrets.
+    async fn delete_outdated(&self, suffix: &str) -> Result<Vec<String>> {
         let mut names = vec![format!("{}{suffix}", self.base_name)];
         if self.tenant.spec.secret.format == SecretFormat::ClusterApi {
             names.push(format!("{}-etcd", self.base_name));
@@ -174,7 +178,8 @@ fn is_owned(object: &impl Resource, binding: &Binding) -> bool {
     object.labels().get(TENANT_LABEL) == Some(&binding.tenant_name)
 }
 
-/// The user may use all keys and compact, but cannot change access.
+/// Creates the user of a Kubernetes API server. It may use all keys and compact, but cannot change
+/// users or roles.
 async fn create_api_server_user(context: &Context, binding: &Binding, ca: &Ca) -> Result<()> {
     let all_keys = Permission {
         perm_type: Type::Readwrite.into(),
@@ -203,9 +208,8 @@ async fn create_api_server_user(context: &Context, binding: &Binding, ca: &Ca) -
         spec: Some(spec),
         ..Default::default()
     };
-    AccessClient::new(context.tenant_channel(&binding.cluster, ca)?)
-        .access_apply(request)
-        .await?;
+    let client = context.tenant_client(&binding.cluster, ca)?;
+    client.access_apply(&request).await?;
     Ok(())
 }
 
@@ -219,7 +223,7 @@ fn data_stores(context: &Context) -> (Api<DynamicObject>, ApiResource) {
 }
 
 /// Without Kamaji, the API server's 404 is plain text, which `Api::get_opt` does not recognise.
-fn found<T>(result: kube::Result<T>) -> Result<Option<T>> {
+fn none_if_not_found<T>(result: kube::Result<T>) -> Result<Option<T>> {
     match result {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         result => Ok(Some(result?)),
@@ -233,7 +237,7 @@ async fn ensure_data_store(context: &Context, binding: &Binding, secret: &str) -
         "certificateAuthority": {"certificate": entry("kamaji-ca.crt"), "privateKey": entry("kamaji-ca.key")},
         "clientCertificate": {"certificate": entry("tls.crt"), "privateKey": entry("tls.key")},
     });
-    let Some(old) = found(api.get(name).await)? else {
+    let Some(old) = none_if_not_found(api.get(name).await)? else {
         // `exclusive` lets the API server compact. Older releases of Kamaji lack the field: a
         // creation drops it then, while server-side apply would fail.
         let endpoints = [service::address(context, binding)];
@@ -241,7 +245,7 @@ async fn ensure_data_store(context: &Context, binding: &Binding, secret: &str) -
             json!({"driver": "etcd", "exclusive": true, "endpoints": endpoints, "tlsConfig": tls});
         let mut new = DynamicObject::new(name, &kind).data(json!({"spec": spec}));
         new.metadata = objects::metadata(name, &[(TENANT_LABEL, name)]);
-        let created = found(api.create(&PostParams::default(), &new).await)?;
+        let created = none_if_not_found(api.create(&PostParams::default(), &new).await)?;
         let message = "The kind DataStore does not exist. Install Kamaji.";
         return created
             .map(drop)
@@ -262,12 +266,13 @@ async fn ensure_data_store(context: &Context, binding: &Binding, secret: &str) -
 }
 
 /// A DataStore has no namespace, so Kubernetes cannot delete it with the Tenant.
-pub(super) async fn delete_data_store(fleet: &Fleet, stored: &mut Stored) -> Result<()> {
+pub(super) async fn delete_data_store(fleet: &Fleet, stored: &mut StoredBinding) -> Result<()> {
     let ((api, _), binding) = (data_stores(&fleet.context), &mut stored.binding);
     if binding.has_data_store
-        && found(api.get(&binding.tenant_name).await)?.is_some_and(|old| is_owned(&old, binding))
+        && none_if_not_found(api.get(&binding.tenant_name).await)?
+            .is_some_and(|old| is_owned(&old, binding))
     {
-        found(
+        none_if_not_found(
             api.delete(&binding.tenant_name, &DeleteParams::default())
                 .await,
         )?;

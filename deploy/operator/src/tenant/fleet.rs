@@ -1,10 +1,11 @@
 //! The clusters and the bindings, which the controllers of tenants and of moves share.
 //!
 //! Only the elected operator writes bindings, so its copy in memory needs no watch. A reservation
-//! enters that copy before it is stored, and leaves it afterwards. So capacity is never overbooked.
+//! is added to that copy before it is stored, and removed from the copy only after its removal is
+//! stored. So capacity is never overbooked.
 
 use super::binding::Binding;
-use super::locks::Locks;
+use super::locks::NamedSemaphores;
 use super::placement::{self, Bindings};
 use crate::api::cluster::HoldfastCluster;
 use crate::checked::Checked;
@@ -12,7 +13,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::objects::{self, CLUSTER_LABEL};
 use futures::StreamExt;
-use holdfast_proto::admin::{self as pb, tenants_client::TenantsClient};
+use holdfast_proto::admin as pb;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
@@ -21,7 +22,7 @@ use kube::runtime::{WatchStreamExt, watcher};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
-use tonic::{Code, transport::Channel};
+use tonic::Code;
 
 /// The tenant's name, on all objects that the operator writes for it.
 pub(super) const TENANT_LABEL: &str = "holdfast.io/tenant";
@@ -38,11 +39,11 @@ pub(crate) struct Fleet {
     pub(crate) context: Arc<Context>,
     pub(crate) bindings: Mutex<Bindings>,
     clusters: Store<Checked<HoldfastCluster>>,
-    locks: Locks<1>,
+    locks: NamedSemaphores<1>,
 }
 
 /// A binding with the Secret from which it was read.
-pub(crate) struct Stored {
+pub(crate) struct StoredBinding {
     pub(crate) binding: Binding,
     pub(super) secret: Secret,
 }
@@ -84,12 +85,15 @@ impl Fleet {
             context,
             bindings: Mutex::new(bindings),
             clusters,
-            locks: Locks::default(),
+            locks: NamedSemaphores::default(),
         }))
     }
 
     /// Locks a binding, and reads it from the API server. All work on a tenant holds this lock.
-    pub(crate) async fn lock(&self, key: &str) -> Result<(OwnedSemaphorePermit, Option<Stored>)> {
+    pub(crate) async fn lock(
+        &self,
+        key: &str,
+    ) -> Result<(OwnedSemaphorePermit, Option<StoredBinding>)> {
         let lock = self.locks.acquire(key).await;
         let Some(secret) = self.context.api().get_opt(key).await? else {
             self.bindings.lock().remove(key);
@@ -97,12 +101,12 @@ impl Fleet {
         };
         let binding = decode(&secret)?;
         self.bindings.lock().insert(key.to_owned(), binding.clone());
-        Ok((lock, Some(Stored { binding, secret })))
+        Ok((lock, Some(StoredBinding { binding, secret })))
     }
 
     /// Writes a binding if it has changed. Fails if another writer has come first.
-    pub(crate) async fn save(&self, stored: &mut Stored) -> Result<()> {
-        let Stored { binding, secret } = stored;
+    pub(crate) async fn save(&self, stored: &mut StoredBinding) -> Result<()> {
+        let StoredBinding { binding, secret } = stored;
         if decode(secret).is_ok_and(|old| old == *binding) {
             return Ok(());
         }
@@ -181,12 +185,7 @@ impl Fleet {
             })
     }
 
-    pub(crate) async fn tenants(&self, cluster: &str) -> Result<TenantsClient<Channel>> {
-        Ok(TenantsClient::new(
-            self.context.cluster_channel(cluster).await?,
-        ))
-    }
-
+    /// The record of the tenant that has this name in a cluster, whatever its UID is.
     pub(super) async fn named_record(
         &self,
         cluster: &str,
@@ -196,13 +195,15 @@ impl Fleet {
             name: name.to_owned(),
             ..Default::default()
         };
-        match self.tenants(cluster).await?.tenant_list(request).await {
-            Err(status) if status.code() == Code::NotFound => Ok(None),
-            response => Ok(response?.into_inner().tenants.pop()),
+        let client = self.context.cluster_client(cluster).await?;
+        match client.tenant_list(&request).await {
+            Err(error) if error.code() == Code::NotFound => Ok(None),
+            response => Ok(response?.tenants.pop()),
         }
     }
 
-    /// The tenant's record in a cluster, even if deleted. Another one of its name does not count.
+    /// The tenant's record in a cluster, even if deleted. Another tenant of the same name is
+    /// ignored.
     pub(crate) async fn record(
         &self,
         cluster: &str,
@@ -216,7 +217,7 @@ impl Fleet {
     }
 
     /// The record of the tenant, unless it is deleted. Follows a move by an administrator.
-    pub(crate) async fn locate(&self, stored: &mut Stored) -> Result<Option<pb::Tenant>> {
+    pub(crate) async fn locate(&self, stored: &mut StoredBinding) -> Result<Option<pb::Tenant>> {
         let is_present = |record: &pb::Tenant| {
             record.purged_at_unix == 0
                 && !matches!(
@@ -233,6 +234,7 @@ impl Fleet {
         if record.is_some() || binding.uid.is_none() {
             return Ok(record);
         }
+        // The tenant is not where the binding says. Look for a cluster that has received it.
         let clusters = self.clusters();
         for cluster in clusters.iter().filter(|cluster| cluster.is_available()) {
             let record = self
@@ -257,7 +259,8 @@ fn decode(secret: &Secret) -> Result<Binding> {
     Ok(serde_json::from_str(objects::text(secret, BINDING_ENTRY)?)?)
 }
 
-/// Whether no client has ever had access. The challenge ends with the number of registrations.
+/// Whether no client has ever had access. The challenge for the next registration of CAs ends with
+/// the number of earlier registrations.
 pub(super) fn is_unused(record: &pb::Tenant) -> bool {
     record.client_ca_pem.is_empty()
         && !record.accepts_platform_ca

@@ -8,9 +8,9 @@ use std::collections::HashMap;
 /// Limits by name, as in the server's API.
 pub(super) type Limits = HashMap<String, i64>;
 
-/// The others, such as `weight`, could be raised above the server's defaults at the cost of other
-/// tenants. The operator leaves those to the platform's administrators.
-pub(super) const SETTABLE: [&str; 13] = [
+/// The limits that a Tenant may set. Other limits, such as `weight`, could be raised at the cost of
+/// other tenants, so only the platform's administrators set those.
+pub(super) const SETTABLE_LIMITS: [&str; 13] = [
     "auto-compaction-seconds",
     "deleted-keys",
     "key-bytes",
@@ -31,11 +31,11 @@ pub(super) fn requested(spec: &TenantSpec) -> Result<Reservation, String> {
     if let Some(name) = spec
         .limits
         .keys()
-        .find(|name| !SETTABLE.contains(&name.as_str()))
+        .find(|name| !SETTABLE_LIMITS.contains(&name.as_str()))
     {
         return Err(format!(
             "A Tenant cannot set the limit {name}, but only {}.",
-            SETTABLE.join(", ")
+            SETTABLE_LIMITS.join(", ")
         ));
     }
     let bytes = parse_bytes(&spec.quota).ok_or("The quota must be a size such as 500Mi.")?;
@@ -45,14 +45,15 @@ pub(super) fn requested(spec: &TenantSpec) -> Result<Reservation, String> {
     })
 }
 
-/// The limits for the server, capped by the cluster's `default-limits`, and the first capped one.
+/// The limits for the server, capped by the cluster's `default-limits`. Also returns a message
+/// about the first limit that was capped.
 pub(super) fn effective(
     spec: &TenantSpec,
     granted: Reservation,
     defaults: &Limits,
 ) -> (Limits, Option<String>) {
     let mut limits = spec.limits.clone();
-    limits.retain(|name, _| SETTABLE.contains(&name.as_str()));
+    limits.retain(|name, _| SETTABLE_LIMITS.contains(&name.as_str()));
     limits.insert("bytes".to_owned(), granted.bytes);
     limits.insert("connections".to_owned(), granted.connections);
     let mut capped = None;
@@ -60,10 +61,10 @@ pub(super) fn effective(
         match defaults.get(name) {
             // Here, 0 keeps the history for ever.
             Some(0) if name == "auto-compaction-seconds" => {}
-            Some(&most) if most < *value => {
-                *value = most;
+            Some(&max) if max < *value => {
+                *value = max;
                 capped.get_or_insert(format!(
-                    "The platform caps the limit {name} at {most}. Ask for no more."
+                    "The platform caps the limit {name} at {max}. Ask for no more."
                 ));
             }
             _ => {}

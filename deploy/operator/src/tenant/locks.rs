@@ -7,9 +7,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A fair semaphore for each name that is in use.
 #[derive(Default)]
-pub(super) struct Locks<const PERMITS: usize>(Mutex<HashMap<String, Weak<Semaphore>>>);
+pub(super) struct NamedSemaphores<const PERMITS: usize>(Mutex<HashMap<String, Weak<Semaphore>>>);
 
-impl<const PERMITS: usize> Locks<PERMITS> {
+impl<const PERMITS: usize> NamedSemaphores<PERMITS> {
     #[expect(clippy::expect_used, reason = "the semaphores are never closed")]
     pub(super) async fn acquire(&self, name: &str) -> OwnedSemaphorePermit {
         self.semaphore(name)

@@ -20,13 +20,13 @@ use crate::{checked::Checked, controller, status::READY};
 use fleet::{Fleet, PAGE_OBJECTS};
 use kube::runtime::{Controller, reflector::ObjectRef, watcher};
 use kube::{Api, ResourceExt};
-use locks::Locks;
+use locks::NamedSemaphores;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// Concurrent reconciliations. Each needs a connection to the API server.
 const RUNNING_MAX: usize = 32;
-/// A namespace queues behind its own Tenants, so it cannot delay the others.
+/// Concurrent reconciliations of one namespace, so that it cannot delay other namespaces.
 const RUNNING_PER_NAMESPACE_MAX: usize = 8;
 
 pub(crate) async fn run(fleet: Arc<Fleet>) {
@@ -41,7 +41,7 @@ pub(crate) async fn run(fleet: Arc<Fleet>) {
             Some(ObjectRef::new(&tenant.name).within(&tenant.namespace))
         },
     );
-    let namespaces = Arc::new(Locks::<RUNNING_PER_NAMESPACE_MAX>::default());
+    let namespaces = Arc::new(NamedSemaphores::<RUNNING_PER_NAMESPACE_MAX>::default());
     let running = Arc::new(Semaphore::new(RUNNING_MAX));
     controller::run(tenants, context, READY, move |tenant: Arc<Tenant>| {
         let (fleet, namespaces, running) = (fleet.clone(), namespaces.clone(), running.clone());

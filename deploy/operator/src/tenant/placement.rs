@@ -1,4 +1,7 @@
 //! Chooses the cluster that keeps the largest part of its scarcest resource free.
+//!
+//! The resources are bytes, connections and tenants. If the new tenant would fill them to 20, 70
+//! and 10 % in cluster A, and to 50 % each in cluster B, then B is chosen, because 50 is below 70.
 
 use super::binding::Binding;
 use crate::api::cluster::{HoldfastCluster, parse_bytes};
@@ -19,6 +22,7 @@ pub(crate) fn choose(
     named: Option<&str>,
 ) -> Result<String, &'static str> {
     let mut candidates: Vec<_> = clusters.iter().collect();
+    // Each requirement narrows the candidates. The first one that leaves none gives the error.
     let mut require = |otherwise, test: &dyn Fn(&HoldfastCluster) -> bool| {
         candidates.retain(|cluster| test(cluster));
         if candidates.is_empty() {
@@ -82,11 +86,11 @@ pub(crate) fn choose(
         },
     )?;
     candidates.retain(|cluster| fits(cluster, bindings, tenant) == [true; 3]);
-    let rated = candidates.iter().map(|cluster| {
+    let peak_loads = candidates.iter().map(|cluster| {
         let loads = loads(cluster, bindings, tenant, |_| true);
         (loads.into_iter().fold(0.0, f64::max), cluster.name_any())
     });
-    rated
+    peak_loads
         .min_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)))
         .map(|(_, name)| name)
         .ok_or(

@@ -1,28 +1,29 @@
 //! Creates, configures and deletes a tenant in its cluster. Each step can be repeated.
 
 use super::binding::{Binding, Reservation};
-use super::fleet::{CA_ENTRY, Fleet, Stored, is_unused};
+use super::fleet::{CA_ENTRY, Fleet, StoredBinding, is_unused};
 use super::limits::{self, Limits};
 use super::{placement, restore, service};
 use crate::api::tenant::TenantSpec;
 use crate::error::{Error, Result};
 use crate::{objects, pki};
-use holdfast_proto::admin::{self as pb, tenants_client::TenantsClient};
+use holdfast_proto::admin as pb;
 use k8s_openapi::api::core::v1::Service;
 use std::time::SystemTime;
 
 /// Returns the tenant's record, and creates it if the binding has never had one.
-pub(super) async fn ensure_tenant(fleet: &Fleet, stored: &mut Stored) -> Result<pb::Tenant> {
+pub(super) async fn ensure_tenant(fleet: &Fleet, stored: &mut StoredBinding) -> Result<pb::Tenant> {
     let ca = pki::read_ca(&stored.secret, CA_ENTRY)?;
     let record = fleet.locate(stored).await?;
     let binding = &mut stored.binding;
-    let mut tenants = fleet.tenants(&binding.cluster).await?;
+    let client = fleet.context.cluster_client(&binding.cluster).await?;
     let record = match record {
         Some(record) => record,
         None if binding.is_provisioned() => {
             let message = "The tenant is missing from its cluster. Ask the platform's administrator, or name this Tenant in restoreFrom of a new one.";
             return Err(Error::blocked("TenantMissing", message));
         }
+        // The tenant of an unfinished restore is gone. No client has used it, so start over.
         None if binding.uid.is_some() => {
             delete(fleet, stored).await?;
             return Err(Error::blocked("Restoring", "The restore starts again."));
@@ -33,9 +34,10 @@ pub(super) async fn ensure_tenant(fleet: &Fleet, stored: &mut Stored) -> Result<
                 limits: Limits::new(),
                 client_ca_pem: ca.cert_pem().to_owned(),
             };
-            returned(tenants.tenant_create(request).await?.into_inner().tenant)?
+            require_tenant(client.tenant_create(&request).await?.tenant)?
         }
     };
+    // The UID is stored before the CA is registered, which gives clients access.
     binding.uid = Some(record.uid.clone());
     fleet.save(stored).await?;
     if !is_unused(&record) {
@@ -47,23 +49,18 @@ pub(super) async fn ensure_tenant(fleet: &Fleet, stored: &mut Stored) -> Result<
         accepts_platform_ca: false,
         proof_pem: pki::proof(&ca, &record.challenge)?,
     };
-    returned(
-        tenants
-            .tenant_register_client_cas(request)
-            .await?
-            .into_inner()
-            .tenant,
-    )
+    require_tenant(client.tenant_register_client_cas(&request).await?.tenant)
 }
 
-fn returned(record: Option<pb::Tenant>) -> Result<pb::Tenant> {
-    Ok(record.ok_or_else(|| tonic::Status::internal("the response has no tenant"))?)
+fn require_tenant(record: Option<pb::Tenant>) -> Result<pb::Tenant> {
+    let missing = || tonic::Status::internal("the response has no tenant");
+    record.ok_or_else(|| Error::Holdfast(missing().into()))
 }
 
 /// Sets the address and as much of the limits as is permitted. Returns why the rest is refused.
 pub(super) async fn configure(
     fleet: &Fleet,
-    stored: &mut Stored,
+    stored: &mut StoredBinding,
     spec: &TenantSpec,
     record: &mut pb::Tenant,
 ) -> Result<Option<Error>> {
@@ -76,6 +73,7 @@ pub(super) async fn configure(
     let (mut limits, capped) = limits::effective(spec, wanted, &defaults);
     let mut refusal = requested.err().map(|why| Error::blocked("Invalid", why));
     refusal = refusal.or(capped.map(|why| Error::blocked("LimitTooHigh", why)));
+    // Capacity is reserved before the limits rise, and is released only after they have fallen.
     if !reserve(fleet, &mut stored.binding, limits::reservation(&limits))? {
         (limits, _) = limits::effective(spec, stored.binding.reserved, &defaults);
         let message = "The cluster has no free capacity for more quota or connections, within the namespace's share. The previous values still apply.";
@@ -83,9 +81,10 @@ pub(super) async fn configure(
     }
     fleet.save(stored).await?;
 
+    // Send only what differs, and reset the limits that the spec no longer has.
     let granted = limits::reservation(&limits);
     let url = service::url(&fleet.context, &stored.binding);
-    let mut reset_limits = limits::SETTABLE.map(str::to_owned).to_vec();
+    let mut reset_limits = limits::SETTABLE_LIMITS.map(str::to_owned).to_vec();
     reset_limits.retain(|name| record.limits.contains_key(name) && !limits.contains_key(name));
     limits.retain(|name, value| record.limits.get(name) != Some(value));
     if !limits.is_empty() || !reset_limits.is_empty() || record.client_url != url {
@@ -95,12 +94,10 @@ pub(super) async fn configure(
             reset_limits,
             client_url: Some(url),
         };
-        let response = fleet
-            .tenants(&stored.binding.cluster)
-            .await?
-            .tenant_update(request)
-            .await?;
-        *record = returned(response.into_inner().tenant)?;
+        let cluster = &stored.binding.cluster;
+        let client = fleet.context.cluster_client(cluster).await?;
+        let response = client.tenant_update(&request).await?;
+        *record = require_tenant(response.tenant)?;
     }
 
     // A lower quota frees only the space that the tenant does not fill.
@@ -134,7 +131,7 @@ fn reserve(fleet: &Fleet, binding: &mut Binding, needed: Reservation) -> Result<
 /// The operator's CA of the tenant, renewed if due. `None` if the tenant's root has removed it.
 pub(super) async fn registered_ca(
     fleet: &Fleet,
-    stored: &mut Stored,
+    stored: &mut StoredBinding,
     record: &pb::Tenant,
 ) -> Result<Option<pki::Ca>> {
     let registered = &record.client_ca_pem;
@@ -148,6 +145,8 @@ pub(super) async fn registered_ca(
         fleet.save(stored).await?;
         ca = renewed;
     }
+    // The cluster lacks the current certificate. If it has the one before the renewal, replace
+    // that.
     let Some(previous) = stored
         .binding
         .previous_ca_pem
@@ -162,15 +161,13 @@ pub(super) async fn registered_ca(
         accepts_platform_ca: record.accepts_platform_ca,
         ..Default::default()
     };
-    let channel = fleet.context.tenant_channel(&stored.binding.cluster, &ca)?;
-    TenantsClient::new(channel)
-        .tenant_set_client_cas(request)
-        .await?;
+    let client = fleet.context.tenant_client(&stored.binding.cluster, &ca)?;
+    client.tenant_set_client_cas(&request).await?;
     Ok(Some(ca))
 }
 
 /// Deletes the data and all objects in the operator's namespace, the binding last.
-pub(super) async fn delete(fleet: &Fleet, stored: &mut Stored) -> Result<()> {
+pub(super) async fn delete(fleet: &Fleet, stored: &mut StoredBinding) -> Result<()> {
     if stored.binding.active_move.is_some() {
         return Err(Error::blocked(
             "Moving",
@@ -179,8 +176,8 @@ pub(super) async fn delete(fleet: &Fleet, stored: &mut Stored) -> Result<()> {
     }
     let present = fleet.locate(stored).await?;
     let mut copies = Vec::new();
-    // A source would take the deletion for a loss, and keep its moved copy. One that is unavailable
-    // now reports that later.
+    // The source of a move would mistake the deletion for a loss of the tenant, and keep its moved
+    // copy. A source that is unavailable now reports its copy later.
     let sources = std::collections::BTreeSet::from_iter(
         stored.binding.departures.iter().map(|left| &left.cluster),
     );
@@ -201,7 +198,8 @@ pub(super) async fn delete(fleet: &Fleet, stored: &mut Stored) -> Result<()> {
             force: true,
             grace_seconds: Some(0),
         };
-        fleet.tenants(cluster).await?.tenant_delete(request).await?;
+        let client = fleet.context.cluster_client(cluster).await?;
+        client.tenant_delete(&request).await?;
     }
     restore::delete_job(&fleet.context, &stored.binding).await?;
     objects::delete::<Service>(&fleet.context.api(), &stored.binding.tenant_name).await?;

@@ -1,7 +1,7 @@
 //! One reconciliation of a Tenant.
 
 use super::binding::{self, Binding};
-use super::fleet::{CA_ENTRY, Fleet, Stored, move_phase};
+use super::fleet::{CA_ENTRY, Fleet, StoredBinding, move_phase};
 use super::restore::Progress;
 use super::{credentials, limits, provision, rebind, restore, service};
 use crate::api::tenant::{DeletionPolicy, Tenant, TenantStatus};
@@ -21,7 +21,7 @@ const RESYNC_MIN: Duration = Duration::from_secs(10);
 const RESYNC_MAX: Duration = Duration::from_mins(10);
 
 /// Why a Tenant is ready.
-struct Ready {
+struct ReadyCondition {
     reason: &'static str,
     message: &'static str,
     renew_in: Duration,
@@ -36,7 +36,7 @@ pub(super) async fn reconcile(fleet: &Fleet, cached: &Tenant) -> Result<Action> 
         .await?;
     let key = binding::key(&namespace.uid().unwrap_or_default(), &name);
     let locked = fleet.lock(&key).await;
-    // The same Tenant exists before and after the read of the namespace, so it belongs to that one.
+    // Read the Tenant again. If its UID is unchanged, the namespace was not replaced in between.
     let Some(mut tenant) = api
         .get_opt(&name)
         .await?
@@ -71,7 +71,7 @@ async fn report(
     fleet: &Fleet,
     tenant: &Tenant,
     mut new: TenantStatus,
-    result: &Result<Ready>,
+    result: &Result<ReadyCondition>,
 ) -> Result<()> {
     let (kind, reason, message) = match result {
         Ok(ready) => (EventType::Normal, ready.reason, ready.message.to_owned()),
@@ -108,7 +108,7 @@ async fn report(
 }
 
 /// Applies the deletion policy.
-async fn release(fleet: &Fleet, tenant: &Tenant, stored: Option<Stored>) -> Result<()> {
+async fn release(fleet: &Fleet, tenant: &Tenant, stored: Option<StoredBinding>) -> Result<()> {
     let Some(mut stored) = stored.filter(|_| finalizer::is_set(tenant)) else {
         return Ok(());
     };
@@ -116,6 +116,7 @@ async fn release(fleet: &Fleet, tenant: &Tenant, stored: Option<Stored>) -> Resu
     fleet.save(&mut stored).await?;
     credentials::delete_data_store(fleet, &mut stored).await?;
     let binding = &stored.binding;
+    // A tenant that no client could use yet is not retained, whatever the policy is.
     let is_discarded =
         !binding.is_provisioned() && fleet.available_cluster(&binding.cluster).is_ok();
     if is_discarded || tenant.spec.deletion_policy == DeletionPolicy::Delete {
@@ -125,8 +126,9 @@ async fn release(fleet: &Fleet, tenant: &Tenant, stored: Option<Stored>) -> Resu
 }
 
 /// Places a new tenant, and stores its binding.
-async fn bind(fleet: &Fleet, tenant: &Tenant, namespace: &Namespace) -> Result<Stored> {
-    // A forged status can only cause this refusal.
+async fn bind(fleet: &Fleet, tenant: &Tenant, namespace: &Namespace) -> Result<StoredBinding> {
+    // A UID in the status means that the binding was lost. The status is not trusted, but forging
+    // it can only cause this refusal.
     if tenant.status.iter().any(|status| status.uid.is_some()) {
         let message = "The operator has no binding for the tenant in this status. Ask the platform's administrator to restore it, or create the Tenant again for an empty one.";
         return Err(Error::blocked("BindingMissing", message));
@@ -160,18 +162,20 @@ async fn bind(fleet: &Fleet, tenant: &Tenant, namespace: &Namespace) -> Result<S
     let mut secret = Secret::default();
     // The key is short enough for a common name, which has at most 64 characters (RFC 5280).
     pki::write_ca(&mut secret, CA_ENTRY, &pki::new_tenant_ca(&binding.key())?);
-    let mut stored = Stored { binding, secret };
+    let mut stored = StoredBinding { binding, secret };
     fleet.save(&mut stored).await?;
     Ok(stored)
 }
 
+/// Brings the binding, the tenant, its Service, its limits and its credentials in line with the
+/// spec.
 async fn serve(
     fleet: &Fleet,
     tenant: &Tenant,
     namespace: &Namespace,
-    stored: Option<Stored>,
+    stored: Option<StoredBinding>,
     status: &mut TenantStatus,
-) -> Result<Ready> {
+) -> Result<ReadyCondition> {
     let stored = &mut match rebind::resolve(fleet, namespace, &tenant.name_any(), stored).await? {
         Some(stored) => stored,
         None => bind(fleet, tenant, namespace).await?,
@@ -183,10 +187,10 @@ async fn serve(
         Some(_) => moving_record(fleet, &stored.binding).await?,
         None => provision::ensure_tenant(fleet, stored).await?,
     };
-    // A refused wish must not stop the renewal of the credentials.
+    // A refused part of the spec must not stop the renewal of the credentials.
     let mut refusal = publish(fleet, tenant, stored, status).await?;
     if matches!(move_phase(&record), MovePhase::Fenced | MovePhase::Aborting) {
-        return Err(fenced());
+        return Err(fenced_error());
     }
     let is_moving = stored.binding.active_move.is_some();
     if !is_moving {
@@ -213,13 +217,13 @@ async fn serve(
                     "The tenant is served, and its Secret is up to date.",
                 ),
             };
-            Ready {
+            ReadyCondition {
                 reason,
                 message,
                 renew_in: credentials::deliver(fleet, tenant, stored, &ca).await?,
             }
         }
-        None => Ready {
+        None => ReadyCondition {
             reason: "OwnCA",
             message: "The tenant's root has replaced the operator's CA. The Secret no longer works, and is not renewed.",
             renew_in: Duration::MAX,
@@ -232,7 +236,7 @@ async fn serve(
 async fn publish(
     fleet: &Fleet,
     tenant: &Tenant,
-    stored: &mut Stored,
+    stored: &mut StoredBinding,
     status: &mut TenantStatus,
 ) -> Result<Option<Error>> {
     let (cluster, wanted) = (
@@ -253,7 +257,8 @@ async fn publish(
     Ok((binding.service_type != *wanted).then(|| Error::blocked("ServiceTypeRefused", message)))
 }
 
-/// During a TenantMove, only its controller changes the binding's cluster.
+/// The record of a moving tenant, without a search in other clusters. During a TenantMove, only its
+/// controller changes the binding's cluster.
 async fn moving_record(fleet: &Fleet, binding: &Binding) -> Result<pb::Tenant> {
     fleet.available_cluster(&binding.cluster)?;
     let record = fleet.record(&binding.cluster, binding).await?;
@@ -266,13 +271,14 @@ async fn moving_record(fleet: &Fleet, binding: &Binding) -> Result<pb::Tenant> {
     })
 }
 
-fn fenced() -> Error {
+fn fenced_error() -> Error {
     Error::blocked(
         "Fenced",
         "The tenant is fenced for a move. It is served again when the target cluster has opened it, or has confirmed an abort.",
     )
 }
 
+/// Why a tenant that matches its spec is still not ready: a suspension or an alarm.
 fn impairment(record: &pb::Tenant) -> Option<Error> {
     if record.mode() != TenantMode::Active {
         return Some(Error::blocked(

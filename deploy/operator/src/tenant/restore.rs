@@ -4,7 +4,7 @@
 //! attempt gets a new tenant. No client has had credentials for the discarded one.
 
 use super::binding::{self, Binding, RestoreSource};
-use super::fleet::{CA_ENTRY, Fleet, Stored, TENANT_LABEL, now_unix};
+use super::fleet::{CA_ENTRY, Fleet, StoredBinding, TENANT_LABEL, now_unix};
 use crate::api::tenant::{RestoreFrom, Tenant};
 use crate::cluster::pod::{BackupAccess, backup_access};
 use crate::context::Context;
@@ -62,7 +62,9 @@ pub(super) fn source(
             "The restore waits for others in this namespace.",
         ));
     }
-    let cluster = found.cluster_at(unix(from.at.as_deref())?).to_owned();
+    let cluster = found
+        .cluster_at(parse_unix_time(from.at.as_deref())?)
+        .to_owned();
     let source = RestoreSource {
         cluster,
         uid: uid.clone(),
@@ -73,8 +75,8 @@ pub(super) fn source(
     Ok(source)
 }
 
-/// No time means the newest state.
-fn unix(at: Option<&str>) -> Result<i64> {
+/// Parses `restoreFrom.at`. `None` selects the newest state.
+fn parse_unix_time(at: Option<&str>) -> Result<i64> {
     let parsed = at.map_or(Ok(Timestamp::MAX), str::parse);
     let invalid = |_| {
         Error::blocked(
@@ -111,12 +113,13 @@ fn access(fleet: &Fleet, source: &RestoreSource) -> Result<BackupAccess> {
 pub(super) async fn advance(
     fleet: &Fleet,
     tenant: &Tenant,
-    stored: &mut Stored,
+    stored: &mut StoredBinding,
 ) -> Result<Progress> {
     let (context, binding) = (&fleet.context, &stored.binding);
     let Some(source) = &binding.restore else {
         return Ok(Progress::Complete);
     };
+    // The unfinished restore is that of an earlier Tenant object of this name.
     if source.requester != tenant.uid() {
         return Ok(Progress::StartAgain);
     }
@@ -163,7 +166,7 @@ fn has_condition(job: &Job, type_: &str) -> bool {
 }
 
 /// The credentials of the new tenant's root. Kubernetes deletes them with the Job.
-async fn ensure_job_secret(context: &Context, stored: &Stored, job: &Job) -> Result<()> {
+async fn ensure_job_secret(context: &Context, stored: &StoredBinding, job: &Job) -> Result<()> {
     let (api, name) = (context.api::<Secret>(), job.name_any());
     if api.get_opt(&name).await?.is_none() {
         let root =
@@ -181,6 +184,7 @@ async fn ensure_job_secret(context: &Context, stored: &Stored, job: &Job) -> Res
     Ok(())
 }
 
+/// A Job that downloads a snapshot in an init container, and then imports it into the new tenant.
 fn new_job(context: &Context, binding: &Binding, access: BackupAccess) -> Result<Job> {
     let (
         BackupAccess {

@@ -1,9 +1,11 @@
-//! Converts permissions, roles, users and issuers. An error names the field at fault.
+//! Converts permissions, roles, users and issuers between their wire format and the types of
+//! `holdfast_auth`. An error names the field at fault.
 
 use crate::status;
 use holdfast_auth::{
     AccessSpec, AuthError, AuthState, Bindings, Issuer, LimitChanges, Permission, PermissionKind,
     Role, UserLimit, UserLimits, UserSpec, check_name, is_administrative, is_built_in,
+    token::IssuerKeys,
 };
 use holdfast_proto::authpb::{self, permission::Type};
 use holdfast_proto::{FIELD_HEADER, admin as pb};
@@ -58,7 +60,7 @@ pub fn permission(wire: authpb::Permission) -> Result<Permission, Status> {
 /// Like [`permission`], with a clearer error than etcd's.
 ///
 /// # Errors
-/// The same.
+/// As for [`permission`].
 pub fn declared_permission(wire: authpb::Permission) -> Result<Permission, Status> {
     permission(wire).map_err(|error| match status::refusal_of(&error) {
         Some(Refusal::Auth(_)) => {
@@ -116,7 +118,7 @@ fn limits(wire: &HashMap<String, i64>) -> Result<UserLimits, Status> {
 }
 
 /// Converts each item of the list `field`.
-fn each<W, T, C: FromIterator<T>>(
+fn convert_list<W, T, C: FromIterator<T>>(
     field: &str,
     wire: &[W],
     mut convert: impl FnMut(&W) -> Result<T, Status>,
@@ -128,15 +130,15 @@ fn each<W, T, C: FromIterator<T>>(
     .collect()
 }
 
-/// The same for items with distinct names.
-fn by_name<W, T>(
+/// Like [`convert_list`], for items that must have distinct names.
+fn convert_named_list<W, T>(
     field: &str,
     wire: &[W],
     name: fn(&W) -> &str,
     mut convert: impl FnMut(&W) -> Result<T, Status>,
 ) -> Result<BTreeMap<Arc<str>, T>, Status> {
     let mut map = BTreeMap::new();
-    each::<_, (), ()>(field, wire, |item| {
+    convert_list::<_, (), ()>(field, wire, |item| {
         let name = name(item);
         check_name(name).map_err(refused)?;
         if name.is_empty() {
@@ -155,7 +157,7 @@ fn role(wire: &pb::RoleSpec) -> Result<Arc<Role>, Status> {
         return Err(refused(AuthError::BuiltInRole));
     }
     let mut ranges = BTreeSet::new();
-    let permissions = each("permissions", &wire.permissions, |item| {
+    let permissions = convert_list("permissions", &wire.permissions, |item| {
         let permission = declared_permission(item.clone())?;
         match ranges.insert(permission.keys.to_pair()) {
             true => Ok(permission),
@@ -175,7 +177,7 @@ fn role(wire: &pb::RoleSpec) -> Result<Arc<Role>, Status> {
 fn issuer(
     wire: &pb::IssuerSpec,
     existing_role: impl Fn(&String) -> Result<Arc<str>, Status>,
-) -> Result<Arc<Issuer>, Status> {
+) -> Result<Issuer, Status> {
     let bound_role = |name: &String| match is_administrative(name) {
         true => Err(invalid(format!(
             "an issuer cannot grant the role {name}: administrators must be users"
@@ -183,11 +185,11 @@ fn issuer(
         false => existing_role(name),
     };
     let bindings = |field, all: &[pb::RoleBinding]| {
-        by_name(
+        convert_named_list(
             field,
             all,
             |it| &it.name,
-            |it| each("roles", &it.roles, bound_role),
+            |it| convert_list("roles", &it.roles, bound_role),
         )
     };
     let or = |claim: &str, default: &str| Arc::from(if claim.is_empty() { default } else { claim });
@@ -198,12 +200,15 @@ fn issuer(
         groups_claim: or(&wire.groups_claim, "groups"),
         subjects: bindings("subjects", &wire.subjects)?,
         groups: bindings("groups", &wire.groups)?,
+        keys: IssuerKeys::new(&wire.keys),
+        requires_uid: true,
     };
     issuer.check(&wire.name).map_err(refused)?;
-    Ok(Arc::new(issuer))
+    Ok(issuer)
 }
 
-/// Converts a spec that is to be applied to `auth`. `check_url` judges the URLs that are new there.
+/// Converts a spec that is to be applied to `auth`. `admit` returns an issuer as it is to be
+/// stored, or the field at fault and the reason.
 ///
 /// # Errors
 /// The first invalid field, with its path in [`FIELD_HEADER`].
@@ -211,9 +216,11 @@ pub fn from_wire<E: Display>(
     wire: &pb::AccessSpec,
     auth: &AuthState,
     prune: bool,
-    check_url: impl Fn(&str) -> Result<(), E>,
+    admit: impl Fn(&pb::IssuerSpec, Issuer) -> Result<Issuer, (&'static str, E)>,
 ) -> Result<AccessSpec, Status> {
-    let roles = by_name("roles", &wire.roles, |it| &it.name, role)?;
+    let roles = convert_named_list("roles", &wire.roles, |it| &it.name, role)?;
+    // A role may be granted only if it exists after the apply: it is in the spec, is built in, or
+    // exists now and is not pruned.
     let existing_role = |name: &String| {
         check_name(name).map_err(refused)?;
         match auth.role(name) {
@@ -225,36 +232,35 @@ pub fn from_wire<E: Display>(
             None => Err(invalid(format!("role {name:?} does not exist"))),
         }
     };
-    let users = by_name(
+    let users = convert_named_list(
         "users",
         &wire.users,
         |it| &it.name,
         |user| {
             Ok(UserSpec {
-                roles: Arc::new(each("roles", &user.roles, existing_role)?),
+                roles: Arc::new(convert_list("roles", &user.roles, existing_role)?),
                 limits: limits(&user.limits)?,
             })
         },
     )?;
+    // URLs must be unique, also among the existing issuers that the spec leaves unchanged.
     let kept = auth
         .issuers()
         .filter(|(name, _)| !prune && wire.issuers.iter().all(|it| *it.name != ***name));
     let mut urls: BTreeSet<_> = kept.map(|(_, issuer)| issuer.url.clone()).collect();
-    let issuers = by_name(
+    let issuers = convert_named_list(
         "issuers",
         &wire.issuers,
         |it| &it.name,
         |wire| {
-            let issuer = issuer(wire, existing_role)?;
-            let bad_url = |reason: &dyn Display| {
-                in_field(invalid(format!("issuer {}: {reason}", wire.name)), "url")
+            let fault = |field, reason: &dyn Display| {
+                in_field(invalid(format!("issuer {}: {reason}", wire.name)), field)
             };
-            if auth.issuers().all(|(_, known)| known.url != issuer.url) {
-                check_url(&issuer.url).map_err(|error| bad_url(&error))?;
-            }
+            let issuer = admit(wire, issuer(wire, existing_role)?)
+                .map_err(|(field, error)| fault(field, &error))?;
             match urls.insert(issuer.url.clone()) {
-                true => Ok(issuer),
-                false => Err(bad_url(&"another issuer has this URL")),
+                true => Ok(Arc::new(issuer)),
+                false => Err(fault("url", &"another issuer has this URL")),
             }
         },
     )?;
@@ -300,6 +306,8 @@ pub fn to_wire(spec: &AccessSpec) -> pb::AccessSpec {
         groups_claim: issuer.groups_claim.to_string(),
         subjects: bindings(&issuer.subjects),
         groups: bindings(&issuer.groups),
+        keys: issuer.keys_text().to_owned(),
+        require_uid: (!issuer.requires_uid).then_some(false),
     });
     pb::AccessSpec {
         roles: roles.collect(),

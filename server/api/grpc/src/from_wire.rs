@@ -83,8 +83,8 @@ pub fn delete(wire: pb::DeleteRangeRequest) -> Result<DeleteRange, Refusal> {
     })
 }
 
-/// A transaction may have this many times `--max-txn-ops` operations and compares in all. By default
-/// that is twice the largest list of lists, 64 × 64. etcd's rule alone permits millions.
+/// A transaction may have this many times `--max-txn-ops` operations and compares in all. By
+/// default that is twice the largest list of lists, 64 × 64. etcd's rule alone permits millions.
 const NESTED_OPS_FACTOR: usize = 64;
 
 /// Converts a transaction. Validates it in etcd's order: its length, the compares, then the
@@ -109,7 +109,7 @@ fn nested_txn(wire: pb::TxnRequest, max_ops: usize) -> Result<Txn, Refusal> {
     if longest > max_ops {
         return Err(Refusal::TooManyOps);
     }
-    let arm = |ops: Vec<pb::RequestOp>| {
+    let convert_branch = |ops: Vec<pb::RequestOp>| {
         ops.into_iter()
             .map(|wire| op(wire, max_ops - longest))
             .collect::<Result<Vec<_>, _>>()
@@ -120,8 +120,8 @@ fn nested_txn(wire: pb::TxnRequest, max_ops: usize) -> Result<Txn, Refusal> {
             .into_iter()
             .map(compare)
             .collect::<Result<_, _>>()?,
-        success: arm(wire.success)?,
-        failure: arm(wire.failure)?,
+        success: convert_branch(wire.success)?,
+        failure: convert_branch(wire.failure)?,
     })
 }
 

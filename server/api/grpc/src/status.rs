@@ -47,8 +47,8 @@ pub fn refused(refusal: &Refusal) -> Status {
             Code::OutOfRange
         }
         Refusal::NoSpace
-        | Refusal::AnswerTooLarge { .. }
-        | Refusal::AnswerLeftOut { .. }
+        | Refusal::ResponseTooLarge { .. }
+        | Refusal::ResponseOmitted { .. }
         | Refusal::TooManyRequests
         | Refusal::TooManyLeases
         | Refusal::LeaseShareUsed { .. }
@@ -67,7 +67,7 @@ pub fn refused(refusal: &Refusal) -> Status {
         | Refusal::NotFinalized(_)
         | Refusal::MemberInstance => Code::FailedPrecondition,
         Refusal::UnhealthyCluster | Refusal::Damaged(_) | Refusal::Quarantined => Code::Unavailable,
-        Refusal::AnswerLost | Refusal::Storage(_) => Code::Internal,
+        Refusal::ResponseLost | Refusal::Storage(_) => Code::Internal,
     };
     with_source(code, refusal.clone())
 }
@@ -87,7 +87,7 @@ pub fn failed(failure: Failure) -> Status {
     with_source(code, failure)
 }
 
-/// The code for a refused change of users or roles (docs/internals/etcd-behaviour.md §2).
+/// The code for a refusal that concerns a tenant.
 fn tenant_code(error: TenantError) -> Code {
     match error {
         TenantError::InvalidName
@@ -113,6 +113,7 @@ fn tenant_code(error: TenantError) -> Code {
     }
 }
 
+/// The code for a refused change of users or roles (docs/internals/etcd-behaviour.md §2).
 fn auth_code(error: &AuthError) -> Code {
     match error {
         AuthError::UserNameEmpty
@@ -126,6 +127,7 @@ fn auth_code(error: &AuthError) -> Code {
         | AuthError::NameOfIssuer
         | AuthError::BuiltInRole
         | AuthError::InvalidIssuer(_)
+        | AuthError::InvalidRevocation(_)
         | AuthError::BadName => Code::InvalidArgument,
         AuthError::NoRootUser
         | AuthError::RootWithoutRootRole
@@ -138,16 +140,18 @@ fn auth_code(error: &AuthError) -> Code {
         | AuthError::LocksOut
         | AuthError::NotEnabled => Code::FailedPrecondition,
         AuthError::StaleRevision { .. } => Code::Aborted,
-        AuthError::TooMany(_) => Code::ResourceExhausted,
+        AuthError::TooMany(_) | AuthError::TooManyRevocations => Code::ResourceExhausted,
     }
 }
 
 /// The status for a denied request, with etcd's codes (docs/internals/etcd-behaviour.md §2).
 pub fn denied(denied: Denied) -> Status {
     let code = match denied {
-        Denied::NoPolicy | Denied::NotPermitted | Denied::Disagree | Denied::NeedsCertificate => {
-            Code::PermissionDenied
-        }
+        Denied::NoPolicy
+        | Denied::NotPermitted
+        | Denied::Disagree
+        | Denied::NeedsCertificate
+        | Denied::Revoked => Code::PermissionDenied,
         Denied::Unidentified => Code::InvalidArgument,
         Denied::InvalidToken => Code::Unauthenticated,
     };
@@ -202,6 +206,30 @@ pub fn is_denial(status: &Status) -> bool {
         )
 }
 
+/// A write was refused, because the disks have too little free space for the store.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct DiskSpaceLow(String);
+
+/// The status for a write that the store has no disk space for.
+pub fn disk_space_low(code: Code, message: &str) -> Status {
+    with_source(code, DiskSpaceLow(message.to_owned()))
+}
+
+/// Whether a quota or a lack of disk space refused a write, so that a delete may still succeed.
+pub fn is_out_of_space(status: &Status) -> bool {
+    let is_full = matches!(refusal_of(status), Some(Refusal::NoSpace))
+        || failure_of(status) == Some(Failure::DiskFull)
+        || status.source().is_some_and(|it| it.is::<DiskSpaceLow>());
+    // With any other code, the outcome of the write is unknown.
+    is_full && status.code() == Code::ResourceExhausted
+}
+
+/// Whether a read failed because its revision is compacted.
+pub fn is_compacted(status: &Status) -> bool {
+    matches!(refusal_of(status), Some(Refusal::Compacted))
+}
+
 /// The failure of this member's raft group, or of the leader's, that a status was made of.
 pub fn failure_of(status: &Status) -> Option<Failure> {
     let source = status.source()?;
@@ -239,7 +267,7 @@ pub fn too_large() -> Status {
 }
 
 /// The header in which members send the cause of a status to each other.
-const REASON: &str = "holdfast-reason";
+const REASON_HEADER: &str = "holdfast-reason";
 const NOT_LEADER: &str = "not-leader";
 const LEADER_CHANGED: &str = "leader-changed";
 const LEARNER_NOT_READY: &str = "learner-not-ready";
@@ -253,13 +281,13 @@ pub fn to_member(mut status: Status) -> Status {
         _ => return status,
     };
     let reason = MetadataValue::from_static(reason);
-    status.metadata_mut().insert(REASON, reason);
+    status.metadata_mut().insert(REASON_HEADER, reason);
     status
 }
 
 /// Restores the cause of a status that another member prepared with [`to_member`].
 pub fn from_member(status: Status) -> Status {
-    let reason = status.metadata().get(REASON);
+    let reason = status.metadata().get(REASON_HEADER);
     match reason.map(MetadataValue::as_encoded_bytes) {
         Some(reason) if reason == NOT_LEADER.as_bytes() => failed(Failure::NotLeader),
         Some(reason) if reason == LEADER_CHANGED.as_bytes() => failed(Failure::LeaderChanged),
@@ -275,7 +303,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_member_learns_by_what_it_decides() {
+    fn the_cause_of_a_status_survives_in_its_response_and_is_not_read_from_its_text() {
+        let low = disk_space_low(Code::ResourceExhausted, "full");
+        for status in [low, refused(&Refusal::NoSpace), failed(Failure::DiskFull)] {
+            assert!(!is_out_of_space(&Status::new(
+                status.code(),
+                status.message()
+            )));
+            let response = status.into_http::<()>();
+            assert!(is_out_of_space(response.extensions().get().unwrap()));
+        }
+        assert!(!is_out_of_space(&failed(Failure::Overloaded)));
+        assert!(!is_out_of_space(&disk_space_low(Code::Unavailable, "full")));
+    }
+
+    #[test]
+    fn the_cause_of_a_status_reaches_another_member_in_a_header() {
         let sent = |status| {
             let response = to_member(status).into_http::<()>();
             from_member(Status::from_header_map(response.headers()).expect("a status"))
@@ -292,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_for_who_asked_are_denials() {
+    fn refusals_because_of_the_callers_identity_are_denials() {
         let login = Refusal::Auth(AuthError::LoginFailed);
         for status in [
             denied(Denied::Unidentified),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_proto::{etcdserverpb as pb, mvccpb};
-use holdfast_state::{Alarm, AlarmKind, RangeAnswer, StepAnswer, TxnAnswer};
+use holdfast_state::{Alarm, AlarmKind, RangeResponse, StepResponse, TxnResponse};
 use holdfast_storage::Row;
 use prost::Message;
 
@@ -36,12 +36,12 @@ pub fn encode_event(row: &Row, replaced: Option<&Row>) -> Bytes {
 }
 
 /// Converts the response to a range request.
-pub fn range(answer: RangeAnswer, header: pb::ResponseHeader) -> pb::RangeResponse {
+pub fn range(response: RangeResponse, header: pb::ResponseHeader) -> pb::RangeResponse {
     pb::RangeResponse {
         header: Some(header),
-        kvs: answer.rows.into_iter().map(key_value).collect(),
-        more: answer.more,
-        count: answer.count as i64,
+        kvs: response.rows.into_iter().map(key_value).collect(),
+        more: response.more,
+        count: response.count as i64,
     }
 }
 
@@ -54,38 +54,38 @@ fn step_header(revision: i64) -> pb::ResponseHeader {
 }
 
 /// Converts the response to a transaction.
-pub fn txn(answer: TxnAnswer, header: pb::ResponseHeader) -> pb::TxnResponse {
+pub fn txn(response: TxnResponse, header: pb::ResponseHeader) -> pb::TxnResponse {
     pb::TxnResponse {
         header: Some(header),
-        succeeded: answer.succeeded,
-        responses: answer.steps.into_iter().map(step).collect(),
+        succeeded: response.succeeded,
+        responses: response.steps.into_iter().map(step).collect(),
     }
 }
 
-fn step(answer: StepAnswer) -> pb::ResponseOp {
+fn step(response: StepResponse) -> pb::ResponseOp {
     use pb::response_op::Response;
-    let response = match answer {
-        StepAnswer::Range(answer) => {
-            let header = step_header(answer.revision);
-            Response::ResponseRange(range(answer, header))
+    let wire = match response {
+        StepResponse::Range(response) => {
+            let header = step_header(response.revision);
+            Response::ResponseRange(range(response, header))
         }
-        StepAnswer::Put(answer) => Response::ResponsePut(pb::PutResponse {
-            header: Some(step_header(answer.revision)),
-            prev_kv: answer.previous.map(key_value),
+        StepResponse::Put(response) => Response::ResponsePut(pb::PutResponse {
+            header: Some(step_header(response.revision)),
+            prev_kv: response.previous.map(key_value),
         }),
-        StepAnswer::Delete(answer) => Response::ResponseDeleteRange(pb::DeleteRangeResponse {
-            header: Some(step_header(answer.revision)),
-            deleted: answer.deleted as i64,
-            prev_kvs: answer.previous.into_iter().map(key_value).collect(),
+        StepResponse::Delete(response) => Response::ResponseDeleteRange(pb::DeleteRangeResponse {
+            header: Some(step_header(response.revision)),
+            deleted: response.deleted as i64,
+            prev_kvs: response.previous.into_iter().map(key_value).collect(),
         }),
         // A nested transaction's response has an empty header
         // (docs/internals/etcd-behaviour.md §1.3).
-        StepAnswer::Txn(answer) => {
-            Response::ResponseTxn(txn(answer, pb::ResponseHeader::default()))
+        StepResponse::Txn(response) => {
+            Response::ResponseTxn(txn(response, pb::ResponseHeader::default()))
         }
     };
     pb::ResponseOp {
-        response: Some(response),
+        response: Some(wire),
     }
 }
 

@@ -47,14 +47,14 @@ impl From<serde_json::Error> for InvalidJson {
         let reason = text
             .rsplit_once(" at line ")
             .map_or(&*text, |(reason, _)| reason);
-        let reason = shown(reason);
+        let reason = truncated(reason);
         InvalidJson(format!(
             "proto: syntax error (line {line}:{column}): {reason}"
         ))
     }
 }
 
-fn shown(text: &str) -> &str {
+fn truncated(text: &str) -> &str {
     &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
 }
 
@@ -72,7 +72,7 @@ pub fn decode(message: &'static MessageType, text: &[u8]) -> Result<Vec<u8>, Inv
         invalid: None,
         is_strict: message.is_own(),
     };
-    let fields = Fields {
+    let fields = MessageVisitor {
         decoder: &mut decoder,
         message,
     };
@@ -82,6 +82,7 @@ pub fn decode(message: &'static MessageType, text: &[u8]) -> Result<Vec<u8>, Inv
     }
 }
 
+/// Writes protobuf to `wire` while serde_json walks through `text`.
 struct Decoder<'a> {
     text: &'a str,
     wire: Vec<u8>,
@@ -93,7 +94,7 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    /// Notes an error at `token`, which is a slice of the text.
+    /// Records an error at `token`, which is a slice of the text.
     fn refuse<E: de::Error>(&mut self, token: &str, reason: fmt::Arguments<'_>) -> E {
         let offset = token
             .as_ptr()
@@ -108,14 +109,14 @@ impl Decoder<'_> {
     }
 
     /// Starts a field whose length is not known yet. Returns where its content starts.
-    fn begin(&mut self, field: &Field) -> usize {
+    fn begin_field(&mut self, field: &Field) -> usize {
         encode_key(field.number, WireType::LengthDelimited, &mut self.wire);
         self.wire.push(0);
         self.wire.len()
     }
 
     /// Writes the length of the content since `start` before it.
-    fn end(&mut self, start: usize) {
+    fn end_field(&mut self, start: usize) {
         let length = (self.wire.len() - start) as u64;
         let mut prefix = [0; 10];
         encode_varint(length, &mut &mut prefix[..]);
@@ -126,12 +127,14 @@ impl Decoder<'_> {
     fn scalar<E: de::Error>(&mut self, field: &Field, token: &str) -> Result<(), E> {
         self.write_scalar(field, token).ok_or_else(|| {
             let (kind, name) = (kind_name(field.kind), &field.json_name);
-            let value = shown(token);
+            let value = truncated(token);
             let reason = format_args!("invalid value for {kind} field {name}: {value}");
             self.refuse(token, reason)
         })
     }
 
+    /// Encodes the JSON `token` as the value of `field`. `None` if it is invalid for the field's
+    /// type.
     fn write_scalar(&mut self, field: &Field, token: &str) -> Option<()> {
         let number = || integer::parse(&unquoted(token).unwrap_or(token.into()));
         let value = match field.kind {
@@ -151,12 +154,12 @@ impl Decoder<'_> {
                 None => i32::try_from(number()?).ok()? as u64,
             },
             Kind::String | Kind::Bytes => {
-                let (text, start) = (unquoted(token)?, self.begin(field));
+                let (text, start) = (unquoted(token)?, self.begin_field(field));
                 match field.kind {
                     Kind::Bytes => from_base64(&text, &mut self.wire)?,
                     _ => self.wire.extend_from_slice(text.as_bytes()),
                 }
-                self.end(start);
+                self.end_field(start);
                 return Some(());
             }
             Kind::Message(_) => return None,
@@ -213,12 +216,12 @@ fn from_base64(text: &str, wire: &mut Vec<u8>) -> Option<()> {
 }
 
 /// Visits the fields of a message.
-struct Fields<'d, 'a> {
+struct MessageVisitor<'d, 'a> {
     decoder: &'d mut Decoder<'a>,
     message: &'static MessageType,
 }
 
-impl<'a> Visitor<'a> for Fields<'_, 'a> {
+impl<'a> Visitor<'a> for MessageVisitor<'_, 'a> {
     type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -226,14 +229,17 @@ impl<'a> Visitor<'a> for Fields<'_, 'a> {
     }
 
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
-        let Fields { decoder, message } = self;
+        let MessageVisitor { decoder, message } = self;
+        // One bit for each field that has occurred, and one for each oneof that is set.
         let (mut seen, mut oneofs) = (0_u64, 0_u64);
         while let Some(key) = map.next_key::<&RawValue>()? {
             let (key, name) = (key.get(), unquoted(key.get()).unwrap_or_default());
             let is_named = |field: &Field| field.name == name || field.json_name == name;
             let Some(index) = message.fields.iter().position(is_named) else {
                 if decoder.is_strict {
-                    return Err(decoder.refuse(key, format_args!("unknown field {}", shown(key))));
+                    return Err(
+                        decoder.refuse(key, format_args!("unknown field {}", truncated(key)))
+                    );
                 }
                 map.next_value::<IgnoredAny>()?;
                 continue;
@@ -282,7 +288,9 @@ impl<'a> Visitor<'a> for Nullable<'_, 'a> {
 
     fn visit_some<D: Deserializer<'a>>(self, json: D) -> Result<bool, D::Error> {
         if let Some(entry) = self.0.field.map_entry() {
-            return json.deserialize_map(Entries(self.0, entry)).map(|()| true);
+            return json
+                .deserialize_map(MapVisitor(self.0, entry))
+                .map(|()| true);
         }
         match self.0.field.is_repeated {
             true => json.deserialize_seq(self),
@@ -299,9 +307,9 @@ impl<'a> Visitor<'a> for Nullable<'_, 'a> {
 
 /// Visits the entries of a map, which have these two fields. The last value of a key counts, as in
 /// protobuf: finding duplicates would take memory.
-struct Entries<'d, 'a>(Value<'d, 'a>, &'static [Field; 2]);
+struct MapVisitor<'d, 'a>(Value<'d, 'a>, &'static [Field; 2]);
 
-impl<'a> Visitor<'a> for Entries<'_, 'a> {
+impl<'a> Visitor<'a> for MapVisitor<'_, 'a> {
     type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -309,12 +317,12 @@ impl<'a> Visitor<'a> for Entries<'_, 'a> {
     }
 
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
-        let Entries(Value { decoder, field }, [key_field, value_field]) = self;
+        let MapVisitor(Value { decoder, field }, [key_field, value_field]) = self;
         while let Some((key, value)) = map.next_entry::<&RawValue, &RawValue>()? {
-            let start = decoder.begin(field);
+            let start = decoder.begin_field(field);
             decoder.scalar::<A::Error>(key_field, key.get())?;
             decoder.scalar::<A::Error>(value_field, value.get())?;
-            decoder.end(start);
+            decoder.end_field(start);
         }
         Ok(())
     }
@@ -335,10 +343,10 @@ impl<'a> DeserializeSeed<'a> for Value<'_, 'a> {
             let token: &RawValue = de::Deserialize::deserialize(json)?;
             return decoder.scalar(field, token.get());
         };
-        let (message, start) = (Schema::get().message(index), decoder.begin(field));
+        let (message, start) = (Schema::get().message(index), decoder.begin_field(field));
         // serde_json ends the recursion at a depth of 128.
-        json.deserialize_map(Fields { decoder, message })?;
-        decoder.end(start);
+        json.deserialize_map(MessageVisitor { decoder, message })?;
+        decoder.end_field(start);
         Ok(())
     }
 }

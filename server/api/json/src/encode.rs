@@ -1,4 +1,5 @@
-//! Protobuf to JSON, piece by piece.
+//! Translates encoded protobuf to JSON as a state machine. The input may be cut at any byte, so a
+//! large response never has to be in memory as a whole.
 
 use crate::schema::{Field, Kind, MessageType, Schema};
 use base64::Engine;
@@ -30,11 +31,12 @@ enum State {
     Content(Kind, u64),
 }
 
-/// A message that has begun.
-struct Level {
+/// A message whose start was read, but not yet its end.
+struct OpenMessage {
     message: &'static MessageType,
     /// The position after its last byte.
     end: u64,
+    /// The field that was written last, which decides the separator before the next one.
     last: Option<&'static Field>,
 }
 
@@ -43,7 +45,7 @@ struct Level {
 pub struct Encoder {
     message: &'static MessageType,
     state: State,
-    levels: Vec<Level>,
+    open_messages: Vec<OpenMessage>,
     /// Bytes of the current message that were read.
     position: u64,
     /// The bits of a number that were read, and how many there are.
@@ -58,7 +60,7 @@ impl Encoder {
         Encoder {
             message,
             state: State::Prefix(0),
-            levels: Vec::new(),
+            open_messages: Vec::new(),
             position: 0,
             number: (0, 0),
             carry: Vec::new(),
@@ -78,17 +80,18 @@ impl Encoder {
                     let (content, rest) = body.split_at(length);
                     *body = rest;
                     self.position += length as u64;
-                    self.content(kind, content, self.position == end, text)?;
+                    self.on_content(kind, content, self.position == end, text)?;
                 }
                 State::Prefix(read) => {
                     *body = rest;
-                    self.prefix(read, byte, text);
+                    self.on_prefix_byte(read, byte, text);
                 }
                 State::Key | State::Number(_) => {
                     *body = rest;
                     self.varint(byte, text)?;
                 }
             }
+            // Between two fields, one or more messages may end.
             if matches!(self.state, State::Key) && self.number.1 == 0 && self.close(text)? {
                 self.state = State::Prefix(0);
                 return Ok(true);
@@ -97,7 +100,7 @@ impl Encoder {
         Ok(false)
     }
 
-    fn prefix(&mut self, read: u8, byte: u8, text: &mut String) {
+    fn on_prefix_byte(&mut self, read: u8, byte: u8, text: &mut String) {
         // The flag is shifted out.
         self.number.0 = u64::from((self.number.0 as u32) << 8 | u32::from(byte));
         self.state = State::Prefix(read + 1);
@@ -120,14 +123,15 @@ impl Encoder {
         }
         let (number, _) = std::mem::take(&mut self.number);
         match self.state {
-            State::Number(field) => self.value(field.kind, number, text),
-            _ => self.key(number, text),
+            State::Number(field) => self.on_value(field.kind, number, text),
+            _ => self.on_key(number, text),
         }
     }
 
-    fn key(&mut self, key: u64, text: &mut String) -> Result<(), InvalidResponse> {
-        let level = self.levels.last_mut().ok_or(InvalidResponse)?;
-        let mut fields = level.message.fields.iter();
+    /// Handles the key of a protobuf field, `number << 3 | wire type`, and writes the field's name.
+    fn on_key(&mut self, key: u64, text: &mut String) -> Result<(), InvalidResponse> {
+        let open_message = self.open_messages.last_mut().ok_or(InvalidResponse)?;
+        let mut fields = open_message.message.fields.iter();
         let field = fields.find(|field| u64::from(field.number) == key >> 3);
         let field = field.ok_or(InvalidResponse)?;
         let wire_type = match field.kind {
@@ -138,8 +142,8 @@ impl Encoder {
             return Err(InvalidResponse);
         }
         self.state = State::Number(field);
-        let last = level.last.replace(field);
-        if level.message.is_map_entry {
+        let last = open_message.last.replace(field);
+        if open_message.message.is_map_entry {
             text.push_str(match (last, field.number) {
                 (_, MAP_KEY) => "",
                 (Some(_), _) => ":",
@@ -162,7 +166,13 @@ impl Encoder {
         Ok(())
     }
 
-    fn value(&mut self, kind: Kind, number: u64, text: &mut String) -> Result<(), InvalidResponse> {
+    /// Handles the varint after a key: the field's value, or the length of its content.
+    fn on_value(
+        &mut self,
+        kind: Kind,
+        number: u64,
+        text: &mut String,
+    ) -> Result<(), InvalidResponse> {
         self.state = State::Key;
         let end = self.position.checked_add(number).ok_or(InvalidResponse);
         // Writing to a String cannot fail.
@@ -191,7 +201,8 @@ impl Encoder {
         Ok(())
     }
 
-    fn content(
+    /// Writes the next piece of a string, or of bytes as base64.
+    fn on_content(
         &mut self,
         kind: Kind,
         content: &[u8],
@@ -206,7 +217,7 @@ impl Encoder {
                 &joined
             }
         };
-        let whole = match kind {
+        let complete_bytes = match kind {
             _ if is_last => content.len(),
             Kind::Bytes => content.len() / 3 * 3,
             _ => match std::str::from_utf8(content) {
@@ -215,7 +226,7 @@ impl Encoder {
                 Err(_) => return Err(InvalidResponse),
             },
         };
-        let (content, carry) = content.split_at(whole);
+        let (content, carry) = content.split_at(complete_bytes);
         self.carry = carry.to_vec();
         match kind {
             Kind::Bytes => STANDARD.encode_string(content, text),
@@ -236,7 +247,7 @@ impl Encoder {
             text.push('{');
         }
         self.state = State::Key;
-        self.levels.push(Level {
+        self.open_messages.push(OpenMessage {
             message,
             end,
             last: None,
@@ -245,11 +256,14 @@ impl Encoder {
 
     /// Closes the messages that end here. Returns whether the outermost one is among them.
     fn close(&mut self, text: &mut String) -> Result<bool, InvalidResponse> {
-        while let Some(level) = self.levels.pop_if(|level| level.end <= self.position) {
-            if level.end < self.position {
+        while let Some(open_message) = self
+            .open_messages
+            .pop_if(|open_message| open_message.end <= self.position)
+        {
+            if open_message.end < self.position {
                 return Err(InvalidResponse);
             }
-            match (level.message.is_map_entry, level.last) {
+            match (open_message.message.is_map_entry, open_message.last) {
                 (false, None) => text.push('}'),
                 (false, Some(last)) => text.extend([brackets(last).1, "}"]),
                 // Protobuf omits an empty key and the value zero.
@@ -258,7 +272,7 @@ impl Encoder {
                 (true, Some(_)) => {}
             }
         }
-        Ok(self.levels.is_empty())
+        Ok(self.open_messages.is_empty())
     }
 }
 

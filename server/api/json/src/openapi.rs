@@ -20,11 +20,19 @@ fn document() -> Value {
     let schema = Schema::get();
     let paths = ROUTES.iter();
     let paths = paths.map(|(path, route)| (format!("/v3/{path}"), operation(path, route)));
-    let messages = schema.messages.iter().filter(|of| !of.is_map_entry);
-    let mut schemas: Map<_, _> = messages.map(|of| (of.name.clone(), object(of))).collect();
-    for of in &schema.enums {
-        let names: Vec<_> = of.values.iter().map(|(name, _)| name).collect();
-        schemas.insert(of.name.clone(), json!({"type": "string", "enum": names}));
+    let messages = schema
+        .messages
+        .iter()
+        .filter(|definition| !definition.is_map_entry);
+    let mut schemas: Map<_, _> = messages
+        .map(|definition| (definition.name.clone(), object(definition)))
+        .collect();
+    for definition in &schema.enums {
+        let names: Vec<_> = definition.values.iter().map(|(name, _)| name).collect();
+        schemas.insert(
+            definition.name.clone(),
+            json!({"type": "string", "enum": names}),
+        );
     }
     let status = json!({"code": {"type": "integer"}, "message": {"type": "string"}});
     schemas.insert(

@@ -83,6 +83,12 @@ const PATHS: &[(&str, &str)] = &[
     ("election/resign", "/v3electionpb.Election/Resign"),
     ("access/export", "/holdfast.admin.v1.Access/AccessExport"),
     ("access/apply", "/holdfast.admin.v1.Access/AccessApply"),
+    ("access/revoke", "/holdfast.admin.v1.Access/Revoke"),
+    ("access/unrevoke", "/holdfast.admin.v1.Access/Unrevoke"),
+    (
+        "access/revocations",
+        "/holdfast.admin.v1.Access/ListRevocations",
+    ),
     ("access/whoami", "/holdfast.admin.v1.Access/WhoAmI"),
     ("access/can-i", "/holdfast.admin.v1.Access/CanI"),
     ("access/who-can", "/holdfast.admin.v1.Access/WhoCan"),
@@ -151,6 +157,10 @@ const PATHS: &[(&str, &str)] = &[
     ),
     ("tenant/reset", "/holdfast.admin.v1.Tenants/TenantReset"),
     ("tenant/move", "/holdfast.admin.v1.Tenants/TenantMove"),
+    (
+        "tenant/certificates",
+        "/holdfast.admin.v1.Tenants/TenantCertificates",
+    ),
     ("tenant/get-own", "/holdfast.admin.v1.Tenants/TenantGetOwn"),
     (
         "tenant/set-client-cas",

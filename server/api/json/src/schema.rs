@@ -9,9 +9,11 @@ use prost_types::{
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-/// Their services have no paths: `/health` replaces one, and only `holdfastctl` drives an import.
+/// The files whose services the gateway omits: `/health` replaces gRPC's health check, and only
+/// `holdfastctl` drives an import.
 const OMITTED_FILES: [&str; 2] = ["health.proto", "import.proto"];
-/// The decoder notes the fields that it has seen in the bits of one number.
+/// The maximum number of fields in a message. The decoder tracks the fields that it has seen in the
+/// bits of one `u64`.
 const FIELDS_MAX: usize = u64::BITS as usize;
 
 /// The type of a field. Enums and messages are indexes into the [`Schema`].
@@ -81,6 +83,7 @@ pub(crate) struct Method {
     pub(crate) streams_responses: bool,
 }
 
+/// All message types, enums and RPCs that the gateway serves.
 pub(crate) struct Schema {
     pub(crate) messages: Vec<MessageType>,
     pub(crate) enums: Vec<EnumType>,

@@ -32,7 +32,7 @@ fn encoded(message: &'static MessageType, wire: &[u8], piece_bytes: usize) -> Ve
 }
 
 #[test]
-fn responses_come_back_as_they_went_in_pieces_of_any_length() {
+fn responses_round_trip_in_pieces_of_any_length() {
     let long = "QUJD".repeat(100);
     let range = format!(
         r#"{{"header":{{}},"kvs":[{{"key":"YQ==","lease":"-7"}},{{}},{{"value":"{long}"}}],"more":true}}"#
@@ -87,7 +87,7 @@ fn every_spelling_of_a_request_means_the_same() {
 }
 
 #[test]
-fn an_error_says_where_and_why() {
+fn an_invalid_request_is_refused_with_its_position_and_reason() {
     assert_eq!(
         refusal("kv/range", "{\n\"é\":1, \"key\":\"YQ=\"}"),
         r#"proto: (line 2:14): invalid value for bytes field key: "YQ=""#
@@ -146,7 +146,7 @@ fn an_entry_of_a_map_keeps_an_empty_key_and_the_value_zero() {
 }
 
 #[test]
-fn own_services_refuse_unknown_names_at_any_depth() {
+fn holdfast_services_refuse_unknown_names_at_any_depth() {
     assert_eq!(
         refusal("access/apply", r#"{"dryrun":true}"#),
         r#"proto: (line 1:2): unknown field "dryrun""#

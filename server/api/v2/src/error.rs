@@ -1,6 +1,7 @@
 //! The errors of the v2 API. Clients depend on their numbers, and some on their texts.
 
 use crate::response::{self, Response, json_string};
+use holdfast_grpc_api::status::is_denial;
 use http::StatusCode;
 use tonic::{Code, Status};
 
@@ -97,25 +98,6 @@ impl Error {
         response::set_header(&mut response, "x-etcd-index", index);
         response
     }
-}
-
-/// Whether a call failed because of the caller's identity. Two such errors of etcd have the code
-/// `InvalidArgument`.
-pub(crate) fn is_denial(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::PermissionDenied | Code::Unauthenticated
-    ) || [
-        "etcdserver: user name is empty",
-        "etcdserver: authentication failed",
-    ]
-    .iter()
-    .any(|text| status.message().starts_with(text))
-}
-
-/// Whether a read failed because its revision is compacted.
-pub(crate) fn is_compacted(status: &Status) -> bool {
-    status.code() == Code::OutOfRange && status.message().contains("compacted")
 }
 
 impl From<Status> for Error {

@@ -1,4 +1,4 @@
-//! The leases of one write.
+//! Grants and revokes the v3 leases that implement the TTLs of one v2 write.
 //!
 //! A node is attached to the lease that ends first: its own, or that of an ancestor. So the expiry
 //! of a directory removes all below it in one revision, without a background task.
@@ -14,7 +14,7 @@ const CONCURRENT_REVOCATIONS: usize = 16;
 
 /// The leases that the attempts of one write have granted.
 #[derive(Default)]
-pub(crate) struct Grants(Vec<Grant>);
+pub(crate) struct GrantedLeases(Vec<Grant>);
 
 struct Grant {
     lease: Lease,
@@ -22,8 +22,9 @@ struct Grant {
     is_used: bool,
 }
 
-impl Grants {
-    /// The lease for a node whose directory has `inherited`. The node keeps a lease of its own.
+impl GrantedLeases {
+    /// Chooses the lease for a node whose directory has the lease `inherited`, and grants one if
+    /// needed. The node shares the inherited lease unless its own TTL ends earlier.
     pub(crate) async fn lease_for(
         &mut self,
         store: &impl Store,
@@ -56,7 +57,7 @@ impl Grants {
         Ok(lease)
     }
 
-    /// Notes that the current attempt has certainly changed nothing.
+    /// Marks all granted leases as unused, after an attempt that has certainly changed nothing.
     pub(crate) fn mark_unused(&mut self) {
         self.0.iter_mut().for_each(|grant| grant.is_used = false);
     }

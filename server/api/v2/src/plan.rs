@@ -9,22 +9,23 @@ use holdfast_proto::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 
-/// A nested transaction may have as many operations as the outer ones leave of `--max-txn-ops`.
+/// The operations in one nested transaction. It may have only as many as the outer ones leave of
+/// `--max-txn-ops`.
 const GROUP_OPERATIONS: usize = 32;
 
-/// How many nodes [`Plan::put_each_if_unchanged`] can write.
+/// How many nodes [`TxnBuilder::put_each_if_unchanged`] can write.
 pub(crate) const REWRITTEN_NODES_MAX: usize = GROUP_OPERATIONS * GROUP_OPERATIONS;
 
 /// A transaction that is being built.
-pub(crate) struct Plan<'a, S> {
+pub(crate) struct TxnBuilder<'a, S> {
     tree: &'a Tree<S>,
     pub(crate) txn: pb::TxnRequest,
 }
 
-impl<'a, S: Store> Plan<'a, S> {
+impl<'a, S: Store> TxnBuilder<'a, S> {
     pub(crate) fn new(tree: &'a Tree<S>) -> Self {
         let txn = pb::TxnRequest::default();
-        Plan { tree, txn }
+        TxnBuilder { tree, txn }
     }
 
     fn require(&mut self, path: &Path, result: CompareResult, operand: TargetUnion) {
@@ -76,12 +77,13 @@ impl<'a, S: Store> Plan<'a, S> {
         self.txn.success.push(operation(Request::RequestPut(put)));
     }
 
-    /// Writes those of the nodes that still exist. No compare of a range detects a deleted key.
+    /// Writes those of the nodes that are unchanged. Each gets its own compare, because the compare
+    /// of a range does not detect a deleted key.
     pub(crate) fn put_each_if_unchanged(&mut self, nodes: &[Node]) {
         for nodes in nodes.chunks(GROUP_OPERATIONS) {
-            let mut group = Plan::new(self.tree);
+            let mut group = TxnBuilder::new(self.tree);
             for node in nodes {
-                let mut one = Plan::new(self.tree);
+                let mut one = TxnBuilder::new(self.tree);
                 one.require_revision(&node.path, node.mod_revision);
                 one.put(node, false);
                 group.nest(one);
@@ -100,32 +102,37 @@ impl<'a, S: Store> Plan<'a, S> {
         self.txn.success.push(operation(delete));
     }
 
-    /// Like [`Plan::delete`], but writes `marker` first. A delete event has no value, so only this
-    /// tells waiting clients the action. A transaction may put and then delete a key only in two
-    /// nested ones.
+    /// Like [`TxnBuilder::delete`], but writes `marker` first. A delete event has no value, so only
+    /// this tells waiting clients the action. A transaction may put and then delete a key only in
+    /// two nested ones.
     pub(crate) fn mark_and_delete(&mut self, marker: &Node) {
-        let (mut put, mut delete) = (Plan::new(self.tree), Plan::new(self.tree));
+        let (mut put, mut delete) = (TxnBuilder::new(self.tree), TxnBuilder::new(self.tree));
         put.put(marker, false);
         delete.delete(&marker.path);
         self.nest(put);
         self.nest(delete);
     }
 
-    fn nest(&mut self, inner: Plan<'_, S>) {
+    fn nest(&mut self, inner: TxnBuilder<'_, S>) {
         let inner = operation(Request::RequestTxn(inner.txn));
         self.txn.success.push(inner);
     }
 }
 
-/// Whether each node of [`Plan::put_each_if_unchanged`] was written.
-pub(crate) fn written_of_each(answer: &pb::TxnResponse) -> impl Iterator<Item = bool> {
-    fn nested(answer: &pb::TxnResponse) -> impl Iterator<Item = &pb::TxnResponse> {
-        answer.responses.iter().filter_map(|op| match &op.response {
-            Some(pb::response_op::Response::ResponseTxn(inner)) => Some(inner),
-            _ => None,
-        })
+/// Whether each node of [`TxnBuilder::put_each_if_unchanged`] was written.
+pub(crate) fn written_flags(txn_response: &pb::TxnResponse) -> impl Iterator<Item = bool> {
+    fn nested(txn_response: &pb::TxnResponse) -> impl Iterator<Item = &pb::TxnResponse> {
+        txn_response
+            .responses
+            .iter()
+            .filter_map(|op| match &op.response {
+                Some(pb::response_op::Response::ResponseTxn(inner)) => Some(inner),
+                _ => None,
+            })
     }
-    nested(answer).flat_map(nested).map(|one| one.succeeded)
+    nested(txn_response)
+        .flat_map(nested)
+        .map(|one| one.succeeded)
 }
 
 fn compare(key: Bytes, result: CompareResult, operand: TargetUnion) -> pb::Compare {

@@ -54,12 +54,15 @@ pub(crate) async fn get<S: Store>(tree: &Tree<S>, read: &Read) -> Result<Respons
     ))
 }
 
+/// Collects the nodes below a directory, without hidden ones. Unless the read is recursive, these
+/// are only its children.
 async fn list<S: Store>(
     store: &S,
     scan: &mut Scan<'_, S>,
     read: &Read,
 ) -> Result<Vec<Entry>, Error> {
     let (mut entries, mut bytes, now_ms) = (Vec::new(), 0, now_ms());
+    // The stack of listed directories that contain the current node.
     let mut directories = vec![read.path.clone()];
     while let Some(node) = scan.next().await? {
         if node.path.is_root() {

@@ -11,12 +11,14 @@ use http::request::Parts;
 /// The longest TTL of a lease.
 const TTL_SECS_MAX: u64 = 9_000_000_000;
 
+/// A validated request for `/v2/keys`.
 pub(crate) enum Operation {
     Read(Read),
     Wait(Wait),
     Write(Write),
 }
 
+/// A GET of a file or a directory.
 pub(crate) struct Read {
     pub(crate) path: Path,
     pub(crate) recursive: bool,
@@ -24,6 +26,7 @@ pub(crate) struct Read {
     pub(crate) quorum: bool,
 }
 
+/// A GET with `wait=true`, which responds when the node changes.
 pub(crate) struct Wait {
     pub(crate) path: Path,
     pub(crate) recursive: bool,
@@ -33,6 +36,7 @@ pub(crate) struct Wait {
     pub(crate) stream: bool,
 }
 
+/// A PUT, POST or DELETE.
 pub(crate) struct Write {
     pub(crate) path: Path,
     pub(crate) action: Action,

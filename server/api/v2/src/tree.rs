@@ -82,7 +82,7 @@ impl<S: Store> Tree<S> {
     }
 
     /// A linearizable read of one node.
-    pub(crate) fn point(&self, path: &Path) -> pb::RangeRequest {
+    pub(crate) fn read_request(&self, path: &Path) -> pb::RangeRequest {
         pb::RangeRequest {
             key: self.key(path),
             ..pb::RangeRequest::default()
@@ -90,11 +90,11 @@ impl<S: Store> Tree<S> {
     }
 
     /// A read of one node at a revision that this member has applied.
-    pub(crate) fn point_at(&self, path: &Path, revision: i64) -> pb::RangeRequest {
+    pub(crate) fn read_request_at(&self, path: &Path, revision: i64) -> pb::RangeRequest {
         pb::RangeRequest {
             revision,
             serializable: true,
-            ..self.point(path)
+            ..self.read_request(path)
         }
     }
 
@@ -108,12 +108,18 @@ impl<S: Store> Tree<S> {
             success: ranges.map(operation).collect(),
             ..pb::TxnRequest::default()
         };
-        let answer = self.store.txn(txn).await?;
-        let keys = answer.responses.into_iter().map(|op| match op.response {
-            Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
-            _ => None,
-        });
-        Ok((answer.header.unwrap_or_default().revision, keys.collect()))
+        let txn_response = self.store.txn(txn).await?;
+        let keys = txn_response
+            .responses
+            .into_iter()
+            .map(|op| match op.response {
+                Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
+                _ => None,
+            });
+        Ok((
+            txn_response.header.unwrap_or_default().revision,
+            keys.collect(),
+        ))
     }
 
     /// Reads upwards, one level at a time: the caller may have no permission for higher ones.
@@ -121,7 +127,10 @@ impl<S: Store> Tree<S> {
         let (mut nearest, mut missing) = (None, Vec::new());
         let mut next = path.parent();
         while let Some(path) = next {
-            let found = self.store.range(self.point_at(&path, revision)).await?;
+            let found = self
+                .store
+                .range(self.read_request_at(&path, revision))
+                .await?;
             if let Some(stored) = found.kvs.first() {
                 nearest = Some(Node::decode(path, stored));
                 break;
@@ -151,7 +160,7 @@ impl<S: Store> Tree<S> {
                 limit: FIRST_PAGE_KEYS as i64,
                 revision,
                 serializable,
-                ..self.point(path)
+                ..self.read_request(path)
             },
             page: Vec::new().into_iter(),
             has_more: true,
@@ -181,6 +190,7 @@ impl<S: Store> Scan<'_, S> {
     pub(crate) async fn next(&mut self) -> Result<Option<Node>, Status> {
         loop {
             for stored in self.page.by_ref() {
+                // The key is in a subtree that `skip_below` has excluded.
                 if stored.key < self.request.key {
                     // Large pages would be read for nothing.
                     self.request.limit = self.request.limit.min(FIRST_PAGE_KEYS as i64);
@@ -225,6 +235,7 @@ impl<S: Store> Scan<'_, S> {
         if self.request.revision == 0 {
             self.request.revision = self.header.revision;
         }
+        // Size the next page by the average size of the keys and values in this one.
         let sizes = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len());
         let keys = page.kvs.len() * PAGE_BYTES / sizes.sum::<usize>().max(1);
         self.request.limit = keys.clamp(1, PAGE_KEYS_MAX) as i64;

@@ -1,6 +1,6 @@
 //! Waits for changes (`wait=true`), with a v3 watch.
 
-use crate::error::{Error, ErrorCode, is_compacted};
+use crate::error::{Error, ErrorCode};
 use crate::node::{Action, Node, now_ms};
 use crate::path::Path;
 use crate::request::Wait;
@@ -9,6 +9,7 @@ use crate::store::{Store, WatchStream};
 use crate::tree::Tree;
 use bytes::Bytes;
 use futures::StreamExt;
+use holdfast_grpc_api::status::is_compacted;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::mvccpb::{self, event::EventType};
 use http::StatusCode;
@@ -19,6 +20,7 @@ use tonic::Status;
 /// How long a watch may take to deliver what is already in the store.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Creates the watch, and returns a response whose body delivers its events.
 pub(crate) async fn start<S: Store>(tree: Tree<S>, wait: Wait) -> Result<Response, Error> {
     let header = exists_at(&tree, &wait.path, 0).await?.header;
     let header = header.unwrap_or_default();
@@ -26,13 +28,14 @@ pub(crate) async fn start<S: Store>(tree: Tree<S>, wait: Wait) -> Result<Respons
         0 => header.revision + 1,
         index => index,
     };
-    // The status is sent before the first event, and that needs the node of the revision before.
+    // Check for a compacted index now, because the HTTP status is sent before the first event. That
+    // event also needs the node of the previous revision.
     if first <= header.revision {
         let before = (first - 1).max(1);
         match exists_at(&tree, &wait.path, before).await {
             Err(status) if is_compacted(&status) => {
-                let cleared = cleared(&tree, &wait, before).await;
-                return Err(cleared.at(header.revision));
+                let error = index_cleared_error(&tree, &wait, before).await;
+                return Err(error.at(header.revision));
             }
             checked => drop(checked?),
         }
@@ -43,7 +46,8 @@ pub(crate) async fn start<S: Store>(tree: Tree<S>, wait: Wait) -> Result<Respons
         tree,
         wait,
     };
-    // The watch ends with the state, not only when the client has read the event.
+    // The waiter is dropped with its last event. That cancels the watch even if the client never
+    // reads the event.
     let lines = futures::stream::unfold(Some(waiter), |waiter| async move {
         let mut waiter = waiter?;
         let line = response::line(waiter.next().await?.json(now_ms()));
@@ -60,21 +64,21 @@ async fn exists_at<S: Store>(
 ) -> Result<pb::RangeResponse, Status> {
     let count = pb::RangeRequest {
         count_only: true,
-        ..tree.point_at(path, revision)
+        ..tree.read_request_at(path, revision)
     };
     tree.store.range(count).await
 }
 
 /// The error for a compacted index. Only a watch reports the oldest revision that is left.
-async fn cleared<S: Store>(tree: &Tree<S>, wait: &Wait, compacted: i64) -> Error {
-    let answer = first_response(tree, &wait.path, compacted).await;
-    let oldest = answer.map_or(0, |answer| answer.compact_revision + 1);
+async fn index_cleared_error<S: Store>(tree: &Tree<S>, wait: &Wait, compacted: i64) -> Error {
+    let response = first_response(tree, &wait.path, compacted).await;
+    let oldest = response.map_or(0, |response| response.compact_revision + 1);
     let index = wait.index;
     let cause = format!("the requested history has been cleared [{oldest}/{index}]");
     Error::new(ErrorCode::IndexCleared, cause)
 }
 
-/// What a watch of one node delivers first from the past.
+/// The first response of a watch of one node that starts in the past.
 async fn first_response<S: Store>(
     tree: &Tree<S>,
     path: &Path,
@@ -116,7 +120,7 @@ async fn watch<S: Store>(
     if !created.canceled {
         return Ok(responses);
     }
-    // A refused watch has its code only in this text.
+    // In etcd's protocol, a refused watch has its code only in this prefix.
     let reason = created.cancel_reason;
     let has_code = |code: &str| reason.starts_with(&format!("rpc error: code = {code} "));
     Err(
@@ -127,6 +131,7 @@ async fn watch<S: Store>(
     )
 }
 
+/// Turns the responses of a v3 watch into the events of one v2 wait.
 struct Waiter<S> {
     tree: Tree<S>,
     wait: Wait,
@@ -164,7 +169,7 @@ async fn removed_ancestor<S: Store>(tree: &Tree<S>, path: &Path, revision: i64) 
     let mut top = None;
     let mut next = path.parent();
     while let Some(path) = next {
-        let reads = [revision - 1, revision].map(|at| tree.point_at(&path, at));
+        let reads = [revision - 1, revision].map(|at| tree.read_request_at(&path, at));
         match tree.first_keys(reads).await {
             Ok((_, keys)) if matches!(keys[..], [Some(_), None]) => {}
             _ => break,
@@ -188,6 +193,7 @@ fn translate<S: Store>(tree: &Tree<S>, mut events: Vec<mvccpb::Event>) -> Vec<Ev
     events.sort_by_key(|event| (revision_of(event), key(event)));
     let mut translated: Vec<Event> = Vec::new();
     for event in events.iter().filter_map(|event| translate_one(tree, event)) {
+        // The removal of a node is one event. Drop those of the same revision at or below it.
         let is_implied = translated.last().is_some_and(|last| {
             last.revision == event.revision
                 && last.action.removes()
@@ -207,7 +213,8 @@ fn translate_one<S: Store>(tree: &Tree<S>, event: &mvccpb::Event) -> Option<Even
     let action = match event.r#type() {
         _ if node.path.is_root() => return None,
         EventType::Put => node.action?,
-        // A delete of a node with a lease is preceded by a marker, which implies this event.
+        // A client's DELETE of a node with a lease first puts a marker, whose event hides this one
+        // (see `TxnBuilder::mark_and_delete`). So this event remains only for an expiry.
         EventType::Delete if previous.as_ref().is_some_and(has_lease) => Action::Expire,
         EventType::Delete => Action::Delete,
     };

@@ -1,16 +1,18 @@
-//! Writes. Each reads what it depends on, and then sends one transaction that fails if any of that
-//! has changed. It is then repeated.
+//! Executes v2 writes with optimistic concurrency. A write reads the nodes that it depends on, and
+//! then sends one v3 transaction that fails if any of them has changed. After such a conflict, the
+//! write starts again.
 
-use crate::error::{Error, ErrorCode, is_compacted, is_denial};
-use crate::leases::{self, Grants};
+use crate::error::{Error, ErrorCode};
+use crate::leases::{self, GrantedLeases};
 use crate::node::{Action, Lease, Node, now_ms};
 use crate::path::Path;
-use crate::plan::{Plan, REWRITTEN_NODES_MAX, written_of_each};
+use crate::plan::{REWRITTEN_NODES_MAX, TxnBuilder, written_flags};
 use crate::request::Write;
 use crate::response::{self, Body, Event, Response};
 use crate::store::Store;
 use crate::tree::{Ancestry, Tree};
 use bytes::Bytes;
+use holdfast_grpc_api::status::{is_compacted, is_denial, is_out_of_space};
 use holdfast_proto::etcdserverpb as pb;
 use http::StatusCode;
 use std::time::Duration;
@@ -28,7 +30,7 @@ const REWRITTEN_BYTES_MAX: usize = 8 << 20;
 const SEARCHED_NODES_MAX: usize = 10_000;
 
 /// Why an attempt did not succeed.
-enum Failure {
+enum AttemptError {
     /// Another write came between the read and the transaction.
     Conflict,
     /// Nothing was changed.
@@ -37,24 +39,24 @@ enum Failure {
     Unknown(Error),
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        Failure::Refused(error)
+impl From<Error> for AttemptError {
+    fn from(error: Error) -> AttemptError {
+        AttemptError::Refused(error)
     }
 }
 
-impl From<Status> for Failure {
-    fn from(status: Status) -> Failure {
+impl From<Status> for AttemptError {
+    fn from(status: Status) -> AttemptError {
         // The lease of a directory can expire after it was read.
         match is_compacted(&status) || status.code() == Code::NotFound {
-            true => Failure::Conflict,
-            false => Failure::Refused(status.into()),
+            true => AttemptError::Conflict,
+            false => AttemptError::Refused(status.into()),
         }
     }
 }
 
 /// A write that has succeeded.
-struct Written {
+struct WriteOutcome {
     header: pb::ResponseHeader,
     event: Event,
     /// The leases that have no keys any more.
@@ -62,7 +64,7 @@ struct Written {
 }
 
 /// A node and its surroundings at one revision.
-struct Found {
+struct NodeLookup {
     revision: i64,
     /// The key's `mod_revision`, or 0.
     key_revision: i64,
@@ -72,18 +74,19 @@ struct Found {
 
 /// The nodes that get another lease because the TTL of a directory changes.
 #[derive(Default)]
-struct Moved {
+struct ReattachedNodes {
     nodes: Vec<Node>,
     /// The leases that they give up.
     released: Vec<i64>,
 }
 
+/// The state of one write that all its attempts share.
 struct Writer<'a, S> {
     tree: &'a Tree<S>,
     write: &'a Write,
     /// The end of the TTL, the same for all attempts; 0 without one.
     expires_ms: i64,
-    grants: Grants,
+    grants: GrantedLeases,
 }
 
 pub(crate) async fn execute<S: Store>(tree: &Tree<S>, write: &Write) -> Result<Response, Error> {
@@ -91,7 +94,7 @@ pub(crate) async fn execute<S: Store>(tree: &Tree<S>, write: &Write) -> Result<R
         tree,
         write,
         expires_ms: write.ttl_secs.map_or(0, |ttl| now_ms() + ttl * 1000),
-        grants: Grants::default(),
+        grants: GrantedLeases::default(),
     };
     let mut result = writer.run().await;
     let mut released: Vec<i64> = writer.grants.unused().collect();
@@ -104,7 +107,11 @@ pub(crate) async fn execute<S: Store>(tree: &Tree<S>, write: &Write) -> Result<R
     result.map(|written| respond(write, written, written_ms))
 }
 
-fn respond(write: &Write, Written { header, event, .. }: Written, now_ms: i64) -> Response {
+fn respond(
+    write: &Write,
+    WriteOutcome { header, event, .. }: WriteOutcome,
+    now_ms: i64,
+) -> Response {
     let status = match event.previous {
         None => StatusCode::CREATED,
         Some(_) => StatusCode::OK,
@@ -117,7 +124,8 @@ fn respond(write: &Write, Written { header, event, .. }: Written, now_ms: i64) -
 }
 
 impl<S: Store> Writer<'_, S> {
-    async fn run(&mut self) -> Result<Written, Error> {
+    /// Makes attempts until one has no conflict, with a random exponential back-off.
+    async fn run(&mut self) -> Result<WriteOutcome, Error> {
         for attempt in 0..ATTEMPTS_MAX {
             let result = match self.write.action.removes() {
                 true => self.remove().await,
@@ -126,12 +134,12 @@ impl<S: Store> Writer<'_, S> {
             };
             match result {
                 Ok(written) => return Ok(written),
-                Err(Failure::Unknown(error)) => return Err(error),
-                Err(Failure::Refused(error)) => {
+                Err(AttemptError::Unknown(error)) => return Err(error),
+                Err(AttemptError::Refused(error)) => {
                     self.grants.mark_unused();
                     return Err(error);
                 }
-                Err(Failure::Conflict) => self.grants.mark_unused(),
+                Err(AttemptError::Conflict) => self.grants.mark_unused(),
             }
             let delay_ms =
                 rand::random_range(0..2u64.saturating_pow(attempt).min(RETRY_DELAY_MS_MAX));
@@ -142,13 +150,13 @@ impl<S: Store> Writer<'_, S> {
     }
 
     /// Reads a node and what is above it.
-    async fn find(&self, path: &Path) -> Result<Found, Status> {
+    async fn find(&self, path: &Path) -> Result<NodeLookup, Status> {
         let tree = self.tree;
         let paths = [Some(path.clone()), path.parent()];
         let reads: Vec<_> = paths
             .iter()
             .flatten()
-            .map(|path| tree.point(path))
+            .map(|path| tree.read_request(path))
             .collect();
         let (revision, keys) = tree.first_keys(reads).await?;
         let node_at = |at: usize| tree.node(keys.get(at)?.as_ref()?);
@@ -160,7 +168,7 @@ impl<S: Store> Writer<'_, S> {
             },
         };
         let node = node_at(0);
-        Ok(Found {
+        Ok(NodeLookup {
             revision,
             key_revision: node.as_ref().map_or(0, |node| node.mod_revision),
             // A node that has outlived its directory is about to expire.
@@ -169,13 +177,15 @@ impl<S: Store> Writer<'_, S> {
         })
     }
 
-    /// PUT
-    async fn put(&mut self) -> Result<Written, Failure> {
-        let (write, mut plan) = (self.write, Plan::new(self.tree));
+    /// Makes one attempt of a PUT.
+    async fn put(&mut self) -> Result<WriteOutcome, AttemptError> {
+        let (write, mut plan) = (self.write, TxnBuilder::new(self.tree));
         let found = self.find(&write.path).await?;
         let mut node = self
             .new_node(&found)
             .map_err(|error| error.at(found.revision))?;
+        // A plain set does not depend on the old value, so it only requires that the node is still
+        // a file. All other writes require the node to be unchanged.
         let is_blind = write.action == Action::Set && !write.refresh;
         match &found.node {
             Some(old) if is_blind && !old.is_plain => plan.require_file(&write.path),
@@ -186,18 +196,22 @@ impl<S: Store> Writer<'_, S> {
             .grants
             .lease_for(&self.tree.store, &node, inherited)
             .await?;
-        let mut moved = Moved::default();
+        // If a directory gets another lease, so do the nodes that expire with it.
+        let mut moved = ReattachedNodes::default();
         if let Some(old) = &found.node
             && old.is_directory
             && old.lease.id != node.lease.id
         {
-            moved = self.move_contents(&mut plan, &node, found.revision).await?;
+            moved = self
+                .reattach_contents(&mut plan, &node, found.revision)
+                .await?;
         }
         plan.put(&node, found.node.is_some());
-        let answer = committed(self.tree.store.txn(plan.txn).await)?;
-        let mut written = self.written_by_put(&answer, node);
+        let txn_response = committed(self.tree.store.txn(plan.txn).await)?;
+        let mut written = self.written_by_put(&txn_response, node);
         written.released.append(&mut moved.released);
-        for (node, is_written) in moved.nodes.iter().zip(written_of_each(&answer)) {
+        // A node that was deleted meanwhile was not rewritten, so its new lease has no key.
+        for (node, is_written) in moved.nodes.iter().zip(written_flags(&txn_response)) {
             written
                 .released
                 .extend(node.own_lease().filter(|_| !is_written));
@@ -206,7 +220,7 @@ impl<S: Store> Writer<'_, S> {
     }
 
     /// The node that a PUT writes, without its lease.
-    fn new_node(&self, found: &Found) -> Result<Node, Error> {
+    fn new_node(&self, found: &NodeLookup) -> Result<Node, Error> {
         let write = self.write;
         let fail = |code| Err(Error::new(code, write.path.as_str()));
         if write.path.is_root() {
@@ -257,14 +271,15 @@ impl<S: Store> Writer<'_, S> {
     }
 
     /// Attaches the nodes below a directory to the leases that follow from its new one.
-    async fn move_contents(
+    async fn reattach_contents(
         &mut self,
-        plan: &mut Plan<'_, S>,
+        plan: &mut TxnBuilder<'_, S>,
         directory: &Node,
         revision: i64,
-    ) -> Result<Moved, Failure> {
+    ) -> Result<ReattachedNodes, AttemptError> {
         let nodes = self.contents(&directory.path, revision).await?;
-        let mut moved = Moved::default();
+        let mut moved = ReattachedNodes::default();
+        // The stack of the current node's ancestors, each with the lease that its children inherit.
         let mut above = vec![(directory.path.clone(), directory.lease_for_children())];
         for mut node in nodes {
             while above
@@ -290,7 +305,7 @@ impl<S: Store> Writer<'_, S> {
     }
 
     /// All nodes below a directory, if one transaction can rewrite them.
-    async fn contents(&self, path: &Path, revision: i64) -> Result<Vec<Node>, Failure> {
+    async fn contents(&self, path: &Path, revision: i64) -> Result<Vec<Node>, AttemptError> {
         let (mut nodes, mut bytes) = (Vec::new(), 0);
         let mut scan = self.tree.scan(path, revision, true);
         while let Some(node) = scan.next().await? {
@@ -315,10 +330,10 @@ impl<S: Store> Writer<'_, S> {
 
     /// POST. The name is the next revision. The directory is rewritten, so that a slower POST with
     /// a lower name conflicts: names rise in the order of creation, as queues and locks expect.
-    async fn append(&mut self) -> Result<Written, Failure> {
-        let (path, mut plan) = (&self.write.path, Plan::new(self.tree));
+    async fn append(&mut self) -> Result<WriteOutcome, AttemptError> {
+        let (path, mut plan) = (&self.write.path, TxnBuilder::new(self.tree));
         let found = self.find(path).await?;
-        let fail = |error: Error| Failure::Refused(error.at(found.revision));
+        let fail = |error: Error| AttemptError::Refused(error.at(found.revision));
         found.ancestry.check().map_err(fail)?;
         let inherited = create_ancestors(&mut plan, &found.ancestry);
         let directory = match found.node.filter(|_| !path.is_root()) {
@@ -330,7 +345,7 @@ impl<S: Store> Writer<'_, S> {
             None => Node::implicit_directory(path.clone(), inherited),
         };
         let mut node = self.requested_node(path.child(&format!("{:020}", found.revision + 1))?);
-        let taken = self.tree.point_at(&node.path, found.revision);
+        let taken = self.tree.read_request_at(&node.path, found.revision);
         if !self.tree.store.range(taken).await?.kvs.is_empty() {
             return Err(fail(Error::new(ErrorCode::NodeExists, node.path.as_str())));
         }
@@ -343,26 +358,35 @@ impl<S: Store> Writer<'_, S> {
         plan.require_revision(&node.path, 0);
         plan.put(&directory, false);
         plan.put(&node, false);
-        let answer = committed(self.tree.store.txn(plan.txn).await)?;
-        Ok(self.written_by_put(&answer, node))
+        let txn_response = committed(self.tree.store.txn(plan.txn).await)?;
+        Ok(self.written_by_put(&txn_response, node))
     }
 
     /// The result of a transaction whose last operation has put `node`.
-    fn written_by_put(&self, answer: &pb::TxnResponse, node: Node) -> Written {
-        let previous = match answer.responses.last().and_then(|op| op.response.as_ref()) {
+    fn written_by_put(&self, txn_response: &pb::TxnResponse, node: Node) -> WriteOutcome {
+        let previous = match txn_response
+            .responses
+            .last()
+            .and_then(|op| op.response.as_ref())
+        {
             Some(pb::response_op::Response::ResponsePut(put)) => put.prev_kv.as_ref(),
             _ => None,
         };
         self.written(
-            answer,
+            txn_response,
             node,
             previous.and_then(|stored| self.tree.node(stored)),
         )
     }
 
-    fn written(&self, answer: &pb::TxnResponse, node: Node, previous: Option<Node>) -> Written {
-        let header = answer.header.unwrap_or_default();
-        Written {
+    fn written(
+        &self,
+        txn_response: &pb::TxnResponse,
+        node: Node,
+        previous: Option<Node>,
+    ) -> WriteOutcome {
+        let header = txn_response.header.unwrap_or_default();
+        WriteOutcome {
             header,
             released: previous.iter().filter_map(Node::own_lease).collect(),
             event: Event {
@@ -374,12 +398,12 @@ impl<S: Store> Writer<'_, S> {
         }
     }
 
-    /// DELETE
-    async fn remove(&self) -> Result<Written, Failure> {
+    /// Makes one attempt of a DELETE.
+    async fn remove(&self) -> Result<WriteOutcome, AttemptError> {
         let (tree, write) = (self.tree, self.write);
-        let node = self.removable().await?;
+        let node = self.find_removable().await?;
         let plan = |marker: Option<&Node>| {
-            let mut plan = Plan::new(tree);
+            let mut plan = TxnBuilder::new(tree);
             match node.is_directory {
                 true => plan.require_directory(&node),
                 false => plan.require_revision(&node.path, node.mod_revision),
@@ -393,17 +417,19 @@ impl<S: Store> Writer<'_, S> {
             }
             plan.txn
         };
-        // Without a marker, waiting clients see `expire` if the node has a lease, or else `delete`.
+        // A *marker* is a value that is put just before the delete, to tell waiting clients the
+        // action. Without one, they see `expire` if the node has a lease, or else `delete`.
         let marker = (node.lease.id != 0 || write.action != Action::Delete).then(|| Node {
             path: node.path.clone(),
             action: Some(write.action),
             ..Node::default()
         });
-        let mut answer = tree.store.txn(plan(marker.as_ref())).await;
-        if marker.is_some() && answer.as_ref().is_err_and(is_out_of_space) {
-            answer = tree.store.txn(plan(None)).await;
+        let mut txn_response = tree.store.txn(plan(marker.as_ref())).await;
+        // A full store refuses the put of the marker, but must still accept the delete.
+        if marker.is_some() && txn_response.as_ref().is_err_and(is_out_of_space) {
+            txn_response = tree.store.txn(plan(None)).await;
         }
-        let mut written = self.written(&committed(answer)?, node.clone(), Some(node.clone()));
+        let mut written = self.written(&committed(txn_response)?, node.clone(), Some(node.clone()));
         if node.is_directory && write.recursive {
             let below = self.leases_below(&node.path, written.header.revision - 1);
             written.released.extend(below.await);
@@ -412,9 +438,9 @@ impl<S: Store> Writer<'_, S> {
     }
 
     /// Reads the node of a DELETE, and checks the request's conditions.
-    async fn removable(&self) -> Result<Node, Failure> {
+    async fn find_removable(&self) -> Result<Node, AttemptError> {
         let (tree, write, path) = (self.tree, self.write, &self.write.path);
-        let mut reads = vec![tree.point(path)];
+        let mut reads = vec![tree.read_request(path)];
         if write.directory && !write.recursive {
             reads.push(pb::RangeRequest {
                 key: tree.below(path),
@@ -458,7 +484,7 @@ impl<S: Store> Writer<'_, S> {
 }
 
 /// Creates the missing ancestors. Returns the lease of the last one.
-fn create_ancestors<S: Store>(plan: &mut Plan<'_, S>, ancestry: &Ancestry) -> Lease {
+fn create_ancestors<S: Store>(plan: &mut TxnBuilder<'_, S>, ancestry: &Ancestry) -> Lease {
     let mut lease = Lease::default();
     if let Some(nearest) = &ancestry.nearest {
         plan.require_directory(nearest);
@@ -488,20 +514,17 @@ fn compare(write: &Write, node: &Node) -> Result<(), Error> {
 }
 
 /// The response of a transaction whose compares have held.
-fn committed(answer: Result<pb::TxnResponse, Status>) -> Result<pb::TxnResponse, Failure> {
+fn committed(
+    txn_response: Result<pb::TxnResponse, Status>,
+) -> Result<pb::TxnResponse, AttemptError> {
     use Code::{InvalidArgument, NotFound, ResourceExhausted};
-    match answer {
-        Ok(answer) if answer.succeeded => Ok(answer),
-        Ok(_) => Err(Failure::Conflict),
+    match txn_response {
+        Ok(txn_response) if txn_response.succeeded => Ok(txn_response),
+        Ok(_) => Err(AttemptError::Conflict),
         Err(status) if is_denial(&status) => Err(status.into()),
         Err(status) => Err(match status.code() {
             InvalidArgument | NotFound | ResourceExhausted => status.into(),
-            _ => Failure::Unknown(status.into()),
+            _ => AttemptError::Unknown(status.into()),
         }),
     }
-}
-
-/// A full store refuses puts, and must still accept deletes.
-fn is_out_of_space(status: &Status) -> bool {
-    status.code() == Code::ResourceExhausted && !status.message().contains("too many requests")
 }

@@ -1,4 +1,8 @@
-//! What a connection shares with the tasks of its requests.
+//! The state that the task of an HTTP/2 connection shares with the tasks of its requests.
+//!
+//! The connection's task queues request bodies here, and writes the output. Each request's task
+//! runs its handler, which reads the body through a [`StreamBody`]. The client's flow control
+//! window reopens only as the handler reads.
 
 use async_task::Task;
 use bytes::Bytes;
@@ -16,39 +20,41 @@ const KEPT_CALLS_MAX: usize = 256;
 /// last message, and only messages are counted.
 const CHUNK_BYTES_MAX: usize = 16 << 10;
 
-/// Only the connection's worker takes the lock, so nobody ever waits for it.
-pub(super) type Shared = Arc<Mutex<Calls>>;
+/// All tasks of a connection run on one worker thread, so this lock is never contended.
+pub(super) type SharedCalls = Arc<Mutex<OpenCalls>>;
 
 /// The state machine, and the requests that have no complete response yet.
-pub(super) struct Calls {
+pub(super) struct OpenCalls {
     pub(super) connection: Connection,
-    /// By [`StreamKey::index`].
+    /// Indexed by [`StreamKey::index`].
     calls: Vec<Option<Call>>,
-    /// The connection's task, unless it has been woken.
-    writer: Option<Waker>,
+    /// Wakes the connection's task to write output; `None` if it was woken already.
+    connection_waker: Option<Waker>,
 }
 
+/// One request without a complete response.
 struct Call {
     stream: StreamKey,
     /// Dropping it cancels the handler.
     task: Option<Task<()>>,
     /// The part of the body that the handler has not read; `None` if it has dropped the body.
-    received: Option<Received>,
+    received: Option<ReceivedBody>,
     is_complete: bool,
-    reader: Option<Waker>,
-    /// The handler, while its last chunk waits for its turn or a window.
-    sender: Option<Waker>,
+    /// Wakes the handler when more of the body arrives.
+    read_waker: Option<Waker>,
+    /// Wakes the handler when its stream can take another chunk of the response.
+    send_waker: Option<Waker>,
 }
 
 /// Unread parts of a body. Small frames are joined, so that they cost no more than their bytes.
 #[derive(Default)]
-struct Received {
-    /// Most requests have only `last`.
+struct ReceivedBody {
+    /// The full chunks before `last`. Most requests have none.
     earlier: VecDeque<Vec<u8>>,
     last: Vec<u8>,
 }
 
-impl Received {
+impl ReceivedBody {
     fn push(&mut self, bytes: &[u8]) {
         if self.last.is_empty() {
             self.last = bytes.to_vec();
@@ -74,12 +80,12 @@ impl Received {
     }
 }
 
-impl Calls {
-    pub(super) fn new(limits: Limits) -> Shared {
-        Arc::new(Mutex::new(Calls {
+impl OpenCalls {
+    pub(super) fn new(limits: Limits) -> SharedCalls {
+        Arc::new(Mutex::new(OpenCalls {
             connection: Connection::new(limits),
             calls: Vec::new(),
-            writer: None,
+            connection_waker: None,
         }))
     }
 
@@ -98,10 +104,10 @@ impl Calls {
         self.calls[stream.index()] = Some(Call {
             stream,
             task: None,
-            received: Some(Received::default()),
+            received: Some(ReceivedBody::default()),
             is_complete,
-            reader: None,
-            sender: None,
+            read_waker: None,
+            send_waker: None,
         });
     }
 
@@ -116,7 +122,7 @@ impl Calls {
         let Some(Call {
             received: Some(received),
             is_complete,
-            reader,
+            read_waker,
             ..
         }) = self.get(stream)
         else {
@@ -124,7 +130,7 @@ impl Calls {
         };
         received.push(bytes);
         *is_complete = is_last;
-        wake(reader);
+        wake(read_waker);
     }
 
     /// Forgets a call, and returns its task.
@@ -133,8 +139,8 @@ impl Calls {
         let mut call = self.calls[stream.index()].take()?;
         // Another task may have the body. What it has not read must not keep the windows closed
         // while the rest of the response waits.
-        wake(&mut call.reader);
-        let unread = call.received.as_ref().map_or(0, Received::len);
+        wake(&mut call.read_waker);
+        let unread = call.received.as_ref().map_or(0, ReceivedBody::len);
         if unread > 0 {
             self.connection.release(stream, unread);
         }
@@ -151,35 +157,36 @@ impl Calls {
 
     pub(super) fn cancel_all(&mut self) {
         for mut call in std::mem::take(&mut self.calls).into_iter().flatten() {
-            wake(&mut call.reader);
+            wake(&mut call.read_waker);
         }
-        self.writer = None;
+        self.connection_waker = None;
     }
 
-    /// A handler has ended its response.
+    /// Removes a call whose handler has ended its response, without cancelling its task.
     pub(super) fn finish(&mut self, stream: StreamKey) {
         if let Some(task) = self.remove(stream) {
             task.detach();
         }
-        // Also without output: a shutdown may wait for this stream.
-        wake(&mut self.writer);
+        // Wake the connection's task even without output: a shutdown may wait for this stream.
+        wake(&mut self.connection_waker);
     }
 
     pub(super) fn register_writer(&mut self, waker: &Waker) {
-        self.writer.get_or_insert_with(|| waker.clone());
+        self.connection_waker.get_or_insert_with(|| waker.clone());
     }
 
-    /// The connection's task runs after the handlers that are ready, and writes their output at once.
+    /// Wakes the connection's task if there is output. That task runs after the handlers that are
+    /// ready, and so writes all their output at once.
     pub(super) fn wake_writer(&mut self) {
         if self.connection.has_output() {
-            wake(&mut self.writer);
+            wake(&mut self.connection_waker);
         }
     }
 
     pub(super) fn wake_writable(&mut self) {
         while let Some(stream) = self.connection.next_writable() {
             if let Some(call) = self.get(stream) {
-                wake(&mut call.sender);
+                wake(&mut call.send_waker);
             }
         }
     }
@@ -190,7 +197,7 @@ impl Calls {
             return Poll::Ready(());
         }
         if let Some(call) = self.get(stream) {
-            call.sender = Some(context.waker().clone());
+            call.send_waker = Some(context.waker().clone());
         }
         Poll::Pending
     }
@@ -210,12 +217,12 @@ fn wake(waker: &mut Option<Waker>) {
 /// The body of a request on an [`Http2Connection`](super::Http2Connection).
 pub struct StreamBody {
     /// `None` once the whole body is read.
-    shared: Option<Shared>,
+    shared: Option<SharedCalls>,
     stream: StreamKey,
 }
 
 impl StreamBody {
-    pub(super) fn new(shared: Shared, stream: StreamKey, is_empty: bool) -> StreamBody {
+    pub(super) fn new(shared: SharedCalls, stream: StreamKey, is_empty: bool) -> StreamBody {
         let shared = (!is_empty).then_some(shared);
         StreamBody { shared, stream }
     }
@@ -236,13 +243,13 @@ impl StreamBody {
         let Some(call) = calls.get(self.stream) else {
             return Poll::Ready(Some(Err(Status::cancelled("the stream is closed"))));
         };
-        let (bytes, is_all) = call
+        let (bytes, is_last_chunk) = call
             .received
             .as_mut()
-            .map_or((Vec::new(), true), Received::pop);
-        let is_complete = is_all && call.is_complete;
+            .map_or((Vec::new(), true), ReceivedBody::pop);
+        let is_complete = is_last_chunk && call.is_complete;
         if bytes.is_empty() && !is_complete {
-            call.reader = Some(context.waker().clone());
+            call.read_waker = Some(context.waker().clone());
             return Poll::Pending;
         }
         calls.release(self.stream, bytes.len());

@@ -11,33 +11,35 @@ const INVALID_AUTHORITY: &str = "invalid";
 
 /// Whether a request is a gRPC call.
 pub fn is_grpc(head: &RequestHead) -> bool {
-    let kind = head.fields().find(|(name, _)| *name == b"content-type");
-    kind.is_some_and(|(_, kind)| kind.starts_with(b"application/grpc"))
+    let content_type = head.fields().find(|(name, _)| *name == b"content-type");
+    content_type.is_some_and(|(_, content_type)| content_type.starts_with(b"application/grpc"))
 }
 
 /// The metadata of a gRPC call, without the fields that all clients send and no handler reads. For
 /// many calls it is empty, and then costs nothing.
 pub fn to_metadata(head: &RequestHead) -> HeaderMap {
-    let is_unread = |name: &[u8]| {
+    let is_ignored = |name: &[u8]| {
         matches!(
             name,
             b"content-type" | b"te" | b"user-agent" | b"grpc-timeout" | b"grpc-accept-encoding"
         )
     };
-    to_headers(head.fields().filter(|(name, _)| !is_unread(name)))
+    to_headers(head.fields().filter(|(name, _)| !is_ignored(name)))
 }
 
 fn to_headers<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in fields {
-        // Other names that `http` does not know need an allocation.
+        // These names are frequent, and `http` would allocate for them, as for all non-standard
+        // names.
         let name = match name {
             b"token" => Ok(const { HeaderName::from_static("token") }),
             b"hasleader" => Ok(const { HeaderName::from_static("hasleader") }),
             b"client-api-version" => Ok(const { HeaderName::from_static("client-api-version") }),
             _ => HeaderName::from_lowercase(name),
         };
-        // The state machine has checked both, and limits their number far below that of the map.
+        // The state machine has validated name and value, and permits far fewer fields than a map
+        // can hold.
         if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value)) {
             let _ = headers.try_append(name, value);
         }
@@ -73,8 +75,8 @@ pub(super) fn response_block(
     mut headers: HeaderMap,
     length: Option<u64>,
 ) -> HeaderBlock {
-    let kind = headers.get(CONTENT_TYPE);
-    if kind.is_none_or(|kind| kind != "application/grpc") {
+    let content_type = headers.get(CONTENT_TYPE);
+    if content_type.is_none_or(|content_type| content_type != "application/grpc") {
         // RFC 9110, sections 6.6.1 and 8.6.
         if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
             headers.insert(DATE, date);
@@ -97,13 +99,13 @@ pub(super) fn trailer_block(trailers: &HeaderMap) -> HeaderBlock {
 
 /// Leaves out the fields of HTTP/1's connections (RFC 9113, section 8.2.2).
 fn fields(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let is_of_http1 = |name: &str| {
+    let is_http1_only = |name: &str| {
         matches!(
             name,
             "connection" | "keep-alive" | "proxy-connection" | "transfer-encoding" | "upgrade"
         )
     };
     let all = headers.iter().map(|(name, value)| (name.as_str(), value));
-    all.filter(move |(name, _)| !is_of_http1(name))
+    all.filter(move |(name, _)| !is_http1_only(name))
         .map(|(name, value)| (name.as_bytes(), value.as_bytes()))
 }

@@ -1,5 +1,6 @@
-//! Serves a connection with [`holdfast_http2`]: one task reads and writes, and each request has a
-//! task of its own. All of them run on one worker, and take turns by the connection's account.
+//! Serves a connection with the state machine of [`holdfast_http2`]: one task reads and writes, and
+//! each request has a task of its own. All of them run on one worker, whose
+//! [`scheduler`](crate::scheduler) charges their time to the connection's account.
 
 mod calls;
 mod heads;
@@ -9,13 +10,13 @@ mod respond;
 pub use calls::StreamBody;
 pub use heads::{is_grpc, to_authority, to_metadata, to_request};
 pub use holdfast_http2::{ConnectionError, ErrorCode, KeepAlive, Limits, RequestHead};
-pub use preface::Peeked;
+pub use preface::PeekedStream;
 
-use crate::answer_body::PendingResponse;
-use crate::connection_memory::{ConnectionMemory, PendingAnswer};
+use crate::connection_memory::{ConnectionMemory, UnsentGuard};
 use crate::request_body::RequestBody;
-use crate::scheduler::Tasks;
-use calls::{Calls, Shared};
+use crate::response_body::PendingResponse;
+use crate::scheduler::ConnectionTasks;
+use calls::{OpenCalls, SharedCalls};
 use holdfast_http2::{Event, FRAME_BYTES_MAX, StreamKey};
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -27,13 +28,14 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// The most that is read at once.
+/// The size of the read buffer.
 const INPUT_BYTES: usize = 4 * FRAME_BYTES_MAX;
-/// Bytes of decoded headers after which other tasks run. On the wire, they may be very few.
-const HEAD_BYTES_AT_ONCE: usize = 64 << 10;
+/// Bytes of decoded headers after which other tasks run. The limit on read bytes does not bound
+/// this work, because HPACK can expand a few bytes into long headers.
+const HEAD_BYTES_PER_YIELD: usize = 64 << 10;
 /// How long a connection that ends waits for the client to take its last frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Bytes that are read and dropped meanwhile.
+/// Bytes of input that a closing connection reads and discards at most.
 const CLOSE_DRAINED_BYTES: u64 = 256 << 10;
 
 thread_local! {
@@ -63,56 +65,60 @@ pub enum ServeError {
 pub struct Http2Connection<S, H> {
     stream: S,
     service: H,
-    shared: Shared,
-    tasks: Tasks,
+    shared: SharedCalls,
+    tasks: ConnectionTasks,
     memory: Arc<ConnectionMemory>,
-    begun: Instant,
+    started_at: Instant,
     /// Input that the state machine has not taken yet.
-    unread: Vec<u8>,
+    unparsed_input: Vec<u8>,
     /// Counts the output while the client does not take it.
-    unwritten: Option<PendingAnswer>,
-    /// Whether nothing is sent yet: see [`Http2Connection::serve`].
-    is_silent: bool,
+    unwritten: Option<UnsentGuard>,
+    /// Whether the server still withholds its `SETTINGS`: see [`Http2Connection::serve`].
+    withholds_settings: bool,
     /// Ends at the state machine's deadline, or before it.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 /// Why no more input is taken now.
 #[derive(PartialEq)]
-enum Stop {
+enum ReadStop {
     NeedsBytes,
-    /// The state machine wants none.
+    /// The state machine accepts no input at present.
     Backpressure,
+    /// [`HEAD_BYTES_PER_YIELD`] is reached, so other tasks run first.
     TurnIsOver,
     Closed,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
-    /// `stream` must begin with the client's preface. Only one of `tasks` can serve it.
+    /// `stream` must begin with the client's preface. The connection must be served by a task that
+    /// was spawned on `tasks`.
     pub fn new(
         stream: S,
         service: H,
         limits: Limits,
-        tasks: Tasks,
+        tasks: ConnectionTasks,
         memory: Arc<ConnectionMemory>,
     ) -> Self {
         Http2Connection {
             stream,
             service,
-            shared: Calls::new(limits),
+            shared: OpenCalls::new(limits),
             tasks,
             memory,
-            begun: Instant::now(),
-            unread: Vec::new(),
+            started_at: Instant::now(),
+            unparsed_input: Vec::new(),
             unwritten: None,
-            is_silent: true,
+            withholds_settings: true,
             timer: None,
         }
     }
 
     /// Serves requests until the client closes the connection, or a graceful shutdown is complete.
-    /// That begins with `stopping`. The server's settings are not sent before `ready` or the first
-    /// request: most gRPC clients use other servers until then.
+    /// The shutdown begins when `stopping` resolves.
+    ///
+    /// The server's `SETTINGS` are withheld until `ready` resolves or the first request arrives.
+    /// Most gRPC clients wait for them, and use other members meanwhile.
     ///
     /// # Errors
     /// See [`ServeError`].
@@ -124,9 +130,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
         let (mut ready, mut stopping) = (pin!(ready), pin!(stopping));
         let mut is_stopping = false;
         poll_fn(|context| {
-            self.is_silent = self.is_silent && ready.as_mut().poll(context).is_pending();
+            self.withholds_settings =
+                self.withholds_settings && ready.as_mut().poll(context).is_pending();
             if !is_stopping && stopping.as_mut().poll(context).is_ready() {
-                if self.is_silent {
+                if self.withholds_settings {
                     return Poll::Ready(Ok(()));
                 }
                 is_stopping = true;
@@ -137,8 +144,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
         .await
     }
 
-    /// Cancels all requests, and sends the last frames. If a socket is closed with unread input, the
-    /// client may lose them, so this also waits a moment for the client's close.
+    /// Cancels all requests, and sends the last frames. If a socket is closed with unread input,
+    /// the client may lose them, so this also waits a moment for the client's close.
     pub async fn close(mut self) {
         self.shared.lock().cancel_all();
         let close = async {
@@ -151,21 +158,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
     }
 
     fn poll_serve(&mut self, context: &mut Context<'_>) -> Poll<Result<(), ServeError>> {
-        let now = self.begun.elapsed();
+        let now = self.started_at.elapsed();
         let mut calls = self.shared.lock();
         calls.connection.set_time(now);
         // Responses leave before new requests are read, so that the client can go on meanwhile.
         let has_output = calls.connection.has_output();
         drop(calls);
-        if has_output && !self.is_silent {
+        if has_output && !self.withholds_settings {
             let _ = self.poll_write(context)?;
         }
         let stop = BUFFERS.with_borrow_mut(|(buffer, head)| self.read(context, buffer, head))?;
-        if stop == Stop::Closed {
+        if stop == ReadStop::Closed {
             return Poll::Ready(Ok(()));
         }
-        self.is_silent &= stop == Stop::NeedsBytes;
-        if self.is_silent {
+        // Input that cannot be taken now may depend on output, so stop withholding it.
+        self.withholds_settings &= stop == ReadStop::NeedsBytes;
+        if self.withholds_settings {
             // No deadline applies, because the client may wait for the server.
             return Poll::Pending;
         }
@@ -177,7 +185,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
             return Poll::Ready(Ok(()));
         }
         calls.register_writer(context.waker());
-        let can_read = stop != Stop::NeedsBytes && calls.connection.wants_input();
+        let can_read = stop != ReadStop::NeedsBytes && calls.connection.wants_input();
         let deadline = calls.connection.deadline();
         drop(calls);
         if self.poll_timer(context, deadline).is_ready() || can_read {
@@ -188,7 +196,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
 
     fn poll_timer(&mut self, context: &mut Context<'_>, deadline: Option<Duration>) -> Poll<()> {
         // Each frame postpones the keep-alive ping. The timer is only moved to earlier times.
-        if let Some(deadline) = deadline.and_then(|deadline| self.begun.checked_add(deadline))
+        if let Some(deadline) = deadline.and_then(|deadline| self.started_at.checked_add(deadline))
             && (self.timer.as_ref()).is_none_or(|timer| deadline < timer.deadline())
         {
             self.timer = Some(Box::pin(tokio::time::sleep_until(deadline)));
@@ -216,9 +224,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
             }
         };
         calls.wake_writable();
-        let count = || PendingAnswer::new(self.memory.clone(), unwritten);
+        let count = || UnsentGuard::new(self.memory.clone(), unwritten);
         self.unwritten = (unwritten > 0).then(count);
-        // Also after an incomplete write, because the flush notices a client that has gone.
+        // Flush even after an incomplete write, because the flush detects a client that has
+        // disconnected.
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         match unwritten {
             0 => Poll::Ready(Ok(())),
@@ -232,15 +241,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
         context: &mut Context<'_>,
         buffer: &mut [u8],
         head: &mut RequestHead,
-    ) -> Result<Stop, ServeError> {
-        let mut filled = self.unread.len();
-        buffer[..filled].copy_from_slice(&std::mem::take(&mut self.unread));
+    ) -> Result<ReadStop, ServeError> {
+        let mut filled = self.unparsed_input.len();
+        buffer[..filled].copy_from_slice(&std::mem::take(&mut self.unparsed_input));
         let mut head_bytes = 0;
         loop {
             let mut input = &buffer[..filled];
-            let stop = self.handle(&mut input, head, &mut head_bytes)?;
-            if stop != Stop::NeedsBytes {
-                self.unread = input.to_vec();
+            let stop = self.handle_input(&mut input, head, &mut head_bytes)?;
+            if stop != ReadStop::NeedsBytes {
+                self.unparsed_input = input.to_vec();
                 return Ok(stop);
             }
             let rest = input.len();
@@ -249,33 +258,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
             let read = Pin::new(&mut self.stream).poll_read(context, &mut free)?;
             filled = rest + free.filled().len();
             if read.is_pending() {
-                self.unread = buffer[..rest].to_vec();
-                return Ok(Stop::NeedsBytes);
+                self.unparsed_input = buffer[..rest].to_vec();
+                return Ok(ReadStop::NeedsBytes);
             } else if filled == rest {
-                return Ok(Stop::Closed);
+                return Ok(ReadStop::Closed);
             }
         }
     }
 
-    fn handle(
+    fn handle_input(
         &mut self,
         input: &mut &[u8],
         head: &mut RequestHead,
         head_bytes: &mut usize,
-    ) -> Result<Stop, ConnectionError> {
+    ) -> Result<ReadStop, ConnectionError> {
         let mut calls = self.shared.lock();
-        while *head_bytes < HEAD_BYTES_AT_ONCE {
+        while *head_bytes < HEAD_BYTES_PER_YIELD {
             match calls.connection.receive(input, head)? {
                 Some(Event::Request {
                     stream,
                     is_complete,
                 }) => {
                     *head_bytes += head.size();
-                    self.is_silent = false;
+                    self.withholds_settings = false;
                     calls.begin(stream, is_complete, is_grpc(head));
-                    // A body that the service drops takes the lock.
+                    // Release the lock first: if the service drops the body, that takes the lock.
                     drop(calls);
-                    let task = self.start(stream, head, is_complete);
+                    let task = self.spawn_request(stream, head, is_complete);
                     calls = self.shared.lock();
                     calls.set_task(stream, task);
                 }
@@ -285,14 +294,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: Service> Http2Connection<S, H> {
                     is_last,
                 }) => calls.receive(stream, bytes, is_last),
                 Some(Event::Reset { stream, .. }) => calls.cancel(stream),
-                None if calls.connection.wants_input() => return Ok(Stop::NeedsBytes),
-                None => return Ok(Stop::Backpressure),
+                None if calls.connection.wants_input() => return Ok(ReadStop::NeedsBytes),
+                None => return Ok(ReadStop::Backpressure),
             }
         }
-        Ok(Stop::TurnIsOver)
+        Ok(ReadStop::TurnIsOver)
     }
 
-    fn start(
+    fn spawn_request(
         &self,
         stream: StreamKey,
         head: &RequestHead,

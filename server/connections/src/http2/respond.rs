@@ -1,17 +1,18 @@
 //! The task of one request: it waits for the handler, and passes the response to the state machine.
 
-use super::calls::Shared;
+use super::calls::SharedCalls;
 use super::heads::{response_block, trailer_block};
-use crate::answer_body::{AnswerBody, PendingResponse};
+use crate::response_body::{PendingResponse, ResponseBody};
 use bytes::Bytes;
 use holdfast_http2::{ErrorCode, HeaderBlock, StreamKey};
 use http_body::Body;
 use http_body_util::BodyExt;
 use std::future::poll_fn;
 
-/// `has_body` is false for the method HEAD.
+/// Waits for the handler's response and sends it, in one step if it is unary and fits. `has_body`
+/// is false for the method HEAD.
 pub(super) async fn respond(
-    shared: Shared,
+    shared: SharedCalls,
     stream: StreamKey,
     response: PendingResponse,
     has_body: bool,
@@ -33,13 +34,13 @@ pub(super) async fn respond(
 }
 
 async fn send_in_parts(
-    shared: &Shared,
+    shared: &SharedCalls,
     stream: StreamKey,
-    response: http::Response<AnswerBody>,
+    response: http::Response<ResponseBody>,
     has_body: bool,
 ) {
     let mut body = {
-        let (parts, body) = AnswerBody::with_content_type(response).into_parts();
+        let (parts, body) = ResponseBody::with_content_type(response).into_parts();
         let head = response_block(parts.status, parts.headers, body.size_hint().exact());
         let calls = &mut *shared.lock();
         if !has_body || body.is_end_stream() {
@@ -50,11 +51,13 @@ async fn send_in_parts(
         body
     };
     loop {
-        // So a stream has at most one chunk that waits for the client.
+        // Wait before the next frame is produced, so that at most one chunk of a stream waits for
+        // the client.
         poll_fn(|context| shared.lock().poll_writable(stream, context)).await;
         let frame = body.frame().await;
         let calls = &mut *shared.lock();
         let connection = &mut calls.connection;
+        // The frame is data, trailers (`Ok(Err(_))`), an error of the body, or the end.
         match frame.map(|frame| frame.map(|frame| frame.into_data())) {
             Some(Ok(Ok(chunk))) if !body.is_end_stream() => connection.send_data(stream, chunk),
             Some(Ok(Ok(chunk))) => return connection.send_last_data(stream, chunk),

@@ -3,12 +3,12 @@
 //! With SO_REUSEPORT the kernel picks a listener by a hash of the addresses. That left one of two
 //! runtimes idle; a single acceptor thread distributes evenly.
 
-use super::bind::{Bound, Listener, SocketFile};
-use super::permit::{Connections, Permit};
+use super::bind::{BoundSockets, Listener, SocketFile};
+use super::permit::{ConnectionLimiter, ConnectionPermit};
 use super::stream::Socket;
-use super::throttle::Throttle;
 use crate::metrics::ConnectionMetrics;
 use futures::future::join_all;
+use holdfast_diagnostics::LogLimiter;
 use holdfast_threads::CpuYielder;
 use std::io;
 use std::net::SocketAddr;
@@ -17,23 +17,24 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// HTTP/1 and WebSocket have no pings of the server, so TCP must detect a client that has vanished.
+/// The server sends no pings over HTTP/1 and WebSocket, so TCP must detect a client that has
+/// vanished.
 const KEEPALIVE: socket2::TcpKeepalive =
     socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
 
 /// Back-off after errors that persist: no file descriptors or no memory. Long enough to avoid a
 /// busy loop, short enough to recover quickly.
-const BACK_OFF: Duration = Duration::from_millis(100);
+const ACCEPT_BACK_OFF: Duration = Duration::from_millis(100);
 
 /// Connection limit of the listeners for metrics and health. They have a separate limit, so that
 /// unauthenticated clients there cannot use up the connections of etcd clients.
-const METRICS_CONNECTIONS: usize = 128;
-/// The same per address (one /64 of IPv6), so that one client cannot block health probes.
-const METRICS_PER_SOURCE: usize = 64;
+const METRICS_CONNECTIONS_MAX: usize = 128;
+/// Their limit per address (one /64 of IPv6), so that one client cannot block health probes.
+const METRICS_PER_SOURCE_MAX: usize = 64;
 
 /// Which clients a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ListenerPurpose {
     /// Requests of clients.
     Clients,
     /// Metrics and health checks only.
@@ -41,7 +42,7 @@ pub enum Purpose {
 }
 
 /// An accepted connection before its handshake.
-pub struct Incoming {
+pub struct AcceptedConnection {
     /// The socket.
     pub stream: Socket,
     /// `None` for a unix socket.
@@ -49,7 +50,7 @@ pub struct Incoming {
     /// Index of the listener in the list that the acceptor was started with.
     pub listener: usize,
     /// Must be kept until the connection is closed.
-    pub permit: Permit,
+    pub permit: ConnectionPermit,
 }
 
 /// The acceptor's limits.
@@ -71,17 +72,17 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Starts to accept. `deal` gets each connection with the index of its worker; it must not
+    /// Starts to accept. `dispatch` gets each connection with the index of its worker; it must not
     /// block.
     ///
     /// # Errors
     ///
     /// The thread or its event loop cannot be created.
     pub fn start(
-        listeners: Vec<(Bound, Purpose)>,
+        listeners: Vec<(BoundSockets, ListenerPurpose)>,
         options: AcceptorOptions,
         metrics: Arc<ConnectionMetrics>,
-        deal: impl Fn(usize, Incoming) + Send + 'static,
+        dispatch: impl Fn(usize, AcceptedConnection) + Send + 'static,
     ) -> io::Result<Acceptor> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -102,15 +103,21 @@ impl Acceptor {
                 })
                 .collect::<io::Result<_>>()?
         };
-        let at_most =
-            |most, per_source| Connections::new(options.workers, most, per_source, metrics.clone());
+        let new_limiter = |max_connections, per_source| {
+            ConnectionLimiter::new(
+                options.workers,
+                max_connections,
+                per_source,
+                metrics.clone(),
+            )
+        };
         let distributor = Distributor {
-            clients: at_most(options.max_connections, options.max_per_source),
-            scrapers: at_most(METRICS_CONNECTIONS, Some(METRICS_PER_SOURCE)),
+            clients: new_limiter(options.max_connections, options.max_per_source),
+            scrapers: new_limiter(METRICS_CONNECTIONS_MAX, Some(METRICS_PER_SOURCE_MAX)),
             metrics,
-            refusals: Throttle::new(1),
-            failures: Throttle::new(1),
-            deal,
+            refusals: LogLimiter::per_second(1),
+            failures: LogLimiter::per_second(1),
+            dispatch,
         };
         let thread = std::thread::Builder::new()
             .name("hf-accept".to_owned())
@@ -149,7 +156,7 @@ impl Drop for Acceptor {
 /// A listening socket in the event loop.
 struct AsyncListener {
     index: usize,
-    purpose: Purpose,
+    purpose: ListenerPurpose,
     socket: AsyncSocket,
 }
 
@@ -162,7 +169,11 @@ enum AsyncSocket {
 }
 
 impl AsyncListener {
-    fn new(index: usize, purpose: Purpose, listener: Listener) -> io::Result<AsyncListener> {
+    fn new(
+        index: usize,
+        purpose: ListenerPurpose,
+        listener: Listener,
+    ) -> io::Result<AsyncListener> {
         let socket = match listener {
             Listener::Tcp(listener) => {
                 AsyncSocket::Tcp(tokio::net::TcpListener::from_std(listener)?)
@@ -198,57 +209,58 @@ impl AsyncListener {
 
 /// Counts connections and distributes them to the workers.
 struct Distributor<F> {
-    clients: Arc<Connections>,
-    scrapers: Arc<Connections>,
+    clients: Arc<ConnectionLimiter>,
+    scrapers: Arc<ConnectionLimiter>,
     metrics: Arc<ConnectionMetrics>,
-    refusals: Throttle,
-    failures: Throttle,
-    deal: F,
+    refusals: LogLimiter,
+    failures: LogLimiter,
+    dispatch: F,
 }
 
-impl<F: Fn(usize, Incoming)> Distributor<F> {
+impl<F: Fn(usize, AcceptedConnection)> Distributor<F> {
     /// Accepts on one listening socket forever.
     async fn serve(&self, listener: &AsyncListener) {
         let mut yielder = CpuYielder::default();
         loop {
             yielder.tick();
             match listener.accept().await {
-                Ok((stream, peer)) => self.take(listener, stream, peer),
-                Err(error) if is_about_one_connection(&error) => {}
+                Ok((stream, peer)) => self.admit(listener, stream, peer),
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
-                    if let Some(held_back) = self.failures.pass(Instant::now()) {
+                    if let Some(held_back) = self.failures.admit(Instant::now()) {
                         tracing::error!(%error, held_back, "cannot accept connections");
                     }
-                    tokio::time::sleep(BACK_OFF).await;
+                    tokio::time::sleep(ACCEPT_BACK_OFF).await;
                 }
             }
         }
     }
 
-    fn take(&self, listener: &AsyncListener, stream: Socket, peer: Option<SocketAddr>) {
+    fn admit(&self, listener: &AsyncListener, stream: Socket, peer: Option<SocketAddr>) {
         let connections = match listener.purpose {
-            Purpose::Clients => &self.clients,
-            Purpose::Metrics => &self.scrapers,
+            ListenerPurpose::Clients => &self.clients,
+            ListenerPurpose::Metrics => &self.scrapers,
         };
         match connections.admit(peer.map(|peer| peer.ip())) {
             Ok(permit) => {
-                let incoming = Incoming {
+                let incoming = AcceptedConnection {
                     stream,
                     peer,
                     listener: listener.index,
                     permit,
                 };
-                (self.deal)(incoming.permit.worker(), incoming);
+                (self.dispatch)(incoming.permit.worker(), incoming);
             }
             Err(refusal) => {
                 refusal.count(&self.metrics);
                 drop(stream);
-                if let Some(held_back) = self.refusals.pass(Instant::now()) {
+                if let Some(held_back) = self.refusals.admit(Instant::now()) {
                     tracing::warn!(
                         "remote-addr" = peer.map(tracing::field::display),
                         reason = refusal.reason(),
                         // The listeners for metrics have fixed limits.
-                        setting = (listener.purpose == Purpose::Clients).then(|| refusal.setting()),
+                        setting = (listener.purpose == ListenerPurpose::Clients)
+                            .then(|| refusal.setting()),
                         held_back,
                         "refused connection"
                     );
@@ -260,7 +272,7 @@ impl<F: Fn(usize, Incoming)> Distributor<F> {
 
 /// Errors that Linux reports when a connection was closed before it was accepted (accept(2)). The
 /// next connection may work.
-fn is_about_one_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind as K;
     matches!(
         error.kind(),

@@ -1,6 +1,6 @@
 //! Binding the sockets of a listener's URL.
 
-use holdfast_config::{Config, Host, ListenUrl, Place};
+use holdfast_config::{Config, Host, ListenUrl, UrlEndpoint};
 use socket2::{Domain, SockAddr, Type};
 use std::fs;
 use std::io;
@@ -21,7 +21,7 @@ const SOCKET_MODE: u32 = 0o600;
 /// Why a URL cannot be listened on.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    /// The operating system rejected it.
+    /// The operating system refused to bind or to listen.
     #[error("cannot listen on {url}: {source}")]
     Bind {
         /// The URL.
@@ -53,7 +53,7 @@ pub enum ListenError {
 
 /// The listening sockets of one URL. The kernel queues connections from now on.
 #[derive(Debug)]
-pub struct Bound {
+pub struct BoundSockets {
     pub(super) listeners: Vec<Listener>,
 }
 
@@ -63,7 +63,7 @@ pub(super) enum Listener {
     Unix(std::os::unix::net::UnixListener, SocketFile),
 }
 
-impl Bound {
+impl BoundSockets {
     /// The TCP sockets, for callers that accept without an [`Acceptor`](super::Acceptor). A unix
     /// socket is closed.
     pub fn into_tcp(self) -> Vec<std::net::TcpListener> {
@@ -77,10 +77,10 @@ impl Bound {
     }
 }
 
-impl Bound {
+impl BoundSockets {
     /// Replaces port 0 in the URL with the port that the kernel chose.
-    pub fn complete(&self, url: &mut ListenUrl) {
-        if let Place::Tcp { port, .. } = &mut url.place
+    pub fn fill_in_port(&self, url: &mut ListenUrl) {
+        if let UrlEndpoint::Tcp { port, .. } = &mut url.endpoint
             && let Some(address) = self.local_addrs().first()
         {
             *port = address.port();
@@ -108,48 +108,51 @@ impl Bound {
 /// # Errors
 ///
 /// The URL cannot be listened on.
-pub fn bind(url: &ListenUrl, config: &Config) -> Result<Bound, ListenError> {
-    let options = Options {
+pub fn bind(url: &ListenUrl, config: &Config) -> Result<BoundSockets, ListenError> {
+    let options = SocketOptions {
         reuse_port: config.socket_reuse_port,
     };
     bind_with(url, options)
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Options {
+pub(super) struct SocketOptions {
     /// SO_REUSEADDR is not an option but always set, as Go's runtime does for etcd regardless of
     /// `--socket-reuse-address`. Without it a restart fails while connections of the previous
     /// process are in TIME_WAIT.
     pub(super) reuse_port: bool,
 }
 
-pub(super) fn bind_with(url: &ListenUrl, options: Options) -> Result<Bound, ListenError> {
-    let failed = |source| ListenError::Bind {
+pub(super) fn bind_with(
+    url: &ListenUrl,
+    options: SocketOptions,
+) -> Result<BoundSockets, ListenError> {
+    let bind_error = |source| ListenError::Bind {
         url: url.clone(),
         source,
     };
-    let listeners = match &url.place {
-        Place::Socket { path } => vec![bind_unix(url, path)?],
-        Place::Tcp {
+    let listeners = match &url.endpoint {
+        UrlEndpoint::Socket { path } => vec![bind_unix(url, path)?],
+        UrlEndpoint::Tcp {
             host: Host::Ip(ip),
             port,
         } => {
-            let listener = bind_tcp(SocketAddr::new(*ip, *port), options).map_err(failed)?;
+            let listener = bind_tcp(SocketAddr::new(*ip, *port), options).map_err(bind_error)?;
             vec![Listener::Tcp(listener)]
         }
-        Place::Tcp {
+        UrlEndpoint::Tcp {
             host: Host::Name(name),
             port,
         } if name.eq_ignore_ascii_case("localhost") => {
-            let listeners = bind_localhost(*port, options).map_err(failed)?;
+            let listeners = bind_localhost(*port, options).map_err(bind_error)?;
             listeners.into_iter().map(Listener::Tcp).collect()
         }
-        Place::Tcp { .. } => return Err(ListenError::HostName { url: url.clone() }),
+        UrlEndpoint::Tcp { .. } => return Err(ListenError::HostName { url: url.clone() }),
     };
-    Ok(Bound { listeners })
+    Ok(BoundSockets { listeners })
 }
 
-fn bind_tcp(address: SocketAddr, options: Options) -> io::Result<std::net::TcpListener> {
+fn bind_tcp(address: SocketAddr, options: SocketOptions) -> io::Result<std::net::TcpListener> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
     if options.reuse_port {
@@ -166,7 +169,7 @@ fn bind_tcp(address: SocketAddr, options: Options) -> io::Result<std::net::TcpLi
     Ok(socket.into())
 }
 
-fn bind_localhost(port: u16, options: Options) -> io::Result<Vec<std::net::TcpListener>> {
+fn bind_localhost(port: u16, options: SocketOptions) -> io::Result<Vec<std::net::TcpListener>> {
     let mut attempts = if port == 0 { PORT_ATTEMPTS } else { 1 };
     loop {
         attempts -= 1;
@@ -190,11 +193,11 @@ fn bind_localhost(port: u16, options: Options) -> io::Result<Vec<std::net::TcpLi
 }
 
 fn bind_unix(url: &ListenUrl, path: &Path) -> Result<Listener, ListenError> {
-    let failed = |source| ListenError::Bind {
+    let bind_error = |source| ListenError::Bind {
         url: url.clone(),
         source,
     };
-    remove_stale(url, path)?;
+    remove_stale_socket(url, path)?;
     let bind = || -> io::Result<Listener> {
         let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
         socket.bind(&SockAddr::unix(path)?)?;
@@ -205,21 +208,21 @@ fn bind_unix(url: &ListenUrl, path: &Path) -> Result<Listener, ListenError> {
         socket.set_nonblocking(true)?;
         Ok(Listener::Unix(socket.into(), file))
     };
-    bind().map_err(failed)
+    bind().map_err(bind_error)
 }
 
 /// Removes the socket file of a process that no longer runs.
-fn remove_stale(url: &ListenUrl, path: &Path) -> Result<(), ListenError> {
-    let failed = |source| ListenError::Bind {
+fn remove_stale_socket(url: &ListenUrl, path: &Path) -> Result<(), ListenError> {
+    let bind_error = |source| ListenError::Bind {
         url: url.clone(),
         source,
     };
-    let found = match fs::symlink_metadata(path) {
-        Ok(found) => found,
+    let metadata = match fs::symlink_metadata(path) {
+        Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(bind_error(error)),
     };
-    if !found.file_type().is_socket() {
+    if !metadata.file_type().is_socket() {
         return Err(ListenError::NotASocket {
             url: url.clone(),
             path: path.to_owned(),
@@ -228,10 +231,10 @@ fn remove_stale(url: &ListenUrl, path: &Path) -> Result<(), ListenError> {
     match UnixStream::connect(path) {
         Ok(_) => Err(ListenError::InUse { url: url.clone() }),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            fs::remove_file(path).map_err(failed)
+            fs::remove_file(path).map_err(bind_error)
         }
         // A full backlog, another socket type or no permission: a process may still listen.
-        Err(error) => Err(failed(error)),
+        Err(error) => Err(bind_error(error)),
     }
 }
 
@@ -245,20 +248,20 @@ pub(super) struct SocketFile {
 
 impl SocketFile {
     fn new(path: &Path) -> io::Result<SocketFile> {
-        let made = fs::symlink_metadata(path)?;
+        let metadata = fs::symlink_metadata(path)?;
         Ok(SocketFile {
             path: std::path::absolute(path)?,
-            device: made.dev(),
-            inode: made.ino(),
+            device: metadata.dev(),
+            inode: metadata.ino(),
         })
     }
 }
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        let ours = fs::symlink_metadata(&self.path)
-            .is_ok_and(|now| (now.dev(), now.ino()) == (self.device, self.inode));
-        if ours && let Err(error) = fs::remove_file(&self.path) {
+        let is_same_file = fs::symlink_metadata(&self.path)
+            .is_ok_and(|current| (current.dev(), current.ino()) == (self.device, self.inode));
+        if is_same_file && let Err(error) = fs::remove_file(&self.path) {
             tracing::warn!(path = %self.path.display(), %error, "cannot remove the unix socket");
         }
     }

@@ -5,13 +5,13 @@
 //! handshakes have a deadline and a concurrency limit; at the limit, a new handshake cancels the
 //! oldest one of the source address that has the most.
 
-use super::acceptor::Incoming;
-use super::permit::Permit;
+use super::acceptor::AcceptedConnection;
+use super::permit::ConnectionPermit;
 use super::stream::{Socket, Stream};
-use super::throttle::Throttle;
 use crate::metrics::ConnectionMetrics;
 use holdfast_certs::{CertificateIdentity, HandshakeError, ServerTls, TcpOrUnix, accept};
-use holdfast_streams::Source;
+use holdfast_diagnostics::LogLimiter;
+use holdfast_streams::SourceNetwork;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -27,45 +27,49 @@ const LINES_PER_SECOND: u32 = 10;
 /// Handshakes in progress on all workers. Clones share their state.
 #[derive(Clone)]
 pub struct PendingHandshakes {
-    shared: Arc<Shared>,
+    shared: Arc<HandshakeLimiter>,
 }
 
-struct Shared {
-    most: usize,
-    pending: Mutex<Pending>,
-    lines: Throttle,
+struct HandshakeLimiter {
+    max_handshakes: usize,
+    pending: Mutex<HandshakeTable>,
+    lines: LogLimiter,
 }
 
 #[derive(Default)]
-struct Pending {
-    next: u64,
+struct HandshakeTable {
+    next_id: u64,
     count: usize,
-    /// Those of each source by age, the oldest first. The sender cancels the handshake.
-    by_source: HashMap<Option<Source>, BTreeMap<u64, oneshot::Sender<()>>>,
-    /// The sources by their number of handshakes, and then by the age of their oldest.
-    ranking: BTreeMap<(Reverse<usize>, u64), Option<Source>>,
+    /// The handshakes of each source by ID, and so the oldest first. The sender cancels the
+    /// handshake.
+    by_source: HashMap<Option<SourceNetwork>, BTreeMap<u64, oneshot::Sender<()>>>,
+    /// The sources by their number of handshakes, descending, and then by the ID of their oldest.
+    /// So the first entry names the handshake to evict.
+    ranking: BTreeMap<(Reverse<usize>, u64), Option<SourceNetwork>>,
 }
 
-impl Pending {
+impl HandshakeTable {
     /// Adds a handshake, or removes and returns it if `cancel` is `None`.
     fn set(
         &mut self,
-        source: Option<Source>,
+        source: Option<SourceNetwork>,
         id: u64,
         cancel: Option<oneshot::Sender<()>>,
     ) -> Option<oneshot::Sender<()>> {
-        let rank = |own: &BTreeMap<u64, _>| Some((Reverse(own.len()), *own.keys().next()?));
-        let own = self.by_source.entry(source).or_default();
-        if let Some(before) = rank(own) {
+        let rank = |handshakes: &BTreeMap<u64, _>| {
+            Some((Reverse(handshakes.len()), *handshakes.keys().next()?))
+        };
+        let handshakes = self.by_source.entry(source).or_default();
+        if let Some(before) = rank(handshakes) {
             self.ranking.remove(&before);
         }
-        self.count -= own.len();
+        self.count -= handshakes.len();
         let removed = match cancel {
-            Some(cancel) => own.insert(id, cancel),
-            None => own.remove(&id),
+            Some(cancel) => handshakes.insert(id, cancel),
+            None => handshakes.remove(&id),
         };
-        self.count += own.len();
-        match rank(own) {
+        self.count += handshakes.len();
+        match rank(handshakes) {
             Some(after) => drop(self.ranking.insert(after, source)),
             None => drop(self.by_source.remove(&source)),
         }
@@ -74,63 +78,67 @@ impl Pending {
 }
 
 impl PendingHandshakes {
-    /// Allows `most` concurrent handshakes, at least one.
-    pub fn new(most: usize) -> PendingHandshakes {
+    /// Allows `max_handshakes` concurrent handshakes, at least one.
+    pub fn new(max_handshakes: usize) -> PendingHandshakes {
         PendingHandshakes {
-            shared: Arc::new(Shared {
-                most: most.max(1),
+            shared: Arc::new(HandshakeLimiter {
+                max_handshakes: max_handshakes.max(1),
                 pending: Mutex::default(),
-                lines: Throttle::new(LINES_PER_SECOND),
+                lines: LogLimiter::per_second(LINES_PER_SECOND),
             }),
         }
     }
 
+    /// Registers a handshake, and evicts another one at the limit. The receiver resolves if the new
+    /// handshake is evicted in turn.
     fn begin<'a>(
         &'a self,
-        source: Option<Source>,
+        source: Option<SourceNetwork>,
         metrics: &'a ConnectionMetrics,
-    ) -> (Turn<'a>, oneshot::Receiver<()>) {
-        let (give_way, told) = oneshot::channel();
+    ) -> (HandshakeSlot<'a>, oneshot::Receiver<()>) {
+        let (evict, evicted) = oneshot::channel();
         let mut pending = self.shared.pending.lock();
-        let id = pending.next;
-        pending.next += 1;
+        let id = pending.next_id;
+        pending.next_id += 1;
         let oldest = match pending.ranking.first_key_value() {
-            Some((&(_, oldest), &of)) if pending.count >= self.shared.most => {
-                pending.set(of, oldest, None)
+            Some((&(_, oldest), &busiest_source))
+                if pending.count >= self.shared.max_handshakes =>
+            {
+                pending.set(busiest_source, oldest, None)
             }
             _ => None,
         };
-        pending.set(source, id, Some(give_way));
+        pending.set(source, id, Some(evict));
         drop(pending);
         if let Some(oldest) = oldest {
             // The oldest handshake may have ended in the meantime.
             let _ = oldest.send(());
         }
-        metrics.handshake_began();
+        metrics.count_handshake_start();
         (
-            Turn {
+            HandshakeSlot {
                 shared: &self.shared,
                 metrics,
                 source,
                 id,
             },
-            told,
+            evicted,
         )
     }
 }
 
 /// A slot among the handshakes in progress.
-struct Turn<'a> {
-    shared: &'a Shared,
+struct HandshakeSlot<'a> {
+    shared: &'a HandshakeLimiter,
     metrics: &'a ConnectionMetrics,
-    source: Option<Source>,
+    source: Option<SourceNetwork>,
     id: u64,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for HandshakeSlot<'_> {
     fn drop(&mut self) {
         self.shared.pending.lock().set(self.source, self.id, None);
-        self.metrics.handshake_ended();
+        self.metrics.count_handshake_end();
     }
 }
 
@@ -142,13 +150,13 @@ enum Rejection {
     #[error("connection failed: {0}")]
     Io(#[from] io::Error),
     #[error("client did not finish its handshake in time")]
-    TooSlow,
+    TimedOut,
     #[error("closed the oldest unfinished handshake: too many handshakes are in progress")]
-    GaveWay,
+    Evicted,
     #[error("client speaks TLS on a plaintext listener (https:// instead of http://?)")]
     UnexpectedTls,
     #[error("client closed the connection without a request")]
-    Silent,
+    ClosedWithoutRequest,
 }
 
 impl Rejection {
@@ -157,10 +165,10 @@ impl Rejection {
         match self {
             Self::Handshake(error) => error.label(),
             Self::Io(_) => "io",
-            Self::TooSlow => "timeout",
-            Self::GaveWay => "gave_way",
+            Self::TimedOut => "timeout",
+            Self::Evicted => "gave_way",
             Self::UnexpectedTls => "unexpected_tls",
-            Self::Silent => "closed",
+            Self::ClosedWithoutRequest => "closed",
         }
     }
 }
@@ -178,33 +186,33 @@ pub enum TlsMode<'a> {
 
 /// Establishes a connection on the current runtime. With TLS this takes a handshake, which also
 /// returns the client's identity if certificates are requested; plaintext clients only have to send
-/// a byte. Returns `None` if that fails or exceeds `deadline`; the socket is then closed, and the
+/// a byte. Returns `None` if that fails or exceeds `timeout`; the socket is then closed, and the
 /// failure counted and logged.
 pub async fn establish(
-    incoming: Incoming,
+    incoming: AcceptedConnection,
     tls_mode: TlsMode<'_>,
-    deadline: Duration,
+    timeout: Duration,
     pending: &PendingHandshakes,
     metrics: &ConnectionMetrics,
-) -> Option<(Stream, Option<CertificateIdentity>, Permit)> {
-    let Incoming {
+) -> Option<(Stream, Option<CertificateIdentity>, ConnectionPermit)> {
+    let AcceptedConnection {
         stream,
         peer,
         permit,
         ..
     } = incoming;
-    let (_turn, told) = pending.begin(peer.map(|peer| Source::of(peer.ip())), metrics);
+    let (_slot, evicted) = pending.begin(peer.map(|peer| SourceNetwork::of(peer.ip())), metrics);
     let result = tokio::select! {
         // Boxed, because this future is part of each connection's task, which outlives the
         // handshake.
         result = Box::pin(connect(stream, tls_mode)) => result,
-        () = tokio::time::sleep(deadline) => Err(Rejection::TooSlow),
-        _ = told => Err(Rejection::GaveWay),
+        () = tokio::time::sleep(timeout) => Err(Rejection::TimedOut),
+        _ = evicted => Err(Rejection::Evicted),
     };
     match result {
         Ok((stream, identity)) => Some((stream, identity, permit)),
         Err(rejection) => {
-            report(&rejection, peer, &pending.shared.lines, metrics);
+            report_rejection(&rejection, peer, &pending.shared.lines, metrics);
             None
         }
     }
@@ -253,22 +261,22 @@ async fn begins_tls(stream: &tokio::net::TcpStream) -> Result<bool, Rejection> {
     const HANDSHAKE: u8 = 22;
     let mut first = [0];
     match stream.peek(&mut first).await? {
-        0 => Err(Rejection::Silent),
+        0 => Err(Rejection::ClosedWithoutRequest),
         _ => Ok(first[0] == HANDSHAKE),
     }
 }
 
-fn report(
+fn report_rejection(
     rejection: &Rejection,
     peer: Option<SocketAddr>,
-    lines: &Throttle,
+    lines: &LogLimiter,
     metrics: &ConnectionMetrics,
 ) {
-    metrics.handshake_failed(rejection.label());
+    metrics.count_handshake_failure(rejection.label());
     // Load balancers and port scans connect and disconnect; etcd fills its log with these errors.
     let harmless = matches!(
         rejection,
-        Rejection::Silent | Rejection::Handshake(HandshakeError::Closed)
+        Rejection::ClosedWithoutRequest | Rejection::Handshake(HandshakeError::Closed)
     );
     if harmless {
         tracing::debug!(
@@ -276,7 +284,7 @@ fn report(
             error = %rejection,
             "rejected connection on client endpoint"
         );
-    } else if let Some(held_back) = lines.pass(Instant::now()) {
+    } else if let Some(held_back) = lines.admit(Instant::now()) {
         tracing::warn!(
             "remote-addr" = peer.map(tracing::field::display),
             error = %rejection,
@@ -293,15 +301,17 @@ mod tests {
     #[test]
     fn a_flood_of_handshakes_displaces_only_those_of_its_own_source() {
         let (pending, metrics) = (PendingHandshakes::new(4), ConnectionMetrics::detached());
-        let begin = |host| pending.begin(Some(Source::V4([10, 0, 0, host])), &metrics);
+        let begin = |host| pending.begin(Some(SourceNetwork::V4([10, 0, 0, host])), &metrics);
         let mut all: Vec<_> = [1, 2, 2, 2, 2, 2].map(begin).into();
         let cancelled: Vec<_> = all
             .iter_mut()
-            .map(|(_, told)| told.try_recv().is_ok())
+            .map(|(_, evicted)| evicted.try_recv().is_ok())
             .collect();
         assert_eq!(cancelled, [false, true, true, false, false, false]);
         drop(all);
-        let left = pending.shared.pending.lock();
-        assert!(left.count == 0 && left.by_source.is_empty() && left.ranking.is_empty());
+        let remaining = pending.shared.pending.lock();
+        assert!(
+            remaining.count == 0 && remaining.by_source.is_empty() && remaining.ranking.is_empty()
+        );
     }
 }

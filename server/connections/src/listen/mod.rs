@@ -13,14 +13,12 @@ mod bind;
 mod handshake;
 mod permit;
 mod stream;
-mod throttle;
 
-pub use acceptor::{Acceptor, AcceptorOptions, Incoming, Purpose};
-pub use bind::{Bound, ListenError, bind};
+pub use acceptor::{AcceptedConnection, Acceptor, AcceptorOptions, ListenerPurpose};
+pub use bind::{BoundSockets, ListenError, bind};
 pub use handshake::{PendingHandshakes, TlsMode, establish};
-pub use permit::{Permit, Refusal};
+pub use permit::{ConnectionLimit, ConnectionPermit};
 pub use stream::{Socket, Stream};
-pub use throttle::Throttle;
 
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! Connection limits: in total and per source. Also the connection count of each worker.
 
 use crate::metrics::ConnectionMetrics;
-use holdfast_streams::Source;
+use holdfast_streams::SourceNetwork;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,72 +9,72 @@ use std::sync::Arc;
 
 /// Which limit a connection would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ConnectionLimit {
     /// `--max-connections`, for all clients together.
-    InAll,
+    Total,
     /// `--max-connections-per-source`.
-    FromSource,
-    /// `--max-connections`, for one account: its share.
-    OfIdentity,
+    PerSource,
+    /// One account's share of `--max-connections`.
+    PerAccount,
 }
 
-impl Refusal {
+impl ConnectionLimit {
     /// Value of the metric's label.
     pub fn reason(self) -> &'static str {
         match self {
-            Self::InAll => "too_many",
-            Self::FromSource => "too_many_from_source",
-            Self::OfIdentity => "too_many_of_identity",
+            Self::Total => "too_many",
+            Self::PerSource => "too_many_from_source",
+            Self::PerAccount => "too_many_of_identity",
         }
     }
 
     /// The flag that raises the limit.
     pub fn setting(self) -> &'static str {
         match self {
-            Self::InAll | Self::OfIdentity => "--max-connections",
-            Self::FromSource => "--max-connections-per-source",
+            Self::Total | Self::PerAccount => "--max-connections",
+            Self::PerSource => "--max-connections-per-source",
         }
     }
 
     /// Counts a refused connection.
     pub fn count(self, metrics: &ConnectionMetrics) {
-        metrics.connection_refused(self.reason());
+        metrics.count_refused(self.reason());
     }
 }
 
 /// Counts connections and enforces their limits.
-pub(super) struct Connections {
-    most: usize,
-    most_per_source: Option<usize>,
+pub(super) struct ConnectionLimiter {
+    max_connections: usize,
+    max_per_source: Option<usize>,
     metrics: Arc<ConnectionMetrics>,
-    open: Mutex<Open>,
+    open: Mutex<OpenCounts>,
 }
 
-struct Open {
+struct OpenCounts {
     total: usize,
-    by_source: HashMap<Source, usize>,
+    by_source: HashMap<SourceNetwork, usize>,
     by_worker: Vec<usize>,
     /// The worker that is preferred among equals (round robin).
-    next: usize,
+    next_worker: usize,
 }
 
-impl Connections {
+impl ConnectionLimiter {
     pub(super) fn new(
         workers: usize,
-        most: usize,
-        most_per_source: Option<usize>,
+        max_connections: usize,
+        max_per_source: Option<usize>,
         metrics: Arc<ConnectionMetrics>,
-    ) -> Arc<Connections> {
-        Arc::new(Connections {
-            most,
-            most_per_source,
+    ) -> Arc<ConnectionLimiter> {
+        Arc::new(ConnectionLimiter {
+            max_connections,
+            max_per_source,
             metrics,
-            open: Mutex::new(Open {
+            open: Mutex::new(OpenCounts {
                 total: 0,
                 by_source: HashMap::new(),
 
                 by_worker: vec![0; workers.max(1)],
-                next: 0,
+                next_worker: 0,
             }),
         })
     }
@@ -85,18 +85,21 @@ impl Connections {
     /// # Errors
     ///
     /// The limit that the connection would exceed.
-    pub(super) fn admit(self: &Arc<Self>, peer: Option<IpAddr>) -> Result<Permit, Refusal> {
+    pub(super) fn admit(
+        self: &Arc<Self>,
+        peer: Option<IpAddr>,
+    ) -> Result<ConnectionPermit, ConnectionLimit> {
         let mut open = self.open.lock();
-        if open.total >= self.most {
-            return Err(Refusal::InAll);
+        if open.total >= self.max_connections {
+            return Err(ConnectionLimit::Total);
         }
         // Unix sockets have no address; their file mode restricts who may connect.
-        let source = match (self.most_per_source, peer) {
-            (Some(most), Some(ip)) => {
-                let source = Source::of(ip);
+        let source = match (self.max_per_source, peer) {
+            (Some(max_connections), Some(ip)) => {
+                let source = SourceNetwork::of(ip);
                 let count = open.by_source.entry(source).or_default();
-                if *count >= most {
-                    return Err(Refusal::FromSource);
+                if *count >= max_connections {
+                    return Err(ConnectionLimit::PerSource);
                 }
                 *count += 1;
                 Some(source)
@@ -105,15 +108,15 @@ impl Connections {
         };
         open.total += 1;
         let workers = open.by_worker.len();
-        let worker = (open.next..open.next + workers)
-            .map(|turn| turn % workers)
+        let worker = (open.next_worker..open.next_worker + workers)
+            .map(|index| index % workers)
             .min_by_key(|worker| open.by_worker[*worker])
             .unwrap_or_default();
         open.by_worker[worker] += 1;
-        open.next = (worker + 1) % workers;
+        open.next_worker = (worker + 1) % workers;
         drop(open);
-        self.metrics.connection_opened();
-        Ok(Permit {
+        self.metrics.count_opened();
+        Ok(ConnectionPermit {
             connections: self.clone(),
             source,
 
@@ -122,8 +125,8 @@ impl Connections {
     }
 }
 
-impl Open {
-    fn leave_source(&mut self, source: Source) {
+impl OpenCounts {
+    fn leave_source(&mut self, source: SourceNetwork) {
         if let Some(count) = self.by_source.get_mut(&source) {
             *count -= 1;
             if *count == 0 {
@@ -134,13 +137,13 @@ impl Open {
 }
 
 /// The slot of an admitted connection, released on drop.
-pub struct Permit {
-    connections: Arc<Connections>,
-    source: Option<Source>,
+pub struct ConnectionPermit {
+    connections: Arc<ConnectionLimiter>,
+    source: Option<SourceNetwork>,
     worker: usize,
 }
 
-impl Permit {
+impl ConnectionPermit {
     /// The worker chosen for the connection.
     pub(super) fn worker(&self) -> usize {
         self.worker
@@ -151,9 +154,9 @@ impl Permit {
         self.source.is_some()
     }
 
-    /// Records that the client is authenticated. The connection then counts for its account
-    /// instead of its address: a Kubernetes API server needs thousands. Returns whether connections
-    /// are limited by source.
+    /// Records that the client is authenticated. The connection then counts for its account instead
+    /// of its address, because a Kubernetes API server needs thousands. Returns whether it has
+    /// counted for its address until now.
     pub fn leave_source(&mut self) -> bool {
         let Some(source) = self.source.take() else {
             return false;
@@ -163,7 +166,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut open = self.connections.open.lock();
         open.total -= 1;
@@ -172,7 +175,7 @@ impl Drop for Permit {
             open.leave_source(source);
         }
         drop(open);
-        self.connections.metrics.connection_closed();
+        self.connections.metrics.count_closed();
     }
 }
 
@@ -181,16 +184,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_go_where_the_fewest_are() {
-        let connections = Connections::new(3, 100, None, ConnectionMetrics::detached());
+    fn a_new_connection_goes_to_the_worker_with_the_fewest() {
+        let connections = ConnectionLimiter::new(3, 100, None, ConnectionMetrics::detached());
         let mut permits: Vec<_> = (0..6)
             .map(|_| connections.admit(None).expect("room"))
             .collect();
-        let workers: Vec<_> = permits.iter().map(Permit::worker).collect();
+        let workers: Vec<_> = permits.iter().map(ConnectionPermit::worker).collect();
         assert_eq!(workers, [0, 1, 2, 0, 1, 2]);
         // The connections of worker 1 end; new ones go there.
         permits.retain(|permit| permit.worker != 1);
-        let next: Vec<_> = (0..3)
+        let next_worker: Vec<_> = (0..3)
             .map(|_| {
                 let permit = connections.admit(None).expect("room");
                 let worker = permit.worker();
@@ -198,23 +201,23 @@ mod tests {
                 worker
             })
             .collect();
-        assert_eq!(next, [1, 1, 2]);
+        assert_eq!(next_worker, [1, 1, 2]);
     }
 
     #[test]
-    fn caps_hold_and_are_given_back() {
-        let connections = Connections::new(1, 3, Some(2), ConnectionMetrics::detached());
+    fn limits_refuse_connections_until_a_permit_is_dropped() {
+        let connections = ConnectionLimiter::new(1, 3, Some(2), ConnectionMetrics::detached());
         let ip = |text: &str| Some(text.parse().expect("address"));
         let one = connections.admit(ip("2001:db8::1")).expect("room");
         let _two = connections.admit(ip("2001:db8::2")).expect("room");
         assert_eq!(
             connections.admit(ip("2001:db8::3")).err(),
-            Some(Refusal::FromSource)
+            Some(ConnectionLimit::PerSource)
         );
         let _three = connections.admit(ip("10.0.0.1")).expect("room");
         assert_eq!(
             connections.admit(ip("10.0.0.2")).err(),
-            Some(Refusal::InAll)
+            Some(ConnectionLimit::Total)
         );
         drop(one);
         let _four = connections.admit(ip("2001:db8::3")).expect("room");
@@ -222,8 +225,8 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_certificate_counts_for_itself() {
-        let connections = Connections::new(1, 8, Some(2), ConnectionMetrics::detached());
+    fn an_authenticated_connection_no_longer_counts_for_its_source() {
+        let connections = ConnectionLimiter::new(1, 8, Some(2), ConnectionMetrics::detached());
         let ip = Some("10.0.0.1".parse().expect("address"));
         let mut permits: Vec<_> = (0..6)
             .map(|_| {
@@ -237,9 +240,9 @@ mod tests {
     }
 
     #[test]
-    fn a_mapped_address_is_the_same_source() {
+    fn an_ipv4_mapped_address_is_the_same_source_as_its_ipv4_address() {
         let mapped: IpAddr = "::ffff:10.0.0.1".parse().expect("address");
         let plain: IpAddr = "10.0.0.1".parse().expect("address");
-        assert_eq!(Source::of(mapped), Source::of(plain));
+        assert_eq!(SourceNetwork::of(mapped), SourceNetwork::of(plain));
     }
 }

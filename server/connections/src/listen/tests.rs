@@ -1,10 +1,10 @@
-use super::bind::{ListenError, Options, bind_with};
-use super::permit::Permit;
+use super::bind::{ListenError, SocketOptions, bind_with};
+use super::permit::ConnectionPermit;
 use super::stream::Socket;
 use super::*;
 use crate::metrics::ConnectionMetrics;
 use holdfast_certs::{ClientTls, ClientTlsSettings, DevCa, ServerTls, ServerTlsSettings, connect};
-use holdfast_config::{Host, ListenUrl, Place, Scheme};
+use holdfast_config::{Host, ListenUrl, Scheme, UrlEndpoint};
 use holdfast_metrics::Registry;
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -16,12 +16,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Longer than any step of these tests takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn tcp(host: Host) -> ListenUrl {
     ListenUrl {
         scheme: Scheme::Http,
-        place: Place::Tcp { host, port: 0 },
+        endpoint: UrlEndpoint::Tcp { host, port: 0 },
     }
 }
 
@@ -32,7 +32,7 @@ fn loopback() -> ListenUrl {
 fn unix(path: &Path) -> ListenUrl {
     ListenUrl {
         scheme: Scheme::Unix,
-        place: Place::Socket {
+        endpoint: UrlEndpoint::Socket {
             path: path.to_owned(),
         },
     }
@@ -46,7 +46,7 @@ fn options(workers: usize, max_connections: usize) -> AcceptorOptions {
     }
 }
 
-fn value(registry: &Registry, series: &str) -> Option<f64> {
+fn metric_value(registry: &Registry, series: &str) -> Option<f64> {
     let text = registry.text();
     let line = text
         .lines()
@@ -55,7 +55,7 @@ fn value(registry: &Registry, series: &str) -> Option<f64> {
 }
 
 fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !done() {
         assert!(Instant::now() < deadline, "{what}");
         std::thread::yield_now();
@@ -66,7 +66,7 @@ fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
 struct TestAcceptor {
     inner: Acceptor,
     address: SocketAddr,
-    arrivals: mpsc::Receiver<(usize, Incoming)>,
+    arrivals: mpsc::Receiver<(usize, AcceptedConnection)>,
     registry: Registry,
     metrics: Arc<ConnectionMetrics>,
 }
@@ -75,12 +75,12 @@ impl TestAcceptor {
     fn new(options: AcceptorOptions) -> TestAcceptor {
         let registry = Registry::default();
         let metrics = Arc::new(ConnectionMetrics::new(&registry));
-        let bound = bind_with(&loopback(), Options::default()).expect("bind");
+        let bound = bind_with(&loopback(), SocketOptions::default()).expect("bind");
         let address = bound.local_addrs()[0];
         let (dealer, arrivals) = mpsc::channel();
         let deal = move |worker, incoming| dealer.send((worker, incoming)).expect("receiver");
         let inner = Acceptor::start(
-            vec![(bound, Purpose::Clients)],
+            vec![(bound, ListenerPurpose::Clients)],
             options,
             metrics.clone(),
             deal,
@@ -95,19 +95,21 @@ impl TestAcceptor {
         }
     }
 
-    fn next(&self) -> (usize, Incoming) {
-        self.arrivals.recv_timeout(PATIENCE).expect("arrival")
+    fn next(&self) -> (usize, AcceptedConnection) {
+        self.arrivals.recv_timeout(TEST_TIMEOUT).expect("arrival")
     }
 
     fn client(&self) -> std::net::TcpStream {
         let client = std::net::TcpStream::connect(self.address).expect("connect");
-        client.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        client
+            .set_read_timeout(Some(TEST_TIMEOUT))
+            .expect("timeout");
         client
     }
 }
 
 #[test]
-fn connections_are_dealt_evenly() {
+fn connections_are_distributed_evenly_among_workers() {
     let acceptor = TestAcceptor::new(options(2, 100));
     let clients: Vec<_> = (0..6).map(|_| acceptor.client()).collect();
     let arrivals: Vec<_> = clients.iter().map(|_| acceptor.next()).collect();
@@ -128,18 +130,18 @@ fn connections_are_dealt_evenly() {
         );
     }
     assert_eq!(
-        value(&acceptor.registry, "holdfast_connections_open"),
+        metric_value(&acceptor.registry, "holdfast_connections_open"),
         Some(6.0)
     );
     drop(arrivals);
     assert_eq!(
-        value(&acceptor.registry, "holdfast_connections_open"),
+        metric_value(&acceptor.registry, "holdfast_connections_open"),
         Some(0.0)
     );
 }
 
 #[test]
-fn connections_beyond_the_cap_are_closed_at_once() {
+fn connections_beyond_the_limit_are_closed_at_once() {
     let acceptor = TestAcceptor::new(options(1, 2));
     let _clients = [acceptor.client(), acceptor.client()];
     let (first, _second) = (acceptor.next(), acceptor.next());
@@ -148,22 +150,22 @@ fn connections_beyond_the_cap_are_closed_at_once() {
         assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     }
     let refused = r#"holdfast_connections_refused_total{reason="too_many"}"#;
-    assert_eq!(value(&acceptor.registry, refused), Some(3.0));
+    assert_eq!(metric_value(&acceptor.registry, refused), Some(3.0));
     drop(first);
     let _client = acceptor.client();
     acceptor.next();
 }
 
 #[test]
-fn a_stopped_acceptor_lets_go_of_its_port() {
+fn a_stopped_acceptor_releases_its_port() {
     let acceptor = TestAcceptor::new(options(1, 10));
     let client = acceptor.client();
-    let arrival = acceptor.next();
+    let accepted = acceptor.next();
     let address = acceptor.address;
     acceptor.inner.stop();
     assert!(std::net::TcpStream::connect(address).is_err());
     // Accepted connections stay open.
-    let Socket::Tcp(mut stream) = arrival.1.stream else {
+    let Socket::Tcp(mut stream) = accepted.1.stream else {
         panic!("not TCP");
     };
     stream.write_all(b"x").expect("write");
@@ -171,18 +173,21 @@ fn a_stopped_acceptor_lets_go_of_its_port() {
     // The connection keeps the port in use for TCP, but not for a new listener.
     let url = ListenUrl {
         scheme: Scheme::Http,
-        place: Place::Tcp {
+        endpoint: UrlEndpoint::Tcp {
             host: Host::Ip(address.ip()),
             port: address.port(),
         },
     };
-    bind_with(&url, Options::default()).expect("bind again");
+    bind_with(&url, SocketOptions::default()).expect("bind again");
 }
 
 #[test]
-fn localhost_is_both_families_on_one_port() {
-    let bound =
-        bind_with(&tcp(Host::Name("localhost".to_owned())), Options::default()).expect("bind");
+fn localhost_binds_ipv4_and_ipv6_on_one_port() {
+    let bound = bind_with(
+        &tcp(Host::Name("localhost".to_owned())),
+        SocketOptions::default(),
+    )
+    .expect("bind");
     let addresses = bound.local_addrs();
     assert_eq!(addresses[0].ip().to_string(), "127.0.0.1");
     if let Some(v6) = addresses.get(1) {
@@ -190,22 +195,23 @@ fn localhost_is_both_families_on_one_port() {
         assert_eq!(v6.port(), addresses[0].port());
     }
     let name = tcp(Host::Name("example.com".to_owned()));
-    let error = bind_with(&name, Options::default()).expect_err("a name");
+    let error = bind_with(&name, SocketOptions::default()).expect_err("a name");
     assert!(matches!(error, ListenError::HostName { .. }));
 }
 
 #[test]
 fn a_taken_port_is_an_error_that_names_it() {
-    let bound = bind_with(&loopback(), Options::default()).expect("bind");
+    let bound = bind_with(&loopback(), SocketOptions::default()).expect("bind");
     let mut url = loopback();
-    if let Place::Tcp { port, .. } = &mut url.place {
+    if let UrlEndpoint::Tcp { port, .. } = &mut url.endpoint {
         *port = bound.local_addrs()[0].port();
     }
-    let error = bind_with(&url, Options::default()).expect_err("taken");
+    let error = bind_with(&url, SocketOptions::default()).expect_err("taken");
     assert!(error.to_string().contains(&url.to_string()), "{error}");
-    let shared = Options { reuse_port: true };
+    // With `--socket-reuse-port`, two listeners may share a port.
+    let shared = SocketOptions { reuse_port: true };
     let one = bind_with(&loopback(), shared).expect("bind");
-    if let Place::Tcp { port, .. } = &mut url.place {
+    if let UrlEndpoint::Tcp { port, .. } = &mut url.endpoint {
         *port = one.local_addrs()[0].port();
     }
     bind_with(&url, shared).expect("SO_REUSEPORT");
@@ -218,29 +224,31 @@ fn unix_sockets_are_private_and_stale_ones_are_replaced() {
     let url = unix(&path);
     // A stale file of a process that no longer runs.
     drop(std::os::unix::net::UnixListener::bind(&path).expect("bind"));
-    let bound = bind_with(&url, Options::default()).expect("replaces the stale one");
+    let bound = bind_with(&url, SocketOptions::default()).expect("replaces the stale one");
     let found = std::fs::metadata(&path).expect("socket");
     assert!(found.file_type().is_socket());
     assert_eq!(found.permissions().mode() & 0o777, 0o600);
-    let error = bind_with(&url, Options::default()).expect_err("in use");
+    let error = bind_with(&url, SocketOptions::default()).expect_err("in use");
     assert!(matches!(error, ListenError::InUse { .. }), "{error}");
     let (dealer, arrivals) = mpsc::channel();
     let deal = move |worker, incoming| dealer.send((worker, incoming)).expect("receiver");
     let acceptor = Acceptor::start(
-        vec![(bound, Purpose::Clients)],
+        vec![(bound, ListenerPurpose::Clients)],
         options(1, 10),
         ConnectionMetrics::detached(),
         deal,
     )
     .expect("start");
     let _client = std::os::unix::net::UnixStream::connect(&path).expect("connect");
-    let (_, incoming): (usize, Incoming) = arrivals.recv_timeout(PATIENCE).expect("arrival");
+    let (_, incoming): (usize, AcceptedConnection) =
+        arrivals.recv_timeout(TEST_TIMEOUT).expect("arrival");
     assert!(matches!(incoming.stream, Socket::Unix(_)) && incoming.peer.is_none());
     acceptor.stop();
     assert!(!path.exists());
 
+    // A file that is no socket is never replaced.
     std::fs::write(&path, "precious").expect("write");
-    let error = bind_with(&url, Options::default()).expect_err("a file");
+    let error = bind_with(&url, SocketOptions::default()).expect_err("a file");
     assert!(matches!(error, ListenError::NotASocket { .. }), "{error}");
     assert_eq!(std::fs::read_to_string(&path).expect("read"), "precious");
 }
@@ -249,7 +257,7 @@ fn unix_sockets_are_private_and_stale_ones_are_replaced() {
 fn a_socket_of_another_process_is_not_removed() {
     let dir = tempfile::tempdir().expect("dir");
     let path = dir.path().join("socket");
-    let bound = bind_with(&unix(&path), Options::default()).expect("bind");
+    let bound = bind_with(&unix(&path), SocketOptions::default()).expect("bind");
     std::fs::remove_file(&path).expect("remove");
     let _other = std::os::unix::net::UnixListener::bind(&path).expect("bind");
     drop(bound);
@@ -281,7 +289,11 @@ fn tls() -> Tls {
     }
 }
 
-type Established = Option<(Stream, Option<holdfast_certs::CertificateIdentity>, Permit)>;
+type Established = Option<(
+    Stream,
+    Option<holdfast_certs::CertificateIdentity>,
+    ConnectionPermit,
+)>;
 
 /// A worker thread with its own runtime that establishes the connections sent to it, until
 /// `acceptor` is dropped.
@@ -290,9 +302,12 @@ fn worker(
     tls: Option<ServerTls>,
     deadline: Duration,
     pending: PendingHandshakes,
-) -> (mpsc::Sender<Incoming>, mpsc::Receiver<Established>) {
+) -> (
+    mpsc::Sender<AcceptedConnection>,
+    mpsc::Receiver<Established>,
+) {
     let metrics = acceptor.metrics.clone();
-    let (sender, jobs) = mpsc::channel::<Incoming>();
+    let (sender, jobs) = mpsc::channel::<AcceptedConnection>();
     let (done, results) = mpsc::channel();
     let (bridge, mut arrivals) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
@@ -336,9 +351,9 @@ fn client_runtime() -> tokio::runtime::Runtime {
         .expect("runtime")
 }
 
-fn failed(registry: &Registry, reason: &str) -> f64 {
+fn failed_handshakes(registry: &Registry, reason: &str) -> f64 {
     let series = format!("holdfast_handshakes_failed_total{{reason=\"{reason}\"}}");
-    value(registry, &series).unwrap_or(0.0)
+    metric_value(registry, &series).unwrap_or(0.0)
 }
 
 /// Many clients that never send a ClientHello do not delay a well-behaved client and are
@@ -346,30 +361,35 @@ fn failed(registry: &Registry, reason: &str) -> f64 {
 #[test]
 fn cve_2026_73500_silent_sockets_do_not_delay_a_good_client() {
     const SILENT: usize = 200;
-    const MOST: usize = 16;
+    const HANDSHAKES_MAX: usize = 16;
     let acceptor = TestAcceptor::new(options(1, 1000));
     let Tls {
         server,
         client,
         _dir,
     } = tls();
-    let pending = PendingHandshakes::new(MOST);
+    let pending = PendingHandshakes::new(HANDSHAKES_MAX);
     let (jobs, results) = worker(&acceptor, Some(server), Duration::from_secs(600), pending);
     let silent: Vec<_> = (0..SILENT).map(|_| acceptor.client()).collect();
     for _ in &silent {
         jobs.send(acceptor.next().1).expect("worker");
     }
     // All but the last 16 are cancelled, well before their deadline.
-    for _ in 0..SILENT - MOST {
-        assert!(results.recv_timeout(PATIENCE).expect("result").is_none());
+    for _ in 0..SILENT - HANDSHAKES_MAX {
+        assert!(
+            results
+                .recv_timeout(TEST_TIMEOUT)
+                .expect("result")
+                .is_none()
+        );
     }
     assert_eq!(
-        failed(&acceptor.registry, "gave_way"),
-        (SILENT - MOST) as f64
+        failed_handshakes(&acceptor.registry, "gave_way"),
+        (SILENT - HANDSHAKES_MAX) as f64
     );
     assert_eq!(
-        value(&acceptor.registry, "holdfast_handshakes_pending"),
-        Some(MOST as f64)
+        metric_value(&acceptor.registry, "holdfast_handshakes_pending"),
+        Some(HANDSHAKES_MAX as f64)
     );
 
     let address = acceptor.address;
@@ -387,11 +407,11 @@ fn cve_2026_73500_silent_sockets_do_not_delay_a_good_client() {
     jobs.send(acceptor.next().1).expect("worker");
     let (stream, identity, _permit) = loop {
         // The new handshake first cancels the oldest silent one.
-        if let Some(established) = results.recv_timeout(PATIENCE).expect("result") {
+        if let Some(established) = results.recv_timeout(TEST_TIMEOUT).expect("result") {
             break established;
         }
     };
-    assert_eq!(failed(&acceptor.registry, "timeout"), 0.0);
+    assert_eq!(failed_handshakes(&acceptor.registry, "timeout"), 0.0);
     assert!(stream.is_tls());
     let identity = identity.expect("certificate");
     assert_eq!(identity.common_name.as_deref(), Some("root"));
@@ -417,18 +437,23 @@ fn a_silent_client_is_dropped_at_the_deadline() {
         let (jobs, results) = worker(&acceptor, server, Duration::from_millis(50), pending);
         let mut client = acceptor.client();
         jobs.send(acceptor.next().1).expect("worker");
-        assert!(results.recv_timeout(PATIENCE).expect("result").is_none());
+        assert!(
+            results
+                .recv_timeout(TEST_TIMEOUT)
+                .expect("result")
+                .is_none()
+        );
         assert!(matches!(client.read(&mut [0]), Ok(0) | Err(_)));
-        assert_eq!(failed(&acceptor.registry, "timeout"), 1.0);
+        assert_eq!(failed_handshakes(&acceptor.registry, "timeout"), 1.0);
         wait_for("the connection is given back", || {
-            value(&acceptor.registry, "holdfast_connections_open") == Some(0.0)
-                && value(&acceptor.registry, "holdfast_handshakes_pending") == Some(0.0)
+            metric_value(&acceptor.registry, "holdfast_connections_open") == Some(0.0)
+                && metric_value(&acceptor.registry, "holdfast_handshakes_pending") == Some(0.0)
         });
     }
 }
 
 #[test]
-fn the_wrong_language_is_recognised() {
+fn a_tls_mismatch_between_client_and_listener_is_rejected_with_its_reason() {
     let Tls {
         server,
         client,
@@ -439,7 +464,7 @@ fn the_wrong_language_is_recognised() {
     let (jobs, results) = worker(
         &acceptor,
         Some(server),
-        PATIENCE,
+        TEST_TIMEOUT,
         PendingHandshakes::new(10),
     );
     let mut plain = acceptor.client();
@@ -447,12 +472,17 @@ fn the_wrong_language_is_recognised() {
         .write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
         .expect("write");
     jobs.send(acceptor.next().1).expect("worker");
-    assert!(results.recv_timeout(PATIENCE).expect("result").is_none());
-    assert_eq!(failed(&acceptor.registry, "not_tls"), 1.0);
+    assert!(
+        results
+            .recv_timeout(TEST_TIMEOUT)
+            .expect("result")
+            .is_none()
+    );
+    assert_eq!(failed_handshakes(&acceptor.registry, "not_tls"), 1.0);
 
     // A TLS client on a plaintext listener.
     let acceptor = TestAcceptor::new(options(1, 10));
-    let (jobs, results) = worker(&acceptor, None, PATIENCE, PendingHandshakes::new(10));
+    let (jobs, results) = worker(&acceptor, None, TEST_TIMEOUT, PendingHandshakes::new(10));
     let address = acceptor.address;
     let confused = std::thread::spawn(move || {
         client_runtime().block_on(async {
@@ -461,8 +491,13 @@ fn the_wrong_language_is_recognised() {
         })
     });
     jobs.send(acceptor.next().1).expect("worker");
-    assert!(results.recv_timeout(PATIENCE).expect("result").is_none());
-    assert_eq!(failed(&acceptor.registry, "unexpected_tls"), 1.0);
+    assert!(
+        results
+            .recv_timeout(TEST_TIMEOUT)
+            .expect("result")
+            .is_none()
+    );
+    assert_eq!(failed_handshakes(&acceptor.registry, "unexpected_tls"), 1.0);
     assert!(confused.join().expect("client").is_err());
 
     // A plaintext client on a plaintext listener loses no bytes.
@@ -470,7 +505,7 @@ fn the_wrong_language_is_recognised() {
     plain.write_all(b"PRI").expect("write");
     jobs.send(acceptor.next().1).expect("worker");
     let (mut stream, identity, _permit) = results
-        .recv_timeout(PATIENCE)
+        .recv_timeout(TEST_TIMEOUT)
         .expect("result")
         .expect("connection");
     assert!(!stream.is_tls() && identity.is_none());

@@ -1,20 +1,22 @@
-//! Receives the frames that carry no part of a request (RFC 9113, sections 6.3 to 6.9).
+//! Receives the frames that carry no part of a request (RFC 9113, sections 6.3 to 6.9). Each counts
+//! against one of two budgets in [`crate::Limits`]: too many *control* frames end the connection,
+//! while too many *paced* frames only pause the input.
 
-use super::{Connection, Event, SHUTDOWN_PING, Shutdown, Step};
+use super::{Connection, Event, FrameResult, SHUTDOWN_PING, Shutdown};
 use crate::error::{ConnectionError, ErrorCode};
 use crate::frame::{Frame, PAYLOAD_BYTES_MAX, U31_MAX, flag, kind, setting, u31};
 
 /// A change of the initial window counts as one more control frame for this many open streams.
 const STREAMS_PER_CONTROL_FRAME: usize = 128;
-/// The same for the entries of a `SETTINGS` frame.
+/// A `SETTINGS` frame counts as one more control frame for this many entries.
 const SETTINGS_PER_CONTROL_FRAME: usize = 16;
 
 const WINDOW_TOO_LARGE: ConnectionError =
     ConnectionError::flow_control("a window would exceed 2^31 - 1 bytes");
 
 impl Connection {
-    pub(super) fn on_priority(&mut self, frame: Frame<'_>) -> Step<'static> {
-        let [parent @ .., _weight] = frame.exactly::<5>()?;
+    pub(super) fn on_priority(&mut self, frame: Frame<'_>) -> FrameResult<'static> {
+        let [parent @ .., _weight] = frame.fixed_payload::<5>()?;
         self.count_control_frames(1)?;
         if u31(parent) != frame.stream {
             return Ok(None);
@@ -26,8 +28,8 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_reset(&mut self, frame: Frame<'_>) -> Step<'static> {
-        let code = ErrorCode(u32::from_be_bytes(frame.exactly()?));
+    pub(super) fn on_reset(&mut self, frame: Frame<'_>) -> FrameResult<'static> {
+        let code = ErrorCode(u32::from_be_bytes(frame.fixed_payload()?));
         self.check_not_idle(frame.stream)?;
         self.count_paced_frame();
         let Some((stream, _)) = self.streams.find(frame.stream) else {
@@ -36,8 +38,8 @@ impl Connection {
         Ok(self.close(stream).then_some(Event::Reset { stream, code }))
     }
 
-    pub(super) fn on_window_update(&mut self, frame: Frame<'_>) -> Step<'static> {
-        let increment = i64::from(u31(frame.exactly()?));
+    pub(super) fn on_window_update(&mut self, frame: Frame<'_>) -> FrameResult<'static> {
+        let increment = i64::from(u31(frame.fixed_payload()?));
         self.count_paced_frame();
         if frame.stream == 0 {
             self.send_window += increment;
@@ -113,7 +115,7 @@ impl Connection {
     }
 
     pub(super) fn on_ping(&mut self, frame: Frame<'_>) -> Result<(), ConnectionError> {
-        let payload = frame.exactly::<8>()?;
+        let payload = frame.fixed_payload::<8>()?;
         self.count_control_frames(1)?;
         if !frame.has(flag::ACK) {
             self.output.frame(kind::PING, flag::ACK, 0, &payload);

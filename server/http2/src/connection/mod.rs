@@ -5,16 +5,16 @@ mod requests;
 mod responses;
 mod timers;
 
-use crate::budget::Budget;
+use crate::budget::FrameBudget;
 use crate::error::{ConnectionError, ErrorCode};
 use crate::frame::{Frame, PREFACE, U31_MAX, flag, kind, setting};
 use crate::hpack::Decoder;
 use crate::limits::Limits;
 use crate::output::Output;
 use crate::request_head::RequestHead;
-use crate::streams::{Response, StreamKey, Streams};
+use crate::streams::{ResponseState, StreamKey, Streams};
 use crate::window::{INITIAL_BYTES, ReceiveWindow};
-use requests::OpenBlock;
+use requests::PartialHeaderBlock;
 use std::collections::VecDeque;
 use std::ops::Range;
 use timers::Timers;
@@ -54,11 +54,11 @@ pub enum Event<'a> {
     },
 }
 
-type Step<'a> = Result<Option<Event<'a>>, ConnectionError>;
+type FrameResult<'a> = Result<Option<Event<'a>>, ConnectionError>;
 
 /// What the client must send next.
 #[derive(Clone, Copy, PartialEq)]
-enum Expected {
+enum ExpectedInput {
     Preface,
     Settings,
     Frames,
@@ -67,7 +67,7 @@ enum Expected {
 /// The steps of a graceful shutdown (RFC 9113, section 6.8).
 #[derive(Clone, Copy, PartialEq)]
 enum Shutdown {
-    NotBegun,
+    NotStarted,
     /// Requests that were on their way are still served.
     Announced,
     /// Streams after this one are ignored.
@@ -77,25 +77,27 @@ enum Shutdown {
 /// The server's side of an HTTP/2 connection.
 pub struct Connection {
     limits: Limits,
-    expected: Expected,
+    expected: ExpectedInput,
     shutdown: Shutdown,
     failure: Option<ConnectionError>,
     timers: Timers,
-    control_frames: Budget,
-    paced_frames: Budget,
+    /// The budget of [`Limits::control_frames`]. A client that exceeds it loses its connection.
+    control_frames: FrameBudget,
+    /// The budget of [`Limits::paced_frames`]. A client that exceeds it is read more slowly.
+    paced_frames: FrameBudget,
 
     decoder: Decoder,
     /// A header block that `CONTINUATION` frames must complete.
-    open_block: Option<OpenBlock>,
+    partial_block: Option<PartialHeaderBlock>,
     receive_window: ReceiveWindow,
 
     streams: Streams,
     /// The highest identifier that the client has used.
     last_stream: u32,
-    /// The last identifiers that it has left out.
+    /// The most recent range of identifiers that the client has skipped.
     skipped_streams: Range<u32>,
-    /// Streams in the state [`Response::Sent`].
-    answered_streams: usize,
+    /// Streams in the state [`ResponseState::Sent`].
+    responded_streams: usize,
 
     output: Output,
     send_window: i64,
@@ -128,19 +130,19 @@ impl Connection {
         output.window_update(0, (increment > 0).then_some(increment));
         Connection {
             limits,
-            expected: Expected::Preface,
-            shutdown: Shutdown::NotBegun,
+            expected: ExpectedInput::Preface,
+            shutdown: Shutdown::NotStarted,
             failure: None,
             timers: Timers::default(),
-            control_frames: Budget::new(limits.control_frames),
-            paced_frames: Budget::new(limits.paced_frames),
+            control_frames: FrameBudget::new(limits.control_frames),
+            paced_frames: FrameBudget::new(limits.paced_frames),
             decoder: Decoder::default(),
-            open_block: None,
+            partial_block: None,
             receive_window: ReceiveWindow::new(limits.connection_window),
             streams: Streams::default(),
             last_stream: 0,
             skipped_streams: 0..0,
-            answered_streams: 0,
+            responded_streams: 0,
             output,
             send_window: i64::from(INITIAL_BYTES),
             initial_send_window: INITIAL_BYTES,
@@ -176,25 +178,25 @@ impl Connection {
             .map_err(|error| self.fail(error))
     }
 
-    fn next_event<'a>(&mut self, input: &mut &'a [u8], head: &mut RequestHead) -> Step<'a> {
-        if self.expected == Expected::Preface {
+    fn next_event<'a>(&mut self, input: &mut &'a [u8], head: &mut RequestHead) -> FrameResult<'a> {
+        if self.expected == ExpectedInput::Preface {
             if !PREFACE.starts_with(&input[..input.len().min(PREFACE.len())]) {
                 return Err(ConnectionError::protocol("the preface is not HTTP/2's"));
             }
             if input.split_off(..PREFACE.len()).is_none() {
                 return Ok(None);
             }
-            self.expected = Expected::Settings;
+            self.expected = ExpectedInput::Settings;
         }
         while self.wants_input() {
             let Some(frame) = Frame::take(input)? else {
-                if !input.is_empty() || self.open_block.is_some() {
-                    self.timers.input_is_incomplete();
+                if !input.is_empty() || self.partial_block.is_some() {
+                    self.timers.mark_input_incomplete();
                 }
                 return Ok(None);
             };
             let event = self.on_frame(frame, head)?;
-            self.timers.frame_received(self.open_block.is_none());
+            self.timers.on_frame_received(self.partial_block.is_none());
             if event.is_some() {
                 return Ok(event);
             }
@@ -202,14 +204,14 @@ impl Connection {
         Ok(None)
     }
 
-    fn on_frame<'a>(&mut self, frame: Frame<'a>, head: &mut RequestHead) -> Step<'a> {
-        if self.expected == Expected::Settings {
+    fn on_frame<'a>(&mut self, frame: Frame<'a>, head: &mut RequestHead) -> FrameResult<'a> {
+        if self.expected == ExpectedInput::Settings {
             if frame.kind != kind::SETTINGS || frame.has(flag::ACK) {
                 return Err(ConnectionError::protocol("the first frame is not SETTINGS"));
             }
-            self.expected = Expected::Frames;
+            self.expected = ExpectedInput::Frames;
         }
-        if let Some(block) = self.open_block.take() {
+        if let Some(block) = self.partial_block.take() {
             return self.on_continuation(block, frame, head);
         }
         match (frame.kind, frame.stream) {
@@ -236,7 +238,7 @@ impl Connection {
     /// has opened are served. The caller must limit how long it waits for
     /// [`is_done`](Self::is_done).
     pub fn shut_down(&mut self) {
-        if self.shutdown == Shutdown::NotBegun && self.failure.is_none() {
+        if self.shutdown == Shutdown::NotStarted && self.failure.is_none() {
             self.shutdown = Shutdown::Announced;
             self.output.go_away(U31_MAX, ErrorCode::NO_ERROR, "");
             self.output.frame(kind::PING, 0, 0, &SHUTDOWN_PING);
@@ -246,7 +248,7 @@ impl Connection {
     /// Whether a shutdown is complete, and all output is written.
     pub fn is_done(&self) -> bool {
         matches!(self.shutdown, Shutdown::After(_))
-            && self.streams.len() == self.answered_streams
+            && self.streams.len() == self.responded_streams
             && self.output.len() == 0
     }
 
@@ -261,7 +263,7 @@ impl Connection {
             _ => self.last_stream,
         };
         self.output.go_away(last, error.code, error.reason);
-        (self.streams, self.answered_streams) = (Streams::default(), 0);
+        (self.streams, self.responded_streams) = (Streams::default(), 0);
         *self.failure.insert(error)
     }
 
@@ -291,7 +293,7 @@ impl Connection {
         let Some(stream) = self.streams.remove(key) else {
             return false;
         };
-        self.answered_streams -= usize::from(matches!(stream.response, Response::Sent(_)));
+        self.responded_streams -= usize::from(matches!(stream.response, ResponseState::Sent(_)));
         self.release_connection_window(stream.unreleased);
         stream.is_handled()
     }
@@ -307,7 +309,7 @@ impl Connection {
     }
 
     /// Resets an open stream because of the client's error.
-    fn stream_error(&mut self, stream: StreamKey, code: ErrorCode) -> Step<'static> {
+    fn stream_error(&mut self, stream: StreamKey, code: ErrorCode) -> FrameResult<'static> {
         self.count_control_frames(STREAM_ERROR_COST)?;
         self.send_reset(stream.id, code);
         Ok(self.close(stream).then_some(Event::Reset { stream, code }))

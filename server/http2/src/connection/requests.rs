@@ -1,16 +1,17 @@
 //! Receives the headers and bodies of requests (RFC 9113, sections 6.1, 6.2, 6.10 and 8.1).
 
-use super::{Connection, Event, STREAM_ERROR_COST, Shutdown, Step};
+use super::{Connection, Event, FrameResult, STREAM_ERROR_COST, Shutdown};
 use crate::error::{ConnectionError, ErrorCode};
 use crate::frame::{Frame, flag, kind, u31};
 use crate::hpack::HeaderBlock;
 use crate::request_head::RequestHead;
-use crate::streams::{Response, Stream, StreamKey};
+use crate::streams::{ResponseState, Stream, StreamKey};
 use crate::window::ReceiveWindow;
 use bytes::Bytes;
 
-/// Headers that exceed their limit are still decoded, so that the connection can go on. It ends if
-/// they have this many times the limit before decoding, or [`DECODED_FACTOR_MAX`] times afterwards.
+/// Headers that exceed their limit are still decoded, so that the connection can go on. The
+/// connection ends only if they have this many times the limit before decoding, or
+/// [`DECODED_FACTOR_MAX`] times afterwards.
 const ENCODED_FACTOR_MAX: usize = 2;
 const DECODED_FACTOR_MAX: usize = 4;
 const STATUS_HEADERS_TOO_LARGE: u16 = 431;
@@ -24,7 +25,7 @@ struct BlockStart {
 }
 
 /// A header block that is not complete.
-pub(super) struct OpenBlock {
+pub(super) struct PartialHeaderBlock {
     start: BlockStart,
     bytes: Vec<u8>,
 }
@@ -45,7 +46,11 @@ impl Connection {
         self.release_connection_window(bytes);
     }
 
-    pub(super) fn on_headers(&mut self, frame: Frame<'_>, head: &mut RequestHead) -> Step<'static> {
+    pub(super) fn on_headers(
+        &mut self,
+        frame: Frame<'_>,
+        head: &mut RequestHead,
+    ) -> FrameResult<'static> {
         if frame.stream.is_multiple_of(2) {
             return Err(ConnectionError::protocol("a client's streams must be odd"));
         }
@@ -65,16 +70,16 @@ impl Connection {
             return self.on_block(start, block, head);
         }
         let bytes = block.to_vec();
-        self.open_block = Some(OpenBlock { start, bytes });
+        self.partial_block = Some(PartialHeaderBlock { start, bytes });
         Ok(None)
     }
 
     pub(super) fn on_continuation(
         &mut self,
-        mut block: OpenBlock,
+        mut block: PartialHeaderBlock,
         frame: Frame<'_>,
         head: &mut RequestHead,
-    ) -> Step<'static> {
+    ) -> FrameResult<'static> {
         if frame.kind != kind::CONTINUATION || frame.stream != block.start.stream {
             return Err(ConnectionError::protocol("a header block is interrupted"));
         }
@@ -87,7 +92,7 @@ impl Connection {
         if frame.has(flag::END_HEADERS) {
             return self.on_block(block.start, &block.bytes, head);
         }
-        self.open_block = Some(block);
+        self.partial_block = Some(block);
         Ok(None)
     }
 
@@ -95,13 +100,14 @@ impl Connection {
         self.limits.header_list_bytes as usize
     }
 
+    /// Handles a complete header block: a new request, or the trailers of an open one.
     fn on_block(
         &mut self,
         start: BlockStart,
         block: &[u8],
         head: &mut RequestHead,
-    ) -> Step<'static> {
-        // Even a block that is ignored changes the table.
+    ) -> FrameResult<'static> {
+        // Even an ignored block must be decoded, because it changes HPACK's dynamic table.
         let size_max = self.header_list_bytes().saturating_mul(DECODED_FACTOR_MAX);
         self.decoder.decode(block, head, size_max)?;
         let id = start.stream;
@@ -131,7 +137,8 @@ impl Connection {
         matches!(self.shutdown, Shutdown::After(last) if id > last) || self.streams.was_reset(id)
     }
 
-    fn on_request(&mut self, start: BlockStart, head: &RequestHead) -> Step<'static> {
+    /// Opens the stream of a new request, or refuses it.
+    fn on_request(&mut self, start: BlockStart, head: &RequestHead) -> FrameResult<'static> {
         let (id, is_complete) = (start.stream, start.ends_stream);
         let lacks_body = is_complete && head.content_length.is_some_and(|length| length > 0);
         if matches!(self.shutdown, Shutdown::After(_)) {
@@ -156,7 +163,7 @@ impl Connection {
                 receive_window: ReceiveWindow::new(self.limits.stream_window),
                 unreleased: 0,
                 content_left: head.content_length,
-                response: Response::Awaited,
+                response: ResponseState::NotStarted,
                 awaits_request_end: false,
                 send_window: i64::from(self.initial_send_window),
                 unsent: Bytes::new(),
@@ -175,7 +182,7 @@ impl Connection {
         key: StreamKey,
         start: BlockStart,
         head: &RequestHead,
-    ) -> Step<'static> {
+    ) -> FrameResult<'static> {
         let is_valid = start.ends_stream
             && !start.depends_on_itself
             && head.is_valid_trailers()
@@ -187,7 +194,7 @@ impl Connection {
         self.on_body(key, &[], 0, true)
     }
 
-    pub(super) fn on_data<'a>(&mut self, frame: Frame<'a>) -> Step<'a> {
+    pub(super) fn on_data<'a>(&mut self, frame: Frame<'a>) -> FrameResult<'a> {
         self.check_not_idle(frame.stream)?;
         let (bytes, is_last) = (frame.unpadded()?, frame.has(flag::END_STREAM));
         let length = frame.payload.len() as u32;
@@ -209,6 +216,7 @@ impl Connection {
                 None
             }
         };
+        // The caller releases the bytes that it gets. Padding and dropped data are free at once.
         let delivered = match event {
             Some(Event::Data { bytes, .. }) => bytes.len() as u32,
             _ => 0,
@@ -224,7 +232,7 @@ impl Connection {
         bytes: &'a [u8],
         length: u32,
         is_last: bool,
-    ) -> Step<'a> {
+    ) -> FrameResult<'a> {
         let Some(stream) = self.streams.get(key) else {
             return Ok(None);
         };
@@ -234,6 +242,7 @@ impl Connection {
         if !stream.receive_window.take(length) {
             return self.stream_error(key, ErrorCode::FLOW_CONTROL_ERROR);
         }
+        // The body must have exactly the length that `content-length` has announced.
         if let Some(left) = stream.content_left {
             stream.content_left = left.checked_sub(bytes.len() as u64);
             if stream.content_left.is_none_or(|left| is_last && left > 0) {
@@ -241,17 +250,18 @@ impl Connection {
             }
         }
         stream.is_receiving = !is_last;
+        // Once the caller has ended its response, the rest of the request is dropped here.
         match &mut stream.response {
-            Response::Awaited | Response::Begun => {}
-            Response::Sent(_) if is_last => _ = self.close(key),
-            Response::Sent(left) if *left < length => self.reset(key, ErrorCode::NO_ERROR),
-            Response::Sent(left) => *left -= length,
+            ResponseState::NotStarted | ResponseState::HeadSent => {}
+            ResponseState::Sent(_) if is_last => _ = self.close(key),
+            ResponseState::Sent(left) if *left < length => self.reset(key, ErrorCode::NO_ERROR),
+            ResponseState::Sent(left) => *left -= length,
             // Some clients read no response before they have sent their whole request.
-            Response::Ending(_) if !is_last => {
+            ResponseState::Draining(_) if !is_last => {
                 let increment = stream.receive_window.release(length);
                 self.output.window_update(key.id, increment);
             }
-            Response::Ending(_) => {}
+            ResponseState::Draining(_) => {}
         }
         let Some(stream) = self.streams.get(key).filter(|open| open.is_handled()) else {
             return Ok(None);

@@ -4,15 +4,16 @@ use super::Connection;
 use crate::error::ErrorCode;
 use crate::frame::{FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX, flag, kind};
 use crate::hpack::HeaderBlock;
-use crate::streams::{Response, StreamKey};
+use crate::streams::{ResponseState, StreamKey};
 use bytes::{Buf, Bytes};
 
-/// Streams that may wait for the end of their request after their response. Nobody counts them.
-const ANSWERED_STREAMS_MAX: usize = 16;
+/// The maximum number of streams that wait for the end of their request after their response was
+/// sent. The caller no longer accounts for them, so they need this limit.
+const RESPONDED_STREAMS_MAX: usize = 16;
 /// Bytes that are dropped from such a request before its stream is reset.
 const DROPPED_BYTES_MAX: u32 = 16 << 10;
-/// Frames of each budget that a client earns with a response's head or chunk. gRPC clients measure
-/// the bandwidth with pings, and many clients update both windows for each chunk.
+/// The frames that each response head or chunk adds to both of the client's budgets. gRPC clients
+/// measure the bandwidth with pings, and many clients update both windows for each chunk.
 const EARNED_FRAMES: usize = 4;
 /// This many bytes of a chunk earn another window update.
 const BYTES_PER_EARNED_FRAME: usize = 256;
@@ -43,14 +44,14 @@ impl Connection {
         body: &[u8],
         trailers: &HeaderBlock,
     ) -> bool {
-        let (length, is_turn) = (body.len() as i64, self.is_turn_free());
+        let (length, is_turn) = (body.len() as i64, self.can_send_now());
         let Some(open) = self.streams.get(stream) else {
             return false;
         };
         let window = open.send_window.min(self.send_window);
         if !is_turn
             || length > window.min(PAYLOAD_BYTES_MAX as i64)
-            || !matches!(open.response, Response::Awaited)
+            || !matches!(open.response, ResponseState::NotStarted)
         {
             return false;
         }
@@ -67,7 +68,9 @@ impl Connection {
     /// Whether the response has begun and has not ended, and all its data is in the output.
     pub fn is_writable(&mut self, stream: StreamKey) -> bool {
         let open = self.streams.get(stream);
-        open.is_some_and(|open| matches!(open.response, Response::Begun) && open.unsent.is_empty())
+        open.is_some_and(|open| {
+            matches!(open.response, ResponseState::HeadSent) && open.unsent.is_empty()
+        })
     }
 
     /// A stream that has become writable in [`output`](Self::output). The caller must take them
@@ -79,20 +82,21 @@ impl Connection {
     /// Sends a chunk of the body. It is dropped when its last byte is in the output, so the caller
     /// can count it until then. A stream that is not [writable](Self::is_writable) is reset.
     pub fn send_data(&mut self, stream: StreamKey, chunk: Bytes) {
-        self.send_chunk(stream, chunk, Response::Begun);
+        self.send_chunk(stream, chunk, ResponseState::HeadSent);
     }
 
-    /// The same for the last chunk of a response without trailers, which may be empty.
+    /// Like [`send_data`](Self::send_data), for the last chunk of a response without trailers. The
+    /// chunk may be empty.
     pub fn send_last_data(&mut self, stream: StreamKey, chunk: Bytes) {
-        self.send_chunk(stream, chunk, Response::Ending(None));
+        self.send_chunk(stream, chunk, ResponseState::Draining(None));
     }
 
     /// Ends a response that has begun. The trailers are sent after its data.
     pub fn send_trailers(&mut self, stream: StreamKey, trailers: HeaderBlock) {
         if let Some(open) = self.streams.get(stream)
-            && matches!(open.response, Response::Begun)
+            && matches!(open.response, ResponseState::HeadSent)
         {
-            open.response = Response::Ending(Some(trailers));
+            open.response = ResponseState::Draining(Some(trailers));
             if open.unsent.is_empty() {
                 self.send_next_frame(stream);
             }
@@ -107,9 +111,9 @@ impl Connection {
         }
     }
 
-    /// If the response ends before the request, waits for a short rest of that. By default the
-    /// stream is then reset with `NO_ERROR` (RFC 9113, section 8.1). gRPC clients expect that, but
-    /// some other clients report it as a failure.
+    /// If the response ends before the request, keeps the stream open for a short remainder of the
+    /// request. By default the stream is reset with `NO_ERROR` (RFC 9113, section 8.1). gRPC
+    /// clients expect that, but some other clients report it as a failure.
     pub fn await_request_end(&mut self, stream: StreamKey) {
         if let Some(open) = self.streams.get(stream) {
             open.awaits_request_end = true;
@@ -153,10 +157,11 @@ impl Connection {
     }
 
     /// Whether data can be sent now, without passing another stream.
-    fn is_turn_free(&self) -> bool {
+    fn can_send_now(&self) -> bool {
         self.has_room() && self.send_queue.is_empty()
     }
 
+    /// Adds to the client's budgets of frames, for a response head or a chunk of `bytes`.
     fn earn(&mut self, bytes: usize) {
         self.control_frames.earn(EARNED_FRAMES);
         self.paced_frames
@@ -165,8 +170,8 @@ impl Connection {
 
     fn begin_response(&mut self, key: StreamKey) -> bool {
         match self.streams.get(key) {
-            Some(stream) if matches!(stream.response, Response::Awaited) => {
-                stream.response = Response::Begun;
+            Some(stream) if matches!(stream.response, ResponseState::NotStarted) => {
+                stream.response = ResponseState::HeadSent;
                 self.earn(0);
                 true
             }
@@ -174,12 +179,12 @@ impl Connection {
         }
     }
 
-    fn send_chunk(&mut self, key: StreamKey, chunk: Bytes, next: Response) {
+    fn send_chunk(&mut self, key: StreamKey, chunk: Bytes, next: ResponseState) {
         if !self.is_writable(key) {
             return self.reset(key, ErrorCode::INTERNAL_ERROR);
         }
         self.earn(chunk.len());
-        let is_now = chunk.is_empty() || self.is_turn_free();
+        let is_now = chunk.is_empty() || self.can_send_now();
         if let Some(stream) = self.streams.get(key) {
             (stream.unsent, stream.response) = (chunk, next);
         }
@@ -215,7 +220,7 @@ impl Connection {
         let window = stream.send_window.min(self.send_window).max(0) as usize;
         let length = stream.unsent.len().min(window).min(PAYLOAD_BYTES_MAX);
         let is_all = length == stream.unsent.len();
-        let is_end = is_all && matches!(stream.response, Response::Ending(None));
+        let is_end = is_all && matches!(stream.response, ResponseState::Draining(None));
         if length > 0 || is_end {
             let flags = if is_end { flag::END_STREAM } else { 0 };
             let payload = &stream.unsent[..length];
@@ -228,7 +233,7 @@ impl Connection {
             return self.enqueue(key);
         }
         stream.unsent = Bytes::new();
-        if let Response::Ending(trailers) = &stream.response {
+        if let ResponseState::Draining(trailers) = &stream.response {
             if let Some(trailers) = trailers {
                 self.output.headers(key.id, trailers, flag::END_STREAM);
             }
@@ -243,9 +248,9 @@ impl Connection {
         };
         if !stream.is_receiving {
             self.close(key);
-        } else if stream.awaits_request_end && self.answered_streams < ANSWERED_STREAMS_MAX {
-            stream.response = Response::Sent(DROPPED_BYTES_MAX);
-            self.answered_streams += 1;
+        } else if stream.awaits_request_end && self.responded_streams < RESPONDED_STREAMS_MAX {
+            stream.response = ResponseState::Sent(DROPPED_BYTES_MAX);
+            self.responded_streams += 1;
             // Without a window, the client could neither end its request nor reach the reset.
             self.release(key, usize::MAX);
         } else {

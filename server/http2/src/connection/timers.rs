@@ -1,39 +1,40 @@
 //! Everything that depends on the time: deadlines, keep-alive pings, and pauses of the input.
 
-use super::{Connection, Expected};
+use super::{Connection, ExpectedInput};
 use crate::error::{ConnectionError, ErrorCode};
 use crate::frame::kind;
 use std::time::Duration;
 
-/// How long no input is taken when the paced frames have used up their budget.
-const PAUSE: Duration = Duration::from_millis(20);
+/// How long no input is taken after a client has exceeded [`crate::Limits::paced_frames`].
+const INPUT_PAUSE: Duration = Duration::from_millis(20);
 const KEEP_ALIVE_PING: [u8; 8] = *b"liveness";
 
+/// The times that deadlines depend on, all measured from the start of the connection.
 #[derive(Default)]
 pub(super) struct Timers {
     now: Duration,
-    last_frame: Duration,
+    last_frame_at: Duration,
     /// When the server has sent a keep-alive ping, if no frame has arrived since.
-    pinged: Option<Duration>,
+    ping_sent_at: Option<Duration>,
     /// Since when the server waits for the rest of a frame or header block.
-    incomplete: Option<Duration>,
+    incomplete_since: Option<Duration>,
     paused_until: Option<Duration>,
 }
 
 impl Timers {
-    pub(super) fn frame_received(&mut self, is_complete: bool) {
-        (self.last_frame, self.pinged) = (self.now, None);
+    pub(super) fn on_frame_received(&mut self, is_complete: bool) {
+        (self.last_frame_at, self.ping_sent_at) = (self.now, None);
         if is_complete {
-            self.incomplete = None;
+            self.incomplete_since = None;
         }
     }
 
-    pub(super) fn input_is_incomplete(&mut self) {
-        self.incomplete.get_or_insert(self.now);
+    pub(super) fn mark_input_incomplete(&mut self) {
+        self.incomplete_since.get_or_insert(self.now);
     }
 
     pub(super) fn pause(&mut self) {
-        self.paused_until = Some(self.now.saturating_add(PAUSE));
+        self.paused_until = Some(self.now.saturating_add(INPUT_PAUSE));
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -42,7 +43,7 @@ impl Timers {
 }
 
 /// What happens at a deadline.
-enum Action {
+enum DeadlineAction {
     Fail(&'static str),
     Ping,
 }
@@ -76,11 +77,11 @@ impl Connection {
         }
         let now = self.timers.now;
         match self.next_action().filter(|(time, _)| *time <= now) {
-            Some((_, Action::Fail(reason))) => {
+            Some((_, DeadlineAction::Fail(reason))) => {
                 return Err(self.fail(ConnectionError::new(ErrorCode::NO_ERROR, reason)));
             }
-            Some((_, Action::Ping)) => {
-                let is_first = self.timers.pinged.replace(now).is_none();
+            Some((_, DeadlineAction::Ping)) => {
+                let is_first = self.timers.ping_sent_at.replace(now).is_none();
                 // Pings must not pile up for a client that reads nothing.
                 if is_first || self.wants_input() {
                     self.output.frame(kind::PING, 0, 0, &KEEP_ALIVE_PING);
@@ -91,31 +92,36 @@ impl Connection {
         Ok(())
     }
 
-    fn next_action(&self) -> Option<(Duration, Action)> {
+    /// The earliest deadline, and what happens at it.
+    fn next_action(&self) -> Option<(Duration, DeadlineAction)> {
         let (timers, limits) = (&self.timers, &self.limits);
-        if self.expected != Expected::Frames {
+        if self.expected != ExpectedInput::Frames {
             let reason = "the preface and the settings did not arrive in time";
-            return Some((limits.preface_timeout, Action::Fail(reason)));
+            return Some((limits.preface_timeout, DeadlineAction::Fail(reason)));
         }
-        let incomplete = timers.incomplete.filter(|_| self.wants_input());
-        let incomplete = incomplete.map(|since| {
-            let action = Action::Fail("a frame or header block was not completed in time");
+        let incomplete_since = timers.incomplete_since.filter(|_| self.wants_input());
+        let frame_deadline = incomplete_since.map(|since| {
+            let action = DeadlineAction::Fail("a frame or header block was not completed in time");
             (since.saturating_add(limits.frame_timeout), action)
         });
         let keep_alive =
-            limits
-                .keep_alive
-                .map(|keep_alive| match (timers.pinged, keep_alive.timeout) {
-                    (Some(pinged), Some(timeout)) => {
-                        let action = Action::Fail("a keep-alive ping was not answered in time");
-                        (pinged.saturating_add(timeout), action)
+            limits.keep_alive.map(
+                |keep_alive| match (timers.ping_sent_at, keep_alive.timeout) {
+                    (Some(ping_sent_at), Some(timeout)) => {
+                        let action =
+                            DeadlineAction::Fail("a keep-alive ping was not answered in time");
+                        (ping_sent_at.saturating_add(timeout), action)
                     }
-                    (pinged, _) => {
-                        let since = pinged.unwrap_or(timers.last_frame);
-                        (since.saturating_add(keep_alive.interval), Action::Ping)
+                    (ping_sent_at, _) => {
+                        let since = ping_sent_at.unwrap_or(timers.last_frame_at);
+                        (
+                            since.saturating_add(keep_alive.interval),
+                            DeadlineAction::Ping,
+                        )
                     }
-                });
-        let both = incomplete.into_iter().chain(keep_alive);
-        both.min_by_key(|(time, _)| *time)
+                },
+            );
+        let deadlines = frame_deadline.into_iter().chain(keep_alive);
+        deadlines.min_by_key(|(time, _)| *time)
     }
 }

@@ -4,7 +4,7 @@ use super::TABLE_BYTES;
 use super::huffman::decode_huffman;
 use super::tables::Tables;
 use crate::error::ConnectionError;
-use crate::request_head::{Field, Name, RequestHead};
+use crate::request_head::{Field, FieldName, RequestHead};
 
 const TRUNCATED: ConnectionError = ConnectionError::compression("a header block is truncated");
 const UNKNOWN_INDEX: ConnectionError =
@@ -16,7 +16,8 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    /// Decodes a whole block. It stops beyond `size_max`, because each byte can stand for 4 KiB.
+    /// Decodes a whole block. Fails once the decoded size exceeds `size_max`, because each byte can
+    /// expand to 4 KiB.
     pub(crate) fn decode(
         &mut self,
         mut block: &[u8],
@@ -26,20 +27,23 @@ impl Decoder {
         head.clear();
         while let Some(first) = block.first() {
             let field = match first {
+                // An indexed field (section 6.1).
                 0x80.. => {
-                    let index = integer(&mut block, 7)?;
+                    let index = decode_integer(&mut block, 7)?;
                     let (field, bytes) = self.tables.get(index).ok_or(UNKNOWN_INDEX)?;
                     head.bytes.extend_from_slice(bytes);
                     field
                 }
+                // A literal that is added to the dynamic table (section 6.2.1).
                 0x40.. => {
                     let start = head.bytes.len();
-                    let field = self.literal(&mut block, 6, &mut head.bytes)?;
+                    let field = self.decode_literal(&mut block, 6, &mut head.bytes)?;
                     self.tables.insert(field, &head.bytes[start..]);
                     field
                 }
+                // A new size of the dynamic table (section 6.3).
                 0x20.. => {
-                    let size = integer(&mut block, 5)?;
+                    let size = decode_integer(&mut block, 5)?;
                     if size > TABLE_BYTES || head.size() > 0 {
                         let reason = "a table size update is too large, or follows a field";
                         return Err(ConnectionError::compression(reason));
@@ -47,7 +51,8 @@ impl Decoder {
                     self.tables.resize(size);
                     continue;
                 }
-                _ => self.literal(&mut block, 4, &mut head.bytes)?,
+                // A literal that is not added to the table (sections 6.2.2 and 6.2.3).
+                _ => self.decode_literal(&mut block, 4, &mut head.bytes)?,
             };
             head.add(field);
             if head.size() > size_max {
@@ -58,17 +63,17 @@ impl Decoder {
     }
 
     /// Appends name and value of a field whose value is in the block.
-    fn literal(
+    fn decode_literal(
         &self,
         block: &mut &[u8],
         prefix_bits: u32,
         out: &mut Vec<u8>,
     ) -> Result<Field, ConnectionError> {
         let start = out.len();
-        let name = match integer(block, prefix_bits)? {
+        let name = match decode_integer(block, prefix_bits)? {
             0 => {
-                string(block, out)?;
-                Name::of(&out[start..])
+                decode_string(block, out)?;
+                FieldName::of(&out[start..])
             }
             index => {
                 let (field, bytes) = self.tables.get(index).ok_or(UNKNOWN_INDEX)?;
@@ -77,7 +82,7 @@ impl Decoder {
             }
         };
         let value = out.len();
-        string(block, out)?;
+        decode_string(block, out)?;
         Ok(Field {
             name,
             is_permitted: name.permits(&out[value..]),
@@ -88,7 +93,7 @@ impl Decoder {
 }
 
 /// Takes an integer that begins in the lowest `prefix_bits` of the first byte.
-fn integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, ConnectionError> {
+fn decode_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, ConnectionError> {
     let mask = (1 << prefix_bits) - 1;
     let mut number = usize::from(*block.split_off_first().ok_or(TRUNCATED)?) & mask;
     if number < mask {
@@ -107,9 +112,9 @@ fn integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, ConnectionError
     ))
 }
 
-fn string(block: &mut &[u8], out: &mut Vec<u8>) -> Result<(), ConnectionError> {
+fn decode_string(block: &mut &[u8], out: &mut Vec<u8>) -> Result<(), ConnectionError> {
     let is_huffman = block.first().is_some_and(|first| *first >= 0x80);
-    let length = integer(block, 7)?;
+    let length = decode_integer(block, 7)?;
     let bytes = block.split_off(..length).ok_or(TRUNCATED)?;
     if !is_huffman {
         out.extend_from_slice(bytes);
@@ -159,6 +164,7 @@ mod tests {
             let value = format!("{number:07}");
             decode(&mut decoder, &[b"\x40\x01n\x07", value.as_bytes()].concat()).unwrap();
             if number >= 101 {
+                // The newest field has index 62. After 0xff, the next byte is the index less 127.
                 let oldest = decode(&mut decoder, &[0xff, 62 + 101 - 127]).unwrap();
                 let expected = format!("{:07}", number - 101);
                 assert_eq!(oldest.fields().next().unwrap().1, expected.as_bytes());
@@ -166,6 +172,7 @@ mod tests {
         }
         let evicted = decode(&mut decoder, &[0xff, 62 + 102 - 127]);
         assert_eq!(evicted.unwrap_err(), UNKNOWN_INDEX);
+        // A table size of zero (0x20) evicts even the newest field (0xbe).
         assert_eq!(
             decode(&mut decoder, b"\x20\xbe").unwrap_err(),
             UNKNOWN_INDEX

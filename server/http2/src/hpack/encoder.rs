@@ -63,13 +63,13 @@ impl HeaderBlock {
         fields: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
     ) -> HeaderBlock {
         for field in fields {
-            literal(0, field, &mut block);
+            encode_literal(0, field, &mut block);
         }
         HeaderBlock(Content::Literals(block))
     }
 }
 
-/// Knows what the client's decoder has in its table.
+/// Encodes header blocks, and tracks what the client's decoder has in its dynamic table.
 #[derive(Default)]
 pub(crate) struct Encoder {
     /// The index of each of [`COMMON_FIELDS`], once it was sent.
@@ -77,58 +77,61 @@ pub(crate) struct Encoder {
     table: TableUse,
 }
 
+/// Whether the encoder uses the dynamic table.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum TableUse {
     #[default]
     Used,
-    /// The next block must tell the decoder.
-    Ending,
+    /// The next block must set the size of the decoder's table to zero.
+    Disabling,
     Unused,
 }
 
 impl Encoder {
-    /// Follows `SETTINGS_HEADER_TABLE_SIZE`. Few clients lower it, so the table is then given up.
+    /// Applies `SETTINGS_HEADER_TABLE_SIZE`. Few clients lower it, so for those the encoder simply
+    /// stops using the table.
     pub(crate) fn limit_table(&mut self, bytes: u32) {
         if (bytes as usize) < TABLE_BYTES && self.table == TableUse::Used {
-            (self.indexes, self.table) = ([None; 2], TableUse::Ending);
+            (self.indexes, self.table) = ([None; 2], TableUse::Disabling);
         }
     }
 
     pub(crate) fn encode(&mut self, block: &HeaderBlock, out: &mut Vec<u8>) {
-        if self.table == TableUse::Ending {
+        if self.table == TableUse::Disabling {
             self.table = TableUse::Unused;
             out.push(NO_TABLE);
         }
         match &block.0 {
             Content::GrpcResponse => {
                 out.push(STATUS_OK);
-                self.common_field(0, out);
+                self.encode_common_field(0, out);
             }
-            Content::GrpcOk => self.common_field(1, out),
+            Content::GrpcOk => self.encode_common_field(1, out),
             Content::Literals(bytes) => out.extend_from_slice(bytes),
         }
     }
 
-    fn common_field(&mut self, which: usize, out: &mut Vec<u8>) {
+    fn encode_common_field(&mut self, which: usize, out: &mut Vec<u8>) {
         if let Some(index) = self.indexes[which] {
             out.push(0x80 | index);
         } else if self.table == TableUse::Used {
-            literal(INDEXED_LITERAL, COMMON_FIELDS[which], out);
+            encode_literal(INDEXED_LITERAL, COMMON_FIELDS[which], out);
+            // A new entry in the table moves all older ones up by one index.
             self.indexes = self.indexes.map(|index| index.map(|index| index + 1));
             self.indexes[which] = Some(FIRST_DYNAMIC_INDEX as u8);
         } else {
-            literal(0, COMMON_FIELDS[which], out);
+            encode_literal(0, COMMON_FIELDS[which], out);
         }
     }
 }
 
-fn literal(kind: u8, (name, value): (&[u8], &[u8]), out: &mut Vec<u8>) {
+fn encode_literal(kind: u8, (name, value): (&[u8], &[u8]), out: &mut Vec<u8>) {
     out.push(kind);
-    string(name, out);
-    string(value, out);
+    encode_string(name, out);
+    encode_string(value, out);
 }
 
-fn string(text: &[u8], out: &mut Vec<u8>) {
+fn encode_string(text: &[u8], out: &mut Vec<u8>) {
     const PREFIX_MAX: usize = 0x7f;
     out.push(text.len().min(PREFIX_MAX) as u8);
     if let Some(mut rest) = text.len().checked_sub(PREFIX_MAX) {

@@ -27,7 +27,7 @@ const LENGTH_MAX: usize = 30;
 /// Letters, digits and most punctuation have codes of at most this many bits.
 const SHORT_BITS: usize = 8;
 
-struct Code {
+struct DecodingTables {
     /// Byte and code length for each value of the next [`SHORT_BITS`]; length 0 for a longer code.
     short: [(u8, u8); 1 << SHORT_BITS],
     /// For each length: the first code, and the position of its byte in `bytes`.
@@ -36,8 +36,8 @@ struct Code {
     bytes: [u8; 256],
 }
 
-static CODE: Code = {
-    let mut all = Code {
+static DECODING_TABLES: DecodingTables = {
+    let mut all = DecodingTables {
         short: [(0, 0); 1 << SHORT_BITS],
         first: [(0, 256); LENGTH_MAX + 2],
         bytes: [0; 256],
@@ -49,6 +49,7 @@ static CODE: Code = {
         while byte < 256 {
             if LENGTHS[byte] as usize == length {
                 all.bytes[position] = byte as u8;
+                // A short code fills all entries of `short` that begin with it.
                 let mut suffix = 0;
                 while length <= SHORT_BITS && suffix < 1 << (SHORT_BITS - length) {
                     let bits = (code as usize) << (SHORT_BITS - length) | suffix;
@@ -66,11 +67,12 @@ static CODE: Code = {
 
 /// The byte whose code begins `bits`, and the length of that code. `None` for the code EOS.
 fn first_byte(bits: u64) -> Option<(u8, usize)> {
-    match CODE.short[(bits >> (64 - SHORT_BITS)) as usize] {
+    match DECODING_TABLES.short[(bits >> (64 - SHORT_BITS)) as usize] {
         (_, 0) => (SHORT_BITS + 1..=LENGTH_MAX).find_map(|length| {
-            let (first, position) = CODE.first[length];
+            let (first, position) = DECODING_TABLES.first[length];
             let position = position + ((bits >> (64 - length)) as u32).checked_sub(first)? as usize;
-            (position < CODE.first[length + 1].1).then(|| (CODE.bytes[position], length))
+            (position < DECODING_TABLES.first[length + 1].1)
+                .then(|| (DECODING_TABLES.bytes[position], length))
         }),
         (byte, length) => Some((byte, usize::from(length))),
     }

@@ -1,7 +1,7 @@
 //! The static table, and the dynamic table of the decoder (RFC 7541, sections 2.3 and 4).
 
 use super::{FIRST_DYNAMIC_INDEX, TABLE_BYTES};
-use crate::request_head::{Field, Name};
+use crate::request_head::{Field, FieldName};
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 
@@ -72,7 +72,7 @@ const STATIC_FIELDS: [(&str, &str); FIRST_DYNAMIC_INDEX - 1] = [
 
 static STATIC_TABLE: LazyLock<[(Field, Vec<u8>); FIRST_DYNAMIC_INDEX - 1]> = LazyLock::new(|| {
     STATIC_FIELDS.map(|(name, value)| {
-        let kind = Name::of(name.as_bytes());
+        let kind = FieldName::of(name.as_bytes());
         let field = Field {
             name: kind,
             is_permitted: kind.permits(value.as_bytes()),
@@ -126,6 +126,7 @@ impl Tables {
         if field.size() > self.size_max {
             return;
         }
+        // Drop the bytes of evicted fields only when the buffer would outgrow the table.
         if self.bytes.len() + bytes.len() > TABLE_BYTES {
             let oldest = self.fields.back();
             let evicted = oldest.map_or(self.bytes.len(), |(_, position)| *position);

@@ -6,7 +6,7 @@ use holdfast_http2::{ErrorCode, HeaderBlock, Limits, Rate};
 use std::sync::Arc;
 use std::time::Duration;
 
-const TWENTY: Rate = Rate {
+const BURST_OF_TWENTY: Rate = Rate {
     burst: 20,
     per_second: 10,
 };
@@ -36,7 +36,7 @@ fn streams_beyond_the_limit_are_refused_until_one_closes() {
     assert_eq!(client.send(&[post(3, 0), data(3, 0, 1)]), []);
     assert_eq!(client.read(), [reset(3, ErrorCode::REFUSED_STREAM)]);
     let seen = client.send(&[reset(1, ErrorCode::CANCEL)]);
-    assert_eq!(seen, [Seen::Reset(ErrorCode::CANCEL)]);
+    assert_eq!(seen, [ObservedEvent::Reset(ErrorCode::CANCEL)]);
     assert_eq!(client.open(5, 0).index(), first.index());
     client.server.reset(first, ErrorCode::CANCEL);
     assert_eq!(client.server.open_streams(), 1, "the old key does nothing");
@@ -67,7 +67,7 @@ fn data_beyond_a_window_is_an_error_of_the_stream_or_the_connection() {
     client.open(1, 0);
     client.upload(1, 65_535);
     let seen = client.send(&[data(1, 0, 1)]);
-    assert_eq!(seen, [Seen::Reset(ErrorCode::FLOW_CONTROL_ERROR)]);
+    assert_eq!(seen, [ObservedEvent::Reset(ErrorCode::FLOW_CONTROL_ERROR)]);
 
     let mut client = with(|limits| limits.connection_window = 65_535);
     client.open(1, 0);
@@ -103,6 +103,7 @@ fn no_input_is_taken_while_the_client_does_not_read() {
     let mut client = with(|limits| limits.output_bytes = 170);
     client.send(&vec![frame(PING, 0, 0, &[0; 8]); 50]);
     assert!(!client.server.wants_input());
+    // Input stops at 4 × 170 bytes of output, which is 40 acknowledgements of 17 bytes.
     assert_eq!(client.read().len(), 40);
     client.send(&[]);
     assert_eq!(client.read().len(), 10);
@@ -111,10 +112,11 @@ fn no_input_is_taken_while_the_client_does_not_read() {
 #[test]
 fn resets_and_window_updates_beyond_their_budget_pause_the_input() {
     for flood in [reset(1, ErrorCode::CANCEL), window_update(0, 1)] {
-        let mut client = with(|limits| limits.paced_frames = TWENTY);
+        let mut client = with(|limits| limits.paced_frames = BURST_OF_TWENTY);
         client.open(1, 0);
         client.send(&vec![flood; 25]);
         assert!(!client.server.wants_input());
+        // The 21st frame exceeds the budget, so four frames of 13 bytes are left.
         assert_eq!(client.unread.len(), 4 * 13);
         assert!(client.server.deadline().unwrap() < Duration::from_secs(1));
         client.at(1).unwrap();
@@ -133,7 +135,7 @@ fn control_frames_beyond_their_budget_end_the_connection() {
         data(1, 0, 0),
         go_away(0),
     ] {
-        let mut client = with(|limits| limits.control_frames = TWENTY);
+        let mut client = with(|limits| limits.control_frames = BURST_OF_TWENTY);
         client.open(1, 0);
         // The first settings have counted too.
         client.send(&vec![flood.clone(); 19]);
@@ -145,18 +147,20 @@ fn control_frames_beyond_their_budget_end_the_connection() {
 
 #[test]
 fn a_stream_error_counts_as_ten_control_frames() {
-    let mut client = with(|limits| limits.control_frames = TWENTY);
+    let mut client = with(|limits| limits.control_frames = BURST_OF_TWENTY);
     client.open(1, 0);
     client.open(3, 0);
     let seen = client.send(&[window_update(1, 0)]);
-    assert_eq!(seen, [Seen::Reset(ErrorCode::PROTOCOL_ERROR)]);
+    assert_eq!(seen, [ObservedEvent::Reset(ErrorCode::PROTOCOL_ERROR)]);
     let code = client.fail(&[window_update(3, 0)]);
     assert_eq!(code, ErrorCode::ENHANCE_YOUR_CALM);
 }
 
 #[test]
 fn a_client_may_send_a_ping_and_window_updates_for_every_response() {
-    let mut client = with(|limits| (limits.control_frames, limits.paced_frames) = (TWENTY, TWENTY));
+    let mut client = with(|limits| {
+        (limits.control_frames, limits.paced_frames) = (BURST_OF_TWENTY, BURST_OF_TWENTY)
+    });
     for stream in (1..200).step_by(2) {
         let key = client.open(stream, END_STREAM);
         let (head, trailers) = (HeaderBlock::GRPC_RESPONSE, HeaderBlock::GRPC_OK);

@@ -79,8 +79,9 @@ pub(crate) fn go_away(last_stream: u32) -> Frame {
 
 /// An [`Event`] without its bytes.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Seen {
+pub(crate) enum ObservedEvent {
     Request(StreamKey),
+    /// The number of bytes, and whether they end the request.
     Data(usize, bool),
     Reset(ErrorCode),
 }
@@ -105,21 +106,24 @@ impl Client {
         client
     }
 
-    pub(crate) fn try_send(&mut self, frames: &[Frame]) -> Result<Vec<Seen>, ConnectionError> {
+    pub(crate) fn try_send(
+        &mut self,
+        frames: &[Frame],
+    ) -> Result<Vec<ObservedEvent>, ConnectionError> {
         self.unread.extend(frames.iter().flat_map(Frame::bytes));
         let (mut input, mut seen) = (&self.unread[..], Vec::new());
         while let Some(event) = self.server.receive(&mut input, &mut self.head)? {
             seen.push(match event {
-                Event::Request { stream, .. } => Seen::Request(stream),
-                Event::Data { bytes, is_last, .. } => Seen::Data(bytes.len(), is_last),
-                Event::Reset { code, .. } => Seen::Reset(code),
+                Event::Request { stream, .. } => ObservedEvent::Request(stream),
+                Event::Data { bytes, is_last, .. } => ObservedEvent::Data(bytes.len(), is_last),
+                Event::Reset { code, .. } => ObservedEvent::Reset(code),
             });
         }
         self.unread = input.to_vec();
         Ok(seen)
     }
 
-    pub(crate) fn send(&mut self, frames: &[Frame]) -> Vec<Seen> {
+    pub(crate) fn send(&mut self, frames: &[Frame]) -> Vec<ObservedEvent> {
         self.try_send(frames).unwrap()
     }
 
@@ -134,7 +138,7 @@ impl Client {
 
     pub(crate) fn open(&mut self, stream: u32, flags: u8) -> StreamKey {
         match self.send(&[post(stream, flags)])[..] {
-            [Seen::Request(key)] => key,
+            [ObservedEvent::Request(key)] => key,
             ref other => panic!("stream {stream} is not accepted: {other:?}"),
         }
     }
@@ -172,6 +176,7 @@ impl Client {
         frames.map(|it| (it.stream, it.payload.len())).collect()
     }
 
+    /// Sets the connection's clock, and handles the deadlines that are due.
     pub(crate) fn at(&mut self, seconds: u64) -> Result<(), ConnectionError> {
         self.server.set_time(Duration::from_secs(seconds));
         self.server.check_deadline()

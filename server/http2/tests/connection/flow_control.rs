@@ -22,7 +22,10 @@ fn a_stream_goes_on_while_a_stalled_one_holds_most_of_the_window() {
     client.upload(1, 65_000);
     let key = client.open(3, 0);
     for _ in 0..200 {
-        assert_eq!(client.send(&[data(3, 0, 535)]), [Seen::Data(535, false)]);
+        assert_eq!(
+            client.send(&[data(3, 0, 535)]),
+            [ObservedEvent::Data(535, false)]
+        );
         client.server.release(key, 535);
         assert!(client.read().contains(&window_update(0, 535)));
     }
@@ -44,10 +47,11 @@ fn the_bytes_of_a_closed_stream_return_to_the_connection() {
 fn padding_needs_no_release() {
     let mut client = Client::new(small_windows());
     let key = client.open(1, 0);
+    // Flag 8 is `PADDED`: one byte for the length, one of data, and 255 of padding.
     let padded = frame(DATA, 8, 1, &[255; 257]);
     for _ in 0..1_000 {
         let seen = client.send(std::slice::from_ref(&padded));
-        assert_eq!(seen, [Seen::Data(1, false)]);
+        assert_eq!(seen, [ObservedEvent::Data(1, false)]);
         client.server.release(key, 1);
     }
 }
@@ -73,6 +77,7 @@ fn a_negative_window_must_become_positive_before_data_is_sent() {
     let mut client = Client::new(Limits::default());
     let key = client.download(1);
     client.server.send_data(key, vec![0; 100].into());
+    // After 100 bytes were sent, an initial window of 40 leaves the stream at -60.
     client.send(&[setting(INITIAL_WINDOW_SIZE, 40)]);
     client.read();
     client.server.send_data(key, vec![0; 30].into());

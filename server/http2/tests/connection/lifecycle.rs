@@ -83,6 +83,7 @@ fn without_a_timeout_pings_are_repeated_but_do_not_pile_up() {
     for round in 1..=100 {
         client.at(10 * round).unwrap();
     }
+    // Pings of 17 bytes stop when the output has 4 × `output_bytes`.
     assert_eq!(client.read().len(), 400_usize.div_ceil(17));
 }
 
@@ -93,6 +94,7 @@ fn a_shutdown_serves_the_requests_that_were_on_their_way() {
     let [announcement, ping] = client.read().try_into().unwrap();
     assert_eq!(announcement, go_away(0x7fff_ffff));
     let key = client.open(1, END_STREAM);
+    // Only the acknowledgement of the shutdown's own ping ends the time for new requests.
     client.send(&[frame(PING, ACK, 0, b"an other")]);
     assert_eq!(client.read(), []);
     client.send(&[frame(PING, ACK, 0, &ping.payload)]);
@@ -107,7 +109,7 @@ fn a_shutdown_serves_the_requests_that_were_on_their_way() {
 }
 
 #[test]
-fn a_shutdown_does_not_wait_for_the_rest_of_an_answered_request() {
+fn a_shutdown_does_not_wait_for_a_request_whose_response_was_sent() {
     let mut client = Client::new(Limits::default());
     respond_early(&mut client, 1);
     client.server.shut_down();
@@ -131,7 +133,7 @@ fn an_early_response_resets_its_stream_and_late_frames_are_ignored() {
 }
 
 #[test]
-fn only_a_short_rest_of_a_request_is_awaited() {
+fn after_an_early_response_a_long_request_body_is_reset() {
     let mut client = Client::new(Limits::default());
     respond_early(&mut client, 1);
     respond_early(&mut client, 3);
@@ -143,7 +145,7 @@ fn only_a_short_rest_of_a_request_is_awaited() {
 }
 
 #[test]
-fn only_sixteen_requests_are_awaited() {
+fn at_most_sixteen_streams_stay_open_after_an_early_response() {
     let mut client = Client::new(Limits::default());
     for stream in (1..=33).step_by(2) {
         respond_early(&mut client, stream);

@@ -35,27 +35,27 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 /// Maximum entries of each table: about 4 MiB.
-pub(super) const MOST_ENTRIES: usize = 65_536;
+pub(super) const ENTRIES_MAX: usize = 65_536;
 /// Maximum wait between two attempts.
-pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(60);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Enough for typing errors of one person.
-pub(super) const PAIR: Rule = Rule { free: 5 };
+pub(super) const PAIR_RULE: BackoffRule = BackoffRule { free_failures: 5 };
 /// Enough for a few people, or programs with an old password, behind one address.
-pub(super) const SOURCE: Rule = Rule { free: 20 };
-/// Time after which one failure expires. At least [`LONGEST_WAIT`]: otherwise waiting for expiry
+pub(super) const SOURCE_RULE: BackoffRule = BackoffRule { free_failures: 20 };
+/// Time after which one failure expires. At least [`WAIT_MAX`]: otherwise waiting for expiry
 /// would permit more guesses than the back-off.
-pub(super) const FORGIVEN_IN: Duration = Duration::from_secs(60);
+pub(super) const FAILURE_EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Budget of failures per user over all unknown sources.
-pub(super) const BUDGET: u32 = 100;
+pub(super) const USER_FAILURE_BUDGET: u32 = 100;
 /// Time after which one failure returns to the budget: a hundred in ten minutes.
-pub(super) const BUDGET_BACK_IN: Duration = Duration::from_secs(6);
+pub(super) const BUDGET_REFILL_INTERVAL: Duration = Duration::from_secs(6);
 
 /// How long a source stays known after a login: long enough for a client with a nightly job.
-pub(super) const KNOWN_FOR: Duration = Duration::from_secs(36 * 3_600);
+pub(super) const KNOWN_SOURCE_TTL: Duration = Duration::from_secs(36 * 3_600);
 /// Maximum known sources per user. The one with the oldest login is replaced.
-pub(super) const MOST_KNOWN: usize = 64;
+pub(super) const KNOWN_SOURCES_MAX: usize = 64;
 
 /// The source of an attempt: the address range of one party. An IPv6 host has a whole /64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -92,8 +92,8 @@ pub enum BlockedBy {
 
 /// Whether an attempt may be hashed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Go,
+pub(super) enum BackoffDecision {
+    Allowed,
     /// Wait for concurrent attempts: if they fail, this one is blocked.
     Later,
     Blocked(BlockedBy),
@@ -111,106 +111,112 @@ pub(super) struct Attempt {
 
 /// How the number of failures determines the wait.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rule {
+pub(super) struct BackoffRule {
     /// Failures without a wait.
-    pub(super) free: u32,
+    pub(super) free_failures: u32,
 }
 
-impl Rule {
+impl BackoffRule {
     /// Maximum failures counted. More would only delay their expiry.
-    const fn most(self) -> u32 {
+    const fn max_failures(self) -> u32 {
         // 2^6 s is the first wait above the maximum.
-        self.free + 6
+        self.free_failures + 6
     }
 
+    /// The wait after this many failures. With 5 free failures, it is 1 s after the fifth, 2 s
+    /// after the sixth, and so on up to [`WAIT_MAX`].
     fn wait(self, failures: u32) -> Duration {
-        match failures.checked_sub(self.free) {
+        match failures.checked_sub(self.free_failures) {
             None => Duration::ZERO,
-            Some(doublings) => Duration::from_secs(1 << doublings.min(6)).min(LONGEST_WAIT),
+            Some(doublings) => Duration::from_secs(1 << doublings.min(6)).min(WAIT_MAX),
         }
     }
 }
 
-/// Failures that expire one after another.
+/// Counts failures that expire one after another (a leaky bucket). It stores only the time at which
+/// the last one expires: with an interval of 60 s and 150 s left, the count is 3.
 #[derive(Debug)]
-struct Debt {
+struct FailureCounter {
     until: Instant,
 }
 
-impl Debt {
+impl FailureCounter {
     /// Number of failures that have not expired.
-    fn count(&self, now: Instant, each: Duration) -> u32 {
-        let left = self.until.saturating_duration_since(now);
-        u32::try_from(left.as_nanos().div_ceil(each.as_nanos())).unwrap_or(u32::MAX)
+    fn count(&self, now: Instant, expiry_interval: Duration) -> u32 {
+        let remaining = self.until.saturating_duration_since(now);
+        u32::try_from(remaining.as_nanos().div_ceil(expiry_interval.as_nanos())).unwrap_or(u32::MAX)
     }
 
-    fn add(&mut self, now: Instant, each: Duration, most: u32) {
-        self.until = (self.until.max(now) + each).min(now + each * most);
+    fn add(&mut self, now: Instant, expiry_interval: Duration, max_count: u32) {
+        self.until = (self.until.max(now) + expiry_interval).min(now + expiry_interval * max_count);
     }
 }
 
 /// The state of a pair or a source.
 #[derive(Debug)]
-struct Level {
-    debt: Debt,
+struct BackoffState {
+    failure_counter: FailureCounter,
     blocked_until: Instant,
     /// Attempts being hashed. They count as failures until they end, so that concurrent guesses
     /// gain nothing.
     pending: u32,
 }
 
-impl Level {
-    fn verdict(&self, now: Instant, rule: Rule, by: BlockedBy) -> Verdict {
+impl BackoffState {
+    fn decision(&self, now: Instant, rule: BackoffRule, by: BlockedBy) -> BackoffDecision {
         if now < self.blocked_until {
-            return Verdict::Blocked(by);
+            return BackoffDecision::Blocked(by);
         }
-        let failures = self.debt.count(now, FORGIVEN_IN);
-        if self.pending == 0 || failures.saturating_add(self.pending) < rule.free {
-            Verdict::Go
+        let failures = self.failure_counter.count(now, FAILURE_EXPIRY_INTERVAL);
+        // Attempts may run concurrently only while all of them would be free failures.
+        if self.pending == 0 || failures.saturating_add(self.pending) < rule.free_failures {
+            BackoffDecision::Allowed
         } else {
-            Verdict::Later
+            BackoffDecision::Later
         }
     }
 
-    fn failed(&mut self, now: Instant, rule: Rule) {
+    fn record_failure(&mut self, now: Instant, rule: BackoffRule) {
         self.pending = self.pending.saturating_sub(1);
-        self.debt.add(now, FORGIVEN_IN, rule.most());
-        let wait = rule.wait(self.debt.count(now, FORGIVEN_IN));
+        self.failure_counter
+            .add(now, FAILURE_EXPIRY_INTERVAL, rule.max_failures());
+        let wait = rule.wait(self.failure_counter.count(now, FAILURE_EXPIRY_INTERVAL));
         self.blocked_until = self.blocked_until.max(now + wait);
     }
 }
 
 /// The state of a user name, over all sources.
 #[derive(Debug)]
-struct User {
-    debt: Debt,
+struct UserState {
+    failure_counter: FailureCounter,
+    /// Attempts being hashed.
     pending: u32,
     /// Known sources, each with the time of its last login.
     known: Vec<(u64, Instant)>,
 }
 
-impl User {
-    fn verdict(&self, now: Instant) -> Verdict {
-        let failures = self.debt.count(now, BUDGET_BACK_IN);
-        if failures >= BUDGET {
-            Verdict::Blocked(BlockedBy::User)
-        } else if failures.saturating_add(self.pending) < BUDGET {
-            Verdict::Go
+impl UserState {
+    fn decision(&self, now: Instant) -> BackoffDecision {
+        let failures = self.failure_counter.count(now, BUDGET_REFILL_INTERVAL);
+        if failures >= USER_FAILURE_BUDGET {
+            BackoffDecision::Blocked(BlockedBy::User)
+        } else if failures.saturating_add(self.pending) < USER_FAILURE_BUDGET {
+            BackoffDecision::Allowed
         } else {
-            Verdict::Later
+            BackoffDecision::Later
         }
     }
 
-    fn knows(&self, source: u64, now: Instant) -> bool {
+    fn is_known_source(&self, source: u64, now: Instant) -> bool {
         self.known
             .iter()
             .any(|(known, at)| *known == source && is_recent(*at, now))
     }
 
-    fn learn(&mut self, source: u64, now: Instant) {
+    fn add_known_source(&mut self, source: u64, now: Instant) {
         self.known
             .retain(|(known, at)| *known != source && is_recent(*at, now));
-        if self.known.len() >= MOST_KNOWN {
+        if self.known.len() >= KNOWN_SOURCES_MAX {
             // The sources are ordered by their last login.
             self.known.remove(0);
         }
@@ -219,29 +225,30 @@ impl User {
 }
 
 fn is_recent(at: Instant, now: Instant) -> bool {
-    now.saturating_duration_since(at) < KNOWN_FOR
+    now.saturating_duration_since(at) < KNOWN_SOURCE_TTL
 }
 
 /// An entry of a table.
-trait Entry {
+trait TableEntry {
     fn new(now: Instant) -> Self;
     /// When the entry expires.
-    fn kept_until(&self) -> Instant;
+    fn expires_at(&self) -> Instant;
+    /// The number of attempts being hashed. The entry is not evicted while there are any.
     fn pending(&mut self) -> &mut u32;
 }
 
-impl Entry for Level {
-    fn new(now: Instant) -> Level {
-        Level {
-            debt: Debt { until: now },
+impl TableEntry for BackoffState {
+    fn new(now: Instant) -> BackoffState {
+        BackoffState {
+            failure_counter: FailureCounter { until: now },
             blocked_until: now,
             pending: 0,
         }
     }
 
-    fn kept_until(&self) -> Instant {
+    fn expires_at(&self) -> Instant {
         // A wait is never longer than the expiry of the failures that caused it.
-        self.debt.until
+        self.failure_counter.until
     }
 
     fn pending(&mut self) -> &mut u32 {
@@ -249,19 +256,19 @@ impl Entry for Level {
     }
 }
 
-impl Entry for User {
-    fn new(now: Instant) -> User {
-        User {
-            debt: Debt { until: now },
+impl TableEntry for UserState {
+    fn new(now: Instant) -> UserState {
+        UserState {
+            failure_counter: FailureCounter { until: now },
             pending: 0,
             known: Vec::new(),
         }
     }
 
-    fn kept_until(&self) -> Instant {
+    fn expires_at(&self) -> Instant {
         match self.known.last() {
-            Some((_, at)) => self.debt.until.max(*at + KNOWN_FOR),
-            None => self.debt.until,
+            Some((_, at)) => self.failure_counter.until.max(*at + KNOWN_SOURCE_TTL),
+            None => self.failure_counter.until,
         }
     }
 
@@ -272,16 +279,16 @@ impl Entry for User {
 
 /// A table with a limited number of entries.
 #[derive(Debug)]
-struct Table<E> {
+struct BoundedTable<E> {
     entries: HashMap<u64, (TenantId, E)>,
-    most: usize,
+    max_entries: usize,
 }
 
-impl<E: Entry> Table<E> {
-    fn new(most: usize) -> Table<E> {
-        Table {
+impl<E: TableEntry> BoundedTable<E> {
+    fn new(max_entries: usize) -> BoundedTable<E> {
+        BoundedTable {
             entries: HashMap::new(),
-            most,
+            max_entries,
         }
     }
 
@@ -290,7 +297,7 @@ impl<E: Entry> Table<E> {
     }
 
     fn entry(&mut self, tenant: TenantId, key: u64, now: Instant) -> &mut E {
-        if self.entries.len() >= self.most && !self.entries.contains_key(&key) {
+        if self.entries.len() >= self.max_entries && !self.entries.contains_key(&key) {
             self.make_room(now);
         }
         let entry = self.entries.entry(key);
@@ -301,19 +308,20 @@ impl<E: Entry> Table<E> {
     /// eviction scans all entries, so it removes many at once.
     fn make_room(&mut self, now: Instant) {
         self.entries
-            .retain(|_, (_, entry)| *entry.pending() > 0 || entry.kept_until() > now);
-        let wanted = self.entries.len() + self.most.div_ceil(16);
-        let Some(excess) = wanted.checked_sub(self.most) else {
+            .retain(|_, (_, entry)| *entry.pending() > 0 || entry.expires_at() > now);
+        let wanted = self.entries.len() + self.max_entries.div_ceil(16);
+        let Some(excess) = wanted.checked_sub(self.max_entries) else {
             return;
         };
         let mut idle = Vec::new();
         for (key, (tenant, entry)) in &mut self.entries {
             if *entry.pending() == 0 {
-                idle.push((*tenant, Reverse(entry.kept_until()), *key));
+                idle.push((*tenant, Reverse(entry.expires_at()), *key));
             }
         }
         idle.sort_unstable();
-        // The more entries of its own tenant outlive an entry, the sooner it is evicted.
+        // Rank each entry by how many entries of its own tenant expire later, and evict the highest
+        // ranks. These are the soonest-expiring entries of the tenants with the most entries.
         let mut order: Vec<(Reverse<usize>, u64)> = idle
             .chunk_by(|one, next| one.0 == next.0)
             .flat_map(|of_tenant| of_tenant.iter().enumerate())
@@ -332,20 +340,20 @@ impl<E: Entry> Table<E> {
 /// Counts failures and decides which attempts must wait.
 #[derive(Debug)]
 pub(super) struct Backoff {
-    keys: RandomState,
-    pairs: Table<Level>,
-    sources: Table<Level>,
-    users: Table<User>,
+    hasher: RandomState,
+    pairs: BoundedTable<BackoffState>,
+    sources: BoundedTable<BackoffState>,
+    users: BoundedTable<UserState>,
 }
 
 impl Backoff {
     /// Creates empty tables with at most this many entries each.
-    pub(super) fn new(most_entries: usize) -> Backoff {
+    pub(super) fn new(max_entries: usize) -> Backoff {
         Backoff {
-            keys: RandomState::new(),
-            pairs: Table::new(most_entries),
-            sources: Table::new(most_entries),
-            users: Table::new(most_entries),
+            hasher: RandomState::new(),
+            pairs: BoundedTable::new(max_entries),
+            sources: BoundedTable::new(max_entries),
+            users: BoundedTable::new(max_entries),
         }
     }
 
@@ -353,55 +361,60 @@ impl Backoff {
     pub(super) fn attempt(&self, tenant: TenantId, user: &str, source: Source) -> Attempt {
         Attempt {
             tenant,
-            pair: self.keys.hash_one((tenant, user, source)),
-            user: self.keys.hash_one((tenant, user)),
-            // Otherwise one tenant could lock the others out of a shared address, and guesses for
-            // other names could lock out root. The limits of pair and user still protect root.
-            source: self.keys.hash_one((tenant, source, user == ROOT)),
+            pair: self.hasher.hash_one((tenant, user, source)),
+            user: self.hasher.hash_one((tenant, user)),
+            // A source is counted separately for each tenant, and for root. Otherwise one tenant
+            // could lock other tenants out of a shared address, and guesses for other names could
+            // lock out root. The limits of pair and user still protect root.
+            source: self.hasher.hash_one((tenant, source, user == ROOT)),
         }
     }
 
     /// Whether the attempt may be made now.
-    pub(super) fn verdict(&self, attempt: &Attempt, now: Instant) -> Verdict {
+    pub(super) fn decision(&self, attempt: &Attempt, now: Instant) -> BackoffDecision {
         let pair = self
             .pairs
             .get(attempt.pair)
-            .map_or(Verdict::Go, |pair| pair.verdict(now, PAIR, BlockedBy::User));
+            .map_or(BackoffDecision::Allowed, |pair| {
+                pair.decision(now, PAIR_RULE, BlockedBy::User)
+            });
+        // The limit of the pair always applies. A known source is exempt from the other two limits.
         let others = if self.is_known(attempt, now) {
-            [Verdict::Go; 2]
+            [BackoffDecision::Allowed; 2]
         } else {
             let user = self.users.get(attempt.user);
             [
-                user.map_or(Verdict::Go, |user| user.verdict(now)),
+                user.map_or(BackoffDecision::Allowed, |user| user.decision(now)),
                 self.sources
                     .get(attempt.source)
-                    .map_or(Verdict::Go, |source| {
-                        source.verdict(now, SOURCE, BlockedBy::Source)
+                    .map_or(BackoffDecision::Allowed, |source| {
+                        source.decision(now, SOURCE_RULE, BlockedBy::Source)
                     }),
             ]
         };
-        let verdicts = [pair, others[0], others[1]];
-        let blocked = verdicts
+        // The strictest of the three decisions wins.
+        let decisions = [pair, others[0], others[1]];
+        let blocked = decisions
             .iter()
-            .find(|verdict| matches!(verdict, Verdict::Blocked(_)));
+            .find(|decision| matches!(decision, BackoffDecision::Blocked(_)));
         match blocked {
             Some(blocked) => *blocked,
-            None if verdicts.contains(&Verdict::Later) => Verdict::Later,
-            None => Verdict::Go,
+            None if decisions.contains(&BackoffDecision::Later) => BackoffDecision::Later,
+            None => BackoffDecision::Allowed,
         }
     }
 
     /// Whether this user logged in from this source recently.
     pub(super) fn is_known(&self, attempt: &Attempt, now: Instant) -> bool {
         let user = self.users.get(attempt.user);
-        user.is_some_and(|user| user.knows(attempt.source, now))
+        user.is_some_and(|user| user.is_known_source(attempt.source, now))
     }
 
-    /// Like [`Backoff::verdict`]. After `Go`, the attempt counts as a failure until
-    /// [`Backoff::failed`] or [`Backoff::succeeded`] ends it.
-    pub(super) fn begin(&mut self, attempt: &Attempt, now: Instant) -> Verdict {
-        let verdict = self.verdict(attempt, now);
-        if verdict == Verdict::Go {
+    /// Like [`Backoff::decision`]. After `Allowed`, the attempt counts as a failure until
+    /// [`Backoff::record_failure`] or [`Backoff::record_success`] ends it.
+    pub(super) fn begin(&mut self, attempt: &Attempt, now: Instant) -> BackoffDecision {
+        let decision = self.decision(attempt, now);
+        if decision == BackoffDecision::Allowed {
             *self
                 .pairs
                 .entry(attempt.tenant, attempt.pair, now)
@@ -415,26 +428,27 @@ impl Backoff {
                 .entry(attempt.tenant, attempt.source, now)
                 .pending() += 1;
         }
-        verdict
+        decision
     }
 
     /// Ends an attempt: the password was wrong, or the user does not exist.
-    pub(super) fn failed(&mut self, attempt: &Attempt, now: Instant) {
+    pub(super) fn record_failure(&mut self, attempt: &Attempt, now: Instant) {
         self.pairs
             .entry(attempt.tenant, attempt.pair, now)
-            .failed(now, PAIR);
+            .record_failure(now, PAIR_RULE);
         self.sources
             .entry(attempt.tenant, attempt.source, now)
-            .failed(now, SOURCE);
+            .record_failure(now, SOURCE_RULE);
         let user = self.users.entry(attempt.tenant, attempt.user, now);
         user.pending = user.pending.saturating_sub(1);
-        if !user.knows(attempt.source, now) {
-            user.debt.add(now, BUDGET_BACK_IN, BUDGET);
+        if !user.is_known_source(attempt.source, now) {
+            user.failure_counter
+                .add(now, BUDGET_REFILL_INTERVAL, USER_FAILURE_BUDGET);
         }
     }
 
     /// Ends an attempt with a wrong password that has already been counted.
-    pub(super) fn repeated(&mut self, attempt: &Attempt, now: Instant) {
+    pub(super) fn record_repeated_failure(&mut self, attempt: &Attempt, now: Instant) {
         for pending in [
             self.pairs
                 .entry(attempt.tenant, attempt.pair, now)
@@ -453,16 +467,16 @@ impl Backoff {
     /// Ends an attempt: the password was right. Resets the pair and makes the source known.
     /// Failures of the source remain: otherwise an attacker with one account could reset them to
     /// attack other users.
-    pub(super) fn succeeded(&mut self, attempt: &Attempt, now: Instant) {
+    pub(super) fn record_success(&mut self, attempt: &Attempt, now: Instant) {
         let pair = self.pairs.entry(attempt.tenant, attempt.pair, now);
         pair.pending = pair.pending.saturating_sub(1);
-        pair.debt.until = now;
+        pair.failure_counter.until = now;
         pair.blocked_until = now;
         let source = self.sources.entry(attempt.tenant, attempt.source, now);
         source.pending = source.pending.saturating_sub(1);
         let user = self.users.entry(attempt.tenant, attempt.user, now);
         user.pending = user.pending.saturating_sub(1);
-        user.learn(attempt.source, now);
+        user.add_known_source(attempt.source, now);
     }
 
     /// Number of entries of the largest table.

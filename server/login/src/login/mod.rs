@@ -9,7 +9,7 @@
 
 mod backoff;
 mod pool;
-mod remembered;
+mod result_cache;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -17,16 +17,16 @@ mod tests;
 pub(crate) use backoff::BlockedBy;
 
 use crate::metrics::{HashingMetrics, LoginStats};
-use backoff::{Attempt, Backoff, Source, Verdict};
+use backoff::{Attempt, Backoff, BackoffDecision, Source};
 use holdfast_auth::password::{self, HashParams, MAX_PASSWORD_BYTES};
 use holdfast_auth::{PasswordHash, ROOT};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
-use pool::{Begin, Pool, PoolLimits, Work};
+use pool::{JobAdmission, Pool, PoolJob, PoolLimits};
 use rand::TryRng;
 use rand::rngs::SysRng;
-use remembered::{Remembered, Was};
-use schedule::{Class, Turn};
+use result_cache::{CachedResult, ResultCache};
+use schedule::{AccountPath, ClientClass};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,12 +36,12 @@ use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
 /// Maximum length of a user name. No user has a longer one.
-const MOST_NAME_BYTES: usize = 256;
+const NAME_BYTES_MAX: usize = 256;
 
-/// Maximum queued passwords of one [`Class`] of a tenant.
-const QUEUE: usize = 64;
+/// Maximum queued passwords of one [`ClientClass`] of a tenant.
+const CLASS_QUEUE_MAX: usize = 64;
 /// Maximum time in the queue. Clients time out soon after.
-const PATIENCE: Duration = Duration::from_secs(10);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// One thread per this many cores.
 const CORES_FOR_EACH_THREAD: usize = 4;
 
@@ -63,7 +63,7 @@ pub struct LoginOptions {
 
 /// Result of a password check.
 #[derive(Debug)]
-pub enum Checked {
+pub enum PasswordCheck {
     /// The password is right.
     Right {
         /// A new hash of the same password, if the stored one is outdated.
@@ -100,24 +100,25 @@ pub struct Logins {
     /// Verifies imported hashes. One can take a second and cannot be interrupted, so other logins
     /// must not wait for it or for the pause after it.
     imported_pool: Pool,
-    shared: Arc<Shared>,
+    shared: Arc<LoginState>,
 }
 
 /// State shared by all jobs.
-struct Shared {
+struct LoginState {
     backoff: Mutex<Backoff>,
-    remembered: Remembered,
+    result_cache: ResultCache,
     params: HashParams,
     /// Memory for one hash with the configured cost.
-    own_memory_bytes: u64,
+    hash_memory_bytes: u64,
     /// The hash that passwords of unknown users are compared with.
     decoy: PasswordHash,
-    counts: Counts,
+    counts: LoginCounters,
     metrics: HashingMetrics,
 }
 
+/// The counters behind the fields of the same names in [`LoginStats`].
 #[derive(Default)]
-struct Counts {
+struct LoginCounters {
     right: AtomicU64,
     wrong: AtomicU64,
     blocked_user: AtomicU64,
@@ -134,42 +135,46 @@ impl Logins {
     /// # Errors
     /// The memory is not enough for one hash, or no thread can be started.
     pub fn new(options: LoginOptions) -> io::Result<Arc<Logins>> {
-        Logins::with_patience(options, PATIENCE)
+        Logins::with_queue_timeout(options, QUEUE_TIMEOUT)
     }
 
-    /// Like [`Logins::new`], with `patience` as the maximum time in the queue.
-    fn with_patience(options: LoginOptions, patience: Duration) -> io::Result<Arc<Logins>> {
+    /// Like [`Logins::new`], with `queue_timeout` as the maximum time in the queue.
+    fn with_queue_timeout(
+        options: LoginOptions,
+        queue_timeout: Duration,
+    ) -> io::Result<Arc<Logins>> {
         let decoy = password::decoy(&options.params).map_err(io::Error::other)?;
-        let own_memory_bytes = password::memory_bytes(&decoy);
-        let at_once = options.memory_bytes / own_memory_bytes.max(1);
-        if at_once == 0 {
+        let hash_memory_bytes = password::memory_bytes(&decoy);
+        let max_concurrent = options.memory_bytes / hash_memory_bytes.max(1);
+        if max_concurrent == 0 {
             let text = format!(
-                "{} bytes of memory for password hashes are not enough: one hash needs {own_memory_bytes}",
+                "{} bytes of memory for password hashes are not enough: one hash needs {hash_memory_bytes}",
                 options.memory_bytes
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
         let threads = (options.cores / CORES_FOR_EACH_THREAD).max(1);
-        let threads = usize::try_from(at_once).map_or(threads, |at_once| threads.min(at_once));
+        let threads = usize::try_from(max_concurrent)
+            .map_or(threads, |max_concurrent| threads.min(max_concurrent));
         let limits = PoolLimits {
             threads,
             share: (options.share_of_cores * options.cores as f64 / threads as f64).min(1.0),
             memory_bytes: options.memory_bytes,
-            queue: QUEUE,
-            patience,
+            queue: CLASS_QUEUE_MAX,
+            queue_timeout,
         };
         let pool = Pool::start(limits)?;
         let imported_pool = Pool::start(PoolLimits {
             threads: 1,
             ..limits
         })?;
-        let shared = Arc::new(Shared {
-            backoff: Mutex::new(Backoff::new(backoff::MOST_ENTRIES)),
-            remembered: Remembered::new(Instant::now())?,
+        let shared = Arc::new(LoginState {
+            backoff: Mutex::new(Backoff::new(backoff::ENTRIES_MAX)),
+            result_cache: ResultCache::new(Instant::now())?,
             params: options.params,
-            own_memory_bytes,
+            hash_memory_bytes,
             decoy,
-            counts: Counts::default(),
+            counts: LoginCounters::default(),
             metrics: options.metrics,
         });
         Ok(Arc::new(Logins {
@@ -192,28 +197,33 @@ impl Logins {
         source: Option<SocketAddr>,
         password: Vec<u8>,
         stored: Option<PasswordHash>,
-    ) -> Result<Checked, LoginError> {
+    ) -> Result<PasswordCheck, LoginError> {
         let password = Zeroizing::new(password);
         let source = Source::of(source);
-        if user.len() > MOST_NAME_BYTES {
-            return Err(self.shared.counted(LoginError::TooLong));
+        if user.len() > NAME_BYTES_MAX {
+            return Err(self.shared.count_error(LoginError::TooLong));
         }
         self.shared.check_length(&password)?;
         let (attempt, is_trusted) = {
             let backoff = self.shared.backoff.lock();
             let (attempt, now) = (backoff.attempt(tenant, user, source), Instant::now());
-            // The back-off is checked again after the queue. A refusal now saves a place in it.
-            match backoff.verdict(&attempt, now) {
-                Verdict::Go | Verdict::Later => (attempt, backoff.is_known(&attempt, now)),
-                Verdict::Blocked(by) => {
-                    return Err(self.shared.counted(LoginError::Blocked(by)));
+            // Refuse a blocked attempt now, so that it takes no room in the queue. The back-off is
+            // checked again when the job starts.
+            match backoff.decision(&attempt, now) {
+                BackoffDecision::Allowed | BackoffDecision::Later => {
+                    (attempt, backoff.is_known(&attempt, now))
+                }
+                BackoffDecision::Blocked(by) => {
+                    return Err(self.shared.count_error(LoginError::Blocked(by)));
                 }
             }
         };
+        // An upgrade computes the new hash after verifying the old one, so it needs the larger of
+        // the two amounts of memory.
         let memory_bytes = match &stored {
-            None => self.shared.own_memory_bytes,
+            None => self.shared.hash_memory_bytes,
             Some(stored) if password::needs_upgrade(stored) => {
-                password::memory_bytes(stored).max(self.shared.own_memory_bytes)
+                password::memory_bytes(stored).max(self.shared.hash_memory_bytes)
             }
             Some(stored) => password::memory_bytes(stored),
         };
@@ -225,21 +235,22 @@ impl Logins {
             false => &self.pool,
         };
         let is_root = user == ROOT;
-        let class = Class {
+        let class = ClientClass {
             is_trusted,
             is_root,
         };
-        let turn = Turn::new(tenant, class, attempt.source, attempt.user);
-        let task = |answer| Task::Check {
+        let account_path = AccountPath::new(tenant, class, attempt.source, attempt.user);
+        let task = |responder| Task::Check {
             attempt,
             stored,
-            answer,
+            responder,
         };
-        let (checked, hold_back) = self
-            .submit(pool, turn, password, memory_bytes, task)
+        let (checked, delay) = self
+            .submit(pool, account_path, password, memory_bytes, task)
             .await?;
-        if !hold_back.is_zero() {
-            tokio::time::sleep(hold_back).await;
+        // A cached wrong password is delayed by the time of a hash: see `CachedResult::Wrong`.
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
         }
         Ok(checked)
     }
@@ -257,42 +268,44 @@ impl Logins {
     ) -> Result<PasswordHash, LoginError> {
         let password = Zeroizing::new(password);
         self.shared.check_length(&password)?;
-        let memory_bytes = self.shared.own_memory_bytes;
+        let memory_bytes = self.shared.hash_memory_bytes;
         let keys = self
             .shared
             .backoff
             .lock()
             .attempt(tenant, caller, Source::of(source));
-        let class = Class {
+        let class = ClientClass {
             is_trusted: true,
             is_root: caller == ROOT,
         };
-        // The key differs from that of the caller's logins, so that they do not wait behind these.
-        let turn = Turn::new(tenant, class, keys.pair, keys.user);
-        let task = |answer| Task::Hash { answer };
-        self.submit(&self.pool, turn, password, memory_bytes, task)
+        // Pass `pair` as the source, which gives a different account than the caller's logins have.
+        // So its logins do not wait behind its new passwords.
+        let account_path = AccountPath::new(tenant, class, keys.pair, keys.user);
+        let task = |responder| Task::Hash { responder };
+        self.submit(&self.pool, account_path, password, memory_bytes, task)
             .await
     }
 
+    /// Queues a job in `pool`, and waits for its result.
     async fn submit<T>(
         &self,
         pool: &Pool,
-        turn: Turn,
+        account_path: AccountPath,
         password: Zeroizing<Vec<u8>>,
         memory_bytes: u64,
-        task: impl FnOnce(Answer<T>) -> Task,
+        task: impl FnOnce(Responder<T>) -> Task,
     ) -> Result<T, LoginError> {
-        let (answer, answered) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         pool.submit(Box::new(Job {
             shared: self.shared.clone(),
-            turn,
+            account_path,
             password,
             memory_bytes,
-            is_begun: false,
-            task: task(answer),
+            is_admitted: false,
+            task: task(responder),
         }));
-        // The channel closes without an answer if the job's thread panicked.
-        answered.await.unwrap_or(Err(LoginError::Stopping))
+        // The channel closes without a response if the job's thread panicked.
+        response.await.unwrap_or(Err(LoginError::Stopping))
     }
 
     /// Counters and gauges for metrics.
@@ -323,16 +336,16 @@ impl Logins {
     }
 }
 
-impl Shared {
+impl LoginState {
     fn check_length(&self, password: &[u8]) -> Result<(), LoginError> {
         if password.len() > MAX_PASSWORD_BYTES {
-            return Err(self.counted(LoginError::TooLong));
+            return Err(self.count_error(LoginError::TooLong));
         }
         Ok(())
     }
 
     /// Counts an error and returns it.
-    fn counted(&self, error: LoginError) -> LoginError {
+    fn count_error(&self, error: LoginError) -> LoginError {
         let count = match error {
             LoginError::Blocked(BlockedBy::User) => &self.counts.blocked_user,
             LoginError::Blocked(BlockedBy::Source) => &self.counts.blocked_source,
@@ -346,65 +359,67 @@ impl Shared {
 
     /// Looks up a recent check of the same password, and ends the attempt. Returns the result and
     /// how long to delay it.
-    fn recall(
+    fn lookup_cached(
         &self,
         attempt: &Attempt,
         password: &[u8],
         stored: Option<&PasswordHash>,
-    ) -> Option<(Checked, Duration)> {
+    ) -> Option<(PasswordCheck, Duration)> {
         let now = Instant::now();
-        let was = self.remembered.recall(attempt, stored, password, now)?;
+        let result = self
+            .result_cache
+            .lookup_cached(attempt, stored, password, now)?;
         let mut backoff = self.backoff.lock();
-        Some(match was {
-            Was::Right => {
-                backoff.succeeded(attempt, now);
+        Some(match result {
+            CachedResult::Right => {
+                backoff.record_success(attempt, now);
                 self.counts.right.fetch_add(1, Ordering::Relaxed);
-                (Checked::Right { upgrade: None }, Duration::ZERO)
+                (PasswordCheck::Right { upgrade: None }, Duration::ZERO)
             }
-            Was::Wrong { took } => {
-                backoff.repeated(attempt, now);
+            CachedResult::Wrong { took } => {
+                backoff.record_repeated_failure(attempt, now);
                 self.counts.wrong.fetch_add(1, Ordering::Relaxed);
-                (Checked::Wrong, took)
+                (PasswordCheck::Wrong, took)
             }
         })
     }
 
-    /// Ends an attempt whose password was compared since `begun`.
-    fn conclude(
+    /// Ends an attempt whose password was compared since `started_at`.
+    fn finish_attempt(
         &self,
         attempt: &Attempt,
         password: &[u8],
         stored: Option<&PasswordHash>,
         matches: bool,
-        begun: Instant,
-    ) -> Checked {
+        started_at: Instant,
+    ) -> PasswordCheck {
         let right = stored.filter(|_| matches);
-        let was = match right {
-            Some(_) => Was::Right,
-            None => Was::Wrong {
-                took: begun.elapsed(),
+        let result = match right {
+            Some(_) => CachedResult::Right,
+            None => CachedResult::Wrong {
+                took: started_at.elapsed(),
             },
         };
-        self.remembered
-            .remember(attempt, stored, password, was, Instant::now());
+        self.result_cache
+            .insert(attempt, stored, password, result, Instant::now());
         {
             let mut backoff = self.backoff.lock();
             let now = Instant::now();
             match right {
-                Some(_) => backoff.succeeded(attempt, now),
-                None => backoff.failed(attempt, now),
+                Some(_) => backoff.record_success(attempt, now),
+                None => backoff.record_failure(attempt, now),
             }
         }
         let Some(stored) = right else {
             self.counts.wrong.fetch_add(1, Ordering::Relaxed);
-            return Checked::Wrong;
+            return PasswordCheck::Wrong;
         };
         self.counts.right.fetch_add(1, Ordering::Relaxed);
         // If hashing fails, the old hash remains.
         let upgrade = password::needs_upgrade(stored)
             .then(|| self.hash(password).ok())
             .flatten();
-        Checked::Right { upgrade }
+        PasswordCheck::Right { upgrade }
     }
 
     fn hash(&self, password: &[u8]) -> Result<PasswordHash, LoginError> {
@@ -422,34 +437,35 @@ impl Shared {
     }
 }
 
-type Answer<T> = oneshot::Sender<Result<T, LoginError>>;
+type Responder<T> = oneshot::Sender<Result<T, LoginError>>;
 
 /// A password in the queue or being hashed.
 struct Job {
-    shared: Arc<Shared>,
-    turn: Turn,
+    shared: Arc<LoginState>,
+    account_path: AccountPath,
     password: Zeroizing<Vec<u8>>,
     memory_bytes: u64,
     /// The attempt has been counted by the back-off.
-    is_begun: bool,
+    is_admitted: bool,
     task: Task,
 }
 
+/// What a job does with its password: compare it with a stored hash, or hash it for storage.
 enum Task {
     Check {
         attempt: Attempt,
         stored: Option<PasswordHash>,
         /// The result, and how long to delay it.
-        answer: Answer<(Checked, Duration)>,
+        responder: Responder<(PasswordCheck, Duration)>,
     },
     Hash {
-        answer: Answer<PasswordHash>,
+        responder: Responder<PasswordHash>,
     },
 }
 
-impl Work for Job {
-    fn turn(&self) -> Turn {
-        self.turn
+impl PoolJob for Job {
+    fn account_path(&self) -> AccountPath {
+        self.account_path
     }
 
     fn memory_bytes(&self) -> u64 {
@@ -458,26 +474,26 @@ impl Work for Job {
 
     fn is_wanted(&self) -> bool {
         match &self.task {
-            Task::Check { answer, .. } => !answer.is_closed(),
-            Task::Hash { answer } => !answer.is_closed(),
+            Task::Check { responder, .. } => !responder.is_closed(),
+            Task::Hash { responder } => !responder.is_closed(),
         }
     }
 
-    fn begin(&mut self, now: Instant) -> Begin {
+    fn begin(&mut self, now: Instant) -> JobAdmission {
         match &self.task {
             Task::Check { attempt, .. } => match self.shared.backoff.lock().begin(attempt, now) {
-                Verdict::Go => {
-                    self.is_begun = true;
-                    Begin::Now
+                BackoffDecision::Allowed => {
+                    self.is_admitted = true;
+                    JobAdmission::Now
                 }
-                Verdict::Later => Begin::Later,
-                Verdict::Blocked(by) => Begin::Refused(LoginError::Blocked(by)),
+                BackoffDecision::Later => JobAdmission::Later,
+                BackoffDecision::Blocked(by) => JobAdmission::Refused(LoginError::Blocked(by)),
             },
-            Task::Hash { .. } => Begin::Now,
+            Task::Hash { .. } => JobAdmission::Now,
         }
     }
 
-    fn recall(self: Box<Self>, waited: Duration) -> Option<Box<dyn Work>> {
+    fn respond_from_cache(self: Box<Self>, waited: Duration) -> Option<Box<dyn PoolJob>> {
         let Job { shared, task, .. } = &*self;
         let Task::Check {
             attempt, stored, ..
@@ -485,13 +501,13 @@ impl Work for Job {
         else {
             return Some(self);
         };
-        let Some(checked) = shared.recall(attempt, &self.password, stored.as_ref()) else {
+        let Some(checked) = shared.lookup_cached(attempt, &self.password, stored.as_ref()) else {
             return Some(self);
         };
         shared.metrics.waiting_seconds.observe(waited.as_secs_f64());
-        if let Task::Check { answer, .. } = self.task {
+        if let Task::Check { responder, .. } = self.task {
             // The receiver may have been cancelled.
-            let _ = answer.send(Ok(checked));
+            let _ = responder.send(Ok(checked));
         }
         None
     }
@@ -499,9 +515,9 @@ impl Work for Job {
     fn run(self: Box<Self>, waited: Duration) {
         let shared = &self.shared;
         shared.metrics.waiting_seconds.observe(waited.as_secs_f64());
-        let begun = Instant::now();
-        let finished = || {
-            let took = begun.elapsed();
+        let started_at = Instant::now();
+        let record_duration = || {
+            let took = started_at.elapsed();
             shared.metrics.hashing_seconds.observe(took.as_secs_f64());
             let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
             shared
@@ -514,44 +530,48 @@ impl Work for Job {
             Task::Check {
                 attempt,
                 stored,
-                answer,
+                responder,
             } => {
-                let recalled = shared.recall(&attempt, &self.password, stored.as_ref());
-                let checked = recalled.unwrap_or_else(|| {
+                let cached = shared.lookup_cached(&attempt, &self.password, stored.as_ref());
+                let checked = cached.unwrap_or_else(|| {
                     let (password, stored) = (&self.password, stored.as_ref());
                     let hash = stored.unwrap_or(&shared.decoy);
                     let matches = password::verify(password, hash);
-                    let checked = shared.conclude(&attempt, password, stored, matches, begun);
-                    finished();
+                    let checked =
+                        shared.finish_attempt(&attempt, password, stored, matches, started_at);
+                    record_duration();
                     (checked, Duration::ZERO)
                 });
-                let _ = answer.send(Ok(checked));
+                let _ = responder.send(Ok(checked));
             }
-            Task::Hash { answer } => {
+            Task::Hash { responder } => {
                 let hash = shared.hash(&self.password);
-                finished();
-                let _ = answer.send(hash);
+                record_duration();
+                let _ = responder.send(hash);
             }
         }
     }
 
-    fn refuse(self: Box<Self>, why: LoginError) {
+    fn refuse(self: Box<Self>, error: LoginError) {
         if let Task::Check { attempt, .. } = &self.task
-            && self.is_begun
+            && self.is_admitted
         {
-            // The password was compared with remembered ones, so it counts as a guess.
-            self.shared.backoff.lock().failed(attempt, Instant::now());
+            // The password was compared with the cached ones, so it counts as a guess.
+            self.shared
+                .backoff
+                .lock()
+                .record_failure(attempt, Instant::now());
         }
         if !self.is_wanted() {
             return;
         }
-        let why = self.shared.counted(why);
+        let error = self.shared.count_error(error);
         match self.task {
-            Task::Check { answer, .. } => {
-                let _ = answer.send(Err(why));
+            Task::Check { responder, .. } => {
+                let _ = responder.send(Err(error));
             }
-            Task::Hash { answer } => {
-                let _ = answer.send(Err(why));
+            Task::Hash { responder } => {
+                let _ = responder.send(Err(error));
             }
         }
     }

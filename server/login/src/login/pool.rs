@@ -1,41 +1,47 @@
 //! A small pool of low-priority threads for hashing, with a memory budget and a short queue that is
 //! fair between tenants, sources and users.
+//!
+//! Any client can cause a password hash, which is expensive by design. So each thread has a CPU
+//! budget, and *pauses* when that is used up. A paused thread does not hash, but still responds to
+//! jobs whose result is cached. Otherwise a flood of guesses would delay clients that log in again.
 
 use super::LoginError;
-use super::schedule::{self, Schedule, Turn, WITHIN_CLASS};
+use super::schedule::{self, AccountPath, Schedule, WITHIN_CLASS};
 use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The queue holds as many jobs as this many full classes.
+/// The whole queue holds this many times the limit of one client class ([`PoolLimits::queue`]).
 const FULL_CLASSES_MAX: usize = 4;
 /// What a job is charged when it starts, so that other threads serve other accounts meanwhile.
 const START_COST: Duration = Duration::from_millis(1);
-/// How often jobs are examined that cannot begin. They may wait for a job of another pool.
+/// How often postponed jobs are checked again. They may wait for a job of another pool, whose end
+/// does not wake this pool's threads.
 const BEGIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A job of the pool. It also reports its result.
-pub(super) trait Work: Send {
+pub(super) trait PoolJob: Send {
     /// The accounts for scheduling.
-    fn turn(&self) -> Turn;
+    fn account_path(&self) -> AccountPath;
     /// Memory that the job needs while it runs.
     fn memory_bytes(&self) -> u64;
     /// Whether the result is still wanted.
     fn is_wanted(&self) -> bool;
-    /// Whether the job may run now. After [`Begin::Now`] it is always run, recalled or refused.
-    fn begin(&mut self, now: Instant) -> Begin;
+    /// Whether the job may run now. After [`JobAdmission::Now`], it is always run, refused, or
+    /// completed from the cache.
+    fn begin(&mut self, now: Instant) -> JobAdmission;
     /// Reports the result if no hashing is needed; otherwise returns the job. Called after
-    /// [`Begin::Now`].
-    fn recall(self: Box<Self>, waited: Duration) -> Option<Box<dyn Work>>;
+    /// [`JobAdmission::Now`].
+    fn respond_from_cache(self: Box<Self>, waited: Duration) -> Option<Box<dyn PoolJob>>;
     /// Runs the job and reports the result. `waited` is the time in the queue.
     fn run(self: Box<Self>, waited: Duration);
-    /// Reports an error without running the job. Also permitted after [`Begin::Now`].
-    fn refuse(self: Box<Self>, why: LoginError);
+    /// Reports an error without running the job. Also permitted after [`JobAdmission::Now`].
+    fn refuse(self: Box<Self>, error: LoginError);
 }
 
 /// Whether a job can start when it reaches the front of the queue.
-pub(super) enum Begin {
+pub(super) enum JobAdmission {
     Now,
     /// A running job must end first.
     Later,
@@ -51,7 +57,7 @@ pub(super) struct PoolLimits {
     /// Maximum queued jobs of one class of a tenant.
     pub(super) queue: usize,
     /// Maximum time in the queue.
-    pub(super) patience: Duration,
+    pub(super) queue_timeout: Duration,
     /// Share of a core that each thread may use in the long run. Niceness alone is not enough:
     /// hashing also uses memory bandwidth and the other hyper-thread of a core, even while no
     /// request needs the core itself.
@@ -60,21 +66,22 @@ pub(super) struct PoolLimits {
 
 /// CPU time that a thread may use at once after being idle: about 250 logins. After a restart, all
 /// clients log in at once and must renew their leases.
-pub(super) const BURST: Duration = Duration::from_secs(3);
+pub(super) const CPU_BURST: Duration = Duration::from_secs(3);
 
 /// Token bucket for the CPU time of a thread.
-pub(super) struct Allowance {
+pub(super) struct CpuBudget {
     share: f64,
     /// Remaining seconds. If negative, the thread must pause.
-    left: f64,
+    remaining_seconds: f64,
+    /// When `remaining_seconds` was last updated.
     at: Instant,
 }
 
-impl Allowance {
-    pub(super) fn new(share: f64, now: Instant) -> Allowance {
-        Allowance {
+impl CpuBudget {
+    pub(super) fn new(share: f64, now: Instant) -> CpuBudget {
+        CpuBudget {
             share,
-            left: BURST.as_secs_f64(),
+            remaining_seconds: CPU_BURST.as_secs_f64(),
             at: now,
         }
     }
@@ -82,17 +89,18 @@ impl Allowance {
     /// Deducts used CPU time. Returns until when the thread must pause.
     pub(super) fn spend(&mut self, used: Duration, now: Instant) -> Instant {
         let gained = now.saturating_duration_since(self.at).as_secs_f64() * self.share;
-        self.left = (self.left + gained).min(BURST.as_secs_f64()) - used.as_secs_f64();
+        self.remaining_seconds =
+            (self.remaining_seconds + gained).min(CPU_BURST.as_secs_f64()) - used.as_secs_f64();
         self.at = now;
         // A very small share must not cause an endless pause.
-        let rest = (-self.left / self.share.max(0.01)).clamp(0.0, 60.0);
-        now + Duration::from_secs_f64(rest)
+        let pause_seconds = (-self.remaining_seconds / self.share.max(0.01)).clamp(0.0, 60.0);
+        now + Duration::from_secs_f64(pause_seconds)
     }
 }
 
 /// Current usage of a pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct PoolUse {
+pub(super) struct PoolUsage {
     pub(super) waiting: usize,
     pub(super) running: usize,
     pub(super) memory_bytes: u64,
@@ -100,36 +108,36 @@ pub(super) struct PoolUse {
 
 /// The pool. When it is stopped or dropped, each thread ends after its current job.
 pub(super) struct Pool {
-    shared: Arc<Shared>,
+    shared: Arc<PoolShared>,
 }
 
-struct Shared {
+struct PoolShared {
     limits: PoolLimits,
-    state: Mutex<State>,
+    state: Mutex<PoolState>,
     /// Notified when a job is queued or ends, and when the pool stops.
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct PoolState {
     /// The oldest first.
-    queue: Vec<Waiting>,
+    queue: Vec<QueuedJob>,
     schedule: Schedule,
     running: usize,
     running_memory_bytes: u64,
     stopped: bool,
 }
 
-struct Waiting {
-    work: Box<dyn Work>,
-    since: Instant,
+struct QueuedJob {
+    job: Box<dyn PoolJob>,
+    queued_at: Instant,
     /// A paused thread found that the job needs hashing. It keeps its place until a thread may hash
     /// again.
-    is_begun: bool,
+    is_admitted: bool,
 }
 
 /// Jobs to refuse after the lock is released.
-type Refused = Vec<(Box<dyn Work>, LoginError)>;
+type RefusedJobs = Vec<(Box<dyn PoolJob>, LoginError)>;
 
 impl Pool {
     /// Starts the threads.
@@ -146,7 +154,7 @@ impl Pool {
         thread_time: fn() -> Duration,
     ) -> io::Result<Pool> {
         let pool = Pool {
-            shared: Arc::new(Shared {
+            shared: Arc::new(PoolShared {
                 limits,
                 state: Mutex::default(),
                 changed: Condvar::new(),
@@ -156,37 +164,37 @@ impl Pool {
             let shared = pool.shared.clone();
             std::thread::Builder::new()
                 .name(format!("hf-login-{number}"))
-                .spawn(move || shared.work(thread_time))?;
+                .spawn(move || shared.run_thread(thread_time))?;
         }
         Ok(pool)
     }
 
     /// Queues a job, or refuses it at once. If the queue is full, another job may make room:
-    /// see [`schedule::displaced`].
-    pub(super) fn submit(&self, work: Box<dyn Work>) {
-        let mut refused = Refused::new();
+    /// see [`schedule::job_to_evict`].
+    pub(super) fn submit(&self, job: Box<dyn PoolJob>) {
+        let mut refused = RefusedJobs::new();
         {
             let mut state = self.shared.state.lock();
             if state.stopped {
-                refused.push((work, LoginError::Stopping));
+                refused.push((job, LoginError::Stopping));
             } else {
-                let waiting = Waiting {
-                    work,
-                    since: Instant::now(),
-                    is_begun: false,
+                let waiting = QueuedJob {
+                    job,
+                    queued_at: Instant::now(),
+                    is_admitted: false,
                 };
-                state.queue(waiting, &self.shared.limits, &mut refused);
+                state.enqueue(waiting, &self.shared.limits, &mut refused);
             }
         }
         // Notify all threads, because a single one might be paused.
         self.shared.changed.notify_all();
-        answer(refused);
+        refuse_all(refused);
     }
 
     /// Current usage.
-    pub(super) fn usage(&self) -> PoolUse {
+    pub(super) fn usage(&self) -> PoolUsage {
         let state = self.shared.state.lock();
-        PoolUse {
+        PoolUsage {
             waiting: state.queue.len(),
             running: state.running,
             memory_bytes: state.running_memory_bytes,
@@ -195,15 +203,15 @@ impl Pool {
 
     /// Refuses queued and new jobs. Running jobs are finished.
     pub(super) fn stop(&self) {
-        let mut refused = Refused::new();
+        let mut refused = RefusedJobs::new();
         {
             let mut state = self.shared.state.lock();
             state.stopped = true;
             let all = state.queue.drain(..);
-            refused.extend(all.map(|waiting| (waiting.work, LoginError::Stopping)));
+            refused.extend(all.map(|waiting| (waiting.job, LoginError::Stopping)));
         }
         self.shared.changed.notify_all();
-        answer(refused);
+        refuse_all(refused);
     }
 }
 
@@ -213,25 +221,25 @@ impl Drop for Pool {
     }
 }
 
-fn answer(refused: Refused) {
-    for (work, why) in refused {
-        work.refuse(why);
+fn refuse_all(refused: RefusedJobs) {
+    for (job, error) in refused {
+        job.refuse(error);
     }
 }
 
-impl Shared {
+impl PoolShared {
     /// Waits for a job to run or for jobs to refuse. Returns neither when the pool has stopped.
-    fn wait_for_job(&self, rest_until: Instant, refused: &mut Refused) -> Option<Waiting> {
+    fn wait_for_job(&self, paused_until: Instant, refused: &mut RefusedJobs) -> Option<QueuedJob> {
         let mut state = self.state.lock();
         while !state.stopped {
             let now = Instant::now();
-            let rests = now < rest_until;
-            let next = state.next(now, rests, &self.limits, refused);
+            let is_paused = now < paused_until;
+            let next = state.take_next_job(now, is_paused, &self.limits, refused);
             if next.is_some() || !refused.is_empty() {
                 return next;
             }
-            if rests {
-                self.changed.wait_until(&mut state, rest_until);
+            if is_paused {
+                self.changed.wait_until(&mut state, paused_until);
             } else if state.queue.is_empty() {
                 self.changed.wait(&mut state);
             } else {
@@ -242,151 +250,160 @@ impl Shared {
     }
 
     /// Main loop of a thread.
-    fn work(&self, thread_time: fn() -> Duration) {
+    fn run_thread(&self, thread_time: fn() -> Duration) {
         holdfast_threads::lower_thread_priority();
-        let mut allowance = Allowance::new(self.limits.share, Instant::now());
-        let mut rest_until = Instant::now();
+        let mut cpu_budget = CpuBudget::new(self.limits.share, Instant::now());
+        let mut paused_until = Instant::now();
         loop {
-            let mut refused = Refused::new();
-            let next = self.wait_for_job(rest_until, &mut refused);
+            let mut refused = RefusedJobs::new();
+            let next = self.wait_for_job(paused_until, &mut refused);
             if next.is_none() && refused.is_empty() {
                 return;
             }
-            answer(refused);
-            let Some(Waiting {
-                work,
-                since,
-                is_begun,
+            refuse_all(refused);
+            let Some(QueuedJob {
+                job,
+                queued_at,
+                is_admitted,
             }) = next
             else {
                 continue;
             };
-            let (turn, memory_bytes) = (work.turn(), work.memory_bytes());
+            let (account_path, memory_bytes) = (job.account_path(), job.memory_bytes());
             let mut used = Duration::ZERO;
-            let unknown = if is_begun {
-                Some(work)
+            // Try the cache, unless a paused thread has already done so for this job.
+            let uncached = if is_admitted {
+                Some(job)
             } else {
-                work.recall(since.elapsed())
+                job.respond_from_cache(queued_at.elapsed())
             };
-            let mut left = None;
-            if let Some(work) = unknown {
-                if Instant::now() < rest_until {
-                    left = Some(Waiting {
-                        work,
-                        since,
-                        is_begun: true,
+            // Hash the password. A paused thread must not, and returns the job to the queue.
+            let mut postponed = None;
+            if let Some(job) = uncached {
+                if Instant::now() < paused_until {
+                    postponed = Some(QueuedJob {
+                        job,
+                        queued_at,
+                        is_admitted: true,
                     });
                 } else {
-                    let began = thread_time();
-                    work.run(since.elapsed());
-                    used = thread_time().saturating_sub(began);
-                    rest_until = allowance.spend(used, Instant::now());
+                    let cpu_time_before = thread_time();
+                    job.run(queued_at.elapsed());
+                    used = thread_time().saturating_sub(cpu_time_before);
+                    paused_until = cpu_budget.spend(used, Instant::now());
                 }
             }
+            // Charge the CPU time, and release what `take_next_job` has reserved.
             let mut state = self.state.lock();
-            state.schedule.charge(turn, used);
+            state.schedule.charge(account_path, used);
             state.running -= 1;
             state.running_memory_bytes -= memory_bytes;
-            let refused = match left {
-                Some(waiting) if state.stopped => vec![(waiting.work, LoginError::Stopping)],
+            let refused = match postponed {
+                Some(waiting) if state.stopped => vec![(waiting.job, LoginError::Stopping)],
                 Some(waiting) => {
                     state.put_back(waiting);
-                    Refused::new()
+                    RefusedJobs::new()
                 }
-                None => Refused::new(),
+                None => RefusedJobs::new(),
             };
             drop(state);
-            answer(refused);
+            refuse_all(refused);
             self.changed.notify_all();
         }
     }
 }
 
-impl State {
-    fn turns(&self) -> impl Iterator<Item = Turn> {
-        self.queue.iter().map(|waiting| waiting.work.turn())
+impl PoolState {
+    fn queued_paths(&self) -> impl Iterator<Item = AccountPath> {
+        self.queue.iter().map(|waiting| waiting.job.account_path())
     }
 
-    /// The level of accounts on which a new job lacks room, if it does.
-    fn full_level(&self, turn: Turn, limits: &PoolLimits) -> Option<usize> {
+    /// The level of accounts at which the queue is full for a new job: [`WITHIN_CLASS`] if its
+    /// class is full, 0 if the whole queue is, and `None` if there is room.
+    fn full_level(&self, account_path: AccountPath, limits: &PoolLimits) -> Option<usize> {
         let class = self
-            .turns()
-            .filter(|other| other.is_beside(turn, WITHIN_CLASS));
+            .queued_paths()
+            .filter(|other| other.shares_ancestors(account_path, WITHIN_CLASS));
         if class.count() >= limits.queue {
             return Some(WITHIN_CLASS);
         }
         (self.queue.len() >= FULL_CLASSES_MAX * limits.queue).then_some(0)
     }
 
-    fn queue(&mut self, waiting: Waiting, limits: &PoolLimits, refused: &mut Refused) {
-        let turn = waiting.work.turn();
-        self.sweep(waiting.since, limits, refused);
-        if let Some(level) = self.full_level(turn, limits) {
-            let turns: Vec<Turn> = self.turns().collect();
-            let Some(index) = schedule::displaced(&turns, turn, level) else {
-                refused.push((waiting.work, LoginError::Busy));
+    fn enqueue(&mut self, waiting: QueuedJob, limits: &PoolLimits, refused: &mut RefusedJobs) {
+        let account_path = waiting.job.account_path();
+        self.remove_expired(waiting.queued_at, limits, refused);
+        if let Some(level) = self.full_level(account_path, limits) {
+            let queued_paths: Vec<AccountPath> = self.queued_paths().collect();
+            let Some(index) = schedule::job_to_evict(&queued_paths, account_path, level) else {
+                refused.push((waiting.job, LoginError::Busy));
                 return;
             };
-            refused.push((self.queue.remove(index).work, LoginError::Busy));
+            refused.push((self.queue.remove(index).job, LoginError::Busy));
         }
-        let others = self.queue.iter().map(|other| other.work.turn());
-        self.schedule.arrive(turn, others);
+        let others = self.queue.iter().map(|other| other.job.account_path());
+        self.schedule.add_accounts(account_path, others);
         self.queue.push(waiting);
     }
 
     /// Returns a job to its former place in the queue.
-    fn put_back(&mut self, waiting: Waiting) {
-        let since = waiting.since;
-        let at = self.queue.partition_point(|other| other.since <= since);
+    fn put_back(&mut self, waiting: QueuedJob) {
+        let queued_at = waiting.queued_at;
+        let at = self
+            .queue
+            .partition_point(|other| other.queued_at <= queued_at);
         self.queue.insert(at, waiting);
     }
 
     /// Removes jobs that are no longer wanted or have waited too long.
-    fn sweep(&mut self, now: Instant, limits: &PoolLimits, refused: &mut Refused) {
-        let over = self.queue.extract_if(.., |waiting| {
-            now.saturating_duration_since(waiting.since) >= limits.patience
-                || !waiting.work.is_wanted()
+    fn remove_expired(&mut self, now: Instant, limits: &PoolLimits, refused: &mut RefusedJobs) {
+        let expired = self.queue.extract_if(.., |waiting| {
+            now.saturating_duration_since(waiting.queued_at) >= limits.queue_timeout
+                || !waiting.job.is_wanted()
         });
-        refused.extend(over.map(|waiting| (waiting.work, LoginError::Busy)));
+        refused.extend(expired.map(|waiting| (waiting.job, LoginError::Busy)));
     }
 
     /// Takes the next job that may run, and counts it as running; or refuses a job. A paused thread
-    /// (`rests`) gets only jobs that no thread has examined yet, the oldest first.
-    fn next(
+    /// (`is_paused`) gets only jobs that no thread has examined yet, the oldest first.
+    fn take_next_job(
         &mut self,
         now: Instant,
-        rests: bool,
+        is_paused: bool,
         limits: &PoolLimits,
-        refused: &mut Refused,
-    ) -> Option<Waiting> {
-        self.sweep(now, limits, refused);
+        refused: &mut RefusedJobs,
+    ) -> Option<QueuedJob> {
+        self.remove_expired(now, limits, refused);
         let mut order: Vec<usize> = (0..self.queue.len()).collect();
-        if rests {
-            order.retain(|index| !self.queue[*index].is_begun);
+        if is_paused {
+            order.retain(|index| !self.queue[*index].is_admitted);
         } else {
-            order.sort_by_cached_key(|index| self.schedule.rank(self.queue[*index].work.turn()));
+            order.sort_by_cached_key(|index| {
+                self.schedule.rank(self.queue[*index].job.account_path())
+            });
         }
         for index in order {
             let waiting = &mut self.queue[index];
             let in_use = self.running_memory_bytes;
-            let memory_bytes = in_use.saturating_add(waiting.work.memory_bytes());
+            let memory_bytes = in_use.saturating_add(waiting.job.memory_bytes());
             if in_use > 0 && memory_bytes > limits.memory_bytes {
-                // Do not skip it: otherwise small jobs could delay a large one indefinitely.
+                // Wait for memory instead of skipping the job: otherwise small jobs could delay a
+                // large one indefinitely.
                 return None;
             }
-            let begin = match waiting.is_begun {
-                true => Begin::Now,
-                false => waiting.work.begin(now),
+            let begin = match waiting.is_admitted {
+                true => JobAdmission::Now,
+                false => waiting.job.begin(now),
             };
-            if matches!(begin, Begin::Later) {
+            if matches!(begin, JobAdmission::Later) {
                 continue;
             }
             let waiting = self.queue.remove(index);
-            if !rests {
-                self.schedule.charge(waiting.work.turn(), START_COST);
+            if !is_paused {
+                self.schedule.charge(waiting.job.account_path(), START_COST);
             }
-            if let Begin::Refused(why) = begin {
-                refused.push((waiting.work, why));
+            if let JobAdmission::Refused(error) = begin {
+                refused.push((waiting.job, error));
                 return None;
             }
             self.running += 1;

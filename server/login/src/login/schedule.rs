@@ -1,4 +1,8 @@
-//! Decides whose password is hashed next, and whose leaves a full queue.
+//! Decides which queued password is hashed next, and which is evicted from a full queue.
+//!
+//! With a FIFO queue, one flood of logins would delay the logins of all tenants. So each job is
+//! charged to a path of four nested *accounts*: tenant, client class, user or source, and the pair
+//! of both. At each level, the account that has recently used the least CPU time goes first.
 //!
 //! This is start-time fair queueing, like [`holdfast_shares::FairQueue`]. It has more levels and
 //! does not hold the jobs, because the pool must skip, expire and return them.
@@ -10,22 +14,24 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 const LEVELS: usize = 4;
-/// The level below the tenant's classes.
+/// The index of the first level below tenant and client class.
 pub(super) const WITHIN_CLASS: usize = 2;
 /// With more accounts than this, those without a queued job are forgotten.
 const ACCOUNTS_MAX: usize = 4_096;
-/// The virtual time advances by one part in this many of all work. Otherwise an endless series of
-/// new sources would always come before a source that was served once.
-const AGING_PARTS: u64 = 64;
+/// Each job also advances its parent's virtual time by `cost / AGING_DIVISOR`. Otherwise an endless
+/// series of new sources would always come before a source that was served once; this way, about 64
+/// do.
+const AGING_DIVISOR: u64 = 64;
 /// The parent of all tenants.
-const PLATFORM: u64 = 0;
+const ROOT_ACCOUNT: u64 = 0;
 
 /// Clients must not be able to construct the key of another account.
-static KEYS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+static ACCOUNT_HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
-/// The kinds of a tenant's clients. Each has its own turns and places in the queue.
+/// A class of a tenant's clients. Each has its own share of CPU time and its own limit in the
+/// queue.
 #[derive(Clone, Copy, Debug, Hash)]
-pub(super) struct Class {
+pub(super) struct ClientClass {
     /// The caller is authenticated, or the user logged in from this source before.
     pub(super) is_trusted: bool,
     /// The name is `root`. Roles are not considered: the wait would reveal who has them.
@@ -34,49 +40,58 @@ pub(super) struct Class {
 
 /// The accounts that a job is charged to: tenant, class, then source and user.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Turn([u64; LEVELS]);
+pub(super) struct AccountPath([u64; LEVELS]);
 
-impl Turn {
-    pub(super) fn new(tenant: TenantId, class: Class, source: u64, user: u64) -> Turn {
-        // An unknown client can invent names, and a user can have many sources.
+impl AccountPath {
+    pub(super) fn new(tenant: TenantId, class: ClientClass, source: u64, user: u64) -> AccountPath {
+        // Group by what the client cannot multiply: an untrusted client can invent user names, and
+        // a trusted user can have many sources.
         let party = if class.is_trusted { user } else { source };
-        Turn([
-            KEYS.hash_one(tenant),
-            KEYS.hash_one((tenant, class)),
-            KEYS.hash_one((tenant, class, party)),
-            KEYS.hash_one((tenant, class, source, user)),
+        AccountPath([
+            ACCOUNT_HASHER.hash_one(tenant),
+            ACCOUNT_HASHER.hash_one((tenant, class)),
+            ACCOUNT_HASHER.hash_one((tenant, class, party)),
+            ACCOUNT_HASHER.hash_one((tenant, class, source, user)),
         ])
     }
 
     /// Whether both have the same accounts above `level`.
-    pub(super) fn is_beside(self, other: Turn, level: usize) -> bool {
+    pub(super) fn shares_ancestors(self, other: AccountPath, level: usize) -> bool {
         self.0[..level] == other.0[..level]
     }
 }
 
-/// Virtual times are microseconds of CPU time.
+/// The scheduling state of one account. Virtual times are in microseconds of CPU time.
 #[derive(Clone, Copy, Default)]
 struct Account {
-    /// The start tag among its siblings.
+    /// The start tag: the virtual time from which the account's next job is due.
     start: u64,
     /// When it was created or last charged. This orders siblings with equal tags.
     arrival: u64,
     /// The virtual time of its children.
-    now: u64,
+    virtual_time: u64,
 }
 
 /// What each account has used recently.
 #[derive(Default)]
 pub(super) struct Schedule {
     accounts: HashMap<u64, Account>,
+    /// A counter that supplies the values of [`Account::arrival`].
     arrivals: u64,
 }
 
 impl Schedule {
     /// Adds the accounts of a new job. `queued` are the other jobs.
-    pub(super) fn arrive(&mut self, turn: Turn, queued: impl Iterator<Item = Turn>) {
+    pub(super) fn add_accounts(
+        &mut self,
+        account_path: AccountPath,
+        queued: impl Iterator<Item = AccountPath>,
+    ) {
         if self.accounts.len() > ACCOUNTS_MAX {
-            let active: HashSet<u64> = queued.flat_map(|turn| turn.0).chain([PLATFORM]).collect();
+            let active: HashSet<u64> = queued
+                .flat_map(|account_path| account_path.0)
+                .chain([ROOT_ACCOUNT])
+                .collect();
             self.accounts.retain(|key, _| active.contains(key));
         }
         self.arrivals += 1;
@@ -84,33 +99,34 @@ impl Schedule {
             arrival: self.arrivals,
             ..Account::default()
         };
-        for key in turn.0 {
+        for key in account_path.0 {
             self.accounts.entry(key).or_insert(new);
         }
     }
 
-    /// The job with the lowest rank is next. An account saves nothing while it is idle.
-    pub(super) fn rank(&self, turn: Turn) -> [(u64, u64); LEVELS] {
+    /// A sort key: the job with the lowest rank is next. A start tag counts as at least its
+    /// parent's virtual time, so an idle account builds up no credit.
+    pub(super) fn rank(&self, account_path: AccountPath) -> [(u64, u64); LEVELS] {
         let get = |key| self.accounts.get(&key).copied().unwrap_or_default();
-        let mut now = get(PLATFORM).now;
-        turn.0.map(get).map(|account| {
-            let start = account.start.max(now);
-            now = account.now;
+        let mut virtual_time = get(ROOT_ACCOUNT).virtual_time;
+        account_path.0.map(get).map(|account| {
+            let start = account.start.max(virtual_time);
+            virtual_time = account.virtual_time;
             (start, account.arrival)
         })
     }
 
     /// Counts CPU time of a job.
-    pub(super) fn charge(&mut self, turn: Turn, used: Duration) {
+    pub(super) fn charge(&mut self, account_path: AccountPath, used: Duration) {
         // Fractions of a millisecond are noise.
         let cost = used.as_millis() as u64 * 1_000;
         if cost == 0 {
             return;
         }
         self.arrivals += 1;
-        let mut parent = PLATFORM;
-        for (key, (start, _)) in turn.0.into_iter().zip(self.rank(turn)) {
-            self.accounts.entry(parent).or_default().now = start + cost / AGING_PARTS;
+        let mut parent = ROOT_ACCOUNT;
+        for (key, (start, _)) in account_path.0.into_iter().zip(self.rank(account_path)) {
+            self.accounts.entry(parent).or_default().virtual_time = start + cost / AGING_DIVISOR;
             let account = self.accounts.entry(key).or_default();
             (account.start, account.arrival) = (start + cost, self.arrivals);
             parent = key;
@@ -118,27 +134,35 @@ impl Schedule {
     }
 }
 
-/// The index of the job that makes room for `new`, among the accounts from `level` down. It is the
-/// newest job of the account with the most jobs, if that of `new` would then not have more. So a
-/// flood displaces nobody who holds less than it does.
-pub(super) fn displaced(queued: &[Turn], new: Turn, level: usize) -> Option<usize> {
-    let mut within = new;
-    let mut found = None;
+/// The index of the job to evict for `new`, or `None` if `new` must be refused.
+///
+/// From `level` down, looks for a sibling account with at least two more jobs than the account of
+/// `new`. Below that sibling, it follows the accounts with the most jobs, and picks the newest job.
+/// So a flood never evicts a job of an account with fewer jobs than its own.
+pub(super) fn job_to_evict(
+    queued: &[AccountPath],
+    new: AccountPath,
+    level: usize,
+) -> Option<usize> {
+    let mut branch = new;
+    let mut victim = None;
     for level in level..LEVELS {
         // The number of each account's jobs, and the index of its newest.
-        let mut held: HashMap<u64, (usize, usize)> = HashMap::new();
-        for (index, turn) in queued.iter().enumerate() {
-            if turn.is_beside(within, level) {
-                let account = held.entry(turn.0[level]).or_default();
+        let mut jobs_by_account: HashMap<u64, (usize, usize)> = HashMap::new();
+        for (index, account_path) in queued.iter().enumerate() {
+            if account_path.shares_ancestors(branch, level) {
+                let account = jobs_by_account.entry(account_path.0[level]).or_default();
                 *account = (account.0 + 1, index);
             }
         }
-        let own = held.get(&new.0[level]).map_or(0, |(jobs, _)| *jobs);
-        let (most, newest) = held.into_values().max()?;
-        if found.is_some() || most > own + 1 {
-            within = queued[newest];
-            found = Some(newest);
+        let own_jobs = jobs_by_account
+            .get(&new.0[level])
+            .map_or(0, |(jobs, _)| *jobs);
+        let (max_jobs, newest) = jobs_by_account.into_values().max()?;
+        if victim.is_some() || max_jobs > own_jobs + 1 {
+            branch = queued[newest];
+            victim = Some(newest);
         }
     }
-    found
+    victim
 }

@@ -1,13 +1,15 @@
+//! Tests of password checks with real hashes and threads.
+
 mod backoff;
 mod pool;
 
-use super::backoff::PAIR;
+use super::backoff::PAIR_RULE;
 use super::*;
 use holdfast_metrics::Registry;
 use holdfast_threads::thread_time;
 
 /// Longer than any operation here takes on a busy machine.
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn address(number: u32) -> SocketAddr {
     SocketAddr::from((number.to_be_bytes(), 2379))
@@ -21,7 +23,7 @@ fn logins_with(memory_bytes: u64, cores: usize) -> io::Result<Arc<Logins>> {
         params: HashParams::default(),
         metrics: HashingMetrics::new(&Registry::default()),
     };
-    Logins::with_patience(options, LONG)
+    Logins::with_queue_timeout(options, LONG_TIMEOUT)
 }
 
 fn logins() -> Arc<Logins> {
@@ -36,14 +38,15 @@ fn stored() -> PasswordHash {
 /// A lower bound for the duration of a hash: a quarter of its CPU time. It holds under any load.
 fn hash_time_min() -> Duration {
     let cpu_time = |_| {
-        let begun = thread_time();
+        let started_at = thread_time();
         std::hint::black_box(stored());
-        thread_time() - begun
+        thread_time() - started_at
     };
     (0..3).map(cpu_time).min().unwrap() / 4
 }
 
-async fn offer(
+/// Logs in with the password `text` from address number `source`. Returns whether it is right.
+async fn try_password(
     logins: &Logins,
     user: &str,
     source: u32,
@@ -55,23 +58,26 @@ async fn offer(
     let checked = logins.check(TenantId::DEFAULT, user, peer, password, stored);
     checked
         .await
-        .map(|checked| matches!(checked, Checked::Right { .. }))
+        .map(|checked| matches!(checked, PasswordCheck::Right { .. }))
 }
 
 #[tokio::test]
-async fn passwords_are_right_or_wrong() {
+async fn only_the_stored_password_is_accepted() {
     let logins = logins();
     let hash = Some(stored());
     assert_eq!(
-        offer(&logins, "ann", 1, "right", hash.clone()).await,
+        try_password(&logins, "ann", 1, "right", hash.clone()).await,
         Ok(true)
     );
     assert_eq!(
-        offer(&logins, "ann", 1, "wrong", hash.clone()).await,
+        try_password(&logins, "ann", 1, "wrong", hash.clone()).await,
         Ok(false)
     );
-    assert_eq!(offer(&logins, "ann", 1, "", hash).await, Ok(false));
-    assert_eq!(offer(&logins, "nobody", 1, "right", None).await, Ok(false));
+    assert_eq!(try_password(&logins, "ann", 1, "", hash).await, Ok(false));
+    assert_eq!(
+        try_password(&logins, "nobody", 1, "right", None).await,
+        Ok(false)
+    );
     let stats = logins.stats();
     assert_eq!((stats.right, stats.wrong, stats.stored), (1, 3, 0));
     assert!(stats.hashing_nanos > 0);
@@ -88,7 +94,7 @@ async fn passwords_are_right_or_wrong() {
 }
 
 #[tokio::test]
-async fn imported_hashes_are_made_anew() {
+async fn a_successful_login_upgrades_an_imported_hash() {
     let logins = logins();
     let text = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
     let imported = PasswordHash::parse(text).unwrap();
@@ -96,8 +102,8 @@ async fn imported_hashes_are_made_anew() {
         let (password, stored) = (password.as_bytes().to_vec(), Some(imported.clone()));
         logins.check(TenantId::DEFAULT, "ann", None, password, stored)
     };
-    assert!(matches!(check("U*V").await, Ok(Checked::Wrong)));
-    let Ok(Checked::Right {
+    assert!(matches!(check("U*V").await, Ok(PasswordCheck::Wrong)));
+    let Ok(PasswordCheck::Right {
         upgrade: Some(fresh),
     }) = check("U*U").await
     else {
@@ -108,7 +114,7 @@ async fn imported_hashes_are_made_anew() {
 }
 
 #[tokio::test]
-async fn long_passwords_and_names_are_no_work() {
+async fn overlong_passwords_and_names_are_refused_without_hashing() {
     let logins = logins();
     let check = |user: usize, bytes: usize| {
         let (user, password) = ("u".repeat(user), vec![b'x'; bytes]);
@@ -124,10 +130,7 @@ async fn long_passwords_and_names_are_no_work() {
         check(1, MAX_PASSWORD_BYTES + 1).await,
         Err(LoginError::TooLong)
     );
-    assert_eq!(
-        check(MOST_NAME_BYTES + 1, 1).await,
-        Err(LoginError::TooLong)
-    );
+    assert_eq!(check(NAME_BYTES_MAX + 1, 1).await, Err(LoginError::TooLong));
     let hash = logins
         .hash(
             TenantId::DEFAULT,
@@ -142,20 +145,20 @@ async fn long_passwords_and_names_are_no_work() {
         (stats.too_long, stats.hashing_nanos, stats.remembered),
         (4, 0, 0)
     );
-    assert_eq!(check(MOST_NAME_BYTES, MAX_PASSWORD_BYTES).await, Ok(()));
+    assert_eq!(check(NAME_BYTES_MAX, MAX_PASSWORD_BYTES).await, Ok(()));
 }
 
 #[tokio::test]
-async fn a_thousand_guesses_at_once_are_a_few() {
+async fn only_a_few_of_a_thousand_concurrent_guesses_are_hashed() {
     for existing in [true, false] {
         let logins = logins();
         let hash = existing.then(stored);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let guesses: Vec<_> = (0..1_000)
             .map(|number| {
                 let (logins, hash) = (logins.clone(), hash.clone());
                 let guess = format!("wrong {number}");
-                tokio::spawn(async move { offer(&logins, "ann", 1, &guess, hash).await })
+                tokio::spawn(async move { try_password(&logins, "ann", 1, &guess, hash).await })
             })
             .collect();
         for guess in guesses {
@@ -165,14 +168,15 @@ async fn a_thousand_guesses_at_once_are_a_few() {
             assert!(result == Ok(false) || result == blocked || result == busy);
         }
         // After the free attempts, each guess must wait at least a second.
-        let most = u64::from(PAIR.free) + begun.elapsed().as_secs();
+        let max_guesses = u64::from(PAIR_RULE.free_failures) + started_at.elapsed().as_secs();
         let stats = logins.stats();
         assert!(
-            (u64::from(PAIR.free)..=most).contains(&stats.wrong),
+            (u64::from(PAIR_RULE.free_failures)..=max_guesses).contains(&stats.wrong),
             "existing: {existing}, {stats:?}"
         );
         assert_eq!(stats.wrong + stats.blocked_user + stats.busy, 1_000);
-        let owner = offer(&logins, "ann", 2, "right", hash).await;
+        // The guesses have not blocked the real user at another address.
+        let owner = try_password(&logins, "ann", 2, "right", hash).await;
         assert_eq!(owner, Ok(existing));
     }
 }
@@ -181,10 +185,10 @@ async fn a_thousand_guesses_at_once_are_a_few() {
 async fn many_clients_of_one_user_behind_one_address_get_in() {
     let logins = logins();
     let hash = stored();
-    let all: Vec<_> = (0..QUEUE)
+    let all: Vec<_> = (0..CLASS_QUEUE_MAX)
         .map(|_| {
             let (logins, hash) = (logins.clone(), hash.clone());
-            tokio::spawn(async move { offer(&logins, "ann", 1, "right", Some(hash)).await })
+            tokio::spawn(async move { try_password(&logins, "ann", 1, "right", Some(hash)).await })
         })
         .collect();
     for one in all {
@@ -194,27 +198,27 @@ async fn many_clients_of_one_user_behind_one_address_get_in() {
 
 /// A forgotten program with an old password, behind the same address as the user's other clients.
 #[tokio::test]
-async fn an_old_password_again_and_again_keeps_nobody_out() {
+async fn a_repeated_old_password_does_not_block_the_right_one() {
     let logins = logins();
     let hash = Some(stored());
     let mut shortest = Duration::MAX;
     for _ in 0..20 {
-        let begun = Instant::now();
-        let old = offer(&logins, "ann", 1, "old", hash.clone()).await;
+        let started_at = Instant::now();
+        let old = try_password(&logins, "ann", 1, "old", hash.clone()).await;
         assert_eq!(old, Ok(false));
-        shortest = shortest.min(begun.elapsed());
+        shortest = shortest.min(started_at.elapsed());
     }
-    let others = offer(&logins, "ann", 1, "right", hash).await;
+    let others = try_password(&logins, "ann", 1, "right", hash).await;
     assert_eq!(others, Ok(true));
     let stats = logins.stats();
     assert_eq!((stats.wrong, stats.right), (20, 1));
-    // Each password was hashed only once, but each answer takes as long as a hash.
+    // Each password was hashed only once, but each response takes as long as a hash.
     assert_eq!(logins.shared.metrics.hashing_seconds.get_sample_count(), 2);
     assert!(shortest > hash_time_min(), "{shortest:?}");
 }
 
 #[tokio::test]
-async fn budgets_and_stopping() {
+async fn logins_need_memory_for_one_hash_and_are_refused_after_the_stop() {
     let own = password::memory_bytes(&password::decoy(&HashParams::default()).unwrap());
     let error = logins_with(own - 1, 8).err();
     assert_eq!(
@@ -227,21 +231,22 @@ async fn budgets_and_stopping() {
         .hash(TenantId::DEFAULT, ROOT, None, b"new".to_vec())
         .await;
     assert!(matches!(hash, Err(LoginError::Stopping)));
-    let checked = offer(&logins, "ann", 1, "right", Some(stored())).await;
+    let checked = try_password(&logins, "ann", 1, "right", Some(stored())).await;
     assert_eq!(checked, Err(LoginError::Stopping));
 }
 
 #[tokio::test]
-async fn unknown_users_take_as_long() {
+async fn an_unknown_user_costs_as_much_as_a_wrong_password() {
     let logins = logins();
     // The scheme includes the cost parameters.
     assert_eq!(logins.shared.decoy.scheme(), stored().scheme());
-    let least = hash_time_min();
+    let minimum = hash_time_min();
     for source in 0..5 {
-        let begun = Instant::now();
-        let checked = offer(&logins, &format!("nobody-{source}"), source, "wrong", None).await;
+        let started_at = Instant::now();
+        let checked =
+            try_password(&logins, &format!("nobody-{source}"), source, "wrong", None).await;
         assert_eq!(checked, Ok(false));
-        assert!(begun.elapsed() > least, "no hash was computed");
+        assert!(started_at.elapsed() > minimum, "no hash was computed");
     }
     assert_eq!(logins.shared.metrics.hashing_seconds.get_sample_count(), 5);
 }
@@ -253,23 +258,25 @@ async fn a_flood_leaves_room_for_others() {
     let logins = logins_with(budget, 1).unwrap();
     let hash = Some(stored());
     assert_eq!(
-        offer(&logins, "ann", 1, "right", hash.clone()).await,
+        try_password(&logins, "ann", 1, "right", hash.clone()).await,
         Ok(true)
     );
     let mut sources = 100..100_000;
+    // Five times: flood until the queue overflows, then log in from the known source.
     for _ in 0..5 {
         let refused = logins.stats().busy;
         while logins.stats().busy == refused {
             let source = sources.next().expect("the queue has a limit");
             let flooded = logins.clone();
             tokio::spawn(async move {
-                let _ = offer(&flooded, &format!("user-{source}"), source, "wrong", None).await;
+                let _ =
+                    try_password(&flooded, &format!("user-{source}"), source, "wrong", None).await;
             });
             tokio::task::yield_now().await;
             assert!(logins.stats().memory_bytes <= budget);
         }
         assert_eq!(
-            offer(&logins, "ann", 1, "right", hash.clone()).await,
+            try_password(&logins, "ann", 1, "right", hash.clone()).await,
             Ok(true)
         );
     }

@@ -1,19 +1,23 @@
 //! Fetches an issuer's keys (OpenID Connect Discovery 1.0, section 4).
 //!
-//! A tenant chooses the first URL and the issuer the second, so both must have an allowed origin.
+//! A fetch has two requests: the discovery document, at a URL that the tenant chooses, and the key
+//! set, at the `jwks_uri` that the issuer chooses. Both URLs must have an origin in
+//! `--oidc-allowed-origins`, or a tenant could make members send requests into the platform's
+//! network.
 
 use holdfast_auth::token::jwks::{self, JwksError, KeySet};
 use holdfast_config::OidcConfig;
+use holdfast_diagnostics::root_cause;
 use reqwest::{Certificate, Client, StatusCode, redirect};
 use serde::Deserialize;
 use std::collections::HashMap;
-use std::error::Error;
 use std::io;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use url::{Origin, Url};
 
-/// For both documents together. It is shorter than etcdctl's timeout, so that the client sees the error.
+/// The timeout for both requests together. It is shorter than etcdctl's, so that the client sees
+/// the error.
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// Concurrent requests to one origin: twice as many as one tenant can cause.
 const REQUESTS_MAX: usize = 4 * holdfast_auth::bounds::ISSUERS;
@@ -21,28 +25,28 @@ const REQUESTS_MAX: usize = 4 * holdfast_auth::bounds::ISSUERS;
 /// Why an issuer's keys are unknown. Clients see the message, so it has no text of a response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
-    /// The issuer's URL has another form.
+    /// The issuer's URL is not a plain HTTPS URL.
     #[error("the URL must begin with https://, and have no user, query or fragment")]
     InvalidUrl,
     /// The platform does not allow this URL.
     #[error("the origin of {0} is not among the member's --oidc-allowed-origins")]
     Forbidden(&'static str),
-    /// With the cause, for the log.
+    /// The connection failed. The cause is for the member's log only.
     #[error("the connection failed, see the member's log")]
     Connection(String),
     /// The issuer is slow, or its origin has too many requests.
     #[error("the issuer did not answer in time")]
     TimedOut,
-    /// Also for a redirect.
+    /// The HTTP status is not 200. Redirects are not followed.
     #[error("the issuer answered with HTTP status {0}")]
     Status(StatusCode),
     /// See [`jwks::MAX_BYTES`].
     #[error("the issuer's answer is longer than 256 KiB")]
     TooLong,
-    /// The first document is unusable.
+    /// The discovery document is unusable.
     #[error("the discovery document must have a jwks_uri, and exactly this URL as its issuer")]
     Discovery,
-    /// The second document is unusable.
+    /// The key set is unusable.
     #[error(transparent)]
     Keys(#[from] JwksError),
     /// The tenant has just replaced this issuer, or many others.
@@ -56,10 +60,7 @@ impl From<reqwest::Error> for FetchError {
     }
 }
 
-fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), root_cause)
-}
-
+/// The fields of a discovery document that are used.
 #[derive(Deserialize)]
 struct ProviderMetadata {
     issuer: String,
@@ -70,7 +71,7 @@ struct ProviderMetadata {
 ///
 /// # Errors
 /// [`FetchError::InvalidUrl`], [`FetchError::Forbidden`].
-pub fn discovery_url(config: &OidcConfig, issuer: &str) -> Result<Url, FetchError> {
+pub(super) fn discovery_url(config: &OidcConfig, issuer: &str) -> Result<Url, FetchError> {
     // With `?` or `#`, a tenant could request any path of the origin.
     if !issuer.starts_with("https://") || issuer.contains(['?', '#', '@', ';', '\\', ' ']) {
         return Err(FetchError::InvalidUrl);
@@ -89,6 +90,7 @@ pub fn discovery_url(config: &OidcConfig, issuer: &str) -> Result<Url, FetchErro
 /// An HTTPS client that reaches only the allowed origins.
 pub(super) struct Fetcher {
     client: Client,
+    /// The allowed origins, each with its limit on concurrent requests.
     origins: HashMap<Origin, Semaphore>,
 }
 
@@ -117,20 +119,15 @@ impl Fetcher {
         })
     }
 
-    /// `None` if the issuer has withdrawn all its keys.
-    pub(super) async fn keys(
-        &self,
-        issuer: &str,
-        discovery: Url,
-    ) -> Result<Option<KeySet>, FetchError> {
+    /// Fetches the issuer's key set. It is empty if the issuer has withdrawn all its keys.
+    pub(super) async fn keys(&self, issuer: &str, discovery: Url) -> Result<KeySet, FetchError> {
         let fetch = async {
             let metadata = serde_json::from_slice::<ProviderMetadata>(&self.get(discovery).await?);
             let metadata = metadata.ok().filter(|metadata| metadata.issuer == issuer);
             let url = metadata.and_then(|metadata| Url::parse(&metadata.jwks_uri).ok());
-            match jwks::parse(&self.get(url.ok_or(FetchError::Discovery)?).await?) {
-                Err(JwksError::Empty) => Ok(None),
-                keys => Ok(Some(keys?)),
-            }
+            Ok(jwks::parse_update(
+                &self.get(url.ok_or(FetchError::Discovery)?).await?,
+            )?)
         };
         tokio::time::timeout(TIMEOUT, fetch)
             .await

@@ -1,17 +1,20 @@
 //! The keys of the tenants' OpenID Connect issuers.
 //!
 //! The first token of an issuer starts a task that keeps its keys current, until the tenant removes
-//! the issuer. Tenants share neither keys nor tasks. The tasks have their own thread, so that a slow
-//! issuer or name server delays no other work. After a failed fetch, the known keys stay in use.
+//! the issuer. Tenants share neither keys nor tasks. The tasks have their own thread, so that a
+//! slow issuer or name server delays no other work. After a failed fetch, the known keys stay in
+//! use for `--oidc-keys-max-age`.
 
 mod discovery;
+mod issuer_rules;
 
-pub use discovery::{FetchError, discovery_url};
+pub use discovery::FetchError;
+pub use issuer_rules::{IssuerError, IssuerRules, TenantSelection};
 
 use crate::key_in_use::KeyInUse;
-use discovery::Fetcher;
+use discovery::{Fetcher, discovery_url};
 use holdfast_auth::bounds;
-use holdfast_auth::token::{OidcClaims, OidcToken, TokenError, jwks::KeySet};
+use holdfast_auth::token::{KeyIdentity, OidcClaims, OidcToken, TokenError, jwks::KeySet};
 use holdfast_config::OidcConfig;
 use holdfast_state::Tenants;
 use holdfast_storage::TenantId;
@@ -29,67 +32,79 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Any client can send an unknown `kid`, so this limits the load on the issuer.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// Includes removed issuers, whose tasks end within seconds.
+/// The maximum refresh tasks of one tenant. It leaves room for those of removed issuers, which end
+/// within seconds.
 const ISSUERS_OF_TENANT_MAX: usize = 2 * bounds::ISSUERS;
 
 /// What is known after a fetch.
-struct Fetched {
-    begun: Instant,
-    ended: Instant,
+struct FetchOutcome {
+    started_at: Instant,
+    finished_at: Instant,
     error: Option<FetchError>,
-    keys: Option<KeySet>,
-    in_use: HashMap<Arc<str>, Arc<KeyInUse>>,
+    keys: KeySet,
+    /// When the issuer last sent `keys`.
+    confirmed_at: Instant,
+    /// For each of `keys`, the handle that ends its callers' streams when the key is withdrawn.
+    in_use: HashMap<KeyIdentity, Arc<KeyInUse>>,
 }
 
 /// One issuer of one tenant.
 #[derive(Default)]
-struct Entry {
-    fetched: watch::Sender<Option<Arc<Fetched>>>,
+struct IssuerState {
+    /// The outcome of the last fetch; `None` until the first one has finished.
+    fetched: watch::Sender<Option<Arc<FetchOutcome>>>,
     /// Asks for an early fetch.
-    wanted: Notify,
+    fetch_requested: Notify,
 }
 
-impl Entry {
-    /// Keeps the keys after an error. Otherwise it withdraws those that the issuer no longer has.
-    fn publish(&self, begun: Instant, result: Result<Option<KeySet>, FetchError>) {
-        let (old_keys, mut old) = match &*self.fetched.borrow() {
-            Some(old) => (old.keys.clone(), old.in_use.clone()),
-            None => Default::default(),
-        };
+impl IssuerState {
+    /// Publishes the result of a fetch, and withdraws the keys that the issuer no longer has. After
+    /// an error, the previous keys stay until they reach `max_age`.
+    fn publish(&self, started_at: Instant, result: Result<KeySet, FetchError>, max_age: Duration) {
+        let (last, finished_at) = (self.last(), Instant::now());
         let error = result.as_ref().err().cloned();
-        let keys = result.unwrap_or_else(|_| old_keys.clone());
-        let mut in_use = HashMap::new();
-        for id in keys.iter().flat_map(KeySet::ids) {
-            let stays = matches!((&keys, &old_keys), (Some(new), Some(old)) if new.shares(old, id));
-            let kept = if stays { old.remove(id) } else { None };
-            in_use.insert(Arc::clone(id), kept.unwrap_or_default());
-        }
-        let ended = Instant::now();
-        self.fetched.send_replace(Some(Arc::new(Fetched {
-            begun,
-            ended,
+        let (keys, confirmed_at) = match (result, &last) {
+            (Err(_), Some(last)) if finished_at < last.confirmed_at + max_age => {
+                (last.keys.clone(), last.confirmed_at)
+            }
+            (result, _) => (result.unwrap_or_default(), finished_at),
+        };
+        let mut old = last.map(|last| last.in_use.clone()).unwrap_or_default();
+        let in_use = keys
+            .identities()
+            .map(|key| (key.clone(), old.remove(&key).unwrap_or_default()))
+            .collect();
+        self.fetched.send_replace(Some(Arc::new(FetchOutcome {
+            started_at,
+            finished_at,
             error,
             keys,
+            confirmed_at,
             in_use,
         })));
         old.values().for_each(|key| key.withdraw());
     }
 
-    fn error(&self) -> Option<FetchError> {
-        self.fetched.borrow().as_ref()?.error.clone()
+    fn last(&self) -> Option<Arc<FetchOutcome>> {
+        self.fetched.borrow().clone()
+    }
+
+    fn is_failing(&self) -> bool {
+        self.last()
+            .is_some_and(|last| last.error.is_some() || last.keys.is_empty())
     }
 }
 
 /// A tenant's entries, by the issuer's URL.
-type Entries = HashMap<Arc<str>, Arc<Entry>>;
+type IssuersByUrl = HashMap<Arc<str>, Arc<IssuerState>>;
 
 /// The keys of all issuers that are in use on this member.
 pub struct OidcKeys {
     config: OidcConfig,
     tenants: Weak<Tenants>,
-    /// `None` if no origin is allowed.
+    /// The runtime of the refresh tasks, and their HTTPS client. `None` if no origin is allowed.
     fetching: Option<(Handle, Mutex<Arc<Fetcher>>)>,
-    entries: Mutex<HashMap<TenantId, Entries>>,
+    entries: Mutex<HashMap<TenantId, IssuersByUrl>>,
 }
 
 impl OidcKeys {
@@ -121,13 +136,13 @@ impl OidcKeys {
         Ok(())
     }
 
-    /// The number of issuers whose last fetch failed.
+    /// The number of issuers whose last fetch failed, or found no usable key.
     pub fn failing(&self) -> usize {
         let entries = self.entries.lock();
         entries
             .values()
-            .flat_map(Entries::values)
-            .filter(|entry| entry.error().is_some())
+            .flat_map(IssuersByUrl::values)
+            .filter(|entry| entry.is_failing())
             .count()
     }
 
@@ -138,26 +153,27 @@ impl OidcKeys {
         token: &OidcToken<'_>,
         now: u64,
     ) -> Result<(OidcClaims, Arc<KeyInUse>), TokenError> {
-        let id = token.key_id()?;
+        let max_life = self.config.max_life.as_secs();
+        if let Some(keys) = &token.issuer.keys {
+            // Declared keys need no withdrawal: changing them gives the issuer a new epoch, which
+            // invalidates its callers.
+            return Ok((token.verify(keys.usable(), now, max_life)?, Arc::default()));
+        }
         let entry = self
             .entry(tenant, &token.issuer.url)
             .map_err(|_| TokenError::Issuer)?;
-        let fetched = entry
-            .fetched
-            .borrow()
-            .clone()
-            .ok_or(TokenError::UnknownKey)?;
-        let (Some(keys), Some(key)) = (&fetched.keys, fetched.in_use.get(id)) else {
-            entry.wanted.notify_one();
-            return Err(TokenError::UnknownKey);
-        };
-        Ok((
-            token.verify(keys, now, self.config.max_life.as_secs())?,
-            Arc::clone(key),
-        ))
+        let fetched = entry.last().ok_or(TokenError::UnknownKey)?;
+        let verified = token.verify(&fetched.keys, now, max_life);
+        if verified == Err(TokenError::UnknownKey) {
+            entry.fetch_requested.notify_one();
+        }
+        let claims = verified?;
+        let key = fetched.in_use.get(&claims.key).cloned();
+        Ok((claims, key.ok_or(TokenError::UnknownKey)?))
     }
 
-    /// Waits until the key `id` of the issuer at `url` is known, or a later fetch has not found it.
+    /// Waits until the key set of the issuer at `url` has a token's key (`needs_other_key` is
+    /// false), or until a fetch that started after this call has not found that key.
     ///
     /// # Errors
     /// It is unknown whether the issuer has that key.
@@ -165,27 +181,35 @@ impl OidcKeys {
         self: &Arc<Self>,
         tenant: TenantId,
         url: &Arc<str>,
-        id: &str,
+        needs_other_key: impl Fn(&KeySet) -> bool,
     ) -> Result<(), FetchError> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         let entry = self.entry(tenant, url)?;
         let mut fetches = entry.fetched.subscribe();
         loop {
-            if let Some(last) = &*fetches.borrow_and_update() {
+            let last = fetches.borrow_and_update().clone();
+            if let Some(last) = last {
+                // Stop if the key is known, if a new enough fetch lacks it, or if a fetch has just
+                // failed. Otherwise ask for another fetch.
                 match &last.error {
-                    _ if last.in_use.contains_key(id) => return Ok(()),
-                    None if last.begun >= asked => return Ok(()),
-                    Some(error) if last.ended + FETCH_INTERVAL_MIN >= asked => {
+                    _ if !needs_other_key(&last.keys) => return Ok(()),
+                    None if last.started_at >= requested_at => return Ok(()),
+                    Some(error) if last.finished_at + FETCH_INTERVAL_MIN >= requested_at => {
                         return Err(error.clone());
                     }
-                    _ => entry.wanted.notify_one(),
+                    _ => entry.fetch_requested.notify_one(),
                 }
             }
             fetches.changed().await.map_err(|_| FetchError::Changed)?;
         }
     }
 
-    fn entry(self: &Arc<Self>, tenant: TenantId, url: &Arc<str>) -> Result<Arc<Entry>, FetchError> {
+    /// Returns the state of a tenant's issuer. The first call starts the issuer's refresh task.
+    fn entry(
+        self: &Arc<Self>,
+        tenant: TenantId,
+        url: &Arc<str>,
+    ) -> Result<Arc<IssuerState>, FetchError> {
         let discovery = discovery_url(&self.config, url)?;
         let mut entries = self.entries.lock();
         let entries = entries.entry(tenant).or_default();
@@ -193,7 +217,7 @@ impl OidcKeys {
             (Some(entry), _) => Ok(Arc::clone(entry)),
             (None, Some((runtime, _))) if entries.len() < ISSUERS_OF_TENANT_MAX => {
                 let entry = Arc::clone(entries.entry(Arc::clone(url)).or_default());
-                runtime.spawn(Arc::clone(self).follow(
+                runtime.spawn(Arc::clone(self).refresh_keys_until_removed(
                     tenant,
                     Arc::clone(url),
                     discovery,
@@ -205,62 +229,86 @@ impl OidcKeys {
         }
     }
 
-    /// The tenant's name, as long as it has the issuer.
-    fn tenant_with(&self, tenant: TenantId, url: &str) -> Option<Arc<str>> {
+    /// The tenant's name, as long as it needs the issuer's keys fetched.
+    fn tenant_name_if_issuer_in_use(&self, tenant: TenantId, url: &str) -> Option<Arc<str>> {
         let tenant = self.tenants.upgrade()?.get(tenant)?;
         let has_issuer = tenant
             .auth()
             .issuers()
-            .any(|(_, issuer)| *issuer.url == *url);
+            .any(|(_, issuer)| *issuer.url == *url && issuer.keys.is_none());
         has_issuer.then(|| tenant.name())
     }
 
-    async fn follow(
+    async fn refresh_keys_until_removed(
         self: Arc<Self>,
         tenant: TenantId,
         url: Arc<str>,
         discovery: Url,
-        entry: Arc<Entry>,
+        entry: Arc<IssuerState>,
     ) {
-        let mut due = Instant::now();
-        while let (Some(name), Some((_, fetcher))) =
-            (self.tenant_with(tenant, &url), &self.fetching)
-        {
-            if Instant::now() < due
-                && tokio::time::timeout(FETCH_INTERVAL_MIN, entry.wanted.notified())
+        let (mut next_fetch_at, max_age) = (Instant::now(), self.config.keys_max_age);
+        while let (Some(name), Some((_, fetcher))) = (
+            self.tenant_name_if_issuer_in_use(tenant, &url),
+            &self.fetching,
+        ) {
+            // Wait until a fetch is due or requested. The wait is short, so that the loop's
+            // condition soon notices a removed issuer.
+            if Instant::now() < next_fetch_at
+                && tokio::time::timeout(FETCH_INTERVAL_MIN, entry.fetch_requested.notified())
                     .await
                     .is_err()
             {
                 continue;
             }
-            let (begun, fetcher) = (Instant::now(), fetcher.lock().clone());
+            let (started_at, fetcher) = (Instant::now(), fetcher.lock().clone());
             let result = fetcher.keys(&url, discovery.clone()).await;
-            log_change(&name, &url, entry.error().as_ref(), result.as_ref().err());
-            due = begun
-                + if result.is_ok() {
-                    REFRESH_INTERVAL
-                } else {
-                    RETRY_INTERVAL
-                };
-            entry.publish(begun, result);
+            log_change(&name, &url, entry.last().as_deref(), &result);
+            entry.publish(started_at, result, max_age);
+            let interval = match entry.is_failing() {
+                true => RETRY_INTERVAL,
+                false => REFRESH_INTERVAL,
+            };
+            next_fetch_at = started_at + interval.min(max_age / 2);
             tokio::time::sleep(FETCH_INTERVAL_MIN).await;
         }
+        // The tenant no longer uses the issuer: forget it, and withdraw all its keys.
         let mut entries = self.entries.lock();
-        let own = entries.entry(tenant).or_default();
-        own.remove(&url);
-        if own.is_empty() {
+        let issuers = entries.entry(tenant).or_default();
+        issuers.remove(&url);
+        if issuers.is_empty() {
             entries.remove(&tenant);
         }
-        entry.publish(Instant::now(), Ok(None));
+        entry.publish(Instant::now(), Ok(KeySet::default()), max_age);
     }
 }
 
-fn log_change(tenant: &str, issuer: &str, before: Option<&FetchError>, now: Option<&FetchError>) {
-    let error = match now {
-        _ if before == now => return,
-        None => return tracing::info!(tenant, issuer, "fetched the keys of an issuer again"),
-        Some(FetchError::Connection(cause)) => cause.clone(),
-        Some(error) => error.to_string(),
+/// Logs what differs from the last fetch.
+fn log_change(
+    tenant: &str,
+    issuer: &str,
+    last: Option<&FetchOutcome>,
+    result: &Result<KeySet, FetchError>,
+) {
+    // Report an empty key set or skipped keys, unless the last fetch found the same.
+    if let Ok(keys) = result
+        && (keys.is_empty() || !keys.ignored().is_empty())
+        && last.is_none_or(|last| {
+            last.error.is_some()
+                || (last.keys.len(), last.keys.ignored()) != (keys.len(), keys.ignored())
+        })
+    {
+        let skipped = Vec::from_iter(keys.ignored().iter().map(ToString::to_string)).join("; ");
+        match keys.is_empty() {
+            true => tracing::warn!(tenant, issuer, skipped, "found no usable keys of an issuer"),
+            false => tracing::info!(tenant, issuer, skipped, "skipped some keys of an issuer"),
+        }
+    }
+    // Report a new error, or the recovery from an error.
+    let error = match result {
+        _ if last.and_then(|last| last.error.as_ref()) == result.as_ref().err() => return,
+        Ok(_) => return tracing::info!(tenant, issuer, "fetched the keys of an issuer again"),
+        Err(FetchError::Connection(cause)) => cause.clone(),
+        Err(error) => error.to_string(),
     };
     tracing::warn!(tenant, issuer, error, "cannot fetch the keys of an issuer");
 }

@@ -1,17 +1,18 @@
-//! Real certificates, the real registry and the real lookup, without a network.
+//! Tests the registration of client CAs and the choice of a certificate's tenant, with real
+//! certificates and the real registry, but without a network.
 
 mod model;
 
 use holdfast_auth::Caller;
-use holdfast_certs::testing::{TestCa, TestLeaf, verdict_of};
+use holdfast_certs::testing::{TestCa, TestLeaf, verify_client_chain};
 use holdfast_certs::{ProofError, ServerTls, ServerTlsSettings};
 use holdfast_login::tenant_identity::{
     Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, certified_tenant,
     challenge, owned_ca,
 };
 use holdfast_state::{
-    Answer, Command, Machine, Refusal, TenantChange, TenantError, TenantLimits, TenantRecord,
-    TenantUid,
+    Command, CommandResponse, Machine, Refusal, TenantChange, TenantError, TenantLimits,
+    TenantRecord, TenantUid,
 };
 use holdfast_storage::{LogPosition, TenantId, lease::Millis};
 use std::sync::Arc;
@@ -32,7 +33,7 @@ struct Platform {
 
 /// The fields of a request for a registration.
 #[derive(Clone, Default)]
-struct Offer {
+struct TestRegistration {
     cas: String,
     accepts_platform_ca: bool,
     proofs: String,
@@ -59,6 +60,7 @@ impl Platform {
         self.machine.tenants().registry().get(id).cloned()
     }
 
+    /// Applies a command, and passes the affected tenant's CAs on to the TLS configuration.
     fn apply(&mut self, tenant: TenantId, command: &Command) -> Result<TenantId, TenantError> {
         let (mut entry, mut outcomes) = (Vec::new(), Vec::new());
         command.encode(tenant, &Caller::Server, &mut entry);
@@ -70,7 +72,7 @@ impl Platform {
             .apply(position, entry.into(), Millis(0), &mut outcomes)
             .unwrap();
         let id = match outcomes.remove(0) {
-            Ok(Answer::Tenant(id, _)) => id,
+            Ok(CommandResponse::Tenant(id, _)) => id,
             Err(Refusal::Tenant(error)) => return Err(error),
             other => panic!("{other:?}"),
         };
@@ -105,10 +107,10 @@ impl Platform {
         cas: &str,
         accepts_platform_ca: bool,
         provers: &[&TestCa],
-    ) -> Offer {
+    ) -> TestRegistration {
         let challenge = challenge(self.cluster, &self.record(id).unwrap()).to_string();
         let proof = |ca: &&TestCa| ca.proof(&challenge, cas, accepts_platform_ca).unwrap();
-        Offer {
+        TestRegistration {
             cas: cas.to_owned(),
             accepts_platform_ca,
             proofs: provers.iter().map(proof).collect(),
@@ -119,7 +121,7 @@ impl Platform {
         &mut self,
         id: TenantId,
         applicant: Applicant,
-        offer: &Offer,
+        offer: &TestRegistration,
     ) -> Result<TenantId, RegistrationError> {
         let record = self.record(id).unwrap();
         let check = RegistrationCheck {
@@ -144,6 +146,7 @@ impl Platform {
         })
     }
 
+    /// Creates a tenant that trusts only `ca`.
     fn create_with(&mut self, name: &str, ca: &TestCa) -> TenantId {
         let id = self.create(name, false).unwrap();
         let offer = self.offer(id, ca.cert_pem(), false, &[ca]);
@@ -152,7 +155,7 @@ impl Platform {
 
     /// The tenant of a client with these certificates; `None` if it is refused.
     fn tenant_of(&self, pem: &str) -> Option<TenantId> {
-        let identity = verdict_of(&self.tls, pem, self.now).ok()?;
+        let identity = verify_client_chain(&self.tls, pem, self.now).ok()?;
         let in_uri = identity.named_user(None).ok()??.tenant;
         let registry = self.machine.tenants().registry();
         let found = certified_tenant(&registry, identity.ca_owner, in_uri.as_deref());
@@ -160,7 +163,7 @@ impl Platform {
     }
 
     #[track_caller]
-    fn lacks_proof(&mut self, id: TenantId, applicant: Applicant, offer: &Offer) {
+    fn assert_lacks_proof(&mut self, id: TenantId, applicant: Applicant, offer: &TestRegistration) {
         let result = self.register(id, applicant, offer);
         assert!(
             matches!(
@@ -178,6 +181,7 @@ fn new_ca() -> TestCa {
     TestCa::new(SUBJECT).unwrap()
 }
 
+/// A client certificate of the user `root`, with or without an authority key identifier.
 fn root_of(ca: &TestCa, has_key_id: bool) -> String {
     let leaf = TestLeaf {
         has_key_id,
@@ -194,12 +198,13 @@ fn a_key_that_was_computed_from_a_signature_has_no_proof() {
     let owner = new_ca();
     let mut offer = platform.offer(id, owner.cert_pem(), false, &[&owner]);
     offer.cas = owner.with_key_computed_from(&offer.proofs).unwrap();
-    platform.lacks_proof(id, Applicant::Platform, &offer);
+    platform.assert_lacks_proof(id, Applicant::Platform, &offer);
+    // A CA key computed from the certificate of the platform's root cannot capture that user.
     for has_key_id in [true, false] {
         let root = root_of(&platform.ca, has_key_id);
         offer.cas = platform.ca.with_key_computed_from(&root).unwrap();
         offer.proofs.clone_from(&root);
-        platform.lacks_proof(id, Applicant::Platform, &offer);
+        platform.assert_lacks_proof(id, Applicant::Platform, &offer);
         assert_eq!(platform.tenant_of(&root), Some(TenantId::DEFAULT));
     }
 }
@@ -209,10 +214,12 @@ fn a_proof_is_for_one_registration_of_one_tenant() {
     let (mut platform, owner, thief) = (Platform::new(), new_ca(), new_ca());
     let id = platform.create("a", false).unwrap();
     let offer = platform.offer(id, owner.cert_pem(), false, &[&owner]);
+    // The owner's proof covers neither an additional CA nor accepting the platform's CA, and an
+    // intermediate CA cannot give the proof for its issuer.
     let both = [owner.cert_pem(), thief.cert_pem()].concat();
     let mut beside = platform.offer(id, &both, false, &[&thief]);
     beside.proofs += &offer.proofs;
-    let with_platform = Offer {
+    let with_platform = TestRegistration {
         accepts_platform_ca: true,
         ..offer.clone()
     };
@@ -223,16 +230,19 @@ fn a_proof_is_for_one_registration_of_one_tenant() {
         &[&owner.intermediate("below").unwrap()],
     );
     for altered in [beside, with_platform, from_below] {
-        platform.lacks_proof(id, Applicant::Platform, &altered);
+        platform.assert_lacks_proof(id, Applicant::Platform, &altered);
     }
+    // The proof is invalid in another cluster.
     platform.cluster += 1;
-    platform.lacks_proof(id, Applicant::Platform, &offer);
+    platform.assert_lacks_proof(id, Applicant::Platform, &offer);
     platform.cluster -= 1;
     platform.register(id, Applicant::Platform, &offer).unwrap();
 
+    // The proof cannot be replayed after a later registration.
     let next = platform.offer(id, thief.cert_pem(), false, &[&thief]);
     platform.register(id, Applicant::Tenant, &next).unwrap();
-    platform.lacks_proof(id, Applicant::Tenant, &offer);
+    platform.assert_lacks_proof(id, Applicant::Tenant, &offer);
+    // The proof is invalid for a new tenant with the same name.
     platform
         .change(TenantChange::Delete {
             name: "a".to_owned(),
@@ -241,7 +251,7 @@ fn a_proof_is_for_one_registration_of_one_tenant() {
         .unwrap();
     platform.change(TenantChange::Purge { id, now: 1 }).unwrap();
     let again = platform.create("a", false).unwrap();
-    platform.lacks_proof(again, Applicant::Platform, &offer);
+    platform.assert_lacks_proof(again, Applicant::Platform, &offer);
 }
 
 #[test]
@@ -250,10 +260,12 @@ fn the_platform_renews_only_what_has_expired_and_only_with_proof() {
     let short = renewed.with_same_key(SUBJECT, platform.now + HOUR).unwrap();
     let (id, root) = (platform.create_with("a", &short), root_of(&short, true));
     let offer = platform.offer(id, renewed.cert_pem(), false, &[&renewed]);
+    // Before the CA expires, the platform cannot renew it.
     assert_eq!(
         platform.register(id, Applicant::Platform, &offer),
         Err(RegistrationError::NotExpired)
     );
+    // After the expiry, the platform can neither bring another key nor add its own CA.
     platform.now += 2 * HOUR;
     assert_eq!(platform.tenant_of(&root), None);
     for (ca, accepts_platform_ca) in [(&thief, false), (&renewed, true)] {
@@ -263,8 +275,9 @@ fn the_platform_renews_only_what_has_expired_and_only_with_proof() {
             Err(RegistrationError::NotARenewal)
         );
     }
+    // The platform needs a proof for the renewal. The tenant needs none for a known CA.
     let unproven = platform.offer(id, renewed.cert_pem(), false, &[]);
-    platform.lacks_proof(id, Applicant::Platform, &unproven);
+    platform.assert_lacks_proof(id, Applicant::Platform, &unproven);
     platform.register(id, Applicant::Platform, &offer).unwrap();
     assert_eq!(platform.tenant_of(&root), Some(id));
     platform.register(id, Applicant::Tenant, &unproven).unwrap();

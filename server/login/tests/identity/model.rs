@@ -1,7 +1,10 @@
-//! Honest owners among a hostile administrator and hostile tenants, in random order.
+//! A randomized test: honest CA owners, a hostile platform administrator and hostile tenants act in
+//! random order. No honest certificate may reach another tenant, and no owner may be locked out.
 //!
 //! The attackers know all certificates and proofs, and get any URI from the platform's CA. They
 //! lack only the keys of the honest CAs and of the platform's. All CAs have the same subject.
+//!
+//! `tests/tests/tenants/model/` has the steps that need running clusters.
 
 use super::*;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
@@ -20,9 +23,12 @@ struct Owner {
     /// The tenant that it has chosen.
     home: Option<TenantId>,
     accepts_platform_ca: bool,
+    /// A client certificate from `ca` that names the CA's key in its authority key identifier.
     with_key_id: String,
+    /// A client certificate from `ca` that names the CA only by its subject.
     without_key_id: String,
-    /// Whether the latter has worked in this tenant. No later CA may then displace its own.
+    /// Whether `without_key_id` was accepted in this tenant. If so, it must keep working when
+    /// further CAs with the same subject are registered.
     was_found_by_name: bool,
 }
 
@@ -51,7 +57,7 @@ struct World {
     /// The attackers' CAs, each with a certificate of `root`.
     hostile: Vec<(TestCa, String)>,
     /// All requests of honest owners so far.
-    seen: Vec<Offer>,
+    seen: Vec<TestRegistration>,
     /// URI certificates of the platform's CA, with the tenant for which they were issued.
     uris: Vec<(String, TenantId)>,
     /// Certificates of CAs that their owners have replaced.
@@ -73,7 +79,7 @@ impl World {
             random: StdRng::seed_from_u64(seed),
             owners: (0..OWNERS).map(|_| Owner::new(platform.now)).collect(),
             hostile: hostile.collect(),
-            seen: vec![Offer::default()],
+            seen: vec![TestRegistration::default()],
             uris: Vec::new(),
             retired: Vec::new(),
             platform_root: root_of(&platform.ca, false),
@@ -86,6 +92,7 @@ impl World {
         (*NAMES.choose(&mut self.random).unwrap()).to_owned()
     }
 
+    /// Takes one random step: of an honest owner, of the tenants' life cycle, or of an attacker.
     fn step(&mut self) {
         self.platform.now += STEP;
         let name = self.name();
@@ -124,6 +131,7 @@ impl World {
             (_, Some(id)) => return self.attack(id),
         };
         self.events.extend(result.ok().map(|_| event));
+        // An owner whose tenant was purged starts over.
         for owner in &mut self.owners {
             if owner
                 .home
@@ -178,6 +186,8 @@ impl World {
         self.events.insert(event);
     }
 
+    /// Attacks tenant `id` with a certificate of the platform's CA, a replayed registration, and a
+    /// forged registration.
     fn attack(&mut self, id: TenantId) {
         let (platform, random) = (&mut self.platform, &mut self.random);
         let record = platform.record(id).unwrap();
@@ -194,6 +204,8 @@ impl World {
             self.owners.choose(random).unwrap(),
             self.seen.choose(random).unwrap(),
         );
+        // The forgery may include a CA whose private key the attackers lack: one from an earlier
+        // request, or one whose public key was computed to fit the signature of a certificate.
         let (foreign, proof) = match random.random_range(0..7) {
             0 => (seen.cas.clone(), &seen.proofs),
             1 => (
@@ -221,6 +233,7 @@ impl World {
         let cas = own.iter().fold(foreign, |all, ca| all + ca.cert_pem());
         let mut forged = platform.offer(id, &cas, random.random(), &own);
         forged.proofs += proof;
+        // In an honest tenant, the attackers can act only as the platform.
         let is_honest = self.owners.iter().any(|owner| owner.home == Some(id));
         let applicant = match is_honest || record.generation == 0 {
             true => Applicant::Platform,
@@ -234,6 +247,8 @@ impl World {
         }
     }
 
+    /// Asserts that honest certificates reach exactly their tenant, and that hostile or retired
+    /// ones reach no honest tenant.
     fn check(&mut self) {
         let (platform, random) = (&self.platform, &mut self.random);
         assert_eq!(
@@ -283,6 +298,7 @@ fn run(seeds: impl IntoIterator<Item = u64>) {
         }
         events.append(&mut world.events);
     }
+    // Each of the 11 kinds of events has happened.
     assert_eq!(events.len(), 11, "{events:?}");
 }
 

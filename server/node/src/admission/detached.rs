@@ -1,9 +1,10 @@
-//! Parts of a call that do not wait for its handler.
+//! Runs parts of a call in a task of their own, so that they progress even if its handler does not.
 //!
-//! A handler runs only in the turns of its account. A client can delay it for many seconds: with a
-//! backlog of other requests or, on a stream, by not reading. So a handler should not hold what other
-//! accounts wait for, nor wait for it. docs/internals/admission-control.md, "What is not shared",
-//! lists the exceptions.
+//! A handler runs only when the worker's scheduler serves its account. A client can delay it for
+//! many seconds: with many other requests or, on a stream, by not reading. If the delayed handler
+//! held a shared resource, or was next in line for one, other accounts would wait as well. So such
+//! steps are detached. docs/internals/admission-control.md, "What is not shared", lists the
+//! exceptions.
 
 use holdfast_shares::{Account, Charge, Resource};
 use holdfast_traces::Timeline;
@@ -19,8 +20,9 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
-/// Runs `work` in a task of its own, which ends when the call is cancelled. Nobody is charged for its
-/// time, so it must do little besides waiting. `None` if it has panicked, or the runtime has ended.
+/// Runs `work` in a task of its own, which ends when the call is cancelled. No account is charged
+/// for its time, so it must do little besides waiting. Returns `None` if the task has panicked, or
+/// the runtime has ended.
 pub async fn detached<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
@@ -40,33 +42,34 @@ pub async fn detached_if_pending<T: Send + 'static>(
     }
 }
 
-/// Waits for one of a resource, and passes it to `start` as soon as it is granted. `start` must
-/// begin work that releases it without the handler. `None` as for [`detached`].
-pub async fn start_with<T: Send + 'static>(
+/// Waits for one unit of `resource`, and passes its charge to `start` as soon as it is granted.
+/// `start` must begin work that releases the charge without the handler. Returns `None` like
+/// [`detached`].
+pub async fn start_when_granted<T: Send + 'static>(
     account: &Arc<Account>,
     resource: Resource,
     start: impl FnOnce(Charge) -> T + Send + 'static,
 ) -> Option<T> {
-    let take = account.take(resource, 1);
-    detached_if_pending(async move { start(take.await) }).await
+    let grant = account.take(resource, 1);
+    detached_if_pending(async move { start(grant.await) }).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_shares::{Class, Ledger, TenantAccount};
+    use holdfast_shares::{AccountClass, Ledger, TenantAccount};
     use std::pin::pin;
     use std::time::Duration;
     use tokio::sync::oneshot;
     use tokio::time::timeout;
 
     const THREADS: Resource = Resource::ReadThreads;
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
     /// An account, and all threads that it may have.
     fn with_all_threads() -> (Arc<Account>, Vec<Charge>) {
         let tenant = TenantAccount::new(Ledger::new(|_| 4, Duration::default));
-        let account = Account::new(tenant, Class::User, "alice".into());
+        let account = Account::new(tenant, AccountClass::User, "alice".into());
         let threads = std::iter::from_fn(|| account.try_take(THREADS, 1).ok()).collect();
         (account, threads)
     }
@@ -75,13 +78,13 @@ mod tests {
     async fn a_handler_that_never_runs_again_keeps_no_thread() {
         let (account, threads) = with_all_threads();
         let (done, has_ended) = oneshot::channel();
-        let mut handler = pin!(start_with(&account, THREADS, |thread| {
+        let mut handler = pin!(start_when_granted(&account, THREADS, |thread| {
             drop(thread);
             done.send(())
         }));
         assert!(futures::poll!(&mut handler).is_pending());
         drop(threads);
-        timeout(PATIENCE, has_ended).await.unwrap().unwrap();
+        timeout(TEST_TIMEOUT, has_ended).await.unwrap().unwrap();
         assert_eq!(account.holdings().of(THREADS), 0);
     }
 
@@ -89,9 +92,9 @@ mod tests {
     async fn a_cancelled_call_starts_nothing() {
         let (account, threads) = with_all_threads();
         let (done, has_started) = oneshot::channel();
-        let mut handler = Box::pin(start_with(&account, THREADS, |_| done.send(())));
+        let mut handler = Box::pin(start_when_granted(&account, THREADS, |_| done.send(())));
         assert!(futures::poll!(&mut handler).is_pending());
         drop((handler, threads));
-        assert!(timeout(PATIENCE, has_started).await.unwrap().is_err());
+        assert!(timeout(TEST_TIMEOUT, has_started).await.unwrap().is_err());
     }
 }

@@ -2,7 +2,7 @@
 
 use holdfast_metrics::Registry;
 use holdfast_proto::CODES;
-use holdfast_shares::{Account, Class, Resource, Usage};
+use holdfast_shares::{Account, AccountClass, Resource, Usage};
 use std::ops::AddAssign;
 
 /// The sums over the accounts of each class.
@@ -10,10 +10,10 @@ use std::ops::AddAssign;
 pub struct AccountGauges {
     /// The memory that all accounts share, in bytes.
     pub memory_bytes: u64,
-    /// What they have done since the start, by class.
-    pub usage: [Usage; Class::ALL.len()],
-    /// What they hold, by class and resource.
-    pub held: [[u64; Resource::ALL.len()]; Class::ALL.len()],
+    /// The usage since the start of the process, by class.
+    pub usage: [Usage; AccountClass::ALL.len()],
+    /// The amounts that accounts hold now, by class and resource.
+    pub held: [[u64; Resource::ALL.len()]; AccountClass::ALL.len()],
 }
 
 impl AccountGauges {
@@ -48,7 +48,7 @@ impl AccountGauges {
             "How often an account was refused something, or had to wait, because of its share or limit.",
             &["class"],
         );
-        for class in Class::ALL {
+        for class in AccountClass::ALL {
             let (label, usage) = (class.label(), self.usage[class as usize]);
             units.with_label_values(&[label]).inc_by(usage.units);
             throttled

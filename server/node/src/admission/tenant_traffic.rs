@@ -1,15 +1,16 @@
-//! What the clients of each tenant do on this member: counters, and the limits that each member
-//! checks on its own.
+//! Counts the connections, streams and requests of each tenant, and enforces the tenant's limits on
+//! them. Each member counts only its own clients.
 
+use super::client_certificates::ClientCertificates;
 use super::metrics::TenantCounts;
-use super::queues::Queues;
+use super::queues::AccountQueues;
 use holdfast_auth::AuthChange;
 use holdfast_connections::metered::ByteCounts;
+use holdfast_diagnostics::LogLimiter;
 use holdfast_proto::CODES;
 use holdfast_shares::Account;
 use holdfast_state::{Refusal, Tenant, TenantLimit};
 use holdfast_storage::TenantId;
-use holdfast_traces::RateLimit;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,24 +19,31 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Code;
 
-/// How long a tenant may use its full rate at once after a pause.
+/// Lines about slow requests that one tenant may cause in a second.
+const SLOW_LINES_PER_SECOND: u32 = 10;
+/// Traces that one tenant may cause in a second. Any client can ask for one.
+const TRACES_PER_SECOND: u32 = 1_000;
+
+/// After a pause, a tenant may send the requests of this much time at once.
 const BURST: Duration = Duration::from_secs(1);
 
-/// The work of one tenant's changes of users and roles in flight, in bytes of the state that they
-/// visit: a few milliseconds at apply, where all tenants wait. A larger change runs alone.
+/// Limits one tenant's changes of users and roles in flight. The work of a change is the bytes of
+/// auth state that it visits. This much takes a few milliseconds to apply, during which all tenants
+/// wait. A larger change runs alone.
 const AUTH_WORK_BYTES: u32 = 4 << 20;
-/// The least work of a change, for what the changes before it add to the state.
+/// The minimum work of a change, because earlier changes in flight may enlarge the state.
 const AUTH_WORK_BYTES_MIN: u32 = 64 << 10;
-/// A change that visits no other users copies at most the maps, one part in this many of the state.
-const AUTH_COPY_PARTS: u64 = 16;
+/// A change that visits no other users only copies the maps. Its work is the size of the auth state
+/// divided by this.
+const AUTH_COPY_DIVISOR: u64 = 16;
 
 /// The traffic of all tenants that had a connection.
 #[derive(Default)]
-pub struct AllTraffic {
+pub struct TrafficByTenant {
     by_tenant: Mutex<HashMap<TenantId, Arc<TenantTraffic>>>,
 }
 
-impl AllTraffic {
+impl TrafficByTenant {
     /// The traffic of a tenant.
     pub fn of(&self, tenant: TenantId) -> Arc<TenantTraffic> {
         let mut by_tenant = self.by_tenant.lock();
@@ -68,19 +76,27 @@ pub struct TenantTraffic {
     requests: [AtomicU64; CODES.len()],
     /// Bytes from and to its clients, without TLS.
     pub bytes: Arc<ByteCounts>,
-    /// Held while a request loads the tenant's index, so that the others need no threads to wait.
+    /// The certificates of its clients.
+    pub certificates: Arc<ClientCertificates>,
+    /// Held while a request collects the tenant's certificates from all members, which bounds
+    /// memory and calls to peers.
+    pub certificate_listing: Arc<tokio::sync::Mutex<()>>,
+    /// The same for a request that collects the usage from all members.
+    pub usage_collection: Arc<tokio::sync::Mutex<()>>,
+    /// Held while a request loads the tenant's index, so that other requests wait without occupying
+    /// a thread.
     pub index_load: Arc<tokio::sync::Mutex<()>>,
     /// Limits the log lines about its slow requests.
-    pub slow_lines: RateLimit,
+    pub slow_lines: LogLimiter,
     /// Limits its traces.
-    pub traces: RateLimit,
+    pub traces: LogLimiter,
     /// See [`AUTH_WORK_BYTES`].
     auth_work: Arc<Semaphore>,
     /// The changes that wait for `auth_work`, by account.
-    auth_queues: Queues,
-    started: Instant,
-    /// When the next request would be due at the permitted rate, in nanoseconds after `started`.
-    next_request: AtomicU64,
+    auth_queues: AccountQueues,
+    started_at: Instant,
+    /// When the next request would be due at the permitted rate, in nanoseconds after `started_at`.
+    next_due_nanos: AtomicU64,
 }
 
 impl Default for TenantTraffic {
@@ -90,13 +106,16 @@ impl Default for TenantTraffic {
             streams: AtomicU64::new(0),
             requests: std::array::from_fn(|_| AtomicU64::new(0)),
             bytes: Arc::default(),
+            certificates: Arc::default(),
+            certificate_listing: Arc::default(),
+            usage_collection: Arc::default(),
             index_load: Arc::default(),
-            slow_lines: RateLimit::default(),
-            traces: RateLimit::default(),
+            slow_lines: LogLimiter::per_second(SLOW_LINES_PER_SECOND),
+            traces: LogLimiter::per_second(TRACES_PER_SECOND),
             auth_work: Arc::new(Semaphore::new(AUTH_WORK_BYTES as usize)),
-            auth_queues: Queues::default(),
-            started: Instant::now(),
-            next_request: AtomicU64::new(0),
+            auth_queues: AccountQueues::default(),
+            started_at: Instant::now(),
+            next_due_nanos: AtomicU64::new(0),
         }
     }
 }
@@ -112,22 +131,23 @@ impl TenantTraffic {
     }
 
     /// Waits until a change of users or roles may enter the log. The permit must be kept until the
-    /// change is applied. Accounts take turns, so that root can stop one that sends thousands.
+    /// change is applied. Accounts take turns, so that root can still lock out a user who sends
+    /// thousands of changes.
     pub async fn admit_auth_change(
         &self,
         tenant: &Tenant,
         account: &Account,
         change: &AuthChange,
     ) -> Option<OwnedSemaphorePermit> {
-        let _turn = self.auth_queues.turn(account).await;
+        let _turn = self.auth_queues.wait_for_turn(account).await;
         let size = tenant.auth().size_bytes();
         let work = match change {
             AuthChange::RoleDelete { .. }
             | AuthChange::RoleGrantPermission { .. }
             | AuthChange::RoleRevokePermission { .. }
             | AuthChange::RoleSetLimits { .. } => size,
-            AuthChange::Batch(_) => u64::MAX,
-            _ => size / AUTH_COPY_PARTS,
+            AuthChange::Batch(_) | AuthChange::Revoke(_) | AuthChange::Unrevoke(_) => u64::MAX,
+            _ => size / AUTH_COPY_DIVISOR,
         };
         let work = u32::try_from(work)
             .unwrap_or(u32::MAX)
@@ -142,7 +162,7 @@ impl TenantTraffic {
     }
 
     /// Counts a request that was answered.
-    pub fn handled(&self, code: Code) {
+    pub fn count_request(&self, code: Code) {
         self.requests[code as usize % CODES.len()].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -152,32 +172,33 @@ impl TenantTraffic {
     /// [`Refusal::TooManyRequests`]
     pub fn check_rate(&self, tenant: &Tenant) -> Result<(), Refusal> {
         match tenant.limit(TenantLimit::RequestsPerSecond) {
-            Some(limit) => self.check_rate_at(limit, self.started.elapsed()),
+            Some(limit) => self.check_rate_at(limit, self.started_at.elapsed()),
             None => Ok(()),
         }
     }
 
-    /// The generic cell rate algorithm: each request moves the time at which the next one is due,
-    /// which may be up to [`BURST`] ahead.
+    /// The generic cell rate algorithm: each request moves the due time of the next one by `1 s /
+    /// limit`. A request is refused if that time would be more than [`BURST`] ahead. With a limit
+    /// of 100, an idle tenant may send 100 requests at once, and then one every 10 ms.
     fn check_rate_at(&self, limit: u64, now: Duration) -> Result<(), Refusal> {
-        let Some(step) = 1_000_000_000_u64.checked_div(limit) else {
+        let Some(interval) = 1_000_000_000_u64.checked_div(limit) else {
             return Err(Refusal::TooManyRequests);
         };
         let now = now.as_nanos() as u64;
         let latest = now + BURST.as_nanos() as u64;
-        let taken = self
-            .next_request
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
-                let next = next.max(now) + step;
-                (next <= latest).then_some(next)
-            });
-        taken.map(drop).map_err(|_| Refusal::TooManyRequests)
+        let admitted =
+            self.next_due_nanos
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
+                    let next = next.max(now) + interval;
+                    (next <= latest).then_some(next)
+                });
+        admitted.map(drop).map_err(|_| Refusal::TooManyRequests)
     }
 
     /// Counts a connection until the result is dropped.
     ///
     /// # Errors
-    /// The tenant has as many connections as its limit permits.
+    /// The tenant is at its limit of connections, which is returned.
     pub fn connect(self: &Arc<Self>, tenant: &Tenant) -> Result<OpenConnection, u64> {
         let open = OpenConnection(self.clone());
         let count = self.connections.fetch_add(1, Ordering::Relaxed) + 1;
@@ -231,14 +252,14 @@ mod tests {
     #[test]
     fn a_rate_permits_bursts_of_a_second() {
         let traffic = TenantTraffic::default();
-        let taken = |now: u64, tries: u32| {
+        let admitted = |now: u64, tries: u32| {
             let now = Duration::from_millis(now);
             let passed = (0..tries).filter(|_| traffic.check_rate_at(100, now).is_ok());
             passed.count()
         };
-        assert_eq!(taken(0, 1_000), 100);
-        assert_eq!(taken(500, 1_000), 50);
-        assert_eq!(taken(60_000, 1_000), 100);
+        assert_eq!(admitted(0, 1_000), 100);
+        assert_eq!(admitted(500, 1_000), 50);
+        assert_eq!(admitted(60_000, 1_000), 100);
         assert!(traffic.check_rate_at(0, Duration::from_secs(90)).is_err());
     }
 }

@@ -9,21 +9,23 @@ use std::net::SocketAddr;
 /// RPC name of these records in audit rules.
 pub(super) const CONNECT: &str = "Client/Connect";
 
-/// Records a client whose certificate is valid, but names no user or tenant that the connection may
-/// have.
-pub fn client_refused(
+/// Records a client whose certificate is valid, but names a user or tenant that the connection
+/// cannot be given.
+pub fn record_refused_client(
     auditor: &Auditor,
     writer: &Writer,
     certificate: &CertificateIdentity,
     source: Option<SocketAddr>,
     reason: &str,
 ) {
-    // The certificate's name is not that of a user, since it is unknown in which tenant.
+    // The record has no principal: without a tenant, the certificate's name identifies no user.
     let subject = Subject {
         tenant: DEFAULT_TENANT,
         tenant_id: None,
+        tenant_uid: None,
         principal: None,
         auth: AuthMethod::None,
+        certificate: Some(&certificate.serial_hex),
         source,
     };
     let uri = certificate.uri_sans.first();

@@ -1,6 +1,5 @@
 //! Audit records of events that are not requests of a client.
 
-use super::ids::next_id;
 use holdfast_audit::{Auditor, End, Keys, Outcome, Record, Subject, Writer};
 use std::time::{Duration, SystemTime};
 
@@ -15,16 +14,17 @@ pub(super) fn record(
     let plan = auditor.plan(subject, rpc);
     let record = Record {
         time: SystemTime::now(),
-        id: next_id(),
+        id: rand::random(),
         keys: &Keys::none(),
         object: Some(object),
         request_bytes: 0,
+        action: None,
     };
     let end = End {
         outcome,
         revision: None,
         duration: Duration::ZERO,
     };
-    // Events are either denials or changes of members and users.
+    // Events are denials, or changes of members and users, so all are recorded as administration.
     writer.end_administration(&plan, &record, &end);
 }

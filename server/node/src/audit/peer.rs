@@ -22,7 +22,7 @@ pub struct PeerAudit {
 }
 
 impl PeerAudit {
-    /// Creates a writer of its own.
+    /// Creates the recorder, with an audit writer of its own.
     pub fn new(auditor: &Auditor) -> PeerAudit {
         PeerAudit {
             writer: auditor.writer(),
@@ -31,20 +31,13 @@ impl PeerAudit {
     }
 
     /// Records that the key of a member was learned.
-    pub fn met(&self, member: u64, name: &str) {
+    pub fn record_new_key(&self, member: u64, name: &str) {
         let object = format!("member {member:x}");
-        self.record(
-            INTRODUCE,
-            (DEFAULT_TENANT, None),
-            Some(name),
-            None,
-            &object,
-            Outcome::Ok,
-        );
+        self.record(INTRODUCE, None, Some(name), None, &object, Outcome::Ok);
     }
 
     /// Records a rejected peer.
-    pub fn refused(&self, refused: &RefusedPeer<'_>) {
+    pub fn record_refusal(&self, refused: &RefusedPeer<'_>) {
         let object = match refused.member {
             Some(member) => format!("member {member:x}"),
             None => "no member".to_owned(),
@@ -60,62 +53,48 @@ impl PeerAudit {
                 reason,
             },
         };
-        let (who, source) = (refused.certificate, Some(refused.source));
-        self.record(
-            INTRODUCE,
-            (DEFAULT_TENANT, None),
-            who,
-            source,
-            &object,
-            outcome,
-        );
+        let (principal, source) = (refused.certificate, Some(refused.source));
+        self.record(INTRODUCE, None, principal, source, &object, outcome);
     }
 
-    /// Records a change that another member forwarded, with the caller that this member reports.
-    pub fn forwarded(&self, from: u64, tenant: &Tenant, caller: &Caller, change: &str) {
+    /// Records a change that the member `from` forwarded, with the caller that it named.
+    pub fn record_forwarded(&self, from: u64, tenant: &Tenant, caller: &Caller, change: &str) {
         let auth = tenant.auth();
-        let user = match caller {
+        let user = match caller.principal() {
             Caller::User { id, .. } => auth.user_by_id(*id).map(|user| &*user.name),
             Caller::Oidc(caller) => Some(&*caller.name),
             _ => None,
         };
         let object = format!("{change}, sent by member {from:x}");
-        let of = (&*tenant.name(), tenant.audit_id());
-        self.record(FORWARD, of, user, None, &object, Outcome::Ok);
+        self.record(FORWARD, Some(tenant), user, None, &object, Outcome::Ok);
     }
 
     /// Records the end of a move, for the platform and for the tenant.
-    pub fn moved(&self, tenant: &Tenant, what: &str) {
-        self.record_for_both(MOVE, tenant, what);
+    pub fn record_move(&self, tenant: &Tenant, description: &str) {
+        self.record_for_platform_and_tenant(MOVE, tenant, description);
     }
 
     /// Records a step of a quarantine or a repair, for the platform and for the tenant.
-    pub fn repair(&self, tenant: &Tenant, what: &str) {
-        self.record_for_both(REPAIR, tenant, what);
+    pub fn record_repair(&self, tenant: &Tenant, description: &str) {
+        self.record_for_platform_and_tenant(REPAIR, tenant, description);
     }
 
     /// Records a step of the repair of this member's whole store or log.
-    pub fn member_repair(&self, what: &str) {
-        self.record(
-            REPAIR,
-            (DEFAULT_TENANT, None),
-            None,
-            None,
-            what,
-            Outcome::Ok,
-        );
+    pub fn record_member_repair(&self, description: &str) {
+        self.record(REPAIR, None, None, None, description, Outcome::Ok);
     }
 
-    fn record_for_both(&self, rpc: &str, tenant: &Tenant, what: &str) {
+    fn record_for_platform_and_tenant(&self, rpc: &str, tenant: &Tenant, description: &str) {
         let name = tenant.name();
-        let own = tenant.audit_id().map(|id| (&*name, Some(id)));
-        for of in [(DEFAULT_TENANT, None)].into_iter().chain(own) {
+        // One record for the platform (`None`), and one for the tenant unless that is `default`.
+        let tenant_reader = tenant.audit_id().map(|_| Some(tenant));
+        for reader in [None].into_iter().chain(tenant_reader) {
             self.record(
                 rpc,
-                of,
+                reader,
                 None,
                 None,
-                &format!("tenant {name} {what}"),
+                &format!("tenant {name} {description}"),
                 Outcome::Ok,
             );
         }
@@ -124,20 +103,23 @@ impl PeerAudit {
     fn record(
         &self,
         rpc: &str,
-        (tenant, tenant_id): (&str, Option<u32>),
+        tenant: Option<&Tenant>,
         principal: Option<&str>,
         source: Option<SocketAddr>,
         object: &str,
         outcome: Outcome<'_>,
     ) {
+        let name = tenant.map(Tenant::name);
         let subject = Subject {
-            tenant,
-            tenant_id,
+            tenant: name.as_deref().unwrap_or(DEFAULT_TENANT),
+            tenant_id: tenant.and_then(Tenant::audit_id),
+            tenant_uid: tenant.and_then(Tenant::audit_uid),
             principal,
             auth: match principal {
                 Some(_) => AuthMethod::Certificate,
                 None => AuthMethod::None,
             },
+            certificate: None,
             source,
         };
         let log = (&self.auditor, &self.writer);

@@ -8,13 +8,16 @@ use holdfast_audit::{
 };
 use holdfast_config::{AuditSink, AuditSync, Config, Host, Profile};
 use holdfast_proto::Rpc;
+use holdfast_state::DEFAULT_TENANT;
 use holdfast_storage::disk::{Purpose, space_at};
 use std::path::Path;
 use std::time::Duration;
 
-/// A crash loses the repetitions of records of this much time.
+/// Repetitions of a record are counted, and written as one record at this interval. A crash loses
+/// those of one interval.
 const FOLD_INTERVAL: Duration = Duration::from_secs(1);
-/// With it, `--audit-file-max-count` is about the least number of days that a retained log covers.
+/// With a period of a day, `--audit-file-max-count` is about the minimum number of days that the
+/// retained files cover.
 const RETENTION_PERIOD: Duration = Duration::from_secs(86_400);
 
 /// `KV/Put` for `/etcdserverpb.KV/Put`.
@@ -36,12 +39,13 @@ pub fn config(
 ) -> Result<AuditorConfig, RulesError> {
     let audit = &config.audit;
     let cluster = format!("{cluster:x}");
-    let mut made = AuditorConfig::new(&config.name, &cluster, crate::version::HOLDFAST, key);
-    made.hash_key = audit.hash_key_file.as_deref().map(hash_key).transpose()?;
-    made.deadline = audit.deadline;
-    made.fold_interval = Some(FOLD_INTERVAL);
-    made.retention_period = Some(RETENTION_PERIOD);
-    made.has_room = |folder, is_awaited| {
+    let mut auditor_config =
+        AuditorConfig::new(&config.name, &cluster, crate::version::HOLDFAST, key);
+    auditor_config.hash_key = audit.hash_key_file.as_deref().map(hash_key).transpose()?;
+    auditor_config.deadline = audit.deadline;
+    auditor_config.fold_interval = Some(FOLD_INTERVAL);
+    auditor_config.retention_period = Some(RETENTION_PERIOD);
+    auditor_config.has_room = |folder, is_awaited| {
         let purpose = match is_awaited {
             true => Purpose::Accepted,
             false => Purpose::Records,
@@ -50,18 +54,25 @@ pub fn config(
         space_at(folder).map_or(true, |space| space.has_room(purpose, 0))
     };
     if profile == Profile::Strict {
-        made.rules = Rules::with_keys();
+        auditor_config.rules = Rules::with_keys();
     }
     if let Some(path) = &audit.rules_file {
-        made.rules = Rules::load(path)?;
+        auditor_config.rules = Rules::load(path)?;
         let known: Vec<String> = Rpc::ALL.iter().map(|rpc| short_name(*rpc)).collect();
         let known = known.iter().map(String::as_str);
         let known: Vec<&str> = known.chain(PEER_RPCS).chain([CONNECT]).collect();
-        for pattern in made.rules.unknown_rpcs(&known) {
+        for pattern in auditor_config.rules.unknown_rpcs(&known) {
             tracing::warn!(%pattern, "audit rule matches no known RPC");
         }
+        for pattern in auditor_config
+            .rules
+            .tenant_names()
+            .filter(|name| name != DEFAULT_TENANT && name != "*")
+        {
+            tracing::warn!(%pattern, "audit rule selects tenants by name, so a rename evades it: use the UID");
+        }
     }
-    made.sinks = config
+    auditor_config.sinks = config
         .for_profile(profile)
         .audit_sinks
         .iter()
@@ -72,6 +83,7 @@ pub fn config(
                 file.keep = audit.file_max_count;
                 file.sync = match audit.sync {
                     AuditSync::None => SyncPolicy::None,
+                    AuditSync::Checkpoint if config.unsafe_no_fsync => SyncPolicy::None,
                     AuditSync::Checkpoint => SyncPolicy::Checkpoint,
                     AuditSync::Block => SyncPolicy::Block,
                 };
@@ -88,7 +100,7 @@ pub fn config(
             }),
         })
         .collect();
-    Ok(made)
+    Ok(auditor_config)
 }
 
 fn hash_key(path: &Path) -> Result<HashKey, RulesError> {

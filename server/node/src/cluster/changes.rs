@@ -1,13 +1,17 @@
 //! Membership changes. The leader checks and proposes them; other members forward them.
+//!
+//! If the leader is lost during a change, the result is unknown. The member then checks with a
+//! linearizable read whether the change was applied, and otherwise retries with the next leader.
+//! This module also has the leadership transfers, because a leader steps down before it is removed.
 
 use crate::Node;
-use crate::raft::propose::{ProposeError, applied};
+use crate::raft::propose::{ProposeError, command_result};
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_consensus::{Failure, MemberChange};
 use holdfast_grpc_api::status;
 use holdfast_peer::{CallError, ChangeMembers, MembershipChange};
-use holdfast_replica::{ChangeValidator, member_change, of_raft};
+use holdfast_replica::{ChangeValidator, member_change, to_raft_members};
 use holdfast_state::{Command, Membership, Refusal};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +26,7 @@ pub enum ChangeError {
     Propose(ProposeError),
     /// An error returned by the leader.
     #[error("{}", .0.message())]
-    Answered(Status),
+    FromLeader(Status),
 }
 
 impl From<ProposeError> for ChangeError {
@@ -42,17 +46,19 @@ impl ChangeError {
         match self {
             ChangeError::Propose(ProposeError::Failure(failure)) => Some(*failure),
             ChangeError::Propose(_) => None,
-            ChangeError::Answered(status) => status::failure_of(status),
+            ChangeError::FromLeader(status) => status::failure_of(status),
         }
     }
 
-    /// Nothing was proposed: the member that was asked is not the leader any more, or has ended.
+    /// Whether nothing was proposed, because the member that was asked no longer leads or has
+    /// stopped.
     fn is_not_leader(&self) -> bool {
         matches!(self.failure(), Some(Failure::NotLeader | Failure::NoLeader))
     }
 
-    /// The connection to the leader was lost, or it changed, after it may have proposed the change.
-    fn may_be_made(&self) -> bool {
+    /// Whether the result is unknown: the leader changed or became unreachable after it may have
+    /// proposed the change.
+    fn may_be_applied(&self) -> bool {
         matches!(
             self.failure(),
             Some(Failure::LeaderChanged | Failure::ConnectionLost)
@@ -71,9 +77,9 @@ struct RequestedChange<'a> {
 }
 
 /// Converts an error status of the leader to the form of a local error.
-fn typed(error: CallError) -> CallError {
+fn decode_leader_error(error: CallError) -> CallError {
     match error {
-        CallError::Answered(status) => CallError::Answered(status::from_member(status)),
+        CallError::Status(status) => CallError::Status(status::from_member(status)),
         error => error,
     }
 }
@@ -83,11 +89,11 @@ const CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often to check whether this member has applied a change.
 const APPLIED_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum wait until this member has applied a change made by the leader.
-const FOLLOW_MAX: Duration = Duration::from_secs(3);
-/// Minimum time to find out whether a change was made whose leader was lost.
-const IS_MADE_MIN: Duration = Duration::from_secs(1);
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Minimum time to find out whether a change was applied, after its leader was lost.
+const APPLIED_CHECK_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a leader that is being removed waits for its successor.
-const TRANSFER_MAX: Duration = Duration::from_secs(3);
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Node {
     /// Changes the membership, through the leader, and returns the new membership.
@@ -100,6 +106,7 @@ impl Node {
         command: &Command,
     ) -> Result<Arc<Membership>, ChangeError> {
         self.state.tenants.check_readable(command)?;
+        let caller = self.state.tenants.readable_caller(caller);
         let mut bytes = Vec::new();
         command.encode(self.state.default_tenant.id, caller, &mut bytes);
         let Some(change) = member_change(command) else {
@@ -121,23 +128,25 @@ impl Node {
             wire,
             member,
         };
-        let begun = Instant::now();
-        let mut may_be_made = false;
+        let started_at = Instant::now();
+        let mut may_be_applied = false;
         loop {
             let error = match self.try_change(&change).await {
                 Ok(members) => return Ok(members),
                 Err(error) => error,
             };
-            may_be_made |= error.may_be_made();
-            let left = self.request_timeout().saturating_sub(begun.elapsed());
-            // A retry is refused because of the change itself, so this must have some time.
-            let left = left.max(IS_MADE_MIN);
-            let is_made = async { may_be_made && self.is_made(change.change).await };
-            if tokio::time::timeout(left, is_made).await == Ok(true) {
+            may_be_applied |= error.may_be_applied();
+            let remaining = self.request_timeout().saturating_sub(started_at.elapsed());
+            // If the change was applied, a retry fails, for example because the member exists. So
+            // check for that even after the request timeout.
+            let remaining = remaining.max(APPLIED_CHECK_TIMEOUT_MIN);
+            let is_applied =
+                async { may_be_applied && self.is_change_applied(change.change).await };
+            if tokio::time::timeout(remaining, is_applied).await == Ok(true) {
                 return Ok(self.state.tenants.members());
             }
-            let is_temporary = error.may_be_made() || error.is_not_leader();
-            if !is_temporary || begun.elapsed() >= self.request_timeout() {
+            let is_temporary = error.may_be_applied() || error.is_not_leader();
+            if !is_temporary || started_at.elapsed() >= self.request_timeout() {
                 return Err(error);
             }
             tokio::time::sleep(CHANGE_POLL_INTERVAL).await;
@@ -145,7 +154,7 @@ impl Node {
     }
 
     /// Whether a change has been applied, after a linearizable read.
-    async fn is_made(&self, change: MemberChange) -> bool {
+    async fn is_change_applied(&self, change: MemberChange) -> bool {
         if self.raft.linearizable().await.is_err() {
             return false;
         }
@@ -168,7 +177,8 @@ impl Node {
         let leader = self.leader().await?;
         if leader == self.identity.member {
             let bytes = requested.bytes.to_vec();
-            self.lead_change(command, change, bytes).await?;
+            self.change_members_as_leader(command, change, bytes)
+                .await?;
             return Ok(self.state.tenants.members());
         }
         let request = ChangeMembers {
@@ -176,25 +186,27 @@ impl Node {
             member: requested.member,
             command: requested.bytes.clone(),
         };
-        let limit = self.request_timeout();
+        let timeout = self.request_timeout();
         // Stop waiting when another member becomes leader, since this one may never respond.
-        let moved = self.another_leads(leader);
+        let leader_changed = self.wait_for_other_leader(leader);
         let net = &self.cluster.net;
-        let answer = net.change_members(leader, request, limit, moved).await;
-        match answer.map_err(typed) {
+        let response = net
+            .change_members(leader, request, timeout, leader_changed)
+            .await;
+        match response.map_err(decode_leader_error) {
             Ok(index) => Ok(self.members_after(command, index).await),
             // This member was removed, so the leader has closed the connection.
             Err(CallError::Refused(_) | CallError::Unreachable(_))
                 if change == MemberChange::Remove(self.identity.member)
-                    && self.learns_removal().await =>
+                    && self.confirm_own_removal().await =>
             {
                 Ok(self.members_after(command, 0).await)
             }
             // The leader's process has just ended. The other members will elect a new leader.
-            Err(CallError::NobodyListens(_)) => {
+            Err(CallError::ConnectionRefused(_)) => {
                 Err(ProposeError::Failure(Failure::NoLeader).into())
             }
-            Err(CallError::Answered(status)) => Err(ChangeError::Answered(status)),
+            Err(CallError::Status(status)) => Err(ChangeError::FromLeader(status)),
             Err(CallError::Deadline) => Err(ProposeError::TimedOut.into()),
             Err(error) => {
                 tracing::warn!(%error, "cannot forward a membership change to the leader");
@@ -207,8 +219,8 @@ impl Node {
     /// This does not wait for a linearizable read: the change may leave the cluster without a
     /// quorum until the new member has started.
     async fn members_after(&self, command: &Command, index: u64) -> Arc<Membership> {
-        let begun = Instant::now();
-        while self.raft.status.applied() < index && begun.elapsed() < FOLLOW_MAX {
+        let started_at = Instant::now();
+        while self.raft.status.applied() < index && started_at.elapsed() < LOCAL_APPLY_TIMEOUT {
             tokio::time::sleep(APPLIED_POLL_INTERVAL).await;
         }
         let members = self.state.tenants.members();
@@ -220,12 +232,15 @@ impl Node {
     }
 
     /// Waits for confirmation that this member was removed.
-    async fn learns_removal(&self) -> bool {
-        let begun = Instant::now();
+    async fn confirm_own_removal(&self) -> bool {
+        let started_at = Instant::now();
         let me = self.identity.member;
-        while begun.elapsed() < FOLLOW_MAX {
-            let told = self.cluster.removed.load(Ordering::Relaxed);
-            if told || self.raft.status.removed() || self.state.tenants.members().is_removed(me) {
+        while started_at.elapsed() < LOCAL_APPLY_TIMEOUT {
+            let is_reported = self.cluster.is_removal_reported.load(Ordering::Relaxed);
+            if is_reported
+                || self.raft.status.removed()
+                || self.state.tenants.members().is_removed(me)
+            {
                 return true;
             }
             tokio::time::sleep(CHANGE_POLL_INTERVAL).await;
@@ -237,18 +252,19 @@ impl Node {
     ///
     /// # Errors
     /// [`ChangeError`]; `NotLeader` if nothing was proposed because this member is not the leader.
-    pub(super) async fn lead_change(
+    pub(super) async fn change_members_as_leader(
         &self,
         command: &Command,
         change: MemberChange,
         bytes: Vec<u8>,
     ) -> Result<(), ChangeError> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             // Check again after each concurrent change: two changes that are safe alone can lose
             // the quorum together.
             self.raft.linearizable().await?;
-            // The member that was asked may have known fewer members.
+            // Check again on the leader: the member that forwarded the change may have known fewer
+            // members.
             self.state.tenants.check_readable(command)?;
             let members = self.state.tenants.members();
             self.validator(&members).check(command)?;
@@ -257,14 +273,14 @@ impl Node {
                 // The next leader proposes the change.
                 return Err(ProposeError::Failure(Failure::NotLeader).into());
             }
-            let (ticket, expected) = self.raft.mailbox.register(Instant::now());
+            let (ticket, pending_result) = self.raft.mailbox.register(Instant::now());
             self.raft
                 .group
-                .propose_change(change, of_raft(&members), bytes.clone(), ticket)
+                .propose_change(change, to_raft_members(&members), bytes.clone(), ticket)
                 .map_err(ProposeError::Failure)?;
-            match applied(expected.await) {
+            match command_result(pending_result.await) {
                 Err(ProposeError::Failure(Failure::ChangePending))
-                    if begun.elapsed() < self.request_timeout() =>
+                    if started_at.elapsed() < self.request_timeout() =>
                 {
                     tokio::time::sleep(CHANGE_POLL_INTERVAL).await;
                 }
@@ -279,8 +295,8 @@ impl Node {
         // once.
         let connected = self.cluster.net.connected();
         let mut active = self.raft.group.progress();
-        active.retain(|p| p.active && (p.id == me || connected.contains(&p.id)));
-        active.retain(|p| !self.is_unavailable(p.id));
+        active.retain(|peer| peer.active && (peer.id == me || connected.contains(&peer.id)));
+        active.retain(|peer| !self.is_unavailable(peer.id));
         ChangeValidator {
             me,
             members,
@@ -289,7 +305,8 @@ impl Node {
         }
     }
 
-    /// The voter that should lead after this member.
+    /// The voter that should lead after this member. Prefers a healthy one with disk space, and
+    /// then the one with the fewest tenants in quarantine.
     pub(super) fn successor(&self) -> Option<holdfast_consensus::Progress> {
         let (members, net) = (self.state.tenants.members(), &self.cluster.net);
         self.validator(&members).successor(|it| {
@@ -308,16 +325,16 @@ impl Node {
     /// # Errors
     /// No member took over in time.
     async fn step_down(&self) -> Result<(), ChangeError> {
-        let Some(next) = self.successor() else {
+        let Some(successor) = self.successor() else {
             return Err(Refusal::NotEnoughStarted.into());
         };
         self.raft
             .group
-            .transfer_leader(next.id)
+            .transfer_leader(successor.id)
             .map_err(ProposeError::Failure)?;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while self.raft.status.leader() == self.identity.member || self.raft.status.leader() == 0 {
-            if begun.elapsed() > TRANSFER_MAX {
+            if started_at.elapsed() > STEP_DOWN_TIMEOUT {
                 return Err(ProposeError::TimedOut.into());
             }
             tokio::time::sleep(CHANGE_POLL_INTERVAL).await;
@@ -329,17 +346,17 @@ impl Node {
     /// result. Returns `false` if this member is not the leader or no such member exists.
     pub fn offer_leadership(&self) -> bool {
         if self.raft.status.leads()
-            && let Some(next) = self.successor()
-            && !next.is_disk_low
+            && let Some(successor) = self.successor()
+            && !successor.is_disk_low
             && self
                 .cluster
                 .net
-                .health_of(next.id)
+                .health_of(successor.id)
                 .is_none_or(|it| !it.is_sick)
-            && self.raft.group.transfer_leader(next.id).is_ok()
+            && self.raft.group.transfer_leader(successor.id).is_ok()
         {
             tracing::info!(
-                to = format!("{:x}", next.id),
+                to = format!("{:x}", successor.id),
                 "transferring leadership because this member's disk is nearly full"
             );
             return true;
@@ -349,25 +366,25 @@ impl Node {
 
     /// Transfers leadership before shutdown, so that the other members need not wait for an
     /// election timeout.
-    pub async fn hand_over(&self, limit: Duration) {
+    pub async fn transfer_before_shutdown(&self, timeout: Duration) {
         if !self.raft.status.leads() {
             return;
         }
-        let Some(next) = self.successor() else {
+        let Some(successor) = self.successor() else {
             return;
         };
-        let next = next.id;
-        if self.raft.group.transfer_leader(next).is_err() {
+        let successor = successor.id;
+        if self.raft.group.transfer_leader(successor).is_err() {
             return;
         }
-        let begun = Instant::now();
-        while self.raft.status.leads() && begun.elapsed() < limit {
+        let started_at = Instant::now();
+        while self.raft.status.leads() && started_at.elapsed() < timeout {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         tracing::info!(
-            to = format!("{next:x}"),
+            to = format!("{successor:x}"),
             done = !self.raft.status.leads(),
-            took_ms = begun.elapsed().as_millis() as u64,
+            took_ms = started_at.elapsed().as_millis() as u64,
             "transferred leadership before shutdown"
         );
     }
@@ -393,9 +410,9 @@ impl Node {
             .group
             .transfer_leader(target)
             .map_err(|_| Status::failed_precondition("etcdserver: not leader"))?;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while self.raft.status.leader() != target {
-            if begun.elapsed() > self.config.election_timeout {
+            if started_at.elapsed() > self.config.election_timeout {
                 return Err(Status::unknown(
                     "etcdserver: request timed out, leader transfer took too long",
                 ));

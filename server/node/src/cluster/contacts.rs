@@ -17,72 +17,86 @@ use std::time::{Duration, Instant};
 
 /// Interval of requests while there is no connection to a leader, and until the local membership
 /// contains the discovered members.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of requests to the members named by flags, each of which takes a new connection.
-const ASK_BY_FLAGS: Duration = Duration::from_secs(5);
+const INITIAL_CLUSTER_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of a request.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Members or peer URLs that are missing in the local membership. Responses of members that follow
-/// a leader take precedence, then the first response.
-fn news(members: &Membership, me: u64, mut answers: Vec<Description>) -> Vec<DescribedMember> {
-    answers.sort_by_key(|answer| answer.leader == 0);
-    let mut heard_of = BTreeSet::from([me]);
-    let mut news = Vec::new();
-    for mut told in answers.into_iter().flat_map(|answer| answer.members) {
-        if members.is_removed(told.id) || !heard_of.insert(told.id) {
+/// Members or peer URLs that are missing in the local membership. If responses disagree, those of
+/// members that know a leader take precedence, and among them the first.
+fn unknown_members(
+    members: &Membership,
+    me: u64,
+    mut responses: Vec<Description>,
+) -> Vec<DescribedMember> {
+    responses.sort_by_key(|response| response.leader == 0);
+    let mut seen_ids = BTreeSet::from([me]);
+    let mut unknown = Vec::new();
+    for mut reported in responses.into_iter().flat_map(|response| response.members) {
+        if members.is_removed(reported.id) || !seen_ids.insert(reported.id) {
             continue;
         }
-        told.peer_urls
+        reported
+            .peer_urls
             .retain(|url| ListenUrl::parse_peer(url).is_ok());
-        let known = members.get(told.id).map_or(&[][..], |own| &own.peer_urls);
-        if told.peer_urls.iter().any(|url| !known.contains(url)) {
-            news.push(told);
+        let known = members
+            .get(reported.id)
+            .map_or(&[][..], |own| &own.peer_urls);
+        if reported.peer_urls.iter().any(|url| !known.contains(url)) {
+            unknown.push(reported);
         }
     }
-    news.truncate(MEMBERS_MAX);
-    news
+    unknown.truncate(MEMBERS_MAX);
+    unknown
 }
 
 /// Runs discovery while this member is not connected to a leader. Never returns.
-pub async fn keep_contacts(node: &Node) {
-    let heard = &node.cluster.discovered_peers;
-    let mut was_lost = false;
-    let mut flags_asked: Option<Instant> = None;
+pub async fn discover_peers(node: &Node) {
+    let discovered = &node.cluster.discovered_peers;
+    let mut was_disconnected = false;
+    let mut initial_cluster_asked_at: Option<Instant> = None;
     loop {
-        tokio::time::sleep(ASK_INTERVAL).await;
+        tokio::time::sleep(DISCOVERY_INTERVAL).await;
         let leader = node.raft.status.leader();
         let leads = leader == node.identity.member;
         // The leader's messages may arrive although this member has no valid URL to reply to.
-        let lost = !leads && !node.cluster.net.connected().contains(&leader);
+        let is_disconnected = !leads && !node.cluster.net.connected().contains(&leader);
         // Ignore a single failed check, which may be an election or a broken connection.
-        let is_lost = std::mem::replace(&mut was_lost, lost) && lost;
-        if !is_lost && heard.is_empty() {
+        let stays_disconnected =
+            std::mem::replace(&mut was_disconnected, is_disconnected) && is_disconnected;
+        if !stays_disconnected && discovered.is_empty() {
             continue;
         }
-        let mut answers = Vec::new();
+        // A leader knows the current membership, so it only drops its discovered members.
+        let mut responses = Vec::new();
         if !leads {
-            answers = ask_members(node).await;
-            let is_due = flags_asked.is_none_or(|at| at.elapsed() >= ASK_BY_FLAGS);
-            if is_lost && is_due && answers.iter().all(|answer| answer.leader == 0) {
-                answers.extend(ask_by_flags(node).await);
-                flags_asked = Some(Instant::now());
+            responses = ask_members(node).await;
+            let is_due =
+                initial_cluster_asked_at.is_none_or(|at| at.elapsed() >= INITIAL_CLUSTER_INTERVAL);
+            if stays_disconnected && is_due && responses.iter().all(|response| response.leader == 0)
+            {
+                responses.extend(ask_initial_cluster(node).await);
+                initial_cluster_asked_at = Some(Instant::now());
             }
-            if answers.is_empty() {
+            if responses.is_empty() {
                 continue;
             }
         }
         let members = node.peer_members();
-        let news = news(&members, node.identity.member, answers);
-        let found: Vec<_> = news.iter().map(|told| format!("{:x}", told.id)).collect();
-        if heard.replace(news) {
-            if !found.is_empty() {
+        let unknown = unknown_members(&members, node.identity.member, responses);
+        let ids: Vec<_> = unknown
+            .iter()
+            .map(|reported| format!("{:x}", reported.id))
+            .collect();
+        if discovered.replace(unknown) {
+            if !ids.is_empty() {
                 tracing::info!(
-                    members = found.join(", "),
+                    members = ids.join(", "),
                     "learned new members or peer URLs from other members"
                 );
             }
-            node.take_members(&members);
+            node.update_peers(&members);
         }
     }
 }
@@ -92,52 +106,56 @@ pub async fn keep_contacts(node: &Node) {
 async fn ask_members(node: &Node) -> Vec<Description> {
     let net = &node.cluster.net;
     let members = node.peer_members();
-    let asked = net.connected().into_iter();
-    let asked = asked.filter(|id| members.get(*id).is_some());
-    let answers = join_all(asked.map(|id| net.describe(id, ANSWER_MAX))).await;
-    answers.into_iter().flatten().collect()
+    let requests = net.connected().into_iter();
+    let requests = requests.filter(|id| members.get(*id).is_some());
+    let responses = join_all(requests.map(|id| net.describe(id, DESCRIBE_TIMEOUT))).await;
+    responses.into_iter().flatten().collect()
 }
 
 /// Asks the members at the URLs of `--initial-cluster`, in case all known members are gone or have
 /// moved. Each must have the name in the flag, and prove its key if that is known.
-async fn ask_by_flags(node: &Node) -> Vec<Description> {
+async fn ask_initial_cluster(node: &Node) -> Vec<Description> {
     let (net, config) = (&node.cluster.net, &node.config);
     let others = config.initial_cluster.iter();
     let others = others.filter(|member| member.name != config.name);
-    let asked = others.flat_map(|member| {
+    let requests = others.flat_map(|member| {
         let urls = member.peer_urls.iter();
         urls.map(|url| async {
-            let (answer, proven) = net.describe_at(url.to_string(), 0).await.ok()?;
-            (answer.name == member.name).then_some((answer, proven))
+            let (response, proven_key) = net.describe_at(url.to_string(), 0).await.ok()?;
+            (response.name == member.name).then_some((response, proven_key))
         })
     });
-    let answers = join_all(asked).await.into_iter().flatten();
+    let responses = join_all(requests).await.into_iter().flatten();
     let members = node.peer_members();
-    let is_told = config.initial_cluster_state == ClusterState::Existing;
-    answers
-        .filter(|(answer, proven)| may_introduce(&members, answer, *proven, is_told))
-        .map(|(answer, _)| answer)
+    let joins_existing = config.initial_cluster_state == ClusterState::Existing;
+    responses
+        .filter(|(response, proven_key)| {
+            may_report_members(&members, response, *proven_key, joins_existing)
+        })
+        .map(|(response, _)| response)
         .collect()
 }
 
 /// Whether a peer found through `--initial-cluster` may report the membership. A member in the
 /// local membership must prove its key: a certificate with its name and an address on its network
 /// are not enough. An unknown member is trusted only with `--initial-cluster-state=existing`
-/// (`is_told`). The flags of a cluster's creation may name members that were removed long ago.
-fn may_introduce(
+/// (`joins_existing`). The flags of a cluster's creation may name members that were removed long
+/// ago.
+fn may_report_members(
     members: &Membership,
-    answer: &Description,
-    proven: MemberPublicKey,
-    is_told: bool,
+    response: &Description,
+    proven_key: MemberPublicKey,
+    joins_existing: bool,
 ) -> bool {
-    if members.is_removed(answer.member) {
+    if members.is_removed(response.member) {
         return false;
     }
-    let is_it = |member: &&Member| member.id == answer.member || member.name == answer.name;
-    match members.iter().find(is_it) {
-        Some(member) if member.id != answer.member => false,
-        Some(member) => member.key.is_none_or(|key| key == proven),
-        None => is_told,
+    let is_responder =
+        |member: &&Member| member.id == response.member || member.name == response.name;
+    match members.iter().find(is_responder) {
+        Some(member) if member.id != response.member => false,
+        Some(member) => member.key.is_none_or(|key| key == proven_key),
+        None => joins_existing,
     }
 }
 
@@ -157,7 +175,7 @@ mod tests {
         }
     }
 
-    fn answer(leader: u64, members: &[DescribedMember]) -> Description {
+    fn description(leader: u64, members: &[DescribedMember]) -> Description {
         Description {
             leader,
             members: members.to_vec(),
@@ -166,29 +184,29 @@ mod tests {
     }
 
     #[test]
-    fn who_follows_a_leader_is_believed_first() {
+    fn the_report_of_a_member_with_a_leader_takes_precedence() {
         let (old, new) = (member(2, "http://old:1"), member(2, "http://new:1"));
         let third = member(3, "http://third:1");
-        let answers = vec![
-            answer(0, &[old, third.clone()]),
-            answer(2, &[new.clone(), member(1, "http://me:1")]),
+        let responses = vec![
+            description(0, &[old, third.clone()]),
+            description(2, &[new.clone(), member(1, "http://me:1")]),
         ];
-        let found = news(&Membership::default(), 1, answers);
-        assert_eq!(found, [new, third]);
+        let ids = unknown_members(&Membership::default(), 1, responses);
+        assert_eq!(ids, [new, third]);
     }
 
     #[test]
-    fn what_is_no_url_of_a_member_is_never_dialled() {
+    fn reported_urls_that_are_no_valid_peer_urls_are_dropped() {
         let wrong = ["nonsense", "unix://socket:1", "http://a:1/path", "http://a"];
         let mut members: Vec<_> = (2..).zip(wrong).map(|(id, url)| member(id, url)).collect();
         members.extend((10..200).map(|id| member(id, "http://a:1")));
-        let found = news(&Membership::default(), 1, vec![answer(2, &members)]);
-        assert_eq!(found.len(), MEMBERS_MAX);
-        assert!(found.iter().all(|member| member.id >= 10));
+        let ids = unknown_members(&Membership::default(), 1, vec![description(2, &members)]);
+        assert_eq!(ids.len(), MEMBERS_MAX);
+        assert!(ids.iter().all(|member| member.id >= 10));
     }
 
     #[test]
-    fn who_answers_for_a_known_member_has_its_key() {
+    fn a_peer_that_claims_to_be_a_known_member_must_prove_its_key() {
         let commands = [
             Command::MemberAdd {
                 id: 2,
@@ -217,13 +235,13 @@ mod tests {
             .fold(Membership::default(), |members, command| {
                 members.after(command).expect("a change")
             });
-        let may = |id: u64, proven: u8, is_told| {
-            let answer = Description {
+        let may = |id: u64, proven_key: u8, joins_existing| {
+            let response = Description {
                 member: id,
                 name: format!("m{}", id % 10),
                 ..Description::default()
             };
-            may_introduce(&members, &answer, [proven; 32], is_told)
+            may_report_members(&members, &response, [proven_key; 32], joins_existing)
         };
         assert!(may(2, 2, false));
         assert!(!may(2, 3, true));

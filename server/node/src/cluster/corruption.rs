@@ -1,4 +1,7 @@
-//! Decides by majority whose data is damaged, and checks a member's keys at its startup.
+//! Compares the hashes of the members' data, and decides by majority which copy is damaged.
+//!
+//! The periodic verification uses the comparison, and so does the check at startup (feature gate
+//! `InitialCorruptCheck`), which keeps a member from serving wrong data.
 
 use crate::Node;
 use holdfast_peer::{HashAt, Hashes};
@@ -9,34 +12,46 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 
 /// How long another member may take to compute its hashes.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a check of all tenants waits for connections to members that may be down.
-pub(super) const CONNECT_MAX: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a start waits for members that may decide whose data is damaged.
-const DECISION_MAX: Duration = Duration::from_secs(30);
-/// How often it asks them meanwhile.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often the hashes are compared again during [`MAJORITY_TIMEOUT`].
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This member must not start: its data differs from the cluster's.
 #[derive(Debug, thiserror::Error)]
-pub enum Corrupt {
+pub enum CorruptionError {
+    /// The majority has other data.
     #[error(
         "this member's data differs from that of most members, such as {peer:x}, at revision {revision}: its disk is damaged. Remove the member from the \
          cluster, and add it again as a new one"
     )]
-    Own { peer: u64, revision: i64 },
+    DiffersFromMajority {
+        /// A member of the majority.
+        peer: u64,
+        /// The compared revision.
+        revision: i64,
+    },
+    /// No majority has the same data.
     #[error(
         "this member's data differs from that of member {peer:x} at revision {revision}, and no majority has the same data: either disk may be damaged. Start \
          the other members first. If all run, examine both members' data, and remove the damaged member from the cluster"
     )]
-    Unclear { peer: u64, revision: i64 },
+    NoMajority {
+        /// A member with other data.
+        peer: u64,
+        /// The compared revision.
+        revision: i64,
+    },
 }
 
 /// One member's data at the compared revision.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Hashed {
+pub(super) struct MemberHash {
     pub(super) member: u64,
     pub(super) hash: u32,
     pub(super) is_voter: bool,
@@ -44,29 +59,29 @@ pub(super) struct Hashed {
 
 /// The members' data at one revision.
 #[derive(Debug)]
-pub(super) struct Comparison {
-    pub(super) own: Hashed,
-    pub(super) others: Vec<Hashed>,
+pub(super) struct HashComparison {
+    pub(super) own: MemberHash,
+    pub(super) others: Vec<MemberHash>,
     /// Number of voters, including those that did not respond.
     pub(super) voters: usize,
 }
 
-impl Comparison {
+impl HashComparison {
     /// The other members whose data differs from this member's.
-    fn different(&self) -> impl Iterator<Item = u64> {
+    fn differing_members(&self) -> impl Iterator<Item = u64> {
         let others = self.others.iter();
         others
             .filter(|other| other.hash != self.own.hash)
             .map(|other| other.member)
     }
 
-    fn all(&self) -> impl Iterator<Item = &Hashed> {
+    fn all(&self) -> impl Iterator<Item = &MemberHash> {
         self.others.iter().chain([&self.own])
     }
 
     /// A voter with the hash that most voters have. Their data is the right one, because each
     /// committed entry is on a majority.
-    fn of_majority(&self) -> Option<&Hashed> {
+    fn majority_voter(&self) -> Option<&MemberHash> {
         let voters = || self.all().filter(|hashed| hashed.is_voter);
         voters().find(|candidate| {
             let same = voters().filter(|hashed| hashed.hash == candidate.hash);
@@ -76,10 +91,10 @@ impl Comparison {
 
     /// The members with the hash that most voters have.
     pub(super) fn majority(&self) -> Option<Vec<u64>> {
-        let right = self.of_majority()?.hash;
+        let correct = self.majority_voter()?.hash;
         Some(
             self.all()
-                .filter(|hashed| hashed.hash == right)
+                .filter(|hashed| hashed.hash == correct)
                 .map(|hashed| hashed.member)
                 .collect(),
         )
@@ -90,14 +105,15 @@ impl Comparison {
         self.all().filter(|hashed| hashed.is_voter).count() == self.voters
     }
 
-    /// The members whose data is probably damaged. Without a majority, this is the leader, which
-    /// compares, if it differs from half of the members.
+    /// The members whose data is probably damaged: those that differ from the majority. Without a
+    /// majority, this member suspects itself if it differs from at least half as many members as
+    /// there are voters, and otherwise those that differ from it.
     pub(super) fn suspects(&self) -> Vec<u64> {
-        if let Some(right) = self.of_majority() {
-            let wrong = self.all().filter(|hashed| hashed.hash != right.hash);
+        if let Some(correct) = self.majority_voter() {
+            let wrong = self.all().filter(|hashed| hashed.hash != correct.hash);
             return wrong.map(|hashed| hashed.member).collect();
         }
-        let different: Vec<u64> = self.different().collect();
+        let different: Vec<u64> = self.differing_members().collect();
         if different.len() * 2 >= self.voters {
             vec![self.own.member]
         } else {
@@ -115,7 +131,7 @@ impl Node {
         revision: i64,
     ) -> Result<Hashes, Status> {
         // The semaphore is never closed.
-        let _turn = self.store.hashes.acquire().await;
+        let _permit = self.store.hashes.acquire().await;
         let tenants = self.state.tenants.clone();
         let applied_index = self.raft.status.applied();
         let hashed = tokio::task::spawn_blocking(move || {
@@ -136,15 +152,15 @@ impl Node {
     }
 
     /// Compares this member's data of a tenant with that of all others. Members that are not
-    /// connected by `connect_end`, do not respond or have another compacted revision are left out.
-    /// Also returns the revision. `None` if this member's data cannot be hashed.
+    /// connected by `connect_deadline`, do not respond or have another compacted revision are left
+    /// out. Also returns the revision. `None` if this member's data cannot be hashed.
     async fn compare(
         &self,
         tenant: &Arc<Tenant>,
-        connect_end: Instant,
-    ) -> Option<(i64, Comparison)> {
+        connect_deadline: Instant,
+    ) -> Option<(i64, HashComparison)> {
         let own = self.hashes_at(tenant.clone(), 0).await.ok()?;
-        let at = HashAt {
+        let request = HashAt {
             tenant: tenant.id.0,
             revision: own.hash_revision,
         };
@@ -152,13 +168,19 @@ impl Node {
         let is_voter = |id| members.get(id).is_some_and(|member| !member.is_learner);
         let mut others = Vec::new();
         for member in members.iter().filter(|m| m.id != self.identity.member) {
-            let wait = connect_end.saturating_duration_since(Instant::now());
-            let theirs = match self.cluster.net.hash(member.id, at, wait, ANSWER_MAX).await {
-                Ok(theirs) => theirs,
+            let wait = connect_deadline.saturating_duration_since(Instant::now());
+            let peer_hashes = match self
+                .cluster
+                .net
+                .hash(member.id, request, wait, HASH_TIMEOUT)
+                .await
+            {
+                Ok(peer_hashes) => peer_hashes,
                 Err(error) => {
                     let member = format!("{:x}", member.id);
                     let text = "cannot get a member's hash: its data is not compared";
-                    // Each check covers this tenant, so there is one warning for all tenants.
+                    // Every check includes `default`. Warn only for it, instead of once for each
+                    // tenant.
                     match tenant.id {
                         TenantId::DEFAULT => tracing::warn!(member, %error, "{text}"),
                         _ => tracing::debug!(member, tenant = &*tenant.name(), %error, "{text}"),
@@ -166,18 +188,18 @@ impl Node {
                     continue;
                 }
             };
-            if theirs.compact_revision == own.compact_revision
-                && theirs.hash_revision == own.hash_revision
+            if peer_hashes.compact_revision == own.compact_revision
+                && peer_hashes.hash_revision == own.hash_revision
             {
-                others.push(Hashed {
+                others.push(MemberHash {
                     member: member.id,
-                    hash: theirs.hash,
+                    hash: peer_hashes.hash,
                     is_voter: is_voter(member.id),
                 });
             }
         }
-        let compared = Comparison {
-            own: Hashed {
+        let comparison = HashComparison {
+            own: MemberHash {
                 member: self.identity.member,
                 hash: own.hash,
                 is_voter: is_voter(self.identity.member),
@@ -185,17 +207,17 @@ impl Node {
             others,
             voters: members.iter().filter(|member| !member.is_learner).count(),
         };
-        Some((own.hash_revision, compared))
+        Some((own.hash_revision, comparison))
     }
 
     /// Checks this member's data at startup, before it serves clients.
     ///
     /// # Errors
-    /// [`Corrupt`].
-    pub async fn check_own_data(&self) -> Result<(), Corrupt> {
-        let connect_end = Instant::now() + CONNECT_MAX;
+    /// [`CorruptionError`].
+    pub async fn check_own_data(&self) -> Result<(), CorruptionError> {
+        let connect_deadline = Instant::now() + CONNECT_TIMEOUT;
         for tenant in self.state.tenants.all() {
-            self.check_own_data_of(&tenant, connect_end).await?;
+            self.check_own_data_of(&tenant, connect_deadline).await?;
         }
         Ok(())
     }
@@ -203,36 +225,36 @@ impl Node {
     async fn check_own_data_of(
         &self,
         tenant: &Arc<Tenant>,
-        connect_end: Instant,
-    ) -> Result<(), Corrupt> {
-        let begun = Instant::now();
+        connect_deadline: Instant,
+    ) -> Result<(), CorruptionError> {
+        let started_at = Instant::now();
         loop {
-            let Some((revision, compared)) = self.compare(tenant, connect_end).await else {
+            let Some((revision, comparison)) = self.compare(tenant, connect_deadline).await else {
                 return Ok(());
             };
-            let Some(peer) = compared.different().next() else {
+            let Some(peer) = comparison.differing_members().next() else {
                 return Ok(());
             };
-            match compared.of_majority() {
-                Some(right) if right.hash == compared.own.hash => {
-                    log_suspects(tenant, revision, &compared);
+            match comparison.majority_voter() {
+                Some(correct) if correct.hash == comparison.own.hash => {
+                    log_suspects(tenant, revision, &comparison);
                     return Ok(());
                 }
-                Some(right) => {
-                    let majority = compared.majority().unwrap_or_default();
+                Some(correct) => {
+                    let majority = comparison.majority().unwrap_or_default();
                     if self
                         .repair_divergence(tenant, self.identity.member, majority)
                         .await
                     {
                         return Ok(());
                     }
-                    return Err(Corrupt::Own {
-                        peer: right.member,
+                    return Err(CorruptionError::DiffersFromMajority {
+                        peer: correct.member,
                         revision,
                     });
                 }
-                None if compared.is_complete() || begun.elapsed() > DECISION_MAX => {
-                    return Err(Corrupt::Unclear { peer, revision });
+                None if comparison.is_complete() || started_at.elapsed() > MAJORITY_TIMEOUT => {
+                    return Err(CorruptionError::NoMajority { peer, revision });
                 }
                 // After an outage, the members start at about the same time.
                 None => tokio::time::sleep(RETRY_INTERVAL).await,
@@ -241,8 +263,8 @@ impl Node {
     }
 }
 
-fn log_suspects(tenant: &Tenant, revision: i64, compared: &Comparison) {
-    for member in compared.suspects() {
+fn log_suspects(tenant: &Tenant, revision: i64, comparison: &HashComparison) {
+    for member in comparison.suspects() {
         tracing::error!(
             tenant = %tenant.name(),
             member = format!("{member:x}"),
@@ -257,27 +279,27 @@ mod tests {
     use super::*;
 
     /// The first hash is that of this member; 0 is a member that does not respond.
-    fn compared(hashes: &[u32]) -> Comparison {
-        let hashed = |(place, hash): (usize, &u32)| Hashed {
+    fn comparison_of(hashes: &[u32]) -> HashComparison {
+        let hashed = |(place, hash): (usize, &u32)| MemberHash {
             member: place as u64,
             hash: *hash,
             is_voter: true,
         };
         let mut all = hashes.iter().enumerate().map(hashed);
         let own = all.next().unwrap();
-        Comparison {
+        HashComparison {
             own,
             others: all.filter(|hashed| hashed.hash != 0).collect(),
             voters: hashes.len(),
         }
     }
 
-    fn majority_hash(compared: &Comparison) -> Option<u32> {
-        compared.of_majority().map(|hashed| hashed.hash)
+    fn majority_hash(comparison: &HashComparison) -> Option<u32> {
+        comparison.majority_voter().map(|hashed| hashed.hash)
     }
 
     #[test]
-    fn the_data_of_a_majority_is_right() {
+    fn the_hash_of_a_majority_of_voters_counts_as_correct() {
         let cases: [(&[u32], _, &[u64]); 7] = [
             (&[7, 7, 8], Some(7), &[2]),
             (&[8, 7, 7], Some(7), &[0]),
@@ -287,22 +309,22 @@ mod tests {
             (&[8, 7, 7, 7, 0], Some(7), &[0]),
             (&[7, 7, 7, 8, 0], Some(7), &[3]),
         ];
-        for (hashes, right, suspects) in cases {
-            let compared = compared(hashes);
-            assert_eq!(majority_hash(&compared), right, "{hashes:?}");
-            assert_eq!(compared.suspects(), suspects, "{hashes:?}");
-            assert_eq!(compared.is_complete(), !hashes.contains(&0), "{hashes:?}");
+        for (hashes, correct, suspects) in cases {
+            let comparison = comparison_of(hashes);
+            assert_eq!(majority_hash(&comparison), correct, "{hashes:?}");
+            assert_eq!(comparison.suspects(), suspects, "{hashes:?}");
+            assert_eq!(comparison.is_complete(), !hashes.contains(&0), "{hashes:?}");
         }
     }
 
     #[test]
-    fn learners_decide_nothing() {
-        let mut compared = compared(&[7, 8, 8]);
-        compared.voters = 1;
-        for other in &mut compared.others {
+    fn learners_do_not_count_for_the_majority() {
+        let mut comparison = comparison_of(&[7, 8, 8]);
+        comparison.voters = 1;
+        for other in &mut comparison.others {
             other.is_voter = false;
         }
-        assert_eq!(majority_hash(&compared), Some(7));
-        assert_eq!(compared.suspects(), [1, 2]);
+        assert_eq!(majority_hash(&comparison), Some(7));
+        assert_eq!(comparison.suspects(), [1, 2]);
     }
 }

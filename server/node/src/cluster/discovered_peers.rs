@@ -1,6 +1,9 @@
 //! Members or peer URLs that other members reported and that are missing in the local membership.
+//!
+//! `contacts` finds them while this member has no leader. This member connects to them and accepts
+//! them, so that it can receive the log entries that it has missed.
 
-use holdfast_peer::{DescribedMember, Hello, Known, PeerAddress};
+use holdfast_peer::{DescribedMember, Hello, KnownMember, PeerAddress};
 use holdfast_state::Membership;
 use parking_lot::Mutex;
 
@@ -13,14 +16,14 @@ pub struct DiscoveredPeers {
 impl DiscoveredPeers {
     /// Checks a sender that is missing in the local membership; `None` if no member has reported
     /// it.
-    pub fn known(&self, hello: &Hello, members: &Membership) -> Option<Known> {
+    pub fn identify(&self, hello: &Hello, members: &Membership) -> Option<KnownMember> {
         let reported = self.reported.lock();
         let reported = reported.iter().find(|member| member.id == hello.from)?;
         let has_published = reported.instance != 0;
         if has_published && reported.instance != hello.instance {
             return None;
         }
-        Some(Known {
+        Some(KnownMember {
             name: has_published.then(|| reported.name.clone()),
             named_elsewhere: members.iter().any(|member| member.name == hello.name),
             key: reported.key,
@@ -28,16 +31,16 @@ impl DiscoveredPeers {
     }
 
     /// Adds the discovered members and URLs to those of the local membership.
-    pub fn add_to(&self, others: &mut Vec<PeerAddress>) {
+    pub fn add_to(&self, addresses: &mut Vec<PeerAddress>) {
         for reported in self.reported.lock().iter() {
-            match others.iter_mut().find(|other| other.id == reported.id) {
+            match addresses.iter_mut().find(|other| other.id == reported.id) {
                 Some(known) => {
                     let new = reported.peer_urls.iter();
                     let new = new.filter(|url| !known.urls.contains(url)).cloned();
                     let new: Vec<_> = new.collect();
                     known.urls.splice(0..0, new);
                 }
-                None => others.push(PeerAddress {
+                None => addresses.push(PeerAddress {
                     id: reported.id,
                     urls: reported.peer_urls.clone(),
                 }),
@@ -75,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_was_vouched_for_is_known() {
+    fn only_a_reported_member_is_accepted() {
         let peers = DiscoveredPeers::default();
         let unpublished = DescribedMember {
             instance: 0,
@@ -92,29 +95,31 @@ mod tests {
                 to: 1,
                 version: PeerVersion::default(),
             };
-            let known = peers.known(&hello, &Membership::default());
+            let known = peers.identify(&hello, &Membership::default());
             known.map(|known| known.name)
         };
+        // The instance, which identifies the data directory, must be the reported one.
         assert_eq!(known(2, 102), Some(Some("m2".to_owned())));
         assert_eq!(known(2, 103), None);
+        // A member that has never started may have any instance, and has no name yet.
         assert_eq!(known(3, 9), Some(None));
         assert_eq!(known(4, 104), None);
     }
 
     #[test]
-    fn urls_that_are_reported_come_first() {
+    fn reported_urls_precede_those_of_the_local_membership() {
         let peers = DiscoveredPeers::default();
         peers.replace(vec![member(2, "http://new:1"), member(3, "http://c:1")]);
         let address = |id, urls: &[&str]| PeerAddress {
             id,
             urls: urls.iter().map(|url| (*url).to_owned()).collect(),
         };
-        let mut others = vec![address(2, &["http://old:1"])];
-        peers.add_to(&mut others);
+        let mut addresses = vec![address(2, &["http://old:1"])];
+        peers.add_to(&mut addresses);
         let expected = [
             address(2, &["http://new:1", "http://old:1"]),
             address(3, &["http://c:1"]),
         ];
-        assert_eq!(others, expected);
+        assert_eq!(addresses, expected);
     }
 }

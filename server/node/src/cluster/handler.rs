@@ -2,21 +2,26 @@
 
 use super::ChangeError;
 use super::audit_search::AuditSearch;
+use super::usage::usage_report;
 use crate::Node;
-use crate::raft::errors::unanswered;
+use crate::lifecycle::FatalError;
+use crate::raft::errors::propose_error_status;
 use crate::state::lease_renewal::renew_leases;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_consensus::MemberChange;
 use holdfast_grpc_api::status;
 use holdfast_peer::{
-    ChangeMembers, DescribedMember, Description, HashAt, Hashes, Hello, KeepAlive, Known,
-    LeaseTimes, MembershipChange, PeerAddress, PeerHandler, Refusal, RefusedPeer, Reply,
+    ChangeMembers, DescribedMember, Description, HashAt, Hashes, Hello, KeepAlive, KnownMember,
+    LeaseTimes, MembershipChange, PeerAddress, PeerHandler, Refusal, RefusedPeer, ResponseFuture,
     SnapshotPieces, SnapshotSink, StoreState, TimeToLive, VerifiedTenants,
 };
-use holdfast_proto::peer::{AuditRequest, AuditResponse};
+use holdfast_proto::ServerExit;
+use holdfast_proto::peer::{
+    AuditRequest, AuditResponse, CertificatesRequest, CertificatesResponse, UsageResponse,
+};
 use holdfast_replica::{member_change, security_change};
-use holdfast_state::{Command, IncomingState, Tenant, caller_of_bytes};
+use holdfast_state::{Command, IncomingState, Tenant, caller_from_bytes};
 use holdfast_storage::TenantId;
 use holdfast_storage::snapshot::Installer;
 use std::sync::Arc;
@@ -25,14 +30,14 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 
 /// Handles requests of other members for this node.
-pub struct Handler {
+pub struct PeerRequestHandler {
     node: Arc<Node>,
 }
 
-impl Handler {
+impl PeerRequestHandler {
     /// Handles requests to `node`.
-    pub fn new(node: Arc<Node>) -> Handler {
-        Handler { node }
+    pub fn new(node: Arc<Node>) -> PeerRequestHandler {
+        PeerRequestHandler { node }
     }
 
     fn tenant(&self, id: u32) -> Result<Arc<Tenant>, Status> {
@@ -43,8 +48,8 @@ impl Handler {
         tenant.ok_or_else(|| Status::not_found("unknown tenant"))
     }
 
-    /// Only the leader knows the remaining TTL of leases.
-    fn lead(&self) -> Result<(), Status> {
+    /// Fails unless this member leads. Only the leader knows the remaining TTL of leases.
+    fn check_leader(&self) -> Result<(), Status> {
         if self.node.raft.status.leads() {
             Ok(())
         } else {
@@ -53,8 +58,8 @@ impl Handler {
     }
 }
 
-impl PeerHandler for Handler {
-    fn check(&self, hello: &Hello) -> Result<Known, Refusal> {
+impl PeerHandler for PeerRequestHandler {
+    fn check(&self, hello: &Hello) -> Result<KnownMember, Refusal> {
         let members = self.node.peer_members();
         if members.is_removed(hello.from) {
             return Err(Refusal::Removed);
@@ -64,19 +69,22 @@ impl PeerHandler for Handler {
         }
         let known = members.get(hello.from);
         let cluster = &self.node.cluster;
+        // An unknown sender is accepted only as a contact of a member that is joining, or if a
+        // known member has reported it.
         if known.is_none() {
             let is_contact = |contact: &PeerAddress| contact.id == hello.from;
             if members.is_empty() && cluster.contacts.iter().any(is_contact) {
                 // The first snapshot contains the member's name.
-                return Ok(Known::default());
+                return Ok(KnownMember::default());
             }
-            let vouched_for = cluster.discovered_peers.known(hello, &members);
-            return vouched_for.ok_or(Refusal::UnknownMember);
+            let discovered = cluster.discovered_peers.identify(hello, &members);
+            return discovered.ok_or(Refusal::UnknownMember);
         }
+        // Another instance means that the sender has lost or replaced its data directory.
         if known.is_some_and(|member| member.instance != 0 && member.instance != hello.instance) {
             return Err(Refusal::Wiped);
         }
-        Ok(Known {
+        Ok(KnownMember {
             name: known
                 .filter(|member| member.is_started())
                 .map(|member| member.name.clone()),
@@ -87,68 +95,78 @@ impl PeerHandler for Handler {
         })
     }
 
-    fn met(&self, member: u64, name: &str) {
+    fn on_key_learned(&self, member: u64, name: &str) {
         tracing::info!(
             "remote-peer-id" = %format_args!("{member:x}"),
             name,
             "learned the key of a member at its peer URL"
         );
-        self.node.cluster.audit.met(member, name);
+        self.node.cluster.audit.record_new_key(member, name);
     }
 
-    fn refused_inbound(&self, refused: &RefusedPeer<'_>) {
-        self.node.cluster.audit.refused(refused);
+    fn on_inbound_refused(&self, refused: &RefusedPeer<'_>) {
+        self.node.cluster.audit.record_refusal(refused);
     }
 
     fn receive(&self, from: u64, messages: Vec<Bytes>, are_late: bool) {
         self.node.raft.group.deliver(from, messages, are_late);
     }
 
-    fn connected(&self, peer: u64) {
-        self.node.cluster.refusals.lock().remove(&peer);
-        self.node.note_revoked(peer, false);
+    fn on_connected(&self, peer: u64) {
+        self.node.cluster.rejected_by.lock().remove(&peer);
+        self.node.record_revocation(peer, false);
         // The peer connection itself has already logged this at a higher level.
         tracing::debug!(member = format!("{peer:x}"), "connected to a member");
     }
 
-    fn lost(&self, peer: u64) {
-        self.node.raft.group.unreachable(peer);
+    fn on_messages_lost(&self, peer: u64) {
+        self.node.raft.group.report_unreachable(peer);
     }
 
-    fn gone(&self, peer: u64) {
-        self.node.raft.group.gone(peer);
+    fn on_process_ended(&self, peer: u64) {
+        self.node.raft.group.report_process_ended(peer);
     }
 
-    fn refused(&self, peer: u64, refusal: Refusal) {
-        let end = match refusal {
-            Refusal::Removed => format!(
-                "member {peer:x} reports that this member was removed from the cluster. Delete this member's data directory, and add it again as a new one \
+    fn on_refused(&self, peer: u64, refusal: Refusal) {
+        let (exit, reason) = match refusal {
+            Refusal::Removed => (
+                ServerExit::Removed,
+                format!(
+                    "member {peer:x} reports that this member was removed from the cluster. Delete this member's data directory, and add it again as a new one \
                  if it is still needed. But keep the data if member {peer:x} was started with --force-new-cluster by mistake"
+                ),
             ),
-            Refusal::Wiped => format!(
-                "member {peer:x} rejects this member: {refusal}. Remove this member from the cluster, delete its data directory, and add it again as a new \
+            Refusal::Wiped => (
+                ServerExit::Wiped,
+                format!(
+                    "member {peer:x} rejects this member: {refusal}. Remove this member from the cluster, delete its data directory, and add it again as a new \
                  one"
+                ),
             ),
-            Refusal::Level => format!("member {peer:x} rejects this member: {refusal}"),
+            Refusal::Level => (
+                ServerExit::Release,
+                format!("member {peer:x} rejects this member: {refusal}"),
+            ),
             _ => return,
         };
         let cluster = &self.node.cluster;
         // Members that were wiped together can form a quorum and serve an empty cluster beside the
         // one with the data. So a member without data stops at the first such rejection.
         let tenants = self.node.state.tenants.all();
-        let has_nothing = tenants.len() == 1 && tenants.iter().all(|tenant| tenant.revision() == 1);
-        let is_out = self.node.is_out_after(peer) || refusal == Refusal::Wiped && has_nothing;
-        if refusal == Refusal::Removed && (is_out || self.node.raft.status.leader() == peer) {
-            cluster.removed.store(true, Ordering::Relaxed);
+        let has_no_data = tenants.len() == 1 && tenants.iter().all(|tenant| tenant.revision() == 1);
+        let must_stop =
+            self.node.must_stop_after_rejection(peer) || refusal == Refusal::Wiped && has_no_data;
+        if refusal == Refusal::Removed && (must_stop || self.node.raft.status.leader() == peer) {
+            cluster.is_removal_reported.store(true, Ordering::Relaxed);
         }
-        if !is_out {
+        if !must_stop {
             return;
         }
-        let _ = cluster.removed_tx.send(end);
+        let _ = cluster.rejection_tx.send(FatalError::new(exit, reason));
     }
 
-    fn revoked(&self, peer: u64) {
-        self.node.note_revoked(peer, true);
+    fn on_certificate_revoked(&self, peer: u64) {
+        self.node.record_revocation(peer, true);
     }
 
     fn store_state(&self) -> StoreState {
@@ -159,19 +177,19 @@ impl PeerHandler for Handler {
         }
     }
 
-    fn snapshot_sent(&self, to: u64, ok: bool) {
+    fn on_snapshot_sent(&self, to: u64, ok: bool) {
         self.node.raft.group.snapshot_sent(to, ok);
     }
 
     fn begin_snapshot(&self, from: u64, message: Bytes) -> Result<Box<dyn SnapshotSink>, Status> {
         let node = &self.node;
-        let wanted = node
+        let is_needed = node
             .raft
             .group
-            .wants(from, message.clone())
+            .needs_snapshot(from, message.clone())
             .map_err(|fault| Status::invalid_argument(fault.to_string()))?;
-        if !wanted {
-            return Err(not_ahead());
+        if !is_needed {
+            return Err(stale_snapshot());
         }
         let installer = node
             .state
@@ -179,57 +197,63 @@ impl PeerHandler for Handler {
             .store()
             .incoming(Some(node.identity.cluster))
             .map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Box::new(Sink {
+        Ok(Box::new(IncomingSnapshotSink {
             node: node.clone(),
             from,
             message,
             installer,
-            judged: Instant::now(),
+            need_checked_at: Instant::now(),
         }))
     }
 
-    fn keep_alive(&self, _from: u64, request: KeepAlive) -> Reply<'_, Vec<i64>> {
+    fn keep_alive(&self, _from: u64, request: KeepAlive) -> ResponseFuture<'_, Vec<i64>> {
         Box::pin(async move {
             let tenant = self.tenant(request.tenant)?;
-            let caller = caller_of_bytes(request.caller)
+            let caller = caller_from_bytes(request.caller)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
             if caller == Caller::Server {
                 return Err(Status::invalid_argument(
                     "a lease renewal must name its caller",
                 ));
             }
-            self.lead()?;
+            self.check_leader()?;
             renew_leases(&self.node, &tenant, &caller, &request.leases).await
         })
     }
 
-    fn time_to_live(&self, _from: u64, request: TimeToLive) -> Reply<'_, Option<LeaseTimes>> {
+    fn time_to_live(
+        &self,
+        _from: u64,
+        request: TimeToLive,
+    ) -> ResponseFuture<'_, Option<LeaseTimes>> {
         Box::pin(async move {
             let tenant = self.tenant(request.tenant)?;
             let node = &self.node;
             let readable = node.linearizable(&tenant).await;
-            readable.map_err(|error| unanswered(node, error))?;
-            self.lead()?;
+            readable.map_err(|error| propose_error_status(node, error))?;
+            self.check_leader()?;
             tenant
                 .quarantine
                 .check()
                 .map_err(|error| status::refused(&error))?;
             let now = self.node.state.clock.now();
-            let life = tenant.leases.time_to_live(request.lease, false, now);
-            Ok(life.map(|(time, _)| LeaseTimes {
+            let ttl = tenant.leases.time_to_live(request.lease, false, now);
+            Ok(ttl.map(|(time, _)| LeaseTimes {
                 granted_secs: time.granted_secs,
                 remaining_secs: time.remaining_secs(),
             }))
         })
     }
 
-    fn change_members(&self, from: u64, request: ChangeMembers) -> Reply<'_, u64> {
+    fn change_members(&self, from: u64, request: ChangeMembers) -> ResponseFuture<'_, u64> {
         Box::pin(async move {
             let mut bytes = request.command.clone();
             let decoded = Command::decode_next(&mut bytes)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
+            // Accept exactly one membership command, and only in a client's name: `Server` would
+            // pass every permission check.
             let is_change = |(_, caller, command): &(_, Caller, Command)| {
-                bytes.is_empty() && command.is_of_members() && *caller != Caller::Server
+                bytes.is_empty() && command.changes_members() && *caller != Caller::Server
             };
             let Some((tenant, caller, command)) = decoded.filter(is_change) else {
                 return Err(Status::invalid_argument("not a membership change"));
@@ -247,41 +271,75 @@ impl PeerHandler for Handler {
             if let Some(change) = security_change(&command) {
                 let tenant = self.tenant(tenant.0)?;
                 let audit = &self.node.cluster.audit;
-                audit.forwarded(from, &tenant, &caller, &change);
+                audit.record_forwarded(from, &tenant, &caller, &change);
             }
             self.node
-                .lead_change(&command, change, request.command.to_vec())
+                .change_members_as_leader(&command, change, request.command.to_vec())
                 .await
                 .map_err(|error| match error {
-                    ChangeError::Answered(status) => status,
-                    ChangeError::Propose(error) => unanswered(&self.node, error),
+                    ChangeError::FromLeader(status) => status,
+                    ChangeError::Propose(error) => propose_error_status(&self.node, error),
                 })
                 .map_err(status::to_member)?;
             Ok(self.node.raft.status.applied())
         })
     }
 
-    fn hash(&self, _from: u64, request: HashAt) -> Reply<'_, Hashes> {
+    fn hash(&self, _from: u64, request: HashAt) -> ResponseFuture<'_, Hashes> {
         Box::pin(async move {
             let tenant = self.tenant(request.tenant)?;
             self.node.hashes_at(tenant, request.revision).await
         })
     }
 
-    fn verify(&self, index: u64) -> Reply<'_, Option<VerifiedTenants>> {
+    fn verify(&self, index: u64) -> ResponseFuture<'_, Option<VerifiedTenants>> {
         Box::pin(self.node.verify_step(index))
     }
 
-    fn audit(&self, request: AuditRequest) -> Reply<'_, AuditResponse> {
+    fn audit(&self, request: AuditRequest) -> ResponseFuture<'_, AuditResponse> {
         Box::pin(async move {
             let tenant = self.tenant(request.tenant)?;
             let search = AuditSearch::new(&self.node, &tenant, &request)?;
-            let caller = caller_of_bytes(request.caller)
+            let caller = caller_from_bytes(request.caller)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let accounts = &self.node.admission.accounts;
             let account = accounts.of_user(&tenant, request.account.into(), &caller);
             search.page(&account, request.cursor).await
         })
+    }
+
+    fn usage(&self, tenants: Vec<u32>) -> ResponseFuture<'_, UsageResponse> {
+        let node = self.node.clone();
+        Box::pin(async move {
+            // The tenants' locks must not delay the raft messages on this thread.
+            let report = tokio::task::spawn_blocking(move || usage_report(&node, &tenants));
+            report
+                .await
+                .map_err(|_| Status::unavailable("etcdserver: server stopped"))
+        })
+    }
+
+    fn certificates(
+        &self,
+        request: CertificatesRequest,
+    ) -> ResponseFuture<'_, CertificatesResponse> {
+        Box::pin(async move {
+            let traffic = self
+                .node
+                .admission
+                .traffic
+                .of(self.tenant(request.tenant)?.id);
+            // A long list must not delay the raft messages on this thread.
+            let list = tokio::task::spawn_blocking(move || {
+                traffic.certificates.list(request.user.as_deref())
+            });
+            list.await
+                .map_err(|_| Status::unavailable("etcdserver: server stopped"))
+        })
+    }
+
+    fn settings(&self) -> &[holdfast_proto::peer::SettingDigest] {
+        self.node.setting_digests()
     }
 
     fn quarantines(&self) -> Vec<u32> {
@@ -291,7 +349,7 @@ impl PeerHandler for Handler {
         self.node.unusable_tenants().iter().map(|id| id.0).collect()
     }
 
-    fn diverged(&self, from: u64, tenant: u32, majority: Vec<u64>) -> Result<(), Status> {
+    fn repair_diverged(&self, from: u64, tenant: u32, majority: Vec<u64>) -> Result<(), Status> {
         match from == self.node.raft.status.leader()
             && self
                 .node
@@ -304,7 +362,12 @@ impl PeerHandler for Handler {
         }
     }
 
-    fn copy_tenant(&self, from: u64, tenant: u32, min_index: u64) -> Reply<'_, SnapshotPieces> {
+    fn copy_tenant(
+        &self,
+        from: u64,
+        tenant: u32,
+        min_index: u64,
+    ) -> ResponseFuture<'_, SnapshotPieces> {
         Box::pin(async move {
             self.node
                 .copy_for(from, &*self.tenant(tenant)?, min_index)
@@ -316,7 +379,7 @@ impl PeerHandler for Handler {
         self.node.state.tenants.members().is_removed(member)
     }
 
-    fn was_removed_meanwhile(&self, member: u64) -> Reply<'_, bool> {
+    fn was_removed_meanwhile(&self, member: u64) -> ResponseFuture<'_, bool> {
         Box::pin(async move { Ok(self.node.was_removed_meanwhile(member).await) })
     }
 
@@ -352,40 +415,44 @@ impl PeerHandler for Handler {
 }
 
 /// Writes a received snapshot next to the store.
-struct Sink {
+struct IncomingSnapshotSink {
     node: Arc<Node>,
     from: u64,
     message: Bytes,
     installer: Installer,
     /// When this member last checked whether it still needs the snapshot.
-    judged: Instant,
+    need_checked_at: Instant,
 }
 
-/// Interval of this check.
-const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a member checks that it still needs the snapshot that it is receiving.
+const NEED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-fn not_ahead() -> Status {
+fn stale_snapshot() -> Status {
     Status::failed_precondition("the snapshot is not newer than this member's data")
 }
 
-impl SnapshotSink for Sink {
+impl SnapshotSink for IncomingSnapshotSink {
     fn push(&mut self, piece: Bytes) -> Result<(), Status> {
         self.installer
             .push(&piece)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if self.judged.elapsed() >= JUDGE_INTERVAL {
-            self.judged = Instant::now();
+        if self.need_checked_at.elapsed() >= NEED_CHECK_INTERVAL {
+            self.need_checked_at = Instant::now();
             // The snapshot may be obsolete after a leader change.
-            let wanted = self.node.raft.group.wants(self.from, self.message.clone());
-            if !wanted.map_err(|fault| Status::invalid_argument(fault.to_string()))? {
-                return Err(not_ahead());
+            let is_needed = self
+                .node
+                .raft
+                .group
+                .needs_snapshot(self.from, self.message.clone());
+            if !is_needed.map_err(|fault| Status::invalid_argument(fault.to_string()))? {
+                return Err(stale_snapshot());
             }
         }
         Ok(())
     }
 
     fn finish(self: Box<Self>) -> Result<(), Status> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let incoming = self
             .installer
             .finish()
@@ -402,26 +469,26 @@ impl SnapshotSink for Sink {
             )));
         }
         let index = state.position().index;
-        let read = begun.elapsed();
-        let taken = node
+        let read_duration = started_at.elapsed();
+        let is_accepted = node
             .raft
             .group
             .deliver_snapshot(self.from, self.message, state)
             .map_err(|fault| Status::invalid_argument(fault.to_string()))?;
-        if !taken {
-            return Err(not_ahead());
+        if !is_accepted {
+            return Err(stale_snapshot());
         }
         // Log it only after the snapshot was accepted. Otherwise a peer with a member's key could
         // fill the log.
         tracing::info!(
             index,
-            took_ms = read.as_millis() as u64,
+            took_ms = read_duration.as_millis() as u64,
             "read a received snapshot"
         );
         // Respond only after the snapshot is installed, since the sender then counts this member as
         // caught up.
         while node.raft.status.applied() < index {
-            if begun.elapsed() > INSTALL_MAX {
+            if started_at.elapsed() > INSTALL_TIMEOUT {
                 return Err(Status::deadline_exceeded(
                     "the snapshot was not installed in time",
                 ));
@@ -433,4 +500,4 @@ impl SnapshotSink for Sink {
 }
 
 /// Timeout for the installation of a received snapshot.
-const INSTALL_MAX: Duration = Duration::from_secs(60);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);

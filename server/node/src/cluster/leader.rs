@@ -7,29 +7,30 @@ use std::time::{Duration, Instant};
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of election timeouts without a leader after which streams that require one are cancelled,
 /// as in etcd.
-const PATIENCE: u32 = 3;
+const LEADERLESS_ELECTION_TIMEOUTS: u32 = 3;
 
 /// Records when the cluster has no leader. Never returns.
 pub async fn watch_leader(node: &Node) {
     let mut interval = tokio::time::interval(LEADER_POLL_INTERVAL);
-    let mut since: Option<Instant> = None;
+    let mut leaderless_since: Option<Instant> = None;
     loop {
         interval.tick().await;
         if node.raft.status.leader() != 0 {
-            since = None;
+            leaderless_since = None;
+            // Both updates of `is_leader_lost` wake its subscribers only if the value changes.
             node.cluster
-                .without_leader
-                .send_if_modified(|without| std::mem::replace(without, false));
+                .is_leader_lost
+                .send_if_modified(|is_lost| std::mem::replace(is_lost, false));
             continue;
         }
         let now = Instant::now();
-        *node.cluster.leaderless.lock() = Some(now);
-        let begun = *since.get_or_insert(now);
-        let deadline = begun + node.config.election_timeout * PATIENCE;
+        *node.cluster.last_leaderless_at.lock() = Some(now);
+        let lost_at = *leaderless_since.get_or_insert(now);
+        let deadline = lost_at + node.config.election_timeout * LEADERLESS_ELECTION_TIMEOUTS;
         if now > deadline {
             node.cluster
-                .without_leader
-                .send_if_modified(|without| !std::mem::replace(without, true));
+                .is_leader_lost
+                .send_if_modified(|is_lost| !std::mem::replace(is_lost, true));
         }
     }
 }

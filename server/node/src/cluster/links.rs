@@ -11,19 +11,19 @@ use std::io;
 const _: () = assert!(ENTRY_BYTES_MAX + (64 << 10) <= FRAME_BYTES_MAX);
 
 /// Sends the raft group's messages to the other members.
-pub struct Links {
+pub struct RaftTransport {
     net: PeerNet,
     cluster: u64,
 }
 
-impl Links {
+impl RaftTransport {
     /// Sends over `net`, in the cluster with this ID.
-    pub fn new(net: PeerNet, cluster: u64) -> Links {
-        Links { net, cluster }
+    pub fn new(net: PeerNet, cluster: u64) -> RaftTransport {
+        RaftTransport { net, cluster }
     }
 }
 
-impl Peers<StoreView> for Links {
+impl Peers<StoreView> for RaftTransport {
     fn send(&self, outgoing: &mut Vec<Outgoing<StoreView>>) {
         let mut snapshots = Vec::new();
         let messages = outgoing.drain(..).filter_map(|out| match out {
@@ -39,7 +39,7 @@ impl Peers<StoreView> for Links {
         for (to, message, view) in snapshots {
             tracing::info!(member = format!("{to:x}"), "sending a snapshot");
             let cluster = self.cluster;
-            let pieces = pieces_of(move || SnapshotReader::new(view, cluster));
+            let pieces = snapshot_pieces(move || SnapshotReader::new(view, cluster));
             self.net.send_snapshot(to, message, pieces);
         }
     }
@@ -47,11 +47,11 @@ impl Peers<StoreView> for Links {
 
 /// The chunks of a snapshot. The store is first read for the first chunk, on the thread that reads
 /// all chunks.
-pub(super) fn pieces_of(
-    begin: impl FnOnce() -> Result<SnapshotReader, ReadError> + Send + 'static,
+pub(super) fn snapshot_pieces(
+    open_reader: impl FnOnce() -> Result<SnapshotReader, ReadError> + Send + 'static,
 ) -> SnapshotPieces {
-    let pieces = std::iter::once_with(begin).flat_map(|begun| {
-        let (reader, error) = match begun {
+    let pieces = std::iter::once_with(open_reader).flat_map(|opened| {
+        let (reader, error) = match opened {
             Ok(reader) => (Some(reader), None),
             Err(error) => (None, Some(Err(error))),
         };

@@ -2,7 +2,7 @@
 
 use crate::Node;
 use crate::raft::propose::ProposeError;
-use holdfast_replica::{Publication, Unpublished};
+use holdfast_replica::{Publication, PublicationStatus};
 use holdfast_state::{MemberVersion, Refusal};
 use holdfast_storage::TenantId;
 use std::time::Duration;
@@ -10,8 +10,10 @@ use std::time::Duration;
 /// Why a member cannot publish its attributes.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
+    /// The member was removed from the cluster.
     #[error("this member was removed from the cluster")]
     Removed,
+    /// The cluster knows the member with another data directory.
     #[error(
         "this member ran on another data directory before, which was lost or replaced. Remove the member from the cluster, and add it again as a new one"
     )]
@@ -43,11 +45,12 @@ pub async fn publish(node: &Node) -> Result<(), PublishError> {
     loop {
         let (publication, members) = (publication(node), node.state.tenants.members());
         let command = match publication.compare(&members) {
-            Unpublished::Nothing => return Ok(()),
-            Unpublished::Removed => return Err(PublishError::Removed),
-            Unpublished::Wiped => return Err(PublishError::Wiped),
-            // Before the log is replayed, an old cluster can look like a new one.
-            Unpublished::Differs(_)
+            PublicationStatus::UpToDate => return Ok(()),
+            PublicationStatus::Removed => return Err(PublishError::Removed),
+            PublicationStatus::Wiped => return Err(PublishError::Wiped),
+            // Catch up before publishing a higher format level. Until the log is replayed, an old
+            // cluster can look like a new one, which starts at the newest level.
+            PublicationStatus::Differs(_)
                 if publication.version.level > members.level() && !has_caught_up =>
             {
                 has_caught_up = node.linearizable(&node.state.default_tenant).await.is_ok();
@@ -56,8 +59,8 @@ pub async fn publish(node: &Node) -> Result<(), PublishError> {
                 }
                 None
             }
-            Unpublished::Differs(command) => Some(command),
-            Unpublished::NotYetAdded => None,
+            PublicationStatus::Differs(command) => Some(command),
+            PublicationStatus::NotYetAdded => None,
         };
         if let Some(command) = command {
             match node.raft.propose(TenantId::DEFAULT, &command).await {

@@ -1,4 +1,9 @@
 //! Begins and reports this member's quarantines, and follows those of the other members.
+//!
+//! A tenant is in *quarantine* on a member whose copy is damaged, or differs from the majority's.
+//! That member neither serves the tenant nor applies its commands until `repair` replaces the copy.
+//! Members poll each other's quarantines, to choose sources for repairs and a leader with good
+//! copies.
 
 use crate::Node;
 use futures::future::join_all;
@@ -11,8 +16,8 @@ use std::time::Duration;
 
 const PEER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A quarantine lasts if two checks at this interval find it. Most repairs take less, and a lease of
-/// 10 s can miss its renewals for twice as long.
+/// A leader steps down for a quarantine that two checks at this interval find. Most repairs take
+/// less, and a lease of 10 s survives two intervals without renewals.
 const LEADER_QUARANTINE_INTERVAL: Duration = Duration::from_secs(3);
 /// In a member's list of quarantines, this says that its whole store waits for a repair. No tenant
 /// has this id, because it has the staging bit.
@@ -43,7 +48,8 @@ impl Node {
         peers
     }
 
-    /// Without `--auto-repair`, a damaged tenant need not be in quarantine.
+    /// The tenants that are damaged or in quarantine on this member. Without `--auto-repair`, a
+    /// damaged tenant need not be in quarantine.
     pub(super) fn unusable_tenants(&self) -> BTreeSet<TenantId> {
         let tenants = &self.state.tenants;
         let damaged = tenants
@@ -56,13 +62,15 @@ impl Node {
             .collect()
     }
 
-    /// Returns whether this member will replace its copy by one of `majority`.
+    /// Puts a tenant whose hash differs in quarantine, to be repaired from a member of `majority`.
+    /// Returns `false` if this member does not repair such a copy.
     pub(super) fn quarantine_diverged(&self, tenant: &Tenant, majority: Vec<u64>) -> bool {
-        // Without the record of level 2, a restart would open the wrong copy again.
-        let repairs = self.config.auto_repair
+        // Only format level 2 stores quarantines. Below it, a restart would serve the wrong copy
+        // again.
+        let will_repair = self.config.auto_repair
             && self.identity.profile == Profile::Strict
             && self.state.tenants.members().level() >= SECOND_LEVEL;
-        if repairs {
+        if will_repair {
             self.cluster
                 .repair_sources
                 .lock()
@@ -70,19 +78,19 @@ impl Node {
             let cause = QuarantineCause::Diverged;
             tenant.quarantine.begin(cause, cause.describe());
         }
-        repairs
+        will_repair
     }
 
-    /// Makes `member` replace its copy, and returns whether it will. Between two releases, the
-    /// majority may be the one with the bug.
+    /// Makes `member` replace its copy, and returns whether it will. All involved members must run
+    /// the same release: otherwise the majority may be the side with a bug.
     pub(super) async fn repair_divergence(
         &self,
         tenant: &Tenant,
         member: u64,
         majority: Vec<u64>,
     ) -> bool {
-        let (net, own) = (&self.cluster.net, self.identity.member);
-        for &other in majority.iter().chain([&member]).filter(|id| **id != own) {
+        let (net, own_id) = (&self.cluster.net, self.identity.member);
+        for &other in majority.iter().chain([&member]).filter(|id| **id != own_id) {
             let described = net.describe(other, PEER_TIMEOUT).await;
             if !described.is_ok_and(|it| {
                 it.release == crate::version::HOLDFAST && it.version == super::peer_version()
@@ -90,7 +98,7 @@ impl Node {
                 return false;
             }
         }
-        match member == own {
+        match member == own_id {
             true => self.quarantine_diverged(tenant, majority),
             false => net
                 .report_divergence(member, tenant.id.0, majority, PEER_TIMEOUT)
@@ -99,7 +107,8 @@ impl Node {
         }
     }
 
-    /// Closes the tenants in which the store has found damage, and reports new quarantines.
+    /// Quarantines the tenants in which the store has found damage, and logs and publishes new
+    /// quarantines.
     pub(super) fn review_quarantines(&self) {
         let tenants = &self.state.tenants;
         if self.config.auto_repair {
@@ -114,7 +123,7 @@ impl Node {
             for tenant in all.iter().filter(|tenant| !known.contains(&tenant.id)) {
                 let reason = tenant.quarantine.report().map(|it| it.reason).unwrap_or_default();
                 tracing::error!(tenant = %tenant.name(), reason, "a tenant is in quarantine on this member");
-                self.cluster.audit.repair(tenant, &format!("is in quarantine: {reason}"));
+                self.cluster.audit.record_repair(tenant, &format!("is in quarantine: {reason}"));
             }
             std::mem::replace(known, all.iter().map(|tenant| tenant.id).collect()) != *known
         });
@@ -143,32 +152,34 @@ impl Node {
             .map_or(0, BTreeSet::len)
     }
 
-    /// Only the leader renews a tenant's leases and backs it up. So one whose quarantine lasts transfers
-    /// the leadership to a healthy member with fewer. Never returns.
+    /// Transfers the leadership to a healthy member with fewer quarantines, if one of this leader's
+    /// lasts. Only the leader renews a tenant's leases and backs it up, and it cannot do so in
+    /// quarantine. Never returns.
     pub(super) async fn transfer_leadership_in_quarantine(&self) {
         loop {
             let before = self.cluster.quarantined.borrow().clone();
             tokio::time::sleep(LEADER_QUARANTINE_INTERVAL).await;
-            let lasting = before
+            let lasting_count = before
                 .intersection(&self.cluster.quarantined.borrow())
                 .count();
-            if lasting > 0
+            if lasting_count > 0
                 && self.raft.status.leads()
-                && let Some(next) = self.successor()
-                && self.quarantine_count(next.id) < lasting
-                && !next.is_disk_low
+                && let Some(successor) = self.successor()
+                && self.quarantine_count(successor.id) < lasting_count
+                && !successor.is_disk_low
                 && self
                     .cluster
                     .net
-                    .health_of(next.id)
+                    .health_of(successor.id)
                     .is_some_and(|it| !it.is_sick && !it.has_stalled)
-                && self.raft.group.transfer_leader(next.id).is_ok()
+                && self.raft.group.transfer_leader(successor.id).is_ok()
             {
                 tracing::info!(
-                    to = format!("{:x}", next.id),
+                    to = format!("{:x}", successor.id),
                     "transferring leadership because a tenant is in quarantine on this member"
                 );
-                // Raft takes no proposals during a transfer, which may fail.
+                // Back off: raft takes no proposals during a transfer, so failing ones must not
+                // follow each other closely.
                 tokio::time::sleep(LEADER_QUARANTINE_INTERVAL * 5).await;
             }
         }
@@ -190,7 +201,7 @@ impl Node {
             .retain(|id, _| members.get(*id).is_some());
     }
 
-    /// Never returns.
+    /// Polls the quarantines of the other members. Never returns.
     pub(super) async fn follow_peer_quarantines(&self) {
         loop {
             self.refresh_quarantines().await;

@@ -3,10 +3,10 @@
 use crate::Node;
 
 /// What a member waits for before it serves clients.
-pub fn waits_for(node: &Node) -> String {
-    if let Some(by) = node.cluster.given_up_by.get() {
+pub fn not_ready_reason(node: &Node) -> String {
+    if let Some(remover) = node.cluster.force_removed_by.get() {
         return format!(
-            "removed from the cluster: member {by} was started with --force-new-cluster"
+            "removed from the cluster: member {remover} was started with --force-new-cluster"
         );
     }
     if node.is_revoked() {
@@ -24,7 +24,7 @@ pub fn waits_for(node: &Node) -> String {
             false => "waiting for the cluster's data from the leader".to_owned(),
         };
     }
-    if node.raft.status.leader() != 0 && wants_vote(node) {
+    if node.raft.status.leader() != 0 && awaits_promotion(node) {
         return "waiting to be promoted to a voter, which happens when this member has caught up with the leader".to_owned();
     }
     if node.raft.status.leader() != 0 {
@@ -41,19 +41,19 @@ pub fn waits_for(node: &Node) -> String {
         })
         .collect();
     missing.sort_unstable();
-    let here = voters.len() - missing.len();
-    if here > voters.len() / 2 {
+    let reachable = voters.len() - missing.len();
+    if reachable > voters.len() / 2 {
         return "waiting for the election of a leader".to_owned();
     }
     format!(
-        "waiting for a majority: {here} of {} members, cannot reach {}",
+        "waiting for a majority: {reachable} of {} members, cannot reach {}",
         voters.len(),
         missing.join(", ")
     )
 }
 
 /// Whether this member is a learner only until it has caught up.
-pub fn wants_vote(node: &Node) -> bool {
+pub fn awaits_promotion(node: &Node) -> bool {
     let members = node.state.tenants.members();
     let own = members.get(node.identity.member);
     own.is_some_and(|member| member.wants_vote)

@@ -1,6 +1,10 @@
 //! Repairs the tenants in quarantine, one at a time (`docs/internals/damage.md`).
+//!
+//! A repair fetches another member's copy of the tenant, and installs it in place of the local one.
+//! The tenant's committed commands wait meanwhile, and other tenants are served as usual. If no
+//! member has a good copy, the repair tries to load the local one again.
 
-use super::links::pieces_of;
+use super::links::snapshot_pieces;
 use crate::Node;
 use holdfast_peer::{CallError, SnapshotPieces};
 use holdfast_state::{Machine, Repair, RepairError, RepairedState, Tenant};
@@ -16,7 +20,7 @@ use tokio::time::sleep;
 use tonic::Status;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long either side of a copy waits until it has reached the other's log position. Below the
+/// How long the sender or the receiver of a copy waits to reach the other's log position. Below the
 /// 5 s in which a member must respond.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -24,11 +28,12 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// can damage each new copy. It begins anew after [`BACK_OFF_MAX`] without an attempt.
 const BACK_OFF_MIN: Duration = Duration::from_millis(250);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
-/// The tenants in quarantine share this evenly for their waiting commands, all of which a start reads.
+/// Limit for the commands that wait for repairs, divided evenly among the tenants in quarantine. A
+/// restart reads all of these commands.
 const WAITING_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
-enum AttemptError {
+enum RepairAttemptError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
@@ -40,22 +45,23 @@ enum AttemptError {
 /// When a tenant's next attempt is due.
 #[derive(Clone, Copy)]
 struct BackOff {
-    until: Instant,
+    retry_at: Instant,
     pause: Duration,
 }
 
 /// Puts damaged tenants in quarantine, and repairs them. Never returns.
 pub async fn repair_tenants(node: &Arc<Node>) {
     tokio::join!(
-        detect(node),
-        repair_in_turns(node),
+        detect_damage(node),
+        repair_with_back_off(node),
         node.transfer_leadership_in_quarantine(),
         node.follow_peer_quarantines()
     );
 }
 
-/// Runs beside the repairs, which can take minutes.
-async fn detect(node: &Arc<Node>) {
+/// Begins quarantines and makes them durable. This is a separate loop, because a repair can take
+/// minutes.
+async fn detect_damage(node: &Arc<Node>) {
     loop {
         node.review_quarantines();
         if !node.cluster.quarantined.borrow().is_empty() {
@@ -75,17 +81,18 @@ async fn detect(node: &Arc<Node>) {
     }
 }
 
-async fn repair_in_turns(node: &Arc<Node>) {
+/// Attempts the repair of each tenant in quarantine, with a back-off for each.
+async fn repair_with_back_off(node: &Arc<Node>) {
     let mut back_offs = BTreeMap::<TenantId, BackOff>::new();
     loop {
         sleep(POLL_INTERVAL).await;
-        let all = node.state.tenants.quarantined();
-        back_offs.retain(|_, back_off| back_off.until.elapsed() < BACK_OFF_MAX);
-        let waiting_bytes_max = WAITING_BYTES_MAX / all.len().max(1) as u64;
-        for tenant in all {
-            let (id, node, begun) = (tenant.id, node.clone(), Instant::now());
+        let quarantined = node.state.tenants.quarantined();
+        back_offs.retain(|_, back_off| back_off.retry_at.elapsed() < BACK_OFF_MAX);
+        let waiting_bytes_max = WAITING_BYTES_MAX / quarantined.len().max(1) as u64;
+        for tenant in quarantined {
+            let (id, node, started_at) = (tenant.id, node.clone(), Instant::now());
             let last = back_offs.get(&id).copied();
-            let is_due = last.is_none_or(|last| last.until <= begun);
+            let is_due = last.is_none_or(|last| last.retry_at <= started_at);
             let attempt = spawn_blocking(move || {
                 let has_tried = is_due && node.try_repair(&tenant);
                 node.limit_waiting_commands(&tenant, waiting_bytes_max);
@@ -94,8 +101,8 @@ async fn repair_in_turns(node: &Arc<Node>) {
             if attempt.await.unwrap_or(false) {
                 let pause = last.map_or(BACK_OFF_MIN, |last| BACK_OFF_MAX.min(last.pause * 2));
                 // A large tenant that cannot be repaired must leave the disks time for other work.
-                let until = Instant::now() + pause.max(begun.elapsed() * 4);
-                back_offs.insert(id, BackOff { until, pause });
+                let retry_at = Instant::now() + pause.max(started_at.elapsed() * 4);
+                back_offs.insert(id, BackOff { retry_at, pause });
             }
         }
     }
@@ -108,15 +115,18 @@ impl Node {
             .with_machine(|applier| work(applier.machine()))
     }
 
-    /// The persister meets the same errors, and handles them.
+    /// Persists and syncs the store. Errors are ignored: the persister thread meets the same ones,
+    /// and handles them.
     fn sync_store(&self) {
         let store = self.state.tenants.store();
         let _ = store.persist().and_then(|_| store.checkpoint());
     }
 
-    /// Tries the other members' copies, and then the own one. Returns whether it has tried any.
+    /// Tries the other members' copies, and then this member's own. Returns whether it has tried
+    /// any.
     fn try_repair(&self, tenant: &Arc<Tenant>) -> bool {
-        let (name, begun) = (tenant.name(), Instant::now());
+        let (name, started_at) = (tenant.name(), Instant::now());
+        // A *held* quarantine (`--quarantine-tenants`) is not repaired.
         if tenant
             .quarantine
             .report()
@@ -126,7 +136,8 @@ impl Node {
         }
         self.review_quarantines();
         let (sources, mut failures) = (self.repair_sources(tenant.id), BTreeMap::new());
-        // A member that lags may have the last good copy, and cannot catch up before this repair.
+        // As a last resort, accept a copy that is behind. A member that lags may have the last good
+        // copy, and cannot catch up before this repair.
         let lagging = self
             .peers_with_copy(tenant.id)
             .into_iter()
@@ -142,10 +153,10 @@ impl Node {
             let min_index = if may_lag { 0 } else { repair.min_index };
             match self.repair_from(source, &repair, min_index) {
                 Ok(()) => {
-                    self.report_repair(tenant, source, begun.elapsed());
+                    self.report_repair(tenant, source, started_at.elapsed());
                     return true;
                 }
-                Err(AttemptError::Call(CallError::Answered(status))) => {
+                Err(RepairAttemptError::Call(CallError::Status(status))) => {
                     failures.insert(source, status.message().to_owned())
                 }
                 Err(error) => failures.insert(source, error.to_string()),
@@ -166,10 +177,10 @@ impl Node {
             return self
                 .cluster
                 .audit
-                .repair(tenant, "was opened again with this member's own copy");
+                .record_repair(tenant, "was opened again with this member's own copy");
         }
         let (source, took_ms) = (format!("{source:x}"), took.as_millis() as u64);
-        self.cluster.audit.repair(
+        self.cluster.audit.record_repair(
             tenant,
             &format!("was repaired from the copy of member {source}"),
         );
@@ -177,6 +188,7 @@ impl Node {
         tracing::warn!(tenant = %tenant.name(), source, took_ms, "repaired a tenant");
     }
 
+    /// The members whose copies to try, the best first and this member last.
     fn repair_sources(&self, id: TenantId) -> Vec<u64> {
         let (mut sources, preferred) = (self.cluster.net.connected(), self.peers_with_copy(id));
         if let Some(majority) = self.cluster.repair_sources.lock().get(&id) {
@@ -186,7 +198,7 @@ impl Node {
         if !self.config.auto_repair || self.state.backlogs.needs_snapshot() {
             sources.clear();
         }
-        // All tenants feel the load on a leader.
+        // Prefer followers, because load on the leader slows all tenants.
         sources.sort_by_key(|source| {
             (
                 !preferred.contains(source),
@@ -197,12 +209,13 @@ impl Node {
         sources
     }
 
+    /// Replaces the tenant with the copy of `source`, which may be this member, and resumes it.
     fn repair_from(
         &self,
         source: u64,
         repair: &Repair,
         min_index: u64,
-    ) -> Result<(), AttemptError> {
+    ) -> Result<(), RepairAttemptError> {
         let state = match source == self.identity.member {
             true => repair.reload(self.config.auto_repair, self.state.clock.now())?,
             false => self.fetch_copy(source, repair, min_index)?,
@@ -212,20 +225,24 @@ impl Node {
             .group
             .with_machine(|applier| applier.finish_repair(repair, state))?;
         self.cluster.repair_sources.lock().remove(&repair.tenant.id);
-        self.state.observer.clone().tell(&self.state.tenants);
-        self.store.compaction.requested_for([repair.tenant.id]);
+        self.state
+            .observer
+            .clone()
+            .notify_changes(&self.state.tenants);
+        self.store.compaction.request_for([repair.tenant.id]);
         self.raft.group.retry_apply();
         self.review_quarantines();
         self.sync_store();
         Ok(())
     }
 
+    /// Receives a member's copy of the tenant as of log index `min_index` or later.
     fn fetch_copy(
         &self,
         source: u64,
         repair: &Repair,
         min_index: u64,
-    ) -> Result<RepairedState, AttemptError> {
+    ) -> Result<RepairedState, RepairAttemptError> {
         let store = self.state.tenants.store();
         let mut pieces = self
             .cluster
@@ -241,6 +258,7 @@ impl Node {
             next = pieces.next_piece()?;
         }
         let (copy, received_at) = (installer.finish()?, Instant::now());
+        // The copy may be ahead of this member, which must first reach the same log position.
         while store.staged_position().index < copy.info.position.index
             && received_at.elapsed() < CATCH_UP_TIMEOUT
         {
@@ -249,8 +267,9 @@ impl Node {
         Ok(repair.install(&copy, self.state.clock.now())?)
     }
 
-    /// Without another good copy, the commands may be the last trace of acknowledged writes. But
-    /// then no member accepts further ones.
+    /// Drops a tenant's waiting commands if they exceed `bytes_max` and another member has a good
+    /// copy. Without such a copy they are kept, as they may be the last trace of acknowledged
+    /// writes. They cannot grow then, because no member accepts further ones.
     fn limit_waiting_commands(&self, tenant: &Arc<Tenant>, bytes_max: u64) {
         if tenant
             .quarantine
@@ -273,7 +292,7 @@ impl Node {
         tenant: &Tenant,
         min_index: u64,
     ) -> Result<SnapshotPieces, Status> {
-        let (begun, id, cluster) = (Instant::now(), tenant.id, self.identity.cluster);
+        let (started_at, id, cluster) = (Instant::now(), tenant.id, self.identity.cluster);
         loop {
             if self.unusable_tenants().contains(&id) {
                 return Err(Status::failed_precondition("it has no usable copy either"));
@@ -281,12 +300,12 @@ impl Node {
             if let Some(view) = self.state.tenants.view_for_repair(tenant, min_index) {
                 self.cluster
                     .audit
-                    .repair(tenant, &format!("is copied to member {member:x}"));
-                return Ok(pieces_of(move || {
+                    .record_repair(tenant, &format!("is copied to member {member:x}"));
+                return Ok(snapshot_pieces(move || {
                     SnapshotReader::of_tenant(view, cluster, id)
                 }));
             }
-            if begun.elapsed() > CATCH_UP_TIMEOUT {
+            if started_at.elapsed() > CATCH_UP_TIMEOUT {
                 return Err(Status::unavailable("its copy is behind"));
             }
             sleep(CATCH_UP_POLL_INTERVAL).await;

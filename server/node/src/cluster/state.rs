@@ -2,13 +2,15 @@
 
 use super::discovered_peers::DiscoveredPeers;
 use crate::audit::PeerAudit;
+use crate::lifecycle::FatalError;
 use holdfast_certs::PeerTls;
 use holdfast_health::Verdict;
 use holdfast_peer::{PeerAddress, PeerNet};
+use holdfast_proto::peer::SettingDigest;
 use holdfast_state::{MachineOptions, Membership};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -29,20 +31,21 @@ pub struct Cluster {
     /// Members that are missing in the local membership.
     pub discovered_peers: DiscoveredPeers,
     /// The last term in which this member applied everything that the leader had committed.
-    pub in_step: AtomicU64,
+    pub caught_up_term: AtomicU64,
     /// The members that reject this one as removed or wiped.
-    pub refusals: Mutex<BTreeSet<u64>>,
+    pub rejected_by: Mutex<BTreeSet<u64>>,
     /// The members that reject this one's certificate as revoked.
     pub revoked_by: Mutex<BTreeSet<u64>>,
-    /// Whether so many members do that this one cannot receive updates any more.
-    pub revoked: AtomicBool,
+    /// Whether so many peers reject this member's certificate as revoked that it no longer receives
+    /// updates.
+    pub is_revoked: AtomicBool,
     /// The member that was started with `--force-new-cluster` and removed this one.
-    pub given_up_by: OnceLock<String>,
+    pub force_removed_by: OnceLock<String>,
     /// Warnings about expired or soon expiring certificates.
-    pub certificate_endings: Mutex<Vec<String>>,
+    pub expiry_warnings: Mutex<Vec<String>>,
     /// The results of verifications and backups.
-    pub findings: Mutex<Findings>,
-    /// The tenants in quarantine on this member, a moment after each change.
+    pub findings: Mutex<HealthFindings>,
+    /// The tenants in quarantine on this member. A poll updates it shortly after each change.
     pub quarantined: watch::Sender<BTreeSet<TenantId>>,
     /// The tenants that each other member has no usable copy of, as of its last response.
     pub(super) peer_quarantines: Mutex<BTreeMap<u64, BTreeSet<TenantId>>>,
@@ -52,29 +55,32 @@ pub struct Cluster {
     pub repairs: AtomicU64,
     /// The bytes that repairs have received.
     pub repair_bytes: AtomicU64,
-    /// Members keep one verification at a time.
+    /// Held by the leader for each batch of a verification, because a member can take part in only
+    /// one at a time.
     pub(super) verifying: tokio::sync::Semaphore,
     /// What the data directory records about format levels.
     pub(super) directory_level: Mutex<DirectoryLevel>,
+    /// This member's settings that must be the same on all members.
+    pub(super) setting_digests: OnceLock<Vec<SettingDigest>>,
     /// Audit log of the peer port.
     pub audit: Arc<PeerAudit>,
     /// Notifies about membership changes.
     pub member_changes: watch::Receiver<Arc<Membership>>,
     /// Whether this member is a learner, cached for fast access.
-    pub learner: AtomicBool,
+    pub is_learner: AtomicBool,
     /// Whether the leader, or enough other members, report that this member was removed.
-    pub removed: AtomicBool,
+    pub is_removal_reported: AtomicBool,
     /// When there was last no leader.
-    pub leaderless: Mutex<Option<Instant>>,
-    /// Whether there has been no leader for long.
-    pub without_leader: watch::Sender<bool>,
-    /// This member's verdict about itself.
+    pub last_leaderless_at: Mutex<Option<Instant>>,
+    /// Whether there has been no leader for several election timeouts.
+    pub is_leader_lost: watch::Sender<bool>,
+    /// This member's own health: healthy, degraded or unavailable.
     pub verdict: watch::Sender<Verdict>,
     pub(super) has_hung_disk: AtomicBool,
     /// When the verdict last changed.
     pub verdict_since: Mutex<Instant>,
     /// Receives the reason when this member must stop because the others reject it.
-    pub removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
+    pub rejection_tx: tokio::sync::mpsc::UnboundedSender<FatalError>,
 }
 
 impl Cluster {
@@ -86,7 +92,7 @@ impl Cluster {
         contacts: Vec<PeerAddress>,
         audit: Arc<PeerAudit>,
         member_changes: watch::Receiver<Arc<Membership>>,
-        removed_tx: tokio::sync::mpsc::UnboundedSender<String>,
+        rejection_tx: tokio::sync::mpsc::UnboundedSender<FatalError>,
     ) -> Cluster {
         Cluster {
             net,
@@ -95,12 +101,12 @@ impl Cluster {
             contacts,
             members_before_loss: OnceLock::new(),
             discovered_peers: DiscoveredPeers::default(),
-            in_step: AtomicU64::new(0),
-            refusals: Mutex::default(),
+            caught_up_term: AtomicU64::new(0),
+            rejected_by: Mutex::default(),
             revoked_by: Mutex::default(),
-            revoked: AtomicBool::new(false),
-            given_up_by: OnceLock::new(),
-            certificate_endings: Mutex::default(),
+            is_revoked: AtomicBool::new(false),
+            force_removed_by: OnceLock::new(),
+            expiry_warnings: Mutex::default(),
             findings: Mutex::default(),
             quarantined: watch::Sender::default(),
             peer_quarantines: Mutex::default(),
@@ -109,16 +115,17 @@ impl Cluster {
             repair_bytes: AtomicU64::new(0),
             verifying: tokio::sync::Semaphore::new(1),
             directory_level: Mutex::default(),
+            setting_digests: OnceLock::new(),
             audit,
             member_changes,
-            learner: AtomicBool::new(false),
-            removed: AtomicBool::new(false),
-            leaderless: Mutex::new(None),
-            without_leader: watch::Sender::new(false),
+            is_learner: AtomicBool::new(false),
+            is_removal_reported: AtomicBool::new(false),
+            last_leaderless_at: Mutex::new(None),
+            is_leader_lost: watch::Sender::new(false),
             verdict: watch::Sender::default(),
             has_hung_disk: AtomicBool::new(false),
             verdict_since: Mutex::new(Instant::now()),
-            removed_tx,
+            rejection_tx,
         }
     }
 }
@@ -126,9 +133,10 @@ impl Cluster {
 /// What the data directory records about format levels.
 #[derive(Clone, Copy, Default)]
 pub(super) struct DirectoryLevel {
-    /// Programs below it refuse the directory. 0 until this process has checked it.
+    /// A release that does not know this level refuses the directory. 0 until this process has
+    /// checked it.
     pub(super) level: u32,
-    /// When a program with a higher level first served here, in Unix seconds.
+    /// When a release that knows a higher level first served from the directory, in Unix seconds.
     pub(super) upgrade_started_at: Option<u64>,
 }
 
@@ -143,22 +151,31 @@ pub enum TimeoutCause {
     ConnectionLost,
 }
 
-/// What this member knows from verifications, backups and moves.
+/// The results of verifications, backups and moves, for the health report.
 #[derive(Clone, Debug, Default)]
-pub struct Findings {
-    /// When it last compared all tenants on all members, as the leader.
-    pub completed_at: Option<Instant>,
-    /// Why its last attempt was incomplete.
-    pub failure: Option<String>,
+pub struct HealthFindings {
+    /// When this member, as the leader, last compared all tenants on all members.
+    pub verified_at: Option<Instant>,
+    /// Why the last verification was incomplete.
+    pub verification_failure: Option<String>,
     /// The members whose copy of a tenant differs or cannot be read, without a quarantine, until
     /// the tenant is verified again. Unlike an alarm, the tenant can neither raise nor clear this.
     pub damaged: BTreeMap<TenantId, BTreeSet<u64>>,
-    /// The age of the continuous backup, if it leads and knows a complete one.
+    /// The age of the continuous backup, if this member leads and knows a complete one.
     pub backup_age: Option<Duration>,
+    /// On the leader, the end of each tenant's backup, in Unix milliseconds by UID.
+    pub backup_times: Option<Arc<HashMap<String, u64>>>,
     /// The last error of the continuous backup, until all tenants have a later backup.
     pub backup_failure: Option<String>,
-    /// What it knows of ended moves, with the time of the last confirmation.
+    /// Each tenant's backup was verified within this time.
+    pub backup_verified_age: Option<Duration>,
+    /// Why the last verification of a tenant's backup has failed.
+    pub backup_verification_failure: Option<String>,
+    /// Whether the newest backup needs objects that are older than the documented bound.
+    pub is_backup_renewal_overdue: bool,
+    /// The problems that moves have left behind, each with the time of its last confirmation.
     pub moves: BTreeMap<TenantId, (holdfast_moves::MoveProblem, Instant)>,
-    /// The number of steps that it was asked for.
-    pub(super) steps: u64,
+    /// The number of verification steps that this member was asked for. Shows whether the leader
+    /// still continues.
+    pub(super) verification_steps: u64,
 }

@@ -1,4 +1,9 @@
-//! When the cluster's format level rises (`docs/internals/upgrades.md`).
+//! Decides when the cluster's format level rises (`docs/internals/upgrades.md`).
+//!
+//! The *format level* says which formats the cluster may write. It is the lowest level that the
+//! members have published in the log. In profile `strict`, a new release keeps the old level, so
+//! that members can still be downgraded. An administrator then *finalizes* the upgrade, which
+//! publishes the new level for all members.
 
 use super::state::DirectoryLevel;
 use crate::raft::propose::ProposeError;
@@ -13,15 +18,15 @@ use holdfast_storage::level::{FIRST_LEVEL, SECOND_LEVEL, first_release, newest_l
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a member has to report its release, and all have to record a new level. Both together
-/// stay below the 5 s that `holdfastctl` waits by default.
+/// The timeout for a member to report its release, and again for all members to record a new level.
+/// Both together stay below the 5 s that `holdfastctl` waits by default.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 const CONFIRM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why an upgrade was not finalized, or not on all members.
 #[derive(Debug, thiserror::Error)]
 pub enum FinalizeError {
-    /// Nothing was proposed. It has a sentence for each member that is not ready.
+    /// Nothing was proposed. Contains a reason for each member that is not ready.
     #[error("cannot finalize the upgrade: {}", .0.join("; "))]
     Members(Vec<String>),
     /// The entry was committed, but lacks a member that was added just before it.
@@ -80,14 +85,15 @@ impl Node {
             );
         }
         if is_ready && level < newest_level() && self.upgrade_started_at().is_none() {
-            let started_at = data_dir.note_upgrade(unix_now())?;
+            let started_at = data_dir.record_upgrade_start(unix_now())?;
             recorded.lock().upgrade_started_at = Some(started_at);
         }
         Ok(())
     }
 
-    /// Whether the data directory has the level for a catalog on fjall, and all members with lower
-    /// ids answer that they have one. So a conversion that ends a member does not spread.
+    /// Whether this member may convert its catalog to fjall: its data directory has level 2, and
+    /// all members with lower IDs report that they have converted. Members convert one by one, so
+    /// that a conversion that crashes stops only one of them.
     pub async fn may_convert_catalog(&self) -> bool {
         if self.cluster.directory_level.lock().level < SECOND_LEVEL {
             return false;
@@ -96,12 +102,12 @@ impl Node {
         let earlier = members
             .iter()
             .filter(|member| member.id < self.identity.member && member.has_published());
-        let answers =
+        let responses =
             join_all(earlier.map(|member| self.cluster.net.describe(member.id, MEMBER_TIMEOUT)))
                 .await;
-        answers
+        responses
             .into_iter()
-            .all(|answer| answer.is_ok_and(|peer| peer.has_converted_catalog))
+            .all(|response| response.is_ok_and(|peer| peer.has_converted_catalog))
     }
 
     /// When this member first ran a release above the cluster's present level, in Unix seconds.
@@ -111,11 +117,15 @@ impl Node {
 
     /// Asks all members for their releases. It needs no quorum.
     pub async fn upgrade_status(&self) -> UpgradeStatusResponse {
-        let known = self.state.tenants.members();
-        let mut members = join_all(known.iter().map(|member| self.release_of(member))).await;
+        let membership = self.state.tenants.members();
+        let mut members = join_all(membership.iter().map(|member| self.release_of(member))).await;
         members.sort_by(|a, b| a.name.cmp(&b.name));
-        let highest =
-            |of: fn(&MemberRelease) -> u32| members.iter().map(of).fold(known.level(), u32::max);
+        let highest = |level_of: fn(&MemberRelease) -> u32| {
+            members
+                .iter()
+                .map(level_of)
+                .fold(membership.level(), u32::max)
+        };
         // This member may lag, but a directory has only levels that were committed.
         let level = highest(|member| member.directory_level).min(newest_level());
         let target_level = highest(|member| member.newest_level);
@@ -132,7 +142,7 @@ impl Node {
     }
 
     async fn release_of(&self, member: &Member) -> MemberRelease {
-        let mut found = MemberRelease {
+        let mut report = MemberRelease {
             id: member.id,
             name: match member.name.as_str() {
                 "" => format!("{:x}", member.id),
@@ -141,22 +151,22 @@ impl Node {
             ..MemberRelease::default()
         };
         if member.id == self.identity.member {
-            found.release = version::HOLDFAST.to_owned();
-            found.newest_level = newest_level();
-            found.directory_level = self.cluster.directory_level.lock().level;
+            report.release = version::HOLDFAST.to_owned();
+            report.newest_level = newest_level();
+            report.directory_level = self.cluster.directory_level.lock().level;
         } else if !member.has_published() {
-            found.error = "it has not started yet".to_owned();
+            report.error = "it has not started yet".to_owned();
         } else {
             match self.cluster.net.describe(member.id, MEMBER_TIMEOUT).await {
                 Ok(peer) => {
-                    found.release = holdfast_proto::reported_release(&peer.release).to_owned();
-                    found.newest_level = peer.version.level;
-                    found.directory_level = peer.directory_level.max(FIRST_LEVEL);
+                    report.release = holdfast_proto::reported_release(&peer.release).to_owned();
+                    report.newest_level = peer.version.level;
+                    report.directory_level = peer.directory_level.max(FIRST_LEVEL);
                 }
-                Err(error) => found.error = error.to_string(),
+                Err(error) => report.error = error.to_string(),
             }
         }
-        found
+        report
     }
 
     /// Raises the level to the target of `status`, and waits until all members have recorded it.
@@ -181,7 +191,8 @@ impl Node {
             let commands = members
                 .iter()
                 .map(|member| (TenantId::DEFAULT, member.publish_level(level)));
-            // The level is the result: the command for a member that was just removed may fail.
+            // Success is decided by the level, not by the results: the command for a member that
+            // was just removed may fail.
             let results = self.raft.propose_all(&Vec::from_iter(commands)).await?;
             if self.state.tenants.members().level() < level {
                 let failure = results.into_iter().find_map(Result::err);
@@ -191,13 +202,13 @@ impl Node {
         }
         let started_at = Instant::now();
         loop {
-            let mut late = self.upgrade_status().await.members;
-            late.retain(|member| member.directory_level < level);
-            if late.is_empty() {
+            let mut unconfirmed = self.upgrade_status().await.members;
+            unconfirmed.retain(|member| member.directory_level < level);
+            if unconfirmed.is_empty() {
                 return Ok(());
             }
             if started_at.elapsed() >= MEMBER_TIMEOUT {
-                let names = late.into_iter().map(|member| member.name);
+                let names = unconfirmed.into_iter().map(|member| member.name);
                 return Err(FinalizeError::Unconfirmed(level, names.collect()));
             }
             tokio::time::sleep(CONFIRM_POLL_INTERVAL).await;

@@ -1,7 +1,11 @@
 //! Periodic verification: each member reads all tenants from its store, and the leader compares
 //! their hashes. The leader asks for one step at a time, which limits the rate on all members.
+//!
+//! Without it, damage in rarely read data would stay unnoticed until no good copy is left. For each
+//! batch of tenants, the leader proposes `Command::Verify`. A member that applies it takes a view
+//! of its store, so all members hash the state at the same log index.
 
-use super::corruption::{CONNECT_MAX, Comparison, Hashed};
+use super::corruption::{CONNECT_TIMEOUT, HashComparison, MemberHash};
 use crate::Node;
 use holdfast_config::Feature;
 use holdfast_peer::VerifiedTenants;
@@ -17,34 +21,36 @@ const STEP_BYTES: u64 = 1 << 20;
 const STEP_PAUSE: Duration = Duration::from_millis(50);
 /// A member releases its view of the store if the leader asks for no step during this time.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Steps beyond those that the data needs, in which a member can catch up.
+/// Steps in addition to those that the data needs, so that a lagging member has time to reach the
+/// log index.
 const SPARE_STEPS: u64 = 1_000;
-/// A batch ends at one of these, because members keep their old state until it is read.
+/// A batch ends at either limit, because members keep their view of the store until the batch is
+/// read.
 const BATCH_TENANTS: usize = 256;
 const BATCH_BYTES: u64 = 64 << 20;
-/// The first verification of a leader, and the one after a failure, do not wait a whole interval.
+/// The longest wait before a new leader's first verification, and before the retry of a failed one.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tenants with consecutive ids, which one log entry covers.
 #[derive(Debug, PartialEq, Eq)]
-struct Batch {
+struct TenantBatch {
     first: TenantId,
     last: TenantId,
     tenants: usize,
     bytes: u64,
 }
 
-fn batches(sizes: BTreeMap<TenantId, u64>) -> Vec<Batch> {
-    let mut all: Vec<Batch> = Vec::new();
+fn split_into_batches(sizes: BTreeMap<TenantId, u64>) -> Vec<TenantBatch> {
+    let mut all: Vec<TenantBatch> = Vec::new();
     for (id, bytes) in sizes {
         match all.last_mut() {
-            Some(open) if open.tenants < BATCH_TENANTS && open.bytes + bytes <= BATCH_BYTES => {
-                open.last = id;
-                open.tenants += 1;
-                open.bytes += bytes;
+            Some(batch) if batch.tenants < BATCH_TENANTS && batch.bytes + bytes <= BATCH_BYTES => {
+                batch.last = id;
+                batch.tenants += 1;
+                batch.bytes += bytes;
             }
-            _ => all.push(Batch {
+            _ => all.push(TenantBatch {
                 first: id,
                 last: id,
                 tenants: 1,
@@ -59,8 +65,8 @@ impl Node {
     /// The time between two verifications; `None` if they are disabled.
     pub fn verification_interval(&self) -> Option<Duration> {
         let has_gate = self.config.feature_gates.enabled(Feature::CompactHashCheck);
-        let by_gate = has_gate.then_some(self.config.compact_hash_check_time);
-        by_gate
+        let gate_interval = has_gate.then_some(self.config.compact_hash_check_time);
+        gate_interval
             .into_iter()
             .chain(self.settings().corrupt_check_time)
             .min()
@@ -81,9 +87,9 @@ impl Node {
                 "it has restarted, received a snapshot or lacks disk space",
             ));
         };
-        self.cluster.findings.lock().steps += 1;
+        self.cluster.findings.lock().verification_steps += 1;
         // The semaphore is never closed.
-        let _turn = self.store.hashes.acquire().await;
+        let _permit = self.store.hashes.acquire().await;
         let step = tokio::task::spawn_blocking(move || verification.step(STEP_BYTES)).await;
         let step = step.map_err(|_| Status::internal("a background computation failed"))?;
         let Some(hashes) = step else {
@@ -103,7 +109,7 @@ impl Node {
         ))
     }
 
-    fn note_damage(&self, id: TenantId, member: u64, reason: &str) {
+    fn record_damage(&self, id: TenantId, member: u64, reason: &str) {
         let Some(tenant) = self.state.tenants.get(id) else {
             return;
         };
@@ -143,7 +149,7 @@ impl Node {
                 let step = self
                     .cluster
                     .net
-                    .verify(member, index, CONNECT_MAX, STEP_TIMEOUT);
+                    .verify(member, index, CONNECT_TIMEOUT, STEP_TIMEOUT);
                 step.await.map_err(|error| error.to_string())
             };
             if let Some(hashes) = step? {
@@ -162,8 +168,8 @@ impl Node {
             .await
     }
 
-    /// Returns whether the tenants are intact and equal. A member that fails is left out from then on,
-    /// and named in the error.
+    /// Returns whether the tenants are intact and equal. A member that fails is left out from then
+    /// on, and named in the error.
     async fn verify(&self, tenants: Vec<Arc<Tenant>>) -> Result<bool, String> {
         let term = self.raft.status.term();
         let mut members: Vec<u64> = self.state.tenants.members().iter().map(|m| m.id).collect();
@@ -172,9 +178,9 @@ impl Node {
             .into_iter()
             .map(|t| (t.id, t.size_bytes()))
             .collect();
-        for batch in batches(sizes) {
+        for batch in split_into_batches(sizes) {
             // The semaphore is never closed.
-            let _alone = self.cluster.verifying.acquire().await;
+            let _exclusive = self.cluster.verifying.acquire().await;
             let ids = batch.first..=batch.last;
             // The tenants may have grown while earlier batches were read.
             let tenants = self
@@ -193,12 +199,12 @@ impl Node {
                 .verification()
                 .ok_or("the leader lacks disk space")?
                 .index;
-            let asked = members.iter().map(|id| self.hashes_of(*id, index, bytes));
-            let answers = futures::future::join_all(asked).await;
+            let requests = members.iter().map(|id| self.hashes_of(*id, index, bytes));
+            let responses = futures::future::join_all(requests).await;
             let mut hashes = BTreeMap::new();
-            for (member, answer) in members.into_iter().zip(answers) {
-                match answer {
-                    Ok(answer) => drop(hashes.insert(member, answer)),
+            for (member, response) in members.into_iter().zip(responses) {
+                match response {
+                    Ok(response) => drop(hashes.insert(member, response)),
                     Err(reason) => outcome = Err(format!("member {member:x}: {reason}")),
                 }
             }
@@ -206,17 +212,20 @@ impl Node {
                 return outcome;
             };
             for id in own.keys() {
-                let is_sound = self.judge(term, TenantId(*id), &hashes).await;
-                outcome = outcome.map(|were_sound| were_sound && is_sound);
+                let is_intact = self.compare_copies(term, TenantId(*id), &hashes).await;
+                outcome = outcome.map(|were_intact| were_intact && is_intact);
             }
             members = hashes.into_keys().collect();
         }
         outcome
     }
 
-    /// Returns whether all copies are intact and equal. Only a difference that cannot be repaired raises
-    /// CORRUPT: a member that cannot read gives no wrong answers.
-    async fn judge(
+    /// Compares the members' hashes of one tenant, and starts repairs. Returns whether all copies
+    /// are intact and equal.
+    ///
+    /// Only a difference that cannot be repaired raises CORRUPT. An unreadable copy does not,
+    /// because it gives clients no wrong data.
+    async fn compare_copies(
         &self,
         term: u64,
         id: TenantId,
@@ -230,45 +239,49 @@ impl Node {
                 .get(&member.id)
                 .map(|all| all.get(&id.0).copied().flatten())
             {
-                Some(Some(hash)) => others.push(Hashed {
+                Some(Some(hash)) => others.push(MemberHash {
                     member: member.id,
                     hash,
                     is_voter: !member.is_learner,
                 }),
                 Some(None) => {
                     are_readable = false;
-                    // After 0.1.0, a member reports its own damage, and the end of it.
-                    let reports = member.id == self.identity.member
+                    // A member newer than 0.1.0 reports its own damage, and its repair, in its list
+                    // of quarantines.
+                    let reports_itself = member.id == self.identity.member
                         || self
                             .cluster
                             .peer_quarantines
                             .lock()
                             .contains_key(&member.id);
-                    if !reports {
-                        self.note_damage(id, member.id, "it cannot be read");
+                    if !reports_itself {
+                        self.record_damage(id, member.id, "it cannot be read");
                     }
                 }
+                // That member did not respond.
                 None => {}
             }
         }
+        // Sort this member's hash to the end, from where it is taken as `own`.
         others.sort_by_key(|hashed| hashed.member == self.identity.member);
         let (Some(own), Some(tenant)) = (others.pop(), self.state.tenants.get(id)) else {
             return are_readable;
         };
         let voters = members.iter().filter(|member| !member.is_learner).count();
-        let compared = Comparison {
+        let comparison = HashComparison {
             own,
             others,
             voters,
         };
-        let suspects = compared.suspects();
+        let suspects = comparison.suspects();
+        // A copy that differs from a majority is repaired if possible. Otherwise raise the alarm.
         for &member in &suspects {
-            if let Some(majority) = compared.majority()
+            if let Some(majority) = comparison.majority()
                 && self.repair_divergence(&tenant, member, majority).await
             {
                 continue;
             }
-            self.note_damage(id, member, "its hash differs from the other members");
+            self.record_damage(id, member, "its hash differs from the other members");
             let command = Command::RaiseAlarm(Alarm {
                 member,
                 kind: AlarmKind::Corrupt,
@@ -290,48 +303,53 @@ async fn verify_when_due(node: &Node) {
     let Some(interval) = node.verification_interval() else {
         return;
     };
-    let (mut since, mut wait) = (Instant::now(), interval.min(RETRY_DELAY));
+    let (mut last_run_at, mut wait) = (Instant::now(), interval.min(RETRY_DELAY));
     loop {
         tokio::time::sleep(interval.min(POLL_INTERVAL)).await;
         if !node.raft.status.leads() {
             // Only the leader knows of differing hashes, so an earlier result may be outdated.
-            node.cluster.findings.lock().completed_at = None;
+            node.cluster.findings.lock().verified_at = None;
             wait = interval.min(RETRY_DELAY);
             continue;
         }
-        let may_retry = since.elapsed() >= RETRY_DELAY
-            && node.cluster.findings.lock().failure.is_some()
+        // A failed verification is repeated early, once all members are connected.
+        let may_retry = last_run_at.elapsed() >= RETRY_DELAY
+            && node.cluster.findings.lock().verification_failure.is_some()
             && node.cluster.net.connected().len() + 1
                 >= node.state.tenants.members().iter().count();
-        if since.elapsed() < wait && !may_retry {
+        if last_run_at.elapsed() < wait && !may_retry {
             continue;
         }
         let failure = node.verify(node.state.tenants.all()).await.err();
-        (since, wait) = (Instant::now(), interval);
+        (last_run_at, wait) = (Instant::now(), interval);
         let mut findings = node.cluster.findings.lock();
         if let Some(reason) = &failure {
             tracing::warn!(reason, "cannot verify the data of all members");
         } else {
             tracing::info!("compared all tenants on all members");
-            findings.completed_at = Some(since);
+            findings.verified_at = Some(last_run_at);
         }
-        findings.failure = failure;
+        findings.verification_failure = failure;
     }
 }
 
-/// A view keeps replaced files on the disk.
+/// Ends a verification that the leader has abandoned, or if disk space is low. Its view of the
+/// store keeps replaced files on the disk.
 async fn release_unused_views(node: &Node) {
-    let (mut seen, mut seen_at) = ((0, 0), Instant::now());
+    let (mut last_progress, mut progressed_at) = ((0, 0), Instant::now());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(verification) = node.state.tenants.verification() else {
             continue;
         };
-        let progress = (verification.index, node.cluster.findings.lock().steps);
-        if progress != seen {
-            (seen, seen_at) = (progress, Instant::now());
+        let progress = (
+            verification.index,
+            node.cluster.findings.lock().verification_steps,
+        );
+        if progress != last_progress {
+            (last_progress, progressed_at) = (progress, Instant::now());
         }
-        if node.store.disks.is_low() || seen_at.elapsed() > STEP_TIMEOUT {
+        if node.store.disks.is_low() || progressed_at.elapsed() > STEP_TIMEOUT {
             node.state.tenants.end_verification(verification.index);
         }
     }
@@ -344,7 +362,7 @@ mod tests {
     #[test]
     fn idle_tenants_share_log_entries_and_a_large_one_has_its_own() {
         let size = |id| (TenantId(id), if id == 2 { BATCH_BYTES } else { 100 });
-        let all = batches((1..=10_000).map(size).collect());
+        let all = split_into_batches((1..=10_000).map(size).collect());
         assert_eq!((all.len(), all[1].first.0, all[1].last.0), (42, 2, 2));
         assert!(
             all.windows(2)

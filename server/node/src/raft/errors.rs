@@ -5,11 +5,11 @@ use crate::Node;
 use crate::cluster::state::TimeoutCause;
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
-use holdfast_grpc_api::status::{failed, refused, too_large};
-use tonic::Status;
+use holdfast_grpc_api::status::{disk_space_low, failed, refused, too_large};
+use tonic::{Code, Status};
 
 /// Converts a proposal error to the status that the client gets.
-pub fn unanswered(node: &Node, error: ProposeError) -> Status {
+pub fn propose_error_status(node: &Node, error: ProposeError) -> Status {
     match error {
         // The request has already waited for a leader until its timeout.
         ProposeError::Failure(Failure::NoLeader) => timed_out(TimeoutCause::LeaderLost),
@@ -19,9 +19,9 @@ pub fn unanswered(node: &Node, error: ProposeError) -> Status {
             Status::unavailable(Failure::DiskFull.to_string())
         }
         ProposeError::Failure(failure) => failed(failure),
-        ProposeError::StoreFull => Status::new(
-            unanswered(node, ProposeError::Failure(Failure::DiskFull)).code(),
-            error.to_string(),
+        ProposeError::StoreFull => disk_space_low(
+            propose_error_status(node, ProposeError::Failure(Failure::DiskFull)).code(),
+            &error.to_string(),
         ),
         ProposeError::TimedOut | ProposeError::Queued => timed_out(node.timeout_cause()),
         ProposeError::Refused(refusal) => refused(&refusal),
@@ -46,11 +46,12 @@ pub fn timed_out(cause: TimeoutCause) -> Status {
 /// The status of a write that needs more disk space than is free.
 pub fn disk_low(node: &Node) -> Status {
     if node.raft.status.disk_full() {
-        return unanswered(node, ProposeError::Failure(Failure::DiskFull));
+        return propose_error_status(node, ProposeError::Failure(Failure::DiskFull));
     }
-    Status::resource_exhausted(if node.store.takes_no_growth() {
+    let message = if node.store.refuses_all_growth() {
         "etcdserver: no space left on the members' disks: only deletes and compactions are accepted"
     } else {
         "etcdserver: no space left on the members' disks for a tenant of this size: only deletes and compactions are accepted"
-    })
+    };
+    disk_space_low(Code::ResourceExhausted, message)
 }

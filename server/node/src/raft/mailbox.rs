@@ -4,8 +4,15 @@
 //! There is one mailbox per worker. Another thread delivers a whole batch and wakes the worker
 //! once, not once per handler. A task of the worker then wakes the handlers on their own thread, so
 //! that their responses are sent in few writes.
+//!
+//! The life of a command:
+//!
+//! 1. [`Mailbox::register`] takes a slot. Its [`Ticket`] goes to raft with the command, and the
+//!    handler awaits the [`PendingResult`].
+//! 2. The thread that applies the command stores the result in the ticket's slot.
+//! 3. [`Mailbox::serve`] wakes the handler, which takes the result and frees the slot.
 
-use crate::admission::log_window::Place;
+use crate::admission::log_window::WindowPermit;
 use futures::channel::oneshot;
 use holdfast_consensus::{Completions, Done, Failure, Ticket};
 use holdfast_state::Applied;
@@ -20,39 +27,43 @@ use std::time::{Duration, Instant};
 /// The result of a command or read, or why it failed.
 pub type Completion = Result<Done<Dispatched>, Failure>;
 
-enum State {
+enum SlotState {
     Free,
     Waiting(Option<Waker>),
     /// The handler was cancelled; only its reserved memory waits for the result.
-    GivenUp(Option<Waker>),
+    Cancelled(Option<Waker>),
     Done(Completion),
 }
 
 struct Slot {
-    turn: u32,
-    since: Instant,
-    state: State,
-    /// The mailbox releases it with the result, because a client can delay its handler.
-    place: Option<Place>,
+    /// Incremented when the slot is freed or times out, so that a late result cannot reach its next
+    /// user.
+    generation: u32,
+    registered_at: Instant,
+    state: SlotState,
+    /// The command's part of the log window. The mailbox releases it when the result arrives,
+    /// because a client can delay its handler.
+    window_permit: Option<WindowPermit>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct MailboxState {
     slots: Vec<Slot>,
-    free: Vec<u32>,
+    free_slots: Vec<u32>,
     /// Tasks to wake on the worker's own thread.
     ready: Vec<Waker>,
-    /// Places to release on the worker's own thread.
-    released: Vec<Place>,
+    /// Permits to release on the worker's own thread.
+    released_permits: Vec<WindowPermit>,
+    /// The waker of the [`WakeTask`].
     wake_task: Option<Waker>,
     /// Whether a handler was cancelled whose command may not have been submitted yet.
-    some_given_up: bool,
+    has_cancelled: bool,
 }
 
 /// Slots for pending results, and the task that wakes their handlers.
 pub struct Mailbox {
     id: u32,
-    inner: Mutex<Inner>,
+    inner: Mutex<MailboxState>,
 }
 
 impl Mailbox {
@@ -64,21 +75,21 @@ impl Mailbox {
     }
 
     /// Opens a slot for a command's result. `now` may be imprecise.
-    pub fn register(self: &Arc<Self>, now: Instant) -> (Ticket, Expected) {
+    pub fn register(self: &Arc<Self>, now: Instant) -> (Ticket, PendingResult) {
         let mut inner = self.inner.lock();
-        let slot = match inner.free.pop() {
+        let slot = match inner.free_slots.pop() {
             Some(slot) => {
                 let entry = &mut inner.slots[slot as usize];
-                entry.since = now;
-                entry.state = State::Waiting(None);
+                entry.registered_at = now;
+                entry.state = SlotState::Waiting(None);
                 slot
             }
             None => {
                 inner.slots.push(Slot {
-                    turn: 0,
-                    since: now,
-                    state: State::Waiting(None),
-                    place: None,
+                    generation: 0,
+                    registered_at: now,
+                    state: SlotState::Waiting(None),
+                    window_permit: None,
                 });
                 (inner.slots.len() - 1) as u32
             }
@@ -86,16 +97,16 @@ impl Mailbox {
         let ticket = Ticket {
             mailbox: self.id,
             slot,
-            turn: inner.slots[slot as usize].turn,
+            turn: inner.slots[slot as usize].generation,
         };
         drop(inner);
-        let expected = Expected {
+        let pending_result = PendingResult {
             mailbox: self.clone(),
             ticket,
             waits_for_backlog: true,
             queued: None,
         };
-        (ticket, expected)
+        (ticket, pending_result)
     }
 
     fn deliver(&self, items: impl Iterator<Item = (Ticket, Completion)>) {
@@ -104,18 +115,18 @@ impl Mailbox {
             let Some(slot) = inner.slots.get_mut(ticket.slot as usize) else {
                 continue;
             };
-            // Another turn number means that the handler has dropped this slot: the client has
-            // disconnected or the request timed out.
-            if slot.turn == ticket.turn
-                && let State::Waiting(waker) | State::GivenUp(waker) = &mut slot.state
+            // A ticket of an earlier generation is stale: the client has disconnected or the
+            // request timed out.
+            if slot.generation == ticket.turn
+                && let SlotState::Waiting(waker) | SlotState::Cancelled(waker) = &mut slot.state
             {
                 let waker = waker.take();
-                let mut place = slot.place.take();
-                if let (Some(place), Ok(_)) = (&mut place, &completion) {
-                    place.applied();
+                let mut window_permit = slot.window_permit.take();
+                if let (Some(window_permit), Ok(_)) = (&mut window_permit, &completion) {
+                    window_permit.mark_applied();
                 }
-                slot.state = State::Done(completion);
-                inner.released.extend(place);
+                slot.state = SlotState::Done(completion);
+                inner.released_permits.extend(window_permit);
                 inner.ready.extend(waker);
             }
         }
@@ -126,13 +137,13 @@ impl Mailbox {
         }
     }
 
-    /// Adds a task to be woken with the next [`Mailbox::ring`].
-    pub fn ready(&self, waker: Waker) {
+    /// Adds a task to be woken with the next [`Mailbox::wake_worker`].
+    pub fn queue_waker(&self, waker: Waker) {
         self.inner.lock().ready.push(waker);
     }
 
     /// Wakes the worker if any of its tasks are ready.
-    pub fn ring(&self) {
+    pub fn wake_worker(&self) {
         let mut inner = self.inner.lock();
         if inner.ready.is_empty() {
             return;
@@ -144,29 +155,30 @@ impl Mailbox {
         }
     }
 
-    /// Times out commands that wait longer than `limit`: their [`Expected`] resolves to `None`.
-    fn expire(&self, limit: Duration) {
+    /// Times out commands that wait longer than `timeout`: their [`PendingResult`] resolves to
+    /// `None`.
+    fn expire(&self, timeout: Duration) {
         let mut inner = self.inner.lock();
         let now = Instant::now();
-        let mut late = Vec::new();
+        let mut timed_out = Vec::new();
         for slot in &mut inner.slots {
-            if let State::Waiting(waker) | State::GivenUp(waker) = &mut slot.state
-                && now.saturating_duration_since(slot.since) > limit
+            if let SlotState::Waiting(waker) | SlotState::Cancelled(waker) = &mut slot.state
+                && now.saturating_duration_since(slot.registered_at) > timeout
             {
-                slot.turn = slot.turn.wrapping_add(1);
-                late.extend(waker.take());
-                slot.place = None;
+                slot.generation = slot.generation.wrapping_add(1);
+                timed_out.extend(waker.take());
+                slot.window_permit = None;
             }
         }
         drop(inner);
-        for waker in late {
+        for waker in timed_out {
             waker.wake();
         }
     }
 
     /// Whether a handler was cancelled since the last call.
-    pub fn take_given_up(&self) -> bool {
-        std::mem::take(&mut self.inner.lock().some_given_up)
+    pub fn take_cancelled(&self) -> bool {
+        std::mem::take(&mut self.inner.lock().has_cancelled)
     }
 
     /// Fails all pending commands because of shutdown.
@@ -174,10 +186,10 @@ impl Mailbox {
         let mut inner = self.inner.lock();
         let mut waiting = Vec::new();
         for slot in &mut inner.slots {
-            if let State::Waiting(waker) | State::GivenUp(waker) = &mut slot.state {
+            if let SlotState::Waiting(waker) | SlotState::Cancelled(waker) = &mut slot.state {
                 waiting.extend(waker.take());
-                slot.place = None;
-                slot.state = State::Done(Err(Failure::Stopped));
+                slot.window_permit = None;
+                slot.state = SlotState::Done(Err(Failure::Stopped));
             }
         }
         drop(inner);
@@ -187,7 +199,7 @@ impl Mailbox {
     }
 
     /// Wakes tasks as they become ready. Runs once per worker and never returns.
-    pub async fn serve(self: Arc<Self>, limit: Duration) {
+    pub async fn serve(self: Arc<Self>, timeout: Duration) {
         let wake_task = WakeTask {
             mailbox: self.clone(),
         };
@@ -195,13 +207,14 @@ impl Mailbox {
             let mut interval = tokio::time::interval(Duration::from_millis(500));
             loop {
                 interval.tick().await;
-                self.expire(limit);
+                self.expire(timeout);
             }
         };
         tokio::join!(wake_task, sweep);
     }
 }
 
+/// Runs on the worker's thread, where it wakes the ready handlers and releases the window permits.
 struct WakeTask {
     mailbox: Arc<Mailbox>,
 }
@@ -218,7 +231,7 @@ impl Future for WakeTask {
             }
             (
                 std::mem::take(&mut inner.ready),
-                std::mem::take(&mut inner.released),
+                std::mem::take(&mut inner.released_permits),
             )
         };
         for waker in ready {
@@ -229,19 +242,20 @@ impl Future for WakeTask {
 }
 
 /// The future result of a command; `None` after a timeout. Dropping it does not cancel the command.
-pub struct Expected {
+pub struct PendingResult {
     mailbox: Arc<Mailbox>,
     ticket: Ticket,
     waits_for_backlog: bool,
-    /// Set while the command is in its tenant's backlog. The slot then only has its timeout.
+    /// Set while the command is in its tenant's backlog. The result then arrives here, and the slot
+    /// only provides the timeout.
     queued: Option<oneshot::Receiver<Applied>>,
 }
 
-impl Future for Expected {
+impl Future for PendingResult {
     type Output = Option<Completion>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Expected {
+        let PendingResult {
             mailbox,
             ticket,
             waits_for_backlog,
@@ -252,110 +266,120 @@ impl Future for Expected {
         if let Some(Poll::Ready(applied)) =
             queued.as_mut().map(|queued| Pin::new(queued).poll(context))
         {
-            slot.state = State::Free;
-            // As for other commands whose result a snapshot has skipped.
+            slot.state = SlotState::Free;
+            // The sender is dropped if a snapshot replaces the backlog. Report that like other
+            // results that a snapshot has skipped.
             let applied = applied.map_err(|_| Failure::LeaderChanged);
             return Poll::Ready(Some(applied.map(Dispatched::Applied).map(Done::Applied)));
         }
-        if slot.turn != ticket.turn {
+        if slot.generation != ticket.turn {
             return Poll::Ready(None);
         }
-        match std::mem::replace(&mut slot.state, State::Free) {
-            State::Done(Ok(Done::Applied(Dispatched::Queued(receiver)))) if *waits_for_backlog => {
-                (*queued, slot.state) = (Some(receiver), State::Waiting(None));
+        match std::mem::replace(&mut slot.state, SlotState::Free) {
+            // The command has entered its tenant's backlog. Poll again, now for its result.
+            SlotState::Done(Ok(Done::Applied(Dispatched::Queued(receiver))))
+                if *waits_for_backlog =>
+            {
+                (*queued, slot.state) = (Some(receiver), SlotState::Waiting(None));
                 context.waker().wake_by_ref();
                 Poll::Pending
             }
-            State::Done(completion) => Poll::Ready(Some(completion)),
-            State::Waiting(waker) => {
+            SlotState::Done(completion) => Poll::Ready(Some(completion)),
+            SlotState::Waiting(waker) => {
                 let waker = match waker {
                     Some(waker) if waker.will_wake(context.waker()) => waker,
                     _ => context.waker().clone(),
                 };
-                slot.state = State::Waiting(Some(waker));
+                slot.state = SlotState::Waiting(Some(waker));
                 Poll::Pending
             }
-            State::GivenUp(_) => {
-                slot.state = State::GivenUp(Some(context.waker().clone()));
+            SlotState::Cancelled(_) => {
+                slot.state = SlotState::Cancelled(Some(context.waker().clone()));
                 Poll::Pending
             }
-            State::Free => Poll::Ready(None),
+            SlotState::Free => Poll::Ready(None),
         }
     }
 }
 
-impl Drop for Expected {
+impl Drop for PendingResult {
     fn drop(&mut self) {
         let mut inner = self.mailbox.inner.lock();
         let slot = &mut inner.slots[self.ticket.slot as usize];
-        slot.turn = slot.turn.wrapping_add(1);
-        slot.place = None;
-        let was = std::mem::replace(&mut slot.state, State::Free);
-        inner.free.push(self.ticket.slot);
-        inner.some_given_up |= matches!(was, State::Waiting(_));
+        slot.generation = slot.generation.wrapping_add(1);
+        slot.window_permit = None;
+        let previous = std::mem::replace(&mut slot.state, SlotState::Free);
+        inner.free_slots.push(self.ticket.slot);
+        inner.has_cancelled |= matches!(previous, SlotState::Waiting(_));
     }
 }
 
-impl Expected {
-    /// Makes it resolve as soon as the command is queued, for tasks that serve all tenants.
-    pub(crate) fn or_queued(mut self) -> Expected {
+impl PendingResult {
+    /// Makes the future resolve as soon as the command is queued in its tenant's backlog. A task
+    /// that serves all tenants must not wait for a slow one.
+    pub(crate) fn or_queued(mut self) -> PendingResult {
         self.waits_for_backlog = false;
         self
     }
 
-    /// Keeps a place in the log's window until the command is done. Call this before it is submitted.
-    pub(crate) fn hold(&self, place: Place) {
-        self.mailbox.inner.lock().slots[self.ticket.slot as usize].place = Some(place);
+    /// Keeps a permit of the log window until the command is done. Call this before the command is
+    /// submitted.
+    pub(crate) fn hold_permit(&self, window_permit: WindowPermit) {
+        self.mailbox.inner.lock().slots[self.ticket.slot as usize].window_permit =
+            Some(window_permit);
     }
 
     /// Marks the command as cancelled, so that it need not be executed any more.
-    fn give_up(&self) {
+    fn cancel(&self) {
         let mut inner = self.mailbox.inner.lock();
         let slot = &mut inner.slots[self.ticket.slot as usize];
-        if slot.turn == self.ticket.turn
-            && let State::Waiting(waker) = &mut slot.state
+        if slot.generation == self.ticket.turn
+            && let SlotState::Waiting(waker) = &mut slot.state
         {
-            slot.state = State::GivenUp(waker.take());
-            inner.some_given_up = true;
+            slot.state = SlotState::Cancelled(waker.take());
+            inner.has_cancelled = true;
         }
     }
 
-    /// Waits for the result and keeps `held`, for example reserved memory, until the command is
+    /// Waits for the result and keeps `guard`, for example reserved memory, until the command is
     /// done. This also applies if the handler is cancelled, because the command still produces its
     /// result.
-    pub fn with<H: Send + 'static>(self, held: H) -> impl Future<Output = (Option<Completion>, H)> {
-        InLog(Some((self, held)))
+    pub fn wait_holding<H: Send + 'static>(
+        self,
+        guard: H,
+    ) -> impl Future<Output = (Option<Completion>, H)> {
+        ResultWithGuard(Some((self, guard)))
     }
 }
 
-/// `None` once it has its result.
-struct InLog<H: Send + 'static>(Option<(Expected, H)>);
+/// The future of [`PendingResult::wait_holding`]. Contains `None` once it has resolved.
+struct ResultWithGuard<H: Send + 'static>(Option<(PendingResult, H)>);
 
-/// Nothing in it is ever pinned.
-impl<H: Send + 'static> Unpin for InLog<H> {}
+/// The future never pins its contents, so it is `Unpin` for any `H`.
+impl<H: Send + 'static> Unpin for ResultWithGuard<H> {}
 
-impl<H: Send + 'static> Future for InLog<H> {
+impl<H: Send + 'static> Future for ResultWithGuard<H> {
     type Output = (Option<Completion>, H);
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Some((expected, _)) = &mut self.0 else {
+        let Some((pending_result, _)) = &mut self.0 else {
             return Poll::Pending;
         };
-        let completion = ready!(Pin::new(expected).poll(context));
-        let done = self.0.take().map(|(_, held)| (completion, held));
+        let completion = ready!(Pin::new(pending_result).poll(context));
+        let done = self.0.take().map(|(_, guard)| (completion, guard));
         done.map_or(Poll::Pending, Poll::Ready)
     }
 }
 
-impl<H: Send + 'static> Drop for InLog<H> {
+impl<H: Send + 'static> Drop for ResultWithGuard<H> {
     fn drop(&mut self) {
-        if let Some((expected, held)) = self.0.take()
+        if let Some((pending_result, guard)) = self.0.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            expected.give_up();
+            pending_result.cancel();
             runtime.spawn(async move {
-                expected.await;
-                drop(held);
+                pending_result.await;
+                drop(guard);
             });
         }
     }
@@ -399,7 +423,9 @@ impl Completions<Dispatched> for Mailboxes {
         };
         let inner = mailbox.inner.lock();
         let slot = inner.slots.get(ticket.slot as usize);
-        slot.is_some_and(|slot| slot.turn == ticket.turn && matches!(slot.state, State::Waiting(_)))
+        slot.is_some_and(|slot| {
+            slot.generation == ticket.turn && matches!(slot.state, SlotState::Waiting(_))
+        })
     }
 
     fn complete(&self, done: &mut Vec<(Ticket, Completion)>) {
@@ -424,7 +450,7 @@ impl Completions<Dispatched> for Mailboxes {
 impl holdfast_state::watch::Wake for Mailboxes {
     fn wake(&self) {
         for mailbox in &self.all {
-            mailbox.ring();
+            mailbox.wake_worker();
         }
     }
 }
@@ -432,24 +458,25 @@ impl holdfast_state::watch::Wake for Mailboxes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admission::log_window::{Lane, LogWindow};
+    use crate::admission::log_window::{LogWindow, ReservedLane};
     use holdfast_shares::Flow;
 
     #[tokio::test]
-    async fn a_handler_that_never_runs_again_keeps_no_place_in_the_window() {
+    async fn a_window_permit_is_released_even_if_its_handler_never_runs_again() {
         let (window, mailbox) = (LogWindow::new(), Arc::new(Mailbox::new(0)));
-        let enter = || window.try_enter(Flow::new(1, 1), 1 << 20, Lane::Data);
+        let enter = || window.try_enter(Flow::new(1, 1), 1 << 20, ReservedLane::Data);
         // A lone account has room for two long commands.
         let _other = enter().ok().unwrap();
         let (ticket, answered) = mailbox.register(Instant::now());
-        answered.hold(enter().ok().unwrap());
+        // The first permit is released by its result, and the second by its timeout.
+        answered.hold_permit(enter().ok().unwrap());
         let mut next = enter().err().unwrap();
         mailbox.deliver([(ticket, Err(Failure::NoLeader))].into_iter());
         let _ = futures::poll!(WakeTask {
             mailbox: mailbox.clone()
         });
         let (_, lost) = mailbox.register(Instant::now() - Duration::from_secs(1));
-        lost.hold(next.try_recv().unwrap());
+        lost.hold_permit(next.try_recv().unwrap());
         mailbox.expire(Duration::ZERO);
         assert!(enter().is_ok());
     }

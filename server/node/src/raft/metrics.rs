@@ -66,44 +66,44 @@ impl RaftMetrics {
     }
 
     /// Records the time to sync the log.
-    pub fn synced(&self, duration: Duration) {
+    pub fn record_sync(&self, duration: Duration) {
         self.wal_fsync.observe(duration.as_secs_f64());
     }
 
     /// Records the time to write to the log.
-    pub fn written(&self, duration: Duration) {
+    pub fn record_write(&self, duration: Duration) {
         self.wal_write.observe(duration.as_secs_f64());
     }
 
-    /// Counts a late heartbeat to each of these members.
-    pub fn heartbeats_late(&self, members: usize) {
+    /// Counts one late heartbeat for each of `members` followers.
+    pub fn count_late_heartbeats(&self, members: usize) {
         self.late_heartbeats.inc_by(members as u64);
     }
 
     /// Counts bytes appended to the log.
-    pub fn appended(&self, bytes: usize) {
+    pub fn count_appended_bytes(&self, bytes: usize) {
         self.wal_written_bytes.add(bytes as i64);
     }
 
     /// Counts a proposal that was lost, rejected by Raft, or timed out. A command refused by the
     /// state machine is not a failed proposal.
-    pub fn proposal_failed(&self) {
+    pub fn count_failed_proposal(&self) {
         self.proposals_failed.inc();
     }
 
     /// Records a ReadIndex request, and whether it returned an index.
-    pub fn read_index(&self, took: Duration, is_known: bool) {
+    pub fn record_read_index(&self, took: Duration, has_index: bool) {
         if took > SLOW_READ_INDEX {
             self.slow_read_indexes.inc();
         }
-        if !is_known {
+        if !has_index {
             self.read_indexes_failed.inc();
         }
     }
 
     /// Counts a learner promotion requested through this member. `failure` is one of a fixed set of
     /// texts.
-    pub fn promoted(&self, failure: Option<&'static str>) {
+    pub fn count_promotion(&self, failure: Option<&'static str>) {
         match failure {
             None => self.promotions.inc(),
             Some(reason) => self.promotion_failures.with_label_values(&[reason]).inc(),

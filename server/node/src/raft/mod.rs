@@ -12,14 +12,14 @@ use holdfast_auth::Caller;
 use holdfast_consensus::{Failure, Group, Status, Submission};
 use holdfast_health::Stopwatch;
 use holdfast_replica::Applier;
-use holdfast_state::{Answer, Command, Tenants};
+use holdfast_state::{Command, CommandResponse, Tenants};
 use holdfast_storage::TenantId;
 use holdfast_storage::disk::RealDisk;
-use holdfast_traces::Activity;
-use mailbox::{Expected, Mailbox, Mailboxes};
+use holdfast_traces::MemberActivity;
+use mailbox::{Mailbox, Mailboxes, PendingResult};
 use metrics::RaftMetrics;
 use observer::LogObserver;
-use propose::{ProposeError, applied, readable};
+use propose::{ProposeError, command_result, read_result};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -36,8 +36,8 @@ pub struct Raft {
     pub mailboxes: Arc<Mailboxes>,
     /// For work outside of workers; served by the main thread.
     pub mailbox: Arc<Mailbox>,
-    /// What commands wait for in the log.
-    pub activity: Arc<Activity>,
+    /// The time spent syncing the log and applying, which shows what a slow call has waited for.
+    pub activity: Arc<MemberActivity>,
     /// Counts proposals and reads.
     pub metrics: Arc<RaftMetrics>,
     pub(crate) log_writes: Arc<Stopwatch>,
@@ -64,22 +64,25 @@ impl Raft {
         }
     }
 
-    /// Waits until a read of the platform's state is linearizable. For tasks outside of workers.
+    /// Waits until a read of the membership or of the registry of tenants is linearizable. It waits
+    /// for no tenant's backlog. For tasks outside of workers.
     pub async fn linearizable(&self) -> Result<(), ProposeError> {
         if self.status.leads_alone() {
             return Ok(());
         }
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let result = self.read_index().await;
-        self.metrics.read_index(begun.elapsed(), result.is_ok());
+        self.metrics
+            .record_read_index(started_at.elapsed(), result.is_ok());
         result
     }
 
-    /// Like [`Raft::linearizable`], but not counted as a request.
+    /// Like [`Raft::linearizable`], but not counted in the metrics, and without the shortcut for a
+    /// single member.
     pub(crate) async fn read_index(&self) -> Result<(), ProposeError> {
-        let (ticket, expected) = self.mailbox.register(Instant::now());
+        let (ticket, pending_result) = self.mailbox.register(Instant::now());
         self.group.read(&[ticket]).map_err(ProposeError::Failure)?;
-        readable(expected.await)
+        read_result(pending_result.await)
     }
 
     /// Proposes a command of the server itself. For tasks outside of workers.
@@ -87,10 +90,10 @@ impl Raft {
         &self,
         tenant: TenantId,
         command: &Command,
-    ) -> Result<Answer, ProposeError> {
-        let (submission, expected) = self.internal(tenant, command)?;
+    ) -> Result<CommandResponse, ProposeError> {
+        let (submission, pending_result) = self.prepare_submission(tenant, command)?;
         let result = match self.group.submit(submission) {
-            Ok(()) => applied(expected.await),
+            Ok(()) => command_result(pending_result.await),
             Err(failure) => Err(ProposeError::Failure(failure)),
         };
         self.count_failed(&result);
@@ -104,12 +107,12 @@ impl Raft {
         term: u64,
         tenant: TenantId,
         command: &Command,
-    ) -> Result<Answer, ProposeError> {
-        let (submission, expected) = self.internal(tenant, command)?;
+    ) -> Result<CommandResponse, ProposeError> {
+        let (submission, pending_result) = self.prepare_submission(tenant, command)?;
         self.group
             .submit_in_term(term, submission)
             .map_err(ProposeError::Failure)?;
-        applied(expected.await)
+        command_result(pending_result.await)
     }
 
     /// Like [`Raft::propose_in_term`], for several commands in one entry. Returns their results,
@@ -118,7 +121,7 @@ impl Raft {
         &self,
         term: u64,
         commands: &[(TenantId, Command)],
-    ) -> Result<Vec<Result<Answer, ProposeError>>, ProposeError> {
+    ) -> Result<Vec<Result<CommandResponse, ProposeError>>, ProposeError> {
         self.propose_entry(commands, |entry| self.group.submit_in_term(term, entry))
             .await
     }
@@ -127,7 +130,7 @@ impl Raft {
     pub(crate) async fn propose_all(
         &self,
         commands: &[(TenantId, Command)],
-    ) -> Result<Vec<Result<Answer, ProposeError>>, ProposeError> {
+    ) -> Result<Vec<Result<CommandResponse, ProposeError>>, ProposeError> {
         self.propose_entry(commands, |entry| self.group.submit(entry))
             .await
     }
@@ -136,19 +139,19 @@ impl Raft {
         &self,
         commands: &[(TenantId, Command)],
         submit: impl FnOnce(Submission) -> Result<(), Failure>,
-    ) -> Result<Vec<Result<Answer, ProposeError>>, ProposeError> {
+    ) -> Result<Vec<Result<CommandResponse, ProposeError>>, ProposeError> {
         let mut entry = Submission::default();
         let mut pending = Vec::with_capacity(commands.len());
         for (tenant, command) in commands {
-            let (submission, expected) = self.internal(*tenant, command)?;
+            let (submission, pending_result) = self.prepare_submission(*tenant, command)?;
             entry.data.extend(submission.data);
             entry.tickets.extend(submission.tickets);
-            pending.push(expected);
+            pending.push(pending_result);
         }
         submit(entry).map_err(ProposeError::Failure)?;
         let mut results = Vec::with_capacity(pending.len());
-        for expected in pending {
-            results.push(applied(expected.or_queued().await));
+        for pending_result in pending {
+            results.push(command_result(pending_result.or_queued().await));
         }
         Ok(results)
     }
@@ -156,20 +159,21 @@ impl Raft {
     /// Counts a failed proposal.
     pub fn count_failed<T>(&self, result: &Result<T, ProposeError>) {
         if result.as_ref().is_err_and(ProposeError::is_failure) {
-            self.metrics.proposal_failed();
+            self.metrics.count_failed_proposal();
         }
     }
 
-    fn internal(
+    /// Encodes a command of the server itself, and registers for its result.
+    fn prepare_submission(
         &self,
         tenant: TenantId,
         command: &Command,
-    ) -> Result<(Submission, Expected), ProposeError> {
+    ) -> Result<(Submission, PendingResult), ProposeError> {
         self.tenants.check_readable(command)?;
         let mut submission = Submission::default();
         command.encode(tenant, &Caller::Server, &mut submission.data);
-        let (ticket, expected) = self.mailbox.register(Instant::now());
+        let (ticket, pending_result) = self.mailbox.register(Instant::now());
         submission.tickets.push(ticket);
-        Ok((submission, expected))
+        Ok((submission, pending_result))
     }
 }

@@ -3,17 +3,17 @@
 use super::metrics::RaftMetrics;
 use holdfast_consensus::Observer;
 use holdfast_health::Stopwatch;
-use holdfast_traces::Activity;
+use holdfast_traces::MemberActivity;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Reports writes and syncs of the log to the metrics, and to the calls that wait for them.
 pub struct LogObserver {
-    /// Counts them.
+    /// Counts writes and syncs.
     pub metrics: Arc<RaftMetrics>,
-    /// Adds up their time.
-    pub activity: Arc<Activity>,
-    /// Times them for the member's health.
+    /// Adds up the time of writes and syncs, for the reports of slow calls.
+    pub activity: Arc<MemberActivity>,
+    /// Times each write for the member's health verdict.
     pub log_writes: Arc<Stopwatch>,
 }
 
@@ -30,18 +30,18 @@ impl Observer for LogObserver {
     }
 
     fn synced(&self, duration: Duration) {
-        self.metrics.synced(duration);
+        self.metrics.record_sync(duration);
     }
 
     fn written(&self, duration: Duration) {
-        self.metrics.written(duration);
+        self.metrics.record_write(duration);
     }
 
     fn heartbeats_late(&self, members: usize) {
-        self.metrics.heartbeats_late(members);
+        self.metrics.count_late_heartbeats(members);
     }
 
     fn appended(&self, bytes: usize) {
-        self.metrics.appended(bytes);
+        self.metrics.count_appended_bytes(bytes);
     }
 }

@@ -3,18 +3,19 @@
 use super::mailbox::Completion;
 use holdfast_consensus::{Done, Failure};
 use holdfast_shares::OverShare;
-use holdfast_state::{Answer, Dispatched, Refusal};
+use holdfast_state::{CommandResponse, Dispatched, Refusal};
 
 /// Why a proposal failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// It was not accepted, or was lost.
+    /// Raft did not accept the command, or has lost it.
     #[error(transparent)]
     Failure(Failure),
-    /// There was no result in time; it may still be applied.
+    /// There was no result in time; the command may still be applied.
     #[error("request timed out")]
     TimedOut,
-    /// It is committed, and its proposer does not wait for the tenant's backlog.
+    /// The command is committed and waits in its tenant's backlog, for which the proposer chose not
+    /// to wait.
     #[error("the command is queued")]
     Queued,
     /// The store's disk is full, and no more rows can wait in memory.
@@ -22,13 +23,14 @@ pub enum ProposeError {
         "etcdserver: no space left on the store's disk: only compactions and the removal of tenants are accepted"
     )]
     StoreFull,
-    /// The state machine refused it.
+    /// The state machine refused the command.
     #[error(transparent)]
     Refused(Refusal),
-    /// It is longer than a request may be.
+    /// The command is longer than a request may be.
     #[error("request is larger than --max-request-bytes")]
     TooLarge,
-    /// The values that it keeps exceed its account's share of the memory.
+    /// The stored values that the command keeps (`ignore_value`) exceed its account's share of the
+    /// memory.
     #[error(transparent)]
     OverShare(Box<OverShare>),
 }
@@ -57,7 +59,7 @@ impl ProposeError {
 }
 
 /// Converts the result of a command.
-pub fn applied(completion: Option<Completion>) -> Result<Answer, ProposeError> {
+pub fn command_result(completion: Option<Completion>) -> Result<CommandResponse, ProposeError> {
     match completion {
         Some(Ok(Done::Applied(Dispatched::Applied(applied)))) => {
             applied.outcome.map_err(ProposeError::Refused)
@@ -70,7 +72,7 @@ pub fn applied(completion: Option<Completion>) -> Result<Answer, ProposeError> {
 }
 
 /// Converts the result of a read.
-pub fn readable(completion: Option<Completion>) -> Result<(), ProposeError> {
+pub fn read_result(completion: Option<Completion>) -> Result<(), ProposeError> {
     match completion {
         Some(Ok(Done::Readable)) => Ok(()),
         Some(Err(failure)) => Err(ProposeError::Failure(failure)),

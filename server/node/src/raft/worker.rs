@@ -1,17 +1,27 @@
 //! A worker's commands, which are batched before they are submitted to the raft group.
+//!
+//! A *worker* is a thread that serves client connections. A client's command takes these steps:
+//!
+//! 1. [`Worker::propose`] estimates its cost, and waits until its tenant's backlog and the [log
+//!    window](crate::admission::log_window) admit it.
+//! 2. The command is encoded into the worker's batch.
+//! 3. [`Worker::flush_commands`] submits the batch. It pauses while the store or a follower lags.
+//! 4. The result arrives in the worker's [`Mailbox`].
 
-use super::mailbox::{Expected, Mailbox};
-use super::propose::{ProposeError, applied, readable};
+use super::mailbox::{Mailbox, PendingResult};
+use super::propose::{ProposeError, command_result, read_result};
 use crate::admission::detached::detached;
-use crate::admission::log_window::{Lane, Place};
-use crate::admission::queues::Queues;
+use crate::admission::log_window::{ReservedLane, WindowPermit};
+use crate::admission::queues::AccountQueues;
 use crate::store::write_pace::write_pause;
 use crate::{Node, request_timeout};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
 use holdfast_consensus::{Done, ENTRY_BYTES, Failure, Submission, Ticket};
 use holdfast_shares::{Account, Charge, Resource, units};
-use holdfast_state::{Answer, Command, Dispatched, RequestKind, Tenant, TenantChange, WriteCost};
+use holdfast_state::{
+    Command, CommandResponse, Dispatched, RequestKind, Tenant, TenantChange, WriteCost,
+};
 use holdfast_storage::TenantId;
 use holdfast_traces::{Phase, during, enter_log, leave_log};
 use parking_lot::Mutex;
@@ -19,18 +29,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot};
 
-/// Limit in bytes for the commands that wait in a worker while the store lags. Clients that reset
-/// their streams at once do not wait, so only this limits their commands.
-const GATHERED_BYTES_MAX: usize = 64 << 20;
+/// Limit in bytes for the commands that wait in a worker while the store lags. A client that
+/// cancels each call at once feels no backpressure, so only this limits its commands.
+const BATCH_BYTES_MAX: usize = 64 << 20;
 
 /// How often waiting reads are submitted while writes are paused.
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 
-/// An imported row also has revisions and a version, and must fit if its put did.
+/// An import may exceed the request limit by this much. Its rows also have revisions and a version,
+/// and must fit if their puts did.
 const IMPORT_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// Maximum capacity reserved in advance for the next batch, in bytes.
-const GATHERED_RESERVE_BYTES: usize = 64 << 10;
+const BATCH_RESERVE_BYTES: usize = 64 << 10;
 
 /// A worker's mailbox and the commands batched by its handlers.
 pub struct Worker {
@@ -40,10 +51,10 @@ pub struct Worker {
     pub mailbox: Arc<Mailbox>,
     /// Writer for the audit records of the worker's calls.
     pub audit: Writer,
-    gathered: Mutex<Gathered>,
-    gathered_reads: Mutex<Vec<Ticket>>,
-    flush: Notify,
-    large_requests: Queues,
+    batch: Mutex<CommandBatch>,
+    batched_reads: Mutex<Vec<Ticket>>,
+    flush_requested: Notify,
+    large_requests: AccountQueues,
 }
 
 /// A client's command on its way to the log.
@@ -51,13 +62,13 @@ struct Proposal {
     command: Authorized<Command>,
     cost: WriteCost,
     /// The memory of [`WriteCost::kept_bytes`].
-    kept: Option<Charge>,
+    kept_values_charge: Option<Charge>,
 }
 
 /// What a command waits for before the log.
-enum Wait {
+enum AdmissionWait {
     Backlog,
-    Window(oneshot::Receiver<Place>),
+    Window(oneshot::Receiver<WindowPermit>),
 }
 
 impl Proposal {
@@ -73,22 +84,29 @@ impl Proposal {
             .tenants
             .write_cost(tenant, command.caller(), command.request());
         let take = || account.try_take(Resource::KeptValues, cost.kept_bytes);
-        let kept = (cost.kept_bytes > 0).then(take).transpose()?;
+        let kept_values_charge = (cost.kept_bytes > 0).then(take).transpose()?;
         Ok(Proposal {
             command,
             cost,
-            kept,
+            kept_values_charge,
         })
     }
 
-    fn is_admitted(&self, node: &Node, tenant: &Tenant) -> bool {
+    /// Whether the tenant's backlog admits the command. Commands for the whole group are exempt.
+    fn fits_backlog(&self, node: &Node, tenant: &Tenant) -> bool {
         node.state.backlogs.admits(tenant, self.cost.may_be_long)
-            || self.command.request().is_of_group()
+            || self.command.request().affects_group()
     }
 
-    fn try_enter(&self, node: &Node, tenant: &Tenant, account: &Account) -> Result<Place, Wait> {
-        if !self.is_admitted(node, tenant) {
-            return Err(Wait::Backlog);
+    /// Takes a permit of the log window, or returns what the command must wait for.
+    fn try_enter(
+        &self,
+        node: &Node,
+        tenant: &Tenant,
+        account: &Account,
+    ) -> Result<WindowPermit, AdmissionWait> {
+        if !self.fits_backlog(node, tenant) {
+            return Err(AdmissionWait::Backlog);
         }
         let lane = match self.command.request() {
             Command::Put(_)
@@ -96,8 +114,8 @@ impl Proposal {
             | Command::Txn(_)
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
-            | Command::Import(_) => Lane::Data,
-            _ => Lane::Administration,
+            | Command::Import(_) => ReservedLane::Data,
+            _ => ReservedLane::Administration,
         };
         let units = self.cost.units().saturating_add(units::REQUEST);
         let units = units.max(
@@ -108,64 +126,65 @@ impl Proposal {
         node.admission
             .log_window
             .try_enter(account.flow(), units, lane)
-            .map_err(Wait::Window)
+            .map_err(AdmissionWait::Window)
     }
 }
 
 /// Commands waiting to be submitted to the raft group, in order of arrival.
 #[derive(Default)]
-struct Gathered {
+struct CommandBatch {
     /// Complete log entries.
-    full: Vec<Submission>,
+    full_entries: Vec<Submission>,
     /// The log entry that is still being filled.
-    last: Submission,
+    open_entry: Submission,
     /// Total size of all commands.
     bytes: usize,
 }
 
-impl Gathered {
-    /// Adds a command, unless it is longer than `most` bytes. Only short commands share an entry,
-    /// since each member must be able to send and receive it.
+impl CommandBatch {
+    /// Adds a command, unless it is longer than `max_bytes` bytes. Only short commands share an
+    /// entry, since each member must be able to send and receive it.
     fn add(
         &mut self,
-        most: usize,
+        max_bytes: usize,
         encode: impl FnOnce(&mut Vec<u8>),
         ticket: impl FnOnce() -> Ticket,
     ) -> bool {
-        let before = self.last.data.len();
-        encode(&mut self.last.data);
-        let length = self.last.data.len() - before;
-        if length > most {
-            self.last.data.truncate(before);
+        let before = self.open_entry.data.len();
+        encode(&mut self.open_entry.data);
+        let length = self.open_entry.data.len() - before;
+        if length > max_bytes {
+            self.open_entry.data.truncate(before);
             return false;
         }
-        if before > 0 && self.last.data.len() > ENTRY_BYTES {
+        if before > 0 && self.open_entry.data.len() > ENTRY_BYTES {
             let next = Submission {
-                data: self.last.data.split_off(before),
+                data: self.open_entry.data.split_off(before),
                 ..Submission::default()
             };
-            self.full.push(std::mem::replace(&mut self.last, next));
+            self.full_entries
+                .push(std::mem::replace(&mut self.open_entry, next));
         }
-        self.last.tickets.push(ticket());
+        self.open_entry.tickets.push(ticket());
         self.bytes += length;
         true
     }
 
     fn is_empty(&self) -> bool {
-        self.last.tickets.is_empty()
+        self.open_entry.tickets.is_empty()
     }
 
     /// Takes all commands.
     fn take(&mut self) -> Vec<Submission> {
         // Expect the next batch to have a similar size.
         let next = Submission {
-            data: Vec::with_capacity(self.last.data.len().min(GATHERED_RESERVE_BYTES)),
-            tickets: Vec::with_capacity(self.last.tickets.len()),
+            data: Vec::with_capacity(self.open_entry.data.len().min(BATCH_RESERVE_BYTES)),
+            tickets: Vec::with_capacity(self.open_entry.tickets.len()),
             ..Submission::default()
         };
         self.bytes = 0;
-        let mut all = std::mem::take(&mut self.full);
-        all.push(std::mem::replace(&mut self.last, next));
+        let mut all = std::mem::take(&mut self.full_entries);
+        all.push(std::mem::replace(&mut self.open_entry, next));
         all
     }
 }
@@ -177,47 +196,56 @@ impl Worker {
             mailbox: node.raft.mailboxes.of(worker).clone(),
             audit: node.security.auditor.writer(),
             node,
-            gathered: Mutex::default(),
-            gathered_reads: Mutex::default(),
-            flush: Notify::new(),
-            large_requests: Queues::default(),
+            batch: Mutex::default(),
+            batched_reads: Mutex::default(),
+            flush_requested: Notify::new(),
+            large_requests: AccountQueues::default(),
         }
     }
 
-    /// Waits until no other large request of the account is decoded off this worker. The handler
-    /// keeps the result until it has the decoded request, so that these do not pile up in memory.
+    /// Waits until the account may decode a large request on a blocking thread: one at a time for
+    /// each worker. The handler keeps the returned guard until it has the decoded request, so that
+    /// decoded requests do not pile up in memory.
     pub async fn large_request_turn(&self, account: &Account) -> impl Send + use<> {
-        during(Phase::Queue, self.large_requests.turn(account)).await
+        during(Phase::Queue, self.large_requests.wait_for_turn(account)).await
     }
 
-    /// Commits a client's command, once it has a place in the log's window. `permit` has what was
-    /// reserved for the command. It is kept until that is applied, even if the handler is cancelled.
+    /// Commits a client's command, once the log window admits it. `permit` has what was reserved
+    /// for the command. It is kept until the command is applied, even if the handler is cancelled.
     pub async fn propose<P: Send + 'static>(
         self: &Arc<Self>,
         tenant: &Arc<Tenant>,
         account: &Arc<Account>,
         command: Authorized<Command>,
         permit: P,
-    ) -> Result<(Answer, P), ProposeError> {
+    ) -> Result<(CommandResponse, P), ProposeError> {
         tenant.serving.check(RequestKind::of(
             tenant.id,
             command.caller(),
             command.request(),
         ))?;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let proposal = Proposal::new(&self.node, tenant, account, command)?;
         let result = match proposal.try_enter(&self.node, tenant, account) {
-            Ok(place) => {
-                self.commit(tenant, account, proposal, place, permit, begun)
+            Ok(window_permit) => {
+                self.commit(tenant, account, proposal, window_permit, permit, started_at)
                     .await
             }
-            Err(queued) => {
+            Err(wait) => {
                 let (worker, tenant, account) = (self.clone(), tenant.clone(), account.clone());
                 let committed = Box::pin(detached(async move {
-                    let placed = worker.wait_for_place(&tenant, &account, proposal, queued, begun);
-                    let (proposal, place) = during(Phase::Queue, placed).await?;
+                    let admitted =
+                        worker.wait_for_admission(&tenant, &account, proposal, wait, started_at);
+                    let (proposal, window_permit) = during(Phase::Queue, admitted).await?;
                     worker
-                        .commit(&tenant, &account, proposal, place, permit, begun)
+                        .commit(
+                            &tenant,
+                            &account,
+                            proposal,
+                            window_permit,
+                            permit,
+                            started_at,
+                        )
                         .await
                 }));
                 committed
@@ -229,45 +257,50 @@ impl Worker {
         result
     }
 
-    /// Waits for the tenant's backlog and the window, at most until the request timeout after `begun`.
-    async fn wait_for_place(
+    /// Waits for the tenant's backlog and the window, at most until the request timeout after
+    /// `started_at`.
+    async fn wait_for_admission(
         &self,
         tenant: &Tenant,
         account: &Arc<Account>,
         mut proposal: Proposal,
-        mut queued: Wait,
-        begun: Instant,
-    ) -> Result<(Proposal, Place), ProposeError> {
-        let deadline = begun + request_timeout(&self.node.config);
+        mut wait: AdmissionWait,
+        started_at: Instant,
+    ) -> Result<(Proposal, WindowPermit), ProposeError> {
+        let deadline = started_at + request_timeout(&self.node.config);
         loop {
-            let place = async {
-                match queued {
-                    Wait::Backlog => self.node.until_applied(tenant).await.map(|()| None),
-                    Wait::Window(place) => {
-                        place.await.map(Some).map_err(|_| ProposeError::TimedOut)
+            let window_permit = async {
+                match wait {
+                    AdmissionWait::Backlog => {
+                        self.node.wait_until_applied(tenant).await.map(|()| None)
                     }
+                    AdmissionWait::Window(window_permit) => window_permit
+                        .await
+                        .map(Some)
+                        .map_err(|_| ProposeError::TimedOut),
                 }
             };
-            let place = tokio::time::timeout_at(deadline.into(), place).await;
-            let place = place.map_err(|_| ProposeError::TimedOut)??;
-            // Earlier commands may have filled a range that was empty when this one was estimated.
-            let placed_units = proposal.cost.units();
-            drop(proposal.kept);
+            let window_permit = tokio::time::timeout_at(deadline.into(), window_permit).await;
+            let window_permit = window_permit.map_err(|_| ProposeError::TimedOut)??;
+            // Estimate again: earlier commands may have filled a range that was empty before. A
+            // command whose cost has more than doubled queues again.
+            let admitted_units = proposal.cost.units();
+            drop(proposal.kept_values_charge);
             proposal = Proposal::new(&self.node, tenant, account, proposal.command)?;
-            if proposal.cost.units() > placed_units {
+            if proposal.cost.units() > admitted_units {
                 tenant.check_apply_limits(
                     proposal.command.request(),
                     self.node.settings().max_deleted_keys,
                 )?;
             }
-            let still_fits = proposal.cost.units() / 2 <= placed_units
-                && proposal.is_admitted(&self.node, tenant);
-            if let Some(place) = place.filter(|_| still_fits) {
-                return Ok((proposal, place));
+            let still_fits = proposal.cost.units() / 2 <= admitted_units
+                && proposal.fits_backlog(&self.node, tenant);
+            if let Some(window_permit) = window_permit.filter(|_| still_fits) {
+                return Ok((proposal, window_permit));
             }
             match proposal.try_enter(&self.node, tenant, account) {
-                Ok(place) => return Ok((proposal, place)),
-                Err(again) => queued = again,
+                Ok(window_permit) => return Ok((proposal, window_permit)),
+                Err(next_wait) => wait = next_wait,
             }
         }
     }
@@ -280,18 +313,22 @@ impl Worker {
         Proposal {
             command,
             cost,
-            kept,
+            kept_values_charge,
         }: Proposal,
-        place: Place,
+        window_permit: WindowPermit,
         permit: P,
-        begun: Instant,
-    ) -> Result<(Answer, P), ProposeError> {
+        started_at: Instant,
+    ) -> Result<(CommandResponse, P), ProposeError> {
         account.spend(cost.units());
         let (caller, request) = (command.caller(), command.request());
-        let expected = self.submit(tenant, caller, request, Some(place), begun)?;
+        let pending_result =
+            self.submit(tenant, caller, request, Some(window_permit), started_at)?;
         enter_log(&self.node.raft.activity, self.idle_phase());
-        let (completion, (permit, _)) = expected.with((permit, kept)).await;
+        let (completion, (permit, _)) = pending_result
+            .wait_holding((permit, kept_values_charge))
+            .await;
         leave_log(&self.node.raft.activity);
+        // If applying cost more than was estimated, charge the difference afterwards.
         if let Some(Ok(Done::Applied(Dispatched::Applied(applied)))) = &completion
             && let excess @ 1.. = cost.excess_units(applied.cost)
         {
@@ -301,7 +338,7 @@ impl Worker {
                 .log_window
                 .charge(account.flow(), excess);
         }
-        Ok((applied(completion)?, permit))
+        Ok((command_result(completion)?, permit))
     }
 
     /// What a submitted command waits for while this member neither syncs nor applies.
@@ -320,15 +357,15 @@ impl Worker {
         &self,
         tenant: &Tenant,
         command: &Command,
-    ) -> Result<Answer, ProposeError> {
-        let expected = self.submit(tenant, &Caller::Server, command, None, Instant::now())?;
-        let result = applied(expected.await);
+    ) -> Result<CommandResponse, ProposeError> {
+        let pending_result = self.submit(tenant, &Caller::Server, command, None, Instant::now())?;
+        let result = command_result(pending_result.await);
         self.node.raft.count_failed(&result);
         result
     }
 
-    /// Like [`Worker::propose_internal`], for a task that serves all tenants and must wait for none.
-    /// A command that is queued counts as a success.
+    /// Like [`Worker::propose_internal`], for a task that serves all tenants and must wait for
+    /// none. A command that is queued counts as a success.
     pub async fn dispatch_internal(
         &self,
         tenant: &Tenant,
@@ -337,8 +374,8 @@ impl Worker {
         if tenant.lag.is_full() {
             return Err(ProposeError::Failure(Failure::Overloaded));
         }
-        let expected = self.submit(tenant, &Caller::Server, command, None, Instant::now())?;
-        let result = applied(expected.or_queued().await).map(drop);
+        let pending_result = self.submit(tenant, &Caller::Server, command, None, Instant::now())?;
+        let result = command_result(pending_result.or_queued().await).map(drop);
         self.node.raft.count_failed(&result);
         match result {
             Err(ProposeError::Queued) => Ok(()),
@@ -346,73 +383,74 @@ impl Worker {
         }
     }
 
-    /// Adds a command to the batch. It has waited since `begun`.
+    /// Adds a command to the batch. It has waited since `started_at`.
     fn submit(
         &self,
         tenant: &Tenant,
         caller: &Caller,
         command: &Command,
-        place: Option<Place>,
-        begun: Instant,
-    ) -> Result<Expected, ProposeError> {
+        window_permit: Option<WindowPermit>,
+        started_at: Instant,
+    ) -> Result<PendingResult, ProposeError> {
         self.node.state.tenants.check_readable(command)?;
-        if !command.is_of_platform() {
+        let caller = self.node.state.tenants.readable_caller(caller);
+        if !command.changes_platform() {
             tenant.quarantine.check()?;
         }
-        // These add no rows, and are the way out of a full store.
+        // These commands add no rows, and are the way to free a full store.
         let frees_space = matches!(
             command,
             Command::Compact { .. }
                 | Command::Tenant(TenantChange::Delete { .. } | TenantChange::Purge { .. })
         );
-        if !frees_space && self.node.store.takes_no_more() {
+        if !frees_space && self.node.store.is_exhausted() {
             return Err(ProposeError::StoreFull);
         }
-        let expected = {
-            let mut gathered = self.gathered.lock();
-            if gathered.bytes > GATHERED_BYTES_MAX {
+        let pending_result = {
+            let mut batch = self.batch.lock();
+            if batch.bytes > BATCH_BYTES_MAX {
                 return Err(ProposeError::Failure(Failure::Overloaded));
             }
-            let most = command_bytes_max(&self.node, tenant, caller, command);
+            let max_bytes = command_bytes_max(&self.node, tenant, caller, command);
             let encode = |data: &mut Vec<u8>| command.encode(tenant.id, caller, data);
-            let mut expected = None;
+            let mut pending_result = None;
             let ticket = || {
-                let (ticket, waiting) = self.mailbox.register(begun);
-                if let Some(place) = place {
-                    waiting.hold(place);
+                let (ticket, registered) = self.mailbox.register(started_at);
+                if let Some(window_permit) = window_permit {
+                    registered.hold_permit(window_permit);
                 }
-                expected = Some(waiting);
+                pending_result = Some(registered);
                 ticket
             };
-            gathered.add(most, encode, ticket);
-            expected.ok_or(ProposeError::TooLarge)?
+            batch.add(max_bytes, encode, ticket);
+            pending_result.ok_or(ProposeError::TooLarge)?
         };
-        self.flush.notify_one();
-        Ok(expected)
+        self.flush_requested.notify_one();
+        Ok(pending_result)
     }
 
     /// Waits until a read of this tenant, or of the platform's state, is linearizable.
     pub async fn linearizable(&self, tenant: &Tenant) -> Result<(), ProposeError> {
         self.read_index().await?;
-        self.node.until_applied(tenant).await
+        self.node.wait_until_applied(tenant).await
     }
 
-    /// A single member needs no wait. One ReadIndex round serves all waiting reads.
+    /// Waits for a ReadIndex round, which serves all waiting reads. A single member needs none.
     async fn read_index(&self) -> Result<(), ProposeError> {
         if self.node.raft.status.leads_alone() {
             return Ok(());
         }
-        let begun = Instant::now();
-        let (ticket, expected) = self.mailbox.register(begun);
-        self.gathered_reads.lock().push(ticket);
-        self.flush.notify_one();
+        let started_at = Instant::now();
+        let (ticket, pending_result) = self.mailbox.register(started_at);
+        self.batched_reads.lock().push(ticket);
+        self.flush_requested.notify_one();
         enter_log(&self.node.raft.activity, Phase::Quorum);
-        let result = readable(expected.await);
+        let result = read_result(pending_result.await);
         leave_log(&self.node.raft.activity);
         self.node
             .raft
             .metrics
-            .read_index(begun.elapsed(), result.is_ok());
+            .record_read_index(started_at.elapsed(), result.is_ok());
         result
     }
 
@@ -420,9 +458,9 @@ impl Worker {
     /// of the runtime's event loop. Never returns.
     pub async fn flush_commands(self: Arc<Self>) {
         loop {
-            self.flush.notified().await;
+            self.flush_requested.notified().await;
             self.flush_reads();
-            if self.gathered.lock().is_empty() {
+            if self.batch.lock().is_empty() {
                 continue;
             }
             let mut have_waited = false;
@@ -433,11 +471,11 @@ impl Worker {
                 self.flush_reads();
             }
             self.node.store.measure_disks();
-            let gathered = self.gathered.lock().bytes;
+            let batch_bytes = self.batch.lock().bytes;
             let (raft, store) = (&self.node.raft, &self.node.store);
             let workers = raft.mailboxes.workers();
             if let Some(pause) =
-                write_pause(&raft.status, &store.condition, workers, gathered as u64)
+                write_pause(&raft.status, &store.condition, workers, batch_bytes as u64)
             {
                 have_waited = true;
                 let until = Instant::now() + pause;
@@ -446,30 +484,31 @@ impl Worker {
                     self.flush_reads();
                 }
             }
-            let mut submissions = self.gathered.lock().take();
-            // After the process was suspended, it may receive a request and its cancellation at
+            let mut submissions = self.batch.lock().take();
+            // Late submissions may contain cancelled commands. That also happens without a pause
+            // here: a process that was suspended may receive a request and its cancellation at
             // once.
-            let are_late = have_waited || self.mailbox.take_given_up();
+            let are_late = have_waited || self.mailbox.take_cancelled();
             for submission in submissions.iter_mut().filter(|_| are_late) {
                 submission.is_late = true;
             }
             let tickets: Vec<_> = submissions.iter().flat_map(|s| s.tickets.clone()).collect();
             if let Err(failure) = self.node.raft.group.submit_all(submissions) {
-                self.complete(tickets, failure);
+                self.fail_all(tickets, failure);
             }
         }
     }
 
     fn flush_reads(&self) {
-        let reads = std::mem::take(&mut *self.gathered_reads.lock());
+        let reads = std::mem::take(&mut *self.batched_reads.lock());
         if !reads.is_empty()
             && let Err(failure) = self.node.raft.group.read(&reads)
         {
-            self.complete(reads, failure);
+            self.fail_all(reads, failure);
         }
     }
 
-    fn complete(&self, tickets: Vec<Ticket>, failure: Failure) {
+    fn fail_all(&self, tickets: Vec<Ticket>, failure: Failure) {
         use holdfast_consensus::Completions;
         let mut done: Vec<_> = tickets
             .into_iter()
@@ -483,7 +522,7 @@ impl Node {
     /// Like [`Worker::linearizable`], for tasks outside of workers.
     pub async fn linearizable(&self, tenant: &Tenant) -> Result<(), ProposeError> {
         self.raft.linearizable().await?;
-        self.until_applied(tenant).await
+        self.wait_until_applied(tenant).await
     }
 
     /// Delays a write of `bytes` that no worker submits, as a worker would delay its batch.
@@ -497,8 +536,9 @@ impl Node {
         }
     }
 
-    /// Waits for the tenant's present backlog, at most for the request timeout.
-    pub async fn until_applied(&self, tenant: &Tenant) -> Result<(), ProposeError> {
+    /// Waits until the commands that are now in the tenant's backlog are applied, at most for the
+    /// request timeout. Fails if the tenant is in quarantine.
+    pub async fn wait_until_applied(&self, tenant: &Tenant) -> Result<(), ProposeError> {
         let changes = tenant.quarantine.changes();
         if let Some(applied) = self.state.backlogs.when_applied(tenant) {
             // Boxed, because few calls get here.
@@ -516,11 +556,14 @@ impl Node {
     }
 }
 
-/// Maximum size of a command. The server's own and imports do not depend on the tenant's limit.
+/// Maximum size of a command. The tenant's limit applies neither to the server's own commands nor
+/// to imports.
 fn command_bytes_max(node: &Node, tenant: &Tenant, caller: &Caller, command: &Command) -> usize {
     match command {
         _ if *caller == Caller::Server => node.config.max_request_bytes,
         Command::Import(_) => node.config.max_request_bytes + IMPORT_OVERHEAD_BYTES,
+        // A reset carries the tenant's whole list of revocations, which has its own bounds.
+        Command::Tenant(TenantChange::Reset { .. }) => holdfast_consensus::ENTRY_BYTES_MAX / 2,
         _ => node.request_bytes_max(tenant),
     }
 }

@@ -1,21 +1,21 @@
 //! Counters and durations of applied commands, by kind of operation.
 
 use holdfast_metrics::{Histogram, IntCounter, Registry, doubling};
-use holdfast_state::{Answer, Applied, StepAnswer};
+use holdfast_state::{Applied, CommandResponse, StepResponse};
 use std::time::Duration;
 
-pub(super) struct Applies {
+pub(super) struct ApplyMetrics {
     puts: IntCounter,
     deletes: IntCounter,
     txns: IntCounter,
     leases_granted: IntCounter,
     leases_revoked: IntCounter,
     lease_ttl: Histogram,
-    durations: Durations,
+    durations: ApplyDurations,
 }
 
 /// The series of `etcd_server_apply_duration_seconds`, by kind of operation.
-struct Durations {
+struct ApplyDurations {
     put: Histogram,
     delete: Histogram,
     txn: Histogram,
@@ -28,14 +28,14 @@ struct Durations {
 
 /// The number of operations in one command.
 #[derive(Default)]
-struct Operations {
+struct OperationCounts {
     ranges: u64,
     puts: u64,
     deletes: u64,
 }
 
-impl Applies {
-    pub(super) fn new(registry: &Registry) -> Applies {
+impl ApplyMetrics {
+    pub(super) fn new(registry: &Registry) -> ApplyMetrics {
         let durations = registry.histograms(
             "etcd_server_apply_duration_seconds",
             "Time to apply a command. The time of a Raft entry is divided evenly among its commands.",
@@ -43,7 +43,7 @@ impl Applies {
             doubling(0.0001, 20),
         );
         let duration = |op, success| durations.with_label_values(&["v3", op, success]);
-        Applies {
+        ApplyMetrics {
             puts: registry.counter(
                 "etcd_mvcc_put_total",
                 "Puts applied, including those in transactions.",
@@ -67,7 +67,7 @@ impl Applies {
                 "TTL of the granted leases in seconds.",
                 doubling(1.0, 24),
             ),
-            durations: Durations {
+            durations: ApplyDurations {
                 put: duration("Put", "true"),
                 delete: duration("DeleteRange", "true"),
                 txn: duration("Txn", "true"),
@@ -86,22 +86,22 @@ impl Applies {
         duration: Duration,
         outcomes: impl Iterator<Item = &'a Applied> + Clone,
     ) -> u64 {
-        let share = duration.as_secs_f64() / outcomes.clone().count().max(1) as f64;
-        let mut sum = Operations::default();
+        let seconds_per_command = duration.as_secs_f64() / outcomes.clone().count().max(1) as f64;
+        let mut sum = OperationCounts::default();
         let mut txns = 0;
         for Applied { outcome, .. } in outcomes {
-            let histogram = match outcome.as_ref().map(Answer::so_far) {
+            let histogram = match outcome.as_ref().map(CommandResponse::so_far) {
                 Err(_) => &self.durations.refused,
-                Ok(Answer::Put(_)) => {
+                Ok(CommandResponse::Put(_)) => {
                     sum.puts += 1;
                     &self.durations.put
                 }
-                Ok(Answer::Delete(_)) => {
+                Ok(CommandResponse::Delete(_)) => {
                     sum.deletes += 1;
                     &self.durations.delete
                 }
-                Ok(Answer::Txn(txn)) => {
-                    let mut operations = Operations::default();
+                Ok(CommandResponse::Txn(txn)) => {
+                    let mut operations = OperationCounts::default();
                     operations.add(&txn.steps);
                     // Like etcd, counts a transaction with a single operation as that operation.
                     if operations.ranges + operations.puts + operations.deletes > 1 {
@@ -112,19 +112,19 @@ impl Applies {
                     sum.deletes += operations.deletes;
                     &self.durations.txn
                 }
-                Ok(Answer::Compacted { .. }) => &self.durations.compaction,
-                Ok(Answer::LeaseGranted { ttl, .. }) => {
+                Ok(CommandResponse::Compacted { .. }) => &self.durations.compaction,
+                Ok(CommandResponse::LeaseGranted { ttl, .. }) => {
                     self.leases_granted.inc();
                     self.lease_ttl.observe(*ttl as f64);
                     &self.durations.lease_grant
                 }
-                Ok(Answer::LeaseRevoked { .. }) => {
+                Ok(CommandResponse::LeaseRevoked { .. }) => {
                     self.leases_revoked.inc();
                     &self.durations.lease_revoke
                 }
                 Ok(_) => &self.durations.other,
             };
-            histogram.observe(share);
+            histogram.observe(seconds_per_command);
         }
         for (counter, count) in [
             (&self.puts, sum.puts),
@@ -139,15 +139,15 @@ impl Applies {
     }
 }
 
-impl Operations {
+impl OperationCounts {
     /// Recursion is safe: the command's decoder bounds the nesting.
-    fn add(&mut self, steps: &[StepAnswer]) {
+    fn add(&mut self, steps: &[StepResponse]) {
         for step in steps {
             match step {
-                StepAnswer::Range(_) => self.ranges += 1,
-                StepAnswer::Put(_) => self.puts += 1,
-                StepAnswer::Delete(_) => self.deletes += 1,
-                StepAnswer::Txn(txn) => self.add(&txn.steps),
+                StepResponse::Range(_) => self.ranges += 1,
+                StepResponse::Put(_) => self.puts += 1,
+                StepResponse::Delete(_) => self.deletes += 1,
+                StepResponse::Txn(txn) => self.add(&txn.steps),
             }
         }
     }

@@ -6,19 +6,19 @@ use std::time::Instant;
 /// Milliseconds since the process started.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    begun: Instant,
+    started_at: Instant,
 }
 
 impl Clock {
     /// A clock that starts now.
     pub fn start() -> Clock {
         Clock {
-            begun: Instant::now(),
+            started_at: Instant::now(),
         }
     }
 
     /// The time since the start.
     pub fn now(self) -> Millis {
-        Millis(self.begun.elapsed().as_millis() as u64)
+        Millis(self.started_at.elapsed().as_millis() as u64)
     }
 }

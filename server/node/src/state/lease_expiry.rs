@@ -1,4 +1,7 @@
 //! Synchronizes requests that wait for lease expiry with the task that revokes leases.
+//!
+//! A keep-alive for an expired lease responds only after the lease and its keys are deleted. It
+//! requests a round of revocations, so that it need not wait for the next periodic one.
 
 use holdfast_consensus::Status;
 use holdfast_state::Tenant;
@@ -6,16 +9,16 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// How often leases are checked for expiry: 500 ms, as in etcd.
-pub const LEASE_INTERVAL: Duration = Duration::from_millis(500);
+pub const LEASE_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Notifications between requests that wait for expired leases to be revoked and the task that
 /// revokes them.
 #[derive(Default)]
 pub struct LeaseExpiry {
     /// Notified when a request waits.
-    pub wanted: Notify,
+    pub round_requested: Notify,
     /// Notified after each round of revocations.
-    pub made: Notify,
+    pub round_finished: Notify,
 }
 
 impl LeaseExpiry {
@@ -23,14 +26,14 @@ impl LeaseExpiry {
     /// leadership.
     pub async fn wait(&self, status: &Status, tenant: &Tenant, leases: &[i64]) {
         loop {
-            let made = self.made.notified();
-            let is_there = leases.iter().any(|id| tenant.leases.contains(*id));
-            if !is_there || !status.leads() {
+            let round_finished = self.round_finished.notified();
+            let any_exists = leases.iter().any(|id| tenant.leases.contains(*id));
+            if !any_exists || !status.leads() {
                 return;
             }
-            self.wanted.notify_one();
+            self.round_requested.notify_one();
             // One round may not revoke all of them.
-            let _ = tokio::time::timeout(LEASE_INTERVAL, made).await;
+            let _ = tokio::time::timeout(LEASE_EXPIRY_INTERVAL, round_finished).await;
         }
     }
 }

@@ -1,4 +1,8 @@
 //! Renews leases on the leader, which tracks their remaining TTL.
+//!
+//! A renewal lies between two linearizable reads. The first applies earlier grants and revocations.
+//! The second confirms that this member still leads: a deposed leader must not promise a TTL that
+//! its successor does not know.
 
 use crate::Node;
 use crate::raft::errors;
@@ -10,8 +14,9 @@ use holdfast_state::{RequestKind, Tenant};
 use holdfast_storage::lease::Millis;
 use tonic::Status;
 
-/// A client schedules its next renewal from the response. So after a longer wait, the time restarts.
-const LATE_ANSWER: Millis = Millis(100);
+/// A client schedules its next renewal from the time of the response. If the response is delayed by
+/// more than this, the leases are renewed again just before it.
+const RESPONSE_DELAY_MAX: Millis = Millis(100);
 
 /// Renews leases as the leader. Returns the remaining TTL of each in seconds; 0 if the lease does
 /// not exist.
@@ -27,7 +32,7 @@ pub async fn renew_leases(
 ) -> Result<Vec<i64>, Status> {
     let readable = async || {
         let readable = node.linearizable(tenant).await;
-        readable.map_err(|error| errors::unanswered(node, error))?;
+        readable.map_err(|error| errors::propose_error_status(node, error))?;
         let checked = tenant.serving.check(RequestKind::LinearizableRead);
         checked
             .and(tenant.quarantine.check())
@@ -37,12 +42,13 @@ pub async fn renew_leases(
     let now = || node.state.clock.now();
     let renewed_at = now();
     let mut renewal =
-        Renewal::begin(&node.raft.status, tenant, caller, leases, now).map_err(not_renewed)?;
-    if let Some(command) = renewal.record() {
+        Renewal::begin(&node.raft.status, tenant, caller, leases, now).map_err(renewal_status)?;
+    // A checkpointed remaining TTL must be reset in the log, or the next leader would use it.
+    if let Some(command) = renewal.take_checkpoint_reset() {
         node.raft
             .propose_in_term(renewal.term(), tenant.id, &command)
             .await
-            .map_err(|error| errors::unanswered(node, error))?;
+            .map_err(|error| errors::propose_error_status(node, error))?;
     }
     if !renewal.expired().is_empty() {
         node.state
@@ -51,17 +57,17 @@ pub async fn renew_leases(
             .await;
     }
     readable().await?;
-    let ttls = renewal.finish(&node.raft.status).map_err(not_renewed)?;
-    if now().since(renewed_at) > LATE_ANSWER {
+    let ttls = renewal.finish(&node.raft.status).map_err(renewal_status)?;
+    if now().since(renewed_at) > RESPONSE_DELAY_MAX {
         for (id, _) in leases.iter().zip(&ttls).filter(|(_, ttl)| **ttl > 0) {
-            // The renewal above is valid without this one.
+            // A failure does not matter: the first renewal remains valid.
             let _ = tenant.leases.renew(*id, now());
         }
     }
     Ok(ttls)
 }
 
-fn not_renewed(error: RenewalError) -> Status {
+fn renewal_status(error: RenewalError) -> Status {
     match error {
         RenewalError::NotLeader => status::failed(Failure::NotLeader),
         RenewalError::Denied(denied) => status::denied(denied),

@@ -1,13 +1,13 @@
 //! Metrics of the state machine. The state crate has none, because the simulator runs it.
 
-use super::apply_metrics::Applies;
+use super::apply_metrics::ApplyMetrics;
 use holdfast_metrics::{Histogram, IntCounter, IntGauge, Registry, doubling};
 use holdfast_state::Applied;
 use std::time::Duration;
 
 /// Counts applied commands, reads, watch events and leases.
 pub struct StateMetrics {
-    applies: Applies,
+    applies: ApplyMetrics,
     slow_applies: IntCounter,
     installing: IntGauge,
     ranges: IntCounter,
@@ -22,7 +22,7 @@ impl StateMetrics {
     /// Registers the metrics.
     pub fn new(r: &Registry) -> StateMetrics {
         StateMetrics {
-            applies: Applies::new(r),
+            applies: ApplyMetrics::new(r),
             slow_applies: r.counter(
                 "etcd_server_slow_apply_total",
                 "Raft entries and queued commands that took longer than --warning-apply-duration to apply.",
@@ -60,7 +60,7 @@ impl StateMetrics {
     }
 
     /// Counts commands that were applied together.
-    pub fn applied<'a>(
+    pub fn record_applied<'a>(
         &self,
         duration: Duration,
         outcomes: impl Iterator<Item = &'a Applied> + Clone,
@@ -72,33 +72,33 @@ impl StateMetrics {
     }
 
     /// Counts an entry that took longer than `--warning-apply-duration` to apply.
-    pub fn slow_apply(&self) {
+    pub fn count_slow_apply(&self) {
         self.slow_applies.inc();
     }
 
     /// Records that installing a received snapshot begins or has ended.
-    pub fn installing(&self, begins: bool) {
-        self.installing.set(i64::from(begins));
+    pub fn set_installing(&self, is_installing: bool) {
+        self.installing.set(i64::from(is_installing));
     }
 
     /// Counts a range that was read without a Raft entry.
-    pub fn ranged(&self, took: Duration, success: bool) {
+    pub fn record_range(&self, took: Duration, success: bool) {
         self.ranges.inc();
         self.range_duration[usize::from(success)].observe(took.as_secs_f64());
     }
 
     /// Counts events sent to watchers.
-    pub fn events_sent(&self, events: u64) {
+    pub fn count_sent_events(&self, events: u64) {
         self.events.inc_by(events);
     }
 
     /// Counts a lease renewal.
-    pub fn lease_renewed(&self) {
+    pub fn count_lease_renewal(&self) {
         self.leases_renewed.inc();
     }
 
     /// Counts a lease that expired.
-    pub fn lease_expired(&self) {
+    pub fn count_lease_expiry(&self) {
         self.leases_expired.inc();
     }
 }

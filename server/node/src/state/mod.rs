@@ -23,9 +23,9 @@ pub struct State {
     pub tenants: Arc<Tenants>,
     /// The commands that wait for the apply threads.
     pub backlogs: Arc<Backlogs>,
-    /// For those threads, which each clone it.
+    /// The observer for the apply threads, each of which clones it.
     pub observer: StateObserver,
-    /// The last entry when this member began to serve.
+    /// The applied index when this member had caught up after its start.
     pub replayed_index: AtomicU64,
     /// The tenant of callers that belong to no other.
     pub default_tenant: Arc<Tenant>,
@@ -37,9 +37,9 @@ pub struct State {
     pub auth_changes: watch::Receiver<u64>,
     /// Notifies about changed tenants: [`holdfast_state::Registry::changes`].
     pub tenant_changes: watch::Receiver<u64>,
-    /// The changes of tenants that this member's listeners know. Until then, they refuse
-    /// certificates of a new CA.
-    pub tenants_known: watch::Sender<u64>,
+    /// The number of tenant changes that this member's listeners have adopted. They refuse the
+    /// certificates of a new CA until they adopt its change.
+    pub adopted_tenant_changes: watch::Sender<u64>,
     /// Counts commands, reads, events and leases.
     pub metrics: Arc<StateMetrics>,
 }
@@ -58,12 +58,13 @@ impl State {
             lease_expiry: LeaseExpiry::default(),
             auth_changes: observer.auth_changes.subscribe(),
             tenant_changes: observer.tenant_changes.subscribe(),
-            tenants_known: watch::Sender::new(0),
+            adopted_tenant_changes: watch::Sender::new(0),
             metrics: observer.metrics.clone(),
         })
     }
 
-    /// Whether a tenant may be older than before this member's start, or is not loaded yet.
+    /// Whether a tenant still loads its index, or replays commands from before this member's start.
+    /// A read could then return older data than before the restart.
     pub fn is_starting(&self, tenant: &Tenant) -> bool {
         tenant.lag.has_backlog()
             && (tenant.index.is_loading()
@@ -73,9 +74,9 @@ impl State {
     }
 
     /// Waits until this member's listeners accept the clients of all tenants that it has applied.
-    pub async fn until_tenants_known(&self) {
+    pub async fn wait_for_listeners(&self) {
         let changes = self.tenants.registry().changes();
-        let mut known = self.tenants_known.subscribe();
+        let mut known = self.adopted_tenant_changes.subscribe();
         // `self` has the sender, so this cannot fail.
         let _ = known.wait_for(|known| *known >= changes).await;
     }

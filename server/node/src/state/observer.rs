@@ -8,7 +8,7 @@ use holdfast_replica::Observer;
 use holdfast_state::{Applied, Dispatched, Machine, Membership, Tenants};
 use holdfast_storage::LogPosition;
 use holdfast_storage::lease::Millis;
-use holdfast_traces::Activity;
+use holdfast_traces::MemberActivity;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -21,7 +21,7 @@ pub struct StateObserver {
     /// Counts entries and their duration.
     pub metrics: Arc<StateMetrics>,
     /// Adds up the time of applying.
-    pub activity: Arc<Activity>,
+    pub activity: Arc<MemberActivity>,
     /// Entries that take longer to apply are logged.
     pub slow_apply: Duration,
     /// Notified when users or roles of any tenant have changed:
@@ -37,27 +37,28 @@ pub struct StateObserver {
     /// The last known value of [`holdfast_state::Tenants::compactions`].
     pub compactions: u64,
     /// When the current entry or snapshot was started.
-    pub begun: Instant,
+    pub started_at: Instant,
 }
 
 impl StateObserver {
     /// Counts a queued command that was applied. Returns whether it was slow.
-    pub fn applied_queued(&self, applied: &Applied, took: Duration) -> bool {
-        self.metrics.applied(took, std::iter::once(applied));
+    pub fn record_queued_command(&self, applied: &Applied, took: Duration) -> bool {
+        self.metrics.record_applied(took, std::iter::once(applied));
         if took > self.slow_apply {
-            self.metrics.slow_apply();
+            self.metrics.count_slow_apply();
         }
         took > self.slow_apply
     }
 
     /// Sends notifications about what has changed.
-    pub fn tell(&mut self, tenants: &Tenants) {
+    pub fn notify_changes(&mut self, tenants: &Tenants) {
         let tenant_changes = tenants.registry().changes();
-        let have_tenants_changed = raise(&self.tenant_changes, tenant_changes);
-        raise(&self.auth_changes, tenants.auth_changes());
+        let have_tenants_changed = publish_if_higher(&self.tenant_changes, tenant_changes);
+        publish_if_higher(&self.auth_changes, tenants.auth_changes());
         if have_tenants_changed {
-            // One may have been removed, and its data with it.
-            self.compaction.requested_for([]);
+            // A tenant may have been removed. Any request makes the compaction thread erase its
+            // data.
+            self.compaction.request_for([]);
         }
         self.member_changes.send_if_modified(|known| {
             let members = tenants.members();
@@ -67,13 +68,13 @@ impl StateObserver {
         });
         let compactions = tenants.compactions();
         if std::mem::replace(&mut self.compactions, compactions) != compactions {
-            self.compaction.requested_for(tenants.take_compacted());
+            self.compaction.request_for(tenants.take_compacted());
         }
     }
 }
 
 /// Publishes a counter, unless another thread has published a later value.
-fn raise(counter: &watch::Sender<u64>, value: u64) -> bool {
+fn publish_if_higher(counter: &watch::Sender<u64>, value: u64) -> bool {
     counter.send_if_modified(|known| std::mem::replace(known, value.max(*known)) < value)
 }
 
@@ -82,25 +83,25 @@ impl Observer for StateObserver {
         self.clock.now()
     }
 
-    fn applying(&mut self, _: &Machine, _: LogPosition) {
-        self.begun = Instant::now();
-        self.activity.apply.start(self.begun);
+    fn before_apply(&mut self, _: &Machine, _: LogPosition) {
+        self.started_at = Instant::now();
+        self.activity.apply.start(self.started_at);
     }
 
-    fn applied(
+    fn after_apply(
         &mut self,
         machine: &Machine,
         position: LogPosition,
         _: &Bytes,
         outcomes: &[Dispatched],
     ) {
-        let took = self.begun.elapsed();
-        self.activity.apply.stop(self.begun + took);
+        let took = self.started_at.elapsed();
+        self.activity.apply.stop(self.started_at + took);
         self.metrics
-            .applied(took, outcomes.iter().filter_map(Dispatched::applied));
-        self.tell(machine.tenants());
+            .record_applied(took, outcomes.iter().filter_map(Dispatched::applied));
+        self.notify_changes(machine.tenants());
         if took > self.slow_apply {
-            self.metrics.slow_apply();
+            self.metrics.count_slow_apply();
             tracing::warn!(
                 index = position.index,
                 commands = outcomes.len(),
@@ -110,22 +111,22 @@ impl Observer for StateObserver {
         }
     }
 
-    fn installing(&mut self, _: &Machine) {
-        self.begun = Instant::now();
-        self.metrics.installing(true);
+    fn before_install(&mut self, _: &Machine) {
+        self.started_at = Instant::now();
+        self.metrics.set_installing(true);
     }
 
-    fn installed(&mut self, machine: &Machine, position: LogPosition, is_done: bool) {
-        self.metrics.installing(false);
+    fn after_install(&mut self, machine: &Machine, position: LogPosition, is_done: bool) {
+        self.metrics.set_installing(false);
         if !is_done {
             return;
         }
-        self.tell(machine.tenants());
+        self.notify_changes(machine.tenants());
         // The snapshot may contain compacted rows that its sender had not deleted yet.
-        self.compaction.requested();
+        self.compaction.request_all();
         tracing::info!(
             index = position.index,
-            took_ms = self.begun.elapsed().as_millis() as u64,
+            took_ms = self.started_at.elapsed().as_millis() as u64,
             "installed a snapshot"
         );
     }

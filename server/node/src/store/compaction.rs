@@ -1,5 +1,8 @@
-//! Coordinates requests to delete compacted rows, tasks that wait for it, and the thread that does
-//! it.
+//! Coordinates the deletion of compacted rows.
+//!
+//! Applying a compaction only records its revision. The thread `hf-compact` deletes the rows later,
+//! in batches. Other threads request that work here, and calls such as a physical `Compact` wait
+//! here for its end.
 
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
@@ -11,59 +14,60 @@ use tokio::sync::watch;
 /// State of the deletion of compacted rows.
 #[derive(Default)]
 pub struct Compaction {
-    signal: Mutex<Signal>,
-    asked: Condvar,
+    signal: Mutex<ThreadSignal>,
+    signal_changed: Condvar,
+    /// For each tenant, the compacted revision up to which its rows are deleted.
     removed: watch::Sender<HashMap<TenantId, i64>>,
 }
 
 #[derive(Default)]
-struct Signal {
-    requests: Option<Requests>,
+struct ThreadSignal {
+    requests: Option<DeletionRequests>,
     stopped: bool,
 }
 
-/// Where compacted rows may be.
+/// The tenants that may have compacted rows to delete.
 #[derive(Default)]
-pub struct Requests {
-    /// In any tenant.
+pub struct DeletionRequests {
+    /// Whether all tenants must be visited.
     pub is_for_all: bool,
-    /// In these tenants.
+    /// The tenants that were requested individually.
     pub tenants: BTreeSet<TenantId>,
 }
 
 impl Compaction {
-    /// Requests a deletion in all tenants. This visits each, so clients must not be able to cause
-    /// it.
-    pub fn requested(&self) {
+    /// Requests a deletion in all tenants. The thread then visits each tenant, so clients must not
+    /// be able to cause this.
+    pub fn request_all(&self) {
         self.signal
             .lock()
             .requests
             .get_or_insert_default()
             .is_for_all = true;
-        self.asked.notify_one();
+        self.signal_changed.notify_one();
     }
 
     /// Requests a deletion in these tenants. Every request also covers the data of removed tenants.
-    pub fn requested_for(&self, tenants: impl IntoIterator<Item = TenantId>) {
+    pub fn request_for(&self, tenants: impl IntoIterator<Item = TenantId>) {
         let mut signal = self.signal.lock();
         signal
             .requests
             .get_or_insert_default()
             .tenants
             .extend(tenants);
-        self.asked.notify_one();
+        self.signal_changed.notify_one();
     }
 
     /// Stops the deleting thread.
     pub fn stop(&self) {
         self.signal.lock().stopped = true;
-        self.asked.notify_one();
+        self.signal_changed.notify_one();
     }
 
     /// Waits until all rows compacted at `revision` are deleted from the tenant.
     pub async fn wait_until_removed(&self, tenant: &Tenant, revision: i64) {
         let id = tenant.id;
-        self.requested_for([id]);
+        self.request_for([id]);
         let mut removed = self.removed.subscribe();
         // The sender is dropped only at shutdown, when waiting is pointless.
         let _ = removed
@@ -72,16 +76,16 @@ impl Compaction {
     }
 
     /// Waits until a deletion is requested. Returns `false` at shutdown.
-    pub fn next(&self) -> bool {
+    pub fn wait_for_request(&self) -> bool {
         let mut signal = self.signal.lock();
         while signal.requests.is_none() && !signal.stopped {
-            self.asked.wait(&mut signal);
+            self.signal_changed.wait(&mut signal);
         }
         !signal.stopped
     }
 
     /// The requests since the last call, if there are any.
-    pub fn take_requests(&self) -> Option<Requests> {
+    pub fn take_requests(&self) -> Option<DeletionRequests> {
         self.signal.lock().requests.take()
     }
 
@@ -89,21 +93,22 @@ impl Compaction {
     pub fn pause(&self, interval: Duration) -> bool {
         let mut signal = self.signal.lock();
         // Requests do not end the pause: a loop of them would leave no time for writes.
-        self.asked
+        self.signal_changed
             .wait_while_for(&mut signal, |signal| !signal.stopped, interval);
         !signal.stopped
     }
 
     /// Whether all compacted rows of the tenant are deleted.
     pub fn is_done(&self, tenant: &Tenant) -> bool {
-        let mark = tenant.compacted();
+        let compact_revision = tenant.compacted();
         let removed = self.removed.borrow().get(&tenant.id).copied();
         // A received snapshot may have brought rows back.
-        removed.is_some_and(|done| done >= mark) && tenant.index.not_replaced_since_prune()
+        removed.is_some_and(|done| done >= compact_revision)
+            && tenant.index.not_replaced_since_prune()
     }
 
     /// Records that all rows compacted at `revision` are deleted from the tenant.
-    pub fn removed(&self, tenant: TenantId, revision: i64) {
+    pub fn mark_removed(&self, tenant: TenantId, revision: i64) {
         self.removed.send_modify(|all| {
             all.insert(tenant, revision);
         });

@@ -9,7 +9,8 @@ pub struct StoreCondition {
     pub is_full: AtomicBool,
     /// Length of the raft log in bytes at which writes wait until it is truncated.
     pub log_bytes_max: AtomicU64,
-    /// Bytes of raft log that a lagging member needs when writers reach their lowest rate.
+    /// When a member that catches up needs this many bytes of raft log, writes are limited to their
+    /// lowest rate.
     pub catch_up_bytes_max: AtomicU64,
     /// Number of batches that were delayed for such a member.
     pub writes_slowed: AtomicU64,

@@ -2,8 +2,10 @@
 //! compactions and log truncation, continue, while writes that add data are rejected.
 //! [`DiskSpace::reserve`] defines the thresholds.
 //!
-//! Before that, the largest tenants are refused, by a dynamic threshold (Choudhury and Hahne): a
-//! tenant may grow while its size is below a multiple of the space that is left.
+//! Before the reserve is reached, the largest tenants are refused, so that one tenant cannot fill
+//! the disk for all. This is a dynamic threshold (Choudhury and Hahne): a tenant may grow while
+//! `size < 32 × spare`, where `spare` is the free space beyond the reserve. With 100 MiB spare,
+//! only tenants below 3,200 MiB may grow.
 
 use holdfast_replica::DiskRoom;
 use holdfast_storage::backend::Store;
@@ -19,17 +21,38 @@ pub struct Disks {
     pub(crate) log: PathBuf,
     pub(crate) store: PathBuf,
     tenant_bytes_max: AtomicU64,
-    begun: Instant,
-    /// Time of the last measurement, in milliseconds since `begun`.
+    staged_bytes_max: AtomicU64,
+    started_at: Instant,
+    /// Time of the last measurement, in milliseconds since `started_at`.
     measured_at: AtomicU64,
 }
 
 /// Maximum age of a measurement during heavy writes.
 const MEASURE_INTERVAL_MS: u64 = 50;
 
-/// A tenant may have this many bytes for each that is free beyond the reserve for growth. With
-/// half of it, a disk of 1.5 GiB would refuse its only tenant before the log frees spare segments.
+/// The factor of the dynamic threshold. With 16, a disk of 1.5 GiB would refuse its only tenant
+/// before the log frees its spare segments.
 const TENANT_BYTES_PER_SPARE: u64 = 32;
+
+/// Limit for applied rows that wait in memory for the store, in bytes. Beyond it, writes of this
+/// member's clients wait. This limits memory and the replay after a crash. Messages of other
+/// members wait only at twice this limit.
+pub const STAGED_BYTES_MAX: usize = 96 << 20;
+/// The lowest limit for staged bytes. They fit into the *ballast*, disk space that the store holds
+/// back for a full disk, together with one step of reclaiming.
+const STAGED_BYTES_MIN: u64 = 4 << 20;
+/// Each staged byte needs this many free bytes beyond the reserve for growth.
+const SPARE_PER_STAGED_BYTE: u64 = 16;
+
+/// The size of the staged rows from which writes wait for the store.
+///
+/// A compaction frees space only after all earlier rows are written. If another program fills the
+/// disk first, those rows must fit into the ballast, or the disk stays full. So the limit falls
+/// with the spare space: it is 96 MiB from 1.5 GiB, and 4 MiB below 64 MiB.
+fn staged_limit(store: DiskSpace) -> u64 {
+    let spare = store.free.saturating_sub(store.reserve(Purpose::Growth));
+    (spare / SPARE_PER_STAGED_BYTE).clamp(STAGED_BYTES_MIN, STAGED_BYTES_MAX as u64)
+}
 
 /// The logical size from which a tenant may not grow. The store's files have `live` bytes of all
 /// tenants, and `staged` bytes are not written yet.
@@ -58,14 +81,15 @@ impl Disks {
             log: log.to_owned(),
             store: store.to_owned(),
             tenant_bytes_max: AtomicU64::new(u64::MAX),
-            begun: Instant::now(),
+            staged_bytes_max: AtomicU64::new(STAGED_BYTES_MAX as u64),
+            started_at: Instant::now(),
             measured_at: AtomicU64::new(0),
         }
     }
 
     /// Calls [`Disks::measure`], unless the last measurement is recent.
     pub fn measure_if_due(&self, store: &Store) {
-        let now = self.begun.elapsed().as_millis() as u64;
+        let now = self.started_at.elapsed().as_millis() as u64;
         let last = self.measured_at.load(Ordering::Relaxed);
         if now >= last + MEASURE_INTERVAL_MS
             && self
@@ -83,9 +107,15 @@ impl Disks {
         self.tenant_bytes_max() == 0
     }
 
-    /// These disks have room only for tenants below this size.
+    /// The logical size from which a tenant may not grow on these disks: 0 if none may, `u64::MAX`
+    /// if all may.
     pub(super) fn tenant_bytes_max(&self) -> u64 {
         self.tenant_bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// The result of [`staged_limit`] at the last measurement.
+    pub(super) fn staged_bytes_max(&self) -> usize {
+        self.staged_bytes_max.load(Ordering::Relaxed) as usize
     }
 
     /// Free space on the store's disk.
@@ -100,9 +130,12 @@ impl Disks {
 
     /// Measures the free space and updates [`Disks::tenant_bytes_max`].
     fn measure(&self, store: &Store) {
+        let store_space = self.store_space().unwrap_or(DiskSpace::UNLIMITED);
+        self.staged_bytes_max
+            .store(staged_limit(store_space), Ordering::Relaxed);
         let bytes_max = threshold(
             self.log_space().unwrap_or(DiskSpace::UNLIMITED),
-            self.store_space().unwrap_or(DiskSpace::UNLIMITED),
+            store_space,
             store.space().live_bytes,
             store.staged_bytes() as u64,
         );

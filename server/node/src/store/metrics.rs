@@ -67,39 +67,39 @@ impl StoreMetrics {
     }
 
     /// Records the time to write a batch of rows to the store.
-    pub fn persisted(&self, took: Duration) {
+    pub fn record_persist(&self, took: Duration) {
         self.backend_commit.observe(took.as_secs_f64());
     }
 
     /// Records the duration of a defragmentation.
-    pub fn defragmented(&self, took: Duration) {
+    pub fn record_defragmentation(&self, took: Duration) {
         self.backend_defrag.observe(took.as_secs_f64());
     }
 
     /// Records the time to stream a snapshot.
-    pub fn snapshot_sent(&self, took: Duration) {
+    pub fn record_snapshot(&self, took: Duration) {
         self.backend_snapshot.observe(took.as_secs_f64());
     }
 
     /// Records the removal of a batch of compacted rows.
-    pub fn compacted_batch(&self, rows: usize, took: Duration) {
+    pub fn record_compaction_batch(&self, rows: usize, took: Duration) {
         self.compacted_rows.inc_by(rows as u64);
         self.compaction_batch.observe(took.as_secs_f64() * 1e3);
     }
 
     /// Records the end of a tenant's compaction.
-    pub fn compacted(&self, took: Duration) {
+    pub fn record_compaction(&self, took: Duration) {
         self.compaction.observe(took.as_secs_f64() * 1e3);
         self.last_compaction.set(unix_seconds(SystemTime::now()));
     }
 
     /// Records the duration of the RPC Hash.
-    pub fn hashed_all(&self, took: Duration) {
+    pub fn record_hash(&self, took: Duration) {
         self.hash.observe(took.as_secs_f64());
     }
 
     /// Records the time to hash the keys and values of a revision.
-    pub fn hashed(&self, took: Duration) {
+    pub fn record_hash_kv(&self, took: Duration) {
         self.hash_kv.observe(took.as_secs_f64());
     }
 }

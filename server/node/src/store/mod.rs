@@ -11,8 +11,8 @@ use compaction::Compaction;
 use condition::StoreCondition;
 use defragmentation::Defragmentations;
 use disk_space::Disks;
-use holdfast_connections::listen::Throttle;
 use holdfast_consensus::{Condition, Status};
+use holdfast_diagnostics::LogLimiter;
 use holdfast_replica::Checkpointer;
 use holdfast_state::{Tenant, Tenants};
 use holdfast_storage::datadir::DataDir;
@@ -24,10 +24,7 @@ use std::time::Instant;
 use tokio::sync::Semaphore;
 use write_pace::catch_up_rate;
 
-/// Limit for applied rows that wait in memory for the store, in bytes. Beyond it, writes of this
-/// member's clients wait. This limits memory and the replay after a crash. Messages of other
-/// members wait only at twice this limit.
-pub const STAGED_BYTES_MAX: usize = 96 << 20;
+pub use disk_space::STAGED_BYTES_MAX;
 
 /// Decides whether the store and the disks take more writes.
 pub struct Store {
@@ -41,12 +38,12 @@ pub struct Store {
     pub disks: Disks,
     /// The folder for snapshots that are being sent to clients.
     pub snap_dir: PathBuf,
-    /// Limits concurrent hash computations for the members, each of which reads the whole store on a
-    /// blocking thread.
+    /// Limits concurrent hash computations for the members, each of which reads the whole store on
+    /// a blocking thread.
     pub(crate) hashes: Semaphore,
     /// Measures writes and maintenance.
     pub metrics: Arc<StoreMetrics>,
-    refusal_lines: Throttle,
+    refusal_lines: LogLimiter,
     tenants: Arc<Tenants>,
     status: Arc<Status>,
 }
@@ -69,14 +66,14 @@ impl Store {
             snap_dir: data_dir.snap_dir(),
             hashes: Semaphore::new(1),
             metrics,
-            refusal_lines: Throttle::new(1),
+            refusal_lines: LogLimiter::per_second(1),
             tenants,
             status,
         }
     }
 
     /// Whether the store's disk is full and the limit of rows waiting in memory is reached.
-    pub fn takes_no_more(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.condition.is_full.load(Ordering::Relaxed)
             && self.tenants.store().staged_bytes() > STAGED_BYTES_MAX
     }
@@ -86,7 +83,7 @@ impl Store {
         self.disks.measure_if_due(self.tenants.store());
     }
 
-    /// Reports this member's condition to the leader.
+    /// Reports this member's limits for tenant sizes and for the write rate to the leader.
     pub fn report_condition(&self) {
         self.status.set_condition(Condition {
             tenant_bytes_max: self.disks.tenant_bytes_max(),
@@ -106,7 +103,7 @@ impl Store {
     }
 
     /// Whether the members' disks are so full that no tenant may add data.
-    pub fn takes_no_growth(&self) -> bool {
+    pub fn refuses_all_growth(&self) -> bool {
         self.tenant_bytes_max() == 0
     }
 
@@ -120,7 +117,7 @@ impl Store {
 
     /// Logs that a write was refused by [`Store::has_room_for`].
     pub fn log_refusal(&self, tenant: &Tenant) {
-        if let Some(suppressed) = self.refusal_lines.pass(Instant::now()) {
+        if let Some(suppressed) = self.refusal_lines.admit(Instant::now()) {
             tracing::warn!(
                 tenant = &*tenant.name(),
                 size = tenant.size_bytes(),
@@ -131,9 +128,9 @@ impl Store {
         }
     }
 
-    /// Whether queued commands must wait for the store. On a full disk they continue, because one
-    /// may be the compaction that frees space.
-    pub fn is_behind_backlogs(&self) -> bool {
+    /// Whether the commands in the tenants' backlogs must wait for the store. On a full disk they
+    /// continue, because one of them may be the compaction that frees space.
+    pub fn must_pause_backlogs(&self) -> bool {
         self.tenants.store().staged_bytes() > STAGED_BYTES_MAX
             && !self.condition.is_full.load(Ordering::Relaxed)
     }
@@ -141,9 +138,10 @@ impl Store {
     /// Whether the store lags too far behind the applied or logged entries. Writes then wait for
     /// it.
     pub fn is_behind(&self) -> bool {
-        let is_long =
+        let is_log_too_long =
             self.status.log_bytes() > self.condition.log_bytes_max.load(Ordering::Relaxed);
-        let is_staged = self.tenants.store().staged_entry_bytes() > STAGED_BYTES_MAX;
-        (is_long || is_staged) && !self.condition.is_full.load(Ordering::Relaxed)
+        let has_too_much_staged =
+            self.tenants.store().staged_entry_bytes() > self.disks.staged_bytes_max();
+        (is_log_too_long || has_too_much_staged) && !self.condition.is_full.load(Ordering::Relaxed)
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 const RATE_MAX: f64 = 64e6;
 const RATE_MIN: f64 = 1e6;
 /// Number of delayed batches per log message.
-const WARN_EVERY: u64 = 1000;
+const BATCHES_PER_WARNING: u64 = 1000;
 /// Maximum delay of a batch.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -38,7 +38,7 @@ pub(crate) fn write_pause(
     let workers = workers.max(1) as f64;
     let pause = Duration::from_secs_f64(bytes as f64 * workers / rate as f64).min(PAUSE_MAX);
     let slowed = condition.writes_slowed.fetch_add(1, Ordering::Relaxed);
-    if slowed.is_multiple_of(WARN_EVERY) {
+    if slowed.is_multiple_of(BATCHES_PER_WARNING) {
         tracing::warn!(
             bytes_per_second = rate,
             "rate limiting writes, so that a member can catch up after its snapshot"
@@ -47,13 +47,14 @@ pub(crate) fn write_pause(
     Some(pause)
 }
 
-/// The rate in bytes per second if `needed` bytes of log are kept. It is lowest at `limit`.
+/// The rate in bytes per second if `needed` bytes of log are kept; 0 for no limit. Beyond half of
+/// `limit`, it falls linearly from [`RATE_MAX`] to [`RATE_MIN`]: at three quarters it is 32 MB/s.
 fn rate(needed: u64, limit: u64) -> u64 {
-    let left = 1.0 - needed as f64 / limit.max(1) as f64;
-    if needed == 0 || left >= 0.5 {
+    let free_fraction = 1.0 - needed as f64 / limit.max(1) as f64;
+    if needed == 0 || free_fraction >= 0.5 {
         return 0;
     }
-    (2.0 * left * RATE_MAX).max(RATE_MIN) as u64
+    (2.0 * free_fraction * RATE_MAX).max(RATE_MIN) as u64
 }
 
 #[cfg(test)]
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writers_are_slowed_as_much_as_the_limit_is_near() {
+    fn the_write_rate_falls_as_the_needed_log_approaches_its_limit() {
         assert_eq!(rate(50, 100), 0);
         assert_eq!(rate(0, 0), 0);
         let rates = [51, 75, 99, 100, 300].map(|log| rate(log, 100));

@@ -4,6 +4,7 @@ use super::metrics::TraceMetrics;
 use super::spans::{Trace, text};
 use holdfast_certs::{ClientTls, ClientTlsSettings, Target, TlsConnector};
 use holdfast_config::{Profile, TracingConfig};
+use holdfast_diagnostics::root_cause;
 use holdfast_proto::WithoutDetails;
 use holdfast_proto::otlp::{
     ExportTraceServiceRequest, Resource, ResourceSpans, ScopeSpans,
@@ -17,11 +18,11 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Traces that may wait for the collector, of about 1 KiB each.
 const QUEUE_TRACES: usize = 8_192;
-/// Traces in one request, which so stays below the 4 MiB that collectors accept.
+/// Traces in one request. This keeps it below the 4 MiB that collectors accept.
 const BATCH_TRACES: usize = 512;
 /// How long a batch that is not full waits for more traces.
 const BATCH_DELAY: Duration = Duration::from_millis(500);
-/// Timeout of an export, with its connection.
+/// Timeout of an export, including the time to connect.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long shutdown waits for the last export.
 const STOP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -135,7 +136,7 @@ fn collector(
             "{address} has no TLS, although --distributed-tracing-ca-file is given; use https://"
         )));
     }
-    // etcd has only plaintext.
+    // Profile `etcd` permits plaintext by default, because etcd exports only without TLS.
     let allows_plaintext = config.allows_plaintext.unwrap_or(profile == Profile::Etcd);
     if !target.is_tls() && !target.is_local() && !allows_plaintext {
         return Err(ExporterError::Address(format!(
@@ -217,9 +218,8 @@ impl Sender {
 
 /// The innermost cause, because tonic's own message for a failed connection says nothing.
 fn cause(status: &tonic::Status) -> String {
-    let causes = std::iter::successors(status.source(), |&error| error.source());
-    causes.last().map_or_else(
+    status.source().map_or_else(
         || format!("{}: {}", status.code(), status.message()),
-        ToString::to_string,
+        root_cause,
     )
 }

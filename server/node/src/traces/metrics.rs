@@ -2,12 +2,12 @@
 
 use holdfast_metrics::{IntCounter, Registry};
 
-/// What has become of the sampled calls.
+/// Counts sampled calls by the result of their export.
 #[derive(Clone)]
 pub struct TraceMetrics {
-    /// The collector has accepted them.
+    /// Traces that the collector has accepted.
     pub exported: IntCounter,
-    /// They are lost.
+    /// Traces that were lost to a rate limit, a full queue or a failed export.
     pub dropped: IntCounter,
 }
 

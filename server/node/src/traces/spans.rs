@@ -1,4 +1,4 @@
-//! Converts a call to OpenTelemetry's spans, with the attribute names of etcd's.
+//! Converts a call to OpenTelemetry spans, with the attribute names that etcd uses.
 
 use holdfast_proto::otlp::{
     AnyValue, KeyValue, Span, SpanKind, Status, StatusCode, any_value::Value,
@@ -12,7 +12,7 @@ use tonic::Code;
 
 /// A sampled call. It has neither keys nor values, nor the text of an error.
 pub struct Trace {
-    /// Its place in the client's trace.
+    /// The ID of the trace, and of the client's span in it.
     pub context: TraceContext,
     /// What was called.
     pub rpc: Rpc,
@@ -25,17 +25,17 @@ pub struct Trace {
     /// The client's address.
     pub client: Option<SocketAddr>,
     /// When the call has ended.
-    pub ended: SystemTime,
-    /// Where its time went.
+    pub ended_at: SystemTime,
+    /// The time that the call spent in each phase.
     pub timings: Timings,
 }
 
 impl Trace {
     /// Adds a span for the call, and one below it for each phase.
     pub(crate) fn add_spans(&self, spans: &mut Vec<Span>) {
-        let ended = self.ended.duration_since(SystemTime::UNIX_EPOCH);
+        let ended_at = self.ended_at.duration_since(SystemTime::UNIX_EPOCH);
         let took = self.timings.total();
-        let mut at = ended.unwrap_or_default().saturating_sub(took);
+        let mut start = ended_at.unwrap_or_default().saturating_sub(took);
         let parent = self.context.parent_id.map(u64::to_be_bytes);
         let call = Span {
             parent_span_id: parent.map(Vec::from).unwrap_or_default(),
@@ -45,17 +45,17 @@ impl Trace {
                 code: StatusCode::Error.into(),
                 message: CODES[self.code as usize % CODES.len()].to_owned(),
             }),
-            ..self.span(self.rpc.path().trim_start_matches('/'), at, took)
+            ..self.span(self.rpc.path().trim_start_matches('/'), start, took)
         };
         for (phase, time) in self.timings.periods.iter().flatten() {
             if *phase != Phase::Other {
                 spans.push(Span {
                     parent_span_id: call.span_id.clone(),
                     kind: SpanKind::Internal.into(),
-                    ..self.span(phase.name(), at, *time)
+                    ..self.span(phase.name(), start, *time)
                 });
             }
-            at += *time;
+            start += *time;
         }
         spans.push(call);
     }
@@ -72,17 +72,17 @@ impl Trace {
     }
 
     fn attributes(&self) -> Vec<KeyValue> {
-        let mut all = vec![
+        let mut attributes = vec![
             text("rpc.system", "grpc"),
             text("rpc.service", self.rpc.service()),
             text("rpc.method", self.rpc.method()),
             number("rpc.grpc.status_code", self.code as u64),
             text("holdfast.tenant", &self.tenant),
         ];
-        all.extend(self.user.as_ref().map(|user| text("user.name", user)));
+        attributes.extend(self.user.as_ref().map(|user| text("user.name", user)));
         if let Some(client) = self.client {
-            all.push(text("client.address", &client.ip().to_string()));
-            all.push(number("client.port", client.port().into()));
+            attributes.push(text("client.address", &client.ip().to_string()));
+            attributes.push(number("client.port", client.port().into()));
         }
         let counts = &self.timings.counts;
         let counts = [
@@ -92,12 +92,12 @@ impl Trace {
             ("holdfast.keys_returned", counts.keys_returned),
             ("holdfast.keys_deleted", counts.keys_deleted),
         ];
-        all.extend(
+        attributes.extend(
             counts
                 .into_iter()
                 .filter_map(|(key, count)| Some(number(key, count?))),
         );
-        all
+        attributes
     }
 }
 

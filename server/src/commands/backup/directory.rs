@@ -1,7 +1,7 @@
 //! The data directory of a restore: it is locked and marked first, and cleaned up after a failure.
 
 use super::error::{CommandError, failed_at};
-use super::owner::Owner;
+use super::owner::DirectoryOwner;
 use crate::boot::keyring::{KeyringKey, open_keyring};
 use holdfast_config::Config;
 use holdfast_storage::datadir::DataDir;
@@ -22,13 +22,13 @@ pub(super) struct NewDirectory {
     pub(super) data_dir: DataDir,
     /// `None` if the directory is not encrypted.
     pub(super) keyring: Option<Arc<Keyring>>,
-    pub(super) owner: Owner,
+    pub(super) owner: DirectoryOwner,
 }
 
 /// Checks what does not depend on the backup, whose verification takes long.
 pub(super) fn check_target(config: &Config) -> Result<(), CommandError> {
-    if DataDir::is_founded(&config.data_dir) {
-        return Err(CommandError::Founded {
+    if DataDir::has_member(&config.data_dir) {
+        return Err(CommandError::HasMemberData {
             path: config.data_dir.clone(),
         });
     }
@@ -42,24 +42,26 @@ pub(super) fn in_new_directory(
     config: &Config,
     fill: impl FnOnce(&NewDirectory) -> Result<String, CommandError>,
 ) -> Result<String, CommandError> {
-    let (root, owner) = (&config.data_dir, Owner::of(&config.data_dir));
-    // On this thread, because the owner may be unable to read the root key.
+    let (root, owner) = (&config.data_dir, DirectoryOwner::of(&config.data_dir));
+    // The key is read on this thread, because the directory's owner may be unable to read it.
     let key = KeyringKey::obtain(config)?;
-    let before = Before::of(config);
+    let before = OriginalFolders::of(config);
     let mut folders = std::iter::once(root).chain(&config.wal_dir);
     folders.try_for_each(|folder| owner.check_path(folder))?;
     let filled = owner
         .run(root, || open(config, key, owner))
         .and_then(|directory| {
             let (filled, data_dir) = (fill(&directory), &directory.data_dir);
-            let filled = filled.and_then(|said| Ok(data_dir.check_in_place().map(|()| said)?));
-            // Neither result matters. With an identity the mark has no effect, and a directory keeps
-            // its identity only if it is complete.
+            let filled = filled
+                .and_then(|summary_text| Ok(data_dir.check_in_place().map(|()| summary_text)?));
+            // After a success, remove the mark that a restore is running. After a failure, remove
+            // the identity, so that no member starts here. Errors are ignored: the mark has no
+            // effect beside an identity, which only a completely written directory has.
             let _ = owner.run(root, || {
                 // Another directory at this path may be that of a running member.
                 data_dir.check_in_place()?;
                 match filled {
-                    Ok(_) => data_dir.note_restoring(false)?,
+                    Ok(_) => data_dir.set_restoring(false)?,
                     Err(_) => data_dir.remove_identity()?,
                 }
                 Ok(())
@@ -76,10 +78,11 @@ pub(super) fn in_new_directory(
     filled
 }
 
+/// Locks the directory, checks that it has no member or old log, and marks it as being restored.
 fn open(
     config: &Config,
     key: Option<KeyringKey>,
-    owner: Owner,
+    owner: DirectoryOwner,
 ) -> Result<NewDirectory, CommandError> {
     let data_dir = DataDir::open(&config.data_dir, config.wal_dir.as_deref())?;
     // A member or another restore may have filled the directory before it was locked.
@@ -92,7 +95,7 @@ fn open(
             path: log_dir.to_owned(),
         });
     }
-    data_dir.note_restoring(true)?;
+    data_dir.set_restoring(true)?;
     // The downloads of a restore that was killed. Other files there may be the operator's backups.
     for path in entries(&data_dir.snap_dir()).iter().flatten() {
         let name = path.file_name().unwrap_or_default();
@@ -130,57 +133,59 @@ fn check_log(folder: &Path, keyring: Option<Arc<Keyring>>) -> Result<(), Command
 }
 
 /// The folders that a restore writes to, as they were before it.
-struct Before {
-    root: Listing,
+struct OriginalFolders {
+    root: FolderListing,
     /// The folders of log and store.
-    contents: Vec<Listing>,
+    contents: Vec<FolderListing>,
 }
 
-impl Before {
-    fn of(config: &Config) -> Before {
+impl OriginalFolders {
+    fn of(config: &Config) -> OriginalFolders {
         let inner = DataDir::folders(&config.data_dir);
         let contents = inner.iter().chain(&config.wal_dir);
-        let mut root = Listing::of(&config.data_dir);
+        let mut root = FolderListing::of(&config.data_dir);
         // What an earlier attempt has left may get encrypted, and then needs the keyring.
         if let Some(kept) = &mut root.entries
             && inner.iter().all(|folder| kept.contains(folder))
         {
             kept.extend(KEYRING_FILES.map(|name| config.data_dir.join(name)));
         }
-        Before {
+        OriginalFolders {
             root,
-            contents: contents.map(|folder| Listing::of(folder)).collect(),
+            contents: contents.map(|folder| FolderListing::of(folder)).collect(),
         }
     }
 
-    /// Leaves alone what another process uses or has completed meanwhile. The files that describe
-    /// the contents go last, so that a restore can be repeated if this is interrupted.
+    /// Removes the files that the restore has added, unless another process uses the directory or
+    /// has completed it. The files that describe the contents are removed last, so that the restore
+    /// can be repeated after an interruption.
     fn remove_additions(self) {
-        self.root.if_free(|| {
-            if DataDir::is_founded(&self.root.folder) {
+        self.root.run_if_unlocked(|| {
+            if DataDir::has_member(&self.root.folder) {
                 return;
             }
             for listing in &self.contents {
-                listing.if_free(|| listing.remove_additions());
+                listing.run_if_unlocked(|| listing.remove_additions());
             }
             self.root.remove_additions();
         });
     }
 }
 
-struct Listing {
+/// What a folder contained at one moment, so that later additions can be removed.
+struct FolderListing {
     folder: PathBuf,
     /// The folder and its parents, as far as they did not exist.
     missing: Vec<PathBuf>,
-    /// `None` if they are unknown.
+    /// `None` if the folder could not be read.
     entries: Option<HashSet<PathBuf>>,
 }
 
-impl Listing {
-    fn of(folder: &Path) -> Listing {
+impl FolderListing {
+    fn of(folder: &Path) -> FolderListing {
         let is_missing = |path: &&Path| path.try_exists().is_ok_and(|exists| !exists);
         let missing = folder.ancestors().take_while(is_missing);
-        Listing {
+        FolderListing {
             folder: folder.to_owned(),
             missing: missing.map(Path::to_owned).collect(),
             entries: entries(folder),
@@ -188,7 +193,7 @@ impl Listing {
     }
 
     /// Runs `work` with the lock that members take, unless another process has it.
-    fn if_free(&self, work: impl FnOnce()) {
+    fn run_if_unlocked(&self, work: impl FnOnce()) {
         let folder = File::open(&self.folder);
         let locked = folder.as_ref().map(File::try_lock);
         if !matches!(locked, Ok(Err(TryLockError::WouldBlock))) {

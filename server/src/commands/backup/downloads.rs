@@ -12,10 +12,10 @@ use tempfile::TempDir;
 #[error("{}: {}", .0.display(), .1)]
 pub(crate) struct DownloadsError(PathBuf, std::io::Error);
 
-/// It is removed when this is dropped, and at SIGINT, SIGTERM or SIGHUP.
+/// A temporary directory, which is removed on drop, and at SIGINT, SIGTERM or SIGHUP.
 pub(super) struct Downloads {
     directory: TempDir,
-    _at_signal: EarlyStop,
+    _signal_cleanup: EarlyStop,
 }
 
 impl Downloads {
@@ -27,16 +27,17 @@ impl Downloads {
             .tempdir_in(parent)
             .map_err(failed)?;
         let path = directory.path().to_owned();
-        let at_signal = EarlyStop::after(!holdfast_terminal::ignores_hangup(), move || {
+        let signal_cleanup = EarlyStop::after(!holdfast_terminal::ignores_hangup(), move || {
             // The command adds files until the directory is gone.
             while fs::remove_dir_all(&path).is_err_and(|e| e.kind() == ErrorKind::DirectoryNotEmpty)
             {
             }
+            // The exit status of the process.
             1
         });
         Ok(Downloads {
             directory,
-            _at_signal: at_signal.map_err(failed)?,
+            _signal_cleanup: signal_cleanup.map_err(failed)?,
         })
     }
 

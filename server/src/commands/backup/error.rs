@@ -19,15 +19,13 @@ pub(crate) enum CommandError {
         "usage: holdfast snapshot status|verify|restore FILE [flags]; see `holdfastctl snapshot --help`"
     )]
     Usage,
-    #[error("usage: holdfast backup list|verify|restore [flags]; see `holdfastctl backup --help`")]
-    ArchiveUsage,
     #[error("{0}")]
     Flag(&'static str),
     #[error(transparent)]
     Bump(#[from] BumpError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    #[error("the list of tenants: {0}. A single tenant can be restored without it: give --tenant")]
+    #[error("the list of tenants: {0}. If it is damaged, give --rebuild-tenant-list")]
     Registry(ArchiveError),
     #[error(
         "cannot compare this restore with earlier ones, or record it: {0}. With --ignore-other-restores, it may repeat their cluster id and revisions"
@@ -37,12 +35,16 @@ pub(crate) enum CommandError {
         "the backups are intact, but the record of the last restore is not: {0}. Remove it, or restore with --ignore-other-restores"
     )]
     RestoreRecord(ArchiveError),
+    #[error(
+        "--restore-time {reason}. It keeps the cluster id and the revisions of another restore from repeating. Restore all members with the same new value, such as --restore-time={now}"
+    )]
+    RestoreTime { reason: &'static str, now: String },
     #[error("the backups are incomplete:\n{0}")]
     Incomplete(String),
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: BackupError },
     #[error("{} has a member's data: restore into another directory, or move it away", path.display())]
-    Founded { path: PathBuf },
+    HasMemberData { path: PathBuf },
     #[error("{} has the raft log of another member: remove it, or move it away", path.display())]
     OldLog { path: PathBuf },
     #[error(

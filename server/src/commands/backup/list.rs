@@ -56,6 +56,8 @@ pub(super) async fn list(
     }
 }
 
+/// Describes the chains of all tenants, or of the one with this name or UID. A *chain* is a full
+/// backup and the changes that follow it without a gap.
 fn chains(manifest: &Manifest, tenant: Option<&str>) -> Vec<Value> {
     let mut tenants: Vec<_> = manifest.tenants().collect();
     tenants.retain(|(uid, history)| tenant.is_none_or(|name| name == *uid || name == history.name));
@@ -69,6 +71,7 @@ fn chains(manifest: &Manifest, tenant: Option<&str>) -> Vec<Value> {
                 "key": format!("{:016x}", chain.key_id),
                 "first_revision": chain.first_revision,
                 "last_revision": chain.last.revision,
+                // Rounded up to a whole second, so that `--at` accepts the time that is shown.
                 "first_time": time_text(chain.first_time.saturating_add(999).min(chain.last.until)),
                 "last_time": time_text(chain.last.until),
                 "bytes": chain.bytes,

@@ -5,158 +5,140 @@ mod directory;
 mod downloads;
 mod error;
 mod list;
+mod lost_site;
+mod member;
 mod owner;
 mod platform;
 mod recover;
 mod restore;
+mod restore_time;
 
-pub(crate) use recover::run as run_on_archive;
+pub(crate) use lost_site::run as restore_into;
+pub(crate) use recover::{list_archive, restore_archive, stream_tenant, verify_archive};
 
 use error::{CommandError, failed_at};
 use holdfast_backup_file::{
-    Backup, BumpError, Contents, Format, HashCheck, Progress, with_progress,
+    Backup, BumpError, Contents, Format, HashCheck, Progress, SnapshotSummary, with_progress,
 };
-use holdfast_config::{Config, Outcome};
+use holdfast_offline::{RestoreArgs, RevisionBump, SnapshotAction, SnapshotArgs};
 use holdfast_state::{MovePhase, Registry, ServingState, TenantRecord};
 use holdfast_storage::TenantId;
 use holdfast_storage::level::first_release;
 use platform::TenantFlags;
-use restore::{Restored, Rows};
+use restore::{RestoredCluster, RowSender};
+use restore_time::RestoreTime;
 use std::path::Path;
 
-/// Unlike an archive, a file has no record of its restores, so cluster id and revisions would repeat.
-const SECOND_RESTORE: &str = "To restore the cluster from this file a second time, give a new --initial-cluster-token and a larger --bump-revision.\n";
+/// Without a [`RestoreTime`], cluster id and revisions would repeat.
+const SECOND_RESTORE_ADVICE: &str = "To restore the cluster from this file a second time, give a new --initial-cluster-token and a larger --bump-revision.\n";
 
 /// A backup cannot know what has happened after it.
-const LATER_MOVES: &str = "Warning: if a tenant has moved to another cluster after this backup, both accept writes for it. Delete it here before clients connect.\n";
-
-/// The flags of the command itself, and those of the server.
-struct Flags {
-    hash_check: HashCheck,
-    /// By how much the revision is raised; 0 for not at all.
-    bump: i64,
-    marks_compacted: bool,
-    server: Vec<String>,
-}
-
-impl Flags {
-    fn parse(arguments: &[String]) -> Result<Flags, CommandError> {
-        let (mut hash_check, mut server) = (HashCheck::Required, Vec::new());
-        let (mut bump, mut marks_compacted) = (0, false);
-        for argument in arguments {
-            match argument.split_once('=').unwrap_or((argument, "")) {
-                ("--skip-hash-check", "") => hash_check = HashCheck::Skipped,
-                ("--mark-compacted", "") => marks_compacted = true,
-                ("--bump-revision", amount) => {
-                    bump = amount.parse().ok().filter(|n| *n > 0).unwrap_or(-1)
-                }
-                _ => server.push(argument.clone()),
-            }
-        }
-        // The upper limit depends on the backup, whose verification takes long.
-        BumpError::check(bump, marks_compacted, 0)?;
-        Ok(Flags {
-            hash_check,
-            bump,
-            marks_compacted,
-            server,
-        })
-    }
-}
-
-/// The settings of the member to restore, which must have no data yet.
-fn member_config(program: &Path, flags: Vec<String>) -> Result<Box<Config>, CommandError> {
-    let read = crate::read_settings;
-    // Ignore environment variables: they may configure a server that runs on this machine.
-    let Outcome::Serve(config) = holdfast_config::load(program, flags, [], read)? else {
-        return Err(CommandError::Usage);
-    };
-    let is_expected =
-        std::env::var_os("HOLDFAST_ENCRYPTION_KEY").is_some_and(|key| !key.is_empty());
-    if is_expected && config.encryption.keys.is_empty() {
-        return Err(CommandError::Flag(
-            "a restore ignores HOLDFAST_ENCRYPTION_KEY: give --encryption-key, or unset the variable to write plaintext",
-        ));
-    }
-    directory::check_target(&config)?;
-    Ok(config)
-}
+const LATER_MOVES_WARNING: &str = "Warning: if a tenant has moved to another cluster after this backup, both accept writes for it. Delete it here before clients connect.\n";
 
 /// Runs `holdfast snapshot …` and returns its output.
-pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, CommandError> {
-    let [what, file, flags @ ..] = arguments else {
-        return Err(CommandError::Usage);
-    };
-    let (path, mut flags) = (Path::new(file), Flags::parse(flags)?);
-    let tenants = TenantFlags::parse(&mut flags.server)?;
-    let failed = |error| failed_at(path, error);
-    let open = |check| {
-        let open = |progress: &Progress| Backup::open(path, check, progress);
-        with_progress("verifying", open).map_err(failed)
-    };
-    let is_for_member = !flags.server.is_empty() || flags.bump != 0;
-    match (what.as_str(), &tenants.output) {
-        ("status", None) if arguments.len() == 2 => {
-            let backup = open(HashCheck::IfPresent)?;
-            let others = backup
-                .platform()
-                .map_err(failed)?
-                .as_ref()
-                .map(platform::status);
-            Ok(status(&backup.contents) + &others.unwrap_or_default())
-        }
-        ("verify", None) if !is_for_member => {
-            let backup = open(flags.hash_check)?;
-            let read = |progress: &Progress| tenants.read(&backup, progress, |_, _| Ok(()));
-            let others = with_progress("decrypting", read).map_err(failed)?;
-            Ok(description(path, &backup.contents) + &notes(&backup.contents) + &others.report)
-        }
-        ("restore", Some(_)) if is_for_member => Err(CommandError::Flag(
-            "--output writes a file, so it takes neither a member's flags nor --bump-revision",
-        )),
-        ("restore", Some(output)) => {
-            let backup = open(flags.hash_check)?;
-            with_progress("decrypting", |progress| {
-                tenants.extract((path, &backup), output, progress)
-            })
-        }
-        ("restore", None) => {
-            let config = member_config(program, flags.server.clone())?;
-            let mut said = String::new();
-            let mut read = |progress: &Progress, rows: &mut Rows| {
-                read_all(path, (&flags, &tenants), progress, rows, &mut said)
-            };
-            let restored = directory::in_new_directory(&config, |directory| {
-                with_progress("restoring", |progress| {
-                    restore::restore(&config, directory, |rows| read(progress, rows))
-                })
-            });
-            Ok(restored? + &said + SECOND_RESTORE)
-        }
-        _ => Err(CommandError::Usage),
+pub(crate) fn run(program: &Path, action: &SnapshotAction) -> Result<String, CommandError> {
+    match action {
+        SnapshotAction::Status { file } => status(file),
+        SnapshotAction::Verify(args) => verify(args),
+        SnapshotAction::Restore(args) => restore_snapshot(program, args),
     }
 }
 
-/// Reads `default` and the selected tenants for a restore, and describes them in `said`.
+fn hash_check(args: &SnapshotArgs) -> HashCheck {
+    match args.skip_hash_check {
+        true => HashCheck::Skipped,
+        false => HashCheck::Required,
+    }
+}
+
+/// By how much the revision is raised; 0 for not at all. The upper limit is checked later, because
+/// it depends on the backup, whose verification takes long.
+fn checked_bump(flags: &RevisionBump) -> Result<i64, BumpError> {
+    BumpError::check(flags.bump_revision, flags.mark_compacted, 0).map(|()| flags.bump_revision)
+}
+
+fn open(args: &SnapshotArgs) -> Result<Backup, CommandError> {
+    let open = |progress: &Progress| Backup::open(&args.file, hash_check(args), progress);
+    with_progress("verifying", open).map_err(|error| failed_at(&args.file, error))
+}
+
+fn verify(args: &SnapshotArgs) -> Result<String, CommandError> {
+    let (tenants, backup) = (TenantFlags::new(args)?, open(args)?);
+    let read = |progress: &Progress| tenants.read(&backup, progress, |_, _| Ok(()));
+    let others = with_progress("decrypting", read).map_err(|error| failed_at(&args.file, error))?;
+    Ok(description(&args.file, &backup.contents) + &notes(&backup.contents) + &others.report)
+}
+
+fn restore_snapshot(program: &Path, args: &RestoreArgs) -> Result<String, CommandError> {
+    let (path, bump) = (args.snapshot.file.as_path(), checked_bump(&args.bump)?);
+    let mut tenants = TenantFlags::new(&args.snapshot)?;
+    let settings = args.member.settings(&args.settings);
+    // With `--output`, one tenant is extracted to a file, and no member is restored.
+    if let Some(output) = &args.output {
+        if !settings.is_empty() || bump != 0 || args.restore_time.is_some() {
+            return Err(CommandError::Flag(
+                "--output writes a file, so it takes neither a member's flags nor --bump-revision",
+            ));
+        }
+        let backup = open(&args.snapshot)?;
+        return with_progress("decrypting", |progress| {
+            tenants.extract((path, &backup), output.as_ref(), progress)
+        });
+    }
+    let config = member::load_for_restore(program, settings)?;
+    tenants.complete_from(&config)?;
+    let time = match (args.restore_time.as_deref(), args.ignore_other_restores) {
+        (None, true) => None,
+        (given, _) => RestoreTime::choose(given, &config, path)?,
+    };
+    let mut report = String::new();
+    let mut read = |progress: &Progress, rows: &mut RowSender| {
+        read_all(
+            path,
+            (args, &tenants, time.as_ref()),
+            progress,
+            rows,
+            &mut report,
+        )
+    };
+    let restored = directory::in_new_directory(&config, |directory| {
+        with_progress("restoring", |progress| {
+            restore::restore(&config, directory, |rows| read(progress, rows))
+        })
+    });
+    Ok(restored?
+        + &report
+        + time
+            .as_ref()
+            .map_or(SECOND_RESTORE_ADVICE, RestoreTime::finish))
+}
+
+/// Reads `default` and the selected tenants for a restore, and describes them in `summary_text`.
 fn read_all(
     path: &Path,
-    (flags, tenants): (&Flags, &TenantFlags),
+    (args, tenants, time): (&RestoreArgs, &TenantFlags, Option<&RestoreTime>),
     progress: &Progress,
-    rows: &mut Rows,
-    said: &mut String,
-) -> Result<Restored, CommandError> {
+    rows: &mut RowSender,
+    summary_text: &mut String,
+) -> Result<RestoredCluster, CommandError> {
     let failed = |error| failed_at(path, error);
     let each = |row| rows.add(TenantId::DEFAULT, row);
-    let backup = Backup::open_with_rows(path, flags.hash_check, progress, each).map_err(failed)?;
+    let backup =
+        Backup::open_with_rows(path, hash_check(&args.snapshot), progress, each).map_err(failed)?;
     let others = tenants.read(&backup, progress, |id, row| rows.add(id, row));
     let (others, mut contents) = (others.map_err(failed)?, backup.contents);
-    *said = notes(&contents) + &others.report;
-    said.extend((!others.tenants.is_empty()).then_some(LATER_MOVES));
-    contents.bump_revision(flags.bump, flags.marks_compacted)?;
-    let mut restored = Restored {
+    *summary_text = notes(&contents) + &others.report;
+    summary_text.extend((!others.tenants.is_empty()).then_some(LATER_MOVES_WARNING));
+    let bump = |contents: &mut Contents| {
+        let amount =
+            args.bump.bump_revision + time.map_or(0, |time| time.bump(contents.records.revision));
+        contents.bump_revision(amount, amount > 0)
+    };
+    bump(&mut contents)?;
+    let mut restored = RestoredCluster {
         tenants: vec![(TenantId::DEFAULT, contents)],
         registry: others.registry,
-        id: 0,
+        id: time.map_or(0, RestoreTime::id),
     };
     for mut other in others.tenants {
         // An import can only continue with the revisions of its source.
@@ -164,29 +146,27 @@ fn read_all(
             other.serving,
             ServingState::Copying | ServingState::Following
         ) {
-            other
-                .contents
-                .bump_revision(flags.bump, flags.marks_compacted)?;
+            bump(&mut other.contents)?;
         }
         restored.tenants.push((other.id, other.contents));
         restored.registry.extend(other.other_records);
     }
-    if flags.bump > 0 {
+    if args.bump.bump_revision > 0 || time.is_some() {
         let names = ["default".to_owned()].into_iter().chain(others.names);
         for (name, (_, contents)) in names.zip(&restored.tenants) {
             let revision = contents.records.revision;
-            *said += &format!("Tenant {name} continues at revision {revision}.\n");
+            *summary_text += &format!("Tenant {name} continues at revision {revision}.\n");
         }
     }
     Ok(restored)
 }
 
-/// `holdfastctl snapshot status` parses these lines.
-fn status(contents: &Contents) -> String {
-    format!(
+fn status(path: &Path) -> Result<String, CommandError> {
+    let summary = SnapshotSummary::read(path).map_err(|error| failed_at(path, error))?;
+    Ok(format!(
         "hash: {:x}\nrevision: {}\nkeys: {}\nbytes: {}\nversion: {}\n",
-        contents.hash, contents.last_revision, contents.keys, contents.bytes, contents.version
-    )
+        summary.hash, summary.revision, summary.keys, summary.bytes, summary.version
+    ) + &summary.tenant_lines())
 }
 
 /// A format level with the releases that read it.
@@ -227,7 +207,7 @@ fn description(path: &Path, contents: &Contents) -> String {
 }
 
 /// Why a restored cluster would not serve a tenant, as the end of a sentence; usually empty.
-fn absence(record: &TenantRecord) -> &'static str {
+fn not_served_reason(record: &TenantRecord) -> &'static str {
     match record.move_phase() {
         Some(phase) if phase.is_sending() => {
             "; in a move, so a restored cluster keeps it fenced until the target answers: see `holdfastctl tenant get`"

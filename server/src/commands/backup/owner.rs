@@ -1,4 +1,4 @@
-//! With whose permissions a restore writes.
+//! Chooses the system user as whom a restore writes its files.
 
 use super::error::{CommandError, failed_at};
 use rustix::process::{Gid, Uid, geteuid};
@@ -11,17 +11,17 @@ use std::path::{Path, PathBuf};
 /// When root restores, the owner of the data directory, so that the server's user can write to the
 /// files. It is determined once, because that user may be able to replace the directory.
 #[derive(Clone, Copy)]
-pub(super) struct Owner(Option<(Uid, Gid)>);
+pub(super) struct DirectoryOwner(Option<(Uid, Gid)>);
 
-impl Owner {
-    pub(super) fn of(folder: &Path) -> Owner {
+impl DirectoryOwner {
+    pub(super) fn of(folder: &Path) -> DirectoryOwner {
         let found = folder.metadata().ok();
         let other = found.filter(|found| geteuid().is_root() && found.uid() != 0);
-        Owner(other.map(|found| (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()))))
+        DirectoryOwner(other.map(|found| (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()))))
     }
 
-    /// Runs `work` on another thread, which has the owner's IDs, as have those that it starts. The
-    /// calling thread can still read backups and keys. Errors name `folder`.
+    /// Runs `work` on a new thread with the owner's user and group IDs, which its child threads
+    /// inherit. The calling thread can still read backups and keys. Errors name `folder`.
     pub(super) fn run<T: Send>(
         self,
         folder: &Path,

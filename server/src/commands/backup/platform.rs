@@ -1,10 +1,13 @@
-//! The other tenants in a snapshot of `default`: which of them a command reads, and what it reports.
+//! The other tenants in a snapshot of `default`: which of them a command reads, and what it
+//! reports.
 
 use super::downloads::Downloads;
 use super::{CommandError, failed_at, notes};
 use bytes::Bytes;
 use holdfast_backup_file::encryption::KeySet;
 use holdfast_backup_file::{Backup, BackupError, OtherTenant, Platform, Progress};
+use holdfast_config::Config;
+use holdfast_offline::SnapshotArgs;
 use holdfast_state::{
     ServingState, TenantMode, TenantRecord, TenantRecords, registry_record_tenant,
 };
@@ -12,22 +15,21 @@ use holdfast_storage::{Row, TenantId};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The flags that choose and decrypt tenants.
-#[derive(Default)]
 pub(super) struct TenantFlags {
     keys: Option<KeySet>,
     only: Option<String>,
     excluded: Vec<String>,
-    pub(super) output: Option<PathBuf>,
 }
 
-/// What a command has read beside `default`.
+/// The tenants that a command has read besides `default`.
 #[derive(Default)]
-pub(super) struct Others {
+pub(super) struct OtherTenants {
     pub(super) tenants: Vec<OtherTenant>,
-    /// The records of the registry, without the tenants that are left out, and the fence of `default`.
+    /// The records of the registry, without the tenants that are left out, and the fence of
+    /// `default`.
     pub(super) registry: Vec<(Bytes, Bytes)>,
     /// The names of `tenants`.
     pub(super) names: Vec<String>,
@@ -36,24 +38,20 @@ pub(super) struct Others {
 }
 
 impl TenantFlags {
-    /// Removes its flags from `arguments`.
-    pub(super) fn parse(arguments: &mut Vec<String>) -> Result<TenantFlags, CommandError> {
-        let mut flags = TenantFlags::default();
-        let (mut sources, mut file) = (None, None);
-        for argument in std::mem::take(arguments) {
-            match argument.split_once('=') {
-                Some(("--backup-key", list)) => sources = Some(list.to_owned()),
-                Some(("--backup-key-file", path)) => file = Some(path.to_owned()),
-                Some(("--tenant", name)) => flags.only = Some(name.to_owned()),
-                Some(("--exclude", names)) => {
-                    flags.excluded.extend(names.split(',').map(Into::into))
-                }
-                Some(("--output", path)) => flags.output = Some(path.into()),
-                _ => arguments.push(argument),
-            }
+    pub(super) fn new(args: &SnapshotArgs) -> Result<TenantFlags, CommandError> {
+        Ok(TenantFlags {
+            keys: KeySet::of_flags(args.backup_key.as_deref(), args.backup_key_file.as_deref())?,
+            only: args.tenant.clone(),
+            excluded: args.exclude.clone(),
+        })
+    }
+
+    /// Takes the member's backup keys, unless flags name others, or only `default` is wanted.
+    pub(super) fn complete_from(&mut self, config: &Config) -> Result<(), CommandError> {
+        if self.keys.is_none() && self.only.as_deref() != Some("default") {
+            self.keys = super::member::backup_keys(config)?;
         }
-        flags.keys = KeySet::of_flags(sources.as_deref(), file.as_deref())?;
-        Ok(flags)
+        Ok(())
     }
 
     /// Verifies the selected tenants, and passes on their rows. It fails unless it can read all.
@@ -62,11 +60,11 @@ impl TenantFlags {
         backup: &Backup,
         progress: &Progress,
         each: impl FnMut(TenantId, Row) -> Result<(), BackupError>,
-    ) -> Result<Others, BackupError> {
+    ) -> Result<OtherTenants, BackupError> {
         let Some((mut platform, selected)) = self.select(backup)? else {
-            return Ok(Others::default());
+            return Ok(OtherTenants::default());
         };
-        let mut others = Others::default();
+        let mut others = OtherTenants::default();
         if let Some(keys) = &self.keys {
             others.tenants = platform.read(keys, |id| selected.contains(&id), progress, each)?;
             others
@@ -114,26 +112,27 @@ impl TenantFlags {
                 "--output needs a --tenant other than default",
             ));
         };
-        let unwritten = |error| failed_at(output, error);
-        let whole = std::path::absolute(output).map_err(unwritten)?;
+        let write_error = |error| failed_at(output, error);
+        let whole = std::path::absolute(output).map_err(write_error)?;
         let directory = Downloads::new_in(whole.parent().unwrap_or(&whole))?;
         let (part, mut options) = (directory.path().join("snapshot"), File::options());
         options.read(true).write(true).create_new(true).mode(0o600);
-        let file = options.open(&part).map_err(unwritten)?;
+        let file = options.open(&part).map_err(write_error)?;
         let revision = platform.extract(keys, id, progress, &file);
         let revision = revision.map_err(|error| failed_at(path, error))?;
         // Unlike a rename, a link replaces no file.
         holdfast_backup_file::append_hash(&file)
             .and_then(|()| file.sync_all())
             .and_then(|()| fs::hard_link(&part, output))
-            .map_err(unwritten)?;
+            .map_err(write_error)?;
         let output = output.display();
         Ok(format!(
             "Snapshot of tenant {name} at revision {revision} saved at {output}\n"
         ))
     }
 
-    /// The tenants to read beside `default`. If there are any, there are keys.
+    /// The tenants to read besides `default`. If the result has a tenant, the backup keys are
+    /// known.
     fn select<'a>(
         &self,
         backup: &'a Backup,
@@ -162,7 +161,7 @@ impl TenantFlags {
                 key.envelope().map_or("--backup-key-file", |_| "--backup-key")
             ),
             // Otherwise all other tenants could be removed from the file unnoticed.
-            (None, Some(_)) => "it has a single tenant, and was not saved with a backup key: omit --backup-key-file to accept that".to_owned(),
+            (None, Some(_)) => "it has a single tenant, and was not saved with a backup key: omit --backup-key-file and give --tenant=default to accept that".to_owned(),
             _ => return Ok(platform.map(|platform| (platform, ids))),
         }))
     }
@@ -188,16 +187,6 @@ fn describe((tenant, record): (&OtherTenant, &std::sync::Arc<TenantRecord>)) -> 
         ServingState::FencedForMigration => "; fenced by a migration",
         _ => "",
     };
-    text += super::absence(record);
+    text += super::not_served_reason(record);
     format!("{text}.\n{}", notes(contents))
-}
-
-/// The lines of `snapshot status` about other tenants, if there are any.
-pub(super) fn status(platform: &Platform<'_>) -> String {
-    let names: Vec<String> = platform.others().map(|(_, name)| name).collect();
-    match platform.key() {
-        _ if names.is_empty() => String::new(),
-        Some(key) => format!("tenants: {}\nbackup key: {key}\n", names.join(" ")),
-        None => format!("missing tenants: {}\n", names.join(" ")),
-    }
 }

@@ -4,13 +4,14 @@
 use super::directory::{NewDirectory, in_new_directory};
 use super::downloads::Downloads;
 use super::list::list;
-use super::restore::{self, Restored, Rows};
-use super::{CommandError, Flags, failed_at, member_config};
+use super::restore::{self, RestoredCluster, RowSender};
+use super::{CommandError, checked_bump, failed_at, member};
 use bytes::Bytes;
 use holdfast_backup_file::encryption::KeySet;
 use holdfast_backup_file::{Contents, Progress, with_progress};
-use holdfast_config::Config;
+use holdfast_config::{Config, Profile};
 use holdfast_continuous_backup::{Archive, Recovered, Recovery, Restore, Target, time_text};
+use holdfast_offline::{ArchiveArgs, ArchiveRestoreArgs, RestorePoint};
 use holdfast_state::{
     Registry, ServingState, TenantMode, TenantRecord, TenantUid, Timeline, registry_record_tenant,
     renumbered_key,
@@ -18,22 +19,26 @@ use holdfast_state::{
 use holdfast_storage::TenantId;
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// The flags that only these commands have.
-struct Selection {
-    url: String,
-    keys: Option<KeySet>,
+const REPEATED_REVISIONS_WARNING: &str = "Warning: later revisions will be assigned again, so watchers can miss changes. Restart all clients, or restore with --bump-revision=1000000000 --mark-compacted.\n";
+
+/// The archive, timeline, point in time and tenants that the flags select.
+pub(super) struct BackupSelection {
+    url: Option<String>,
+    pub(super) keys: Option<KeySet>,
     timeline: Option<String>,
     ignores_other_restores: bool,
-    tenant: Option<String>,
+    /// `--rebuild-tenant-list`: the backup of the registry is damaged.
+    pub(super) rebuilds_registry: bool,
+    pub(super) tenant: Option<String>,
     /// Tenants that are left out.
-    excluded: Vec<String>,
-    target: Target,
-    output: Option<PathBuf>,
-    is_json: bool,
+    pub(super) excluded: Vec<String>,
+    pub(super) target: Target,
+    /// Whether the result is a snapshot file (`--output`) instead of a data directory.
+    writes_file: bool,
     is_restore: bool,
 }
 
@@ -41,61 +46,86 @@ fn invalid(text: &'static str) -> CommandError {
     CommandError::Flag(text)
 }
 
-impl Selection {
-    /// Removes its flags from `arguments`.
-    fn parse(command: &str, arguments: &mut Vec<String>) -> Result<Selection, CommandError> {
-        let mut take = |name: &str| {
-            let at = arguments
-                .iter()
-                .position(|one| one.split('=').next() == Some(name))?;
-            Some(
-                arguments
-                    .remove(at)
-                    .split_once('=')
-                    .map_or("", |(_, value)| value)
-                    .to_owned(),
-            )
-        };
-        let tenant = take("--tenant");
-        let target = match (take("--revision"), take("--at")) {
+impl BackupSelection {
+    pub(super) fn new(
+        archive: &ArchiveArgs,
+        point: &RestorePoint,
+    ) -> Result<BackupSelection, CommandError> {
+        let target = match (point.revision, &point.at) {
             (None, None) => Target::Newest,
             (Some(_), Some(_)) => return Err(invalid("give either --revision or --at")),
-            (Some(revision), None) => {
-                let revision = revision.parse().ok().filter(|revision| *revision > 0);
-                Target::Revision(revision.ok_or(invalid("--revision needs a number above 0"))?)
-            }
+            (Some(revision @ 1..), None) => Target::Revision(revision),
+            (Some(_), None) => return Err(invalid("--revision needs a number above 0")),
             (None, Some(at)) => {
-                let at = OffsetDateTime::parse(&at, &Rfc3339).ok();
+                let at = OffsetDateTime::parse(at, &Rfc3339).ok();
                 let second = at.and_then(|at| at.unix_timestamp().try_into().ok());
                 Target::Second(
                     second.ok_or(invalid("--at needs a time such as 2026-01-31T23:59:59Z"))?,
                 )
             }
         };
-        Ok(Selection {
-            url: take("--backup-url").ok_or(invalid("give --backup-url, as for the server"))?,
+        Ok(BackupSelection {
+            url: archive.backup_url.clone(),
             keys: KeySet::of_flags(
-                take("--backup-key").as_deref(),
-                take("--backup-key-file").as_deref(),
+                archive.backup_key.as_deref(),
+                archive.backup_key_file.as_deref(),
             )?,
-            timeline: take("--timeline"),
-            ignores_other_restores: take("--ignore-other-restores").is_some(),
-            tenant,
-            excluded: take("--exclude")
-                .iter()
-                .flat_map(|list| list.split(','))
-                .map(str::to_owned)
-                .collect(),
+            timeline: archive.timeline.clone(),
+            ignores_other_restores: false,
+            rebuilds_registry: point.rebuild_tenant_list,
+            tenant: archive.tenant.clone(),
+            excluded: point.exclude.clone(),
             target,
-            output: take("--output").map(PathBuf::from),
-            is_json: take("--json").is_some(),
-            is_restore: command == "restore",
+            writes_file: false,
+            is_restore: false,
         })
     }
 
+    /// Fills in the values that no flag has given from the member's settings.
+    fn complete_from(&mut self, config: &Config) -> Result<(), CommandError> {
+        if self.url.is_none() {
+            self.url = config.backup.as_ref().map(|backup| backup.url.clone());
+        }
+        if self.keys.is_none() {
+            self.keys = member::backup_keys(config)?;
+        }
+        Ok(())
+    }
+
+    /// Completes the selection from the named files of settings. Without those and without a URL,
+    /// it takes the settings of the systemd unit.
+    fn read_settings(&mut self, program: &Path, archive: &ArchiveArgs) -> Result<(), CommandError> {
+        let mut files = archive.settings.settings();
+        if self.url.is_none() && files.is_empty() {
+            files.extend(crate::settings::unit_flag());
+        }
+        self.read_named_files(program, files)
+    }
+
+    /// Completes the selection from the files of settings that these flags name.
+    pub(super) fn read_named_files(
+        &mut self,
+        program: &Path,
+        files: Vec<String>,
+    ) -> Result<(), CommandError> {
+        match files.is_empty() {
+            true => Ok(()),
+            false => self.complete_from(&*member::load(program, files)?),
+        }
+    }
+
+    pub(super) fn archive(&self) -> Result<Archive, CommandError> {
+        let missing =
+            invalid("give --backup-url, as for the server, or its settings as --env-file");
+        Ok(Archive::open(
+            self.url.as_deref().ok_or(missing)?,
+            self.keys.clone(),
+        )?)
+    }
+
     /// Temporary files go to `directory`.
-    async fn open(&self, directory: &Path) -> Result<Recovery, CommandError> {
-        let archive = Archive::open(&self.url, self.keys.clone())?;
+    pub(super) async fn open(&self, directory: &Path) -> Result<Recovery, CommandError> {
+        let archive = self.archive()?.with_retries();
         let mut recovery =
             Recovery::open(archive, self.timeline.as_deref(), directory.to_owned()).await?;
         if self.timeline.is_none() {
@@ -104,29 +134,56 @@ impl Selection {
         Ok(recovery)
     }
 
+    /// See [`Recovery::registry`]. Appends to `summary_text` what a rebuilt registry lacks.
+    pub(super) async fn registry(
+        &self,
+        recovery: &Recovery,
+        summary_text: &mut String,
+    ) -> Result<(Registry, Vec<TenantUid>), CommandError> {
+        if !self.rebuilds_registry {
+            return recovery
+                .registry(self.target)
+                .await
+                .map_err(CommandError::Registry);
+        }
+        if self.target != Target::Newest {
+            return Err(invalid(
+                "--rebuild-tenant-list takes neither --at nor --revision",
+            ));
+        }
+        let (registry, time_ms) = recovery.rebuild_registry().await?;
+        let state = time_ms.map_or("lost".to_owned(), |time| {
+            format!("as of {}", time_text(time))
+        });
+        *summary_text += &format!(
+            "Warning: the tenants' CAs, limits, suspensions, deletions and moves are {state}.\n"
+        );
+        Ok((registry, Vec::new()))
+    }
+
     /// The tenant that is named; or all that existed at the target, with their registry.
     async fn tenants(
         &self,
         recovery: &Recovery,
+        summary_text: &mut String,
     ) -> Result<(Option<Registry>, Vec<TenantUid>), CommandError> {
         if let Some(name) = &self.tenant {
             return Ok((None, vec![recovery.find(name)?]));
         }
-        let (registry, mut all) = recovery
-            .registry(self.target)
-            .await
-            .map_err(CommandError::Registry)?;
+        let (registry, mut all) = self.registry(recovery, summary_text).await?;
         let own = registry.iter().filter(|(_, record)| !record.is_elsewhere());
         all.extend(own.map(|(_, record)| record.uid));
         for name in &self.excluded {
             let named = registry.named(name).map(|(_, record)| record.uid);
-            match named.map_or_else(|| recovery.find(name), Ok)? {
-                TenantUid(0) => return Err(invalid("tenant default cannot be excluded")),
-                excluded => all.retain(|uid| *uid != excluded),
-            }
+            let excluded = named.map_or_else(|| recovery.find(name), Ok)?;
+            all.retain(|uid| *uid != excluded);
+            *summary_text += &format!("Tenant {}: left out.\n", name.escape_debug());
         }
-        let needs_one = self.output.is_some() || matches!(self.target, Target::Revision(_));
-        if needs_one && all.len() > 1 {
+        if all.is_empty() {
+            return Err(invalid("--exclude leaves no tenant"));
+        }
+        let needs_single_tenant = self.writes_file || matches!(self.target, Target::Revision(_));
+        if needs_single_tenant && all != [TenantUid(0)] {
             return Err(invalid(
                 "the cluster has several tenants, so --revision and --output need --tenant",
             ));
@@ -135,48 +192,87 @@ impl Selection {
     }
 }
 
-/// Runs `holdfast backup …` and returns its output.
-pub(crate) fn run(program: &Path, arguments: &[String]) -> Result<String, CommandError> {
-    let (what, flags) = arguments.split_first().ok_or(CommandError::ArchiveUsage)?;
-    let mut flags = flags.to_vec();
-    let selection = Selection::parse(what, &mut flags)?;
+fn block_on(
+    program: &Path,
+    command: impl Future<Output = Result<String, CommandError>>,
+) -> Result<String, CommandError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let runtime = runtime.map_err(|error| failed_at(program, error))?;
-    match (what.as_str(), &selection.output) {
-        ("list", None) if flags.is_empty() => {
-            let archive = Archive::open(&selection.url, selection.keys.clone())?;
-            let filter = (selection.timeline.as_deref(), selection.tenant.as_deref());
-            runtime.block_on(list(&archive, filter, selection.is_json))
-        }
-        ("verify", None) if flags.is_empty() => {
-            let downloads = Downloads::new_in(&std::env::temp_dir())?;
-            runtime.block_on(verify(&selection, &downloads))
-        }
-        ("restore", Some(_)) if !flags.is_empty() => Err(invalid(
-            "with --output, give the flags of a member to `snapshot restore`",
-        )),
-        ("restore", Some(output)) => {
-            let downloads = Downloads::new_in(directory_for(output))?;
-            runtime.block_on(write_snapshot(&selection, &downloads, output))
-        }
-        ("restore", None) if flags == ["--stream"] && selection.tenant.is_some() => {
-            let downloads = Downloads::new_in(&std::env::temp_dir())?;
-            runtime.block_on(stream_snapshot(&selection, &downloads))
-        }
-        ("restore", None) => {
-            let flags = Flags::parse(&flags)?;
-            let config = member_config(program, flags.server.clone())?;
-            in_new_directory(&config, |directory| {
-                runtime.block_on(restore_member(&config, directory, &selection, &flags))
-            })
-        }
-        _ => Err(CommandError::ArchiveUsage),
-    }
+    runtime
+        .map_err(|error| failed_at(program, error))?
+        .block_on(command)
 }
 
-fn describe(recovered: &Recovered, record: Option<&TenantRecord>) -> String {
+/// Runs `backup list` and returns its output.
+pub(crate) fn list_archive(
+    program: &Path,
+    archive: &ArchiveArgs,
+    is_json: bool,
+) -> Result<String, CommandError> {
+    let mut selection = BackupSelection::new(archive, &RestorePoint::default())?;
+    selection.read_settings(program, archive)?;
+    let filter = (archive.timeline.as_deref(), archive.tenant.as_deref());
+    block_on(program, list(&selection.archive()?, filter, is_json))
+}
+
+/// Runs `backup verify` and returns its output.
+pub(crate) fn verify_archive(
+    program: &Path,
+    archive: &ArchiveArgs,
+    point: &RestorePoint,
+) -> Result<String, CommandError> {
+    let mut selection = BackupSelection::new(archive, point)?;
+    selection.read_settings(program, archive)?;
+    let downloads = Downloads::new_in(&std::env::temp_dir())?;
+    block_on(program, verify(&selection, &downloads))
+}
+
+/// See [`stream_snapshot`].
+pub(crate) fn stream_tenant(
+    program: &Path,
+    archive: &ArchiveArgs,
+    point: &RestorePoint,
+) -> Result<String, CommandError> {
+    let selection = BackupSelection::new(archive, point)?;
+    let downloads = Downloads::new_in(&std::env::temp_dir())?;
+    block_on(program, stream_snapshot(&selection, &downloads))
+}
+
+/// Runs `backup restore` and returns its output.
+pub(crate) fn restore_archive(
+    program: &Path,
+    archive: &ArchiveArgs,
+    args: &ArchiveRestoreArgs,
+) -> Result<String, CommandError> {
+    let mut selection = BackupSelection {
+        ignores_other_restores: args.ignore_other_restores,
+        writes_file: args.output.is_some(),
+        is_restore: true,
+        ..BackupSelection::new(archive, &args.point)?
+    };
+    let bump = checked_bump(&args.bump)?;
+    if let Some(output) = args.output.as_deref().map(Path::new) {
+        if bump != 0 || !args.member.settings(&Default::default()).is_empty() {
+            return Err(invalid(
+                "with --output, give the flags of a member to `snapshot restore`",
+            ));
+        }
+        selection.read_settings(program, archive)?;
+        let downloads = Downloads::new_in(directory_for(output))?;
+        return block_on(program, write_snapshot(&selection, &downloads, output));
+    }
+    let config = member::load_for_restore(program, args.member.settings(&archive.settings))?;
+    selection.complete_from(&config)?;
+    in_new_directory(&config, |directory| {
+        block_on(
+            program,
+            restore_member(&config, directory, &selection, bump),
+        )
+    })
+}
+
+pub(super) fn describe(recovered: &Recovered, record: Option<&TenantRecord>) -> String {
     let contents = &recovered.backup.contents;
     let mut text = format!(
         "revision {} with {} keys",
@@ -205,19 +301,25 @@ fn describe(recovered: &Recovered, record: Option<&TenantRecord>) -> String {
     if recovered.serving == ServingState::FencedForMigration {
         text += "; fenced by a migration";
     }
-    text.extend(record.map(super::absence));
+    text.extend(record.map(super::not_served_reason));
     format!("{text}.\n{}", super::notes(contents))
 }
 
 /// Makes the snapshots of the selected tenants, and passes them on with their numbers in a restored
 /// cluster. Returns their registry, and a line for each. An error names all that are missing.
 async fn recover_each(
-    selection: &Selection,
+    selection: &BackupSelection,
     recovery: &Recovery,
     mut each: impl FnMut(TenantId, TenantUid, Recovered),
 ) -> Result<(Option<Registry>, String), CommandError> {
-    let (registry, tenants) = selection.tenants(recovery).await?;
-    let (mut said, mut missing) = (format!("Timeline {}\n", recovery.timeline), String::new());
+    let (mut summary_text, mut missing) =
+        (format!("Timeline {}\n", recovery.timeline), String::new());
+    let (registry, tenants) = selection.tenants(recovery, &mut summary_text).await?;
+    // UID 0 is `default`. Every cluster needs it, so an empty one replaces it if it is excluded.
+    if registry.is_some() && !tenants.contains(&TenantUid(0)) {
+        summary_text += "Warning: default has no keys, no revocations, and only the user root, without a password.\n";
+        each(TenantId::DEFAULT, TenantUid(0), recovery.empty_default()?);
+    }
     for &uid in &tenants {
         let (id, record) = registry.as_ref().and_then(|all| all.with_uid(uid)).unzip();
         let name = record
@@ -227,7 +329,8 @@ async fn recover_each(
             missing += &format!("Tenant {name}: it was created, but had no backup yet.\n");
             continue;
         }
-        // `default` cannot be excluded, and must not prevent the restore of other tenants.
+        // An importing `default` keeps its users, and must not prevent the restore of other
+        // tenants.
         let is_required = uid == TenantUid(0) && tenants.len() > 1;
         let needs_keys = registry.is_none() || (selection.is_restore && !is_required);
         match recovery.recover(uid, selection.target).await {
@@ -236,36 +339,49 @@ async fn recover_each(
             }
             Ok(recovered) => {
                 let record = record.map(|record| &**record);
-                said += &format!("Tenant {name}: {}", describe(&recovered, record));
+                summary_text += &format!("Tenant {name}: {}", describe(&recovered, record));
+                // Generation 0 means that the rebuilt record has no registered CA.
+                if selection.rebuilds_registry
+                    && uid != TenantUid(0)
+                    && record.is_some_and(|record| record.generation == 0)
+                {
+                    summary_text += &format!(
+                        "Note: {name} accepts no client until `holdfastctl tenant register-client-ca`.\n"
+                    );
+                }
                 each(id.unwrap_or(TenantId::DEFAULT), uid, recovered);
             }
             Err(error) => missing += &format!("Tenant {name}: {error}.\n"),
         }
     }
-    said.extend(registry.as_ref().map(super::moved_copies));
+    summary_text.extend(registry.as_ref().map(super::moved_copies));
     match missing.is_empty() {
-        true => Ok((registry, said)),
+        true => Ok((registry, summary_text)),
         false if registry.is_none() => Err(CommandError::Incomplete(
             missing + "Choose another state with --at or --revision",
         )),
         false => Err(CommandError::Incomplete(
-            missing + "Choose another state with --at, or leave tenants out with --exclude",
+            missing
+                + "Choose another state with --at, or leave tenants out with --exclude, the same on all members",
         )),
     }
 }
 
-async fn verify(selection: &Selection, downloads: &Downloads) -> Result<String, CommandError> {
+async fn verify(
+    selection: &BackupSelection,
+    downloads: &Downloads,
+) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
     let mut level = holdfast_storage::level::FIRST_LEVEL;
     let note =
         |_, _, recovered: Recovered| level = level.max(recovered.backup.contents.origin.level);
-    let (_, mut said) = recover_each(selection, &recovery, note).await?;
-    said += &format!("Format level {}\n", super::level_text(level));
+    let (_, mut summary_text) = recover_each(selection, &recovery, note).await?;
+    summary_text += &format!("Format level {}\n", super::level_text(level));
     recovery
         .last_restore()
         .await
         .map_err(CommandError::RestoreRecord)?;
-    Ok(said + "These backups are intact and can be restored.\n")
+    Ok(summary_text + "These backups are intact and can be restored.\n")
 }
 
 /// The nearest directory above `path` that exists. It is probably on the same disk.
@@ -277,33 +393,36 @@ fn directory_for(path: &Path) -> &Path {
 }
 
 async fn write_snapshot(
-    selection: &Selection,
+    selection: &BackupSelection,
     downloads: &Downloads,
     output: &Path,
 ) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
     let mut all = Vec::new();
-    let (_, said) = recover_each(selection, &recovery, |_, _, one| all.push(one)).await?;
+    let (_, summary_text) = recover_each(selection, &recovery, |_, _, one| all.push(one)).await?;
     for one in all {
         save(&one, downloads, output).map_err(|error| failed_at(output, error))?;
     }
-    Ok(format!("{said}Snapshot saved at {}\n", output.display()))
+    Ok(format!(
+        "{summary_text}Snapshot saved at {}\n",
+        output.display()
+    ))
 }
 
 /// For `holdfastctl tenant rollback`, which must leave no plain file: writes the report, a zero
 /// byte, and the snapshot to the standard output.
 async fn stream_snapshot(
-    selection: &Selection,
+    selection: &BackupSelection,
     downloads: &Downloads,
 ) -> Result<String, CommandError> {
     let recovery = selection.open(downloads.path()).await?;
     let mut all = Vec::new();
-    let (_, said) = recover_each(selection, &recovery, |_, _, one| all.push(one)).await?;
+    let (_, summary_text) = recover_each(selection, &recovery, |_, _, one| all.push(one)).await?;
     for one in all {
         write!(
             io::stdout(),
             "{}\0",
-            holdfast_terminal::escape_controls(said.as_bytes())
+            holdfast_terminal::escape_controls(summary_text.as_bytes())
         )
         .and_then(|()| one.backup.copy_with_hash(io::stdout()))
         .map_err(|error| failed_at(Path::new("standard output"), error))?;
@@ -323,38 +442,49 @@ fn save(recovered: &Recovered, downloads: &Downloads, output: &Path) -> io::Resu
     }
 }
 
+/// Fills a member's data directory from the archive. `bump` is `--bump-revision`.
 async fn restore_member(
     config: &Config,
     directory: &NewDirectory,
-    selection: &Selection,
-    flags: &Flags,
+    selection: &BackupSelection,
+    bump: i64,
 ) -> Result<String, CommandError> {
     let recovery = selection.open(&directory.data_dir.snap_dir()).await?;
     let mut tenants = Vec::new();
     let keep = |id, uid, one| tenants.push((id, uid, one));
-    let (registry, mut said) = recover_each(selection, &recovery, keep).await?;
+    let (registry, mut summary_text) = recover_each(selection, &recovery, keep).await?;
     let members = Vec::from_iter(config.initial_cluster.iter().map(|member| &*member.name));
     let request = request(config, &tenants);
+    // Members are restored separately. The first records the restore in the archive, and the others
+    // join it, so that all get the same cluster ID and revisions.
     let restore = match selection.ignores_other_restores {
         true => Ok((Restore::default(), false)),
         false => {
             recovery
-                .begin_restore(&request, &config.name, &members, flags.bump)
+                .begin_restore(&request, &config.name, &members, bump)
                 .await
         }
     };
     let (restore, has_joined) = restore.map_err(CommandError::OtherRestores)?;
     if has_joined {
-        said += &format!(
+        summary_text += &format!(
             "This member joins the restore of {}.\n",
             time_text(restore.time_ms)
         );
     }
-    // An import can only begin at revision 1.
+    // Other kinds of restore raise revisions to the time in microseconds, and may leave no record
+    // in this archive. Profile `strict` raises them as far, so that none repeats.
+    let time_micros = match config.profile {
+        Profile::Strict => i64::try_from(restore.time_ms.saturating_mul(1_000)).unwrap_or(i64::MAX),
+        Profile::Etcd => 0,
+    };
+    summary_text.extend((bump == 0).then_some(REPEATED_REVISIONS_WARNING));
+    // Raise the revisions, except where an import must be started again: that needs revision 1.
     for (id, uid, one) in tenants
         .iter_mut()
-        .filter(|(.., one)| flags.bump > 0 && !one.is_importing)
+        .filter(|(.., one)| bump > 0 && !one.is_importing)
     {
+        // A single restored tenant becomes `default`, so it must exceed the revisions of both.
         let new_uid = if *id == TenantId::DEFAULT {
             TenantUid(0)
         } else {
@@ -362,28 +492,29 @@ async fn restore_member(
         };
         let (contents, least) = (
             &mut one.backup.contents,
-            restore.revision(*uid).max(restore.revision(new_uid)),
+            restore
+                .revision(*uid)
+                .max(restore.revision(new_uid))
+                .max(time_micros),
         );
-        let amount = flags
-            .bump
-            .max(least.saturating_sub(contents.records.revision));
-        contents.bump_revision(amount, flags.marks_compacted)?;
+        let amount = bump.max(least.saturating_sub(contents.records.revision));
+        contents.bump_revision(amount, true)?;
         let name = recovery.name_of(*uid).escape_debug();
-        said += &format!(
+        summary_text += &format!(
             "Tenant {name} continues at revision {}.\n",
             contents.records.revision
         );
     }
-    said.extend(
+    summary_text.extend(
         tenants
             .iter()
             .any(|(_, uid, _)| *uid != TenantUid(0))
-            .then_some(super::LATER_MOVES),
+            .then_some(super::LATER_MOVES_WARNING),
     );
     let records = other_records(&recovery, registry, &tenants);
-    said += &with_progress("restoring", |progress| {
+    summary_text += &with_progress("restoring", |progress| {
         restore::restore(config, directory, |rows| {
-            Ok(Restored {
+            Ok(RestoredCluster {
                 tenants: read_rows(tenants, progress, rows)?,
                 registry: records,
                 id: restore.id,
@@ -394,7 +525,7 @@ async fn restore_member(
         let finished = recovery.finish_restore(&restore, &config.name).await;
         finished.map_err(CommandError::OtherRestores)?;
     }
-    Ok(said)
+    Ok(summary_text)
 }
 
 /// The state records that the snapshots of the tenants lack.
@@ -419,7 +550,7 @@ fn other_records(
     records
 }
 
-/// What the members of one restore have in common.
+/// A text that identifies the restore. It is the same on all members of the new cluster.
 fn request(config: &Config, tenants: &[(TenantId, TenantUid, Recovered)]) -> String {
     let mut parts: Vec<String> = config
         .initial_cluster
@@ -439,7 +570,7 @@ fn request(config: &Config, tenants: &[(TenantId, TenantUid, Recovered)]) -> Str
 fn read_rows(
     tenants: Vec<(TenantId, TenantUid, Recovered)>,
     progress: &Progress,
-    rows: &mut Rows,
+    rows: &mut RowSender,
 ) -> Result<Vec<(TenantId, Contents)>, CommandError> {
     let read = |(id, _, one): (_, _, Recovered)| {
         let read = one.backup.read_rows(progress, |row| rows.add(id, row));

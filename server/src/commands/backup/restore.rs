@@ -2,32 +2,26 @@
 
 use super::directory::NewDirectory;
 use super::error::{CommandError, failed_at};
-use crate::boot::FOUNDING_INDEX;
+use crate::boot::RESTORED_POSITION;
 use bytes::Bytes;
+use holdfast_backup_file::LOST_REVOCATIONS_WARNING;
 use holdfast_backup_file::{BackupError, Contents};
 use holdfast_bootstrap as bootstrap;
 use holdfast_config::{Config, Profile};
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::level::FIRST_LEVEL;
 use holdfast_storage::snapshot::StoreBuilder;
-use holdfast_storage::{Change, LogPosition, Row, TenantId, crc32c};
+use holdfast_storage::{Change, Row, TenantId, crc32c};
 use std::io::ErrorKind;
 use std::panic::resume_unwind;
 use std::sync::mpsc::{self, SyncSender};
-
-/// The new cluster's log begins behind it, so that members who join later get a snapshot. A store
-/// with a lower index would count as the remains of a first start, which need no identity.
-const POSITION: LogPosition = LogPosition {
-    index: FOUNDING_INDEX + 1,
-    term: 1,
-};
 
 /// Rows are passed between threads in batches of this size.
 const BATCH_BYTES: usize = 1 << 20;
 const QUEUED_BATCHES: usize = 16;
 
 /// The contents of the new cluster, apart from the rows.
-pub(super) struct Restored {
+pub(super) struct RestoredCluster {
     /// In the order of their numbers. The first is `default`.
     pub(super) tenants: Vec<(TenantId, Contents)>,
     /// The state records with their names, limits, CAs and migrations. `default` alone needs none.
@@ -36,7 +30,7 @@ pub(super) struct Restored {
     pub(super) id: u64,
 }
 
-impl Restored {
+impl RestoredCluster {
     /// The format level of the backup, which the new cluster keeps.
     fn level(&self) -> u32 {
         let levels = self
@@ -56,13 +50,13 @@ impl Restored {
 }
 
 /// Takes the rows of the new cluster, in the order of tenants and revisions.
-pub(super) struct Rows {
+pub(super) struct RowSender {
     batches: SyncSender<Vec<(TenantId, Row)>>,
     batch: Vec<(TenantId, Row)>,
     bytes: usize,
 }
 
-impl Rows {
+impl RowSender {
     pub(super) fn add(&mut self, tenant: TenantId, row: Row) -> Result<(), BackupError> {
         self.bytes += size_of::<Row>() + row.key.len() + row.value.len();
         self.batch.push((tenant, row));
@@ -81,12 +75,12 @@ impl Rows {
 pub(super) fn restore(
     config: &Config,
     directory: &NewDirectory,
-    read: impl FnOnce(&mut Rows) -> Result<Restored, CommandError> + Send,
+    read: impl FnOnce(&mut RowSender) -> Result<RestoredCluster, CommandError> + Send,
 ) -> Result<String, CommandError> {
     let data_dir = &directory.data_dir;
     let (batches, received) = mpsc::sync_channel(QUEUED_BATCHES);
     let read = move || {
-        let mut rows = Rows {
+        let mut rows = RowSender {
             batches,
             batch: Vec::new(),
             bytes: 0,
@@ -100,14 +94,17 @@ pub(super) fn restore(
         let reading = std::thread::Builder::new().spawn_scoped(scope, read);
         let reading = reading.map_err(|error| failed_at(data_dir.root(), error))?;
         directory.owner.run(data_dir.root(), move || {
-            let mut builder =
-                StoreBuilder::begin(&data_dir.store_dir(), store_options(directory), POSITION)?;
+            let mut builder = StoreBuilder::begin(
+                &data_dir.store_dir(),
+                store_options(directory),
+                RESTORED_POSITION,
+            )?;
             builder.add(received.into_iter().flatten())?;
             let restored = reading
                 .join()
                 .unwrap_or_else(|panic| resume_unwind(panic))?;
             builder.finish()?;
-            found(config, directory, &restored)
+            bootstrap_member(config, directory, &restored)
         })
     })
 }
@@ -119,11 +116,11 @@ fn store_options(directory: &NewDirectory) -> StoreOptions {
     }
 }
 
-/// Adds everything but the rows.
-fn found(
+/// Writes the new cluster's state records and the member's identity, after the rows.
+fn bootstrap_member(
     config: &Config,
     directory: &NewDirectory,
-    restored: &Restored,
+    restored: &RestoredCluster,
 ) -> Result<String, CommandError> {
     let data_dir = &directory.data_dir;
     let (_, contents) = restored.tenants.first().ok_or(CommandError::Usage)?;
@@ -141,7 +138,7 @@ fn found(
     );
     let (identity, founding) = bootstrap::restored(config, config.check_founding_member()?, &token);
     let (store, opened) = Store::open(&data_dir.store_dir(), store_options(directory))?;
-    holdfast_state::found_anew(&store, opened.applied, &founding)?;
+    holdfast_state::reset_to_new_cluster(&store, opened.applied, &founding)?;
     // These come last, because the previous step removes alarms.
     let records = restored
         .records()
@@ -173,7 +170,8 @@ fn found(
          It is for member {} ({:x}) of the new cluster {:x} of {}, with profile {}.\n\
          The directory is {encryption}.\n\
          It has format level {}.\n\
-         Start each member with the flags that it was restored with.\n",
+         {LOST_REVOCATIONS_WARNING}\n\
+         Start each member with the settings that it was restored with.\n",
         config.data_dir.display(),
         config.name,
         identity.member_id,
@@ -184,9 +182,9 @@ fn found(
     ))
 }
 
-/// Of revision, leases, users and the like. The file's own hash also differs between members of
-/// one cluster with the same state.
-fn checksum(restored: &Restored) -> u32 {
+/// A checksum of the state records: revisions, leases, users and so on. The file's own hash cannot
+/// be used, because it differs even between members with the same state.
+fn checksum(restored: &RestoredCluster) -> u32 {
     let all = restored.records();
     all.fold(0, |crc, (key, value)| crc32c(crc32c(crc, &key), &value))
 }

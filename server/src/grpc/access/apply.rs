@@ -1,39 +1,42 @@
-//! AccessApply. The member compares the spec with its state and tries the changes on a copy. It then
-//! proposes only the changes, on the condition that the auth revision is still the same.
+//! The RPC `AccessApply`, which makes a tenant's users, roles and issuers match a declared *spec*.
+//!
+//! The member compares the spec with its state and tries the changes on a copy. It then proposes
+//! only the changes, on the condition that the auth revision is still the same.
 
 use super::change_records::{self, ChangeRecord};
-use super::{AccessService, one_pass};
+use super::{AccessService, full_scan_cost};
 use crate::calls::audit::CallAudit;
 use crate::calls::call::{Call, policy_of};
+use crate::calls::changes::write_begin_records;
 use crate::calls::connection::Connection;
 use crate::calls::errors::{background_failed, refuse};
-use crate::calls::reader::Unread;
-use crate::calls::report::encoded;
-use crate::calls::writer::Writer;
-use crate::grpc::requirements::{Look, Whole};
+use crate::calls::reader::ReadFailure;
+use crate::calls::report::encode_response;
+use crate::calls::writer::TenantWriter;
+use crate::grpc::requirements::{PolicyOnly, RoleOnly};
 use bytes::Bytes;
-use holdfast_auth::{AuthChange, AuthState, Caller, RequiredRole};
-use holdfast_connections::answer_body::Reply;
+use holdfast_auth::{AuthChange, AuthState, Authorized, Caller, RequiredRole};
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::access_spec;
 use holdfast_login::Identified;
-use holdfast_login::oidc::discovery_url;
 use holdfast_node::admission::detached::detached;
+use holdfast_node::audit::AuditEntry;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_shares::units;
-use holdfast_state::{Command, Refusal, TenantLimit, check_auth_counts};
+use holdfast_state::{Command, CommandResponse, Refusal, TenantLimit, check_auth_counts};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Status};
 
-/// The memory of a decoded field, which may have only two bytes in the request. A long read reserves
-/// twice this.
+/// The memory of a decoded field, which may have only two bytes in the request. A long read
+/// reserves twice this.
 const FIELD_BYTES: u64 = 128;
-/// An issuer's binding is the most deeply nested message.
-const NESTING: u32 = 2;
+/// The depth to which fields are counted. An issuer's binding is the most deeply nested message.
+const NESTING_MAX: u32 = 2;
 /// Audit records that are written before other calls get their turn.
-const RECORDS_AT_ONCE: usize = 64;
+const RECORDS_PER_YIELD: usize = 64;
 
 /// An `AccessApplyRequest` whose spec is decoded only after authorization, with memory reserved.
 #[derive(Message)]
@@ -53,12 +56,13 @@ impl EncodedApply {
     fn field_count(&self) -> u64 {
         self.spec
             .iter()
-            .map(|part| field_count(part, NESTING))
+            .map(|part| field_count(part, NESTING_MAX))
             .sum()
     }
 }
 
-/// An upper bound of the fields in a message and its nested ones. It takes each string for a message.
+/// An upper bound of the fields in a message and its nested ones. Without the schema, strings are
+/// counted as if they were messages.
 fn field_count(mut message: &[u8], nesting: u32) -> u64 {
     let next = || {
         let (tag, kind) = decode_key(&mut message).ok()?;
@@ -73,10 +77,10 @@ fn field_count(mut message: &[u8], nesting: u32) -> u64 {
     std::iter::from_fn(next).sum()
 }
 
-/// A valid request.
-struct Plan {
-    reply: Reply<pb::AccessApplyResponse>,
-    /// With its summary for the audit log. `None` if nothing is to be changed.
+/// The result of checking a request: its response, the change to propose, and the audit records.
+struct ApplyPlan {
+    response: EncodedResponse<pb::AccessApplyResponse>,
+    /// The change with its summary for the audit log. `None` if nothing is to be changed.
     change: Option<(AuthChange, String)>,
     records: Vec<ChangeRecord>,
 }
@@ -85,82 +89,108 @@ impl AccessService<'_> {
     pub(crate) async fn apply(
         &self,
         request: Request<EncodedApply>,
-    ) -> Result<Reply<pb::AccessApplyResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AccessApplyResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::AccessApply, request).await;
         call.run(async {
             self.connection.linearizable().await?;
+            // A dry run needs only what the RPC's policy demands. A real apply needs root.
             let role = if wire.dry_run {
                 RequiredRole::Any
             } else {
                 RequiredRole::Admin
             };
-            call.authorize(Look(role)).await?;
-            let (auth, who, wire) = (self.auth(), call.who()?.clone(), Arc::new(wire));
-            let mut work = one_pass(&auth);
-            work.bytes += 4 * wire.encoded_len() as u64;
-            call.account().spend(work.keys);
+            call.authorize(RoleOnly(role)).await?;
+            let (auth, identity, wire) = (self.auth(), call.identity()?.clone(), Arc::new(wire));
+            let mut cost = full_scan_cost(&auth);
+            cost.bytes += 4 * wire.encoded_len() as u64;
+            call.account().spend(cost.keys);
+            // Plan on a blocking thread. After `TooLong`, `read_long` retries with more memory.
             let read = |connection: Arc<Connection>, bytes_max| {
-                let (auth, who, wire) = (auth.clone(), who.clone(), wire.clone());
-                move || match work.bytes + wire.field_count() * FIELD_BYTES <= bytes_max {
-                    true => Ok(plan(&connection, &auth, &who.caller, &wire)?),
-                    false => Err(Unread::TooLong),
+                let (auth, identity, wire) = (auth.clone(), identity.clone(), wire.clone());
+                move || match cost.bytes + wire.field_count() * FIELD_BYTES <= bytes_max {
+                    true => Ok(plan(&connection, &auth, &identity.caller, &wire)?),
+                    false => Err(ReadFailure::TooLong),
                 }
             };
-            let (plan, share) = self.reader.read_long(work, read).await?;
+            let (plan, reservation) = self.reader.read_long(cost, read).await?;
             let Some((change, summary)) = plan.change else {
-                return Ok(plan.reply.with_share(share));
+                return Ok(plan.response.with_reservation(reservation));
             };
-            call.entry().object(&summary);
-            let command = call.authorize(Command::Auth(change)).await?;
-            call.account()
-                .spend(plan.records.len() as u64 * units::REQUEST);
-            let (connection, account) = (self.connection.clone(), call.account().clone());
-            // A client must not be able to prevent the records by cancelling its call.
-            let committed = detached(async move {
-                let written = Writer::new(&connection)
-                    .write(&account, command)
-                    .await
-                    .map(drop);
-                record(
-                    &connection,
-                    Rpc::AccessApply,
-                    &who,
-                    &plan.records,
-                    written.as_ref().err(),
-                )
-                .await;
-                written.map(|()| plan.reply.with_share(share))
-            });
-            committed.await.ok_or_else(background_failed)?
+            call.audit().set_object(&summary);
+            let command = call.authorize_change(Command::Auth(change)).await?;
+            self.commit_recorded(&call, Rpc::AccessApply, command, plan.records)
+                .await?;
+            Ok(plan.response.with_reservation(reservation))
         })
         .await
     }
+
+    /// Commits a command between the begin and end records of each of its changes.
+    pub(super) async fn commit_recorded(
+        &self,
+        call: &Call<'_>,
+        rpc: Rpc,
+        command: Authorized<Command>,
+        records: Vec<ChangeRecord>,
+    ) -> Result<CommandResponse, Status> {
+        call.account().spend(records.len() as u64 * units::REQUEST);
+        let (connection, account) = (self.connection.clone(), call.account().clone());
+        let identity = call.identity()?.clone();
+        // Detached, because the write holds a permit that the tenant's other changes wait for.
+        let committed = detached(async move {
+            let audit = CallAudit::new(&connection);
+            let entries = audit_entries(&audit, rpc, &identity, records).await;
+            let written = match write_begin_records(&connection, &entries).await {
+                Ok(()) => {
+                    TenantWriter::new(&connection)
+                        .write(&account, command)
+                        .await
+                }
+                Err(status) => Err(status),
+            };
+            for batch in entries.chunks(RECORDS_PER_YIELD) {
+                for entry in batch {
+                    audit.record(entry, written.as_ref().err(), Duration::ZERO);
+                }
+                tokio::task::yield_now().await;
+            }
+            written.map(|(response, _)| response)
+        });
+        committed.await.ok_or_else(background_failed)?
+    }
 }
 
+/// Decodes the spec, computes the changes that lead to it from `auth`, and tries them on a copy.
 fn plan(
     connection: &Connection,
     auth: &AuthState,
     caller: &Caller,
     wire: &EncodedApply,
-) -> Result<Plan, Status> {
+) -> Result<ApplyPlan, Status> {
     let mut spec = pb::AccessSpec::default();
     wire.spec
         .iter()
         .try_for_each(|part| spec.merge(part.clone()))
         .map_err(|error| Status::invalid_argument(format!("etcdserver: spec: {error}")))?;
-    let check_url = |url: &str| discovery_url(&connection.node().config.oidc, url).map(drop);
-    let wanted = access_spec::from_wire(&spec, auth, wire.prune, check_url)?;
+    let rules = connection.issuer_rules();
+    let desired = access_spec::from_wire(&spec, auth, wire.prune, |declared, issuer| {
+        let admitted = rules.admit(auth, &declared.name, issuer, declared.require_uid);
+        admitted.map_err(|error| (error.field(), error))
+    })?;
+    let mut warnings = rules.warnings(auth);
+    // The changes apply only at this auth revision: the client's, or else the current one.
     let revision = match wire.auth_revision {
         0 => auth.revision(),
         given => given,
     };
-    let present = auth.spec();
-    let changes = Arc::new(present.changes_to(&wanted, wire.prune, revision));
-    let (before, after) = (present.only(&changes), wanted.only(&changes));
+    let current = auth.spec();
+    let changes = Arc::new(current.changes_to(&desired, wire.prune, revision));
+    let (before, after) = (current.only(&changes), desired.only(&changes));
     let (mut auth_revision, mut change, mut records) = (auth.revision(), None, Vec::new());
     if changes.count() > 0 {
         let batch = AuthChange::Batch(changes);
-        let next = try_out(connection, auth, caller, &batch)?;
+        let next = apply_to_copy(connection, auth, caller, &batch)?;
+        warnings = [rules.warnings(&next), rules.warnings_of_change(auth, &next)].concat();
         if !wire.dry_run {
             check_size(connection, &batch)?;
             auth_revision = next.revision();
@@ -171,14 +201,15 @@ fn plan(
             records = change_records::between(&before, &after, &CallAudit::new(connection));
         }
     }
-    let reply = encoded(pb::AccessApplyResponse {
+    let response = encode_response(pb::AccessApplyResponse {
         before: Some(access_spec::to_wire(&before)),
         after: Some(access_spec::to_wire(&after)),
         auth_revision,
         tenant: connection.tenant_name.to_string(),
+        warnings,
     });
-    Ok(Plan {
-        reply,
+    Ok(ApplyPlan {
+        response,
         change,
         records,
     })
@@ -186,17 +217,17 @@ fn plan(
 
 fn check_size(connection: &Connection, change: &AuthChange) -> Result<(), Status> {
     let bytes = Command::Auth(change.clone()).payload_bytes();
-    let most = connection.node().request_bytes_max(&connection.tenant) as u64;
-    match bytes <= most {
+    let max_bytes = connection.node().request_bytes_max(&connection.tenant) as u64;
+    match bytes <= max_bytes {
         true => Ok(()),
         false => Err(Status::invalid_argument(format!(
-            "etcdserver: request is too large: the changes take {bytes} bytes, and one apply may have {most}. Apply parts of them first, without pruning"
+            "etcdserver: request is too large: the changes take {bytes} bytes, and one apply may have {max_bytes}. Apply parts of them first, without pruning"
         ))),
     }
 }
 
-/// The state after a change.
-fn try_out(
+/// Applies a change to a copy of the auth state, checks the result, and returns it.
+fn apply_to_copy(
     connection: &Connection,
     auth: &AuthState,
     caller: &Caller,
@@ -205,12 +236,16 @@ fn try_out(
     let mut next = auth.clone();
     next.apply(change)
         .map_err(|error| refuse(Refusal::Auth(error)))?;
-    check_successor(connection, auth, &next, caller)?;
+    check_next_state(connection, auth, &next, caller)?;
+    let tenants = &connection.node().state.tenants;
+    tenants
+        .check_readable(&Command::Auth(change.clone()))
+        .map_err(refuse)?;
     Ok(next)
 }
 
 /// Refuses a state that exceeds the tenant's limits, or locks the caller out.
-pub(super) fn check_successor(
+pub(super) fn check_next_state(
     connection: &Connection,
     auth: &AuthState,
     next: &AuthState,
@@ -224,7 +259,8 @@ pub(super) fn check_successor(
         limit(TenantLimit::Roles),
     )
     .map_err(|error| refuse(error.into()))?;
-    // Only the caller has proven that it has credentials. The user `root` may have none.
+    // The caller must stay an administrator, because only it has proven that it has credentials.
+    // The user `root` may have none.
     let is_admin = |auth: &AuthState| {
         auth.stream_access(caller)
             .is_ok_and(|access| access.is_admin())
@@ -237,23 +273,24 @@ pub(super) fn check_successor(
     Ok(())
 }
 
-pub(super) async fn record(
-    connection: &Connection,
+/// Creates one audit entry for each record of a change.
+async fn audit_entries(
+    audit: &CallAudit<'_>,
     rpc: Rpc,
-    who: &Arc<Identified>,
-    records: &[ChangeRecord],
-    error: Option<&Status>,
-) {
-    let audit = CallAudit::new(connection);
-    for some in records.chunks(RECORDS_AT_ONCE) {
-        for record in some {
-            let entry = audit.audit_entry(rpc, Some(who));
-            entry.long_object(&record.object);
-            entry.concerns(|| record.keys.iter().cloned());
-            entry.required_access(&Whole);
-            entry.authorized(rpc, policy_of(rpc));
-            audit.record(&entry, error, Duration::ZERO);
+    identity: &Arc<Identified>,
+    records: Vec<ChangeRecord>,
+) -> Vec<AuditEntry> {
+    let mut entries = Vec::with_capacity(records.len());
+    for batch in records.chunks(RECORDS_PER_YIELD) {
+        for record in batch {
+            let entry = audit.audit_entry(rpc, Some(identity));
+            entry.set_long_object(&record.object);
+            entry.set_related_keys(|| record.keys.iter().cloned());
+            entry.set_required_access(&PolicyOnly);
+            entry.mark_authorized(rpc, policy_of(rpc));
+            entries.push(entry);
         }
         tokio::task::yield_now().await;
     }
+    entries
 }

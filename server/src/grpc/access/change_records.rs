@@ -1,11 +1,13 @@
-//! Describes an apply for the audit log, for example as `change user "ada", +role "ops"`.
+//! Describes the changes of an `AccessApply` for the audit log, for example as `change user "ada",
+//! +role "ops"`.
 
 use crate::calls::audit::CallAudit;
 use holdfast_auth::{AccessSpec, Bindings, Issuer, KeyRange, Role, UserLimits, UserSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The audit log cuts longer objects. Only keys can be so long.
+/// The audit log truncates longer objects, so a longer change is split. Only a permission with long
+/// keys can exceed this alone.
 const OBJECT_BYTES_MAX: usize = 2_048;
 
 /// A change of one role, user, issuer or binding. A long one has several records.
@@ -16,54 +18,62 @@ pub(super) struct ChangeRecord {
 }
 
 /// The properties of a role, user or issuer as text, with the ranges that they name.
-type Facts = BTreeMap<String, Option<KeyRange>>;
+type Properties = BTreeMap<String, Option<KeyRange>>;
 
-/// Both specs have only what differs.
+/// The records for the changes from `before` to `after`. Both specs need to contain only what
+/// differs.
 pub(super) fn between(
     before: &AccessSpec,
     after: &AccessSpec,
     audit: &CallAudit<'_>,
 ) -> Vec<ChangeRecord> {
     let mut records = compare("role", &before.roles, &after.roles, |role| {
-        of_role(role, audit)
+        role_properties(role, audit)
     });
-    records.extend(compare("user", &before.users, &after.users, of_user));
+    records.extend(compare(
+        "user",
+        &before.users,
+        &after.users,
+        user_properties,
+    ));
     records.extend(compare(
         "issuer",
         &before.issuers,
         &after.issuers,
-        |issuer| of_issuer(issuer),
+        |issuer| issuer_properties(issuer),
     ));
-    let [old, new] = [before, after].map(|spec| bound(spec, |issuer| &issuer.subjects));
-    records.extend(compare("subject", &old, &new, of_user));
-    let [old, new] = [before, after].map(|spec| bound(spec, |issuer| &issuer.groups));
-    records.extend(compare("group", &old, &new, of_user));
+    let [old, new] = [before, after].map(|spec| bindings_as_users(spec, |issuer| &issuer.subjects));
+    records.extend(compare("subject", &old, &new, user_properties));
+    let [old, new] = [before, after].map(|spec| bindings_as_users(spec, |issuer| &issuer.groups));
+    records.extend(compare("group", &old, &new, user_properties));
     records
 }
 
+/// The records for the deleted, created and changed items of one `kind`, such as "role".
 fn compare<T>(
     kind: &str,
     before: &BTreeMap<Arc<str>, T>,
     after: &BTreeMap<Arc<str>, T>,
-    facts: impl Fn(&T) -> Facts,
+    properties: impl Fn(&T) -> Properties,
 ) -> Vec<ChangeRecord> {
-    let begin = |verb, name: &str| ChangeRecord {
+    let new_record = |verb, name: &str| ChangeRecord {
         object: format!("{verb} {kind} {name:?}"),
         keys: Vec::new(),
     };
     let deleted = before.keys().filter(|name| !after.contains_key(*name));
-    let mut records: Vec<_> = deleted.map(|name| begin("delete", name)).collect();
+    let mut records: Vec<_> = deleted.map(|name| new_record("delete", name)).collect();
     for (name, new) in after {
-        let (old, new) = (before.get(name).map(&facts), facts(new));
+        let (old, new) = (before.get(name).map(&properties), properties(new));
         if old.as_ref() == Some(&new) {
             continue;
         }
-        let mut record = begin(if old.is_some() { "change" } else { "create" }, name);
+        let mut record = new_record(if old.is_some() { "change" } else { "create" }, name);
         let old = old.unwrap_or_default();
+        // List the added properties with `+`, and then the removed ones with `-`.
         for (sign, these, others) in [(", +", &new, &old), (", -", &old, &new)] {
             for (text, keys) in these.iter().filter(|(text, _)| !others.contains_key(*text)) {
                 if record.object.len() + sign.len() + text.len() > OBJECT_BYTES_MAX {
-                    records.push(std::mem::replace(&mut record, begin("change", name)));
+                    records.push(std::mem::replace(&mut record, new_record("change", name)));
                 }
                 record
                     .object
@@ -76,13 +86,13 @@ fn compare<T>(
     records
 }
 
-fn of_limits(limits: UserLimits) -> impl Iterator<Item = (String, Option<KeyRange>)> {
+fn limit_properties(limits: UserLimits) -> impl Iterator<Item = (String, Option<KeyRange>)> {
     limits
         .values()
         .map(|(limit, value)| (format!("{}={value}", limit.name()), None))
 }
 
-fn of_role(role: &Role, audit: &CallAudit<'_>) -> Facts {
+fn role_properties(role: &Role, audit: &CallAudit<'_>) -> Properties {
     let permissions = role.permissions().map(|permission| {
         let text = format!(
             "{:?} {}",
@@ -91,34 +101,45 @@ fn of_role(role: &Role, audit: &CallAudit<'_>) -> Facts {
         );
         (text, Some(permission.keys.clone()))
     });
-    permissions.chain(of_limits(role.limits())).collect()
+    permissions.chain(limit_properties(role.limits())).collect()
 }
 
-fn of_user(user: &UserSpec) -> Facts {
+fn user_properties(user: &UserSpec) -> Properties {
     let roles = user
         .roles
         .iter()
         .map(|role| (format!("role {role:?}"), None));
-    roles.chain(of_limits(user.limits)).collect()
+    roles.chain(limit_properties(user.limits)).collect()
 }
 
-fn of_issuer(issuer: &Issuer) -> Facts {
+fn issuer_properties(issuer: &Issuer) -> Properties {
     let settings = [
         ("url", &issuer.url),
         ("audience", &issuer.audience),
         ("subject-claim", &issuer.subject_claim),
         ("groups-claim", &issuer.groups_claim),
     ];
-    settings
-        .map(|(name, value)| (format!("{name} {value:?}"), None))
-        .into()
+    let settings = settings.map(|(name, value)| format!("{name} {value:?}"));
+    let keys = issuer
+        .keys
+        .iter()
+        .map(|keys| format!("keys with SHA-256 {}", keys.sha256()));
+    let exemption = (!issuer.requires_uid).then(|| "require-uid false".to_owned());
+    keys.chain(settings)
+        .chain(exemption)
+        .map(|text| (text, None))
+        .collect()
 }
 
-/// Some bindings of all issuers, as if they were users.
-fn bound(spec: &AccessSpec, of: fn(&Issuer) -> &Bindings) -> BTreeMap<Arc<str>, UserSpec> {
+/// The subject or group bindings of all issuers, as users named `issuer:name`, so that they can be
+/// compared like users.
+fn bindings_as_users(
+    spec: &AccessSpec,
+    bindings_of: fn(&Issuer) -> &Bindings,
+) -> BTreeMap<Arc<str>, UserSpec> {
     let mut all = BTreeMap::new();
     for (prefix, issuer) in &spec.issuers {
-        for (name, roles) in of(issuer) {
+        for (name, roles) in bindings_of(issuer) {
             let (roles, limits) = (roles.clone().into(), UserLimits::default());
             all.insert(
                 format!("{prefix}:{name}").into(),

@@ -1,30 +1,32 @@
-//! The Access service: all users and roles at once, and questions about them.
+//! The Access service: exports and applies all users and roles at once, and answers queries about
+//! permissions.
 
 mod apply;
 mod change_records;
+mod revocations;
 mod rollback;
 
-use super::requirements::{Look, Whole};
+use super::requirements::{PolicyOnly, RoleOnly};
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::errors::refuse;
-use crate::calls::reader::Reader;
-use crate::calls::work::Work;
+use crate::calls::reader::TenantReader;
+use crate::calls::work::ReadCost;
 use holdfast_auth::{
     AuthError, AuthState, Caller, Demand, GranteeKind, Permission, PermissionKind, RequiredRole,
     Verb,
 };
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::{access_spec, status};
-use holdfast_login::How;
+use holdfast_login::AuthenticatedBy;
 use holdfast_proto::{Rpc, admin as pb, authpb};
 use holdfast_state::Refusal;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tonic::{Request, Status};
 
-const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Uncovered parts in a response.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The most key ranges that a `CanI` response lists as not permitted.
 const UNCOVERED_MAX: usize = 100;
 /// This much of [`AuthState::size_bytes`] takes about as long to read as a key.
 const STATE_BYTES_PER_KEY: u64 = 256;
@@ -32,14 +34,14 @@ const STATE_BYTES_PER_KEY: u64 = 256;
 /// The handlers of `holdfast.admin.v1.Access`.
 pub(crate) struct AccessService<'a> {
     connection: &'a Arc<Connection>,
-    reader: Reader<'a>,
+    reader: TenantReader<'a>,
 }
 
 impl<'a> AccessService<'a> {
     pub(crate) fn new(connection: &'a Arc<Connection>) -> Self {
         AccessService {
             connection,
-            reader: Reader::new(connection),
+            reader: TenantReader::new(connection),
         }
     }
 
@@ -50,13 +52,13 @@ impl<'a> AccessService<'a> {
     pub(crate) async fn export(
         &self,
         request: Request<pb::AccessExportRequest>,
-    ) -> Result<Reply<pb::AccessExportResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AccessExportResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::AccessExport, request).await;
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             let auth = self.auth();
-            let work = one_pass(&auth);
+            let cost = full_scan_cost(&auth);
             let read = move |connection: &Arc<Connection>| {
                 Ok(pb::AccessExportResponse {
                     spec: Some(access_spec::to_wire(&auth.spec())),
@@ -64,7 +66,7 @@ impl<'a> AccessService<'a> {
                     tenant: connection.tenant_name.to_string(),
                 })
             };
-            self.reader.read_list(work, read).await
+            self.reader.read_list(cost, read).await
         })
         .await
     }
@@ -72,43 +74,43 @@ impl<'a> AccessService<'a> {
     pub(crate) async fn who_am_i(
         &self,
         request: Request<pb::WhoAmIRequest>,
-    ) -> Result<Reply<pb::WhoAmIResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::WhoAmIResponse>, Status> {
         let (mut call, _) = Call::begin(self.connection, Rpc::WhoAmI, request).await;
-        // The console needs it also when the cluster has no quorum.
-        call.reads_locally();
+        // The console needs this RPC even when the cluster has no quorum.
+        call.mark_local_read();
         call.run(async {
             if self.connection.may_lag() && self.connection.node().raft.status.leader() != 0 {
-                // Without an answer, this member's state is the best that it knows.
+                // Try to catch up, but use the local state if that fails.
                 let _ =
-                    tokio::time::timeout(CATCH_UP_WAIT_MAX, self.connection.linearizable()).await;
+                    tokio::time::timeout(CATCH_UP_TIMEOUT, self.connection.linearizable()).await;
             }
-            call.authorize(Whole).await?;
-            let (who, auth) = (call.who()?, self.auth());
-            let access = auth.access(&who.caller).map_err(status::denied)?;
+            call.authorize(PolicyOnly).await?;
+            let (identity, auth) = (call.identity()?, self.auth());
+            let access = auth.access(&identity.caller).map_err(status::denied)?;
             let certificate = self
                 .connection
                 .certificate
                 .as_ref()
-                .filter(|_| who.how == How::Certificate);
+                .filter(|_| identity.authenticated_by == AuthenticatedBy::Certificate);
             let certified_until =
                 certificate.and_then(|it| it.not_after.duration_since(UNIX_EPOCH).ok());
-            let oidc = match &who.caller {
+            let oidc = match identity.caller.principal() {
                 Caller::Oidc(caller) => Some(caller),
                 _ => None,
             };
-            let method = match who.how {
-                How::Nothing => "none",
-                How::Certificate => "certificate",
-                How::Token => "token",
-                How::External if oidc.is_some() => "oidc",
-                How::External => "external",
+            let method = match identity.authenticated_by {
+                AuthenticatedBy::Nothing => "none",
+                AuthenticatedBy::Certificate => "certificate",
+                AuthenticatedBy::Token => "token",
+                AuthenticatedBy::External if oidc.is_some() => "oidc",
+                AuthenticatedBy::External => "external",
             };
-            Ok(self.reader.reply(pb::WhoAmIResponse {
+            Ok(self.reader.respond(pb::WhoAmIResponse {
                 tenant: self.connection.tenant_name.to_string(),
-                user: who.name.as_deref().unwrap_or_default().to_owned(),
+                user: identity.name.as_deref().unwrap_or_default().to_owned(),
                 roles: access.roles().into_iter().map(str::to_owned).collect(),
                 method: method.to_owned(),
-                expires_at_unix: who
+                expires_at_unix: identity
                     .expires_at
                     .unwrap_or(certified_until.unwrap_or_default().as_secs()),
                 auth_enabled: auth.is_enabled(),
@@ -128,25 +130,25 @@ impl<'a> AccessService<'a> {
     pub(crate) async fn can_i(
         &self,
         request: Request<pb::CanIRequest>,
-    ) -> Result<Reply<pb::CanIResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::CanIResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::CanI, request).await;
-        call.entry().object(&wire.user);
+        call.audit().set_object(&wire.user);
         call.run(async {
             let role = match &*wire.user {
                 "" => RequiredRole::Any,
                 name => RequiredRole::AdminOrUser(name),
             };
-            let wanted = self.question(&call, wire.permission, role).await?;
+            let queried = self.authorize_query(&call, wire.permission, role).await?;
             let auth = self.auth();
             let caller = match &*wire.user {
-                "" => call.who()?.caller.clone(),
+                "" => call.identity()?.caller.clone(),
                 name => auth
                     .caller_named(name)
                     .ok_or_else(|| unknown_user(&auth, name))?,
             };
-            let work = one_pass(&auth);
+            let cost = full_scan_cost(&auth);
             let read = move |_: &Arc<Connection>| {
-                let verdict = auth.verdict(&caller, &wanted).map_err(status::denied)?;
+                let verdict = auth.verdict(&caller, &queried).map_err(status::denied)?;
                 Ok(pb::CanIResponse {
                     allowed: verdict.is_allowed,
                     roles: verdict.roles,
@@ -160,7 +162,7 @@ impl<'a> AccessService<'a> {
                     auth_enabled: auth.is_enabled(),
                 })
             };
-            self.reader.read_list(work, read).await
+            self.reader.read_list(cost, read).await
         })
         .await
     }
@@ -168,17 +170,17 @@ impl<'a> AccessService<'a> {
     pub(crate) async fn who_can(
         &self,
         request: Request<pb::WhoCanRequest>,
-    ) -> Result<Reply<pb::WhoCanResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::WhoCanResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::WhoCan, request).await;
         call.run(async {
-            let wanted = self
-                .question(&call, wire.permission, RequiredRole::Admin)
+            let queried = self
+                .authorize_query(&call, wire.permission, RequiredRole::Admin)
                 .await?;
             let auth = self.auth();
-            let work = one_pass(&auth);
+            let cost = full_scan_cost(&auth);
             let read = move |_: &Arc<Connection>| {
                 let grantees = auth
-                    .grantees(&wanted)
+                    .grantees(&queried)
                     .into_iter()
                     .map(|grantee| pb::Grantee {
                         kind: String::from(match grantee.kind {
@@ -188,35 +190,36 @@ impl<'a> AccessService<'a> {
                         }),
                         name: grantee.name,
                         roles: grantee.roles,
+                        partial: grantee.is_partial,
                     });
                 Ok(pb::WhoCanResponse {
                     grantees: grantees.collect(),
                     auth_enabled: auth.is_enabled(),
                 })
             };
-            self.reader.read_list(work, read).await
+            self.reader.read_list(cost, read).await
         })
         .await
     }
 
-    /// Authorizes a question, and returns the permission that it is about.
-    async fn question(
+    /// Authorizes a `CanI` or `WhoCan` query, and returns the permission that it asks about.
+    async fn authorize_query(
         &self,
         call: &Call<'_>,
         wire: Option<authpb::Permission>,
         role: RequiredRole<'_>,
     ) -> Result<Permission, Status> {
-        let wanted = access_spec::declared_permission(wire.unwrap_or_default());
-        call.entry()
-            .concerns(|| wanted.iter().map(|wanted| wanted.keys.clone()));
+        let queried = access_spec::declared_permission(wire.unwrap_or_default());
+        call.audit()
+            .set_related_keys(|| queried.iter().map(|queried| queried.keys.clone()));
         self.connection.linearizable().await?;
-        call.authorize(Look(role)).await?;
-        wanted
+        call.authorize(RoleOnly(role)).await?;
+        queried
     }
 }
 
 fn unknown_user(auth: &AuthState, name: &str) -> Status {
-    match auth.is_of_issuer(name) {
+    match auth.has_issuer_prefix(name) {
         true => Status::failed_precondition(
             "etcdserver: this subject has no binding of its own, and only its token names its groups: who-can lists the groups",
         ),
@@ -225,8 +228,8 @@ fn unknown_user(auth: &AuthState, name: &str) -> Status {
 }
 
 /// The work of reading all users and roles.
-fn one_pass(auth: &AuthState) -> Work {
-    Work {
+fn full_scan_cost(auth: &AuthState) -> ReadCost {
+    ReadCost {
         keys: auth.size_bytes() / STATE_BYTES_PER_KEY,
         bytes: auth.size_bytes() / 2,
     }

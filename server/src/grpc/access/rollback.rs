@@ -1,22 +1,22 @@
-//! The commit of a rollback that also replaces users, roles and issuers. The member checks and
-//! audits them as in an apply. The command names the parts and the auth revision that it has seen.
+//! Commits a rollback that also replaces users, roles and issuers with those of the backup.
+//!
+//! The client has uploaded (*staged*) the backup in parts. The member checks and audits the
+//! replacement like an `AccessApply`. The command names the parts and the auth revision that were
+//! checked, so it fails if either has changed since.
 
-use super::apply::{check_successor, record};
+use super::apply::check_next_state;
 use super::change_records::{self, ChangeRecord};
 use super::{AccessService, STATE_BYTES_PER_KEY};
 use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::errors::{background_failed, refuse};
-use crate::calls::work::Work;
-use crate::calls::writer::Writer;
+use crate::calls::errors::refuse;
+use crate::calls::work::ReadCost;
 use holdfast_auth::{AccessSpec, Caller, ROOT, bounds};
-use holdfast_login::oidc::discovery_url;
-use holdfast_node::admission::detached::detached;
 use holdfast_proto::{Rpc, admin as pb};
-use holdfast_shares::units;
 use holdfast_state::{
-    Answer, Command, ImportError, ImportStep, Refusal, Rollback, RollbackPhase, RollbackStep,
+    Command, CommandResponse, ImportError, ImportStep, Refusal, Rollback, RollbackPhase,
+    RollbackStep,
 };
 use std::sync::Arc;
 use tonic::Status;
@@ -27,7 +27,7 @@ impl AccessService<'_> {
         call: &Call<'_>,
         wire: pb::ImportCommitRequest,
         leases_max: u64,
-    ) -> Result<Answer, Status> {
+    ) -> Result<CommandResponse, Status> {
         self.connection.linearizable().await?;
         let staged = self.connection.tenant.serving.transfers().rollback;
         let step = RollbackStep::CommitWithAccess {
@@ -37,25 +37,26 @@ impl AccessService<'_> {
             end: staged.end,
             auth_revision: wire.auth_revision,
         };
-        call.entry().object("with users, roles and issuers");
+        call.audit().set_object("with users, roles and issuers");
         let command = call
-            .authorize(Command::Import(ImportStep::Rollback(step)))
+            .authorize_change(Command::Import(ImportStep::Rollback(step)))
             .await?;
-        let who = call.who()?.clone();
-        // The size of the staged state is known only after it is read.
-        let work = Work {
+        let identity = call.identity()?.clone();
+        // Reserve for the largest state, because the size of the staged one is known only after it
+        // is read.
+        let cost = ReadCost {
             keys: bounds::STATE_BYTES / STATE_BYTES_PER_KEY,
             bytes: bounds::STATE_BYTES / 2,
         };
         let read = |connection: Arc<Connection>, _| {
-            let who = who.clone();
+            let identity = identity.clone();
             move || {
-                // A repeated call finds its rollback committed, perhaps only during the check.
-                // The command then changes nothing, and gives the answer.
+                // A repeated call finds its rollback committed, perhaps only during the check. It
+                // needs no records: the command then changes nothing, and only returns the result.
                 if staged.phase != RollbackPhase::Staging || staged.id != wire.id {
                     return Ok(Vec::new());
                 }
-                match check(&connection, staged, wire.auth_revision, &who.caller) {
+                match check(&connection, staged, wire.auth_revision, &identity.caller) {
                     Err(_) if connection.tenant.serving.transfers().rollback != staged => {
                         Ok(Vec::new())
                     }
@@ -63,27 +64,9 @@ impl AccessService<'_> {
                 }
             }
         };
-        let (records, share) = self.reader.read_long(work, read).await?;
-        call.account().spend(records.len() as u64 * units::REQUEST);
-        let (connection, account) = (self.connection.clone(), call.account().clone());
-        // A client must not be able to prevent the records by cancelling its call.
-        let committed = detached(async move {
-            let written = Writer::new(&connection)
-                .write(&account, command)
-                .await
-                .map(|(answer, _)| answer);
-            record(
-                &connection,
-                Rpc::ImportCommit,
-                &who,
-                &records,
-                written.as_ref().err(),
-            )
-            .await;
-            drop(share);
-            written
-        });
-        committed.await.ok_or_else(background_failed)?
+        let (records, _reservation) = self.reader.read_long(cost, read).await?;
+        self.commit_recorded(call, Rpc::ImportCommit, command, records)
+            .await
     }
 }
 
@@ -103,7 +86,7 @@ fn check(
         .staged_access(tenant.id, node.state.tenants.store(), &[])
         .map_err(refuse)?;
     for (name, issuer) in backup.issuers() {
-        discovery_url(&node.config.oidc, &issuer.url).map_err(|error| {
+        connection.issuer_rules().check(issuer).map_err(|error| {
             let reason = format!("issuer {name:?}: {error}");
             refuse(ImportError::InvalidAccess(reason).into())
         })?;
@@ -111,8 +94,9 @@ fn check(
     let (next, _) = auth
         .replaced_by(&backup)
         .map_err(|error| refuse(Refusal::Auth(error)))?;
-    check_successor(connection, &auth, &next, caller)?;
-    // A user with unchanged roles may get another password, so all but root count as created.
+    check_next_state(connection, &auth, &next, caller)?;
+    // Record all old items except root as deleted, and those of the backup as created. A mere
+    // comparison would miss a user who keeps its roles, but gets another password.
     let (audit, mut after) = (CallAudit::new(connection), next.spec());
     let mut kept = AccessSpec::default();
     kept.users.extend(after.users.remove_entry(ROOT));

@@ -2,8 +2,8 @@
 
 use super::AdminService;
 use crate::calls::call::Call;
-use crate::grpc::requirements::Whole;
-use holdfast_connections::answer_body::Reply;
+use crate::grpc::requirements::PolicyOnly;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_node::encryption::{recovery_key_of, root_key_of};
 use holdfast_proto::{Rpc, admin as pb};
@@ -18,26 +18,27 @@ impl AdminService<'_> {
     pub(crate) async fn encryption_status(
         &self,
         request: Request<pb::EncryptionStatusRequest>,
-    ) -> Result<Reply<pb::EncryptionStatusResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::EncryptionStatusResponse>, Status> {
         let (mut call, _) = Call::begin(self.connection, Rpc::EncryptionStatus, request).await;
-        call.reads_locally();
+        call.mark_local_read();
         call.run(async {
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             Ok(status(self.node).await)
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn rotate_root_key(
         &self,
         request: Request<pb::RotateRootKeyRequest>,
-    ) -> Result<Reply<pb::RotateRootKeyResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::RotateRootKeyResponse>, Status> {
         let (mut call, _) = Call::begin(self.connection, Rpc::RotateRootKey, request).await;
-        // Outdated permissions do little harm: the member's settings choose the key, not the caller.
-        call.reads_locally();
+        // Outdated permissions do little harm: the member's settings choose the key, not the
+        // caller.
+        call.mark_local_read();
         call.run(async {
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             let Some(encryption) = &self.node.encryption else {
                 return Err(Status::failed_precondition(
                     "etcdserver: this member is not encrypted: start it with --encryption-key",
@@ -55,7 +56,7 @@ impl AdminService<'_> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 }
 

@@ -6,18 +6,18 @@ mod upgrade;
 pub(crate) mod user_limits;
 
 use super::auth::AuthService;
-use super::requirements::Whole;
+use super::requirements::PolicyOnly;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::tasks::off_runtime;
-use crate::calls::writer::Writer;
+use crate::calls::writer::TenantWriter;
 use crate::monitoring::health_report;
 use crate::security::profile_upgrade;
-use holdfast_auth::Policy;
-use holdfast_connections::answer_body::Reply;
+use holdfast_auth::{Duty, Policy};
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::{TokensError, unix_now};
 use holdfast_node::Node;
-use holdfast_node::raft::errors::unanswered;
+use holdfast_node::raft::errors::propose_error_status;
 use holdfast_node::raft::worker::Worker;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{Command, Tenant};
@@ -28,6 +28,8 @@ use tonic::{Request, Status};
 
 /// Maximum overlap of token keys: one year, in seconds.
 const OVERLAP_MAX_SECS: i64 = 31_536_000;
+/// Client certificates in a health report.
+const REPORTED_CERTIFICATES: usize = 10;
 /// How often the time of the last rotation is compared with the clock.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -38,7 +40,7 @@ pub(crate) struct AdminService<'a> {
     worker: &'a Arc<Worker>,
     node: &'a Node,
     auth: AuthService<'a>,
-    writer: Writer<'a>,
+    writer: TenantWriter<'a>,
 }
 
 impl<'a> AdminService<'a> {
@@ -49,17 +51,17 @@ impl<'a> AdminService<'a> {
             worker: &connection.worker,
             node: connection.node(),
             auth: AuthService::new(connection),
-            writer: Writer::new(connection),
+            writer: TenantWriter::new(connection),
         }
     }
 
     pub(crate) async fn rotate_token_key(
         &self,
         request: Request<pb::RotateTokenKeyRequest>,
-    ) -> Result<Reply<pb::RotateTokenKeyResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::RotateTokenKeyResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::RotateTokenKey, request).await;
         call.run(async {
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             let tokens = &self.node.security.tokens;
             let overlap = match wire.overlap_seconds {
                 0 => tokens.ttl().as_secs(),
@@ -78,17 +80,17 @@ impl<'a> AdminService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn list_token_keys(
         &self,
         request: Request<pb::ListTokenKeysRequest>,
-    ) -> Result<Reply<pb::ListTokenKeysResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::ListTokenKeysResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::ListTokenKeys, request).await;
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
             let keys = self.node.state.tenants.token_keys();
             Ok(pb::ListTokenKeysResponse {
@@ -104,23 +106,37 @@ impl<'a> AdminService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn health_report(
         &self,
         request: Request<pb::HealthRequest>,
-    ) -> Result<Reply<pb::HealthResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::HealthResponse>, Status> {
         let (mut call, _) = Call::begin(self.connection, Rpc::Health, request).await;
-        // It must work when the cluster does not.
-        call.reads_locally();
+        // The report must also work without a quorum.
+        call.mark_local_read();
         call.run(async {
-            let authorized = call.authorize(Whole).await?;
+            let authorized = call.authorize(PolicyOnly).await?;
             let auth = self.tenant.auth().clone();
-            let sees_all = self.tenant.id == TenantId::DEFAULT
+            // The report depends on the caller's roles. Monitors of the platform also get the
+            // platform's report, monitors of the tenant its client certificates, and administrators
+            // the warnings about issuers.
+            let may_monitor_platform = self.tenant.id == TenantId::DEFAULT
                 && auth
-                    .authorize(authorized.caller(), Some(Policy::PlatformMonitor), Whole)
+                    .authorize(
+                        authorized.caller(),
+                        Some(Policy::PlatformMonitor),
+                        PolicyOnly,
+                    )
                     .is_ok();
+            let may_monitor_tenant = auth
+                .authorize(
+                    authorized.caller(),
+                    Some(Policy::Duty(Duty::Monitoring)),
+                    PolicyOnly,
+                )
+                .is_ok();
             let (node, metrics) = (self.worker.node.clone(), self.connection.metrics.clone());
             let mut problems = health_report::conditions(&node, &self.connection.tenant);
             problems.extend(
@@ -128,10 +144,31 @@ impl<'a> AdminService<'a> {
                     .into_iter()
                     .filter(|it| it.count > 0),
             );
+            if auth
+                .access(authorized.caller())
+                .is_ok_and(|access| access.is_admin())
+            {
+                let warnings = self.connection.issuer_rules().warnings(&auth);
+                problems.extend(
+                    warnings
+                        .iter()
+                        .map(|text| health_report::problem("issuer_without_uid", text, true)),
+                );
+            }
             Ok(pb::HealthResponse {
+                member_id: node.identity.member,
+                process_id: *health_report::PROCESS_ID,
                 tenant: self.tenant.name().to_string(),
                 problems,
-                platform: match sees_all {
+                client_certificates: match may_monitor_tenant {
+                    true => self
+                        .connection
+                        .traffic
+                        .certificates
+                        .most_urgent(REPORTED_CERTIFICATES),
+                    false => Vec::new(),
+                },
+                platform: match may_monitor_platform {
                     true => Some(
                         off_runtime(move || health_report::report(&node, &metrics.registry))
                             .await?,
@@ -141,13 +178,13 @@ impl<'a> AdminService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn upgrade_profile(
         &self,
         request: Request<pb::UpgradeProfileRequest>,
-    ) -> Result<Reply<pb::UpgradeProfileResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::UpgradeProfileResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::UpgradeProfile, request).await;
         call.run(async {
             self.connection.linearizable().await?;
@@ -159,71 +196,74 @@ impl<'a> AdminService<'a> {
                 ));
             }
             let connection = self.connection.clone();
-            let has_owners = self.tenant.leases.are_owned();
+            let is_already_strict = self.tenant.leases.are_owned();
             // Off the runtime, because it reads files.
-            let look = move || {
+            let inspect = move || {
                 let node = connection.node();
                 (
                     profile_upgrade::obstacles(node),
                     profile_upgrade::changes(node),
                 )
             };
-            let (obstacles, changes) = off_runtime(look).await?;
-            let is_due = !has_owners && obstacles.is_empty() && !wire.check_only;
-            if is_due {
+            let (obstacles, changes) = off_runtime(inspect).await?;
+            let is_needed = !is_already_strict && obstacles.is_empty() && !wire.check_only;
+            if is_needed {
                 self.writer.commit(&call, command).await?;
             }
             Ok(pb::UpgradeProfileResponse {
                 obstacles,
                 changes,
-                is_strict: has_owners || is_due,
+                is_strict: is_already_strict || is_needed,
                 member_id: self.node.identity.member,
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
-    /// Creates a new key, publishes it and signs with it. Earlier keys of this member are accepted
-    /// until `retire_at`.
+    /// Creates a new token key, publishes it and signs with it. Earlier keys of this member are
+    /// accepted until `retire_at`.
     ///
     /// Runs in its own task, so that a cancelled call cannot interrupt the rotation. Otherwise a
     /// retired key would continue to sign tokens.
     async fn rotate(&self, retire_at: u64) -> Result<String, Status> {
         let connection = self.connection.clone();
-        tokio::spawn(async move { rotate_whole(&connection.worker, retire_at).await })
+        tokio::spawn(async move { rotate_and_publish(&connection.worker, retire_at).await })
             .await
             .map_err(|_| Status::internal("etcdserver: token key rotation failed"))?
     }
 }
 
-/// Repeats a rotation, without an overlap, if the clock was ahead at that time. Never returns.
-pub(crate) async fn correct_rotations(worker: Arc<Worker>) {
+/// Rotates the token key again, without an overlap, if its last rotation lies in the future. The
+/// clock was ahead then, so older keys would retire too late. Never returns.
+pub(crate) async fn repeat_future_rotations(worker: Arc<Worker>) {
     let node = &worker.node;
-    let is_due = || node.lifecycle.is_ready() && node.security.tokens.was_rotated_after(unix_now());
+    let is_needed =
+        || node.lifecycle.is_ready() && node.security.tokens.was_rotated_after(unix_now());
     loop {
         tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
         // An earlier attempt may have reached the log after its timeout.
-        if is_due() && node.raft.linearizable().await.is_ok() && is_due() {
+        if is_needed() && node.raft.linearizable().await.is_ok() && is_needed() {
             tracing::warn!(
                 "the clock was set back behind the last rotation of the token key: rotating it again"
             );
             // A failure is tried again.
-            let _ = rotate_whole(&worker, unix_now()).await;
+            let _ = rotate_and_publish(&worker, unix_now()).await;
         }
     }
 }
 
-async fn rotate_whole(worker: &Arc<Worker>, retire_at: u64) -> Result<String, Status> {
+/// Creates a token key, publishes it through the log, and only then signs with it. Returns its ID.
+async fn rotate_and_publish(worker: &Arc<Worker>, retire_at: u64) -> Result<String, Status> {
     fn failed(error: TokensError) -> Status {
         tracing::error!(%error, "cannot rotate the token key");
         Status::internal("etcdserver: cannot create a new token key, see the server's log")
     }
-    let _turn = worker.node.security.tokens.rotation().await;
+    let _exclusive = worker.node.security.tokens.lock_rotation().await;
     let node = worker.node.clone();
     // Off the runtime, because it writes files.
-    let made = off_runtime(move || node.security.tokens.make_next(unix_now())).await?;
-    let Some(key) = made.map_err(failed)? else {
+    let created = off_runtime(move || node.security.tokens.prepare_next_key(unix_now())).await?;
+    let Some(key) = created.map_err(failed)? else {
         return Err(Status::failed_precondition(
             "etcdserver: cannot rotate the token key, because --auth-token sets it",
         ));
@@ -236,9 +276,9 @@ async fn rotate_whole(worker: &Arc<Worker>, retire_at: u64) -> Result<String, St
     worker
         .propose_internal(&worker.node.state.default_tenant, &publish)
         .await
-        .map_err(|error| unanswered(&worker.node, error))?;
+        .map_err(|error| propose_error_status(&worker.node, error))?;
     let node = worker.node.clone();
-    off_runtime(move || node.security.tokens.take_next())
+    off_runtime(move || node.security.tokens.activate_next_key())
         .await?
         .map_err(failed)?;
     tracing::info!(key = kid, retire_at, "rotated the token key");

@@ -1,12 +1,12 @@
-//! The Top RPC: who uses what on this member.
+//! The RPC `Top`: the resource usage of tenants and accounts on this member.
 
 use super::AdminService;
 use crate::calls::call::Call;
-use crate::grpc::requirements::Look;
+use crate::grpc::requirements::RoleOnly;
 use holdfast_auth::{Caller, Duty, RequiredRole};
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
-use holdfast_node::admission::accounts::{Entry, UNAUTHENTICATED};
+use holdfast_node::admission::accounts::{AccountEntry, UNAUTHENTICATED};
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_shares::{Pool, Resource};
 use holdfast_state::Tenant;
@@ -21,17 +21,17 @@ impl AdminService<'_> {
     pub(crate) async fn top(
         &self,
         request: Request<pb::TopRequest>,
-    ) -> Result<Reply<pb::TopResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TopResponse>, Status> {
         let (mut call, wire) = Call::begin(self.connection, Rpc::Top, request).await;
-        // It must work when the cluster does not.
-        call.reads_locally();
+        // This RPC must also work without a quorum.
+        call.mark_local_read();
         call.run(async {
-            let of_all = self.tenant.id == TenantId::DEFAULT;
-            let role = match of_all {
+            let shows_all_tenants = self.tenant.id == TenantId::DEFAULT;
+            let role = match shows_all_tenants {
                 true => RequiredRole::PlatformMonitor,
                 false => RequiredRole::Duty(Duty::Monitoring),
             };
-            call.authorize(Look(role)).await?;
+            call.authorize(RoleOnly(role)).await?;
             let order = pb::TopOrder::try_from(wire.order)
                 .map_err(|_| Status::invalid_argument("etcdserver: unknown order of accounts"))?;
             let rows = match wire.limit {
@@ -39,7 +39,7 @@ impl AdminService<'_> {
                 limit => ROWS_MAX.min(limit as usize),
             };
             let node = self.node;
-            let tenants = match of_all {
+            let tenants = match shows_all_tenants {
                 true => node.admission.accounts.tenants(),
                 false => vec![Some(self.tenant.id)],
             };
@@ -51,17 +51,17 @@ impl AdminService<'_> {
                 add_tenant(node, tenant, &mut top);
             }
             for list in [&mut top.tenants, &mut top.accounts] {
-                list.sort_unstable_by(|a, b| rank(a, order).cmp(&rank(b, order)));
+                list.sort_unstable_by(|a, b| sort_key(a, order).cmp(&sort_key(b, order)));
                 list.truncate(rows);
             }
             Ok(top)
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 }
 
-fn rank(usage: &pb::AccountUsage, order: pb::TopOrder) -> impl Ord {
+fn sort_key(usage: &pb::AccountUsage, order: pb::TopOrder) -> impl Ord {
     let first = match order {
         pb::TopOrder::Units => usage.units_per_second,
         pb::TopOrder::Requests => usage.requests_per_second,
@@ -76,10 +76,11 @@ fn rank(usage: &pb::AccountUsage, order: pb::TopOrder) -> impl Ord {
     )
 }
 
-/// Adds a tenant and its accounts, if it has clients.
+/// Adds a tenant and its accounts to `top`. The `id` `None` stands for unauthenticated clients.
 fn add_tenant(node: &Node, id: Option<TenantId>, top: &mut pb::TopResponse) {
     let entries = node.admission.accounts.entries(id);
     let tenant = id.and_then(|id| node.state.tenants.get(id));
+    // Skip a tenant that has no accounts, or that was removed meanwhile.
     let Some(first) = entries.first().filter(|_| id.is_some() == tenant.is_some()) else {
         return;
     };
@@ -105,9 +106,9 @@ fn add_tenant(node: &Node, id: Option<TenantId>, top: &mut pb::TopResponse) {
     top.accounts.extend(accounts);
 }
 
-fn usage(entry: &Entry, tenant: Option<&Tenant>, tenant_name: &str) -> pb::AccountUsage {
-    let (account, held) = (&entry.account, entry.account.holdings());
-    let of_owner = tenant.filter(|_| entry.caller != Caller::Anonymous);
+fn usage(entry: &AccountEntry, tenant: Option<&Tenant>, tenant_name: &str) -> pb::AccountUsage {
+    let (account, holdings) = (&entry.account, entry.account.holdings());
+    let lease_tenant = tenant.filter(|_| entry.caller != Caller::Anonymous);
     pb::AccountUsage {
         tenant: tenant_name.to_owned(),
         class: account.class().label().to_owned(),
@@ -116,9 +117,9 @@ fn usage(entry: &Entry, tenant: Option<&Tenant>, tenant_name: &str) -> pb::Accou
         requests_per_second: entry.rates.requests,
         units_per_second: entry.rates.units,
         throttled_per_second: entry.rates.throttled,
-        memory_bytes: held.in_pool(Pool::Memory),
-        streams: held.of(Resource::Streams) + held.of(Resource::KeepAliveStreams),
-        watches: held.of(Resource::Watches),
-        leases: of_owner.map_or(0, |tenant| tenant.leases.count_of(&entry.caller)) as u64,
+        memory_bytes: holdings.in_pool(Pool::Memory),
+        streams: holdings.of(Resource::Streams) + holdings.of(Resource::KeepAliveStreams),
+        watches: holdings.of(Resource::Watches),
+        leases: lease_tenant.map_or(0, |tenant| tenant.leases.count_of(&entry.caller)) as u64,
     }
 }

@@ -2,8 +2,8 @@
 
 use super::AdminService;
 use crate::calls::call::Call;
-use crate::grpc::requirements::Whole;
-use holdfast_connections::answer_body::Reply;
+use crate::grpc::requirements::PolicyOnly;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::cluster::FinalizeError;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_storage::level::first_release;
@@ -13,39 +13,42 @@ impl AdminService<'_> {
     pub(crate) async fn upgrade_status(
         &self,
         request: Request<pb::UpgradeStatusRequest>,
-    ) -> Result<Reply<pb::UpgradeStatusResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::UpgradeStatusResponse>, Status> {
         let (mut call, _) = Call::begin(self.connection, Rpc::UpgradeStatus, request).await;
-        // A failed upgrade may have cost the quorum.
-        call.reads_locally();
+        // This RPC must also work without a quorum, which a failed upgrade may have cost.
+        call.mark_local_read();
         call.run(async {
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             Ok(self.node.upgrade_status().await)
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn finalize_upgrade(
         &self,
         request: Request<pb::FinalizeUpgradeRequest>,
-    ) -> Result<Reply<pb::FinalizeUpgradeResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::FinalizeUpgradeResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::FinalizeUpgrade, request).await;
         call.run(async {
             call.check_policy().await?;
             self.connection.linearizable().await?;
             let status = self.node.upgrade_status().await;
             let (previous_level, level) = (status.level, status.target_level);
-            call.entry()
-                .object(&format!("format level {previous_level} to {level}"));
-            // The entry names no caller, so this is the last check of the permission.
-            call.authorize(Whole).await?;
+            call.audit()
+                .set_object(&format!("format level {previous_level} to {level}"));
+            // The server proposes the finalization in its own name, so the permission is not
+            // checked again when it is applied.
+            call.authorize(PolicyOnly).await?;
             match self.node.finalize_upgrade(&status).await {
                 Ok(()) => Ok(pb::FinalizeUpgradeResponse {
                     previous_level,
                     level,
                     oldest_release: first_release(level).to_owned(),
                 }),
-                Err(FinalizeError::Propose(error)) => Err(self.connection.unanswered(error)),
+                Err(FinalizeError::Propose(error)) => {
+                    Err(self.connection.propose_error_status(error))
+                }
                 Err(error @ FinalizeError::Members(_)) => {
                     Err(Status::failed_precondition(format!("etcdserver: {error}")))
                 }
@@ -53,6 +56,6 @@ impl AdminService<'_> {
             }
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 }

@@ -3,9 +3,9 @@
 use super::AdminService;
 use crate::calls::call::Call;
 use crate::calls::errors::refuse;
-use crate::grpc::requirements::Look;
+use crate::grpc::requirements::RoleOnly;
 use holdfast_auth::{AuthChange, AuthError, Caller, RequiredRole, UserLimit, UserLimits};
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::access_spec::limit_changes;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::Refusal;
@@ -15,25 +15,25 @@ impl AdminService<'_> {
     pub(crate) async fn get_user_limits(
         &self,
         request: Request<pb::GetLimitsRequest>,
-    ) -> Result<Reply<pb::LimitsResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::LimitsResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::GetUserLimits, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::AuditorOrUser(&wire.name)))
+            call.authorize(RoleOnly(RequiredRole::AuditorOrUser(&wire.name)))
                 .await?;
             self.user_limits(&wire.name)
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn set_user_limits(
         &self,
         request: Request<pb::SetLimitsRequest>,
-    ) -> Result<Reply<pb::LimitsResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::LimitsResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::SetUserLimits, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             call.check_policy().await?;
             let (name, changes) = (
@@ -46,31 +46,31 @@ impl AdminService<'_> {
             self.user_limits(&wire.name)
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn get_role_limits(
         &self,
         request: Request<pb::GetLimitsRequest>,
-    ) -> Result<Reply<pb::LimitsResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::LimitsResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::GetRoleLimits, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::AuditorOrHolder(&wire.name)))
+            call.authorize(RoleOnly(RequiredRole::AuditorOrHolder(&wire.name)))
                 .await?;
             self.role_limits(&wire.name)
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn set_role_limits(
         &self,
         request: Request<pb::SetLimitsRequest>,
-    ) -> Result<Reply<pb::LimitsResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::LimitsResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::SetRoleLimits, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             call.check_policy().await?;
             let (name, changes) = (
@@ -83,7 +83,7 @@ impl AdminService<'_> {
             self.role_limits(&wire.name)
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     fn user_limits(&self, name: &str) -> Result<pb::LimitsResponse, Status> {
@@ -102,28 +102,32 @@ impl AdminService<'_> {
         };
         let is_counted = self.tenant.auth().records_writers();
         let used_bytes = is_counted.then(|| self.tenant.stored_bytes_of(&caller));
-        Ok(response(user.limits, effective, used_bytes))
+        Ok(limits_response(user.limits, effective, used_bytes))
     }
 
     fn role_limits(&self, name: &str) -> Result<pb::LimitsResponse, Status> {
         match self.tenant.auth().role(name) {
-            Some(role) => Ok(response(role.limits(), role.limits(), None)),
+            Some(role) => Ok(limits_response(role.limits(), role.limits(), None)),
             None => Err(refuse(Refusal::Auth(AuthError::RoleNotFound))),
         }
     }
 }
 
-fn response(own: UserLimits, effective: UserLimits, used_bytes: Option<u64>) -> pb::LimitsResponse {
+fn limits_response(
+    own: UserLimits,
+    effective: UserLimits,
+    used_bytes: Option<u64>,
+) -> pb::LimitsResponse {
     let signed = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let limits = UserLimit::ALL.map(|limit| {
-        let of = |limits: UserLimits| {
+        let value_in = |limits: UserLimits| {
             let found = limits.values().find(|(set, _)| *set == limit);
             found.map(|(_, value)| signed(value))
         };
         pb::Limit {
             name: limit.name().to_owned(),
-            own: of(own),
-            effective: of(effective),
+            own: value_in(own),
+            effective: value_in(effective),
             used: used_bytes
                 .filter(|_| limit == UserLimit::QuotaBytes)
                 .map(signed),

@@ -2,28 +2,28 @@
 
 pub(crate) mod passwords;
 
-use super::requirements::{Look, Whole};
+use super::requirements::{PolicyOnly, RoleOnly};
 use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::errors::{background_failed, refuse, unexpected};
-use crate::calls::reader::Reader;
-use crate::calls::work::Work;
-use crate::calls::writer::Writer;
+use crate::calls::errors::{background_failed, refuse, unexpected_result};
+use crate::calls::reader::TenantReader;
+use crate::calls::work::ReadCost;
+use crate::calls::writer::TenantWriter;
 use bytes::Bytes;
 use holdfast_auth::{
     AuthChange, AuthError, AuthState, Denied, KeyRange, ROOT, RequiredRole, Role, is_built_in,
 };
 use holdfast_config::Config;
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::access_spec::{permission, permission_to_wire};
 use holdfast_grpc_api::status;
-use holdfast_login::{How, token_of};
+use holdfast_login::{AuthenticatedBy, token_of};
 use holdfast_node::admission::detached::detached;
 use holdfast_node::security::Security;
 use holdfast_proto::{Rpc, authpb, etcdserverpb as pb};
-use holdfast_state::{Answer, Command, Refusal, Tenant};
-use passwords::{Passwords, is_good_for};
+use holdfast_state::{Command, CommandResponse, Refusal, Tenant};
+use passwords::{Passwords, has_reusable_token};
 use std::sync::Arc;
 use tonic::{Code, Request, Status};
 
@@ -36,7 +36,8 @@ macro_rules! change {
             let change = match read() {
                 Ok(change) => change,
                 Err(invalid) => {
-                    // Who may not make the request does not learn what is wrong with it.
+                    // Check the policy first, so that an unauthorized caller does not learn what is
+                    // wrong with its request.
                     call.check_policy().await?;
                     return Err(invalid);
                 }
@@ -47,7 +48,7 @@ macro_rules! change {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }};
 }
 
@@ -58,7 +59,7 @@ pub(crate) struct AuthService<'a> {
     security: &'a Security,
     config: &'a Config,
     passwords: Passwords<'a>,
-    reader: Reader<'a>,
+    reader: TenantReader<'a>,
 }
 
 impl<'a> AuthService<'a> {
@@ -69,46 +70,46 @@ impl<'a> AuthService<'a> {
             security: &connection.node().security,
             config: &connection.node().config,
             passwords: Passwords::new(connection),
-            reader: Reader::new(connection),
+            reader: TenantReader::new(connection),
         }
     }
 
     pub(crate) async fn auth_enable(
         &self,
         request: Request<pb::AuthEnableRequest>,
-    ) -> Result<Reply<pb::AuthEnableResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthEnableResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::AuthEnable, request).await;
         call.run(async {
-            call.authorize(Look(RequiredRole::Admin)).await?;
+            call.authorize(RoleOnly(RequiredRole::Admin)).await?;
             self.connection.linearizable().await?;
-            self.check_root()?;
+            self.check_root_can_log_in()?;
             let header = self.change(&call, AuthChange::Enable).await?;
             Ok(pb::AuthEnableResponse {
                 header: Some(header),
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn auth_disable(
         &self,
         request: Request<pb::AuthDisableRequest>,
-    ) -> Result<Reply<pb::AuthDisableResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthDisableResponse>, Status> {
         change!(self, AuthDisable, request, _wire => self.disable_auth()?, AuthDisableResponse)
     }
 
     pub(crate) async fn auth_status(
         &self,
         request: Request<pb::AuthStatusRequest>,
-    ) -> Result<Reply<pb::AuthStatusResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthStatusResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::AuthStatus, request).await;
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::Any)).await?;
+            call.authorize(RoleOnly(RequiredRole::Any)).await?;
             let auth = self.tenant.auth();
             // This call needs no authentication, so hide the revision from unauthenticated clients.
-            let revision = call.who().map_or(0, |_| self.tenant.revision());
+            let revision = call.identity().map_or(0, |_| self.tenant.revision());
             Ok(pb::AuthStatusResponse {
                 header: Some(self.connection.header_at(revision)),
                 enabled: auth.is_enabled(),
@@ -116,22 +117,28 @@ impl<'a> AuthService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
-    ) -> Result<Reply<pb::AuthenticateResponse>, Status> {
-        let shown = token_of(request.metadata().as_ref()).ok().flatten();
-        let shown = shown.map(str::to_owned);
+    ) -> Result<EncodedResponse<pb::AuthenticateResponse>, Status> {
+        let presented_token = token_of(request.metadata().as_ref()).ok().flatten();
+        let presented_token = presented_token.map(str::to_owned);
         let (call, wire) = Call::begin(self.connection, Rpc::Authenticate, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::Any)).await?;
-            let token = match shown {
-                Some(token) if call.who().is_ok_and(|who| is_good_for(who, &wire.name)) => token,
+            call.authorize(RoleOnly(RequiredRole::Any)).await?;
+            let token = match presented_token {
+                Some(token)
+                    if call
+                        .identity()
+                        .is_ok_and(|identity| has_reusable_token(identity, &wire.name)) =>
+                {
+                    token
+                }
                 _ => self.passwords.login(wire).await?,
             };
             // The login may have waited for long. Other members reject the tokens of a member that
@@ -143,19 +150,19 @@ impl<'a> AuthService<'a> {
             })
         })
         .await
-        .map(Reply::new)
-        .map_err(not_final)
+        .map(EncodedResponse::new)
+        .map_err(make_retryable)
     }
 
     pub(crate) async fn user_add(
         &self,
         request: Request<pb::AuthUserAddRequest>,
-    ) -> Result<Reply<pb::AuthUserAddResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthUserAddResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::UserAdd, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             // Check first, so that unauthorized clients cannot cause password hashing.
-            call.authorize(Look(RequiredRole::Admin)).await?;
+            call.authorize(RoleOnly(RequiredRole::Admin)).await?;
             if wire.name.is_empty() {
                 return Err(refuse(Refusal::Auth(AuthError::UserNameEmpty)));
             }
@@ -184,25 +191,25 @@ impl<'a> AuthService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn user_get(
         &self,
         request: Request<pb::AuthUserGetRequest>,
-    ) -> Result<Reply<pb::AuthUserGetResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthUserGetResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::UserGet, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::AuditorOrUser(&wire.name)))
+            call.authorize(RoleOnly(RequiredRole::AuditorOrUser(&wire.name)))
                 .await?;
             let name = wire.name.clone();
             // The state for which the call was authorized, also if the read has to wait.
             let auth = self.tenant.auth().clone();
             let roles = auth.user(&name).map_or(0, |user| user.roles.len());
             self.reader
-                .read_list(Work::of_names(roles), move |connection| {
+                .read_list(ReadCost::for_names(roles), move |connection| {
                     let user = auth
                         .user(&name)
                         .ok_or_else(|| refuse(Refusal::Auth(AuthError::UserNotFound)))?;
@@ -219,15 +226,15 @@ impl<'a> AuthService<'a> {
     pub(crate) async fn user_list(
         &self,
         request: Request<pb::AuthUserListRequest>,
-    ) -> Result<Reply<pb::AuthUserListResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthUserListResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::UserList, request).await;
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             let auth = self.tenant.auth().clone();
             let users = auth.users().len();
             self.reader
-                .read_list(Work::of_names(users), move |connection| {
+                .read_list(ReadCost::for_names(users), move |connection| {
                     Ok(pb::AuthUserListResponse {
                         header: Some(connection.header()),
                         users: auth.users().map(|user| user.name.to_string()).collect(),
@@ -241,31 +248,31 @@ impl<'a> AuthService<'a> {
     pub(crate) async fn user_delete(
         &self,
         request: Request<pb::AuthUserDeleteRequest>,
-    ) -> Result<Reply<pb::AuthUserDeleteResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthUserDeleteResponse>, Status> {
         change!(self, UserDelete, request, wire => AuthChange::UserDelete { name: wire.name }, AuthUserDeleteResponse)
     }
 
     pub(crate) async fn user_change_password(
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Result<Reply<pb::AuthUserChangePasswordResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthUserChangePasswordResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::UserChangePassword, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
-            call.authorize(Look(RequiredRole::AdminOrUser(&wire.name)))
+            call.authorize(RoleOnly(RequiredRole::AdminOrUser(&wire.name)))
                 .await?;
-            if call.who().is_ok_and(|who| who.how == How::External) {
+            if call.identity().is_ok_and(|identity| identity.authenticated_by == AuthenticatedBy::External) {
                 // A token of an external issuer must not create a password that outlives it.
                 return Err(status::denied(Denied::NotPermitted));
             }
-            if !call.who()?.has_just_logged_in() && call.authorize(Look(RequiredRole::Admin)).await.is_err() {
+            if !call.identity()?.has_just_logged_in() && call.authorize(RoleOnly(RequiredRole::Admin)).await.is_err() {
                 // A stolen short-lived token, or a certificate that is revoked later, must not
                 // create a permanent password.
                 return Err(Status::permission_denied(
                     "etcdserver: permission denied: to change your own password, first log in again with your current password, without sending a token",
                 ));
             }
-            let _turn = self.security.password_change(self.tenant.id, &call.who()?.caller, &wire.name)
+            let _exclusive = self.security.begin_password_change(self.tenant.id, &call.identity()?.caller, &wire.name)
                 .ok_or_else(|| Status::resource_exhausted("etcdserver: too many requests"))?;
             self.connection.linearizable().await?;
             if self.tenant.auth().user(&wire.name).is_none() {
@@ -274,7 +281,7 @@ impl<'a> AuthService<'a> {
             if !wire.hashed_password.is_empty() {
                 // Only administrators may provide a hash, since it can be more expensive to verify
                 // than the server's own.
-                call.authorize(Look(RequiredRole::Admin)).await?;
+                call.authorize(RoleOnly(RequiredRole::Admin)).await?;
             }
             let password = self.passwords.hash_password(&call, wire.password, wire.hashed_password).await?;
             let change = AuthChange::UserChangePassword {
@@ -287,45 +294,45 @@ impl<'a> AuthService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn user_grant_role(
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Result<Reply<pb::AuthUserGrantRoleResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthUserGrantRoleResponse>, Status> {
         change!(self, UserGrantRole, request, wire => AuthChange::UserGrantRole { user: wire.user, role: wire.role }, AuthUserGrantRoleResponse)
     }
 
     pub(crate) async fn user_revoke_role(
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Result<Reply<pb::AuthUserRevokeRoleResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthUserRevokeRoleResponse>, Status> {
         change!(self, UserRevokeRole, request, wire => AuthChange::UserRevokeRole { user: wire.name, role: wire.role }, AuthUserRevokeRoleResponse)
     }
 
     pub(crate) async fn role_add(
         &self,
         request: Request<pb::AuthRoleAddRequest>,
-    ) -> Result<Reply<pb::AuthRoleAddResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthRoleAddResponse>, Status> {
         change!(self, RoleAdd, request, wire => AuthChange::RoleAdd { name: wire.name }, AuthRoleAddResponse)
     }
 
     pub(crate) async fn role_get(
         &self,
         request: Request<pb::AuthRoleGetRequest>,
-    ) -> Result<Reply<pb::AuthRoleGetResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthRoleGetResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::RoleGet, request).await;
-        call.entry().object(&wire.role);
+        call.audit().set_object(&wire.role);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Look(RequiredRole::AuditorOrHolder(&wire.role)))
+            call.authorize(RoleOnly(RequiredRole::AuditorOrHolder(&wire.role)))
                 .await?;
             let name = wire.role.clone();
             let auth = self.tenant.auth().clone();
             let permissions = auth.role(&name).map_or(0, |role| role.permissions().len());
             self.reader
-                .read_list(Work::of_names(permissions), move |connection| {
+                .read_list(ReadCost::for_names(permissions), move |connection| {
                     Ok(pb::AuthRoleGetResponse {
                         header: Some(connection.header()),
                         perm: permissions_of(&auth, &name)?,
@@ -339,15 +346,15 @@ impl<'a> AuthService<'a> {
     pub(crate) async fn role_list(
         &self,
         request: Request<pb::AuthRoleListRequest>,
-    ) -> Result<Reply<pb::AuthRoleListResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthRoleListResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::RoleList, request).await;
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             let auth = self.tenant.auth().clone();
             let roles = auth.roles().len();
             self.reader
-                .read_list(Work::of_names(roles), move |connection| {
+                .read_list(ReadCost::for_names(roles), move |connection| {
                     Ok(pb::AuthRoleListResponse {
                         header: Some(connection.header()),
                         roles: auth.roles().map(|(name, _)| name.to_owned()).collect(),
@@ -361,14 +368,14 @@ impl<'a> AuthService<'a> {
     pub(crate) async fn role_delete(
         &self,
         request: Request<pb::AuthRoleDeleteRequest>,
-    ) -> Result<Reply<pb::AuthRoleDeleteResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthRoleDeleteResponse>, Status> {
         change!(self, RoleDelete, request, wire => AuthChange::RoleDelete { name: wire.role }, AuthRoleDeleteResponse)
     }
 
     pub(crate) async fn role_grant_permission(
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Result<Reply<pb::AuthRoleGrantPermissionResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthRoleGrantPermissionResponse>, Status> {
         change!(self, RoleGrantPermission, request, wire => AuthChange::RoleGrantPermission {
             role: wire.name,
             permission: wire.perm.map(permission).transpose()?,
@@ -378,7 +385,7 @@ impl<'a> AuthService<'a> {
     pub(crate) async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Result<Reply<pb::AuthRoleRevokePermissionResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AuthRoleRevokePermissionResponse>, Status> {
         change!(self, RoleRevokePermission, request, wire => AuthChange::RoleRevokePermission {
             role: wire.role,
             keys: KeyRange::from_pair(wire.key, wire.range_end),
@@ -388,7 +395,8 @@ impl<'a> AuthService<'a> {
     /// The change that disables authentication.
     ///
     /// # Errors
-    /// The client could not use its tenant any more, and not enable authentication again.
+    /// The client has selected its tenant only by host name. Without authentication it could no
+    /// longer use the tenant, nor enable authentication again.
     fn disable_auth(&self) -> Result<AuthChange, Status> {
         match self.connection.identity.is_by_host_name() {
             true => Err(status::denied(Denied::NeedsCertificate)),
@@ -396,18 +404,18 @@ impl<'a> AuthService<'a> {
         }
     }
 
-    /// Whether a user could log in with the root role once authentication is enabled.
+    /// Checks that a user could log in with the root role once authentication is enabled.
     ///
     /// # Errors
     /// No user could, as far as this member knows.
-    fn check_root(&self) -> Result<(), Status> {
+    fn check_root_can_log_in(&self) -> Result<(), Status> {
         let auth = self.tenant.auth();
         // If the user `root` is missing, enabling authentication fails with etcd's error.
-        let is_there = auth.user(ROOT).is_some_and(|root| root.is_root());
+        let has_root_user = auth.user(ROOT).is_some_and(|root| root.is_root());
         let mut admins = auth.users().filter(|user| user.is_root());
         let has_password = admins.any(|user| user.password.is_some());
         let missing = self.config.missing_for_certified_users();
-        if !is_there || has_password || missing.is_empty() {
+        if !has_root_user || has_password || missing.is_empty() {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
@@ -421,21 +429,24 @@ impl<'a> AuthService<'a> {
         call: &Call<'_>,
         change: AuthChange,
     ) -> Result<pb::ResponseHeader, Status> {
-        call.entry()
-            .object(&object_of(&change, &CallAudit::new(self.connection)));
-        call.entry()
-            .concerns(|| keys_of(&self.tenant.auth(), &change));
-        let command = call.authorize(Command::Auth(change)).await?;
+        call.audit()
+            .set_object(&object_of(&change, &CallAudit::new(self.connection)));
+        call.audit()
+            .set_related_keys(|| keys_of(&self.tenant.auth(), &change));
+        let command = call.authorize_change(Command::Auth(change)).await?;
         let (connection, account) = (self.connection.clone(), call.account().clone());
-        // The tenant's other changes wait for the permit.
-        let committed =
-            detached(async move { Writer::new(&connection).write(&account, command).await });
+        // Detached, because the write holds a permit that the tenant's other changes wait for.
+        let committed = detached(async move {
+            TenantWriter::new(&connection)
+                .write(&account, command)
+                .await
+        });
         match committed.await.ok_or_else(background_failed)??.0 {
-            Answer::Done { revision, .. } => {
-                call.entry().revision(revision);
+            CommandResponse::Done { revision, .. } => {
+                call.audit().set_revision(revision);
                 Ok(self.connection.header_at(revision))
             }
-            _ => Err(unexpected()),
+            _ => Err(unexpected_result()),
         }
     }
 }
@@ -469,6 +480,8 @@ fn object_of(change: &AuthChange, audit: &CallAudit<'_>) -> String {
         AuthChange::Enable
         | AuthChange::Disable
         | AuthChange::Batch(_)
+        | AuthChange::Revoke(_)
+        | AuthChange::Unrevoke(_)
         | AuthChange::RecordWriters
         | AuthChange::UpgradePassword { .. } => String::new(),
         AuthChange::UserAdd { name, .. }
@@ -521,7 +534,7 @@ fn permissions_of(auth: &AuthState, role: &str) -> Result<Vec<authpb::Permission
 /// Makes a login error retryable. Go's client logs in before it opens a stream, and ignores the
 /// code of errors whose text it knows. `server stopped` or `no leader` would permanently end the
 /// client's watches.
-fn not_final(status: Status) -> Status {
+fn make_retryable(status: Status) -> Status {
     if status.code() != Code::Unavailable {
         return status;
     }

@@ -7,8 +7,8 @@ use holdfast_auth::token::Claims;
 use holdfast_auth::{AuthChange, AuthError, PasswordHash, User};
 use holdfast_bootstrap::Identity;
 use holdfast_config::ProfileSettings;
-use holdfast_login::login::{Checked, LoginError};
-use holdfast_login::{How, Identified, unix_now};
+use holdfast_login::login::{LoginError, PasswordCheck};
+use holdfast_login::{AuthenticatedBy, Identified, unix_now};
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::security::Security;
 use holdfast_proto::etcdserverpb as pb;
@@ -17,14 +17,16 @@ use std::sync::Arc;
 use tonic::{Code, Status};
 
 /// Minimum remaining validity of a token, in seconds, for a login to return it again.
-const TOKEN_LEFT_SECONDS: u64 = 30;
+const TOKEN_REMAINING_SECS_MIN: u64 = 30;
 
 /// Whether the caller already has a token of this user that is still valid for long enough. Then
 /// the login returns the same token. Clients log in for each stream, all at once when a member
 /// restarts. Hashing all their passwords would take longer than the TTL of their leases.
-pub(crate) fn is_good_for(who: &Identified, name: &str) -> bool {
-    let lasts = |end| end > unix_now() + TOKEN_LEFT_SECONDS;
-    who.how == How::Token && who.name.as_deref() == Some(name) && who.expires_at.is_some_and(lasts)
+pub(crate) fn has_reusable_token(identity: &Identified, name: &str) -> bool {
+    let lasts = |end| end > unix_now() + TOKEN_REMAINING_SECS_MIN;
+    identity.authenticated_by == AuthenticatedBy::Token
+        && identity.name.as_deref() == Some(name)
+        && identity.expires_at.is_some_and(lasts)
 }
 
 fn login_refused(error: LoginError) -> Status {
@@ -70,13 +72,13 @@ impl<'a> Passwords<'a> {
             return PasswordHash::parse(&hashed)
                 .map_err(|error| Status::invalid_argument(format!("etcdserver: {error}")));
         }
-        let least = self.settings.min_password_length;
-        if password.len() < least {
+        let min_length = self.settings.min_password_length;
+        if password.len() < min_length {
             return Err(Status::invalid_argument(format!(
-                "etcdserver: the password is shorter than {least} bytes"
+                "etcdserver: the password is shorter than {min_length} bytes"
             )));
         }
-        let caller = call.who()?.name.as_deref().unwrap_or_default();
+        let caller = call.identity()?.name.as_deref().unwrap_or_default();
         self.security
             .logins
             .hash(
@@ -91,7 +93,7 @@ impl<'a> Passwords<'a> {
 
     /// Verifies a name and a password and returns a token.
     pub(crate) async fn login(&self, wire: pb::AuthenticateRequest) -> Result<String, Status> {
-        let find = || {
+        let find_user = || {
             let auth = self.tenant.auth();
             if !auth.is_enabled() {
                 return Err(refuse(Refusal::Auth(AuthError::NotEnabled)));
@@ -99,7 +101,7 @@ impl<'a> Passwords<'a> {
             let user = auth.user(&wire.name).cloned();
             Ok(user.map(|user| (auth.epochs(&user), user)))
         };
-        let user: Option<Arc<User>> = find()?.map(|(_, user)| user);
+        let user: Option<Arc<User>> = find_user()?.map(|(_, user)| user);
         let stored = user.as_ref().and_then(|user| user.password.clone());
         let checked = self
             .security
@@ -113,14 +115,14 @@ impl<'a> Passwords<'a> {
             )
             .await
             .map_err(login_refused)?;
-        let (Checked::Right { upgrade }, Some(user)) = (checked, user) else {
+        let (PasswordCheck::Right { upgrade }, Some(user)) = (checked, user) else {
             return Err(refuse(Refusal::Auth(AuthError::LoginFailed)));
         };
-        // Skip the upgrade if a concurrent login has changed the hash: that login's token refers to
-        // the new one.
-        let is_same = |now: &User| now.password == user.password;
+        // Upgrade an outdated password hash, unless a concurrent login has changed it: that login's
+        // token refers to the new one.
+        let has_same_hash = |current: &User| current.password == user.password;
         if let Some(password) = upgrade
-            && find()?.is_some_and(|(_, now)| is_same(&now))
+            && find_user()?.is_some_and(|(_, current)| has_same_hash(&current))
         {
             let change = AuthChange::UpgradePassword {
                 user: user.id,
@@ -130,19 +132,21 @@ impl<'a> Passwords<'a> {
             self.worker
                 .propose_internal(self.tenant, &Command::Auth(change))
                 .await
-                .map_err(|error| self.connection.unanswered(error))?;
+                .map_err(|error| self.connection.propose_error_status(error))?;
         }
         // The user may have changed while the password was verified, so check again.
-        match find()? {
-            Some((epochs, now)) if now.id == user.id && now.credential == user.credential => {
-                self.connection.logged_in(&now);
+        match find_user()? {
+            Some((epochs, current))
+                if current.id == user.id && current.credential == user.credential =>
+            {
+                self.connection.move_to_user(&current);
                 let claims = Claims {
-                    user: now.name.to_string(),
-                    user_id: now.id.0,
+                    user: current.name.to_string(),
+                    user_id: current.id.0,
                     tenant: self.tenant.token_name(),
                     epoch: epochs.epoch,
                     credential: epochs.credential,
-                    password: now.password.as_ref().map(PasswordHash::mark),
+                    password: current.password.as_ref().map(PasswordHash::mark),
                     member: Some(self.identity.member),
                     issued_at: unix_now(),
                     expires_at: unix_now() + self.security.tokens.ttl().as_secs(),

@@ -1,18 +1,19 @@
-//! The Election service.
+//! The Election service. Candidates wait in a [queue of keys](super::key_queue), and the oldest key
+//! is the leader's. This leader is a client, and unrelated to raft's.
 
-use super::key_observer::{KeyObserver, Watches};
+use super::key_observer::{KeyObserver, KeyWatches};
 use super::key_queue::{access, delete, enqueue, if_created_at, put, queue_of, with_etcd_code};
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::errors::unexpected;
-use crate::calls::reader::Reader;
-use crate::calls::stream::{AnswerStream, HeldStream, StreamGuard};
+use crate::calls::errors::unexpected_result;
+use crate::calls::reader::TenantReader;
+use crate::calls::stream::{ResponseStream, StreamGuard, StreamSlot};
 use crate::calls::tasks::boxed;
 use crate::grpc::kv::KvService;
 use crate::grpc::requirements::check_watched_key;
 use bytes::Bytes;
 use holdfast_auth::Verb;
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_proto::mvccpb::event::EventType;
 use holdfast_proto::mvccpb::{Event, KeyValue};
 use holdfast_proto::v3electionpb::{
@@ -26,7 +27,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tonic::{Request, Status};
 
-/// The leader's key of a request. A caller that the policy excludes gets no other error.
+/// The required field `leader` of a request. The policy is checked first, so that an unauthorized
+/// caller learns nothing else.
 async fn leader_key(call: &Call<'_>, leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     call.check_policy().await?;
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
@@ -36,7 +38,7 @@ async fn leader_key(call: &Call<'_>, leader: Option<LeaderKey>) -> Result<Leader
 pub(crate) struct ElectionService<'a> {
     connection: &'a Arc<Connection>,
     kv: KvService<'a>,
-    reader: Reader<'a>,
+    reader: TenantReader<'a>,
 }
 
 impl<'a> ElectionService<'a> {
@@ -44,37 +46,38 @@ impl<'a> ElectionService<'a> {
         ElectionService {
             connection,
             kv: KvService::new(connection),
-            reader: Reader::new(connection),
+            reader: TenantReader::new(connection),
         }
     }
 
     pub(crate) async fn campaign(
         &self,
         request: Request<CampaignRequest>,
-    ) -> Result<Reply<CampaignResponse>, Status> {
+    ) -> Result<EncodedResponse<CampaignResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Campaign, request).await;
         let CampaignRequest { name, lease, value } = wire;
         let elected = call.run(async {
-            let mut place =
+            let mut queue_entry =
                 enqueue(self.connection, &call, name.clone(), lease, value.clone()).await?;
             let leader = LeaderKey {
                 name,
-                key: place.key(),
-                rev: place.revision,
-                lease: place.lease,
+                key: queue_entry.key(),
+                rev: queue_entry.revision,
+                lease: queue_entry.lease,
             };
-            if place.has_other_value {
+            if queue_entry.has_other_value {
                 boxed(self.replace_value(&call, &leader, value)).await?;
             }
-            place.wait("election: session is expired").await?;
-            Ok(Reply::new(CampaignResponse {
-                header: place.header,
+            queue_entry.wait("election: session is expired").await?;
+            Ok(EncodedResponse::new(CampaignResponse {
+                header: queue_entry.header,
                 leader: Some(leader),
             }))
         });
         elected.await.map_err(with_etcd_code)
     }
 
+    /// Puts a new value into a candidate's key, if the key still has the given create revision.
     async fn replace_value(
         &self,
         call: &Call<'_>,
@@ -86,9 +89,9 @@ impl<'a> ElectionService<'a> {
             leader.rev,
             put(&leader.key, value, leader.lease),
         );
-        let done = self.kv.execute_txn(call, txn).await?.decode()?;
-        match done.succeeded {
-            true => Ok(done.header),
+        let txn_response = self.kv.execute_txn(call, txn).await?.decode()?;
+        match txn_response.succeeded {
+            true => Ok(txn_response.header),
             false => Err(Status::unknown("election: not leader")),
         }
     }
@@ -96,12 +99,12 @@ impl<'a> ElectionService<'a> {
     pub(crate) async fn proclaim(
         &self,
         request: Request<ProclaimRequest>,
-    ) -> Result<Reply<ProclaimResponse>, Status> {
+    ) -> Result<EncodedResponse<ProclaimResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Proclaim, request).await;
         let proclaimed = call.run(async {
             let leader = leader_key(&call, wire.leader).await?;
             let header = self.replace_value(&call, &leader, wire.value).await?;
-            Ok(Reply::new(ProclaimResponse { header }))
+            Ok(EncodedResponse::new(ProclaimResponse { header }))
         });
         proclaimed.await.map_err(with_etcd_code)
     }
@@ -109,13 +112,13 @@ impl<'a> ElectionService<'a> {
     pub(crate) async fn resign(
         &self,
         request: Request<ResignRequest>,
-    ) -> Result<Reply<ResignResponse>, Status> {
+    ) -> Result<EncodedResponse<ResignResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Resign, request).await;
         let resigned = call.run(async {
             let leader = leader_key(&call, wire.leader).await?;
             let txn = if_created_at(&leader.key, leader.rev, delete(&leader.key));
             let header = self.kv.execute_txn(&call, txn).await?.decode()?.header;
-            Ok(Reply::new(ResignResponse { header }))
+            Ok(EncodedResponse::new(ResignResponse { header }))
         });
         resigned.await.map_err(with_etcd_code)
     }
@@ -135,12 +138,12 @@ impl<'a> ElectionService<'a> {
     pub(crate) async fn leader(
         &self,
         request: Request<LeaderRequest>,
-    ) -> Result<Reply<LeaderResponse>, Status> {
+    ) -> Result<EncodedResponse<LeaderResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Leader, request).await;
         let found = call.run(async {
             let queue = queue_of(&wire.name);
             let (header, [kv]) = self.observer_of(&call, &queue).await?.read([queue]).await?;
-            Ok(self.reader.reply(LeaderResponse {
+            Ok(self.reader.respond(LeaderResponse {
                 header: Some(header),
                 kv: Some(kv.ok_or_else(|| Status::unknown("election: no leader"))?),
             }))
@@ -151,7 +154,7 @@ impl<'a> ElectionService<'a> {
     pub(crate) async fn observe(
         &self,
         request: Request<LeaderRequest>,
-    ) -> Result<AnswerStream<LeaderResponse>, Status> {
+    ) -> Result<ResponseStream<LeaderResponse>, Status> {
         let call = Call::begin_stream(self.connection, Rpc::Observe, request.metadata()).await;
         let mut guard = call.guard();
         let queue = queue_of(&request.get_ref().name);
@@ -163,14 +166,14 @@ impl<'a> ElectionService<'a> {
             guard.code = status.code();
             with_etcd_code(status)
         })?;
-        let leaders = Leaders {
-            stream: guard.held(),
+        let leaders = LeaderStream {
+            stream: guard.slot(),
             observer,
             queue,
             watches: None,
             leader: None,
             events: VecDeque::new(),
-            sent: 0,
+            sent_revision: 0,
             guard,
         };
         Ok(Box::pin(futures::stream::try_unfold(
@@ -186,29 +189,29 @@ impl<'a> ElectionService<'a> {
     }
 }
 
-/// The values of the leaders of one election.
-struct Leaders {
+/// The state of an `Observe` stream, which sends each new value of the election's leader.
+struct LeaderStream {
     observer: KeyObserver,
     queue: pb::RangeRequest,
     /// Watches the leader's key, or the queue while it is empty. `None` if it must be read again.
-    watches: Option<Watches>,
+    watches: Option<KeyWatches>,
     /// The key that is watched.
     leader: Option<Bytes>,
     /// Encoded events of the watch that are not handled yet.
     events: VecDeque<Bytes>,
     /// The modification revision of the last value that was sent.
-    sent: i64,
-    stream: HeldStream,
+    sent_revision: i64,
+    stream: StreamSlot,
     guard: StreamGuard,
 }
 
-impl Leaders {
+impl LeaderStream {
     async fn next(&mut self) -> Result<LeaderResponse, Status> {
         loop {
             if let Some((header, kv)) = self.step().await? {
-                self.sent = kv.mod_revision;
+                self.sent_revision = kv.mod_revision;
                 let metrics = &self.observer.connection.metrics.calls;
-                metrics.messages_sent(Rpc::Observe, 1);
+                metrics.count_sent(Rpc::Observe, 1);
                 return Ok(LeaderResponse {
                     header: Some(header),
                     kv: Some(kv),
@@ -219,14 +222,15 @@ impl Leaders {
 
     /// Reads the queue, waits for events, or handles one. Returns a value to send, if any.
     async fn step(&mut self) -> Result<Option<(pb::ResponseHeader, KeyValue)>, Status> {
+        // Without a watch, read the current leader, and watch from that revision on.
         let Some(watches) = &mut self.watches else {
             let (header, [kv]) = boxed(self.observer.read([self.queue.clone()])).await?;
             let is_new = |kv: &KeyValue| {
-                kv.mod_revision != self.sent || Some(&kv.key) != self.leader.as_ref()
+                kv.mod_revision != self.sent_revision || Some(&kv.key) != self.leader.as_ref()
             };
-            let news = kv.clone().filter(is_new);
+            let unsent = kv.clone().filter(is_new);
             self.watch(kv.map(|kv| kv.key), header.revision);
-            return Ok(news.map(|kv| (header, kv)));
+            return Ok(unsent.map(|kv| (header, kv)));
         };
         let Some(event) = self.events.pop_front() else {
             match watches.next().await? {
@@ -235,12 +239,14 @@ impl Leaders {
             }
             return Ok(None);
         };
-        let event = Event::decode(event).map_err(|_| unexpected())?;
+        let event = Event::decode(event).map_err(|_| unexpected_result())?;
+        // The leader has left, so the next step reads the queue again.
         if event.r#type() == EventType::Delete {
             self.watches = None;
             return Ok(None);
         }
-        let kv = event.kv.ok_or_else(unexpected)?;
+        let kv = event.kv.ok_or_else(unexpected_result)?;
+        // The first key in an empty queue is the new leader's.
         if self.leader.is_none() {
             self.watch(Some(kv.key.clone()), kv.mod_revision);
         }
@@ -265,6 +271,7 @@ impl Leaders {
             ..pb::WatchCreateRequest::default()
         };
         self.events.clear();
+        // Close the old watch before the new one is opened.
         self.watches = None;
         self.watches = Some(self.observer.watch(&self.stream, [request]));
     }

@@ -5,18 +5,18 @@ use crate::calls::connection::Connection;
 use crate::calls::drain::DrainReason;
 use crate::calls::errors::{background_failed, refuse};
 use crate::calls::index_load::{load_index, pin_index};
-use crate::calls::reader::Reader;
-use crate::calls::stream::{HeldStream, StreamEnd, revoked, stream_end_or_drain};
-use crate::grpc::watch::sink::{Sink, next_stream_id};
+use crate::calls::reader::TenantReader;
+use crate::calls::stream::{StreamEnd, StreamSlot, stream_end_or_drain, wait_for_lost_access};
+use crate::grpc::watch::sink::{StreamSink, next_stream_id};
 use bytes::Bytes;
 use holdfast_auth::{Authorized, KeyRange, Policy, RequiredAccess, Verb};
-use holdfast_connections::long_answers::Share;
+use holdfast_connections::large_responses::ResponseReservation;
 use holdfast_grpc_api::{from_wire, status};
 use holdfast_login::Identified;
 use holdfast_node::admission::detached::detached_if_pending;
 use holdfast_proto::{Rpc, etcdserverpb as pb, mvccpb};
 use holdfast_shares::Account;
-use holdfast_state::watch::{DeliveryKind, INTERRUPTED, Inbox, Message, StreamId, WatchRequest};
+use holdfast_state::watch::{CancelReason, DeliveryKind, Inbox, Message, StreamId, WatchRequest};
 use std::future::poll_fn;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -24,9 +24,9 @@ use tonic::Status;
 
 /// The access that a call needs for as long as it runs.
 #[derive(Clone)]
-pub(crate) struct Needs(pub(crate) Vec<(Verb, KeyRange)>);
+pub(crate) struct RequiredRanges(pub(crate) Vec<(Verb, KeyRange)>);
 
-impl RequiredAccess for Needs {
+impl RequiredAccess for RequiredRanges {
     fn required_access(&self, demand: &mut dyn FnMut(Verb, &KeyRange)) {
         self.0.iter().for_each(|(verb, keys)| demand(*verb, keys));
     }
@@ -37,9 +37,9 @@ impl RequiredAccess for Needs {
 #[derive(Clone)]
 pub(crate) struct KeyObserver {
     pub(crate) connection: Arc<Connection>,
-    who: Arc<Identified>,
+    identity: Arc<Identified>,
     pub(crate) account: Arc<Account>,
-    needs: Needs,
+    needs: RequiredRanges,
     wants_leader: bool,
 }
 
@@ -48,11 +48,11 @@ impl KeyObserver {
     pub(crate) fn new(
         connection: &Arc<Connection>,
         call: &Call<'_>,
-        needs: Authorized<Needs>,
+        needs: Authorized<RequiredRanges>,
     ) -> Result<KeyObserver, Status> {
         Ok(KeyObserver {
             connection: connection.clone(),
-            who: call.who()?.clone(),
+            identity: call.identity()?.clone(),
             account: call.account().clone(),
             needs: needs.into_request(),
             wants_leader: call.wants_leader(),
@@ -62,10 +62,12 @@ impl KeyObserver {
     /// Authorizes a request by the caller's current permissions.
     pub(crate) fn authorize<T: RequiredAccess>(&self, request: T) -> Result<Authorized<T>, Status> {
         let auth = self.connection.tenant.auth();
-        let access = self.who.stream_access(&auth);
+        let access = self.identity.stream_access(&auth);
         access
             .and_then(|access| access.permits(Policy::KeyScoped, &self.needs))
-            .and_then(|()| auth.authorize_on_stream(&self.who.caller, Policy::KeyScoped, request))
+            .and_then(|()| {
+                auth.authorize_on_stream(&self.identity.caller, Policy::KeyScoped, request)
+            })
             .map_err(status::denied)
     }
 
@@ -85,11 +87,11 @@ impl KeyObserver {
         };
         let txn = self.authorize(from_wire::txn(txn, N).map_err(refuse)?)?;
         let connection = connection.clone();
-        // A stream that cannot send would keep the memory of a long read for good.
-        let read =
-            detached_if_pending(
-                async move { Reader::new(&connection).read_txn(txn).await?.decode() },
-            );
+        // Detached, because a stream whose client does not read is not polled, and would keep the
+        // memory of a long read for ever.
+        let read = detached_if_pending(async move {
+            TenantReader::new(&connection).read_txn(txn).await?.decode()
+        });
         let read = read.await.ok_or_else(background_failed)??;
         let mut responses = read.responses.into_iter();
         let found = std::array::from_fn(|_| responses.next().and_then(first_key));
@@ -99,12 +101,12 @@ impl KeyObserver {
     /// Starts to watch. The watches count like a client's own.
     pub(crate) fn watch(
         &self,
-        stream: &HeldStream,
+        stream: &StreamSlot,
         requests: impl IntoIterator<Item = pb::WatchCreateRequest>,
-    ) -> Watches {
+    ) -> KeyWatches {
         let (connection, id) = (&self.connection, next_stream_id());
         let inbox = connection.node().state.tenants.inbox().clone();
-        let sink = Sink::new(connection, id, self.account.clone(), stream.charge.clone());
+        let sink = StreamSink::new(connection, id, self.account.clone(), stream.charge.clone());
         connection.tenant.watches.stream_opened();
         inbox.push(Message::Open {
             stream: id,
@@ -116,18 +118,19 @@ impl KeyObserver {
             inbox.push(Message::Create {
                 stream: id,
                 request,
-                caller: self.who.caller.clone(),
+                caller: self.identity.caller.clone(),
             });
         }
-        Watches {
+        KeyWatches {
             observer: self.clone(),
-            // A connection's age must not cost a waiter its place in the queue.
+            // Ignore less urgent drains: the age of a connection must not cost a waiter its
+            // position in the queue.
             end: stream_end_or_drain(connection, self.wants_leader, DrainReason::NoLeader),
             id,
             inbox,
             sink,
-            memory: JoinSet::new(),
-            share: None,
+            reservation_task: JoinSet::new(),
+            reservation: None,
         }
     }
 }
@@ -149,47 +152,48 @@ pub(crate) fn first_key(response: pb::ResponseOp) -> Option<mvccpb::KeyValue> {
 }
 
 /// The watches of a [`KeyObserver`]. They end when this is dropped.
-pub(crate) struct Watches {
+pub(crate) struct KeyWatches {
     observer: KeyObserver,
     end: StreamEnd,
     id: StreamId,
     inbox: Arc<Inbox>,
-    sink: Arc<Sink>,
+    sink: Arc<StreamSink>,
     /// Reserves the memory for a large delivery.
-    memory: JoinSet<()>,
+    reservation_task: JoinSet<()>,
     /// The memory of the last delivery.
-    share: Option<Share>,
+    reservation: Option<ResponseReservation>,
 }
 
-impl Watches {
-    /// Waits for encoded events. `None` means that some were missed, so the keys must be read again.
+impl KeyWatches {
+    /// Waits for encoded events. `None` means that some were missed, so the keys must be read
+    /// again.
     ///
     /// # Errors
     /// The caller has lost a permission or has too many watches, or streams of this member end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Bytes>>, Status> {
         let KeyObserver {
             connection,
-            who,
+            identity,
             needs,
             ..
         } = &self.observer;
         loop {
-            self.share = None;
+            self.reservation = None;
             let delivery = poll_fn(|context| {
                 let next = self.sink.poll_next(context);
-                if let Some(memory) = self.sink.memory() {
-                    self.memory = JoinSet::new();
-                    self.memory.spawn(memory);
+                if let Some(reserve) = self.sink.reserve_if_needed() {
+                    self.reservation_task = JoinSet::new();
+                    self.reservation_task.spawn(reserve);
                 }
                 next
             });
-            let (delivery, share) = tokio::select! {
+            let (delivery, reservation) = tokio::select! {
                 biased;
                 status = &mut self.end => return Err(status),
-                denied = revoked(connection, who, needs) => return Err(status::denied(denied)),
+                denied = wait_for_lost_access(connection, identity, needs) => return Err(status::denied(denied)),
                 delivery = delivery => delivery,
             };
-            self.share = share;
+            self.reservation = reservation;
             match delivery.kind {
                 DeliveryKind::Created | DeliveryKind::Progress => {}
                 DeliveryKind::Events { events, .. } => return Ok(Some(events)),
@@ -197,16 +201,16 @@ impl Watches {
                     let reason = reason.rsplit(" desc = ").next().unwrap_or_default();
                     return Err(Status::resource_exhausted(reason));
                 }
-                DeliveryKind::Canceled { reason, .. } => {
-                    let interrupted = reason.strip_prefix(INTERRUPTED);
-                    return interrupted.map_or(Ok(None), |reason| Err(Status::unavailable(reason)));
-                }
+                DeliveryKind::Canceled { reason, .. } => match reason {
+                    CancelReason::Interrupted(reason) => return Err(Status::unavailable(reason)),
+                    CancelReason::Final(_) => return Ok(None),
+                },
             }
         }
     }
 }
 
-impl Drop for Watches {
+impl Drop for KeyWatches {
     fn drop(&mut self) {
         self.inbox.push(Message::Close { stream: self.id });
         self.observer.connection.tenant.watches.stream_closed();

@@ -3,13 +3,14 @@
 //!
 //! Each client has the key `<name>/<lease in hex>`. The oldest key below `<name>/` is the owner's.
 
-use super::key_observer::{KeyObserver, Needs, first_key, get};
+use super::key_observer::{KeyObserver, RequiredRanges, first_key, get};
+use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::errors::{refuse, unexpected};
-use crate::calls::stream::HeldStream;
+use crate::calls::errors::{refuse, unexpected_result};
+use crate::calls::stream::StreamSlot;
 use crate::calls::tasks::boxed;
-use crate::calls::writer::Writer;
+use crate::calls::writer::TenantWriter;
 use crate::grpc::kv::KvService;
 use crate::grpc::lease::LeaseService;
 use crate::grpc::requirements::check_watched_key;
@@ -20,7 +21,7 @@ use holdfast_consensus::Failure;
 use holdfast_grpc_api::{from_wire, status};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::mvccpb::KeyValue;
-use holdfast_state::{Answer, Command};
+use holdfast_state::{Command, CommandResponse};
 use pb::range_request::{SortOrder, SortTarget};
 use pb::request_op::Request as Op;
 use pb::watch_create_request::FilterType;
@@ -54,10 +55,10 @@ pub(crate) fn queue_of(name: &[u8]) -> pb::RangeRequest {
     }
 }
 
-/// The access to these keys.
-pub(crate) fn access(verb: Verb, keys: &pb::RangeRequest) -> Result<Needs, Status> {
+/// The permission `verb` on the keys of a range.
+pub(crate) fn access(verb: Verb, keys: &pb::RangeRequest) -> Result<RequiredRanges, Status> {
     let keys = from_wire::range(keys.clone()).map_err(refuse)?.keys;
-    Ok(Needs(vec![(verb, keys)]))
+    Ok(RequiredRanges(vec![(verb, keys)]))
 }
 
 fn key_of(name: &[u8], lease: i64) -> Bytes {
@@ -66,7 +67,7 @@ fn key_of(name: &[u8], lease: i64) -> Bytes {
     [name, lease.as_bytes()].concat().into()
 }
 
-fn only(key: &Bytes) -> pb::RangeRequest {
+fn single_key(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: key.clone(),
         ..pb::RangeRequest::default()
@@ -98,7 +99,8 @@ fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
     }
 }
 
-/// A transaction that executes `op` if the key was created at this revision; 0 if it must not exist.
+/// A transaction that executes `op` if the key was created at this revision; 0 if it must not
+/// exist.
 pub(crate) fn if_created_at(key: &Bytes, revision: i64, op: Op) -> pb::TxnRequest {
     pb::TxnRequest {
         compare: vec![created_at(key, revision)],
@@ -109,29 +111,29 @@ pub(crate) fn if_created_at(key: &Bytes, revision: i64, op: Op) -> pb::TxnReques
 
 /// A client's key in a queue, and the means to read the queue.
 #[derive(Clone)]
-struct Key {
+struct QueueKey {
     observer: KeyObserver,
     name: Bytes,
     key: Bytes,
     /// The call counts as a stream until its key is deleted.
-    stream: Arc<HeldStream>,
+    stream: Arc<StreamSlot>,
 }
 
-/// What is known about a key when its call ends.
+/// What must happen to a key if its call ends now.
 #[derive(Clone)]
-enum Exit {
-    /// It owns the queue, or does not exist.
+enum Cleanup {
+    /// Nothing: the key owns the queue, or does not exist.
     Keep,
-    /// It has this create revision, and waits for that older key.
+    /// The key must be deleted. Has its create revision, and the older key that it waits for.
     Waiting(i64, Box<KeyValue>),
-    /// The transaction that creates it may be in flight.
+    /// The key must be deleted if it exists: the transaction that creates it may be in flight.
     Unknown,
 }
 
-/// A call's place in a queue. If it is dropped while it waits, its key is deleted.
-pub(crate) struct Place {
-    key: Key,
-    exit: Exit,
+/// A call's entry in a queue. If it is dropped while it waits, its key is deleted.
+pub(crate) struct QueueEntry {
+    key: QueueKey,
+    cleanup: Cleanup,
     pub(crate) lease: i64,
     /// The create revision of the key.
     pub(crate) revision: i64,
@@ -148,88 +150,104 @@ pub(crate) async fn enqueue(
     name: Bytes,
     lease: i64,
     value: Bytes,
-) -> Result<Place, Status> {
+) -> Result<QueueEntry, Status> {
     let id = if lease == 0 {
         LeaseService::new(connection).fresh_lease_id()
     } else {
         lease
     };
     let key = key_of(&name, id);
-    let mut needs = access(Verb::Write, &only(&key))?;
+    let mut needs = access(Verb::Write, &single_key(&key))?;
     needs.0.extend(access(Verb::Read, &queue_of(&name))?.0);
     let observer = KeyObserver::new(connection, call, call.authorize(needs).await?)?;
     check_watched_key(connection, key.len())?;
-    let stream = Arc::new(call.hold_stream()?);
+    let stream = Arc::new(call.take_stream_slot()?);
     if lease == 0 {
         let ttl = DEFAULT_TTL_SECS;
         boxed(LeaseService::new(connection).grant(call, pb::LeaseGrantRequest { id, ttl })).await?;
     }
     let txn = pb::TxnRequest {
-        failure: vec![get(only(&key))],
+        failure: vec![get(single_key(&key))],
         ..if_created_at(&key, 0, put(&key, value.clone(), id))
     };
-    let mut place = Place {
-        key: Key {
+    let mut queue_entry = QueueEntry {
+        key: QueueKey {
             observer,
             name,
             key,
             stream,
         },
-        exit: Exit::Unknown,
+        cleanup: Cleanup::Unknown,
         lease: id,
         revision: 0,
         header: None,
         has_other_value: false,
     };
-    let done = boxed(KvService::new(connection).execute_txn(call, txn)).await;
-    let done = done.inspect_err(|_| place.exit = Exit::Keep)?.decode()?;
-    let earlier = done.responses.into_iter().next().and_then(first_key);
-    place.header = done.header;
-    place.revision = match &earlier {
-        Some(earlier) => earlier.create_revision,
-        None => done.header.ok_or_else(unexpected)?.revision,
+    let txn_response = boxed(KvService::new(connection).execute_txn(call, txn)).await;
+    let txn_response = txn_response
+        .inspect_err(|_| queue_entry.cleanup = Cleanup::Keep)?
+        .decode()?;
+    CallAudit::new(connection).record_waiting(call.audit());
+    let existing = txn_response
+        .responses
+        .into_iter()
+        .next()
+        .and_then(first_key);
+    queue_entry.header = txn_response.header;
+    queue_entry.revision = match &existing {
+        Some(existing) => existing.create_revision,
+        None => txn_response.header.ok_or_else(unexpected_result)?.revision,
     };
-    place.has_other_value = earlier.is_some_and(|earlier| earlier.value != value);
-    Ok(place)
+    queue_entry.has_other_value = existing.is_some_and(|existing| existing.value != value);
+    Ok(queue_entry)
 }
 
-impl Place {
+impl QueueEntry {
     pub(crate) fn key(&self) -> Bytes {
         self.key.key.clone()
     }
 
-    /// Waits until the key is the oldest of its queue, and returns the header of the read that shows
-    /// it.
+    /// Waits until the key is the oldest of its queue, and returns the header of the read that
+    /// shows it.
     ///
     /// # Errors
-    /// `lost` is the text of the error if the key is deleted meanwhile.
-    pub(crate) async fn wait(&mut self, lost: &'static str) -> Result<pb::ResponseHeader, Status> {
-        let waited = self.wait_for_turn(lost).await;
-        // A member that stops must delete the key before its response. Without a leader, it cannot.
+    /// `lost_message` is the text of the error if the key is deleted meanwhile.
+    pub(crate) async fn wait(
+        &mut self,
+        lost_message: &'static str,
+    ) -> Result<pb::ResponseHeader, Status> {
+        let waited = self.wait_for_turn(lost_message).await;
+        // Delete the key before responding, because a member that stops cannot do so later. Without
+        // a leader, that would only delay the error.
         match waited.as_ref().err().map(status::failure_of) {
             None => {}
             Some(Some(Failure::NoLeader)) => return waited,
-            Some(_) => boxed(self.key.clone().leave(self.exit.clone())).await,
+            Some(_) => boxed(self.key.clone().leave(self.cleanup.clone())).await,
         }
-        self.exit = Exit::Keep;
+        self.cleanup = Cleanup::Keep;
         waited
     }
 
-    async fn wait_for_turn(&mut self, lost: &'static str) -> Result<pb::ResponseHeader, Status> {
+    async fn wait_for_turn(
+        &mut self,
+        lost_message: &'static str,
+    ) -> Result<pb::ResponseHeader, Status> {
         let key = &self.key;
         loop {
-            let read = key.observer.read([key.own(), key.before(self.revision)]);
-            let (header, [own, before]) = boxed(read).await?;
+            let read = key
+                .observer
+                .read([key.own_range(), key.older_than(self.revision)]);
+            let (header, [own, predecessor]) = boxed(read).await?;
             if own.is_none_or(|own| own.create_revision != self.revision) {
-                self.exit = Exit::Keep;
-                return Err(Status::unknown(lost));
+                self.cleanup = Cleanup::Keep;
+                return Err(Status::unknown(lost_message));
             }
-            let Some(before) = before else {
+            let Some(predecessor) = predecessor else {
                 return Ok(header);
             };
-            self.exit = Exit::Waiting(self.revision, before.clone().into());
+            self.cleanup = Cleanup::Waiting(self.revision, predecessor.clone().into());
             // Each waiter watches only the key before its own, so an unlock wakes one of them.
-            let deletions = [key.key.clone(), before.key].map(|key| pb::WatchCreateRequest {
+            let deletions = [key.key.clone(), predecessor.key].map(|key| pb::WatchCreateRequest {
                 key,
                 start_revision: header.revision + 1,
                 filters: vec![FilterType::Noput.into()],
@@ -240,7 +258,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
         // At shutdown, the runtime may be gone.
         let is_stopping = *self
@@ -251,27 +269,27 @@ impl Drop for Place {
             .lifecycle
             .shutdown
             .borrow();
-        if matches!(self.exit, Exit::Keep) || is_stopping {
+        if matches!(self.cleanup, Cleanup::Keep) || is_stopping {
             return;
         }
-        // The first step is taken here, so that it precedes the client's next request.
-        let mut leaving = boxed(self.key.clone().leave(self.exit.clone()));
+        // Poll once here, so that the deletion is proposed before the client's next request.
+        let mut leaving = boxed(self.key.clone().leave(self.cleanup.clone()));
         if leaving.as_mut().now_or_never().is_none() {
             tokio::spawn(leaving);
         }
     }
 }
 
-impl Key {
-    fn own(&self) -> pb::RangeRequest {
+impl QueueKey {
+    fn own_range(&self) -> pb::RangeRequest {
         pb::RangeRequest {
             keys_only: true,
-            ..only(&self.key)
+            ..single_key(&self.key)
         }
     }
 
     /// The keys of the queue that are older than this revision, newest first.
-    fn before(&self, revision: i64) -> pb::RangeRequest {
+    fn older_than(&self, revision: i64) -> pb::RangeRequest {
         pb::RangeRequest {
             keys_only: true,
             max_create_revision: revision - 1,
@@ -280,22 +298,24 @@ impl Key {
         }
     }
 
-    /// Deletes the key of a client that no longer waits, so that it does not block the queue. If the
-    /// caller may not delete it, it ends with its lease.
-    async fn leave(self, exit: Exit) {
-        if let Err(status) = self.delete_unless_owner(exit).await {
+    /// Deletes the key of a client that no longer waits, so that the key does not block the queue.
+    /// If the deletion fails, the key stays until its lease ends.
+    async fn leave(self, cleanup: Cleanup) {
+        if let Err(status) = self.delete_unless_owner(cleanup).await {
             tracing::debug!(%status, "cannot delete the key of a client that stopped waiting");
         }
     }
 
-    /// An owner's key must stay, however late this runs. Its client may have tried again, also on
-    /// another member, and been told that it owns the queue.
-    async fn delete_unless_owner(&self, exit: Exit) -> Result<(), Status> {
-        let (mut revision, mut older) = match exit {
-            Exit::Keep => return Ok(()),
-            Exit::Waiting(revision, older) => (revision, Some(*older)),
-            // The first attempt deletes nothing, but is applied after the transaction in flight.
-            Exit::Unknown => (-1, None),
+    /// Deletes the key, but only while an older one exists. An owner's key must stay, however late
+    /// this runs: its client may have tried again, also on another member, and been told that it
+    /// owns the queue.
+    async fn delete_unless_owner(&self, cleanup: Cleanup) -> Result<(), Status> {
+        let (mut revision, mut older) = match cleanup {
+            Cleanup::Keep => return Ok(()),
+            Cleanup::Waiting(revision, older) => (revision, Some(*older)),
+            // No key has the create revision -1, so the first attempt deletes nothing. But it is
+            // applied after the transaction in flight, whose result the read below then sees.
+            Cleanup::Unknown => (-1, None),
         };
         for _ in 0..DELETE_ATTEMPTS {
             let mut txn = if_created_at(&self.key, revision, delete(&self.key));
@@ -304,15 +324,17 @@ impl Key {
             if self.commit(txn).await? {
                 break;
             }
-            // The owner, because the waiters in between may all be leaving.
+            // Compare with the owner's key next, because the waiters in between may all be leaving.
             let queue = pb::RangeRequest {
                 keys_only: true,
                 ..queue_of(&self.name)
             };
-            let (_, [Some(own), Some(owner)]) = self.observer.read([self.own(), queue]).await?
+            let (_, [Some(own), Some(owner)]) =
+                self.observer.read([self.own_range(), queue]).await?
             else {
                 break;
             };
+            // Keep the key if a later call has created it again, or if it now owns the queue.
             let is_same = revision < 0 || revision == own.create_revision;
             if !is_same || owner.create_revision == own.create_revision {
                 break;
@@ -327,9 +349,12 @@ impl Key {
         let command = Command::Txn(from_wire::txn(txn, usize::MAX).map_err(refuse)?);
         let command = self.observer.authorize(command)?;
         let (connection, account) = (&self.observer.connection, &self.observer.account);
-        match Writer::new(connection).write(account, command).await? {
-            (Answer::Txn(answer), _) => Ok(answer.succeeded),
-            _ => Err(unexpected()),
+        match TenantWriter::new(connection)
+            .write(account, command)
+            .await?
+        {
+            (CommandResponse::Txn(response), _) => Ok(response.succeeded),
+            _ => Err(unexpected_result()),
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::grpc::kv::KvService;
 use bytes::Bytes;
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_proto::{Rpc, etcdserverpb as pb, v3lockpb};
 use std::sync::Arc;
 use tonic::{Request, Status};
@@ -27,15 +27,15 @@ impl<'a> LockService<'a> {
     pub(crate) async fn lock(
         &self,
         request: Request<v3lockpb::LockRequest>,
-    ) -> Result<Reply<v3lockpb::LockResponse>, Status> {
+    ) -> Result<EncodedResponse<v3lockpb::LockResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Lock, request).await;
         let locked = call.run(async {
-            let mut place =
+            let mut queue_entry =
                 enqueue(self.connection, &call, wire.name, wire.lease, Bytes::new()).await?;
-            let header = place.wait("mutex: session is expired").await?;
-            Ok(Reply::new(v3lockpb::LockResponse {
+            let header = queue_entry.wait("mutex: session is expired").await?;
+            Ok(EncodedResponse::new(v3lockpb::LockResponse {
                 header: Some(header),
-                key: place.key(),
+                key: queue_entry.key(),
             }))
         });
         locked.await.map_err(with_etcd_code)
@@ -44,7 +44,7 @@ impl<'a> LockService<'a> {
     pub(crate) async fn unlock(
         &self,
         request: Request<v3lockpb::UnlockRequest>,
-    ) -> Result<Reply<v3lockpb::UnlockResponse>, Status> {
+    ) -> Result<EncodedResponse<v3lockpb::UnlockResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Unlock, request).await;
         let unlocked = call.run(async {
             let request = Some(delete(&wire.key));
@@ -53,7 +53,7 @@ impl<'a> LockService<'a> {
                 ..pb::TxnRequest::default()
             };
             let header = self.kv.execute_txn(&call, txn).await?.decode()?.header;
-            Ok(Reply::new(v3lockpb::UnlockResponse { header }))
+            Ok(EncodedResponse::new(v3lockpb::UnlockResponse { header }))
         });
         unlocked.await.map_err(with_etcd_code)
     }

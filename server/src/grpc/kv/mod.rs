@@ -5,23 +5,23 @@ pub(crate) mod range_stream;
 
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::errors::{refuse, unexpected};
-use crate::calls::quota::Quota;
-use crate::calls::reader::Reader;
+use crate::calls::errors::{refuse, unexpected_result};
+use crate::calls::quota::QuotaCheck;
+use crate::calls::reader::TenantReader;
 use crate::calls::report::{count_keys, count_keys_of_txn};
-use crate::calls::stream::AnswerStream;
-use crate::calls::writer::Writer;
+use crate::calls::stream::ResponseStream;
+use crate::calls::writer::TenantWriter;
 use holdfast_config::Config;
-use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::{self, ConnectionMemory};
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::{from_wire, to_wire};
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::store::Store;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_state::request::Order;
-use holdfast_state::{Answer, Command, Tenant};
+use holdfast_state::{Command, CommandResponse, Tenant};
 use holdfast_traces::{Phase, during};
-use range_stream::Pages;
+use range_stream::RangePages;
 use std::pin::pin;
 use std::sync::Arc;
 use tonic::{Code, Request, Status};
@@ -34,8 +34,8 @@ pub(crate) struct KvService<'a> {
     worker: &'a Arc<Worker>,
     store: &'a Store,
     config: &'a Config,
-    reader: Reader<'a>,
-    writer: Writer<'a>,
+    reader: TenantReader<'a>,
+    writer: TenantWriter<'a>,
 }
 
 impl<'a> KvService<'a> {
@@ -47,19 +47,19 @@ impl<'a> KvService<'a> {
             worker: &connection.worker,
             store: &connection.node().store,
             config: &connection.node().config,
-            reader: Reader::new(connection),
-            writer: Writer::new(connection),
+            reader: TenantReader::new(connection),
+            writer: TenantWriter::new(connection),
         }
     }
 
     pub(crate) async fn range(
         &self,
         request: Request<pb::RangeRequest>,
-    ) -> Result<Reply<pb::RangeResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::RangeResponse>, Status> {
         let (mut call, wire) = Call::begin(self.connection, Rpc::Range, request).await;
         let serializable = wire.serializable;
         if serializable {
-            call.reads_locally();
+            call.mark_local_read();
         }
         // Pinned here, so that `run` does not copy it.
         call.run(pin!(async {
@@ -71,7 +71,8 @@ impl<'a> KvService<'a> {
             // Other responses may have used up the connection's limit during the wait.
             during(
                 Phase::Queue,
-                self.memory.room(connection_memory::Kind::Short),
+                self.memory
+                    .wait_for_room(connection_memory::ResponseSize::Ordinary),
             )
             .await;
             self.reader.read(range).await
@@ -82,19 +83,19 @@ impl<'a> KvService<'a> {
     pub(crate) async fn put(
         &self,
         request: Request<pb::PutRequest>,
-    ) -> Result<Reply<pb::PutResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::PutResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Put, request).await;
         call.run(pin!(async {
             let command = call.authorize(Command::Put(from_wire::put(wire))).await?;
             let committed = self.writer.commit_rows(&call, command).await?;
-            let (Answer::Put(answer), share) = committed else {
-                return Err(unexpected());
+            let (CommandResponse::Put(result), reservation) = committed else {
+                return Err(unexpected_result());
             };
-            let answer = pb::PutResponse {
-                header: Some(self.connection.header_at(answer.revision)),
-                prev_kv: answer.previous.map(to_wire::key_value),
+            let response = pb::PutResponse {
+                header: Some(self.connection.header_at(result.revision)),
+                prev_kv: result.previous.map(to_wire::key_value),
             };
-            self.writer.answer(answer, share).await
+            self.writer.respond(response, reservation).await
         }))
         .await
     }
@@ -102,26 +103,26 @@ impl<'a> KvService<'a> {
     pub(crate) async fn delete_range(
         &self,
         request: Request<pb::DeleteRangeRequest>,
-    ) -> Result<Reply<pb::DeleteRangeResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::DeleteRangeResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::DeleteRange, request).await;
         call.run(async {
             let delete = from_wire::delete(wire).map_err(refuse)?;
             let command = call.authorize(Command::DeleteRange(delete)).await?;
             let committed = self.writer.commit_rows(&call, command).await?;
-            let (Answer::Delete(answer), share) = committed else {
-                return Err(unexpected());
+            let (CommandResponse::Delete(result), reservation) = committed else {
+                return Err(unexpected_result());
             };
-            count_keys(answer.previous.len(), answer.deleted);
-            let answer = pb::DeleteRangeResponse {
-                header: Some(self.connection.header_at(answer.revision)),
-                deleted: answer.deleted as i64,
-                prev_kvs: answer
+            count_keys(result.previous.len(), result.deleted);
+            let response = pb::DeleteRangeResponse {
+                header: Some(self.connection.header_at(result.revision)),
+                deleted: result.deleted as i64,
+                prev_kvs: result
                     .previous
                     .into_iter()
                     .map(to_wire::key_value)
                     .collect(),
             };
-            self.writer.answer(answer, share).await
+            self.writer.respond(response, reservation).await
         })
         .await
     }
@@ -129,7 +130,7 @@ impl<'a> KvService<'a> {
     pub(crate) async fn txn(
         &self,
         request: Request<pb::TxnRequest>,
-    ) -> Result<Reply<pb::TxnResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TxnResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Txn, request).await;
         call.run(pin!(self.execute_txn(&call, wire))).await
     }
@@ -139,7 +140,7 @@ impl<'a> KvService<'a> {
         &self,
         call: &Call<'_>,
         wire: pb::TxnRequest,
-    ) -> Result<Reply<pb::TxnResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TxnResponse>, Status> {
         // A transaction without operations counts as serializable, like one with only
         // serializable reads (docs/internals/etcd-behaviour.md §3.5).
         let needs_space = from_wire::has_put(&wire);
@@ -152,7 +153,7 @@ impl<'a> KvService<'a> {
                 // As in etcd, the quota error takes precedence. Skip this with authentication
                 // enabled, because the client may be unauthorized.
                 if needs_space && !self.tenant.auth().is_enabled() {
-                    Quota::new(self.connection).check_growth()?;
+                    QuotaCheck::new(self.connection).check_growth()?;
                 }
                 return Err(refuse(refusal));
             }
@@ -168,35 +169,38 @@ impl<'a> KvService<'a> {
             // Other responses may have used up the connection's limit during the wait.
             during(
                 Phase::Queue,
-                self.memory.room(connection_memory::Kind::Short),
+                self.memory
+                    .wait_for_room(connection_memory::ResponseSize::Ordinary),
             )
             .await;
             return self.reader.read_txn(txn).await;
         }
         let command = call.authorize(Command::Txn(txn)).await?;
         let committed = self.writer.commit_rows(call, command).await?;
-        let (Answer::Txn(answer), share) = committed else {
-            return Err(unexpected());
+        let (CommandResponse::Txn(result), reservation) = committed else {
+            return Err(unexpected_result());
         };
-        count_keys_of_txn(&answer);
-        let header = self.connection.header_at(answer.revision);
+        count_keys_of_txn(&result);
+        let header = self.connection.header_at(result.revision);
         self.writer
-            .answer(to_wire::txn(answer, header), share)
+            .respond(to_wire::txn(result, header), reservation)
             .await
     }
 
     pub(crate) async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,
-    ) -> Result<Reply<pb::CompactionResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::CompactionResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Compact, request).await;
         call.run(async {
             let command = Command::Compact {
                 revision: wire.revision,
             };
             let command = call.authorize(command).await?;
-            let Answer::Compacted { revision } = self.writer.commit(&call, command).await? else {
-                return Err(unexpected());
+            let CommandResponse::Compacted { revision } =
+                self.writer.commit(&call, command).await?
+            else {
+                return Err(unexpected_result());
             };
             if wire.physical {
                 let compaction = &self.store.compaction;
@@ -208,13 +212,13 @@ impl<'a> KvService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn range_stream(
         &self,
         request: Request<pb::RangeRequest>,
-    ) -> Result<AnswerStream<pb::RangeStreamResponse>, Status> {
+    ) -> Result<ResponseStream<pb::RangeStreamResponse>, Status> {
         let call = Call::begin_stream(self.connection, Rpc::RangeStream, request.metadata()).await;
         let mut guard = call.guard();
         let wire = request.into_inner();
@@ -248,7 +252,7 @@ impl<'a> KvService<'a> {
         &self,
         call: &Call<'_>,
         wire: pb::RangeRequest,
-    ) -> Result<Pages, Status> {
+    ) -> Result<RangePages, Status> {
         let serializable = wire.serializable;
         let mut range = from_wire::range(wire).map_err(refuse)?;
         // Without a sort order the sort target has no effect (etcd 3.7).
@@ -268,7 +272,7 @@ impl<'a> KvService<'a> {
         if !serializable {
             range = call.linearize(range).await?;
         }
-        let who = call.who()?.clone();
-        Pages::open(self.connection.clone(), range, who).await
+        let identity = call.identity()?.clone();
+        RangePages::open(self.connection.clone(), range, identity).await
     }
 }

@@ -1,15 +1,15 @@
 //! Lease keep-alives: a stream of renewals, which the leader executes.
 
-use super::leader::{ASK_AGAIN, LeaderCalls, leader_of};
+use super::leader::{LEADER_RETRY_DELAY, LeaderCalls, current_leader};
 use crate::calls::audit::CallAudit;
 use crate::calls::connection::Connection;
-use crate::calls::stream::{StreamEnd, StreamGuard, revoked};
+use crate::calls::stream::{StreamEnd, StreamGuard, wait_for_lost_access};
 use crate::calls::tasks::boxed;
-use crate::grpc::requirements::LeaseOf;
+use crate::grpc::requirements::LeaseAccess;
 use futures::{FutureExt, StreamExt};
 use holdfast_auth::Caller;
 use holdfast_connections::connection_memory::ConnectionMemory;
-use holdfast_connections::request_body::Requests;
+use holdfast_connections::request_body::RequestStream;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_login::Identified;
@@ -28,79 +28,80 @@ use tonic::{Code, Status};
 
 /// Maximum number of leases renewed as a batch. Each batch needs two quorum round trips, regardless
 /// of its size.
-const RENEWED_TOGETHER: usize = 1_000;
+const RENEWAL_BATCH_MAX: usize = 1_000;
 
 /// Requests that are decoded before other tasks run.
-const DECODED_AT_ONCE: usize = 250;
+const REQUESTS_PER_YIELD: usize = 250;
 
 /// Attached keys whose permissions one batch may check without waiting: some 50 µs.
 const CHECKED_KEYS_MAX: u64 = 512;
 
-type Answer = Result<pb::LeaseKeepAliveResponse, Status>;
+type KeepAliveResult = Result<pb::LeaseKeepAliveResponse, Status>;
 
 /// One keep-alive stream.
-pub(crate) struct KeepAlives {
-    requests: Requests<pb::LeaseKeepAliveRequest>,
+pub(crate) struct KeepAliveStream {
+    requests: RequestStream<pb::LeaseKeepAliveRequest>,
     connection: Arc<Connection>,
-    who: Arc<Identified>,
+    identity: Arc<Identified>,
     end: StreamEnd,
     guard: StreamGuard,
     /// Responses in the order of the requests. An error ends the stream.
-    ready: VecDeque<Answer>,
+    ready_responses: VecDeque<KeepAliveResult>,
 }
 
-impl KeepAlives {
+impl KeepAliveStream {
     pub(crate) fn new(
-        requests: Requests<pb::LeaseKeepAliveRequest>,
+        requests: RequestStream<pb::LeaseKeepAliveRequest>,
         connection: Arc<Connection>,
-        who: Arc<Identified>,
+        identity: Arc<Identified>,
         end: StreamEnd,
         guard: StreamGuard,
-    ) -> KeepAlives {
-        KeepAlives {
+    ) -> KeepAliveStream {
+        KeepAliveStream {
             requests,
             connection,
-            who,
+            identity,
             end,
             guard,
-            ready: VecDeque::new(),
+            ready_responses: VecDeque::new(),
         }
     }
 
-    pub(crate) fn answers(self) -> impl Stream<Item = Answer> + Send {
+    pub(crate) fn into_responses(self) -> impl Stream<Item = KeepAliveResult> + Send {
         futures::stream::unfold(Some(self), |state| {
             boxed(async move {
                 let mut state = state?;
-                if state.ready.is_empty() {
+                if state.ready_responses.is_empty() {
                     state.renew().await;
                 }
-                let Some(answer) = state.ready.pop_front() else {
+                let Some(response) = state.ready_responses.pop_front() else {
                     // The client has closed its side of the stream.
                     state.guard.code = Code::Ok;
                     return None;
                 };
-                match &answer {
-                    Ok(_) => Some((answer, Some(state))),
+                match &response {
+                    Ok(_) => Some((response, Some(state))),
                     Err(status) => {
                         state.guard.code = status.code();
-                        Some((answer, None))
+                        Some((response, None))
                     }
                 }
             })
         })
     }
 
-    /// Waits for requests and renews their leases. Leaves `ready` empty when the client has no more
-    /// requests.
+    /// Waits for requests and renews their leases. Leaves `ready_responses` empty when the client
+    /// has no more requests.
     async fn renew(&mut self) {
         let next = tokio::select! {
             next = self.requests.next() => next,
-            status = &mut self.end => return self.ready.push_back(Err(status)),
+            status = &mut self.end => return self.ready_responses.push_back(Err(status)),
             // End the stream at once when its user loses access, without waiting for the next
             // request.
-            denied = revoked(&self.connection, &self.who, &LeaseOf) => {
+            denied = wait_for_lost_access(&self.connection, &self.identity, &LeaseAccess) => {
                 let node = self.connection.node();
-                // With a member, its token keys are removed. Clients should try another member.
+                // The removal of this member also invalidates the tokens that it signed. The user
+                // has then lost no access, and should try another member.
                 let is_removed = node.state.tenants.members().is_removed(node.identity.member);
                 return self.refuse(match is_removed {
                     true => status::failed(Failure::Stopped),
@@ -110,18 +111,19 @@ impl KeepAlives {
         };
         let first = match next {
             Some(Ok(wire)) => wire.id,
-            Some(Err(status)) => return self.broken(status),
+            Some(Err(status)) => return self.fail_receive(status),
             None => return,
         };
+        // Add the requests that have already arrived to the batch, without waiting for more.
         let mut ids = vec![first];
-        let mut broken = None;
-        while ids.len() < RENEWED_TOGETHER && broken.is_none() {
-            if ids.len() % DECODED_AT_ONCE == 0 {
+        let mut receive_error = None;
+        while ids.len() < RENEWAL_BATCH_MAX && receive_error.is_none() {
+            if ids.len() % REQUESTS_PER_YIELD == 0 {
                 tokio::task::yield_now().await;
             }
             match self.requests.next().now_or_never() {
                 Some(Some(Ok(wire))) => ids.push(wire.id),
-                Some(Some(Err(status))) => broken = Some(status),
+                Some(Some(Err(status))) => receive_error = Some(status),
                 // The next poll reports the end of the stream again.
                 Some(None) | None => break,
             }
@@ -135,41 +137,41 @@ impl KeepAlives {
         }
         let renewer = Renewer::new(&self.connection);
         let renewed = tokio::select! {
-            renewed = renewer.keep_alive(&self.who.caller, &ids) => renewed,
+            renewed = renewer.keep_alive(&self.identity.caller, &ids) => renewed,
             status = &mut self.end => Err(status),
         };
         match renewed {
-            Ok(answers) => self.ready.extend(answers.into_iter().map(Ok)),
+            Ok(responses) => self.ready_responses.extend(responses.into_iter().map(Ok)),
             // Renew one by one, so that a denied lease does not prevent the renewal of those
             // requested before it.
             Err(status) if ids.len() > 1 && status.code() == Code::PermissionDenied => {
                 for id in ids {
                     match Renewer::new(&self.connection)
-                        .keep_alive(&self.who.caller, &[id])
+                        .keep_alive(&self.identity.caller, &[id])
                         .await
                     {
-                        Ok(answers) => self.ready.extend(answers.into_iter().map(Ok)),
+                        Ok(responses) => self.ready_responses.extend(responses.into_iter().map(Ok)),
                         Err(status) => return self.refuse(status),
                     }
                 }
             }
             Err(status) => return self.refuse(status),
         }
-        if let Some(status) = broken {
-            self.broken(status);
+        if let Some(status) = receive_error {
+            self.fail_receive(status);
         }
     }
 
     fn refuse(&mut self, status: Status) {
         let connection = &self.connection;
-        CallAudit::new(connection).record_refusal(Rpc::LeaseKeepAlive, &self.who, &status);
-        self.ready.push_back(Err(status));
+        CallAudit::new(connection).record_refusal(Rpc::LeaseKeepAlive, &self.identity, &status);
+        self.ready_responses.push_back(Err(status));
     }
 
-    fn broken(&mut self, status: Status) {
+    fn fail_receive(&mut self, status: Status) {
         let metrics = &self.connection.metrics.calls;
-        metrics.stream_failed("receive", "lease-keepalive");
-        self.ready.push_back(Err(status));
+        metrics.count_stream_failure("receive", "lease-keepalive");
+        self.ready_responses.push_back(Err(status));
     }
 }
 
@@ -198,13 +200,14 @@ impl<'a> Renewer<'a> {
         caller: &Caller,
         ids: &[i64],
     ) -> Result<Vec<pb::LeaseKeepAliveResponse>, Status> {
-        // A renewed lease existed at this revision, even if it is revoked meanwhile.
+        // Take the header first: a renewed lease existed at this revision, even if it is revoked
+        // meanwhile.
         let before = self.connection.header();
         let ttls = self.renew_in_parts(caller, ids).await?;
         let after = self.connection.header();
         let metrics = &self.connection.metrics.calls;
-        let answers = ids.iter().zip(ttls).map(|(id, ttl)| {
-            self.node.state.metrics.lease_renewed();
+        let responses = ids.iter().zip(ttls).map(|(id, ttl)| {
+            self.node.state.metrics.count_lease_renewal();
             pb::LeaseKeepAliveResponse {
                 header: Some(if ttl > 0 { before } else { after }),
                 id: *id,
@@ -213,14 +216,15 @@ impl<'a> Renewer<'a> {
                 ttl,
             }
         });
-        let answers: Vec<_> = answers.collect();
-        metrics.messages_received(Rpc::LeaseKeepAlive, answers.len() as u64);
-        metrics.messages_sent(Rpc::LeaseKeepAlive, answers.len() as u64);
-        Ok(answers)
+        let responses: Vec<_> = responses.collect();
+        metrics.count_received(Rpc::LeaseKeepAlive, responses.len() as u64);
+        metrics.count_sent(Rpc::LeaseKeepAlive, responses.len() as u64);
+        Ok(responses)
     }
 
-    /// The leader checks permissions on a thread that raft needs. So renewals that check many keys
-    /// are split, and each account has one in flight.
+    /// Renews leases in one or more requests to the leader. The leader checks the permissions for
+    /// their keys on a thread that raft needs. So a batch with many keys is split, and each account
+    /// has only one expensive part in flight.
     async fn renew_in_parts(&self, caller: &Caller, mut ids: &[i64]) -> Result<Vec<i64>, Status> {
         let mut ttls = Vec::with_capacity(ids.len());
         while !ids.is_empty() {
@@ -239,12 +243,12 @@ impl<'a> Renewer<'a> {
             self.memory.spend(keys);
             let (connection, caller, part) =
                 (self.connection.clone(), caller.clone(), part.to_vec());
-            let end = Instant::now() + self.node.request_timeout();
+            let deadline = Instant::now() + self.node.request_timeout();
             let renewed =
                 Box::pin(async move { Renewer::new(&connection).renew(&caller, &part).await });
             ttls.extend(
                 self.leader_calls
-                    .run_with(Resource::LeaseChecks, end, renewed)
+                    .run_with(Resource::LeaseChecks, deadline, renewed)
                     .await??,
             );
         }
@@ -254,30 +258,33 @@ impl<'a> Renewer<'a> {
     /// Renews leases at the leader, within one request timeout.
     async fn renew(&self, caller: &Caller, ids: &[i64]) -> Result<Vec<i64>, Status> {
         let node = self.node;
-        let end = Instant::now() + node.request_timeout();
-        let left = || end.saturating_duration_since(Instant::now());
+        let deadline = Instant::now() + node.request_timeout();
+        let remaining = || deadline.saturating_duration_since(Instant::now());
         loop {
-            let leader = tokio::time::timeout(left(), leader_of(node)).await;
+            let leader = tokio::time::timeout(remaining(), current_leader(node)).await;
             let leader = leader.map_err(|_| errors::timed_out(node.timeout_cause()))??;
             let renewed = if leader == node.identity.member {
                 let renewed = renew_leases(node, self.tenant, caller, ids);
-                let renewed = tokio::time::timeout(left(), renewed).await;
+                let renewed = tokio::time::timeout(remaining(), renewed).await;
                 renewed.unwrap_or_else(|_| Err(errors::timed_out(node.timeout_cause())))
             } else {
                 let request = KeepAlive {
                     tenant: self.tenant.id.0,
-                    caller: caller_bytes(caller).into(),
+                    caller: caller_bytes(node.state.tenants.readable_caller(caller)).into(),
                     leases: ids.to_vec(),
                 };
-                let call = move |node: Arc<Node>, left| async move {
-                    node.cluster.net.keep_alive(leader, request, left).await
+                let call = move |node: Arc<Node>, remaining| async move {
+                    node.cluster
+                        .net
+                        .keep_alive(leader, request, remaining)
+                        .await
                 };
-                self.leader_calls.ask_leader(leader, end, call).await
+                self.leader_calls.call_leader(leader, deadline, call).await
             };
             match renewed {
                 // Renewals are idempotent, so retry with the next leader.
-                Err(status) if status::is_not_leader(&status) && left() > Duration::ZERO => {
-                    tokio::time::sleep(ASK_AGAIN).await;
+                Err(status) if status::is_not_leader(&status) && remaining() > Duration::ZERO => {
+                    tokio::time::sleep(LEADER_RETRY_DELAY).await;
                 }
                 renewed => return renewed,
             }

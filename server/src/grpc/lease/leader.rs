@@ -6,7 +6,7 @@ use holdfast_connections::connection_memory::ConnectionMemory;
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_node::Node;
-use holdfast_node::admission::detached::start_with;
+use holdfast_node::admission::detached::start_when_granted;
 use holdfast_node::raft::errors;
 use holdfast_node::raft::worker::Worker;
 use holdfast_peer::CallError;
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
 /// Delay before the next leader is asked.
-pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(50);
+pub(crate) const LEADER_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The member is not the leader, or cannot be reached.
 pub(crate) fn not_leader() -> Status {
@@ -25,7 +25,7 @@ pub(crate) fn not_leader() -> Status {
 
 /// Returns the leader. Without one, lease calls fail with `no leader` and not with a timeout like
 /// writes, as in etcd.
-pub(crate) async fn leader_of(node: &Node) -> Result<u64, Status> {
+pub(crate) async fn current_leader(node: &Node) -> Result<u64, Status> {
     let leader = node.leader().await;
     leader.map_err(|_| status::failed(Failure::NoLeader))
 }
@@ -46,25 +46,28 @@ impl<'a> LeaderCalls<'a> {
         }
     }
 
-    /// Waits for one of a resource, at most until `end`, and runs `work` with it in a task of its
-    /// own. Cancelling the call then does not stop the work.
+    /// Waits for one unit of `resource`, at most until `deadline`, and runs `work` with it in a
+    /// task of its own. Cancelling the call then does not stop the work.
     pub(crate) async fn run_with<T: Send + 'static>(
         &self,
         resource: Resource,
-        end: Instant,
+        deadline: Instant,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Status> {
         let account = self.memory.account();
         let start = move |charge: Charge| {
-            // A handler that is delayed does not notice its timeout.
-            (Instant::now() < end).then(|| {
+            // Check the deadline here, too: a handler that is delayed does not notice its timeout.
+            (Instant::now() < deadline).then(|| {
                 tokio::spawn(async move {
                     let _charge = charge;
                     work.await
                 })
             })
         };
-        let started = tokio::time::timeout_at(end.into(), start_with(&account, resource, start));
+        let started = tokio::time::timeout_at(
+            deadline.into(),
+            start_when_granted(&account, resource, start),
+        );
         match started.await {
             Ok(Some(Some(work))) => work.await.map_err(|_| background_failed()),
             Ok(Some(None)) | Err(_) => Err(errors::timed_out(self.node.timeout_cause())),
@@ -74,40 +77,42 @@ impl<'a> LeaderCalls<'a> {
 
     /// Calls the leader, within the account's share of such calls. `call` gets the time that is
     /// left.
-    pub(crate) async fn ask_leader<T: Send + 'static, F>(
+    pub(crate) async fn call_leader<T: Send + 'static, F>(
         &self,
         leader: u64,
-        end: Instant,
+        deadline: Instant,
         call: impl FnOnce(Arc<Node>, Duration) -> F + Send + 'static,
     ) -> Result<T, Status>
     where
         F: Future<Output = Result<T, CallError>> + Send + 'static,
     {
         let node = self.worker.node.clone();
-        // A client must not be able to cancel it: many resets close the connection between members.
-        let asked = self.run_with(Resource::LeaderCalls, end, async move {
-            let answer = call(node.clone(), end.saturating_duration_since(Instant::now()));
+        // A client must not be able to cancel the request: many stream resets would close the
+        // connection between the members.
+        let pending = self.run_with(Resource::LeaderCalls, deadline, async move {
+            let response = call(
+                node.clone(),
+                deadline.saturating_duration_since(Instant::now()),
+            );
             tokio::select! {
-                answer = answer => Some(answer),
-                () = node.another_leads(leader) => None,
+                response = response => Some(response),
+                () = node.wait_for_other_leader(leader) => None,
             }
         });
-        let answer = asked.await?.ok_or_else(not_leader)?;
-        answer.map_err(|error| self.not_asked(error))
+        let response = pending.await?.ok_or_else(not_leader)?;
+        response.map_err(|error| self.call_error_status(error))
     }
 
     /// Converts the error of a request to the leader.
-    fn not_asked(&self, error: CallError) -> Status {
+    fn call_error_status(&self, error: CallError) -> Status {
         match error {
             // For lease requests, the leader uses this code only for `not leader`.
-            CallError::Answered(status) if status.code() == Code::FailedPrecondition => {
-                not_leader()
-            }
-            CallError::Answered(status) => status,
+            CallError::Status(status) if status.code() == Code::FailedPrecondition => not_leader(),
+            CallError::Status(status) => status,
             CallError::Deadline => errors::timed_out(self.node.timeout_cause()),
             CallError::Refused(_)
             | CallError::Revoked
-            | CallError::NobodyListens(_)
+            | CallError::ConnectionRefused(_)
             | CallError::Unreachable(_)
             | CallError::Malformed(_) => not_leader(),
         }

@@ -3,32 +3,32 @@
 pub(crate) mod keep_alive;
 mod leader;
 
-use super::requirements::LeaseOf;
+use super::requirements::LeaseAccess;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::drain::DrainReason;
-use crate::calls::errors::unexpected;
-use crate::calls::reader::{Reader, Unread};
-use crate::calls::stream::{AnswerStream, stream_end_or_drain};
-use crate::calls::work::{LONG_RANGE_BYTES, Work};
-use crate::calls::writer::Writer;
-use holdfast_auth::{Access, Caller, Denied, KeyRange};
-use holdfast_connections::answer_body::Reply;
-use holdfast_connections::request_body::Requests;
+use crate::calls::errors::unexpected_result;
+use crate::calls::reader::{ReadFailure, TenantReader};
+use crate::calls::stream::{ResponseStream, stream_end_or_drain};
+use crate::calls::work::{LONG_RANGE_BYTES, ReadCost};
+use crate::calls::writer::TenantWriter;
+use holdfast_auth::{Access, Caller, Denied, KeyRange, Verb};
+use holdfast_connections::request_body::RequestStream;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::status;
 use holdfast_node::Node;
 use holdfast_peer::{LeaseTimes, TimeToLive};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::Resource;
-use holdfast_state::{Answer, Command, LeaseLife, RequestKind, Tenant, caller_bytes};
-use keep_alive::KeepAlives;
-use leader::{ASK_AGAIN, LeaderCalls, leader_of, not_leader};
+use holdfast_state::{Command, CommandResponse, LeaseLife, RequestKind, Tenant, caller_bytes};
+use keep_alive::KeepAliveStream;
+use leader::{LEADER_RETRY_DELAY, LeaderCalls, current_leader, not_leader};
 use std::sync::Arc;
 use std::time::Instant;
 use tonic::{Request, Status};
 
 /// Maximum number of a lease's keys that the audit log lists individually.
-const TOLD_KEYS_MAX: usize = 1_000;
+const AUDITED_KEYS_MAX: usize = 1_000;
 
 /// Maximum length of a lease's id in a list of all leases: a field with a message that has one
 /// number.
@@ -40,8 +40,8 @@ pub(crate) struct LeaseService<'a> {
     tenant: &'a Arc<Tenant>,
     node: &'a Node,
     leader_calls: LeaderCalls<'a>,
-    reader: Reader<'a>,
-    writer: Writer<'a>,
+    reader: TenantReader<'a>,
+    writer: TenantWriter<'a>,
 }
 
 impl<'a> LeaseService<'a> {
@@ -51,17 +51,19 @@ impl<'a> LeaseService<'a> {
             tenant: &connection.tenant,
             node: connection.node(),
             leader_calls: LeaderCalls::new(connection),
-            reader: Reader::new(connection),
-            writer: Writer::new(connection),
+            reader: TenantReader::new(connection),
+            writer: TenantWriter::new(connection),
         }
     }
 
     pub(crate) async fn lease_grant(
         &self,
         request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<Reply<pb::LeaseGrantResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::LeaseGrantResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::LeaseGrant, request).await;
-        call.run(self.grant(&call, wire)).await.map(Reply::new)
+        call.run(self.grant(&call, wire))
+            .await
+            .map(EncodedResponse::new)
     }
 
     /// Authorizes and grants a lease.
@@ -74,116 +76,122 @@ impl<'a> LeaseService<'a> {
             0 => self.fresh_lease_id(),
             id => id,
         };
+        call.audit().set_object(&format!("{id:x}"));
         let command = Command::LeaseGrant {
             id,
             ttl: wire.ttl.max(self.minimum_ttl_secs()),
         };
         let command = call.authorize(command).await?;
         match self.writer.commit(call, command).await? {
-            Answer::LeaseGranted { id, ttl, revision } => Ok(pb::LeaseGrantResponse {
+            CommandResponse::LeaseGranted { id, ttl, revision } => Ok(pb::LeaseGrantResponse {
                 header: Some(self.connection.header_at(revision)),
                 id,
                 ttl,
                 error: String::new(),
             }),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_result()),
         }
     }
 
     pub(crate) async fn lease_revoke(
         &self,
         request: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<Reply<pb::LeaseRevokeResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::LeaseRevokeResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::LeaseRevoke, request).await;
-        call.entry().object(&format!("{:x}", wire.id));
+        call.audit().set_object(&format!("{:x}", wire.id));
         call.run(async {
-            // The keys that this member knows.
-            call.entry().concerns(|| self.keys_of(wire.id));
+            // Audit the lease's keys as this member knows them now.
+            call.audit()
+                .set_affected_keys(Verb::Write, || self.keys_of(wire.id));
             let command = Command::LeaseRevoke { id: wire.id };
             let command = call.authorize(command).await?;
             match self.writer.commit(&call, command).await? {
-                Answer::LeaseRevoked { revision } => Ok(pb::LeaseRevokeResponse {
+                CommandResponse::LeaseRevoked { revision } => Ok(pb::LeaseRevokeResponse {
                     header: Some(self.connection.header_at(revision)),
                 }),
-                _ => Err(unexpected()),
+                _ => Err(unexpected_result()),
             }
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn lease_keep_alive(
         &self,
-        request: Request<Requests<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<AnswerStream<pb::LeaseKeepAliveResponse>, Status> {
+        request: Request<RequestStream<pb::LeaseKeepAliveRequest>>,
+    ) -> Result<ResponseStream<pb::LeaseKeepAliveResponse>, Status> {
         let call =
             Call::begin_stream(self.connection, Rpc::LeaseKeepAlive, request.metadata()).await;
         let mut guard = call.guard();
         let opened = async {
             call.check_login()?;
-            call.authorize(LeaseOf).await
+            call.authorize(LeaseAccess).await
         };
         let opened = call.open(opened).await;
-        let who = match opened.and_then(|_| call.who().cloned()) {
-            Ok(who) => who,
+        let identity = match opened.and_then(|_| call.identity().cloned()) {
+            Ok(identity) => identity,
             Err(status) => {
                 guard.code = status.code();
                 return Err(status);
             }
         };
         let end = stream_end_or_drain(self.connection, call.wants_leader(), DrainReason::Age);
-        let answers = KeepAlives::new(
+        let responses = KeepAliveStream::new(
             request.into_inner(),
             self.connection.clone(),
-            who,
+            identity,
             end,
             guard,
         );
-        Ok(Box::pin(answers.answers()))
+        Ok(Box::pin(responses.into_responses()))
     }
 
     pub(crate) async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Reply<pb::LeaseTimeToLiveResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::LeaseTimeToLiveResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::LeaseTimeToLive, request).await;
-        call.entry().object(&format!("{:x}", wire.id));
+        call.audit().set_object(&format!("{:x}", wire.id));
         call.run(async {
             if wire.keys {
-                call.entry().concerns(|| self.keys_of(wire.id));
+                call.audit().set_related_keys(|| self.keys_of(wire.id));
             }
-            let authorized = call.authorize(LeaseOf).await?;
+            let authorized = call.authorize(LeaseAccess).await?;
             self.connection.linearizable().await?;
             let caller = authorized.caller();
             let (id, keys) = (wire.id, wire.keys);
-            let work = match keys {
-                true => Work {
+            let cost = match keys {
+                true => ReadCost {
                     keys: self.tenant.leases.key_count(id) as u64,
                     bytes: self.tenant.leases.key_bytes(id),
                 },
-                false => Work::default(),
+                false => ReadCost::default(),
             };
-            let (here, share) = if work.is_long() || work.bytes > LONG_RANGE_BYTES {
-                let look = |connection: Arc<Connection>, most| {
+            // A lease with many or long keys is read on a blocking thread, with memory reserved.
+            let (local, reservation) = if cost.is_long() || cost.bytes > LONG_RANGE_BYTES {
+                let read = |connection: Arc<Connection>, max_bytes| {
                     let caller = caller.clone();
-                    move || match connection.tenant.leases.key_bytes(id) > most {
-                        true => Err(Unread::TooLong),
-                        false => Ok(LeaseService::new(&connection).lease_here(&caller, id, keys)?),
+                    move || match connection.tenant.leases.key_bytes(id) > max_bytes {
+                        true => Err(ReadFailure::TooLong),
+                        false => Ok(LeaseService::new(&connection).local_lease(&caller, id, keys)?),
                     }
                 };
-                let (here, share) = self.reader.read_long(work, look).await?;
-                (here, Some(share))
+                let (local, reservation) = self.reader.read_long(cost, read).await?;
+                (local, Some(reservation))
             } else {
-                (self.lease_here(caller, id, keys)?, None)
+                (self.local_lease(caller, id, keys)?, None)
             };
             // Keys and permissions are replicated; only the leader knows the remaining TTL.
-            let time = match here {
-                Some((_, keys)) => self.life_of(caller, id).await?.map(|time| (time, keys)),
+            let time = match local {
+                Some((_, keys)) => self
+                    .ttl_at_leader(caller, id)
+                    .await?
+                    .map(|time| (time, keys)),
                 None => None,
             };
             let header = Some(self.connection.header());
-            let answer = move || {
-                Reply::new(match time {
+            let encode = move || {
+                EncodedResponse::new(match time {
                     Some((time, keys)) => pb::LeaseTimeToLiveResponse {
                         header,
                         id,
@@ -202,13 +210,13 @@ impl<'a> LeaseService<'a> {
                     },
                 })
             };
-            Ok(match share {
-                Some(share) => self
+            Ok(match reservation {
+                Some(reservation) => self
                     .connection
-                    .in_turn(Resource::ReadThreads, answer)
+                    .run_blocking(Resource::ReadThreads, encode)
                     .await?
-                    .with_share(share),
-                None => answer(),
+                    .with_reservation(reservation),
+                None => encode(),
             })
         })
         .await
@@ -217,25 +225,28 @@ impl<'a> LeaseService<'a> {
     pub(crate) async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
-    ) -> Result<Reply<pb::LeaseLeasesResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::LeaseLeasesResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::LeaseLeases, request).await;
         call.run(async {
-            // A tenant without all of its keys also lacks their leases.
+            // Refuse while the tenant's keys are incomplete, as in an import: its leases are then
+            // incomplete, too.
             call.check_served(RequestKind::Read)?;
-            let authorized = call.authorize(LeaseOf).await?;
+            let authorized = call.authorize(LeaseAccess).await?;
             let caller = authorized.caller().clone();
-            let leases = self.judged(&caller, |access| {
+            let leases = self.read_authorized(&caller, |access| {
                 Ok(self.tenant.leases.visible_count(access, &caller) as u64)
             })?;
-            let work = Work {
+            let cost = ReadCost {
                 keys: leases,
                 bytes: leases * LEASE_STATUS_BYTES,
             };
             self.reader
-                .read_list(work, move |connection| {
+                .read_list(cost, move |connection| {
                     let tenant = &connection.tenant;
                     let leases = LeaseService::new(connection)
-                        .judged(&caller, |access| tenant.leases.visible(access, &caller))?;
+                        .read_authorized(&caller, |access| {
+                            tenant.leases.visible(access, &caller)
+                        })?;
                     Ok(pb::LeaseLeasesResponse {
                         header: Some(connection.header()),
                         leases: leases
@@ -256,8 +267,9 @@ impl<'a> LeaseService<'a> {
         i64::try_from(millis.div_ceil(1000)).unwrap_or(i64::MAX)
     }
 
-    /// Reads leases with permissions that are as recent as the data.
-    fn judged<T>(
+    /// Reads leases with permissions that are as recent as the data. Repeats the read if the
+    /// permissions have changed meanwhile.
+    fn read_authorized<T>(
         &self,
         caller: &Caller,
         read: impl Fn(&Access<'_>) -> Result<T, Denied>,
@@ -273,14 +285,14 @@ impl<'a> LeaseService<'a> {
     }
 
     /// The lifetime of a lease as this member knows it, and its keys if requested.
-    fn lease_here(
+    fn local_lease(
         &self,
         caller: &Caller,
         id: i64,
         keys: bool,
     ) -> Result<Option<LeaseLife>, Status> {
         let now = self.node.state.clock.now();
-        self.judged(caller, |access| {
+        self.read_authorized(caller, |access| {
             self.tenant
                 .leases
                 .time_to_live_for(access, caller, id, keys, now)
@@ -293,7 +305,7 @@ impl<'a> LeaseService<'a> {
         if self.tenant.leases.key_bytes(lease) > LONG_RANGE_BYTES {
             return vec![KeyRange::All];
         }
-        match self.tenant.leases.keys(lease, TOLD_KEYS_MAX) {
+        match self.tenant.leases.keys(lease, AUDITED_KEYS_MAX) {
             Some(keys) => {
                 let keys = keys.into_iter();
                 keys.map(|key| KeyRange::Point(key.into())).collect()
@@ -312,13 +324,13 @@ impl<'a> LeaseService<'a> {
     }
 
     /// The remaining TTL of a lease, according to the leader.
-    async fn life_of(&self, caller: &Caller, id: i64) -> Result<Option<LeaseTimes>, Status> {
+    async fn ttl_at_leader(&self, caller: &Caller, id: i64) -> Result<Option<LeaseTimes>, Status> {
         let node = self.node;
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
-            let leader = leader_of(node).await?;
-            let answer = if leader == node.identity.member {
-                let life = self
+            let leader = current_leader(node).await?;
+            let response = if leader == node.identity.member {
+                let times = self
                     .tenant
                     .leases
                     .time_to_live(id, false, node.state.clock.now())
@@ -327,30 +339,33 @@ impl<'a> LeaseService<'a> {
                         remaining_secs: time.remaining_secs(),
                     });
                 if node.raft.status.leads() {
-                    Ok(life)
+                    Ok(times)
                 } else {
                     Err(not_leader())
                 }
             } else {
                 let request = TimeToLive {
                     tenant: self.tenant.id.0,
-                    caller: caller_bytes(caller).into(),
+                    caller: caller_bytes(node.state.tenants.readable_caller(caller)).into(),
                     lease: id,
                 };
                 let end = Instant::now() + node.request_timeout();
-                let call = move |node: Arc<Node>, left| async move {
-                    node.cluster.net.time_to_live(leader, request, left).await
+                let call = move |node: Arc<Node>, remaining| async move {
+                    node.cluster
+                        .net
+                        .time_to_live(leader, request, remaining)
+                        .await
                 };
-                self.leader_calls.ask_leader(leader, end, call).await
+                self.leader_calls.call_leader(leader, end, call).await
             };
-            match answer {
+            match response {
                 Err(status)
                     if status::is_not_leader(&status)
-                        && begun.elapsed() < node.request_timeout() =>
+                        && started_at.elapsed() < node.request_timeout() =>
                 {
-                    tokio::time::sleep(ASK_AGAIN).await;
+                    tokio::time::sleep(LEADER_RETRY_DELAY).await;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }

@@ -2,21 +2,21 @@
 
 pub(crate) mod snapshot;
 
-use super::requirements::{Look, Whole, check_duty};
+use super::requirements::{PolicyOnly, RoleOnly, check_duty};
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::errors::{refuse, unexpected};
-use crate::calls::stream::AnswerStream;
-use crate::calls::writer::Writer;
+use crate::calls::errors::{refuse, unexpected_result};
+use crate::calls::stream::ResponseStream;
+use crate::calls::writer::TenantWriter;
 use holdfast_auth::{Duty, KeyRange, RequiredRole};
-use holdfast_connections::answer_body::Reply;
 use holdfast_connections::connection_memory::ConnectionMemory;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::{status, to_wire};
 use holdfast_login::Identified;
 use holdfast_node::{Node, version};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::{Resource, units};
-use holdfast_state::{Alarm, AlarmKind, Answer, Command, Refusal, Tenant};
+use holdfast_state::{Alarm, AlarmKind, Command, CommandResponse, Refusal, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
 use std::time::Instant;
@@ -31,7 +31,7 @@ pub(crate) struct MaintenanceService<'a> {
     tenant: &'a Arc<Tenant>,
     memory: &'a Arc<ConnectionMemory>,
     node: &'a Node,
-    writer: Writer<'a>,
+    writer: TenantWriter<'a>,
 }
 
 impl<'a> MaintenanceService<'a> {
@@ -41,18 +41,18 @@ impl<'a> MaintenanceService<'a> {
             tenant: &connection.tenant,
             memory: &connection.memory,
             node: connection.node(),
-            writer: Writer::new(connection),
+            writer: TenantWriter::new(connection),
         }
     }
 
     pub(crate) async fn alarm(
         &self,
         request: Request<pb::AlarmRequest>,
-    ) -> Result<Reply<pb::AlarmResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::AlarmResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Alarm, request).await;
         call.run(async {
             use pb::alarm_request::AlarmAction;
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             let kind = match pb::AlarmType::try_from(wire.alarm) {
                 Ok(pb::AlarmType::None) => None,
                 Ok(pb::AlarmType::Nospace) => Some(AlarmKind::NoSpace),
@@ -66,8 +66,8 @@ impl<'a> MaintenanceService<'a> {
                 kind,
             };
             if let Some(kind) = kind {
-                call.entry()
-                    .object(&format!("{:x}, {kind:?}", wire.member_id));
+                call.audit()
+                    .set_object(&format!("{:x}, {kind:?}", wire.member_id));
             }
             let changed = match (action, kind) {
                 (AlarmAction::Get, kind) => {
@@ -86,7 +86,7 @@ impl<'a> MaintenanceService<'a> {
                 // Raising no alarm is allowed and has no effect
                 // (docs/internals/etcd-behaviour.md §3.10).
                 (_, None) => {
-                    call.authorize(Look(RequiredRole::Duty(Duty::Maintenance)))
+                    call.authorize(RoleOnly(RequiredRole::Duty(Duty::Maintenance)))
                         .await?;
                     Vec::new()
                 }
@@ -105,16 +105,16 @@ impl<'a> MaintenanceService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn status(
         &self,
         request: Request<pb::StatusRequest>,
-    ) -> Result<Reply<pb::StatusResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::StatusResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::Status, request).await;
         call.run(async {
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             let node = self.node;
             let status = &node.raft.status;
             let mut errors: Vec<String> = self
@@ -136,8 +136,9 @@ impl<'a> MaintenanceService<'a> {
             if node.store.disks.is_low() {
                 errors.push("etcdserver: this member's disk is nearly full".to_owned());
             }
-            errors.extend(node.cluster.certificate_endings.lock().iter().cloned());
-            // The log's index would tell a tenant how much the others write.
+            errors.extend(node.cluster.expiry_warnings.lock().iter().cloned());
+            // Other tenants than `default` get their revision, because the log's index would reveal
+            // how much their neighbours write.
             let (committed, applied) = match self.tenant.id {
                 TenantId::DEFAULT => (status.committed(), status.applied()),
                 _ => {
@@ -167,17 +168,17 @@ impl<'a> MaintenanceService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn defragment(
         &self,
         request: Request<pb::DefragmentRequest>,
-    ) -> Result<Reply<pb::DefragmentResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::DefragmentResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::Defragment, request).await;
         call.run(async {
-            call.authorize(Whole).await?;
-            let begun = Instant::now();
+            call.authorize(PolicyOnly).await?;
+            let started_at = Instant::now();
             self.node
                 .store
                 .compaction
@@ -192,44 +193,47 @@ impl<'a> MaintenanceService<'a> {
                 }
                 None => return Err(Status::unavailable("etcdserver: server stopped")),
             }
-            self.node.store.metrics.defragmented(begun.elapsed());
+            self.node
+                .store
+                .metrics
+                .record_defragmentation(started_at.elapsed());
             // As in etcd 3.8 (docs/internals/etcd-behaviour.md §1.3).
             Ok(pb::DefragmentResponse {
                 header: Some(self.connection.header()),
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn hash(
         &self,
         request: Request<pb::HashRequest>,
-    ) -> Result<Reply<pb::HashResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::HashResponse>, Status> {
         let (call, _) = Call::begin(self.connection, Rpc::Hash, request).await;
         call.run(async {
-            call.authorize(Whole).await?;
-            let begun = Instant::now();
-            let hash = self.hash_of(call.who()?, 0).await?;
-            self.node.store.metrics.hashed_all(begun.elapsed());
+            call.authorize(PolicyOnly).await?;
+            let started_at = Instant::now();
+            let hash = self.hash_of(call.identity()?, 0).await?;
+            self.node.store.metrics.record_hash(started_at.elapsed());
             Ok(pb::HashResponse {
                 header: Some(self.connection.header_at(hash.revision)),
                 hash: hash.hash,
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn hash_kv(
         &self,
         request: Request<pb::HashKvRequest>,
-    ) -> Result<Reply<pb::HashKvResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::HashKvResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::HashKv, request).await;
         call.run(async {
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             self.connection.catch_up(Rpc::HashKv).await?;
-            let hash = self.hash_of(call.who()?, wire.revision).await?;
+            let hash = self.hash_of(call.identity()?, wire.revision).await?;
             Ok(pb::HashKvResponse {
                 header: Some(self.connection.header_at(hash.revision)),
                 hash: hash.hash,
@@ -238,22 +242,30 @@ impl<'a> MaintenanceService<'a> {
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn snapshot(
         &self,
         request: Request<pb::SnapshotRequest>,
-    ) -> Result<AnswerStream<pb::SnapshotResponse>, Status> {
+    ) -> Result<ResponseStream<pb::SnapshotResponse>, Status> {
         let call = Call::begin_stream(self.connection, Rpc::Snapshot, request.metadata()).await;
-        call.entry().concerns(|| [KeyRange::All]);
+        call.audit().set_related_keys(|| [KeyRange::All]);
+        if snapshot::has_all_tenants(self.connection) {
+            call.audit()
+                .set_platform_action(None, "request a snapshot of the cluster".to_owned());
+        }
         let mut guard = call.guard();
-        match call.open(call.authorize(Whole)).await {
+        let open = async {
+            snapshot::catch_up(self.connection).await;
+            call.authorize(PolicyOnly).await
+        };
+        match call.open(open).await {
             Ok(_) => {
-                let who = call.who()?.clone();
+                let identity = call.identity()?.clone();
                 Ok(snapshot::stream(
                     self.connection.clone(),
-                    who,
+                    identity,
                     request.metadata(),
                     guard,
                 ))
@@ -268,27 +280,27 @@ impl<'a> MaintenanceService<'a> {
     pub(crate) async fn move_leader(
         &self,
         request: Request<pb::MoveLeaderRequest>,
-    ) -> Result<Reply<pb::MoveLeaderResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::MoveLeaderResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::MoveLeader, request).await;
-        call.entry().object(&format!("{:x}", wire.target_id));
+        call.audit().set_object(&format!("{:x}", wire.target_id));
         call.run(async {
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             self.node.move_leader(wire.target_id).await?;
             Ok(pb::MoveLeaderResponse { header: None })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn downgrade(
         &self,
         request: Request<pb::DowngradeRequest>,
-    ) -> Result<Reply<pb::DowngradeResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::DowngradeResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::Downgrade, request).await;
-        call.entry().object(&wire.version);
+        call.audit().set_object(&wire.version);
         call.run(async {
             use pb::downgrade_request::DowngradeAction;
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             self.connection.linearizable().await?;
             let action = DowngradeAction::try_from(wire.action)
                 .map_err(|_| refuse(Refusal::Malformed("unknown downgrade action")))?;
@@ -297,10 +309,10 @@ impl<'a> MaintenanceService<'a> {
                 Status::failed_precondition(text)
             })?;
             if action != DowngradeAction::Cancel {
-                let target = version::minor(&wire.version).ok_or_else(|| {
+                let target = version::parse_minor(&wire.version).ok_or_else(|| {
                     Status::invalid_argument("etcdserver: wrong downgrade target version format")
                 })?;
-                if Some(target) != version::below(cluster) {
+                if Some(target) != version::previous_minor(cluster) {
                     return Err(Status::invalid_argument(
                         "etcdserver: invalid downgrade target version",
                     ));
@@ -312,24 +324,24 @@ impl<'a> MaintenanceService<'a> {
             }
             Ok(pb::DowngradeResponse {
                 header: Some(self.connection.header()),
-                version: version::of_cluster(cluster),
+                version: version::cluster_version_text(cluster),
             })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     async fn change_alarm(&self, call: &Call<'_>, command: Command) -> Result<Vec<Alarm>, Status> {
         let command = call.authorize(command).await?;
         match self.writer.commit(call, command).await? {
-            Answer::Done { alarms, .. } => Ok(alarms),
-            _ => Err(unexpected()),
+            CommandResponse::Done { alarms, .. } => Ok(alarms),
+            _ => Err(unexpected_result()),
         }
     }
 
     async fn hash_of(
         &self,
-        who: &Identified,
+        identity: &Identified,
         revision: i64,
     ) -> Result<holdfast_state::KvHash, Status> {
         self.memory
@@ -337,16 +349,16 @@ impl<'a> MaintenanceService<'a> {
         let connection = self.connection.clone();
         let hash = self
             .connection
-            .in_turn(Resource::Hashes, move || {
-                let begun = Instant::now();
-                holdfast_traces::enter(holdfast_traces::Phase::Store, begun);
+            .run_blocking(Resource::Hashes, move || {
+                let started_at = Instant::now();
+                holdfast_traces::enter(holdfast_traces::Phase::Store, started_at);
                 let node = connection.node();
                 let hash = node.state.tenants.hash_kv(&connection.tenant, revision);
-                node.store.metrics.hashed(begun.elapsed());
+                node.store.metrics.record_hash_kv(started_at.elapsed());
                 hash.map_err(refuse)
             })
             .await?;
-        check_duty(self.connection, who, Duty::Backup)?;
+        check_duty(self.connection, identity, Duty::Backup)?;
         hash
     }
 }

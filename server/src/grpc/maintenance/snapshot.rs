@@ -1,13 +1,14 @@
 //! The Snapshot stream: the tenant as an etcd database (docs/internals/formats.md, "Backups"),
-//! followed by its SHA-256 hash. That of `default` also has all other tenants, encrypted.
+//! followed by its SHA-256 hash. The snapshot of `default` also has all other tenants, encrypted.
 //!
-//! It is sent while it is written. If the client is slow, the rest goes to an unlinked temporary file,
-//! so that no view of the store stays open for long.
+//! A blocking thread reads the store twice: first to compute the layout and length, and then to
+//! write the snapshot, which is sent meanwhile. If the client is slow, the rest spills to an
+//! unlinked temporary file, so that no view of the store stays open for long.
 
 use crate::calls::connection::Connection;
 use crate::calls::errors::refuse;
-use crate::calls::file_stream::{self, QUEUED_MESSAGES, Sender};
-use crate::calls::stream::{AnswerStream, StreamGuard};
+use crate::calls::file_stream::{self, FileStreamSender, QUEUED_MESSAGES};
+use crate::calls::stream::{ResponseStream, StreamGuard};
 use crate::calls::tasks::off_runtime;
 use crate::grpc::requirements::check_duty;
 use bytes::Bytes;
@@ -33,16 +34,20 @@ use tonic::metadata::MetadataMap;
 
 /// Pieces of some 256 KiB that wait between the writing thread and the stream.
 const QUEUED_PIECES: usize = 16;
-/// The writing thread waits for the client this many times as long as its first pass took.
-const WAIT_FACTOR: u32 = 4;
-const WAIT_MAX: Duration = Duration::from_secs(30);
-const WAIT_STEP: Duration = Duration::from_micros(500);
+/// In total, the writing thread waits for the client this many times as long as its first pass
+/// took: 8 s after a pass of 2 s.
+const CLIENT_WAIT_FACTOR: u32 = 4;
+const CLIENT_WAIT_MAX: Duration = Duration::from_secs(30);
+const CLIENT_POLL_INTERVAL: Duration = Duration::from_micros(500);
+/// How long a snapshot waits for a quorum: less than the default timeout of a client's command.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a snapshot waits for queued commands. Admission keeps a backlog far shorter, so that
 /// no tenant can prevent the backup of all.
-const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(600);
-/// How often that wait looks for a quarantine, in which no command is applied.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(600);
+/// How often the wait for a backlog checks for a quarantine, in which no command is applied.
 const QUARANTINE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Takes about as long to hash as a row takes to write.
+/// Bytes that are hashed between two chances to yield the CPU. That takes about as long as writing
+/// a row.
 const HASH_STEP_BYTES: usize = 2 << 10;
 /// Bytes in one message, as in etcd.
 const CHUNK_BYTES: usize = 32 << 10;
@@ -51,19 +56,34 @@ const CHUNK_BYTES: usize = 32 << 10;
 pub(crate) const NO_BACKUP_KEY: &str = "a snapshot of default must contain the other tenants, but this member has no key to encrypt them. \
     Give all members the same --backup-key-file (`openssl rand -hex 32`), or --snapshot-default-only to leave those tenants out";
 
-/// Streams a snapshot. A blocking thread waits for the client for at most [`WAIT_MAX`].
+/// Waits for the writes and revocations that other members have acknowledged, which even the leader
+/// may not have applied. A member without a quorum must still save what it has, as in etcd.
+pub(super) async fn catch_up(connection: &Connection) {
+    let raft = &connection.node().raft;
+    if connection.may_lag()
+        && raft.status.leader() != 0
+        && !matches!(
+            tokio::time::timeout(CATCH_UP_TIMEOUT, raft.linearizable()).await,
+            Ok(Ok(()))
+        )
+    {
+        tracing::warn!("cannot catch up with the cluster; a snapshot may lack the latest writes");
+    }
+}
+
+/// Streams a snapshot. A blocking thread waits for the client for at most [`CLIENT_WAIT_MAX`].
 pub(crate) fn stream(
     connection: Arc<Connection>,
-    who: Arc<Identified>,
+    identity: Arc<Identified>,
     metadata: &MetadataMap,
     guard: StreamGuard,
-) -> AnswerStream<pb::SnapshotResponse> {
+) -> ResponseStream<pb::SnapshotResponse> {
     let names = metadata
         .get(EXCLUDE_DAMAGED_HEADER)
         .and_then(|names| names.to_str().ok());
     let excludable = names.unwrap_or_default().to_owned();
     let handler = move |mut sender| async move {
-        let sent = send(&connection, &who, &excludable, &mut sender).await;
+        let sent = send(&connection, &identity, &excludable, &mut sender).await;
         if let Err(status) = &sent {
             tracing::error!(error = status.message(), "cannot send a snapshot");
         }
@@ -72,7 +92,7 @@ pub(crate) fn stream(
     file_stream::start(guard, Resource::Snapshots, "snapshot", handler)
 }
 
-fn unwritten(error: io::Error) -> Status {
+fn io_error_status(error: io::Error) -> Status {
     let text = format!("etcdserver: snapshot: {error}");
     match is_disk_full(&error) {
         true => Status::resource_exhausted(text),
@@ -80,13 +100,15 @@ fn unwritten(error: io::Error) -> Status {
     }
 }
 
+/// Starts the writing thread, and sends the snapshot. `excludable` has the comma-separated names of
+/// the tenants that may be left out if they are damaged.
 async fn send(
     connection: &Arc<Connection>,
-    who: &Identified,
+    identity: &Identified,
     excludable: &str,
-    sender: &mut Sender<pb::SnapshotResponse>,
+    sender: &mut FileStreamSender<pb::SnapshotResponse>,
 ) -> Result<(), Status> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let node = connection.node();
     let has_others = node.state.tenants.registry().iter().len() > 1;
     if connection.tenant.id == TenantId::DEFAULT && has_others && node.config.lacks_backup_key() {
@@ -95,43 +117,46 @@ async fn send(
         )));
     }
     let (tenants, excluded) = select_tenants(connection, excludable)?;
-    until_applied(connection, &tenants).await?;
-    let (place, writer) = (sender.place.clone(), connection.clone());
-    let ((measured, layout), (pieces, mut received)) =
+    wait_until_applied(connection, &tenants).await?;
+    let (pool_slot, writer) = (sender.pool_slot.clone(), connection.clone());
+    let ((layout_sender, layout), (pieces, mut received)) =
         (oneshot::channel(), mpsc::channel(QUEUED_PIECES));
     let writing = tokio::task::spawn_blocking(move || {
         // Held to the end, even if the client cancels its call.
-        let _place = place;
-        write(&writer, &excluded, measured, pieces)
+        let _pool_slot = pool_slot;
+        write(&writer, &excluded, layout_sender, pieces)
     });
-    // Without these, the thread has failed, and returns the reason below.
+    // If no layout arrives, the thread has failed, and returns the reason below.
     let (index, length) = layout.await.unwrap_or_default();
-    let mut client = Client {
+    let mut chunks = ChunkSender {
         sender,
         remaining: length,
     };
     while let Some(piece) = received.recv().await {
-        check_duty(connection, who, Duty::Backup)?;
-        client.send(piece).await?;
+        check_duty(connection, identity, Duty::Backup)?;
+        chunks.send(piece).await?;
     }
     let written = writing.await.unwrap_or_else(|error| Err(error.into()));
-    let (mut rest, hash) = written.map_err(unwritten)?;
-    let rest_bytes = client.remaining;
-    while client.remaining > 0 {
-        let offset = rest_bytes - client.remaining;
+    let (mut spill_file, hash) = written.map_err(io_error_status)?;
+    // What is still missing has spilled to the file, because the client was too slow.
+    let spilled_bytes = chunks.remaining;
+    while chunks.remaining > 0 {
+        let offset = spilled_bytes - chunks.remaining;
         let mut piece =
-            vec![0; client.remaining.min((QUEUED_MESSAGES * CHUNK_BYTES) as u64) as usize];
-        let place = client.sender.place.clone();
+            vec![0; chunks.remaining.min((QUEUED_MESSAGES * CHUNK_BYTES) as u64) as usize];
+        let pool_slot = chunks.sender.pool_slot.clone();
         let read = move || {
-            let _place = place;
-            rest.fill(&mut piece, offset).map(|()| (rest, piece))
+            let _pool_slot = pool_slot;
+            spill_file
+                .fill(&mut piece, offset)
+                .map(|()| (spill_file, piece))
         };
-        (rest, piece) = off_runtime(read).await?.map_err(unwritten)?;
-        check_duty(connection, who, Duty::Backup)?;
-        client.send(piece.into()).await?;
+        (spill_file, piece) = off_runtime(read).await?.map_err(io_error_status)?;
+        check_duty(connection, identity, Duty::Backup)?;
+        chunks.send(piece.into()).await?;
     }
-    client.send(hash).await?;
-    node.store.metrics.snapshot_sent(begun.elapsed());
+    chunks.send(hash).await?;
+    node.store.metrics.record_snapshot(started_at.elapsed());
     tracing::info!(index, bytes = length, "sent database snapshot");
     Ok(())
 }
@@ -141,9 +166,9 @@ fn select_tenants(
     connection: &Connection,
     excludable: &str,
 ) -> Result<(Vec<Arc<Tenant>>, Vec<TenantId>), Status> {
-    let (all, config) = (&connection.node().state.tenants, &connection.node().config);
+    let all = &connection.node().state.tenants;
     let mut tenants = vec![connection.tenant.clone()];
-    if connection.tenant.id == TenantId::DEFAULT && !config.snapshot_default_only {
+    if has_all_tenants(connection) {
         tenants = all.all();
         let registry = all.registry();
         tenants.retain(|it| {
@@ -152,6 +177,7 @@ fn select_tenants(
                 .is_some_and(|record| !record.is_elsewhere())
         });
     }
+    // Leave out only other tenants that the client has named and that are really damaged.
     let excluded = tenants.extract_if(.., |it| {
         it.id != connection.tenant.id
             && excludable.split(',').any(|name| *name == *it.name())
@@ -163,6 +189,11 @@ fn select_tenants(
     }
     tenants.iter().try_for_each(|it| check_quarantine(it))?;
     Ok((tenants, excluded))
+}
+
+/// Whether a snapshot for this client includes the other tenants.
+pub(super) fn has_all_tenants(connection: &Connection) -> bool {
+    connection.tenant.id == TenantId::DEFAULT && !connection.node().config.snapshot_default_only
 }
 
 fn check_quarantine(tenant: &Tenant) -> Result<(), Status> {
@@ -177,14 +208,17 @@ fn check_quarantine(tenant: &Tenant) -> Result<(), Status> {
 }
 
 /// Waits for the commands that are queued now, which another member may have acknowledged.
-async fn until_applied(connection: &Connection, tenants: &[Arc<Tenant>]) -> Result<(), Status> {
+async fn wait_until_applied(
+    connection: &Connection,
+    tenants: &[Arc<Tenant>],
+) -> Result<(), Status> {
     let state = &connection.node().state;
     let waits: Vec<_> = tenants
         .iter()
         .filter(|tenant| tenant.lag.oldest_index().is_some())
         .filter_map(|tenant| Some((tenant, state.backlogs.when_applied(tenant)?)))
         .collect();
-    let deadline = Instant::now() + BACKLOG_WAIT_MAX;
+    let deadline = Instant::now() + BACKLOG_TIMEOUT;
     for (tenant, applied) in waits {
         let mut applied = std::pin::pin!(applied);
         while tokio::time::timeout(QUARANTINE_POLL_INTERVAL, &mut applied)
@@ -204,17 +238,18 @@ async fn until_applied(connection: &Connection, tenants: &[Arc<Tenant>]) -> Resu
     Ok(())
 }
 
-/// The receiver of a snapshot.
-struct Client<'a> {
-    sender: &'a mut Sender<pb::SnapshotResponse>,
+/// Splits the pieces of a snapshot into messages for the client.
+struct ChunkSender<'a> {
+    sender: &'a mut FileStreamSender<pb::SnapshotResponse>,
+    /// Bytes of the snapshot that are not sent yet.
     remaining: u64,
 }
 
-impl Client<'_> {
+impl ChunkSender<'_> {
     async fn send(&mut self, mut piece: Bytes) -> Result<(), Status> {
         while !piece.is_empty() {
             let blob = piece.split_to(piece.len().min(CHUNK_BYTES));
-            // The hash is not counted.
+            // The final hash is not part of the length, so this saturates at 0.
             self.remaining = self.remaining.saturating_sub(blob.len() as u64);
             let message = pb::SnapshotResponse {
                 header: None,
@@ -233,15 +268,15 @@ impl Client<'_> {
 fn write(
     connection: &Connection,
     excluded: &[TenantId],
-    measured: oneshot::Sender<(u64, u64)>,
+    layout_sender: oneshot::Sender<(u64, u64)>,
     pieces: mpsc::Sender<Bytes>,
 ) -> io::Result<(TemporaryFile, Bytes)> {
     let failed = |error| match error {
         ExportError::Io(error) => error,
         error => io::Error::other(error),
     };
-    let (node, begun) = (connection.node(), Instant::now());
-    let rest = SpareFile::create(&node.store.snap_dir, connection.tenant.size_bytes())?;
+    let (node, started_at) = (connection.node(), Instant::now());
+    let spill_file = SpareFile::create(&node.store.snap_dir, connection.tenant.size_bytes())?;
     let (id, config) = (connection.tenant.id, &node.config);
     let has_all = id == TenantId::DEFAULT && !config.snapshot_default_only;
     let keys = node.backup_keys.as_ref().filter(|_| has_all);
@@ -252,33 +287,33 @@ fn write(
     let view = node.state.tenants.store().view();
     let layout =
         Layout::of(&view, id, node.identity.cluster, keys.as_ref(), excluded).map_err(failed)?;
-    // If the client is gone, the first piece finds out.
-    let _ = measured.send((view.position().index, layout.bytes));
-    let mut out = Outlet {
+    // If the client has disconnected, the write of the first piece fails.
+    let _ = layout_sender.send((view.position().index, layout.bytes));
+    let mut out = SpillingWriter {
         pieces,
-        wait: Some((begun.elapsed() * WAIT_FACTOR).min(WAIT_MAX)),
-        rest,
+        wait_budget: Some((started_at.elapsed() * CLIENT_WAIT_FACTOR).min(CLIENT_WAIT_MAX)),
+        spill_file,
         hash: Sha256::new(),
         yielder: CpuYielder::default(),
     };
     layout.write(&mut out).map_err(failed)?;
     Ok((
-        out.rest.into_file(),
+        out.spill_file.into_file(),
         Bytes::copy_from_slice(&out.hash.finalize()),
     ))
 }
 
 /// Passes bytes to the stream, and to a file once the client has been too slow.
-struct Outlet<'a> {
+struct SpillingWriter<'a> {
     pieces: mpsc::Sender<Bytes>,
-    /// How much longer it may wait. `None` once the file is in use.
-    wait: Option<Duration>,
-    rest: SpareFile<'a>,
+    /// How much longer the writer may wait for the client. `None` once it spills to the file.
+    wait_budget: Option<Duration>,
+    spill_file: SpareFile<'a>,
     hash: Sha256,
     yielder: CpuYielder,
 }
 
-impl Write for Outlet<'_> {
+impl Write for SpillingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.pieces.is_closed() {
             return Err(io::ErrorKind::BrokenPipe.into());
@@ -287,19 +322,19 @@ impl Write for Outlet<'_> {
             self.hash.update(step);
             self.yielder.tick();
         }
-        while let Some(wait) = self.wait {
+        while let Some(wait_budget) = self.wait_budget {
             if let Ok(room) = self.pieces.try_reserve() {
                 room.send(Bytes::copy_from_slice(bytes));
                 return Ok(bytes.len());
             }
-            let begun = Instant::now();
-            std::thread::sleep(WAIT_STEP);
-            self.wait = wait.checked_sub(begun.elapsed());
+            let started_at = Instant::now();
+            std::thread::sleep(CLIENT_POLL_INTERVAL);
+            self.wait_budget = wait_budget.checked_sub(started_at.elapsed());
         }
-        self.rest.write_all(bytes).map(|()| bytes.len())
+        self.spill_file.write_all(bytes).map(|()| bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.rest.flush()
+        self.spill_file.flush()
     }
 }

@@ -1,29 +1,32 @@
 //! The Tenants service: platform administrators create, change and remove tenants.
 
+mod actions;
 pub(crate) mod audit;
+mod certificates;
 mod moves;
 mod reset;
+mod usage;
 
-use super::requirements::Whole;
+use super::requirements::PolicyOnly;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
-use crate::calls::errors::unexpected;
-use crate::calls::writer::Writer;
+use crate::calls::errors::unexpected_result;
+use crate::calls::writer::TenantWriter;
 use crate::monitoring::health_report;
 use holdfast_bootstrap::Identity;
 use holdfast_config::Config;
-use holdfast_connections::answer_body::Reply;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::status;
 use holdfast_login::tenant_identity::{
-    Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge,
+    Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge, uid_host_name,
 };
 use holdfast_login::unix_now;
-use holdfast_node::admission::Admission;
+use holdfast_node::cluster::usage::{LISTED_TENANTS_MAX, local_usage};
 use holdfast_node::state::State;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
-    Answer, Command, DEFAULT_LIMITS, ServingState, Tenant, TenantChange, TenantError, TenantLimit,
-    TenantLimits, TenantMode, TenantRecord, TenantUid,
+    Command, CommandResponse, DEFAULT_LIMITS, ServingState, Tenant, TenantChange, TenantError,
+    TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
 use std::collections::{BTreeSet, HashMap};
@@ -31,13 +34,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tonic::{Request, Status};
 
-/// Tenants in one response.
-const PAGE: usize = 1_000;
-
-/// How long a list waits for tenants after a start.
-const USAGE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a list waits for the usage of tenants that are still loading after a start.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a deleted tenant can be restored by default: a day.
-const GRACE_SECS: u64 = 86_400;
+const DEFAULT_GRACE_SECS: u64 = 86_400;
 /// The longest grace period: ten years. A longer one is probably a wrong unit.
 const GRACE_SECS_MAX: u64 = 10 * 366 * 86_400;
 
@@ -46,10 +46,9 @@ pub(crate) struct TenantsService<'a> {
     connection: &'a Arc<Connection>,
     tenant: &'a Arc<Tenant>,
     state: &'a State,
-    admission: &'a Admission,
     config: &'a Config,
     identity: &'a Identity,
-    writer: Writer<'a>,
+    writer: TenantWriter<'a>,
 }
 
 impl<'a> TenantsService<'a> {
@@ -58,30 +57,39 @@ impl<'a> TenantsService<'a> {
             connection,
             tenant: &connection.tenant,
             state: &connection.node().state,
-            admission: &connection.node().admission,
             config: &connection.node().config,
             identity: &connection.node().identity,
-            writer: Writer::new(connection),
+            writer: TenantWriter::new(connection),
         }
     }
 
     pub(crate) async fn tenant_create(
         &self,
         request: Request<pb::TenantCreateRequest>,
-    ) -> Result<Reply<pb::TenantCreateResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantCreateResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantCreate, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             call.check_policy().await?;
+            check_not_uid(&wire.name)?;
             let accepts_platform_ca = wire.client_ca_pem.is_empty();
             if !accepts_platform_ca {
                 self.check_future_cas(&wire).await?;
             }
+            // The caller never chooses the UID: reusing an old one would make old proofs and
+            // certificate URIs valid again.
+            let uid = TenantUid(rand::random());
+            let limits = limits(&wire.limits)?;
+            let mut action =
+                actions::describe_limits(&format!("create as {:?}", wire.name), &limits, &[]);
+            if accepts_platform_ca {
+                action.push_str(", +platform CA");
+            }
+            call.audit().set_platform_action(Some(uid), action);
             let change = TenantChange::Create {
                 name: wire.name,
-                limits: limits(&wire.limits)?,
-                // Never the choice of the caller: an old UID would revive old proofs and URIs.
-                uid: TenantUid(rand::random()),
+                limits,
+                uid,
                 accepts_platform_ca,
                 now: unix_now(),
             };
@@ -94,25 +102,26 @@ impl<'a> TenantsService<'a> {
             Ok(pb::TenantCreateResponse { tenant, warning })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn tenant_list(
         &self,
         request: Request<pb::TenantListRequest>,
-    ) -> Result<Reply<pb::TenantListResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantListResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantList, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(Whole).await?;
+            call.authorize(PolicyOnly).await?;
             let mut found: Vec<(TenantId, Arc<TenantRecord>)> = Vec::new();
             let mut more = false;
             {
                 let registry = self.state.tenants.registry();
                 if wire.name.is_empty() {
                     let limit = usize::try_from(wire.limit).ok().filter(|limit| *limit > 0);
-                    let limit = limit.map_or(PAGE, |limit| limit.min(PAGE));
+                    let limit =
+                        limit.map_or(LISTED_TENANTS_MAX, |limit| limit.min(LISTED_TENANTS_MAX));
                     let mut rest = registry.after(&wire.after);
                     found.extend(
                         rest.by_ref()
@@ -137,104 +146,132 @@ impl<'a> TenantsService<'a> {
                 .filter_map(|tenant| self.state.backlogs.when_applied(&tenant))
                 .collect();
             // A slow tenant is listed without its usage.
-            let _ = tokio::time::timeout(USAGE_WAIT_MAX, futures::future::join_all(waits)).await;
-            let tenants = found.iter().map(|(id, record)| self.shown(*id, record));
-            Ok(pb::TenantListResponse {
-                tenants: tenants.collect(),
-                more,
-            })
+            let _ = tokio::time::timeout(USAGE_TIMEOUT, futures::future::join_all(waits)).await;
+            let tenants = found
+                .iter()
+                .map(|(id, record)| self.tenant_to_wire(*id, record));
+            let mut tenants = Vec::from_iter(tenants);
+            if wire.all_members && wire.name != DEFAULT_LIMITS {
+                usage::collect(self.connection, &mut tenants).await?;
+            }
+            Ok(pb::TenantListResponse { tenants, more })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn tenant_update(
         &self,
         request: Request<pb::TenantUpdateRequest>,
-    ) -> Result<Reply<pb::TenantUpdateResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantUpdateResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantUpdate, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             call.check_policy().await?;
             let reset = wire.reset_limits.iter().map(|name| limit(name));
+            let set = limits(&wire.limits)?;
+            let reset: Vec<_> = reset.collect::<Result<_, Status>>()?;
+            let verb = match wire.name.as_str() {
+                DEFAULT_LIMITS => "update the default limits",
+                _ => "update",
+            };
+            let mut action = actions::describe_limits(verb, &set, &reset);
             let change = TenantChange::Limit {
                 name: wire.name.clone(),
-                set: limits(&wire.limits)?,
-                reset: reset.collect::<Result<_, Status>>()?,
+                set,
+                reset,
             };
             if let Some(url) = wire.client_url {
                 if !url.is_empty() {
                     moves::check_url(&url)?;
                 }
+                action += &format!(", client-url={url:?}");
                 let change = TenantChange::SetClientUrl {
-                    name: wire.name,
+                    name: wire.name.clone(),
                     url,
                 };
-                self.change_tenant(&call, Command::Tenant(change)).await?;
+                self.change_named(&call, &wire.name, change, &action)
+                    .await?;
             }
-            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            let tenant = Some(
+                self.change_named(&call, &wire.name, change, &action)
+                    .await?,
+            );
             Ok(pb::TenantUpdateResponse { tenant })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn tenant_rename(
         &self,
         request: Request<pb::TenantRenameRequest>,
-    ) -> Result<Reply<pb::TenantRenameResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantRenameResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantRename, request).await;
-        call.entry()
-            .object(&format!("{}, {}", wire.name, wire.new_name));
+        call.audit()
+            .set_object(&format!("{}, {}", wire.name, wire.new_name));
         call.run(async {
+            call.check_policy().await?;
+            check_not_uid(&wire.new_name)?;
             let change = TenantChange::Rename {
-                name: wire.name,
+                name: wire.name.clone(),
                 new_name: wire.new_name,
             };
-            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
-            Ok(pb::TenantRenameResponse { tenant })
+            // Name the new name only after the rename has succeeded. Until then, it may be that of
+            // another tenant.
+            let action = format!("rename from {:?}", wire.name);
+            let tenant = self
+                .change_named(&call, &wire.name, change, &action)
+                .await?;
+            if let Some(uid) = TenantUid::parse(&tenant.uid) {
+                call.audit()
+                    .set_platform_action(Some(uid), format!("{action} to {:?}", tenant.name));
+            }
+            Ok(pb::TenantRenameResponse {
+                tenant: Some(tenant),
+            })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn tenant_set_mode(
         &self,
         request: Request<pb::TenantSetModeRequest>,
-    ) -> Result<Reply<pb::TenantSetModeResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantSetModeResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantSetMode, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             call.check_policy().await?;
-            let mode = match pb::TenantMode::try_from(wire.mode) {
-                Ok(pb::TenantMode::Active) => TenantMode::Active,
-                Ok(pb::TenantMode::ReadOnly) => TenantMode::ReadOnly,
-                Ok(pb::TenantMode::Frozen) => TenantMode::Frozen,
+            let (mode, action) = match pb::TenantMode::try_from(wire.mode) {
+                Ok(pb::TenantMode::Active) => (TenantMode::Active, "resume"),
+                Ok(pb::TenantMode::ReadOnly) => (TenantMode::ReadOnly, "suspend writes"),
+                Ok(pb::TenantMode::Frozen) => (TenantMode::Frozen, "suspend"),
                 Ok(pb::TenantMode::Unspecified) | Err(_) => {
                     return Err(Status::invalid_argument("etcdserver: unknown tenant mode"));
                 }
             };
             let change = TenantChange::SetMode {
-                name: wire.name,
+                name: wire.name.clone(),
                 mode,
             };
-            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            let tenant = Some(self.change_named(&call, &wire.name, change, action).await?);
             Ok(pb::TenantSetModeResponse { tenant })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn tenant_delete(
         &self,
         request: Request<pb::TenantDeleteRequest>,
-    ) -> Result<Reply<pb::TenantDeleteResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantDeleteResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantDelete, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             call.check_policy().await?;
             let grace = match wire.grace_seconds {
-                None => GRACE_SECS,
+                None => DEFAULT_GRACE_SECS,
                 Some(seconds) => u64::try_from(seconds)
                     .ok()
                     .filter(|seconds| *seconds <= GRACE_SECS_MAX)
@@ -247,39 +284,45 @@ impl<'a> TenantsService<'a> {
             if !wire.force {
                 self.check_empty(&wire.name).await?;
             }
+            let action = format!("delete, with a grace period of {grace} seconds");
             let change = TenantChange::Delete {
-                name: wire.name,
+                name: wire.name.clone(),
                 purged_at: unix_now().saturating_add(grace),
             };
-            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            let tenant = Some(self.change_named(&call, &wire.name, change, &action).await?);
             Ok(pb::TenantDeleteResponse { tenant })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn tenant_undelete(
         &self,
         request: Request<pb::TenantUndeleteRequest>,
-    ) -> Result<Reply<pb::TenantUndeleteResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantUndeleteResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantUndelete, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
-            let change = TenantChange::Undelete { name: wire.name };
-            let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
+            let change = TenantChange::Undelete {
+                name: wire.name.clone(),
+            };
+            let tenant = Some(
+                self.change_named(&call, &wire.name, change, "undelete")
+                    .await?,
+            );
             Ok(pb::TenantUndeleteResponse { tenant })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn tenant_register_client_cas(
         &self,
         request: Request<pb::TenantRegisterClientCasRequest>,
-    ) -> Result<Reply<pb::TenantRegisterClientCasResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantRegisterClientCasResponse>, Status> {
         let (call, wire) =
             Call::begin(self.connection, Rpc::TenantRegisterClientCas, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             call.check_policy().await?;
             self.connection.linearizable().await?;
@@ -298,51 +341,60 @@ impl<'a> TenantsService<'a> {
                 keeps_access: None,
             };
             let verified = self.registration_check().verify(id, &record, request);
+            let registration = verified.map_err(refused)?;
+            let action = actions::describe_registration(&record, &registration);
+            call.audit().set_platform_action(Some(record.uid), action);
             let change = TenantChange::Register {
                 uid: record.uid,
-                registration: verified.map_err(refused)?,
+                registration,
             };
             let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
             Ok(pb::TenantRegisterClientCasResponse { tenant })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn tenant_get_own(
         &self,
         request: Request<pb::TenantGetOwnRequest>,
-    ) -> Result<Reply<pb::TenantGetOwnResponse>, Status> {
-        let (call, _) = Call::begin(self.connection, Rpc::TenantGetOwn, request).await;
+    ) -> Result<EncodedResponse<pb::TenantGetOwnResponse>, Status> {
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantGetOwn, request).await;
         call.run(async {
             self.connection.linearizable().await?;
             // A client can then rely on this member accepting the CAs in the response.
-            self.state.until_tenants_known().await;
-            call.authorize(Whole).await?;
+            self.state.wait_for_listeners().await;
+            call.authorize(PolicyOnly).await?;
             let record = self.own_record()?;
-            let tenant = Some(for_owner(self.shown(self.tenant.id, &record)));
+            let mut tenant = Some(for_owner(self.tenant_to_wire(self.tenant.id, &record)));
+            if wire.all_members {
+                usage::collect(self.connection, tenant.as_mut_slice()).await?;
+            }
             Ok(pb::TenantGetOwnResponse { tenant })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(crate) async fn tenant_set_client_cas(
         &self,
         request: Request<pb::TenantSetClientCasRequest>,
-    ) -> Result<Reply<pb::TenantSetClientCasResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantSetClientCasResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantSetClientCas, request).await;
         call.run(async {
             call.check_policy().await?;
             self.connection.linearizable().await?;
+            // The command carries this log index, which says how recent the permissions were that
+            // authorized it.
             let authorized_at = self.connection.node().raft.status.applied();
-            self.until_applied(self.tenant).await?;
+            self.wait_until_applied(self.tenant).await?;
             let record = self.own_record()?;
             let request = RegistrationRequest {
                 applicant: Applicant::Tenant,
                 client_ca_pem: &wire.client_ca_pem,
                 accepts_platform_ca: wire.accepts_platform_ca,
                 proof_pem: &wire.proof_pem,
+                // Unless forced, the new CAs must still accept the caller's own certificate.
                 keeps_access: self
                     .connection
                     .certificate
@@ -352,31 +404,61 @@ impl<'a> TenantsService<'a> {
             let verified = self
                 .registration_check()
                 .verify(self.tenant.id, &record, request);
-            let command = Command::SetClientCas(verified.map_err(refused)?, authorized_at);
+            let registration = verified.map_err(refused)?;
+            call.audit()
+                .set_long_object(&actions::describe_registration(&record, &registration));
+            let command = Command::SetClientCas(registration, authorized_at);
             let tenant = Some(for_owner(self.change_tenant(&call, command).await?));
             Ok(pb::TenantSetClientCasResponse { tenant })
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
+    }
+
+    /// Changes the tenant that has `name` when the command is applied, and adds `action` to the
+    /// audit records that this tenant can read. The begin record goes to the tenant that has the
+    /// name just before.
+    async fn change_named(
+        &self,
+        call: &Call<'_>,
+        name: &str,
+        change: TenantChange,
+        action: &str,
+    ) -> Result<pb::Tenant, Status> {
+        let audit_for = |target| call.audit().set_platform_action(target, action.to_owned());
+        call.check_policy().await?;
+        let current = self.connection.node().raft.linearizable().await;
+        current.map_err(|error| self.connection.propose_error_status(error))?;
+        if name == DEFAULT_LIMITS && matches!(change, TenantChange::Limit { .. }) {
+            audit_for(None);
+        } else if let Ok((_, record)) = self.record_named(name) {
+            audit_for(Some(record.uid));
+        }
+        let tenant = self.change_tenant(call, Command::Tenant(change)).await?;
+        if let Some(uid) = TenantUid::parse(&tenant.uid) {
+            audit_for(Some(uid));
+        }
+        Ok(tenant)
     }
 
     async fn change_tenant(&self, call: &Call<'_>, command: Command) -> Result<pb::Tenant, Status> {
-        let command = call.authorize(command).await?;
+        let command = call.authorize_change(command).await?;
         match self.writer.commit(call, command).await? {
-            Answer::Tenant(id, record) => {
-                self.state.until_tenants_known().await;
-                Ok(self.shown(id, &record))
+            CommandResponse::Tenant(id, record) => {
+                self.state.wait_for_listeners().await;
+                Ok(self.tenant_to_wire(id, &record))
             }
-            _ => Err(unexpected()),
+            _ => Err(unexpected_result()),
         }
     }
 
-    async fn until_applied(&self, tenant: &Tenant) -> Result<(), Status> {
-        let applied = self.connection.node().until_applied(tenant).await;
-        applied.map_err(|error| self.connection.unanswered(error))
+    async fn wait_until_applied(&self, tenant: &Tenant) -> Result<(), Status> {
+        let applied = self.connection.node().wait_until_applied(tenant).await;
+        applied.map_err(|error| self.connection.propose_error_status(error))
     }
 
-    /// Refuses to delete a tenant with keys. No command of the platform may depend on them.
+    /// Refuses to delete a tenant with keys. This is checked before the proposal, because applying
+    /// a command of the platform must not depend on a tenant's keys.
     async fn check_empty(&self, name: &str) -> Result<(), Status> {
         self.connection.linearizable().await?;
         let in_use = |(id, record): (TenantId, &Arc<TenantRecord>)| {
@@ -387,7 +469,7 @@ impl<'a> TenantsService<'a> {
             return Ok(());
         };
         check_keys_known(&tenant)?;
-        self.until_applied(&tenant).await?;
+        self.wait_until_applied(&tenant).await?;
         check_keys_known(&tenant)?;
         match tenant.keys() {
             0 => Ok(()),
@@ -416,6 +498,7 @@ impl<'a> TenantsService<'a> {
             .preview(&wire.client_ca_pem)
             .map_err(refused)?;
         let registry = self.state.tenants.registry();
+        // A tenant without any CA is probably left from an interrupted `tenant create`.
         if let Some((_, record)) = registry.named(&wire.name)
             && record.client_cas.is_empty()
             && !record.accepts_platform_ca
@@ -430,7 +513,7 @@ impl<'a> TenantsService<'a> {
     }
 
     /// A tenant as administrators see it.
-    fn shown(&self, id: TenantId, record: &TenantRecord) -> pb::Tenant {
+    fn tenant_to_wire(&self, id: TenantId, record: &TenantRecord) -> pb::Tenant {
         let seconds = |at: u64| i64::try_from(at).unwrap_or(i64::MAX);
         let mode = match record.mode {
             TenantMode::Active => pb::TenantMode::Active,
@@ -438,10 +521,6 @@ impl<'a> TenantsService<'a> {
             TenantMode::Frozen => pb::TenantMode::Frozen,
         };
         let limits = record.limits.iter();
-        let traffic = self.admission.traffic.find(id);
-        let (connections, counts) = traffic
-            .map(|traffic| (traffic.connections(), traffic.counts()))
-            .unwrap_or_default();
         let tenant = self.state.tenants.get(id);
         let alarms = tenant.iter().flat_map(|tenant| tenant.alarms.list());
         let alarms: BTreeSet<_> = alarms.map(|alarm| alarm.kind.name()).collect();
@@ -449,21 +528,7 @@ impl<'a> TenantsService<'a> {
             .iter()
             .flat_map(|tenant| health_report::conditions(self.connection.node(), tenant));
         let conditions = problems.map(|problem| problem.kind).collect();
-        let usage = tenant
-            .filter(|tenant| !tenant.index.is_loading() && !tenant.quarantine.is_active())
-            .map(|tenant| pb::TenantUsage {
-                keys: tenant.keys() as i64,
-                bytes: tenant.size_bytes() as i64,
-                revision: tenant.revision(),
-                leases: tenant.leases.count() as i64,
-                watch_streams: tenant.watches.stream_count() as i64,
-                users: tenant.auth().users().len() as i64,
-                connections: connections as i64,
-                requests: counts.all_requests() as i64,
-                received_bytes: counts.received_bytes as i64,
-                sent_bytes: counts.sent_bytes as i64,
-                units: self.admission.accounts.units_of(id) as i64,
-            });
+        let usage = tenant.and_then(|tenant| local_usage(self.connection.node(), &tenant));
         let pems = record.client_cas.iter();
         let (uid, challenge) = match record.uid {
             TenantUid(0) => Default::default(),
@@ -488,6 +553,7 @@ impl<'a> TenantsService<'a> {
                 .map(|ca| holdfast_certs::certificate_pem(&ca.certificate))
                 .collect(),
             usage,
+            cluster_usage: None,
             conditions,
             alarms: alarms.into_iter().map(str::to_owned).collect(),
             uid,
@@ -495,12 +561,24 @@ impl<'a> TenantsService<'a> {
             accepts_platform_ca: record.accepts_platform_ca,
             client_ca_expires_at_unix: record.first_ca_expiry().map_or(0, seconds),
             client_url: record.client_url.clone(),
-            last_move: record.last_move.as_deref().map(moves::shown),
+            host_name: uid_host_name(self.config, record.uid).unwrap_or_default(),
+            last_move: record.last_move.as_deref().map(moves::move_to_wire),
         }
     }
 }
 
-/// A damaged tenant may look empty.
+/// Refuses a name that has the form of a UID. In a host name it would mean a UID, and never reach
+/// this tenant.
+fn check_not_uid(name: &str) -> Result<(), Status> {
+    match TenantUid::parse(name) {
+        Some(_) => Err(Status::invalid_argument(
+            "etcdserver: a tenant's name must not be 32 hexadecimal digits, which mean a UID in host names",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a damaged tenant, which may look empty although it has keys.
 fn check_keys_known(tenant: &Tenant) -> Result<(), Status> {
     if tenant.quarantine.is_active() || tenant.serving.is(ServingState::AwaitingRollback) {
         return Err(Status::failed_precondition(
@@ -510,7 +588,8 @@ fn check_keys_known(tenant: &Tenant) -> Result<(), Status> {
     Ok(())
 }
 
-/// A move names the platform's addresses, and its messages may concern other tenants.
+/// Hides the last move from the tenant's own users. It names the platform's addresses, and its
+/// messages may concern other tenants.
 fn for_owner(tenant: pb::Tenant) -> pb::Tenant {
     pb::Tenant {
         last_move: None,
@@ -543,9 +622,9 @@ fn limits(wire: &HashMap<String, i64>) -> Result<TenantLimits, Status> {
         })?;
         let limit = limit(name)?;
         if !limit.values().contains(&value) {
-            let (least, most) = limit.values().into_inner();
+            let (min, max) = limit.values().into_inner();
             return Err(Status::invalid_argument(format!(
-                "etcdserver: limit {name:?} must be between {least} and {most}"
+                "etcdserver: limit {name:?} must be between {min} and {max}"
             )));
         }
         Ok((limit, value))

@@ -1,11 +1,12 @@
-//! The RPC `TenantMove`. It only changes the phase; `crate::moves` does the work.
+//! The RPC `TenantMove`, which starts, finishes or aborts a move (docs/internals/moves.md). It only
+//! changes the move's phase in the registry. The leader sees that, and does the work in
+//! `crate::moves`.
 
-use super::{TenantsService, refused};
+use super::{TenantsService, actions, refused};
 use crate::calls::call::Call;
-use crate::moves::{Client, MOVES_MAX, protections, status};
+use crate::moves::{Client, MOVES_MAX, departure, status};
 use holdfast_certs::Target;
-use holdfast_connections::answer_body::Reply;
-use holdfast_login::unix_now;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_moves::{
     Assessment, FORCED_WARNING, Risk, check_levels, check_movable, confirm_moved, forced_step,
     inquiry,
@@ -23,14 +24,15 @@ use std::time::Duration;
 use tonic::{Request, Status};
 
 const REFERENCE_BYTES_MAX: usize = 64;
-/// How long an order waits for a target that may be lost: less than a command's default timeout.
+/// How long a request waits for a target that may be lost: less than the default timeout of
+/// `holdfastctl`.
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl TenantsService<'_> {
     pub(crate) async fn tenant_move(
         &self,
         request: Request<pb::TenantMoveRequest>,
-    ) -> Result<Reply<pb::TenantMoveResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantMoveResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantMove, request).await;
         let urls = wire.target_urls[..wire.target_urls.len().min(MOVE_URLS_MAX)].join(",");
         let accepted = Risk::parse_all(&wire.accept)
@@ -39,23 +41,24 @@ impl TenantsService<'_> {
         if let Ok(bits @ 1..) = accepted {
             object += &format!(" accepting {}", Risk::names(bits));
         }
-        call.entry().object(object.trim_end());
+        call.audit().set_object(object.trim_end());
         call.run(async {
             call.check_policy().await?;
             self.connection.linearizable().await?;
             let accepted = accepted?;
             loop {
                 let (id, record) = self.record_named(&wire.name)?;
-                let result = Box::pin(self.order(&call, (id, &record), &wire, accepted)).await;
-                // If the leader has begun the copy again since the read, the steps had a stale id.
-                // Each repetition needs a further restart, and restarts need a failed copy.
+                let result =
+                    Box::pin(self.execute_action(&call, (id, &record), &wire, accepted)).await;
+                // Retry if the leader has restarted the copy since the read, which gives the move a
+                // new ID. The loop ends, because each restart needs a failed copy.
                 if result.is_ok() || !was_restarted(&record, &self.record_named(&wire.name)?.1) {
                     return result;
                 }
             }
         })
         .await
-        .map(Reply::new)
+        .map(EncodedResponse::new)
     }
 
     pub(super) fn record_named(&self, name: &str) -> Result<(TenantId, Arc<TenantRecord>), Status> {
@@ -80,7 +83,10 @@ impl TenantsService<'_> {
         })
     }
 
-    async fn order(
+    /// Executes the requested action. `accepted` has one bit for each [`Risk`] that the caller
+    /// accepts. A *reference* is the client's own name for a move: a `Start` with the reference of
+    /// the last move is a retry, and begins no new move.
+    async fn execute_action(
         &self,
         call: &Call<'_>,
         (id, record): (TenantId, &TenantRecord),
@@ -104,23 +110,29 @@ impl TenantsService<'_> {
                 last.ok_or_else(|| refused(TenantError::OtherMove))?
             }
         };
+        let action = actions::describe_move(wire.action(), last, accepted);
+        call.audit().set_platform_action(Some(record.uid), action);
         let commit = |step| self.commit_step(call, record.uid, last.id, step);
         if let Abort | ForceAbort = wire.action() {
             let aborted = commit(MoveStep::Abort(
                 "an administrator has aborted the move".to_owned(),
             ))
             .await?;
-            let (_, now) = self.record_named(&wire.name)?;
+            let (_, current) = self.record_named(&wire.name)?;
+            // In these phases the source still does not serve the tenant. Only a forced abort goes
+            // on to open it.
             let is_closed = |it: &&Move| {
                 it.id == last.id && matches!(it.phase, MovePhase::Aborting | MovePhase::Moved)
             };
-            return match now.last_move.as_deref().filter(is_closed) {
+            return match current.last_move.as_deref().filter(is_closed) {
                 Some(last) if wire.action() == ForceAbort => {
                     self.force_open(call, record, last).await
                 }
                 _ => Ok(aborted),
             };
         }
+        // Record risks that the move has not accepted yet. A move without stored risks counts as
+        // accepting all but `SourceBackup`.
         if accepted & !last.accepted_risks.unwrap_or(!Risk::SourceBackup.bit()) != 0 {
             commit(MoveStep::Accept(accepted)).await?;
         }
@@ -130,9 +142,10 @@ impl TenantsService<'_> {
             MoveStep::Start(Box::new(last.clone()))
         })
         .await?;
+        // If the move was already complete, check that the target confirms it.
         if last.phase == MovePhase::Moved {
-            match self.ask(record.uid, last).await {
-                Some(answer) => confirm_moved(&answer).map_err(status)?,
+            match self.query_target(record.uid, last).await {
+                Some(target_state) => confirm_moved(&target_state).map_err(status)?,
                 None => "the tenant has moved earlier, and the target does not answer now"
                     .clone_into(&mut response.warning),
             }
@@ -140,24 +153,29 @@ impl TenantsService<'_> {
         Ok(response)
     }
 
-    async fn ask(&self, uid: TenantUid, last: &Move) -> Option<TransferResponse> {
-        let mut target = Client::new(self.connection.node(), &last.target_urls);
+    /// Asks the target for its state of the move; `None` if it does not respond in time.
+    async fn query_target(&self, uid: TenantUid, last: &Move) -> Option<TransferResponse> {
+        let mut target = Client::new(self.connection.node().fleet_tls.clone(), &last.target_urls);
         tokio::time::timeout(INQUIRY_TIMEOUT, target.call(&inquiry(uid, last)))
             .await
             .ok()?
             .ok()
     }
 
+    /// Serves the tenant here again after a forced abort, even if the target does not respond.
     async fn force_open(
         &self,
         call: &Call<'_>,
         record: &TenantRecord,
         last: &Move,
     ) -> Result<pb::TenantMoveResponse, Status> {
-        let answer = self.ask(record.uid, last).await;
-        let (step, is_forced) =
-            forced_step(last, self.state.tenants.members().level(), answer.as_ref())
-                .map_err(status)?;
+        let target_state = self.query_target(record.uid, last).await;
+        let (step, is_forced) = forced_step(
+            last,
+            self.state.tenants.members().level(),
+            target_state.as_ref(),
+        )
+        .map_err(status)?;
         let mut response = self.commit_step(call, record.uid, last.id, step).await?;
         if is_forced {
             tracing::warn!(tenant = record.name, "{FORCED_WARNING}");
@@ -177,55 +195,73 @@ impl TenantsService<'_> {
         let (node, tenant) = (self.connection.node(), self.check_start(id, wire)?);
         let level = self.state.tenants.members().level();
         check_movable(&tenant, level).map_err(status)?;
-        let mut new = Move {
-            id: u128::from(unix_now()) << 64 | u128::from(rand::random::<u64>()),
+        let mut new_move = Move {
+            id: crate::moves::new_move_id(),
             source_cluster: self.identity.cluster,
             hold: wire.hold,
             reference: wire.reference.clone(),
             target_urls: wire.target_urls.clone(),
-            // Only the leader waits for the backup, so that override needs the record.
+            // Below format level 2, store the accepted risks only if they include the source's
+            // backup: the leader must learn not to wait for it.
             accepted_risks: (level >= SECOND_LEVEL || Risk::SourceBackup.is_in(accepted))
                 .then_some(accepted),
             ..Move::default()
         };
-        let mut client = Client::new(node, &new.target_urls);
+        let mut client = Client::new(node.fleet_tls.clone(), &new_move.target_urls);
         client.check_settings().map_err(status)?;
         let mut request = TransferRequest {
             level,
             wants_protections: true,
-            ..inquiry(record.uid, &new)
+            ..inquiry(record.uid, &new_move)
         };
         let target = client.call(&request).await.map_err(status)?;
         check_levels(level, target.level).map_err(status)?;
-        new.target_cluster = target.cluster_id;
-        if new.target_cluster == new.source_cluster {
+        new_move.target_cluster = target.cluster_id;
+        if new_move.target_cluster == new_move.source_cluster {
             return Err(Status::failed_precondition(
                 "the target is the cluster that has the tenant",
             ));
         }
-        self.until_applied(&tenant).await?;
-        let own = protections(node, self.connection.tls.as_deref());
-        let found = Assessment::new(&tenant, record, &own, target.protections.as_ref());
+        self.wait_until_applied(&tenant).await?;
+        let source_protections =
+            departure(node, self.connection.tls.as_deref(), &tenant).protections;
+        let assessment = Assessment::new(
+            &tenant,
+            record,
+            &source_protections,
+            target.protections.as_ref(),
+        );
         let mut response = pb::TenantMoveResponse::default();
+        // A dry run only asks whether the target would take the tenant. A real start is refused for
+        // risks that are not accepted, unless the target already serves the tenant.
         if wire.action() == pb::MoveAction::DryRun {
             record.check_startable().map_err(refused)?;
-            request.step = Some(Step::Check(found.offer));
+            request.step = Some(Step::Check(assessment.offer));
             client.call(&request).await.map_err(status)?;
-        } else if let Some(objection) = found.objection(accepted).filter(|_| !target.serves()) {
+        } else if let Some(objection) = assessment.objection(accepted).filter(|_| !target.serves())
+        {
             return Err(Status::failed_precondition(objection));
         } else {
+            let action = actions::describe_move(wire.action(), &new_move, accepted);
+            call.audit().set_platform_action(Some(record.uid), action);
             response = self
-                .commit_step(call, record.uid, new.id, MoveStep::Start(Box::new(new)))
+                .commit_step(
+                    call,
+                    record.uid,
+                    new_move.id,
+                    MoveStep::Start(Box::new(new_move)),
+                )
                 .await?;
         }
-        let shown = |(risk, description): (Risk, String)| pb::MoveRisk {
+        let risk_to_wire = |(risk, description): (Risk, String)| pb::MoveRisk {
             name: risk.name().to_owned(),
             description,
         };
-        response.risks = found.risks.into_iter().map(shown).collect();
+        response.risks = assessment.risks.into_iter().map(risk_to_wire).collect();
         Ok(response)
     }
 
+    /// Checks the request and the number of running moves, and returns the tenant to move.
     fn check_start(
         &self,
         id: TenantId,
@@ -269,7 +305,9 @@ impl TenantsService<'_> {
 fn was_restarted(before: &TenantRecord, after: &TenantRecord) -> bool {
     let moves = before.last_move.as_ref().zip(after.last_move.as_ref());
     before.uid == after.uid
-        && moves.is_some_and(|(old, new)| old.reference == new.reference && old.id < new.id)
+        && moves.is_some_and(|(old, new_move)| {
+            old.reference == new_move.reference && old.id < new_move.id
+        })
 }
 
 pub(super) fn check_url(url: &str) -> Result<(), Status> {
@@ -285,7 +323,7 @@ pub(super) fn check_url(url: &str) -> Result<(), Status> {
     )))
 }
 
-pub(super) fn shown(last: &Move) -> pb::Move {
+pub(super) fn move_to_wire(last: &Move) -> pb::Move {
     let phase = match last.phase {
         MovePhase::Copying => pb::MovePhase::Copying,
         MovePhase::Following => pb::MovePhase::Following,

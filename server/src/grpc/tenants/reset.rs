@@ -1,11 +1,12 @@
-//! Resets a tenant of which no member has a good copy, so that its root can roll it back.
+//! Resets a tenant of which no member has a good copy: it is replaced by an empty one, into which
+//! its root user can roll back a backup.
 //!
 //! The tenant's CAs stay, so the platform's administrator gains no access to it.
 
 use super::{TenantsService, refused};
 use crate::calls::call::Call;
-use crate::grpc::requirements::Whole;
-use holdfast_connections::answer_body::Reply;
+use crate::grpc::requirements::PolicyOnly;
+use holdfast_connections::response_body::EncodedResponse;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
     Command, CopyPath, ServingState, Tenant, TenantChange, TenantError, Validator, stored_revision,
@@ -16,20 +17,21 @@ impl TenantsService<'_> {
     pub(crate) async fn tenant_reset(
         &self,
         request: Request<pb::TenantResetRequest>,
-    ) -> Result<Reply<pb::TenantResetResponse>, Status> {
+    ) -> Result<EncodedResponse<pb::TenantResetResponse>, Status> {
         let (call, wire) = Call::begin(self.connection, Rpc::TenantReset, request).await;
-        call.entry().object(&wire.name);
+        call.audit().set_object(&wire.name);
         call.run(async {
             call.check_policy().await?;
             self.connection.linearizable().await?;
             let (id, record) = self.record_named(&wire.name)?;
             let old = self.state.tenants.get(id);
             let old = old.ok_or_else(|| refused(TenantError::NotFound))?;
+            // A repeated request finds the tenant already reset, and changes nothing.
             if old.serving.is(ServingState::AwaitingRollback) && !old.quarantine.is_active() {
-                call.authorize(Whole).await?;
-                return Ok(self.shown(id, &record));
+                call.authorize(PolicyOnly).await?;
+                return Ok(self.tenant_to_wire(id, &record));
             }
-            let holders = self.connection.node().possible_copies(id).await;
+            let holders = self.connection.node().members_with_possible_copy(id).await;
             if !holders.is_empty() {
                 return Err(Status::failed_precondition(format!(
                     "etcdserver: member {} may have a good copy of the tenant: a reset needs all \
@@ -38,7 +40,20 @@ impl TenantsService<'_> {
                 )));
             }
             let last_revision = self.last_revision(&old, wire.last_revision)?;
-            let command = Command::Tenant(TenantChange::Reset { id, last_revision });
+            call.audit()
+                .set_platform_action(Some(record.uid), "reset".to_owned());
+            // The new tenant inherits the revocation list, so that revoked credentials stay so.
+            let revocations = old
+                .auth_copy()
+                .revocations_for_copy()
+                .into_iter()
+                .cloned()
+                .collect();
+            let command = Command::Tenant(TenantChange::Reset {
+                id,
+                last_revision,
+                revocations,
+            });
             let new = self.change_tenant(&call, command).await?;
             tracing::warn!(
                 tenant = new.name,
@@ -48,10 +63,11 @@ impl TenantsService<'_> {
             Ok(new)
         })
         .await
-        .map(|new| Reply::new(pb::TenantResetResponse { tenant: Some(new) }))
+        .map(|new| EncodedResponse::new(pb::TenantResetResponse { tenant: Some(new) }))
     }
 
-    /// The highest revision that this member or the caller knows.
+    /// The tenant's highest revision that this member or the caller knows. The new tenant continues
+    /// above it.
     fn last_revision(&self, tenant: &Tenant, given: u64) -> Result<u64, Status> {
         let max = Validator(CopyPath::Move).counter_max().unsigned_abs();
         if given > max {

@@ -1,5 +1,8 @@
 //! The Watch service: one task per stream forwards requests to the watch hub and events to the
 //! client.
+//!
+//! The *hub* is the thread that matches events to watches. It puts its *deliveries* for a stream,
+//! such as events or the confirmation of a watch, into the stream's [`sink`].
 
 pub(crate) mod sink;
 
@@ -8,22 +11,22 @@ use crate::calls::audit::CallAudit;
 use crate::calls::call::Call;
 use crate::calls::connection::Connection;
 use crate::calls::drain::DrainReason;
-use crate::calls::stream::{AnswerStream, StreamEnd, StreamGuard, stream_end};
+use crate::calls::stream::{ResponseStream, StreamEnd, StreamGuard, stream_end};
 use futures::stream::FuturesUnordered;
 use holdfast_auth::{Caller, Denied, KeyRange, Policy, RequiredAccess, Verb};
-use holdfast_connections::long_answers::Share;
-use holdfast_connections::request_body::Requests;
+use holdfast_connections::large_responses::ResponseReservation;
+use holdfast_connections::request_body::RequestStream;
 use holdfast_grpc_api::{from_wire, status};
-use holdfast_login::{How, Identified};
-use holdfast_node::audit::Entry;
+use holdfast_login::{AuthenticatedBy, Identified};
+use holdfast_node::audit::AuditEntry;
 use holdfast_node::state::State;
 use holdfast_proto::{Rpc, encoded, etcdserverpb as pb};
 use holdfast_shares::units;
 use holdfast_state::Tenant;
 use holdfast_state::watch::{
-    Delivery, DeliveryKind, INTERRUPTED, Message, SharedSink, StreamId, WatchRequest,
+    CancelReason, Delivery, DeliveryKind, Message, SharedSink, StreamId, WatchRequest,
 };
-use sink::{Sink, next_stream_id};
+use sink::{StreamSink, next_stream_id};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -34,12 +37,12 @@ use tokio_stream::Stream;
 use tonic::{Request, Status};
 
 /// Maximum number of requests handled before the next events are sent.
-const REQUESTS_PER_TURN: usize = 64;
+const REQUESTS_PER_POLL: usize = 64;
 
 /// How often a drained stream asks for its last progress notification. The hub gives none while a
 /// watch catches up.
 const LAST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// How many times it asks before it ends without one.
+/// How many times a drained stream asks, before it ends without a progress notification.
 const LAST_PROGRESS_ATTEMPTS: u32 = 10;
 
 /// The handlers of `etcdserverpb.Watch`.
@@ -60,8 +63,8 @@ impl<'a> WatchService<'a> {
 
     pub(crate) async fn watch(
         &self,
-        request: Request<Requests<pb::WatchRequest>>,
-    ) -> Result<AnswerStream<encoded::WatchResponse>, Status> {
+        request: Request<RequestStream<pb::WatchRequest>>,
+    ) -> Result<ResponseStream<encoded::WatchResponse>, Status> {
         let call = Call::begin_stream(self.connection, Rpc::Watch, request.metadata()).await;
         let mut guard = call.guard();
         // An unauthenticated client gets a stream that rejects every watch
@@ -74,14 +77,18 @@ impl<'a> WatchService<'a> {
             guard.code = status.code();
             return Err(status);
         }
-        let who = call.who().cloned();
-        let by_token = who.as_ref().ok().filter(|who| who.key.is_some());
-        let ends = FuturesUnordered::<StreamEnd>::new();
-        if let Some(who) = by_token.cloned() {
-            ends.push(Box::pin(async move {
-                who.ended().await;
-                match who.how {
-                    How::External => status::denied(Denied::InvalidToken),
+        let identity = call.identity().cloned();
+        let by_token = identity
+            .as_ref()
+            .ok()
+            .filter(|identity| identity.key.is_some());
+        let end_conditions = FuturesUnordered::<StreamEnd>::new();
+        // A stream that a token has opened ends when that identity is no longer valid.
+        if let Some(identity) = by_token.cloned() {
+            end_conditions.push(Box::pin(async move {
+                identity.ended().await;
+                match identity.authenticated_by {
+                    AuthenticatedBy::External => status::denied(Denied::InvalidToken),
                     // UNAVAILABLE is the only code after which Holdfast's clients log in again and
                     // resume their watches.
                     _ => Status::unavailable(
@@ -90,9 +97,9 @@ impl<'a> WatchService<'a> {
                 }
             }));
         }
-        ends.push(stream_end(self.connection, call.wants_leader()));
+        end_conditions.push(stream_end(self.connection, call.wants_leader()));
         let id = next_stream_id();
-        let sink = Sink::new(
+        let sink = StreamSink::new(
             self.connection,
             id,
             call.account().clone(),
@@ -106,40 +113,41 @@ impl<'a> WatchService<'a> {
             sink: shared,
         });
         let drained = Arc::new(OnceLock::new());
-        ends.push(drain(self.connection, id, sink.clone(), drained.clone()));
-        let answers = WatchStream {
+        end_conditions.push(drain(self.connection, id, sink.clone(), drained.clone()));
+        let responses = WatchStream {
             id,
             requests: Some(request.into_inner()),
-            failed: false,
+            has_failed: false,
             sink,
             connection: self.connection.clone(),
-            who,
-            ends,
+            identity,
+            end_conditions,
             drained,
-            waiting: None,
-            share: None,
-            memory: JoinSet::new(),
+            pending_watch: None,
+            reservation: None,
+            reservation_task: JoinSet::new(),
             guard,
         };
-        Ok(Box::pin(answers))
+        Ok(Box::pin(responses))
     }
 }
 
 /// Asks for a progress notification when the connection is drained, and resolves if none comes.
-/// Clients resume after the last revision that they saw, which for a quiet watch may be compacted.
+/// Clients resume after the last revision that they saw. Without the notification, that revision
+/// may be old for a quiet watch, and compacted.
 fn drain(
     connection: &Connection,
     stream: StreamId,
-    sink: Arc<Sink>,
+    sink: Arc<StreamSink>,
     drained: Arc<OnceLock<DrainReason>>,
 ) -> StreamEnd {
-    let begun = connection.drain.ends_stream(DrainReason::Age);
+    let draining = connection.drain.wait_for_stream_end(DrainReason::Age);
     let inbox = connection.node().state.tenants.inbox().clone();
     Box::pin(async move {
-        let reason = begun.await;
+        let reason = draining.await;
         drained.get_or_init(|| reason);
         for _ in 0..LAST_PROGRESS_ATTEMPTS {
-            sink.asked(0);
+            sink.count_request(0);
             inbox.push(Message::Progress { stream });
             tokio::time::sleep(LAST_PROGRESS_INTERVAL).await;
         }
@@ -151,35 +159,35 @@ fn drain(
 struct WatchStream {
     id: StreamId,
     /// `None` once the client has closed its side of the stream.
-    requests: Option<Requests<pb::WatchRequest>>,
+    requests: Option<RequestStream<pb::WatchRequest>>,
     /// Whether the stream has ended with an error.
-    failed: bool,
-    sink: Arc<Sink>,
+    has_failed: bool,
+    sink: Arc<StreamSink>,
     connection: Arc<Connection>,
     /// The caller that opened the stream.
-    who: Result<Arc<Identified>, Status>,
+    identity: Result<Arc<Identified>, Status>,
     /// Futures that resolve when the stream must end. They are polled only when they are woken.
-    ends: FuturesUnordered<StreamEnd>,
+    end_conditions: FuturesUnordered<StreamEnd>,
     /// Once set, the stream ends after the next progress notification for all its watches.
     drained: Arc<OnceLock<DrainReason>>,
     /// A watch that waits for its audit record, or for a grant that this member has not applied
     /// yet. Later requests wait for it.
-    waiting: Option<Waiting>,
+    pending_watch: Option<PendingWatch>,
     /// The memory reserved for the response that is being sent.
-    share: Option<Share>,
+    reservation: Option<ResponseReservation>,
     /// Reserves the memory for the next response.
-    memory: JoinSet<()>,
+    reservation_task: JoinSet<()>,
     guard: StreamGuard,
 }
 
-/// A watch, and whether its audit record was written.
-type Waiting =
-    Pin<Box<dyn Future<Output = (WatchRequest, Result<(), Status>, Entry, Instant)> + Send>>;
+/// Resolves to a watch request, the result of its wait, its audit record and its start time.
+type PendingWatch =
+    Pin<Box<dyn Future<Output = (WatchRequest, Result<(), Status>, AuditEntry, Instant)> + Send>>;
 
 /// The access that a requested watch needs.
-struct Watched<'a>(&'a WatchRequest);
+struct WatchAccess<'a>(&'a WatchRequest);
 
-impl RequiredAccess for Watched<'_> {
+impl RequiredAccess for WatchAccess<'_> {
     fn required_access(&self, demand: &mut dyn FnMut(Verb, &KeyRange)) {
         demand(Verb::Read, &self.0.keys);
     }
@@ -196,14 +204,15 @@ fn longest_key(keys: &KeyRange) -> usize {
 /// Authorizes a watch by the users and roles that this member knows. Clients use one stream for all
 /// watches, with the token that they had when they opened it. That token remains sufficient for new
 /// watches while the stream is open.
-fn permit(
+fn authorize_watch(
     connection: &Connection,
-    who: &Identified,
+    identity: &Identified,
     request: &WatchRequest,
 ) -> Result<Caller, Denied> {
-    who.stream_access(&connection.tenant.auth())
-        .and_then(|access| access.permits(Policy::KeyScoped, &Watched(request)))
-        .map(|()| who.caller.clone())
+    identity
+        .stream_access(&connection.tenant.auth())
+        .and_then(|access| access.permits(Policy::KeyScoped, &WatchAccess(request)))
+        .map(|()| identity.caller.clone())
 }
 
 impl WatchStream {
@@ -212,8 +221,8 @@ impl WatchStream {
     }
 
     /// Sends a request of the client to the hub.
-    fn ask(&self, message: Message) {
-        self.sink.asked(match &message {
+    fn send_to_hub(&self, message: Message) {
+        self.sink.count_request(match &message {
             Message::Create { request, .. } => 2 * longest_key(&request.keys),
             _ => 0,
         });
@@ -222,9 +231,9 @@ impl WatchStream {
 
     /// Authorizes a watch with the caller's current permissions.
     fn authorize(&self, request: &WatchRequest) -> Result<Caller, Status> {
-        let who = self.who.as_ref().map_err(Status::clone)?;
-        permit(&self.connection, who, request).map_err(|denied| {
-            self.connection.metrics.calls.denied(denied);
+        let identity = self.identity.as_ref().map_err(Status::clone)?;
+        authorize_watch(&self.connection, identity, request).map_err(|denied| {
+            self.connection.metrics.calls.count_denied(denied);
             status::denied(denied)
         })
     }
@@ -232,66 +241,76 @@ impl WatchStream {
     /// Creates a watch. It has to wait first if a strict audit rule applies, or if this member may
     /// not have applied a grant yet.
     fn create(&mut self, request: WatchRequest) {
-        let begun = Instant::now();
-        let who = self.who.as_ref().ok();
-        let entry = CallAudit::new(&self.connection).audit_entry(Rpc::Watch, who);
-        entry.required_access(&Watched(&request));
-        if who.is_some()
+        let started_at = Instant::now();
+        let identity = self.identity.as_ref().ok();
+        let entry = CallAudit::new(&self.connection).audit_entry(Rpc::Watch, identity);
+        entry.set_required_access(&WatchAccess(&request));
+        if identity.is_some()
             && let Err(refusal) = self.connection.traffic.check_rate(&self.connection.tenant)
         {
-            return self.created(request, Err(status::refused(&refusal)), &entry, begun);
+            return self.finish_create(request, Err(status::refused(&refusal)), &entry, started_at);
         }
         if let Err(status) = self.connection.check_units(&self.sink.account) {
-            return self.created(request, Err(status), &entry, begun);
+            return self.finish_create(request, Err(status), &entry, started_at);
         }
-        let now = who.map(|who| permit(&self.connection, who, &request));
+        let local_decision =
+            identity.map(|identity| authorize_watch(&self.connection, identity, &request));
         if let Err(status) = check_watched_key(&self.connection, longest_key(&request.keys)) {
-            return self.created(request, Err(status), &entry, begun);
+            return self.finish_create(request, Err(status), &entry, started_at);
         }
-        let is_late = matches!(now, Some(Err(Denied::NotPermitted))) && self.connection.may_lag();
-        let asks_first = matches!(now, Some(Ok(_))) && entry.is_strict();
-        let Some(who) = who.filter(|_| is_late || asks_first).cloned() else {
+        let must_catch_up =
+            matches!(local_decision, Some(Err(Denied::NotPermitted))) && self.connection.may_lag();
+        let must_audit_first = matches!(local_decision, Some(Ok(_))) && entry.is_strict();
+        let Some(identity) = identity
+            .filter(|_| must_catch_up || must_audit_first)
+            .cloned()
+        else {
             let granted = self.authorize(&request);
-            return self.created(request, granted, &entry, begun);
+            return self.finish_create(request, granted, &entry, started_at);
         };
         let connection = self.connection.clone();
-        self.waiting = Some(Box::pin(async move {
-            let caught_up = if is_late {
+        self.pending_watch = Some(Box::pin(async move {
+            let caught_up = if must_catch_up {
                 connection.catch_up(Rpc::Watch).await
             } else {
                 Ok(())
             };
-            let is_granted = permit(&connection, &who, &request).is_ok();
-            let taken = match caught_up {
+            let is_granted = authorize_watch(&connection, &identity, &request).is_ok();
+            let wait_result = match caught_up {
                 Ok(()) if is_granted && entry.is_strict() => {
-                    let taken = CallAudit::new(&connection).record_begin(&entry).await;
-                    taken.map_err(|()| status::audit_unavailable())
+                    let wait_result = CallAudit::new(&connection).record_begin(&entry).await;
+                    wait_result.map_err(|()| status::audit_unavailable())
                 }
                 caught_up => caught_up,
             };
-            (request, taken, entry, begun)
+            (request, wait_result, entry, started_at)
         }));
     }
 
-    fn created(
+    /// Audits the decision about a watch, and tells the hub to create or refuse it.
+    fn finish_create(
         &self,
         request: WatchRequest,
         granted: Result<Caller, Status>,
-        entry: &Entry,
-        begun: Instant,
+        entry: &AuditEntry,
+        started_at: Instant,
     ) {
-        CallAudit::new(&self.connection).record(entry, granted.as_ref().err(), begun.elapsed());
+        CallAudit::new(&self.connection).record(
+            entry,
+            granted.as_ref().err(),
+            started_at.elapsed(),
+        );
         match granted {
-            Ok(caller) => self.ask(Message::Create {
+            Ok(caller) => self.send_to_hub(Message::Create {
                 stream: self.id,
                 request,
                 caller,
             }),
             // A denied watch gets a response, and the stream continues; clients parse this text
             // (docs/internals/etcd-behaviour.md §3.7).
-            Err(status) => self.ask(Message::Refuse {
+            Err(status) => self.send_to_hub(Message::Refuse {
                 stream: self.id,
-                revision: match &self.who {
+                revision: match &self.identity {
                     Ok(_) => self.connection.tenant.revision(),
                     Err(_) => 0,
                 },
@@ -306,35 +325,34 @@ impl WatchStream {
 
     /// Continues a watch that waited for its audit record. Returns whether the stream may handle
     /// requests.
-    fn poll_waiting(&mut self, context: &mut Context<'_>) -> bool {
-        let Some(waiting) = &mut self.waiting else {
+    fn poll_pending_watch(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(pending_watch) = &mut self.pending_watch else {
             return true;
         };
-        let Poll::Ready((request, taken, entry, begun)) = waiting.as_mut().poll(context) else {
+        let Poll::Ready((request, wait_result, entry, started_at)) =
+            pending_watch.as_mut().poll(context)
+        else {
             return false;
         };
-        self.waiting = None;
+        self.pending_watch = None;
         // The permission may have been revoked during the wait.
-        let granted = taken.and_then(|()| self.authorize(&request));
-        self.created(request, granted, &entry, begun);
+        let granted = wait_result.and_then(|()| self.authorize(&request));
+        self.finish_create(request, granted, &entry, started_at);
         true
     }
 
     fn handle(&mut self, wire: pb::WatchRequest) {
         use pb::watch_request::RequestUnion;
-        self.connection
-            .metrics
-            .calls
-            .messages_received(Rpc::Watch, 1);
+        self.connection.metrics.calls.count_received(Rpc::Watch, 1);
         self.sink.account.spend(units::MESSAGE);
         match wire.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(from_wire::watch(create)),
-            Some(RequestUnion::CancelRequest(cancel)) => self.ask(Message::Cancel {
+            Some(RequestUnion::CancelRequest(cancel)) => self.send_to_hub(Message::Cancel {
                 stream: self.id,
                 watch_id: cancel.watch_id,
             }),
             Some(RequestUnion::ProgressRequest(_)) => {
-                self.ask(Message::Progress { stream: self.id });
+                self.send_to_hub(Message::Progress { stream: self.id });
             }
             // etcd ignores a request without content.
             None => {}
@@ -344,13 +362,13 @@ impl WatchStream {
     /// Ends the stream with an error.
     fn fail(&mut self, status: Status) -> Option<Result<encoded::WatchResponse, Status>> {
         self.guard.code = status.code();
-        self.failed = true;
+        self.has_failed = true;
         Some(Err(status))
     }
 
-    fn raise(&self, delivery: Delivery) -> encoded::WatchResponse {
+    fn delivery_to_wire(&self, delivery: Delivery) -> encoded::WatchResponse {
         let metrics = &self.connection.metrics.calls;
-        metrics.messages_sent(Rpc::Watch, 1);
+        metrics.count_sent(Rpc::Watch, 1);
         let mut response = encoded::WatchResponse {
             header: Some(self.connection.header_at(delivery.revision)),
             watch_id: delivery.watch_id,
@@ -366,11 +384,11 @@ impl WatchStream {
             DeliveryKind::Canceled { compacted, reason } => {
                 response.canceled = true;
                 response.compact_revision = compacted;
-                response.cancel_reason = reason;
+                response.cancel_reason = reason.to_string();
             }
             DeliveryKind::Events { events, fragment } => {
                 let state = &self.connection.node().state;
-                state.metrics.events_sent(events.len() as u64);
+                state.metrics.count_sent_events(events.len() as u64);
                 response.events = events;
                 response.fragment = fragment;
             }
@@ -385,22 +403,23 @@ impl Stream for WatchStream {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        let mut turns = 0;
-        while !this.failed
-            && this.poll_waiting(context)
-            && this.sink.takes_requests()
+        let mut handled_requests = 0;
+        // First pass the client's requests to the hub, as long as the sink has room for them.
+        while !this.has_failed
+            && this.poll_pending_watch(context)
+            && this.sink.accepts_requests()
             && let Some(requests) = &mut this.requests
         {
-            if turns == REQUESTS_PER_TURN {
+            if handled_requests == REQUESTS_PER_POLL {
                 context.waker().wake_by_ref();
                 break;
             }
-            turns += 1;
+            handled_requests += 1;
             match Pin::new(requests).poll_next(context) {
                 Poll::Ready(Some(Ok(wire))) => this.handle(wire),
                 Poll::Ready(Some(Err(status))) => {
                     let metrics = &this.connection.metrics.calls;
-                    metrics.stream_failed("receive", "watch");
+                    metrics.count_stream_failure("receive", "watch");
                     return Poll::Ready(this.fail(status));
                 }
                 // The client has closed its side of the stream; its watches continue.
@@ -408,42 +427,46 @@ impl Stream for WatchStream {
                 Poll::Pending => break,
             }
         }
-        if this.failed {
+        if this.has_failed {
             return Poll::Ready(None);
         }
-        if let Poll::Ready(Some(status)) = Pin::new(&mut this.ends).poll_next(context) {
+        if let Poll::Ready(Some(status)) = Pin::new(&mut this.end_conditions).poll_next(context) {
             return Poll::Ready(this.fail(status));
         }
-        let checked = match &this.who {
-            Ok(who) if this.connection.identity.is_by_host_name() => {
-                who.check(&this.connection.tenant.auth())
+        // A client that has selected its tenant only by host name loses access when authentication
+        // is disabled.
+        let checked = match &this.identity {
+            Ok(identity) if this.connection.identity.is_by_host_name() => {
+                identity.check(&this.connection.tenant.auth())
             }
             _ => Ok(()),
         };
         if let Err(denied) = checked {
             return Poll::Ready(this.fail(status::denied(denied)));
         }
-        this.share = None;
+        // Release the memory of the previous response, and take the next delivery.
+        this.reservation = None;
         let next = this.sink.poll_next(context);
-        if let Some(memory) = this.sink.memory() {
-            this.memory = JoinSet::new();
-            this.memory.spawn(memory);
+        if let Some(reserve) = this.sink.reserve_if_needed() {
+            this.reservation_task = JoinSet::new();
+            this.reservation_task.spawn(reserve);
         }
-        next.map(|(delivery, share)| {
-            this.share = share;
+        next.map(|(delivery, reservation)| {
+            this.reservation = reservation;
             if let DeliveryKind::Canceled { reason, .. } = &delivery.kind
-                && let Some(reason) = reason.strip_prefix(INTERRUPTED)
+                && let CancelReason::Interrupted(reason) = *reason
             {
                 return this.fail(Status::unavailable(reason));
             }
+            // Watch ID -1 means all watches. A drained stream ends after this notification.
             if matches!(delivery.kind, DeliveryKind::Progress)
                 && delivery.watch_id == -1
                 && let Some(reason) = this.drained.get()
             {
-                this.ends
+                this.end_conditions
                     .push(Box::pin(std::future::ready(reason.status())));
             }
-            Some(Ok(this.raise(delivery)))
+            Some(Ok(this.delivery_to_wire(delivery)))
         })
     }
 }

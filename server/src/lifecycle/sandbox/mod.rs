@@ -5,12 +5,13 @@ mod kernel;
 #[cfg(target_os = "linux")]
 mod rules;
 
-use super::AnyError;
 use holdfast_config::Config;
 use std::path::Path;
 
+type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Restricts this thread and all that it starts, so call it before any other thread exists.
-/// `quick_start` is the directory in which the quick start renews its certificates.
+/// `quick_start` is the directory with the quick start's keys.
 #[cfg(target_os = "linux")]
 pub(super) fn enter(config: &Config, quick_start: Option<&Path>) -> Result<(), AnyError> {
     let Some(sandbox) = &config.sandbox else {
@@ -33,11 +34,34 @@ pub(super) fn enter(config: &Config, quick_start: Option<&Path>) -> Result<(), A
         "if the file's permissions are right, the sandbox refused it: restart, or see --sandbox-readable-paths and --sandbox-writable-paths",
     );
     let reads_etc = rules.permits_reading(Path::new("/etc"));
-    tracing::info!(%landlock_abi, reads_etc, "the sandbox is on");
+    let reads_run = rules.permits_reading(Path::new("/run"));
+    tracing::info!(%landlock_abi, reads_etc, reads_run, "the sandbox is on");
     Ok(())
 }
 
-/// jemalloc starts it before `main`. Only a new one inherits the sandbox.
+/// Fails if the sandbox refuses a file that the settings name. Only a new process can read it.
+#[cfg(target_os = "linux")]
+pub(super) fn check_inputs(config: &Config) -> Result<(), String> {
+    match config
+        .sandbox
+        .as_ref()
+        .and_then(|_| rules::refused_input(config))
+    {
+        Some(file) => Err(format!(
+            "until a restart, the sandbox refuses the new {}",
+            file.display()
+        )),
+        None => Ok(()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn check_inputs(_: &Config) -> Result<(), String> {
+    Ok(())
+}
+
+/// Restarts jemalloc's background thread. It was started before `main`, and only a new thread
+/// inherits the sandbox.
 #[cfg(target_os = "linux")]
 fn restart_allocator_thread() -> tikv_jemalloc_ctl::Result<()> {
     use tikv_jemalloc_ctl::background_thread;

@@ -5,14 +5,15 @@
 
 use holdfast_config::{AuditSink, Config, LogOutput, SandboxConfig};
 use holdfast_storage::datadir::DataDir;
+use rustix::fs::{Access, access};
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{self, Path, PathBuf};
-use std::{env, fs};
+use std::{env, fs, io};
 
 /// What the server and its libraries read of the system.
-const SYSTEM: &[&str] = &[
+const SYSTEM_PATHS: &[&str] = &[
     // Metrics and the number of cores. The inode of /proc/self changes when it leaves the cache.
     "/proc",
     "/sys/devices/system/cpu",
@@ -47,19 +48,25 @@ const SYSTEM: &[&str] = &[
 const RESOLVER_FILES: [&str; 2] = ["/etc/hosts", "/etc/resolv.conf"];
 
 /// Environment variables that name a file for a library.
-const FILE_VARIABLES: [&str; 3] = [
+const FILE_VARIABLES: [&str; 4] = [
     "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AZURE_FEDERATED_TOKEN_FILE",
     "SSL_CERT_FILE",
 ];
 
-/// Directories with the files of many programs, besides home directories.
-const SHARED: &[&str] = &[
+/// Directories with the files of many programs, like home directories. An input file in one of them
+/// gets a rule only for itself.
+const SHARED_DIRECTORIES: &[&str] = &[
     "/", "/dev", "/dev/shm", "/etc", "/home", "/media", "/mnt", "/opt", "/root", "/run", "/srv",
     "/tmp", "/usr", "/var", "/var/lib", "/var/log", "/var/tmp",
 ];
 
-/// Links can form a loop. Linux follows as many (path_resolution(7)).
+/// Services create their directories here at each of their starts (`RuntimeDirectory=`).
+const RUN_DIRECTORY: &str = "/run";
+
+/// The most symbolic links that are followed, because they can form a loop. Linux has the same
+/// limit (path_resolution(7)).
 const LINKS_MAX: usize = 40;
 
 /// What is permitted at a path and below it.
@@ -70,8 +77,8 @@ pub(super) enum Right {
     Write,
     /// Only the removal of files.
     Remove,
-    /// The creation of symbolic links. In the member's own directories, an attacker's link would
-    /// widen the rules of the next start.
+    /// The creation of symbolic links. It is not granted in the member's own directories, where an
+    /// attacker's link would widen the rules of the next start.
     Link,
 }
 
@@ -89,7 +96,7 @@ impl Rules {
         sandbox: &SandboxConfig,
         quick_start: Option<&Path>,
     ) -> Result<Rules, Box<dyn Error + Send + Sync>> {
-        let is_new = !DataDir::is_founded(&config.data_dir);
+        let is_new = !DataDir::has_member(&config.data_dir);
         // Refuse these starts before anything is created.
         match is_new {
             true => config.check_founding(config.profile)?,
@@ -110,17 +117,20 @@ impl Rules {
         }
         rules.grant(&config.data_dir.join("audit"), Right::Write);
         if let Some(directory) = quick_start {
-            rules.grant(directory, Right::Write);
+            // Read-only, because administrators source `root.env`, and trust `ca.crt`.
+            rules.grant(directory, Right::Read);
         }
-        rules.add_given(&sandbox.readable_paths, Right::Read);
-        rules.add_given(&sandbox.writable_paths, Right::Write);
+        rules.add_configured(&sandbox.readable_paths, Right::Read);
+        rules.add_configured(&sandbox.writable_paths, Right::Write);
         for path in sandbox.writable_paths.iter().filter(|path| path.is_dir()) {
             rules.grant(path, Right::Link);
         }
         rules.add_outputs(config);
         rules.add_system();
-        let of_libraries = FILE_VARIABLES.into_iter().filter_map(env::var_os);
-        for file in of_libraries.map(PathBuf::from).chain(config.input_files()) {
+        for file in input_files(config) {
+            if is_in_runtime_directory(&file) {
+                rules.grant(Path::new(RUN_DIRECTORY), Right::Read);
+            }
             if !rules.add_input(&file) && file.is_file() {
                 tracing::warn!(
                     file = %file.display(),
@@ -128,10 +138,23 @@ impl Rules {
                 );
             }
         }
+        for path in config
+            .input_files()
+            .iter()
+            .map(PathBuf::as_path)
+            .chain(quick_start)
+        {
+            if rules.permits_writing(path) {
+                tracing::warn!(
+                    path = %path.display(),
+                    "the sandbox cannot protect this path from changes: keep it apart from data, logs and backups"
+                );
+            }
+        }
         Ok(rules)
     }
 
-    fn add_given(&mut self, paths: &[PathBuf], right: Right) {
+    fn add_configured(&mut self, paths: &[PathBuf], right: Right) {
         for path in paths {
             if let Err(error) = path.metadata() {
                 tracing::warn!(%error, "cannot add {} to the sandbox", path.display());
@@ -147,7 +170,7 @@ impl Rules {
                 self.add_output_directory(&directory_of(file));
             }
         }
-        // The log files are open already.
+        // The log files are open already, so only their rotation needs a rule.
         for output in &config.log.outputs {
             if let (LogOutput::File(file), Some(_)) = (output, &config.log.rotation) {
                 self.add_output_directory(&directory_of(file));
@@ -182,7 +205,7 @@ impl Rules {
             tracing::warn!(%error, "cannot add {} to the sandbox", directory.display());
             return;
         }
-        if is_shared(&existing_part(directory)) {
+        if is_shared(&existing_ancestor(directory)) {
             tracing::warn!(
                 "the sandbox permits writing to all of {}: give logs and backups a directory of their own",
                 directory.display()
@@ -192,7 +215,7 @@ impl Rules {
     }
 
     fn add_system(&mut self) {
-        for path in SYSTEM {
+        for path in SYSTEM_PATHS {
             self.grant(Path::new(path), Right::Read);
         }
         for directory in env::split_paths(&env::var_os("SSL_CERT_DIR").unwrap_or_default()) {
@@ -208,12 +231,17 @@ impl Rules {
             if !self.add_input(Path::new(file)) && !is_mounted {
                 self.grant(Path::new("/etc"), Right::Read);
             }
+            // A dangling link: the resolver's service has not created its file in /run yet.
+            if Path::new(file).is_symlink() && !Path::new(file).exists() {
+                self.grant(Path::new(RUN_DIRECTORY), Right::Read);
+            }
         }
     }
 
     /// Permits reading a file, which need not exist yet. Returns whether it may be replaced.
     fn add_input(&mut self, file: &Path) -> bool {
-        // Kubernetes swaps a link for one to a new directory beside it.
+        // Also permit the directory of each link on the way. Kubernetes updates a volume by
+        // pointing a link to a new directory beside it.
         let mut pending: Vec<PathBuf> = path::absolute(file).into_iter().collect();
         for _ in 0..LINKS_MAX {
             let Some(next) = pending.pop() else { break };
@@ -221,7 +249,7 @@ impl Rules {
                 if let Ok(target) = fs::read_link(link) {
                     let directory = directory_of(link);
                     self.grant_unless_shared(&directory, Right::Read);
-                    pending.push(existing_part(&directory).join(target));
+                    pending.push(existing_ancestor(&directory).join(target));
                 }
             }
         }
@@ -235,7 +263,7 @@ impl Rules {
     }
 
     fn grant_unless_shared(&mut self, directory: &Path, right: Right) {
-        let directory = existing_part(directory);
+        let directory = existing_ancestor(directory);
         if !is_shared(&directory) {
             self.grant(&directory, right);
         }
@@ -257,11 +285,37 @@ impl Rules {
     }
 
     fn permits(&self, path: &Path, wanted: Right) -> bool {
-        let path = existing_part(path);
+        let path = existing_ancestor(path);
         self.granted
             .iter()
-            .any(|(above, right)| *right == wanted && path.starts_with(above))
+            .any(|(ancestor, right)| *right == wanted && path.starts_with(ancestor))
     }
+}
+
+fn input_files(config: &Config) -> impl Iterator<Item = PathBuf> {
+    let of_libraries = FILE_VARIABLES.into_iter().filter_map(env::var_os);
+    of_libraries.map(PathBuf::from).chain(config.input_files())
+}
+
+/// A file that the member needs and its user may read, but that the sandbox refuses, because its
+/// directory is newer than the rules. Landlock does not restrict access(2).
+pub(super) fn refused_input(config: &Config) -> Option<PathBuf> {
+    let mut files = input_files(config).chain(RESOLVER_FILES.map(PathBuf::from));
+    files.find(|file| {
+        // Opening a pipe could block.
+        file.is_file()
+            && access(file, Access::READ_OK).is_ok()
+            && fs::File::open(file)
+                .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    })
+}
+
+/// Whether a file is in a directory that its service may create anew. Mounts below
+/// [`RUN_DIRECTORY`] do not count: systemd's credentials and the volumes of a pod stay in place.
+fn is_in_runtime_directory(file: &Path) -> bool {
+    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+    let existing = existing_ancestor(file);
+    existing.starts_with(RUN_DIRECTORY) && device(&existing) == device(Path::new(RUN_DIRECTORY))
 }
 
 fn directory_of(file: &Path) -> PathBuf {
@@ -271,18 +325,22 @@ fn directory_of(file: &Path) -> PathBuf {
 }
 
 /// The canonical form of `path`, or of its nearest ancestor that exists.
-fn existing_part(path: &Path) -> PathBuf {
-    let whole = path::absolute(path).unwrap_or_default();
-    let found = whole.ancestors().find_map(|part| part.canonicalize().ok());
+fn existing_ancestor(path: &Path) -> PathBuf {
+    let absolute = path::absolute(path).unwrap_or_default();
+    let found = absolute
+        .ancestors()
+        .find_map(|part| part.canonicalize().ok());
     found.unwrap_or_default()
 }
 
-/// `directory` is canonical.
+/// Whether the canonical path `directory` is one of [`SHARED_DIRECTORIES`] or a home directory.
 fn is_shared(directory: &Path) -> bool {
-    let is_it = |other: &Path| other.canonicalize().is_ok_and(|other| other == directory);
-    SHARED.iter().any(|shared| is_it(Path::new(shared)))
+    let is_same = |other: &Path| other.canonicalize().is_ok_and(|other| other == directory);
+    SHARED_DIRECTORIES
+        .iter()
+        .any(|shared| is_same(Path::new(shared)))
         || directory.parent() == Some(Path::new("/home"))
-        || env::var_os("HOME").is_some_and(|home| is_it(Path::new(&home)))
+        || env::var_os("HOME").is_some_and(|home| is_same(Path::new(&home)))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@ use super::*;
 use ::http::Request;
 use std::sync::Arc;
 
-struct Fake {
+struct FakeProbe {
     metrics: Arc<Metrics>,
     alarms: Vec<AlarmKind>,
     leader: bool,
@@ -11,9 +11,9 @@ struct Fake {
     serializable: Result<(), String>,
 }
 
-impl Default for Fake {
-    fn default() -> Fake {
-        Fake {
+impl Default for FakeProbe {
+    fn default() -> FakeProbe {
+        FakeProbe {
             metrics: Metrics::new(false),
             alarms: Vec::new(),
             leader: true,
@@ -24,7 +24,7 @@ impl Default for Fake {
     }
 }
 
-impl Probe for Fake {
+impl Probe for FakeProbe {
     fn alarms(&self) -> Vec<AlarmKind> {
         self.alarms.clone()
     }
@@ -67,7 +67,7 @@ impl Probe for Fake {
             applied: 7,
         }
     }
-    fn is_news(&self, _: &'static str, _: Option<&str>) -> bool {
+    fn should_log(&self, _: &'static str, _: Option<&str>) -> bool {
         true
     }
 }
@@ -80,7 +80,7 @@ fn parts(method: &str, target: &str, headers: &[(&str, &str)]) -> Parts {
     request.body(()).expect("request").into_parts().0
 }
 
-fn ask(probe: &Fake, method: &str, target: &str) -> (u16, String) {
+fn request_page(probe: &FakeProbe, method: &str, target: &str) -> (u16, String) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -101,7 +101,7 @@ fn config(flags: &[&str]) -> Config {
 /// Statuses and bodies were recorded from etcd 3.7.1.
 #[test]
 fn a_healthy_member_answers_as_etcd() {
-    let probe = Fake::default();
+    let probe = FakeProbe::default();
     let healthy = r#"{"health":"true","reason":""}"#;
     let not_found = "404 page not found\n";
     for (target, status, body) in [
@@ -143,7 +143,7 @@ fn a_healthy_member_answers_as_etcd() {
         ("/config/local/log", 404, not_found),
     ] {
         assert_eq!(
-            ask(&probe, "GET", target),
+            request_page(&probe, "GET", target),
             (status, body.to_owned()),
             "{target}"
         );
@@ -151,28 +151,28 @@ fn a_healthy_member_answers_as_etcd() {
 }
 
 #[test]
-fn trouble_is_told() {
+fn an_unhealthy_member_fails_its_checks_with_the_reason() {
     let timeout = || Err("etcdserver: request timed out".to_owned());
-    let no_space = Fake {
+    let no_space = FakeProbe {
         alarms: vec![AlarmKind::NoSpace],
-        ..Fake::default()
+        ..FakeProbe::default()
     };
-    let corrupt = Fake {
+    let corrupt = FakeProbe {
         alarms: vec![AlarmKind::NoSpace, AlarmKind::Corrupt],
-        ..Fake::default()
+        ..FakeProbe::default()
     };
-    let alone = Fake {
+    let alone = FakeProbe {
         leader: false,
         linearizable: timeout(),
-        ..Fake::default()
+        ..FakeProbe::default()
     };
-    let stuck = Fake {
+    let stuck = FakeProbe {
         linearizable: timeout(),
-        ..Fake::default()
+        ..FakeProbe::default()
     };
-    let learner = Fake {
+    let learner = FakeProbe {
         learner: true,
-        ..Fake::default()
+        ..FakeProbe::default()
     };
     let unwell = |reason: &str| format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
     let well = r#"{"health":"true","reason":""}"#.to_owned();
@@ -220,13 +220,13 @@ fn trouble_is_told() {
             "[-]non_learner failed: rpc not supported for learner\n\n".to_owned(),
         ),
     ] {
-        assert_eq!(ask(probe, "GET", target), (status, body), "{target}");
+        assert_eq!(request_page(probe, "GET", target), (status, body), "{target}");
     }
 }
 
 #[test]
-fn only_get_and_for_metrics_head() {
-    let probe = Fake::default();
+fn pages_allow_only_get_and_metrics_also_head() {
+    let probe = FakeProbe::default();
     for method in ["POST", "PUT", "DELETE", "HEAD", "PATCH"] {
         for page in [
             "/version",
@@ -235,28 +235,28 @@ fn only_get_and_for_metrics_head() {
             "/readyz/non_learner",
             "/debug/vars",
         ] {
-            let answer = ask(&probe, method, page);
+            let response = request_page(&probe, method, page);
             assert_eq!(
-                answer,
+                response,
                 (405, "Method Not Allowed\n".to_owned()),
                 "{method} {page}"
             );
         }
-        assert_eq!(ask(&probe, method, "/nope").0, 404);
+        assert_eq!(request_page(&probe, method, "/nope").0, 404);
     }
-    assert_eq!(ask(&probe, "HEAD", "/metrics").0, 200);
-    assert_eq!(ask(&probe, "POST", "/metrics").0, 405);
+    assert_eq!(request_page(&probe, "HEAD", "/metrics").0, 200);
+    assert_eq!(request_page(&probe, "POST", "/metrics").0, 405);
 }
 
 #[test]
 fn checks_are_counted() {
-    let probe = Fake {
+    let probe = FakeProbe {
         linearizable: Err("no".to_owned()),
-        ..Fake::default()
+        ..FakeProbe::default()
     };
-    ask(&probe, "GET", "/readyz");
-    ask(&probe, "GET", "/livez");
-    ask(&probe, "GET", "/health");
+    request_page(&probe, "GET", "/readyz");
+    request_page(&probe, "GET", "/livez");
+    request_page(&probe, "GET", "/health");
     let text = probe.metrics.registry.text();
     for line in [
         r#"etcd_server_healthcheck{name="linearizable_read",type="readyz"} 0"#,
@@ -270,8 +270,8 @@ fn checks_are_counted() {
 }
 
 #[test]
-fn variables_are_json() {
-    let (status, body) = ask(&Fake::default(), "GET", "/debug/vars");
+fn debug_vars_is_valid_json() {
+    let (status, body) = request_page(&FakeProbe::default(), "GET", "/debug/vars");
     assert_eq!(status, 200);
     let values: serde_json::Value = serde_json::from_str(&body).expect("JSON");
     assert!(
@@ -300,10 +300,10 @@ fn cve_2018_1099_a_strange_host_is_refused_on_plaintext_only() {
         ("good:2379:1", false),
     ] {
         let request = parts("GET", "/version", &[("host", host)]);
-        let answer = admit(&request, true, &config);
-        assert_eq!(answer.is_ok(), admitted, "{host}");
-        if let Err(answer) = answer {
-            assert_eq!(answer.status(), 421);
+        let response = admit(&request, true, &config);
+        assert_eq!(response.is_ok(), admitted, "{host}");
+        if let Err(response) = response {
+            assert_eq!(response.status(), 421);
         }
         assert!(admit(&request, false, &config).is_ok(), "{host}");
     }
@@ -333,8 +333,11 @@ fn cve_2018_1098_only_named_origins_may_read() {
     );
     assert_eq!(origin(&one, "http://evil"), None);
     let preflight = parts("OPTIONS", "/nope", &[]);
-    let answer = admit(&preflight, true, &any).expect_err("answered");
-    assert_eq!((answer.status().as_u16(), answer.body().len()), (200, 0));
+    let response = admit(&preflight, true, &any).expect_err("answered");
+    assert_eq!(
+        (response.status().as_u16(), response.body().len()),
+        (200, 0)
+    );
 }
 
 /// CVE-2021-28235: etcd's debug pages showed passwords from its command line.

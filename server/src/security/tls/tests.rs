@@ -4,7 +4,7 @@ use holdfast_certs::{CaCertificate, Issued, OwnedCas};
 use std::time::{Duration, SystemTime};
 
 /// The expiry times of these certificates in the metrics; `None` if missing.
-fn ends(metrics: &Metrics) -> [Option<f64>; 3] {
+fn exported_expiries(metrics: &Metrics) -> [Option<f64>; 3] {
     let page = metrics.registry.text();
     ["server", "client", "ca"].map(|label| {
         let series =
@@ -14,14 +14,14 @@ fn ends(metrics: &Metrics) -> [Option<f64>; 3] {
     })
 }
 
-fn until(issued: &Issued) -> Option<f64> {
+fn expiry_of(issued: &Issued) -> Option<f64> {
     let since = issued.not_after.duration_since(SystemTime::UNIX_EPOCH);
     // Certificates have a resolution of one second.
     Some(since.expect("a time of today").as_secs() as f64)
 }
 
 #[test]
-fn the_ends_of_members_certificates_are_shown_and_follow_the_files() {
+fn peer_certificate_expiries_are_exported_and_updated_by_a_reload() {
     let dir = tempfile::tempdir().expect("directory");
     let peers = TestPeers::new(dir.path(), &["one"]).expect("certificates");
     let ending_in = |hours: u64| TestLeaf {
@@ -35,21 +35,32 @@ fn the_ends_of_members_certificates_are_shown_and_follow_the_files() {
     (settings.client_cert_file, settings.client_key_file) = (Some(cert), Some(key));
     let tls = PeerTls::load(settings).expect("sound files");
     let metrics = Metrics::new(false);
-    assert_eq!(ends(&metrics), [None; 3]);
-    peers_expire(&tls.listener().report(), &metrics);
-    let ca = until(&peers.ca.itself());
-    assert_eq!(ends(&metrics), [until(&serving), until(&dialling), ca]);
+    assert_eq!(exported_expiries(&metrics), [None; 3]);
+    export_peer_expiries(&tls.listener().report(), &metrics);
+    let ca = expiry_of(&peers.ca.itself());
+    assert_eq!(
+        exported_expiries(&metrics),
+        [expiry_of(&serving), expiry_of(&dialling), ca]
+    );
+    // A renewed certificate changes its series.
     let renewed = issue("dialling", 5);
     poll_peers(&tls, &metrics);
-    assert_eq!(ends(&metrics), [until(&serving), until(&renewed), ca]);
+    assert_eq!(
+        exported_expiries(&metrics),
+        [expiry_of(&serving), expiry_of(&renewed), ca]
+    );
+    // A failed reload changes none.
     let certificate = peers.pair("one").0;
     std::fs::write(certificate, "no certificate").expect("a file");
     poll_peers(&tls, &metrics);
-    assert_eq!(ends(&metrics), [until(&serving), until(&renewed), ca]);
+    assert_eq!(
+        exported_expiries(&metrics),
+        [expiry_of(&serving), expiry_of(&renewed), ca]
+    );
 }
 
 #[test]
-fn open_connections_hear_of_changed_owners_once() {
+fn open_connections_are_notified_once_of_changed_ca_owners() {
     let dir = tempfile::tempdir().expect("directory");
     let peers = TestPeers::new(dir.path(), &["one"]).expect("certificates");
     let (cert, key) = peers.pair("one");
@@ -59,22 +70,22 @@ fn open_connections_hear_of_changed_owners_once() {
         tls: ServerTls::load_with_owned_cas(settings, owned.clone()).expect("sound files"),
         reloads: watch::Sender::new(0),
         owner_changes: watch::Sender::new(0),
-        last_look: Mutex::new(SystemTime::now()),
+        polled_at: Mutex::new(SystemTime::now()),
     };
     let mut changes = listener.owner_changes.subscribe();
-    let mut is_told = || {
+    let mut is_notified = || {
         listener.poll(&Metrics::new(false), false);
-        let is_told = changes.has_changed().expect("a sender");
+        let is_notified = changes.has_changed().expect("a sender");
         changes.mark_unchanged();
-        is_told
+        is_notified
     };
-    assert!(!is_told());
+    assert!(!is_notified());
     let ca = TestCa::new("CA").expect("a CA");
     let ca = CaCertificate::parse_all(ca.cert_pem().as_bytes(), SystemTime::now());
     let ca = &ca.expect("a certificate")[0];
     assert_eq!(owned.set(1, [(1, &ca.der)]), []);
-    assert!(is_told());
-    assert!(!is_told());
+    assert!(is_notified());
+    assert!(!is_notified());
     owned.remove(1);
-    assert!(is_told());
+    assert!(is_notified());
 }

@@ -27,8 +27,9 @@ fn sync(file: &File) -> io::Result<()> {
     if cfg!(test) { Ok(()) } else { file.sync_all() }
 }
 
-/// The directory of an object, and its name there.
-fn parent<'a>(root: &Path, mut name: &'a str, creates: bool) -> io::Result<(File, &'a str)> {
+/// Opens the directory of an object, and returns it with the object's file name. With `creates`,
+/// missing directories are created.
+fn open_parent<'a>(root: &Path, mut name: &'a str, creates: bool) -> io::Result<(File, &'a str)> {
     let mut directory = File::open(root)?;
     while let Some((next, below)) = name.split_once('/') {
         if next == ".." {
@@ -58,7 +59,7 @@ fn parent<'a>(root: &Path, mut name: &'a str, creates: bool) -> io::Result<(File
 /// Deletes a file if it exists, and the directories that become empty.
 pub(crate) fn delete(root: &Path, mut name: &str) -> io::Result<()> {
     let unlink = |name: &str, flags| {
-        let (directory, name) = parent(root, name, false)?;
+        let (directory, name) = open_parent(root, name, false)?;
         unlinkat(directory, name, flags).map_err(io::Error::from)
     };
     match unlink(name, AtFlags::empty()) {
@@ -75,13 +76,14 @@ pub(crate) fn delete(root: &Path, mut name: &str) -> io::Result<()> {
 
 /// A file that gets its name when it is complete.
 pub(crate) struct NewFile {
-    /// It is closed first, because NFS renames an open file instead of deleting it.
+    /// Declared first, so that the file is closed before its temporary name is deleted: NFS renames
+    /// an open file instead of deleting it.
     file: File,
     temporary: TemporaryName,
     name: String,
 }
 
-/// Is deleted when it is dropped.
+/// The temporary name of a [`NewFile`]. Dropping this value deletes the name.
 struct TemporaryName {
     directory: File,
     name: String,
@@ -89,7 +91,7 @@ struct TemporaryName {
 
 impl NewFile {
     pub(crate) fn create(root: &Path, name: &str) -> io::Result<NewFile> {
-        let (directory, name) = parent(root, name, true)?;
+        let (directory, name) = open_parent(root, name, true)?;
         // `object_store` does not list names of this form.
         let temporary_name = format!("{name}#{}", rand::random::<u64>());
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
@@ -115,7 +117,7 @@ impl NewFile {
         Ok(self)
     }
 
-    /// Returns `false` if the name exists.
+    /// Syncs the file, and gives it its final name. Returns `false` if that name exists.
     pub(crate) fn finish(self) -> io::Result<bool> {
         sync(&self.file)?;
         let TemporaryName { directory, name } = &self.temporary;
@@ -129,7 +131,7 @@ impl NewFile {
 
 impl Drop for TemporaryName {
     fn drop(&mut self) {
-        // A file that stays is part of no backup.
+        // Errors are ignored, because a leftover file is not part of any backup.
         let _ = unlinkat(&self.directory, &self.name, AtFlags::empty());
     }
 }

@@ -1,5 +1,6 @@
 //! Why the archive cannot be read or written.
 
+use crate::store_failure;
 use holdfast_backup_file::BackupError;
 use holdfast_backup_file::encryption::KeyError;
 use holdfast_state::RestoreError;
@@ -14,14 +15,23 @@ pub enum ArchiveError {
     Invalid(#[from] holdfast_state::InvalidContents),
     /// The URL has another form.
     #[error(
-        "--backup-url must be file:///absolute/path or s3://bucket/prefix, without credentials"
+        "--backup-url must be file:///absolute/path, s3://bucket/prefix, az://container/prefix \
+         or gs://bucket/prefix, without credentials"
     )]
     Url,
+    /// The environment variables of the store are invalid or incomplete.
+    #[error("check the variables {prefix}* of the backup store: {reason}")]
+    Variables {
+        /// How their names begin.
+        prefix: &'static str,
+        /// What is wrong.
+        reason: String,
+    },
     /// The key is not available.
     #[error("{0}")]
     Key(#[from] KeyError),
     /// The object store failed.
-    #[error("{0}")]
+    #[error("{}", store_failure::describe(.0))]
     Store(Box<object_store::Error>),
     /// A temporary file failed.
     #[error("temporary file: {0}")]
@@ -51,7 +61,8 @@ pub enum ArchiveError {
     /// The rows of a chain do not fit together.
     #[error("{0}")]
     Contents(#[from] BackupError),
-    /// Another process wrote first, or the member's state has changed. The operation can be repeated.
+    /// Another process wrote first, or the member's state has changed. The operation can be
+    /// repeated.
     #[error("{0}")]
     Conflict(&'static str),
     /// The member cannot commit a command, or reach a quorum.

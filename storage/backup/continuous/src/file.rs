@@ -1,7 +1,7 @@
 //! The files of a chain. A full backup and an increment have the same format: a sequence of
 //! protobuf messages, each preceded by its length.
 
-use crate::clock::Mark;
+use crate::clock::RevisionMark;
 use bytes::Bytes;
 use holdfast_backup_file::{ReadAt, TemporaryFile, check_room};
 use holdfast_storage::snapshot::RECORD_MAX_BYTES;
@@ -18,9 +18,9 @@ const ROOM_CHECK_BYTES: u64 = 4 << 20;
 /// A download is opened once for this many bytes.
 const READ_BYTES: usize = 64 << 10;
 
-/// A row if it has a revision; otherwise a mark or a state record.
+/// One message of a file: a row if it has a revision, and otherwise a mark or a state record.
 #[derive(Message)]
-pub(crate) struct Item {
+pub(crate) struct PartItem {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) key: Bytes,
     /// `None` for a deletion.
@@ -39,27 +39,27 @@ pub(crate) struct Item {
     #[prost(uint64, tag = "8")]
     writer: u64,
     #[prost(message, optional, tag = "9")]
-    pub(crate) mark: Option<Mark>,
+    pub(crate) mark: Option<RevisionMark>,
 }
 
-impl Item {
-    pub(crate) fn of_record(key: Bytes, value: Option<Bytes>) -> Item {
-        Item {
+impl PartItem {
+    pub(crate) fn of_record(key: Bytes, value: Option<Bytes>) -> PartItem {
+        PartItem {
             key,
             value,
-            ..Item::default()
+            ..PartItem::default()
         }
     }
 
-    pub(crate) fn of_mark(mark: Mark) -> Item {
-        Item {
+    pub(crate) fn of_mark(mark: RevisionMark) -> PartItem {
+        PartItem {
             mark: Some(mark),
-            ..Item::default()
+            ..PartItem::default()
         }
     }
 
-    pub(crate) fn of_row(row: Row) -> Item {
-        Item {
+    pub(crate) fn of_row(row: Row) -> PartItem {
+        PartItem {
             key: row.key,
             value: (!row.tombstone).then_some(row.value),
             main: row.revision.main,
@@ -94,17 +94,17 @@ impl Item {
 }
 
 /// Writes an unlinked file, and fails before the disk is too full for the log and the store.
-pub(crate) struct Writer {
+pub(crate) struct PartWriter {
     out: BufWriter<TemporaryFile>,
     directory: PathBuf,
     checked_bytes: u64,
     pub(crate) bytes: u64,
 }
 
-impl Writer {
-    pub(crate) fn create(directory: &Path) -> io::Result<Writer> {
+impl PartWriter {
+    pub(crate) fn create(directory: &Path) -> io::Result<PartWriter> {
         check_room(directory, 0)?;
-        Ok(Writer {
+        Ok(PartWriter {
             out: BufWriter::new(TemporaryFile::create(directory)?),
             directory: directory.to_owned(),
             checked_bytes: 0,
@@ -112,7 +112,7 @@ impl Writer {
         })
     }
 
-    pub(crate) fn add(&mut self, item: &Item) -> io::Result<()> {
+    pub(crate) fn add(&mut self, item: &PartItem) -> io::Result<()> {
         let encoded = item.encode_to_vec();
         self.bytes += 4 + encoded.len() as u64;
         if self.bytes > self.checked_bytes + ROOM_CHECK_BYTES {
@@ -144,7 +144,7 @@ impl Read for Reader<'_> {
 }
 
 impl Download {
-    pub(crate) fn read(&self, mut each: impl FnMut(Item) -> io::Result<()>) -> io::Result<()> {
+    pub(crate) fn read(&self, mut each: impl FnMut(PartItem) -> io::Result<()>) -> io::Result<()> {
         let mut file = BufReader::with_capacity(READ_BYTES, Reader(&self.0, 0));
         while !file.fill_buf()?.is_empty() {
             let mut length = [0; 4];
@@ -155,16 +155,18 @@ impl Download {
             }
             let mut encoded = vec![0; length];
             file.read_exact(&mut encoded)?;
-            each(Item::decode(Bytes::from(encoded))?)?;
+            each(PartItem::decode(Bytes::from(encoded))?)?;
         }
         Ok(())
     }
 }
 
-/// A file that is open only while it is read. There may be more than a process can open.
+/// A file that is open only while it is read, because a chain may have more files than a process
+/// can open.
 pub(crate) struct ClosedFile<P> {
     path: P,
-    /// Device and inode. Root may restore in a directory whose owner replaces the file by a link.
+    /// Device and inode, which each read checks. A restore may run as root in a directory whose
+    /// owner replaces the file by a link.
     id: (u64, u64),
 }
 

@@ -1,31 +1,43 @@
-//! The manifest of a timeline. An object is part of a backup only if the manifest has its hash.
+//! The manifest: the list of all backups in a timeline. It has a [`History`] for each tenant, which
+//! consists of [`Chain`]s, which consist of [`Part`]s.
+//!
+//! The leader writes a new manifest, under the next number, after each round of uploads. That write
+//! is the commit: an object is part of a backup only if the manifest has its hash.
 
 use crate::clock::{Period, Stamp, time_text, unix_ms};
 use crate::{Archive, ArchiveError};
 use holdfast_storage::level::{FIRST_LEVEL, LevelError, first_release};
+use object_store::ObjectMeta;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// In place of a UID: the registry, which is backed up like a tenant without rows.
+/// The key of the registry of tenants, in place of a UID. The registry is backed up like a tenant
+/// without rows.
 pub(crate) const REGISTRY: &str = "tenants";
-/// More parts of a chain move to an index, because the manifest is written in every round.
+/// The directory of the records of restores.
+pub(crate) const RESTORES: &str = "restores";
+/// The manifest lists at most this many earlier parts of a chain. More are moved to an index
+/// object, because the manifest is written in every round and must stay small.
 pub(crate) const LISTED_PARTS_MAX: usize = if cfg!(test) { 2 } else { 16 };
+/// The manifests before the newest one stay for readers, and in case it is damaged.
+pub(crate) const MANIFESTS_KEPT: usize = 3;
 /// The highest number that fits a [`numbered_name`].
 pub(crate) const NUMBER_MAX: u64 = 999_999_999_999;
 /// How often a reader tries again, if a leader replaces the manifest meanwhile.
 const READ_ATTEMPTS: usize = 10;
 
-/// All that a timeline has.
+/// The backups of all tenants in one timeline.
 #[derive(Clone, Message)]
 pub struct Manifest {
     /// The timeline that this one branched off; empty if there is none.
     #[prost(string, tag = "1")]
     pub parent: String,
-    /// The cluster. Others may have the same id.
+    /// The cluster's id. It is not unique: other clusters may have the same one.
     #[prost(fixed64, tag = "2")]
     pub cluster_id: u64,
-    /// A random number of the process that wrote it, that leader's term, and its applied index.
+    /// The random id of the process that wrote this manifest. `term` and `index` are its Raft term
+    /// and applied index.
     #[prost(fixed64, tag = "3")]
     pub(crate) writer: u64,
     #[prost(uint64, tag = "4")]
@@ -34,12 +46,44 @@ pub struct Manifest {
     pub(crate) index: u64,
     #[prost(message, repeated, tag = "6")]
     pub(crate) periods: Vec<Period>,
-    /// By UID.
+    /// The backups of each tenant, by UID.
     #[prost(btree_map = "string, message", tag = "7")]
     pub(crate) histories: BTreeMap<String, History>,
     /// The format levels above the first, ascending.
     #[prost(message, repeated, tag = "8")]
     levels: Vec<LevelChange>,
+    /// The summaries of the other timelines by their ids, and of the last restore under
+    /// [`RESTORES`].
+    #[prost(btree_map = "string, message", tag = "9")]
+    pub(crate) summaries: BTreeMap<String, Summary>,
+}
+
+/// What a restore needs from another timeline's manifest, or from the record of the last restore.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Summary {
+    /// The number in the name of that object.
+    #[prost(uint64, tag = "1")]
+    pub(crate) number: u64,
+    /// The highest revisions, by UID.
+    #[prost(btree_map = "string, int64", tag = "2")]
+    pub(crate) revisions: BTreeMap<String, i64>,
+    /// This field and the next two are copied from the [`Manifest`].
+    #[prost(string, tag = "3")]
+    pub(crate) parent: String,
+    #[prost(fixed64, tag = "4")]
+    pub(crate) cluster_id: u64,
+    #[prost(uint64, tag = "5")]
+    pub(crate) time: Stamp,
+}
+
+impl Summary {
+    /// Raises each tenant's entry in `revisions` to at least its revision in this summary.
+    pub(crate) fn raise(self, revisions: &mut BTreeMap<String, i64>) {
+        for (uid, own) in self.revisions {
+            let highest = revisions.entry(uid).or_default();
+            *highest = own.max(*highest);
+        }
+    }
 }
 
 /// A rise of the cluster's format level.
@@ -58,18 +102,30 @@ struct LevelChange {
 /// The backups of one tenant.
 #[derive(Clone, PartialEq, Message)]
 pub struct History {
-    /// Its last name.
+    /// The tenant's most recent name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// In seconds since the epoch.
+    /// When the tenant was created, in seconds since the epoch.
     #[prost(uint64, tag = "2")]
     pub(crate) created_at: u64,
     /// When the leader found that the tenant was removed.
     #[prost(uint64, optional, tag = "3")]
     pub removed: Option<Stamp>,
-    /// The oldest first.
+    /// The tenant's chains, oldest first.
     #[prost(message, repeated, tag = "4")]
     pub chains: Vec<Chain>,
+    /// When its last successful verification began, in milliseconds since the epoch.
+    #[prost(uint64, optional, tag = "5")]
+    pub(crate) verified_at_ms: Option<u64>,
+}
+
+impl History {
+    pub(crate) fn highest_revision(&self) -> i64 {
+        self.chains
+            .iter()
+            .map(|chain| chain.last.revision)
+            .fold(0, i64::max)
+    }
 }
 
 /// A full backup and its increments. An *index* is an object with an earlier state of this message.
@@ -83,7 +139,7 @@ pub struct Chain {
     /// The id of its backup key, or 0.
     #[prost(fixed64, tag = "3")]
     pub key_id: u64,
-    /// The time of the full backup.
+    /// The time of the full backup, or of an earlier one with the same state.
     #[prost(uint64, tag = "4")]
     pub first_time: Stamp,
     /// The oldest revision that can be restored.
@@ -92,10 +148,10 @@ pub struct Chain {
     /// The size of all parts.
     #[prost(uint64, tag = "6")]
     pub bytes: u64,
-    /// Whether a leader has found one of its objects missing or changed.
+    /// Whether a leader has found one of its objects missing or changed, or its contents invalid.
     #[prost(bool, tag = "7")]
     pub is_damaged: bool,
-    /// Lists the parts before `earlier`.
+    /// The index object, which lists the parts before `earlier`.
     #[prost(message, optional, tag = "8")]
     pub(crate) index: Option<Object>,
     #[prost(message, repeated, tag = "9")]
@@ -129,10 +185,11 @@ pub struct Part {
     pub(crate) last_row_hash: u64,
     #[prost(fixed64, tag = "7")]
     pub(crate) records_hash: u64,
-    /// Otherwise it has only the state records that have changed.
+    /// Whether the part has all state records, and not only the changed ones.
     #[prost(bool, tag = "8")]
     pub(crate) has_all_records: bool,
-    /// The rows of an import are left out until it is finished.
+    /// Whether the tenant was in an import. The rows of an import are left out until it is
+    /// finished.
     #[prost(bool, tag = "9")]
     pub(crate) is_importing: bool,
 }
@@ -145,7 +202,7 @@ pub(crate) struct Object {
     /// Its size in the archive.
     #[prost(uint64, tag = "2")]
     pub(crate) bytes: u64,
-    /// Of the plaintext.
+    /// The hash of the plaintext.
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) sha256: Vec<u8>,
 }
@@ -160,6 +217,13 @@ impl Manifest {
     /// The tenants with their UIDs, also removed ones.
     pub fn tenants(&self) -> impl Iterator<Item = (&String, &History)> {
         self.histories.iter().filter(|(uid, _)| *uid != REGISTRY)
+    }
+
+    /// The registry, and the tenants that are not removed.
+    pub(crate) fn present(&self) -> impl Iterator<Item = (&String, &History)> {
+        self.histories
+            .iter()
+            .filter(|(_, history)| history.removed.is_none())
     }
 
     /// When it was written.
@@ -178,8 +242,9 @@ impl Manifest {
         change.map_or(FIRST_LEVEL, |change| change.level)
     }
 
-    /// Notes the cluster's present level. It was last read at or after the time `checked_at`.
-    pub(crate) fn note_level(&mut self, level: u32, checked_at: Stamp) {
+    /// Records the cluster's format level if it has risen. The previous level was last seen at or
+    /// after `checked_at`.
+    pub(crate) fn record_level(&mut self, level: u32, checked_at: Stamp) {
         if level > self.level() {
             self.levels.push(LevelChange {
                 level,
@@ -200,8 +265,9 @@ impl Manifest {
         self.histories.get_mut(uid)?.chains.last_mut()
     }
 
-    /// The moment `age` before its end, or 0. Clock steps and downtime do not count.
-    pub(crate) fn before(&self, age: Duration) -> Stamp {
+    /// The stamp that lies `age` before the manifest's time, or 0. Clock jumps and downtime do not
+    /// count.
+    pub(crate) fn time_before(&self, age: Duration) -> Stamp {
         let mut left = age.as_millis() as u64;
         for period in self.periods.iter().rev() {
             match left.checked_sub(period.to.saturating_sub(period.from)) {
@@ -212,7 +278,7 @@ impl Manifest {
         0
     }
 
-    /// The only moment at which the leaders' clocks showed a second.
+    /// The stamp of a Unix second. Fails unless exactly one period contains that second.
     pub(crate) fn stamp(&self, second: u64) -> Result<Stamp, ArchiveError> {
         let time_ms = second.saturating_mul(1_000);
         let mut found = self
@@ -239,12 +305,21 @@ pub(crate) fn timeline_name(id: u128) -> String {
     format!("{id:032x}")
 }
 
-pub(crate) fn manifests_of(timeline: &str) -> String {
+pub(crate) fn manifest_directory(timeline: &str) -> String {
     format!("{timeline}/manifest")
 }
 
 pub(crate) fn numbered_name(directory: &str, number: u64) -> String {
     format!("{directory}/{number:012}")
+}
+
+/// The number and the size in bytes of each file that has a [`numbered_name`].
+fn numbers_of(files: BTreeMap<String, ObjectMeta>) -> Vec<(u64, u64)> {
+    files
+        .into_iter()
+        .filter(|(name, _)| name.len() == 12 && !name.starts_with('+'))
+        .filter_map(|(name, file)| Some((name.parse().ok()?, file.size)))
+        .collect()
 }
 
 impl Archive {
@@ -261,12 +336,24 @@ impl Archive {
     }
 
     /// The numbers and sizes of the objects with a [`numbered_name`], in ascending order.
-    pub(crate) async fn numbered(&self, directory: &str) -> Result<Vec<(u64, u64)>, ArchiveError> {
-        let files = self.list(directory).await?.files.into_iter();
-        let files = files.filter(|(name, _)| name.len() == 12 && !name.starts_with('+'));
-        Ok(files
-            .filter_map(|(name, file)| Some((name.parse().ok()?, file.size)))
-            .collect())
+    pub(crate) async fn list_numbered(
+        &self,
+        directory: &str,
+    ) -> Result<Vec<(u64, u64)>, ArchiveError> {
+        Ok(numbers_of(self.list(directory).await?.files))
+    }
+
+    /// Like [`Archive::list_numbered`], without the numbers up to `after`. A bucket that refuses
+    /// deletions may have millions of them.
+    pub(crate) async fn list_numbered_after(
+        &self,
+        directory: &str,
+        after: u64,
+    ) -> Result<Vec<(u64, u64)>, ArchiveError> {
+        Ok(numbers_of(
+            self.list_after(directory, &numbered_name(directory, after))
+                .await?,
+        ))
     }
 
     /// The newest manifest of a timeline.
@@ -275,15 +362,15 @@ impl Archive {
     /// [`ArchiveError::NotFound`] if it has none. An older one never replaces a damaged one.
     /// [`ArchiveError::Level`] if it needs a newer release.
     pub async fn manifest(&self, timeline: &str) -> Result<Manifest, ArchiveError> {
-        let (directory, mut tried) = (manifests_of(timeline), None);
+        let (directory, mut tried) = (manifest_directory(timeline), None);
         let mut failure = ArchiveError::NotFound(format!("{directory} is missing"));
         for _ in 0..READ_ATTEMPTS {
-            let newest = self.numbered(&directory).await?.pop();
+            let newest = self.list_numbered(&directory).await?.pop();
             let Some((number, bytes)) = newest.filter(|_| newest != tried) else {
                 break;
             };
             match self
-                .message(&numbered_name(&directory, number), bytes)
+                .read_message(&numbered_name(&directory, number), bytes)
                 .await
             {
                 Ok(manifest) => return Manifest::check_levels(manifest),

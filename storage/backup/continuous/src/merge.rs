@@ -1,4 +1,8 @@
 //! Turns the files of a chain into one snapshot.
+//!
+//! The files have every row since the full backup. The snapshot gets only those that the tenant's
+//! store had: none after the target revision, and none that a compaction had removed. So the rows
+//! are read twice, first to find what the compaction keeps, and then to write them.
 
 use crate::ArchiveError;
 use crate::file::Download;
@@ -17,13 +21,26 @@ const UNKNOWN_LEASE_SECONDS: i64 = 60;
 /// The state records after the first files of a chain, ordered by key.
 pub(crate) fn records(files: &[(&Part, Download)]) -> io::Result<Vec<(Bytes, Bytes)>> {
     let first = files.iter().rposition(|(part, _)| part.has_all_records);
+    scan(&files[first.unwrap_or(0)..], drop)
+}
+
+/// Like [`records`], and passes on all rows of these files in the same pass.
+fn scan(
+    files: &[(&Part, Download)],
+    mut on_row: impl FnMut(Row),
+) -> io::Result<Vec<(Bytes, Bytes)>> {
     let mut records = BTreeMap::new();
-    for (_, file) in &files[first.unwrap_or(0)..] {
+    for (part, file) in files {
+        if part.has_all_records {
+            records.clear();
+        }
         file.read(|item| {
-            match (item.is_record(), item.value) {
-                (true, Some(value)) => drop(records.insert(item.key, value)),
-                (true, None) => drop(records.remove(&item.key)),
-                (false, _) => {}
+            if !item.is_record() {
+                item.into_row().into_iter().for_each(&mut on_row);
+            } else if let Some(value) = item.value {
+                records.insert(item.key, value);
+            } else {
+                records.remove(&item.key);
             }
             Ok(())
         })?;
@@ -31,47 +48,45 @@ pub(crate) fn records(files: &[(&Part, Download)]) -> io::Result<Vec<(Bytes, Byt
     Ok(records.into_iter().collect())
 }
 
-/// Writes the snapshot of `revision`, without a SHA-256. Users, roles and the compacted revision are
-/// those of `files[state]`. Takes memory for all keys. Returns the state records that a snapshot
-/// has no place for.
+/// Writes the snapshot of `revision`, without a SHA-256. Users, roles and the compacted revision
+/// come from `files[records_part]`. Needs memory for all keys. Returns the state records that a
+/// snapshot cannot hold.
 pub(crate) fn merge(
     files: &[(&Part, Download)],
     (origin, tenant): (Origin, TenantId),
-    (state, revision): (usize, i64),
+    (records_part, revision): (usize, i64),
     out: &mut TemporaryFile,
 ) -> Result<Vec<(Bytes, Bytes)>, ArchiveError> {
-    let read_rows = |each: &mut dyn FnMut(Row) -> io::Result<()>| {
-        files.iter().try_for_each(|(_, file)| {
-            file.read(|item| {
-                let row = item.into_row().filter(|row| row.revision.main <= revision);
-                row.map_or(Ok(()), &mut *each)
-            })
-        })
-    };
-    let compacted = files[state].0.compacted;
+    let compacted = files[records_part].0.compacted;
     // For each key: the row that the compaction keeps, and its newest lease.
     let mut keys = HashMap::<Box<[u8]>, (Option<Revision>, i64)>::new();
-    read_rows(&mut |row| {
+    let mut index_row = |row: Row| {
+        if row.revision.main > revision {
+            return;
+        }
         if row.tombstone && row.revision.main < compacted {
             keys.remove(&row.key[..]);
-            return Ok(());
+            return;
         }
         let (kept, lease) = keys.entry(row.key[..].into()).or_default();
         *lease = row.lease;
         if row.revision.main <= compacted {
             *kept = Some(row.revision);
         }
-        Ok(())
-    })?;
-    let mut stored = records(&files[..=state])?;
+    };
+    let mut stored = scan(&files[..=records_part], &mut index_row)?;
+    scan(&files[records_part + 1..], index_row)?;
     let (mut head, _) = Validator(CopyPath::Archive).stored_records(tenant, &stored)?;
     stored.retain(|(key, _)| !CopyPath::EtcdFile.carries(key));
     (head.revision, head.compacted) = (revision, (compacted > 0).then_some(compacted));
-    if files[state].0.is_importing {
+    // The archive has no rows of an unfinished import.
+    if files[records_part].0.is_importing {
         // Only a tenant without leases can begin the import again.
         head.leases.clear();
     }
-    if files[state].0.revision != revision {
+    // If `revision` lies between two parts, its keys may have leases that the earlier part lacks.
+    // Those come from the later part, or else get a default TTL.
+    if files[records_part].0.revision != revision {
         let mut missing: BTreeSet<i64> = keys.values().map(|(_, lease)| *lease).collect();
         for id in head.leases.iter().map(|(id, _)| id).chain([&0]) {
             missing.remove(id);
@@ -90,7 +105,12 @@ pub(crate) fn merge(
                 .is_some_and(|(kept, _)| *kept == Some(row.revision))
     };
     holdfast_backup_file::write_rows(head, origin, out, |add| {
-        read_rows(&mut |row| if is_kept(&row) { add(row) } else { Ok(()) })
+        files.iter().try_for_each(|(_, file)| {
+            file.read(|item| match item.into_row() {
+                Some(row) if row.revision.main <= revision && is_kept(&row) => add(row),
+                _ => Ok(()),
+            })
+        })
     })?;
     Ok(stored)
 }

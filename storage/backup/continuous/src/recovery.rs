@@ -10,10 +10,10 @@ use holdfast_backup_file::{Backup, HashCheck, Origin, Progress, TemporaryFile};
 use holdfast_state::{CopyPath, Registry, ServingState, TenantUid, Transfers, Validator};
 use holdfast_storage::TenantId;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tempfile::{NamedTempFile, TempPath};
 
-const DOWNLOADS_IN_FLIGHT: usize = 8;
+pub(crate) const DOWNLOADS_IN_FLIGHT: usize = 8;
 /// A second is covered if the tenant's revision was read at most this long before it.
 const READING_AGE_MAX_MS: u64 = 999;
 
@@ -22,9 +22,9 @@ const READING_AGE_MAX_MS: u64 = 999;
 pub enum Target {
     /// The newest in the manifest.
     Newest,
-    /// That of a revision.
+    /// The state at this revision.
     Revision(i64),
-    /// That at this second since the epoch.
+    /// The state at this second since the epoch.
     Second(u64),
 }
 
@@ -43,7 +43,7 @@ pub struct Recovered {
     pub is_importing: bool,
     /// Whether this is [`Target::Newest`], and damage has kept later changes from the archive.
     pub is_interrupted: bool,
-    /// The tenant's own half of its serving state.
+    /// The tenant's serving state according to its own records, without what the registry adds.
     pub serving: ServingState,
     /// The state records for which `backup` has no place, with the tenant's number in the archive.
     pub other_records: Vec<(Bytes, Bytes)>,
@@ -57,22 +57,25 @@ pub struct Recovery {
     /// Its newest manifest.
     pub manifest: Manifest,
     /// For temporary files.
-    directory: PathBuf,
+    pub(crate) directory: PathBuf,
 }
 
 /// Which state of a chain is restored.
-struct Plan<'a> {
+struct RestorePlan<'a> {
     chain: &'a Chain,
     parts: Vec<Part>,
     /// The part whose state records are used.
-    state: usize,
+    records_part: usize,
     revision: i64,
+    /// When the tenant had `revision`, if that is known.
     time: Option<Stamp>,
+    /// When the tenant had the state records of `records_part`.
     records_time: Stamp,
 }
 
 impl Recovery {
-    /// Without `timeline`, it takes the one that continues all others.
+    /// Opens a timeline. If none is named, it chooses the newest one, which must continue all
+    /// others.
     ///
     /// # Errors
     /// [`ArchiveError`].
@@ -85,7 +88,7 @@ impl Recovery {
         let timeline = match (timeline, &all[..]) {
             (_, []) => return Err(not_found("--backup-url has no backups")),
             (None, [only]) => only.clone(),
-            (None, _) => only_leaf(&archive, &all).await?,
+            (None, _) => only_leaf_timeline(&archive, &all).await?,
             (Some(named), _) if all.iter().any(|id| id == named) => named.to_owned(),
             _ => {
                 let all = all.join(", ");
@@ -195,7 +198,7 @@ impl Recovery {
         Ok((registry, missing))
     }
 
-    /// Downloads, merges and verifies.
+    /// Downloads a tenant's files up to `target`, merges them into a snapshot, and verifies that.
     ///
     /// # Errors
     /// [`ArchiveError`], also if only an earlier state could be restored.
@@ -219,7 +222,8 @@ impl Recovery {
             },
         };
         let ids = (origin, TenantId(plan.chain.tenant_id));
-        let other_records = merge::merge(&files, ids, (plan.state, plan.revision), &mut file)?;
+        let other_records =
+            merge::merge(&files, ids, (plan.records_part, plan.revision), &mut file)?;
         drop(files);
         let source = Box::new(file.close(|file| ClosedFile::new(file, path.to_path_buf()))?);
         Ok(Recovered {
@@ -227,14 +231,15 @@ impl Recovery {
             path,
             time_ms: plan.time.map(unix_ms),
             records_time_ms: unix_ms(plan.records_time),
-            is_importing: plan.parts[plan.state].is_importing,
+            is_importing: plan.parts[plan.records_part].is_importing,
             is_interrupted: target == Target::Newest && plan.chain.is_interrupted,
             serving: Transfers::decode(&other_records, ids.1)?.serving_state(),
             other_records,
         })
     }
 
-    async fn plan(&self, uid: &str, target: Target) -> Result<Plan<'_>, ArchiveError> {
+    /// Chooses the chain, the part and the revision that give a tenant's state at `target`.
+    async fn plan(&self, uid: &str, target: Target) -> Result<RestorePlan<'_>, ArchiveError> {
         let history = self.manifest.histories.get(uid);
         let chains = history.map_or(&[][..], |history| &history.chains);
         let newest = chains
@@ -248,10 +253,11 @@ impl Recovery {
             Target::Revision(revision) => revision,
         };
         // The oldest chain has the users and roles of the revision's time.
-        let has = |chain: &&Chain| (chain.first_revision..=chain.last.revision).contains(&revision);
+        let has_revision =
+            |chain: &&Chain| (chain.first_revision..=chain.last.revision).contains(&revision);
         let chain = chains
             .iter()
-            .filter(has)
+            .filter(has_revision)
             .min_by_key(|chain| chain.is_damaged);
         let missing = || {
             not_found(format!(
@@ -270,28 +276,29 @@ impl Recovery {
         &self,
         chain: &'a Chain,
         fits: impl Fn(&Part) -> bool,
-    ) -> Result<Plan<'a>, ArchiveError> {
+    ) -> Result<RestorePlan<'a>, ArchiveError> {
         let parts = self.archive.parts_of(chain).await?;
-        let state = parts.iter().rposition(fits).unwrap_or(0);
+        let records_part = parts.iter().rposition(fits).unwrap_or(0);
         let Part {
             revision, until, ..
-        } = parts[state];
-        Ok(Plan {
+        } = parts[records_part];
+        Ok(RestorePlan {
             chain,
             parts,
-            state,
+            records_part,
             revision,
             time: Some(until),
             records_time: until,
         })
     }
 
-    /// Each part has the marks for the time since the part before it.
+    /// Plans the restore of the state at `wanted`. If that time lies between two parts, the marks
+    /// in the later part give the revision.
     async fn plan_time<'a>(
         &self,
         chains: &'a [Chain],
         wanted: Stamp,
-    ) -> Result<Plan<'a>, ArchiveError> {
+    ) -> Result<RestorePlan<'a>, ArchiveError> {
         let uncovered = |side: &str, time: Stamp| {
             let time = time_text(time);
             not_found(format!(
@@ -303,19 +310,22 @@ impl Recovery {
         let mut plan = self
             .plan_last(&chains[at], |part| part.time <= wanted)
             .await?;
-        let before = plan.parts[plan.state].clone();
+        let before = plan.parts[plan.records_part].clone();
         if wanted <= before.until {
             (plan.time, plan.records_time) = (Some(wanted), wanted);
             return Ok(plan);
         }
-        let (chain, next, next_plan) = match (plan.parts.get(plan.state + 1), chains.get(at + 1)) {
-            (Some(next), _) => (plan.chain, next.clone(), None),
-            (None, Some(chain)) => {
-                let full = self.plan_last(chain, |_| false).await?;
-                (chain, full.parts[0].clone(), Some(full))
-            }
-            (None, None) => return Err(uncovered("earlier", before.until)),
-        };
+        // `wanted` lies between two parts. The later one is the next increment, or else the full
+        // backup of the next chain.
+        let (chain, next, next_plan) =
+            match (plan.parts.get(plan.records_part + 1), chains.get(at + 1)) {
+                (Some(next), _) => (plan.chain, next.clone(), None),
+                (None, Some(chain)) => {
+                    let full = self.plan_last(chain, |_| false).await?;
+                    (chain, full.parts[0].clone(), Some(full))
+                }
+                (None, None) => return Err(uncovered("earlier", before.until)),
+            };
         let (mut time, mut revision) = (wanted, before.revision);
         if next.revision != revision {
             time = before.until;
@@ -326,9 +336,11 @@ impl Recovery {
                 Ok(())
             })?;
         }
+        // Without a recent mark, the revision at `wanted` is unknown.
         if wanted - time > READING_AGE_MAX_MS {
             return Err(uncovered("earlier", time.saturating_add(999)));
         }
+        // Rows after the end of a chain are only in the next chain, which may have compacted them.
         if revision != before.revision {
             plan = next_plan.unwrap_or(plan);
         }
@@ -339,9 +351,10 @@ impl Recovery {
         Ok(plan)
     }
 
+    /// Downloads the parts from the full backup up to the last one that `plan` needs.
     async fn download_all<'a>(
         &self,
-        plan: &'a Plan<'_>,
+        plan: &'a RestorePlan<'_>,
     ) -> Result<Vec<(&'a Part, Download)>, ArchiveError> {
         let last = plan
             .parts
@@ -350,31 +363,41 @@ impl Recovery {
         let last =
             last.ok_or_else(|| not_found(format!("no backup has revision {}", plan.revision)))?;
         let download = |part| async move { Ok((part, self.download(plan.chain, part).await?)) };
-        let downloads = stream::iter(&plan.parts[..=last.max(plan.state)]).map(download);
+        let downloads = stream::iter(&plan.parts[..=last.max(plan.records_part)]).map(download);
         downloads.buffered(DOWNLOADS_IN_FLIGHT).try_collect().await
     }
 
     async fn download(&self, chain: &Chain, part: &Part) -> Result<Download, ArchiveError> {
-        let (file, path) = NamedTempFile::new_in(&self.directory)?.into_parts();
-        let mut file = TemporaryFile::new(file)?;
-        self.archive
-            .download(&chain.directory, &part.object, &mut file)
-            .await?;
-        Ok(Download(file.close(|file| ClosedFile::new(file, path))?))
+        download_part(&self.archive, chain, part, &self.directory).await
     }
+}
+
+/// Downloads a file of a chain to a temporary file in `directory`.
+pub(crate) async fn download_part(
+    archive: &Archive,
+    chain: &Chain,
+    part: &Part,
+    directory: &Path,
+) -> Result<Download, ArchiveError> {
+    let (file, path) = NamedTempFile::new_in(directory)?.into_parts();
+    let mut file = TemporaryFile::new(file)?;
+    archive
+        .download(&chain.directory, &part.object, &mut file)
+        .await?;
+    Ok(Download(file.close(|file| ClosedFile::new(file, path))?))
 }
 
 /// The only timeline without a child. It must also be the newest, because a parent that is still
 /// written belongs to a running cluster.
-async fn only_leaf(archive: &Archive, all: &[String]) -> Result<String, ArchiveError> {
+async fn only_leaf_timeline(archive: &Archive, all: &[String]) -> Result<String, ArchiveError> {
     let (mut leaves, mut times, mut choices) = (all.to_vec(), BTreeMap::new(), String::new());
-    for id in all {
-        match archive.manifest(id).await {
-            Ok(manifest) => {
-                leaves.retain(|leaf| *leaf != manifest.parent);
-                times.insert(id, unix_ms(manifest.time()));
-                let (cluster, time) = (manifest.cluster_id, time_text(manifest.time()));
+    for (id, summary) in archive.summaries(None).await? {
+        match summary {
+            Ok(summary) => {
+                leaves.retain(|leaf| *leaf != summary.parent);
+                let (cluster, time) = (summary.cluster_id, time_text(summary.time));
                 choices += &format!("\n{id} of cluster {cluster:x} until {time}");
+                times.insert(id, unix_ms(summary.time));
             }
             Err(
                 error @ (ArchiveError::Store(_) | ArchiveError::Key(_) | ArchiveError::Level(_)),

@@ -1,17 +1,22 @@
-//! The members of a restored cluster must agree on its id and revisions, and two restores of one
-//! backup must not. Each member is restored alone, so they meet in the archive.
+//! Coordinates the restores of a cluster's members through the archive.
+//!
+//! Each member is restored alone, but all must get the same cluster id and revisions. A second
+//! restore of the same backup must get different ones, or clients could confuse the two clusters.
+//! So the first member writes a [`Restore`] record, and the others *join* it: they use its values.
+//! Each member leaves a *receipt* when it is done. A member that finds its own receipt is being
+//! restored again, and writes a new record.
 
-use crate::manifest::numbered_name;
-use crate::{ArchiveError, Recovery};
+use crate::manifest::{RESTORES, Summary, numbered_name};
+use crate::{Archive, ArchiveError, Recovery};
+use aws_lc_rs::digest::{SHA256, digest};
 use holdfast_state::TenantUid;
 use prost::Message;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
-const DIRECTORY: &str = "restores";
-/// A member loses the race for a record at most once to each other restore.
-const ATTEMPTS: usize = 8;
+/// How often a member tries to write or join a record. It loses the race at most once to each
+/// concurrent restore.
+const ATTEMPTS_MAX: usize = 8;
 
 /// The record of one restore of a cluster.
 #[derive(Message)]
@@ -19,7 +24,7 @@ pub struct Restore {
     /// Random. The cluster's id depends on it.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
-    /// The SHA-256 of what all its members have in common.
+    /// The SHA-256 of the parameters that all members of this restore share.
     #[prost(bytes = "vec", tag = "2")]
     request: Vec<u8>,
     /// By UID: the highest revision in any timeline or earlier restore, plus the bump.
@@ -42,10 +47,42 @@ impl Restore {
             .unwrap_or(0)
     }
 
+    pub(crate) fn into_summary(self, number: u64) -> Summary {
+        Summary {
+            number,
+            revisions: self.revisions,
+            ..Summary::default()
+        }
+    }
+
     /// The file that shows that a member was restored.
-    fn receipt(&self, member: &str) -> String {
+    fn receipt_name(&self, member: &str) -> String {
         let name = &member.as_bytes()[..member.len().min(100)];
         format!("{:016x}-{}", self.id, hex::encode(name))
+    }
+}
+
+impl Archive {
+    /// The newest restore with its number. If its record is unreadable, the revisions come from the
+    /// manifest's summary `copy`, and no member can join that restore.
+    pub(crate) async fn last_restore(
+        &self,
+        copy: Option<&Summary>,
+    ) -> Result<(u64, Restore), ArchiveError> {
+        let Some((number, bytes)) = self.list_numbered(RESTORES).await?.pop() else {
+            return Ok(Default::default());
+        };
+        let read = self
+            .read_message(&numbered_name(RESTORES, number), bytes)
+            .await;
+        let restore = match (read, copy) {
+            (Err(_), Some(copy)) if copy.number == number => Restore {
+                revisions: copy.revisions.clone(),
+                ..Restore::default()
+            },
+            (read, _) => read?,
+        };
+        Ok((number, restore))
     }
 }
 
@@ -55,14 +92,13 @@ impl Recovery {
     /// # Errors
     /// [`ArchiveError`].
     pub async fn last_restore(&self) -> Result<(u64, Restore), ArchiveError> {
-        let Some((number, bytes)) = self.archive.numbered(DIRECTORY).await?.pop() else {
-            return Ok(Default::default());
-        };
-        let name = numbered_name(DIRECTORY, number);
-        Ok((number, self.archive.message(&name, bytes).await?))
+        self.archive
+            .last_restore(self.manifest.summaries.get(RESTORES))
+            .await
     }
 
-    /// Whether `member` is missing in a restore, and cannot found its cluster a second time.
+    /// Whether `member` may join `restore`: it has no receipt yet, and joining cannot bootstrap the
+    /// same cluster a second time.
     async fn can_join(
         &self,
         restore: &Restore,
@@ -72,11 +108,13 @@ impl Recovery {
         // Receipts are written before the timeline, so they must be listed after it.
         let timelines = self.archive.timelines().await?;
         let has_started = timelines.iter().any(|id| !restore.timelines.contains(id));
-        let files = self.archive.list(DIRECTORY).await?.files;
-        let is_restored = |name: &str| files.contains_key(&restore.receipt(name));
-        // A majority may start before the last member is restored. Otherwise receipts were lost.
-        let is_late = 2 * members.iter().filter(|name| is_restored(name)).count() > members.len();
-        Ok(!is_restored(member) && (!has_started || is_late))
+        let files = self.archive.list(RESTORES).await?.files;
+        let is_restored = |name: &str| files.contains_key(&restore.receipt_name(name));
+        // A cluster may start before its last member is restored, but only with a majority. If it
+        // has started with fewer receipts, some were lost.
+        let is_majority_restored =
+            2 * members.iter().filter(|name| is_restored(name)).count() > members.len();
+        Ok(!is_restored(member) && (!has_started || is_majority_restored))
     }
 
     /// Joins the newest restore if it has the same `request` and still lacks `member`, which is one
@@ -96,8 +134,9 @@ impl Recovery {
             keys.refresh_or_reuse()
                 .map_err(|error| ArchiveError::Key(error.into()))?;
         }
-        let request = Sha256::digest(format!("{} {bump} {request}", self.timeline)).to_vec();
-        for _ in 0..ATTEMPTS {
+        let request = format!("{} {bump} {request}", self.timeline);
+        let request = digest(&SHA256, request.as_bytes()).as_ref().to_vec();
+        for _ in 0..ATTEMPTS_MAX {
             let (number, mut restore) = self.last_restore().await?;
             if restore.request == request && self.can_join(&restore, member, members).await? {
                 return Ok((restore, true));
@@ -108,10 +147,10 @@ impl Recovery {
             restore.timelines = archive.timelines().await?;
             (restore.id, restore.request) = (rand::random(), request.clone());
             if bump > 0 {
-                self.raise(&mut restore.revisions, bump).await?;
+                self.bump_revisions(&mut restore.revisions, bump).await?;
             }
             if archive
-                .create(&numbered_name(DIRECTORY, number + 1), &restore)
+                .create(&numbered_name(RESTORES, number + 1), &restore)
                 .await?
             {
                 return Ok((restore, false));
@@ -120,21 +159,24 @@ impl Recovery {
         Err(ArchiveError::Conflict("other restores are running"))
     }
 
-    async fn raise(
+    /// Sets each tenant's revision to the highest one in any timeline or in `revisions`, plus
+    /// `bump`.
+    async fn bump_revisions(
         &self,
         revisions: &mut BTreeMap<String, i64>,
         bump: i64,
     ) -> Result<(), ArchiveError> {
-        for timeline in self.archive.timelines().await? {
-            let manifest = match self.archive.manifest(&timeline).await {
-                // Its cluster ended before its first backup.
-                Err(ArchiveError::NotFound(_)) => continue,
-                manifest => manifest?,
-            };
-            for (uid, history) in manifest.tenants() {
-                let highest = revisions.entry(uid.clone()).or_default();
-                let all = history.chains.iter().map(|chain| chain.last.revision);
-                *highest = all.fold(*highest, i64::max);
+        let lineage = [self.timeline.clone(), self.manifest.parent.clone()];
+        for summary in self
+            .archive
+            .summaries(Some(&lineage[..]))
+            .await?
+            .into_values()
+        {
+            match summary {
+                // That timeline's cluster ended before its first backup.
+                Err(ArchiveError::NotFound(_)) => {}
+                summary => summary?.raise(revisions),
             }
         }
         for revision in revisions.values_mut() {
@@ -152,7 +194,7 @@ impl Recovery {
         restore: &Restore,
         member: &str,
     ) -> Result<(), ArchiveError> {
-        let name = format!("{DIRECTORY}/{}", restore.receipt(member));
+        let name = format!("{RESTORES}/{}", restore.receipt_name(member));
         match self.archive.create(&name, &()).await? {
             true => Ok(()),
             false => Err(ArchiveError::Conflict(

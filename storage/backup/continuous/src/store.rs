@@ -1,45 +1,42 @@
 //! Uploads, downloads, lists and deletes objects. Names are relative to the archive's URL.
 
-use crate::ArchiveError;
 use crate::directory::{self, NewFile, blocking};
 use crate::manifest::Object;
+use crate::{ArchiveError, bucket, store_failure};
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
+use futures::TryStreamExt;
 use holdfast_backup_file::ReadAt;
 use holdfast_backup_file::encryption::{
     CHUNK_BYTES, Cipher, HEADER_BYTES, Header, KeyError, KeySet, TAG_BYTES,
 };
 use holdfast_storage::level::FIRST_LEVEL;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::prefix::PrefixStore;
-use object_store::{
-    ClientConfigKey, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
-    RetryConfig,
-};
+use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use prost::Message;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Chunks in one request. S3 needs at least 5 MiB in a part of an upload.
 const REQUEST_CHUNKS: usize = 6;
 /// S3 permits 10,000 parts. Those of larger files have more chunks.
 const PARTS_MAX: u64 = 9_000;
-/// The timeout of a request, unless `AWS_TIMEOUT` is set: a part at 100 kB/s.
-const REQUEST_TIMEOUT: &str = "60s";
+/// A restore of many gigabytes must outlast a restart of the store.
+const RESTORE_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Manifests are read into memory. That of 100,000 idle tenants has a tenth of this.
 const MESSAGE_BYTES_MAX: u64 = 512 << 20;
 /// The first bytes of a message, with the version of the archive's format.
 const MAGIC: &[u8] = b"HFARCH01";
-/// Replaces it above the first format level, because 0.1.0 would ignore the levels in a manifest.
+/// Replaces [`MAGIC`] above the first format level, so that 0.1.0 refuses the manifest instead of
+/// ignoring its levels.
 const MAGIC_WITH_LEVELS: &[u8] = b"HFARCH02";
-/// The uploader tries again in its next round.
-const RETRIES: usize = 3;
 
 /// The object store with the backups, and their key.
 pub struct Archive {
@@ -47,37 +44,35 @@ pub struct Archive {
     pub(crate) key: Option<KeySet>,
     /// The path of a `file` URL. `store` then only reads, because it follows links.
     pub(crate) path: Option<PathBuf>,
+    /// How long a download is retried after transient failures. It is zero for the uploader, which
+    /// tries again in its next round.
+    pub(crate) retry_timeout: Duration,
     /// An outage begins after this many requests.
     #[cfg(test)]
     pub(crate) requests_left: parking_lot::Mutex<u64>,
 }
 
-/// The names directly below another.
+/// The directories and files directly in one directory.
 pub(crate) struct Listing {
     pub(crate) directories: Vec<String>,
     pub(crate) files: BTreeMap<String, ObjectMeta>,
 }
 
 impl Archive {
-    /// Reads the variables `AWS_*`. Sends no request, and creates nothing.
+    /// Reads the store's variables. Sends no request, and creates nothing.
     ///
     /// # Errors
-    /// [`ArchiveError::Url`], or [`ArchiveError::Store`] for the variables.
+    /// [`ArchiveError::Url`] or [`ArchiveError::Variables`].
     pub fn open(url: &str, key: Option<KeySet>) -> Result<Archive, ArchiveError> {
         let store: Box<dyn ObjectStore> = match url.split_once("://") {
             Some(("file", path)) if path.starts_with('/') => {
                 let prefix = ObjectPath::parse(path).map_err(|_| ArchiveError::Url)?;
                 Box::new(PrefixStore::new(LocalFileSystem::new(), prefix))
             }
-            Some(("s3", place)) if !place.contains(['@', '?']) => {
-                let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
-                let prefix = ObjectPath::parse(prefix)
-                    .ok()
-                    .filter(|_| !bucket.is_empty());
-                Box::new(PrefixStore::new(
-                    s3(bucket).build()?,
-                    prefix.ok_or(ArchiveError::Url)?,
-                ))
+            Some((scheme, location)) if !location.contains(['@', '?']) => {
+                let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
+                let prefix = ObjectPath::parse(prefix).map_err(|_| ArchiveError::Url)?;
+                Box::new(PrefixStore::new(bucket::open(scheme, name)?, prefix))
             }
             _ => return Err(ArchiveError::Url),
         };
@@ -85,9 +80,19 @@ impl Archive {
             store,
             key,
             path: url.strip_prefix("file://").map(PathBuf::from),
+            retry_timeout: Duration::ZERO,
             #[cfg(test)]
             requests_left: u64::MAX.into(),
         })
+    }
+
+    /// Makes downloads from a bucket outlast a short outage.
+    #[must_use]
+    pub fn with_retries(mut self) -> Archive {
+        if self.path.is_none() {
+            self.retry_timeout = RESTORE_RETRY_TIMEOUT;
+        }
+        self
     }
 
     fn store(&self) -> Result<&dyn ObjectStore, ArchiveError> {
@@ -119,7 +124,7 @@ impl Archive {
         created.map_err(|error| ArchiveError::object(name, error))
     }
 
-    /// `""` lists the top.
+    /// Lists a directory, or with `""` the top of the archive.
     pub(crate) async fn list(&self, directory: &str) -> Result<Listing, ArchiveError> {
         let found = self
             .store()?
@@ -136,6 +141,27 @@ impl Archive {
         })
     }
 
+    /// The files directly below `directory` whose whole names sort after `offset`.
+    pub(crate) async fn list_after(
+        &self,
+        directory: &str,
+        offset: &str,
+    ) -> Result<BTreeMap<String, ObjectMeta>, ArchiveError> {
+        let found = self
+            .store()?
+            .list_with_offset(Some(&directory.into()), &offset.into());
+        let named = |file: ObjectMeta| {
+            let (parent, name) = file.location.as_ref().rsplit_once('/')?;
+            Some(((parent == directory).then(|| name.to_owned())?, file))
+        };
+        Ok(found
+            .try_collect::<Vec<_>>()
+            .await?
+            .into_iter()
+            .filter_map(named)
+            .collect())
+    }
+
     /// Deletes an object, if it exists.
     pub(crate) async fn delete(&self, name: &str) -> Result<(), ArchiveError> {
         let store = self.store()?;
@@ -148,16 +174,16 @@ impl Archive {
         }
     }
 
-    fn parts<'a>(&self, name: &str, file: &'a dyn ReadAt) -> io::Result<Parts<'a>> {
+    fn parts<'a>(&self, name: &str, file: &'a dyn ReadAt) -> io::Result<UploadParts<'a>> {
         let sealed = self.key.as_ref().map(|key| key.seal(name)).transpose()?;
         let (header, cipher) = sealed.unzip();
-        Ok(Parts {
+        Ok(UploadParts {
             file,
             length: file.length()?,
             offset: 0,
-            header,
+            pending: header.unwrap_or_default().into(),
             cipher,
-            hash: Sha256::new(),
+            hash: digest::Context::new(&SHA256),
             stored_bytes: 0,
         })
     }
@@ -183,7 +209,7 @@ impl Archive {
         } else {
             put(store, &name.into(), &mut parts).await?;
         }
-        (object.bytes, object.sha256) = (parts.stored_bytes, parts.hash.finalize().to_vec());
+        (object.bytes, object.sha256) = (parts.stored_bytes, parts.hash.finish().as_ref().to_vec());
         Ok(object)
     }
 
@@ -194,13 +220,13 @@ impl Archive {
         object: &Object,
         mut out: impl Write,
     ) -> Result<(), ArchiveError> {
-        let (name, mut hash) = (object.name(directory), Sha256::new());
+        let (name, mut hash) = (object.name(directory), digest::Context::new(&SHA256));
         let write = |bytes: &[u8]| {
             hash.update(bytes);
             out.write_all(bytes)
         };
         self.read(&name, object.bytes, write).await?;
-        match hash.finalize()[..] == object.sha256 {
+        match hash.finish().as_ref() == object.sha256 {
             true => Ok(()),
             false => Err(ArchiveError::object(
                 &name,
@@ -209,7 +235,8 @@ impl Archive {
         }
     }
 
-    /// Writes a message that no manifest lists, with a checksum. Returns `false` if the name exists.
+    /// Writes a message that no manifest lists, with a checksum. Returns `false` if the name
+    /// exists.
     pub(crate) async fn create(
         &self,
         name: &str,
@@ -249,7 +276,7 @@ impl Archive {
     }
 
     /// The inverse of [`Archive::create`], for an object of `bytes` bytes.
-    pub(crate) async fn message<M: Message + Default>(
+    pub(crate) async fn read_message<M: Message + Default>(
         &self,
         name: &str,
         bytes: u64,
@@ -258,7 +285,7 @@ impl Archive {
         if bytes <= MESSAGE_BYTES_MAX {
             self.read(name, bytes, |read| all.write_all(read)).await?;
         }
-        all.split_at_checked(MAGIC.len() + Sha256::output_size())
+        all.split_at_checked(MAGIC.len() + SHA256.output_len())
             .filter(|(header, body)| {
                 let (magic, hash) = header.split_at(MAGIC.len());
                 [MAGIC, MAGIC_WITH_LEVELS].contains(&magic) && hash == message_hash(name, body)
@@ -276,21 +303,13 @@ impl Archive {
         bytes: u64,
         mut each: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), ArchiveError> {
-        let (path, invalid) = (name.into(), |reason| ArchiveError::object(name, reason));
+        let invalid = |reason| ArchiveError::object(name, reason);
         let (mut offset, mut cipher) = (0, None);
         while offset < bytes {
             let mut header = if offset == 0 { HEADER_BYTES } else { 0 };
             let wanted = header + REQUEST_CHUNKS * (CHUNK_BYTES + TAG_BYTES);
             let mut end = bytes.min(offset + wanted as u64);
-            let mut read = match self.store()?.get_range(&path, offset..end).await {
-                Ok(read) => Vec::from(read),
-                Err(object_store::Error::NotFound { .. }) => return Err(invalid("it is missing")),
-                // A range that begins behind the end has no error of its own.
-                Err(error) => match self.store()?.head(&path).await {
-                    Ok(found) if found.size < bytes => Vec::new(),
-                    _ => return Err(error.into()),
-                },
-            };
+            let mut read = self.read_range(name, offset, end).await?;
             if read.len() as u64 != end - offset {
                 return Err(invalid("it is truncated"));
             }
@@ -321,7 +340,37 @@ impl Archive {
         Ok(())
     }
 
-    /// With a key, plain objects are refused: whoever can write to the store could forge them.
+    /// Returns fewer bytes if the object ends earlier.
+    async fn read_range(&self, name: &str, start: u64, end: u64) -> Result<Vec<u8>, ArchiveError> {
+        let (path, started_at) = (ObjectPath::from(name), Instant::now());
+        let invalid = |reason: &str| ArchiveError::object(name, reason);
+        loop {
+            let error = match self.store()?.get_range(&path, start..end).await {
+                Ok(read) => return Ok(Vec::from(read)),
+                Err(object_store::Error::NotFound { .. }) => return Err(invalid("it is missing")),
+                Err(error) => error,
+            };
+            if store_failure::is_in_cold_storage(&error) {
+                return Err(invalid("it is in cold storage: check the lifecycle rules"));
+            }
+            // A range that begins after the end has no error of its own.
+            if self
+                .store()?
+                .head(&path)
+                .await
+                .is_ok_and(|found| found.size < end)
+            {
+                return Ok(Vec::new());
+            }
+            if !store_failure::is_transient(&error) || started_at.elapsed() >= self.retry_timeout {
+                return Err(error.into());
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// The cipher that decrypts an object. If a key is configured, plain objects are refused,
+    /// because anyone with write access to the store could forge them.
     async fn cipher_of(
         &self,
         name: &str,
@@ -347,33 +396,17 @@ impl Archive {
 }
 
 fn message_hash(name: &str, body: &[u8]) -> Vec<u8> {
-    let hash = Sha256::new().chain_update(name).chain_update(body);
-    hash.finalize().to_vec()
-}
-
-fn s3(bucket: &str) -> AmazonS3Builder {
-    let retry = RetryConfig {
-        max_retries: RETRIES,
-        retry_timeout: Duration::from_secs(10),
-        ..RetryConfig::default()
-    };
-    let builder = AmazonS3Builder::from_env()
-        .with_bucket_name(bucket)
-        .with_retry(retry);
-    match std::env::var_os("AWS_TIMEOUT") {
-        Some(_) => builder,
-        None => builder.with_config(
-            AmazonS3ConfigKey::Client(ClientConfigKey::Timeout),
-            REQUEST_TIMEOUT,
-        ),
-    }
+    let mut hash = digest::Context::new(&SHA256);
+    hash.update(name.as_bytes());
+    hash.update(body);
+    hash.finish().as_ref().to_vec()
 }
 
 /// Returns `false` if the name exists.
 async fn write_file(
     root: PathBuf,
     name: &str,
-    parts: &mut Parts<'_>,
+    parts: &mut UploadParts<'_>,
 ) -> Result<bool, ArchiveError> {
     let mut file = blocking(name, move |name| NewFile::create(&root, name)).await?;
     while !parts.is_done() {
@@ -386,7 +419,7 @@ async fn write_file(
 async fn put(
     store: &dyn ObjectStore,
     path: &ObjectPath,
-    parts: &mut Parts<'_>,
+    parts: &mut UploadParts<'_>,
 ) -> Result<(), ArchiveError> {
     let first = parts.next()?;
     if parts.is_done() {
@@ -405,7 +438,7 @@ async fn put(
 async fn upload_parts(
     upload: &mut dyn MultipartUpload,
     first: PutPayload,
-    parts: &mut Parts<'_>,
+    parts: &mut UploadParts<'_>,
 ) -> Result<(), ArchiveError> {
     upload.put_part(first).await?;
     while !parts.is_done() {
@@ -415,43 +448,52 @@ async fn upload_parts(
     Ok(())
 }
 
-/// Reads and encrypts a file, part by part.
-struct Parts<'a> {
+/// Reads and encrypts a file as the parts of a multipart upload (not the parts of a chain). All but
+/// the last have the same size, which Cloudflare R2 requires.
+struct UploadParts<'a> {
     file: &'a dyn ReadAt,
-    /// Of the plaintext.
-    hash: Sha256,
+    /// The hash of the plaintext so far.
+    hash: digest::Context,
     stored_bytes: u64,
     length: u64,
     offset: u64,
-    header: Option<Vec<u8>>,
+    /// The header, or the end of a chunk that did not fit into the previous part.
+    pending: Bytes,
     cipher: Option<Cipher>,
 }
 
-impl Parts<'_> {
+impl UploadParts<'_> {
     fn is_done(&self) -> bool {
-        self.offset == self.length
+        self.offset == self.length && self.pending.is_empty()
     }
 
     fn next(&mut self) -> io::Result<PutPayload> {
-        let mut part: Vec<Bytes> = self.header.take().map(Bytes::from).into_iter().collect();
-        let chunks = self.length.div_ceil(PARTS_MAX * CHUNK_BYTES as u64);
-        for _ in 0..chunks.max(REQUEST_CHUNKS as u64) {
-            if self.is_done() {
-                break;
+        let chunks = self.length.div_ceil(PARTS_MAX * CHUNK_BYTES as u64) as usize;
+        let mut free_bytes = chunks.max(REQUEST_CHUNKS) * CHUNK_BYTES;
+        let mut part = Vec::new();
+        while free_bytes > 0 && !self.is_done() {
+            if self.pending.is_empty() {
+                self.pending = self.next_chunk()?;
             }
-            let length = (self.length - self.offset).min(CHUNK_BYTES as u64) as usize;
-            let mut chunk = Vec::with_capacity(length + TAG_BYTES);
-            chunk.resize(length, 0);
-            self.file.fill(&mut chunk, self.offset)?;
-            self.offset += length as u64;
-            self.hash.update(&chunk);
-            if let Some(cipher) = &mut self.cipher {
-                cipher.encrypt(&mut chunk, self.offset == self.length)?;
-            }
-            part.push(chunk.into());
+            let bytes = self.pending.split_to(free_bytes.min(self.pending.len()));
+            free_bytes -= bytes.len();
+            self.stored_bytes += bytes.len() as u64;
+            part.push(bytes);
         }
-        self.stored_bytes += part.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
         Ok(part.into_iter().collect())
+    }
+
+    fn next_chunk(&mut self) -> io::Result<Bytes> {
+        let length = (self.length - self.offset).min(CHUNK_BYTES as u64) as usize;
+        let mut chunk = Vec::with_capacity(length + TAG_BYTES);
+        chunk.resize(length, 0);
+        self.file.fill(&mut chunk, self.offset)?;
+        self.offset += length as u64;
+        self.hash.update(&chunk);
+        if let Some(cipher) = &mut self.cipher {
+            cipher.encrypt(&mut chunk, self.offset == self.length)?;
+        }
+        Ok(chunk.into())
     }
 }
 
@@ -460,15 +502,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_encrypted_object_comes_back_only_unchanged_with_its_name_and_key() {
+    async fn an_encrypted_object_is_read_only_unchanged_with_its_name_and_key() {
         let directory = tempfile::tempdir().unwrap();
-        let place = |name: &str| directory.path().join(name);
+        let location = |name: &str| directory.path().join(name);
         let open = |digit: Option<&str>| {
             let key = digit.map(|digit| KeySet::parse(&digit.repeat(64)).unwrap());
             Archive::open(&format!("file://{}", directory.path().display()), key).unwrap()
         };
         let download = async |archive: &Archive, name: &str| {
-            let (bytes, mut out) = (place(name).metadata().unwrap().len(), Vec::new());
+            let (bytes, mut out) = (location(name).metadata().unwrap().len(), Vec::new());
             archive
                 .read(name, bytes, |read| out.write_all(read))
                 .await
@@ -487,26 +529,28 @@ mod tests {
             2 * REQUEST_CHUNKS * CHUNK_BYTES + 1,
         ] {
             let plain: Vec<u8> = (0..length).map(|n| (n % 251) as u8).collect();
-            std::fs::write(place("plain"), &plain).unwrap();
+            std::fs::write(location("plain"), &plain).unwrap();
             for writer in [&as_bucket, &archive] {
                 object = writer.upload("chain", &plain).await.unwrap().name("chain");
                 assert!(download(&archive, &object).await.as_ref() == Some(&plain));
             }
         }
+        // Refused: a wrong key, no key, and an unencrypted object.
         assert!(download(&open(Some("b")), &object).await.is_none());
         assert!(download(&open(None), &object).await.is_none());
         assert!(download(&archive, "plain").await.is_none());
-        let mut sealed = std::fs::read(place(&object)).unwrap();
-        std::fs::write(place("renamed"), &sealed).unwrap();
+        // Refused: a renamed, a truncated and a modified object.
+        let mut sealed = std::fs::read(location(&object)).unwrap();
+        std::fs::write(location("renamed"), &sealed).unwrap();
         assert!(download(&archive, "renamed").await.is_none());
         std::fs::write(
-            place(&object),
+            location(&object),
             &sealed[..HEADER_BYTES + CHUNK_BYTES + TAG_BYTES],
         )
         .unwrap();
         assert!(download(&archive, &object).await.is_none());
         sealed[3 * CHUNK_BYTES] ^= 1;
-        std::fs::write(place(&object), &sealed).unwrap();
+        std::fs::write(location(&object), &sealed).unwrap();
         assert!(download(&archive, &object).await.is_none());
     }
 }

@@ -27,8 +27,9 @@ pub(crate) const STORAGE_VERSION: &str = "storageVersion";
 pub(crate) const SCHEDULED_COMPACTION: &str = "scheduledCompactRev";
 pub(crate) const FINISHED_COMPACTION: &str = "finishedCompactRev";
 
-/// What etcd has no place for. etcd ignores this bucket and the following ones, but keeps them.
-pub(crate) const OWN: &str = "holdfast";
+/// The bucket for data that etcd's buckets cannot hold. etcd ignores this bucket and the following
+/// ones, but keeps them.
+pub(crate) const HOLDFAST: &str = "holdfast";
 /// The cluster's format level.
 pub(crate) const FORMAT: &str = "format";
 /// The first release that reads this level, as text. Absent at the first level.
@@ -38,13 +39,13 @@ pub(crate) const OWNED_LEASES: &str = "ownedLeases";
 /// The current revision. There may be no row of it.
 pub(crate) const REVISION: &str = "revision";
 /// The records of `AuthState`, which also have ids, epochs and limits.
-pub(crate) const OWN_AUTH: &str = "holdfastAuth";
+pub(crate) const HOLDFAST_AUTH: &str = "holdfastAuth";
 /// The owner of a lease, by its id.
 pub(crate) const LEASE_OWNERS: &str = "holdfastLeaseOwners";
 /// By [`revision_key`]: the writer of that row and of the following ones.
 pub(crate) const WRITERS: &str = "holdfastWriters";
 
-/// Without the mark of a deletion.
+/// The length of a revision key, without the `t` that marks a deletion.
 const REVISION_KEY_BYTES: usize = 17;
 
 /// etcd's `leasepb.Lease`. Times are in seconds.

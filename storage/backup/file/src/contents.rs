@@ -1,7 +1,7 @@
 //! Verifies all contents of a backup.
 
 use crate::bolt::{Database, ReadAt};
-use crate::import::Head;
+use crate::import::DatabaseMetadata;
 use crate::rows::{KeptRows, RowReader, kept_rows};
 use crate::{BackupError, Origin, Progress, buckets};
 
@@ -11,13 +11,13 @@ use holdfast_storage::mvcc::{KeySpan, Mvcc, Restore};
 use holdfast_storage::{Row, crc32c};
 use std::collections::BTreeSet;
 
-/// The highest revision and version in a backup. The other half of what the store permits stays for
-/// later writes.
+/// The highest revision and version in a backup. It is half of the store's limit, which leaves room
+/// for later writes.
 pub const REVISION_MAX: i64 = VALIDATOR.counter_max();
 const VALIDATOR: Validator = Validator(CopyPath::EtcdFile);
 
 /// Receives the rows during the verification.
-pub(crate) type EachRow<'a> = &'a mut dyn FnMut(Row) -> Result<(), BackupError>;
+pub(crate) type RowCallback<'a> = &'a mut dyn FnMut(Row) -> Result<(), BackupError>;
 
 /// Who wrote a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,13 +75,14 @@ impl BumpError {
     /// # Errors
     /// Without the compaction, a watch from a lost revision would silently miss its changes.
     pub fn check(amount: i64, marks_compacted: bool, revision: i64) -> Result<(), BumpError> {
-        // Above what a tenant can import, and with room for the writes before later backups.
-        let most = (REVISION_MAX / 4 * 3 - revision).max(0);
+        // The limit is above any revision that a tenant can import, and leaves room for the writes
+        // before later backups.
+        let max_amount = (REVISION_MAX / 4 * 3 - revision).max(0);
         match (amount, marks_compacted) {
             (0, false) => Ok(()),
             (0, true) => Err(BumpError::NoAmount),
-            (1.., true) if amount <= most => Ok(()),
-            _ => Err(BumpError::Amount(most)),
+            (1.., true) if amount <= max_amount => Ok(()),
+            _ => Err(BumpError::Amount(max_amount)),
         }
     }
 }
@@ -100,21 +101,25 @@ impl Contents {
         Ok(())
     }
 
+    /// Reads and verifies a whole database, and passes its rows to `each`.
     pub(crate) fn of_database(
         source: &dyn ReadAt,
         progress: &Progress,
-        each: EachRow<'_>,
+        each: RowCallback<'_>,
     ) -> Result<Contents, BackupError> {
         let database = Database::open(source)?;
-        let mut head = Head::read(&database)?;
+        let mut metadata = DatabaseMetadata::read(&database)?;
         let kept_rows = kept_rows(
             &database,
-            head.records.compacted.filter(|_| head.is_compacting),
+            metadata
+                .records
+                .compacted
+                .filter(|_| metadata.is_compacting),
         )?;
 
         // A further pass reads each bucket exactly once, which finds pages that two of them share.
         let all = Database::open(source)?;
-        let mut rows = RowReader::new(&database, head.is_own, &kept_rows);
+        let mut rows = RowReader::new(&database, metadata.is_from_holdfast, &kept_rows);
         let (mut check, mut hash) = (RowCheck::new(), 0);
         let mut hash_around_rows = (0, 0);
         for name in all.buckets().keys() {
@@ -137,24 +142,24 @@ impl Contents {
             }
         }
         let last_revision = rows.last_revision();
-        head.records.revision = head.records.revision.max(last_revision);
+        metadata.records.revision = metadata.records.revision.max(last_revision);
         Ok(Contents {
             hash,
             last_revision,
             bytes: database.bytes(),
-            version: head.version,
-            format: if head.is_own {
+            version: metadata.version,
+            format: if metadata.is_from_holdfast {
                 Format::Holdfast
             } else {
                 Format::Etcd
             },
             rows: check.rows,
-            keys: check.finish(&mut head.records, &mut head.notes)?,
-            records: head.records,
-            origin: head.origin,
-            notes: head.notes,
-            index: head.index,
-            members: head.members,
+            keys: check.finish(&mut metadata.records, &mut metadata.notes)?,
+            records: metadata.records,
+            origin: metadata.origin,
+            notes: metadata.notes,
+            index: metadata.index,
+            members: metadata.members,
             kept_rows,
             hash_around_rows,
         })
@@ -163,7 +168,7 @@ impl Contents {
 
 /// Builds the index as a member does at its start, which checks that the rows fit together.
 pub(crate) struct RowCheck {
-    /// An import adds the leases of its keys at its end.
+    /// Whether the tenant is in an import. Its keys may then name leases that do not exist yet.
     pub(crate) is_importing: bool,
     index: Restore,
     rows: u64,
@@ -231,8 +236,9 @@ impl RowCheck {
     }
 }
 
-/// In etcd, a key whose lease does not exist never expires. Here, a later lease with that id would
-/// get the key, but only on members that restart.
+/// Creates the leases that keys name but the backup lacks, with the longest TTL. In etcd, such a
+/// key never expires. Here, a later lease with that id would get the key, but only on members that
+/// restart.
 fn add_missing_leases(index: &Mvcc, records: &mut TenantRecords, notes: &mut Vec<String>) {
     let keys = index.view().range_at(KeySpan::ALL, REVISION_MAX);
     let mut missing: BTreeSet<i64> = keys

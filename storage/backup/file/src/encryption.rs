@@ -1,6 +1,6 @@
 //! Encrypts objects in chunks with AES-256-GCM: the construction STREAM of Hoang, Reyhanitabar,
-//! Rogaway and Vizár (2015). Chunks cannot be changed, moved or cut off. Each object has a key of its
-//! own that depends on its name, so that it cannot take the place of another one either.
+//! Rogaway and Vizár (2015). Chunks cannot be changed, moved or cut off. Each object has a key of
+//! its own that depends on its name, so that it cannot take the place of another one either.
 
 pub use crate::key_service::ServiceError;
 use crate::key_service::{KeyService, describe};
@@ -14,7 +14,8 @@ use std::{fmt, io};
 use zeroize::Zeroizing;
 
 const MAGIC: &[u8; 8] = b"HFCRYPT2";
-/// Such a header continues with `length u16 BE | envelope`.
+/// The magic number of an object whose key a service has wrapped. Its header continues with `length
+/// u16 BE | envelope`.
 const WRAPPED_MAGIC: &[u8; 8] = b"HFCRYPTW";
 const SALT_BYTES: usize = 32;
 /// What every header has: the magic number, the id of the key, and a salt.
@@ -82,7 +83,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// From the first bytes of an object. `None` if it is not encrypted.
+    /// Parses the first bytes of an object. `None` if the object is not encrypted.
     pub fn parse(start: &[u8]) -> Option<Header> {
         let (fixed, rest) = start.split_at_checked(HEADER_BYTES)?;
         let (fields, more) = match fixed.strip_prefix(WRAPPED_MAGIC) {
@@ -192,7 +193,7 @@ impl KeySet {
         unread.reread().map(Some)
     }
 
-    /// The same for the values of a command's `--backup-key` and `--backup-key-file`.
+    /// Like [`KeySet::new`], for the values of a command's `--backup-key` and `--backup-key-file`.
     ///
     /// # Errors
     /// [`KeyError::Source`] or [`KeyError::File`].
@@ -265,7 +266,8 @@ impl KeySet {
         self.wrapping_service().map_or(Ok(()), KeyService::refresh)
     }
 
-    /// The same for a restore, which may encrypt its record with a key that it has read.
+    /// Like [`KeySet::refresh`], for a restore, which may encrypt its record with a key that it has
+    /// read.
     ///
     /// # Errors
     /// There is no key to encrypt with.

@@ -9,7 +9,7 @@ use std::path::Path;
 const DATABASE: &str = "member/snap/db";
 const WAL: &str = "member/wal";
 
-/// A pipe or a device could block, or never end.
+/// Opens only a regular file. A pipe or a device could block, or never end.
 fn open_regular(path: &Path) -> io::Result<File> {
     match fs::metadata(path)?.is_file() {
         true => File::open(path),

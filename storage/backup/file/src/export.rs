@@ -45,7 +45,7 @@ pub enum ExportError {
 
 /// Writes the database of `tenant` to the empty file `out`, without the checksum that follows it in
 /// a snapshot. Returns its length in bytes. Only leases, users and roles are all in memory at once.
-/// That of `default` lists the other tenants, and has their data if there are `keys`.
+/// The database of `default` also lists the other tenants, and has their data if `keys` are given.
 ///
 /// # Errors
 /// [`ExportError`].
@@ -88,7 +88,7 @@ pub(crate) fn write_excluding(
 /// Like [`write`], for a tenant that is in no store.
 ///
 /// # Errors
-/// Those of `out` and `rows`.
+/// The errors of `out` and `rows`.
 pub fn write_rows(
     records: TenantRecords,
     origin: Origin,
@@ -115,12 +115,13 @@ pub(crate) fn write_database<E: From<io::Error>>(
     if origin.level > FIRST_LEVEL {
         own.push((buckets::RELEASE, first_release(origin.level).into()));
     }
-    file.add_all(buckets::OWN, own)?;
+    file.add_all(buckets::HOLDFAST, own)?;
     let revision = records.revision;
     let compacted = records.compacted.unwrap_or(1).max(1);
     write_records(&mut file, records)?;
     let mut writer = RowWriter::default();
     rows(&mut |row| writer.add(&mut file, row))?;
+    // etcd derives its revision from the last row and the compaction; see `RowWriter::finish`.
     let is_implied = revision == writer.last_revision.max(compacted);
     writer.finish(&mut file, (!is_implied).then_some(revision))?;
     // Without members and a consistent index, an etcd also starts directly on the file.
@@ -184,6 +185,7 @@ struct RowWriter {
     writers: BucketWriter,
     key: Vec<u8>,
     value: Vec<u8>,
+    /// The caller that wrote the previous row. `writers` gets an element only when this changes.
     writer: u64,
     last_revision: i64,
     yielder: CpuYielder,

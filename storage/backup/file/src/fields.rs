@@ -2,7 +2,8 @@
 
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
-/// The number and the encoded value of each field. An invalid field is `None`, and the last one.
+/// Iterates over the number and the encoded value of each field. After an invalid field, it yields
+/// `None` and ends.
 pub(crate) fn fields(mut message: &[u8]) -> impl Iterator<Item = Option<(u32, &[u8])>> {
     std::iter::from_fn(move || {
         let mut rest = std::mem::take(&mut message);

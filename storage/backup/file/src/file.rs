@@ -1,7 +1,7 @@
-//! A backup that Holdfast or etcd wrote.
+//! Opens, verifies and reads a snapshot file that Holdfast or etcd wrote.
 
 use crate::bolt::{Database, ReadAt};
-use crate::contents::EachRow;
+use crate::contents::RowCallback;
 use crate::rows::{RowReader, kept_rows};
 use crate::{BackupError, Contents, Format, Progress, buckets, etcd_directory};
 use holdfast_storage::{Row, crc32c};
@@ -11,7 +11,8 @@ use std::io::{Write, sink};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// A file has a checksum if its length exceeds a multiple of this by that of the checksum.
+/// A file ends with a checksum if `length % SECTOR_BYTES == HASH_BYTES`, because the database
+/// itself consists of whole sectors.
 const SECTOR_BYTES: u64 = 512;
 pub(crate) const HASH_BYTES: u64 = 32;
 /// Bytes that are hashed at once.
@@ -48,7 +49,7 @@ impl Backup {
     /// the result is `Ok`.
     ///
     /// # Errors
-    /// Those of `each`, and [`BackupError`].
+    /// The errors of `each`, and [`BackupError`].
     pub fn open_with_rows(
         path: &Path,
         check: HashCheck,
@@ -87,7 +88,7 @@ impl Backup {
         source: Box<dyn ReadAt>,
         check: HashCheck,
         progress: &Progress,
-        each: EachRow<'_>,
+        each: RowCallback<'_>,
     ) -> Result<Backup, BackupError> {
         let length = source.length()?;
         progress.begin(length);
@@ -101,7 +102,8 @@ impl Backup {
             let hash = hash.map(|hash| hash.join().unwrap_or(Err(BackupError::OtherHash)));
             Ok::<_, BackupError>((contents, hash))
         })?;
-        // An error in the contents comes first, because it has a place.
+        // An error in the contents is reported before a wrong hash, because it says where the
+        // damage is.
         let contents = contents?;
         if hash.transpose()?.is_none() && check == HashCheck::Required {
             return Err(BackupError::NoHash);
@@ -112,7 +114,7 @@ impl Backup {
     /// Writes a snapshot that has no SHA-256 yet, and then that hash.
     ///
     /// # Errors
-    /// Those of both files.
+    /// The errors of both files.
     pub fn copy_with_hash(&self, mut out: impl Write) -> std::io::Result<()> {
         let hash = sha256(&*self.source, self.source.length()?, &mut out)?;
         out.write_all(&hash)?;
@@ -133,10 +135,19 @@ impl Backup {
         Ok(())
     }
 
+    /// The logical size of the rows up to the compacted revision that
+    /// [`Backup::leave_out_compacted_rows`] has kept, in bytes.
+    pub fn kept_row_bytes(&self) -> u64 {
+        self.contents
+            .kept_rows
+            .as_ref()
+            .map_or(0, |(_, sizes)| sizes.values().sum())
+    }
+
     /// Reads the rows again, in the order of their revisions.
     ///
     /// # Errors
-    /// Those of `each`, and [`BackupError`] if the file has changed.
+    /// The errors of `each`, and [`BackupError`] if the file has changed.
     pub fn read_rows<E: From<BackupError>>(
         &self,
         progress: &Progress,
@@ -144,8 +155,8 @@ impl Backup {
     ) -> Result<(), E> {
         progress.begin(self.contents.bytes);
         let database = Database::open(&*self.source).map_err(BackupError::from)?;
-        let is_own = self.contents.format == Format::Holdfast;
-        let mut rows = RowReader::new(&database, is_own, &self.contents.kept_rows);
+        let is_from_holdfast = self.contents.format == Format::Holdfast;
+        let mut rows = RowReader::new(&database, is_from_holdfast, &self.contents.kept_rows);
         let (mut hash, expected) = self.contents.hash_around_rows;
         for element in database.cursor(buckets::KEY) {
             let element = element.map_err(BackupError::from)?;
@@ -163,7 +174,7 @@ impl Backup {
 /// Appends the SHA-256 that a snapshot ends with.
 ///
 /// # Errors
-/// Those of the file.
+/// The errors of the file.
 pub fn append_hash(file: &File) -> std::io::Result<()> {
     let length = file.length()?;
     file.write_all_at(&sha256(file, length, sink())?, length)

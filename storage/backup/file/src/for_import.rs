@@ -2,9 +2,14 @@
 
 use crate::Contents;
 use crate::users::to_message;
-use holdfast_auth::{Bindings, PLATFORM_ADMIN, ROOT, UserId, UserLimits, is_built_in};
-use holdfast_proto::admin::{IssuerSpec, RoleBinding};
+use holdfast_auth::{
+    Bindings, PLATFORM_ADMIN, ROOT, RevocationTarget, UserId, UserLimits, is_built_in,
+};
+use holdfast_proto::admin::{self, IssuerSpec, RoleBinding};
 use holdfast_proto::authpb::Permission;
+
+/// What each restore tells its user.
+pub const LOST_REVOCATIONS_WARNING: &str = "Warning: revocations after this backup are lost. Each tenant must repeat those that `holdfastctl cert list-revoked` lacks.";
 
 /// A lease without its keys and its owner.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +46,8 @@ pub struct Users {
     pub roles: Vec<Role>,
     /// Ordered by name.
     pub issuers: Vec<IssuerSpec>,
+    /// What the tenant has revoked, in an order in which a full list accepts all.
+    pub revocations: Vec<admin::RevocationTarget>,
     /// What differs from the backup, in whole sentences.
     pub notes: Vec<String>,
 }
@@ -139,9 +146,17 @@ impl Contents {
             groups_claim: issuer.groups_claim.to_string(),
             subjects: bindings(&issuer.subjects),
             groups: bindings(&issuer.groups),
+            keys: issuer.keys_text().to_owned(),
+            require_uid: None,
         });
+        let revocations = auth
+            .revocations_for_copy()
+            .into_iter()
+            .map(|it| revocation_to_wire(&it.target))
+            .collect();
         Users {
             issuers: issuers.collect(),
+            revocations,
             is_enabled: auth.is_enabled(),
             revision: auth.revision(),
             users: users.collect(),
@@ -149,6 +164,26 @@ impl Contents {
             notes,
         }
     }
+}
+
+/// A revocation's target as a message.
+pub fn revocation_to_wire(target: &RevocationTarget) -> admin::RevocationTarget {
+    let mut wire = admin::RevocationTarget::default();
+    match target {
+        RevocationTarget::Certificate { serial, issuer } => {
+            wire.serial = serial.to_string();
+            wire.ca_name_sha256 = issuer.iter().flatten().copied().collect();
+        }
+        RevocationTarget::User {
+            name,
+            issued_before,
+        } => (wire.user, wire.issued_before_unix) = (name.to_string(), *issued_before),
+        RevocationTarget::Subject {
+            issuer_url,
+            subject,
+        } => (wire.issuer, wire.subject) = (issuer_url.to_string(), subject.to_string()),
+    }
+    wire
 }
 
 fn by_name(limits: UserLimits) -> Vec<(&'static str, i64)> {

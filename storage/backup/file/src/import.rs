@@ -1,7 +1,7 @@
 //! Reads everything of an etcd database but its keys.
 
 use crate::bolt::{Database, Element};
-use crate::buckets::{self, ALARM, LEASE, LEASE_OWNERS, META, OWN, parse_revision_key};
+use crate::buckets::{self, ALARM, HOLDFAST, LEASE, LEASE_OWNERS, META, parse_revision_key};
 use crate::elements::{SmallBucket, decode, number, small_bucket};
 use crate::{BackupError, Origin, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
@@ -10,13 +10,13 @@ use holdfast_storage::lease::{LeaseRecord, Owner};
 use holdfast_storage::level::{LevelError, newest_level};
 
 /// The small buckets of a database.
-pub(crate) struct Head {
-    /// Its revision is still that of the compaction.
+pub(crate) struct DatabaseMetadata {
+    /// The tenant's records. Their revision is only the compacted one, because no row was read yet.
     pub(crate) records: TenantRecords,
     /// Whether a compaction was interrupted, which may have left gaps in the older rows.
     pub(crate) is_compacting: bool,
     /// Whether Holdfast wrote the file, and no etcd has changed it since.
-    pub(crate) is_own: bool,
+    pub(crate) is_from_holdfast: bool,
     pub(crate) origin: Origin,
     /// The last entry of the log that the file contains.
     pub(crate) index: u64,
@@ -25,54 +25,59 @@ pub(crate) struct Head {
     pub(crate) notes: Vec<String>,
 }
 
-impl Head {
-    pub(crate) fn read(database: &Database<'_>) -> Result<Head, BackupError> {
+impl DatabaseMetadata {
+    pub(crate) fn read(database: &Database<'_>) -> Result<DatabaseMetadata, BackupError> {
         for name in [buckets::KEY, META] {
             if !database.buckets().contains_key(name.as_bytes()) {
                 let text = format!("it is a bbolt file, but lacks etcd's bucket {name}");
                 return Err(BackupError::Contents(text));
             }
         }
-        let (meta, own) = (small_bucket(database, META)?, small_bucket(database, OWN)?);
+        let (meta, holdfast_bucket) = (
+            small_bucket(database, META)?,
+            small_bucket(database, HOLDFAST)?,
+        );
         let consistent_index = number(META, &meta, buckets::CONSISTENT_INDEX)?;
         let members = (database.cursor(buckets::MEMBERS)).try_fold(0, |n, e| e.map(|_| n + 1))?;
-        // An etcd keeps our buckets, but does not update them. It always writes these two.
-        let is_own = !own.is_empty() && consistent_index.is_none() && members == 0;
-        let own_number = |key| match is_own {
-            true => number(OWN, &own, key).map(Option::unwrap_or_default),
+        // An etcd keeps Holdfast's buckets, but does not update them. It always writes a consistent
+        // index and its members, which shows that it has used the file.
+        let is_from_holdfast =
+            !holdfast_bucket.is_empty() && consistent_index.is_none() && members == 0;
+        let holdfast_number = |key| match is_from_holdfast {
+            true => number(HOLDFAST, &holdfast_bucket, key).map(Option::unwrap_or_default),
             false => Ok(0),
         };
-        let release = own.get(buckets::RELEASE.as_bytes());
+        let release = holdfast_bucket.get(buckets::RELEASE.as_bytes());
         let release = release.map_or(&[][..], |element| &element.value);
-        let level = match is_own {
-            true => LevelError::check_backup(own_number(buckets::FORMAT)?, release)?,
+        let level = match is_from_holdfast {
+            true => LevelError::check_backup(holdfast_number(buckets::FORMAT)?, release)?,
             false => newest_level(),
         };
         let mut notes = Vec::new();
-        if !is_own && !own.is_empty() {
-            let note = "An etcd has changed this backup of Holdfast. Limits of users and roles, the owners of leases, and other tenants are not restored.";
+        if !is_from_holdfast && !holdfast_bucket.is_empty() {
+            let note = "An etcd has changed this backup of Holdfast. Revocations, issuers, limits of users and roles, and the owners of leases are not restored. Any other tenants are as Holdfast saved them.";
             notes.push(note.to_owned());
         }
         let finished = compaction(&meta, buckets::FINISHED_COMPACTION)?;
         let compacted = compaction(&meta, buckets::SCHEDULED_COMPACTION)?.max(finished);
         let version = meta.get(buckets::STORAGE_VERSION.as_bytes());
         let version = version.map(|element| element.value.escape_ascii().to_string());
-        Ok(Head {
+        Ok(DatabaseMetadata {
             records: TenantRecords {
                 revision: compacted.unwrap_or(1).max(1),
                 compacted,
-                leases: leases(database, is_own)?,
-                has_owned_leases: own_number(buckets::OWNED_LEASES)? != 0,
+                leases: leases(database, is_from_holdfast)?,
+                has_owned_leases: holdfast_number(buckets::OWNED_LEASES)? != 0,
                 alarms: alarms(database)?,
-                auth: match is_own {
-                    true => users::read_own(database)?,
+                auth: match is_from_holdfast {
+                    true => users::read_holdfast_records(database)?,
                     false => users::read(database, &mut notes)?,
                 },
             },
             is_compacting: compacted != finished,
-            is_own,
+            is_from_holdfast,
             origin: Origin {
-                cluster_id: own_number(buckets::CLUSTER_ID)?,
+                cluster_id: holdfast_number(buckets::CLUSTER_ID)?,
                 level,
             },
             index: consistent_index.unwrap_or(0),
@@ -92,7 +97,10 @@ fn compaction(meta: &SmallBucket, key: &str) -> Result<Option<i64>, BackupError>
 }
 
 /// The leases, ordered by the bytes of their ids.
-fn leases(database: &Database<'_>, is_own: bool) -> Result<Vec<(i64, LeaseRecord)>, BackupError> {
+fn leases(
+    database: &Database<'_>,
+    is_from_holdfast: bool,
+) -> Result<Vec<(i64, LeaseRecord)>, BackupError> {
     let mut leases = Vec::new();
     for element in database.cursor(LEASE) {
         let element = element?;
@@ -106,7 +114,7 @@ fn leases(database: &Database<'_>, is_own: bool) -> Result<Vec<(i64, LeaseRecord
             LeaseRecord::nearest(lease.ttl, lease.remaining_ttl),
         ));
     }
-    for element in is_own
+    for element in is_from_holdfast
         .then(|| database.cursor(LEASE_OWNERS))
         .into_iter()
         .flatten()

@@ -1,7 +1,8 @@
 //! Writes a database from its first byte to its last, so that it can be sent while it is written.
 //!
-//! The first pages of a file depend on all others. So a first pass makes the file only to learn them.
-//! That is much faster than a copy on the disk.
+//! The meta pages at the start of a bbolt file depend on all other pages. So the file is generated
+//! twice. The first pass discards everything but the meta pages and the length. The second pass
+//! sends those pages first. That is much faster than a temporary copy on disk.
 
 use crate::encryption::KeySet;
 use crate::export::{ExportError, write_excluding};
@@ -34,7 +35,7 @@ impl<'a> Layout<'a> {
         keys: Option<&'a KeySet>,
         excluded: &'a [TenantId],
     ) -> Result<Layout<'a>, ExportError> {
-        let mut out = InOrder {
+        let mut out = SequentialOutput {
             out: io::sink(),
             first_pages: &[],
             rewritten: None,
@@ -57,7 +58,7 @@ impl<'a> Layout<'a> {
     /// # Errors
     /// [`ExportError`].
     pub fn write(&self, out: impl Write) -> Result<(), ExportError> {
-        let mut out = InOrder {
+        let mut out = SequentialOutput {
             out,
             first_pages: &self.first_pages,
             rewritten: None,
@@ -77,16 +78,16 @@ impl<'a> Layout<'a> {
     }
 }
 
-/// A file whose writer goes back only once, to its first pages.
-struct InOrder<'a, W> {
+/// Adapts a stream to a writer that seeks only once, back to the first pages.
+struct SequentialOutput<'a, W> {
     out: W,
-    /// These replace the next bytes.
+    /// The final first pages, which are sent in place of the writer's placeholders.
     first_pages: &'a [u8],
     /// What was written after going back.
     rewritten: Option<Vec<u8>>,
 }
 
-impl<W: Write> Write for InOrder<'_, W> {
+impl<W: Write> Write for SequentialOutput<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(rewritten) = &mut self.rewritten {
             return rewritten.write(bytes);
@@ -105,7 +106,7 @@ impl<W: Write> Write for InOrder<'_, W> {
     }
 }
 
-impl<W> Seek for InOrder<'_, W> {
+impl<W> Seek for SequentialOutput<'_, W> {
     fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
         if to != SeekFrom::Start(0) {
             return Err(io::ErrorKind::Unsupported.into());

@@ -1,4 +1,5 @@
-//! Envelope encryption: each process draws a backup key, which Vault or a KMS plugin wraps.
+//! Envelope encryption: each process generates a random backup key, which Vault or a KMS plugin
+//! wraps.
 //!
 //! An *envelope* is a sequence of `length u16 BE | wrapped key`. Each object has one in its header.
 
@@ -9,7 +10,8 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
-/// An archive has one key for each process that has led. Its objects are read in their order.
+/// The maximum number of unwrapped keys in memory. An archive has one key for each process that has
+/// been the leader, and its objects are read in order.
 const CACHED_KEYS_MAX: usize = 256;
 
 /// Why a key cannot be wrapped or unwrapped.
@@ -19,6 +21,8 @@ pub struct ServiceError {
     reason: String,
     /// Whether the service is sealed or stopped, or the token has expired.
     pub is_transient: bool,
+    /// See [`KmsError::is_permanent`].
+    pub is_permanent: bool,
 }
 
 impl ServiceError {
@@ -26,6 +30,7 @@ impl ServiceError {
         ServiceError {
             reason: reason.to_owned(),
             is_transient: false,
+            is_permanent: true,
         }
     }
 }
@@ -35,6 +40,7 @@ impl From<KmsError> for ServiceError {
         ServiceError {
             reason: error.to_string(),
             is_transient: error.is_transient(),
+            is_permanent: error.is_permanent(),
         }
     }
 }
@@ -57,17 +63,20 @@ pub(crate) fn describe(envelope: &[u8]) -> String {
     holdfast_kms::describe(&first)
 }
 
+/// A backup key, with the envelope that holds its wrapped form.
 #[derive(Clone)]
 pub(crate) struct WrappedKey {
     pub(crate) secret: Secret,
     pub(crate) envelope: Vec<u8>,
 }
 
-/// No lock is held during a call of the service.
+/// Wraps and unwraps backup keys, and caches them. No lock is held during a call to the service.
 pub(crate) struct KeyService {
     roots: RootKeys,
     recovery_key_file: Option<PathBuf>,
+    /// The key that encrypts, or why there is none.
     current: Mutex<Result<WrappedKey, ServiceError>>,
+    /// Unwrapped keys, the newest first.
     cached: Mutex<VecDeque<WrappedKey>>,
 }
 
@@ -86,7 +95,8 @@ impl KeyService {
         self.current.lock().clone()
     }
 
-    /// Draws a key if there is none, or if the service has rotated or lost its own.
+    /// Generates and wraps a new backup key if there is none, or if the service has rotated or lost
+    /// its root key.
     pub(crate) fn refresh(&self) -> Result<(), ServiceError> {
         let old = self
             .current()
@@ -176,12 +186,15 @@ mod tests {
             describe(&first.envelope)
         );
 
+        // After a rotation of the root key, there is a new backup key, and the old one stays
+        // readable.
         std::fs::write(&file, new + old.as_str()).unwrap();
         let second = refreshed(&one);
         assert!(second.secret != first.secret);
         assert_ne!(describe(&second.envelope), describe(&first.envelope));
         assert!(other.unwrap_key(&first.envelope).unwrap() == first.secret);
 
+        // Without the root key, only cached keys can be read.
         drop(file);
         assert!(other.unwrap_key(&first.envelope).is_ok());
         assert!(other.unwrap_key(&second.envelope).is_err());

@@ -28,7 +28,7 @@ impl Progress {
     }
 }
 
-/// Shorter work shows no bar.
+/// How often the bar is drawn. Work that ends sooner shows no bar.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 const BAR_COLUMNS: u64 = 40;
 

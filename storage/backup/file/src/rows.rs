@@ -1,22 +1,25 @@
 //! Reads the bucket `key` of an etcd database as rows.
 
-use crate::BackupError;
 use crate::bolt::{Cursor, Database, Element};
 use crate::buckets::{KEY, WRITERS, parse_revision_key};
 use crate::elements::decode;
+use crate::{BackupError, ROW_OVERHEAD_BYTES};
 use holdfast_proto::mvccpb::KeyValue;
 use holdfast_storage::snapshot::RECORD_MAX_BYTES;
 use holdfast_storage::{Revision, Row};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::iter::Peekable;
 
-/// For an unfinished compaction: its revision, and the older rows that it keeps.
-pub(crate) type KeptRows = Option<(i64, HashSet<Revision>)>;
+/// For an unfinished compaction: its revision, and the older rows that it keeps, with their sizes.
+pub(crate) type KeptRows = Option<(i64, HashMap<Revision, u64>)>;
 
 /// Turns the elements of the bucket into rows, in their order.
 pub(crate) struct RowReader<'a> {
     kept: &'a KeptRows,
+    /// Holdfast's bucket that says which caller wrote each row. It has an element only where the
+    /// writer changes.
     writers: Option<Peekable<Cursor<'a>>>,
+    /// The writer of the current row.
     writer: u64,
     last_revision: i64,
 }
@@ -24,12 +27,12 @@ pub(crate) struct RowReader<'a> {
 impl<'a> RowReader<'a> {
     pub(crate) fn new(
         database: &'a Database<'a>,
-        is_own: bool,
+        is_from_holdfast: bool,
         kept: &'a KeptRows,
     ) -> RowReader<'a> {
         RowReader {
             kept,
-            writers: is_own.then(|| database.cursor(WRITERS).peekable()),
+            writers: is_from_holdfast.then(|| database.cursor(WRITERS).peekable()),
             writer: 0,
             last_revision: 0,
         }
@@ -42,6 +45,8 @@ impl<'a> RowReader<'a> {
 
     /// The row of the next element, unless the store does not need it.
     pub(crate) fn read(&mut self, element: &Element) -> Result<Option<Row>, BackupError> {
+        // Apply the changes of the writer up to this row. An error is taken too, so that it is
+        // returned.
         while let Some(writers) = &mut self.writers
             && let Some(next) =
                 writers.next_if(|next| !next.as_ref().is_ok_and(|next| next.key > element.key))
@@ -53,12 +58,13 @@ impl<'a> RowReader<'a> {
         }
         let (revision, row) = parse(element, self.writer)?;
         let is_garbage = (self.kept.as_ref())
-            .is_some_and(|(mark, kept)| revision.main <= *mark && !kept.contains(&revision));
+            .is_some_and(|(mark, kept)| revision.main <= *mark && !kept.contains_key(&revision));
         self.last_revision = revision.main;
         Ok(row.filter(|_| !is_garbage))
     }
 }
 
+/// Decodes an element into its revision and its row. An element without a value has no row.
 fn parse(element: &Element, writer: u64) -> Result<(Revision, Option<Row>), BackupError> {
     let invalid = |reason: &str| BackupError::record(KEY, element, reason);
     let (revision, tombstone) =
@@ -108,7 +114,10 @@ pub(crate) fn kept_rows(
             (revision, Some(row)) if row.tombstone && revision.main < mark => {
                 newest.remove(&row.key[..])
             }
-            (revision, Some(row)) => newest.insert(row.key.to_vec(), revision),
+            (revision, Some(row)) => {
+                let bytes = (row.key.len() + row.value.len()) as u64 + ROW_OVERHEAD_BYTES;
+                newest.insert(row.key.to_vec(), (revision, bytes))
+            }
             (_, None) => None,
         };
     }

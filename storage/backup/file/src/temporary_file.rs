@@ -32,7 +32,7 @@ impl TemporaryFile {
     /// Creates an unlinked file.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// The errors of the file system.
     pub fn create(directory: &Path) -> io::Result<TemporaryFile> {
         TemporaryFile::new(tempfile::tempfile_in(directory)?)
     }
@@ -54,7 +54,7 @@ impl TemporaryFile {
     /// Closes the file. It is then read through the result of `reader`.
     ///
     /// # Errors
-    /// Those of `reader`.
+    /// The errors of `reader`.
     pub fn close<F>(
         self,
         reader: impl FnOnce(&File) -> io::Result<F>,
@@ -77,6 +77,7 @@ impl Write for TemporaryFile {
         let taken = bytes.len().min(STEP_BYTES);
         let (mut tail, mut rest) = (&self.tail[..], &bytes[..taken]);
         let (mut sealed, mut number) = (Vec::new(), self.blocks);
+        // Encrypt each block that the new bytes complete. The first one begins with the old tail.
         while let Some(part) = rest.split_off(..BLOCK_BYTES - tail.len()) {
             self.key
                 .seal(&number.to_le_bytes(), &[tail, part], &mut sealed)
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn every_range_comes_back_as_it_was_written() {
+    fn every_range_of_a_temporary_file_is_read_as_it_was_written() {
         for piece in [1_000, BLOCK_BYTES, 2 * STEP_BYTES] {
             let mut plain = Vec::from_iter((0..STEP_BYTES + 9_000).map(|n| (n % 251) as u8));
             let mut file = TemporaryFile::create(&std::env::temp_dir()).unwrap();

@@ -25,7 +25,8 @@ pub(crate) fn write<W: Write + Seek>(file: &mut FileWriter<W>, auth: &AuthState)
     ];
     file.add_all(buckets::AUTH, settings)?;
     let users = auth.users().map(|user| {
-        // etcd accepts no password for an Argon2id hash, but keeps it for a later way back.
+        // etcd cannot verify an Argon2id hash, but keeps it, so the password works again after a
+        // return to Holdfast.
         let hash = user.password.as_ref().map_or("", PasswordHash::as_str);
         let message = authpb::User {
             name: Bytes::copy_from_slice(user.name.as_bytes()),
@@ -47,7 +48,7 @@ pub(crate) fn write<W: Write + Seek>(file: &mut FileWriter<W>, auth: &AuthState)
         (name, message.encode_to_vec())
     });
     file.add_all(ROLES, roles)?;
-    file.add_all(buckets::OWN_AUTH, auth.records())
+    file.add_all(buckets::HOLDFAST_AUTH, auth.records())
 }
 
 pub(crate) fn to_message(permission: &Permission) -> authpb::Permission {
@@ -65,12 +66,14 @@ pub(crate) fn to_message(permission: &Permission) -> authpb::Permission {
 }
 
 /// Reads Holdfast's own records of users and roles.
-pub(crate) fn read_own(database: &Database<'_>) -> Result<AuthState, BackupError> {
+pub(crate) fn read_holdfast_records(database: &Database<'_>) -> Result<AuthState, BackupError> {
     let mut failure = None;
-    let records = database.cursor(buckets::OWN_AUTH).map_while(|element| {
-        let element = element.map_err(|error| failure = Some(error)).ok()?;
-        Some((element.key, element.value))
-    });
+    let records = database
+        .cursor(buckets::HOLDFAST_AUTH)
+        .map_while(|element| {
+            let element = element.map_err(|error| failure = Some(error)).ok()?;
+            Some((element.key, element.value))
+        });
     let auth = AuthState::restore(records);
     failure.map_or(Ok(()), Err)?;
     auth.map_err(|error| BackupError::Contents(error.to_string()))
@@ -93,16 +96,16 @@ pub(crate) fn read(
     let revision = number(buckets::AUTH, &settings, buckets::AUTH_REVISION)?;
 
     let (mut roles, mut users) = (Vec::new(), Vec::new());
-    // One more than the limit, so that the error names it.
+    // Read one more than the limit, so that `AuthState::import` reports the exceeded limit.
     for element in database.cursor(ROLES).take(bounds::ROLES + 1) {
         let element = element?;
-        let (name, role): (_, authpb::Role) = named(ROLES, &element)?;
+        let (name, role): (_, authpb::Role) = decode_named(ROLES, &element)?;
         let permissions = permissions(role)
             .ok_or_else(|| BackupError::record(ROLES, &element, "unknown type of permission"))?;
         roles.push((name, permissions));
     }
     for element in database.cursor(USERS).take(bounds::USERS + 1) {
-        let (name, mut user): (_, authpb::User) = named(USERS, &element?)?;
+        let (name, mut user): (_, authpb::User) = decode_named(USERS, &element?)?;
         let has_password =
             !user.password.is_empty() && user.options.is_none_or(|options| !options.no_password);
         let password = match PasswordHash::parse(&String::from_utf8_lossy(&user.password)) {
@@ -113,7 +116,8 @@ pub(crate) fn read(
                 None
             }
         };
-        // In etcd, a role of such a name is like any other.
+        // In etcd, the name of a built-in role has no meaning. Here it would grant additional
+        // permissions.
         for role in user
             .roles
             .extract_if(.., |role| role != ROOT && is_built_in(role))
@@ -131,7 +135,7 @@ pub(crate) fn read(
 }
 
 /// A user or role with its name.
-fn named<M: Message + Default>(
+fn decode_named<M: Message + Default>(
     bucket: &'static str,
     element: &Element,
 ) -> Result<(String, M), BackupError> {
@@ -151,7 +155,8 @@ fn named<M: Message + Default>(
     Ok((name.to_owned(), decode(bucket, element, &element.value)?))
 }
 
-/// Older etcds accept ranges without any key, and the same range twice. `None` for an unknown type.
+/// Converts a role's permissions; `None` if one has an unknown type. Older etcds accept empty
+/// ranges, which are dropped, and the same range twice, which is merged.
 fn permissions(role: authpb::Role) -> Option<Vec<Permission>> {
     let mut by_range = BTreeMap::new();
     for message in role.key_permission {

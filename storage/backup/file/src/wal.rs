@@ -1,6 +1,7 @@
 //! Reads the write-ahead log of a stopped etcd, to find out whether its database has all changes.
 //!
-//! The entries are not applied: with several members, one cannot tell which of them count.
+//! The entries are not applied: with several members, one log does not show which of them are
+//! committed.
 
 use crate::fields::fields;
 use bytes::Bytes;
@@ -21,7 +22,8 @@ const NORMAL_ENTRY: i32 = 0;
 /// those, etcd 3.4 and 3.5 publish their members.
 const V2_METHOD: u32 = 2;
 const ALARM: u32 = 10;
-/// Id and header, reads, lease checkpoints, logins, and what concerns the cluster's members.
+/// The fields of requests that change nothing that a restore uses: id and header, reads, lease
+/// checkpoints, logins, and changes of the cluster's members.
 const HARMLESS_FIELDS: &[u32] = &[
     1, 100, 3, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1301, 1302,
 ];
@@ -60,6 +62,7 @@ pub enum WalError {
     },
 }
 
+/// etcd's `walpb.Record`.
 #[derive(Message)]
 struct Record {
     #[prost(int64, tag = "1")]
@@ -71,6 +74,7 @@ struct Record {
     data: Bytes,
 }
 
+/// The needed fields of `raftpb.Entry`.
 #[derive(Message)]
 struct Entry {
     #[prost(int32, tag = "1")]
@@ -81,6 +85,7 @@ struct Entry {
     data: Bytes,
 }
 
+/// The needed field of `walpb.Snapshot`.
 #[derive(Message)]
 struct SnapshotMark {
     #[prost(uint64, tag = "1")]
@@ -149,12 +154,13 @@ impl WalCheck {
                 return Err(damaged());
             }
             frame.truncate(length as usize);
-            self.record(frame.into()).ok_or_else(damaged)?;
+            self.add_record(frame.into()).ok_or_else(damaged)?;
             offset += 8 + length + padding;
         }
     }
 
-    fn record(&mut self, frame: Bytes) -> Option<()> {
+    /// Verifies and examines the next record. `None` if it is damaged.
+    fn add_record(&mut self, frame: Bytes) -> Option<()> {
         let record = Record::decode(frame).ok()?;
         // etcd removes the oldest files, so the first checksum is only a starting value.
         let crc = match record.kind {

@@ -78,7 +78,7 @@ fn change(main: i64, key: &'static str, created: i64, version: i64) -> (Vec<u8>,
 
 /// The figures are those of `etcdutl snapshot status`.
 #[test]
-fn snapshots_of_each_etcd_have_its_status() {
+fn snapshots_of_each_etcd_release_have_the_status_that_etcdutl_reports() {
     for (name, expected) in [
         ("etcd-3.4.23.snap", (0x3332_c94e, 8, 4, 20_480, "")),
         ("etcd-3.6.17.snap", (0x3ee6_0e16, 9, 4, 20_480, "3.6.0")),
@@ -127,10 +127,11 @@ fn an_interrupted_compaction_is_completed() {
         change(7, "deleted last", 0, 0),
         change(8, "gap", 2, 4),
     ];
-    let said = refusal(&[("key", key.clone())]);
+    // Version 2 of the key `gap` is missing. That is damage, unless a compaction was running.
+    let message = refusal(&[("key", key.clone())]);
     assert!(
-        said.contains("bucket key is damaged in page 2: row 4/0"),
-        "{said}"
+        message.contains("bucket key is damaged in page 2: row 4/0"),
+        "{message}"
     );
     let meta = vec![(b"scheduledCompactRev".to_vec(), revision(7))];
     let backup = of(&[("key", key), ("meta", meta)]).unwrap();
@@ -148,11 +149,12 @@ fn the_revision_can_be_beyond_the_last_row() {
     let key = vec![change(2, "k", 2, 1), (revision(1_002), Vec::new())];
     let raised = of(&[("key", key)]).unwrap().contents;
     assert_eq!((raised.rows, raised.records.revision), (1, 1_002));
-    // After one more write, a member could not start.
-    let said = refusal(&[("key", vec![(revision(i64::MAX / 2), Vec::new())])]);
-    assert!(said.contains("may be at most"), "{said}");
-    let said = refusal(&[("key", vec![change(2, "k", 2, i64::MAX / 2)])]);
-    assert!(said.contains("its version of a key is"), "{said}");
+    // A revision or version at the store's limit is refused: after one more write, a member could
+    // not start.
+    let message = refusal(&[("key", vec![(revision(i64::MAX / 2), Vec::new())])]);
+    assert!(message.contains("may be at most"), "{message}");
+    let message = refusal(&[("key", vec![change(2, "k", 2, i64::MAX / 2)])]);
+    assert!(message.contains("its version of a key is"), "{message}");
 }
 
 #[test]
@@ -169,12 +171,15 @@ fn odd_users_and_roles_grant_no_more_than_in_etcd() {
         };
         ("authRoles", vec![(b"r".to_vec(), role.encode_to_vec())])
     };
+    // The user has a hash with an excessive cost, an unknown role, and a role that is built in
+    // here.
     let user = authpb::User {
         password: format!("$2a$31${}", "x".repeat(53)).into(),
         roles: ["r", "missing", PLATFORM_ADMIN].map(String::from).into(),
         ..authpb::User::default()
     };
     let users = ("authUsers", vec![(b"u".to_vec(), user.encode_to_vec())]);
+    // Read and write on the same range are merged. A reversed range and an empty key grant nothing.
     let odd = [(0, "a", "b"), (1, "a", "b"), (2, "z", "a"), (2, "", "\0")];
     let odd = role(
         odd.map(|(kind, key, end)| permission(kind, key, end))
@@ -188,12 +193,14 @@ fn odd_users_and_roles_grant_no_more_than_in_etcd() {
     assert!(user.password.is_none() && user.roles.len() == 1);
     assert!(contents.notes[0].contains("\"u\" needs a new password"));
 
-    let said = refusal(&[role(vec![permission(9, "a", "")])]);
-    assert!(said.contains("unknown type of permission"), "{said}");
-    let said = refusal(&[role(vec![permission(0, "", ""); 5_000])]);
-    assert!(said.contains("more roles or permissions"), "{said}");
-    let said = refusal(&[users, ("auth", vec![(b"authEnabled".to_vec(), vec![1])])]);
-    assert!(said.contains("root user does not exist"), "{said}");
+    // Refused: an unknown type of permission, too many permissions, and authentication without
+    // root.
+    let message = refusal(&[role(vec![permission(9, "a", "")])]);
+    assert!(message.contains("unknown type of permission"), "{message}");
+    let message = refusal(&[role(vec![permission(0, "", ""); 5_000])]);
+    assert!(message.contains("more roles or permissions"), "{message}");
+    let message = refusal(&[users, ("auth", vec![(b"authEnabled".to_vec(), vec![1])])]);
+    assert!(message.contains("root user does not exist"), "{message}");
 }
 
 #[test]
@@ -283,6 +290,8 @@ fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
             holdfast_backup_file::write(&store.view(), of, 7, Some(&keys), &mut out)
                 .map(|_| Box::new(out.into_inner()))
         };
+        // Once the rollback is committed, the tenant cannot be saved alone. The platform's snapshot
+        // then has the rollback, with its parts under the staging id.
         assert_eq!(save(id).is_err(), is_committed);
         let (progress, mut rows) = (Progress::default(), Vec::new());
         let backup = Backup::verify(

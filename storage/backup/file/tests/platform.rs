@@ -44,7 +44,7 @@ fn rows(tenants: u8) -> Vec<(TenantId, Row)> {
         .collect()
 }
 
-/// Notes the writes, each of which was in memory as a whole.
+/// Records the writes, each of which was in memory as a whole.
 struct Pieces(Vec<Vec<u8>>);
 
 impl Write for Pieces {
@@ -141,6 +141,8 @@ fn removed_and_exchanged_tenants_are_detected() {
         );
     };
     assert_eq!(good[STREAM].len(), 3);
+    // Each bucket is removed, emptied, or taken from another snapshot. Then each element is
+    // removed, or swapped with the next one.
     for name in [HEAD, REGISTRY, STREAM] {
         refuses(name, &|all| drop(all.remove(name)));
         refuses(name, &|all| drop(all.insert(name, Vec::new())));

@@ -4,7 +4,7 @@
 
 use super::super::{
     errors::{OpenError, PersistError},
-    generations::Current,
+    generations::CurrentGeneration,
 };
 use crate::planted::{Defect, is_planted};
 use crate::types::{LogPosition, Revision, TenantId};
@@ -41,36 +41,40 @@ impl fmt::Debug for MemoryStore {
 
 #[derive(Default)]
 struct Disk {
-    current: Current,
-    generations: BTreeMap<u64, Stored>,
+    current: CurrentGeneration,
+    /// Each generation is one complete version of the contents. A received snapshot adds one.
+    generations: BTreeMap<u64, StoredGeneration>,
     /// The store that has it open.
-    holder: Weak<Holder>,
+    holder: Weak<OpenToken>,
     full: bool,
+    /// The number of batches so far. `failing_persist` is the number of the one that will fail, and
+    /// checkpoints are counted likewise.
     persists: u64,
     failing_persist: Option<u64>,
     checkpoints: u64,
     failing_checkpoint: Option<u64>,
-    losing_checkpoint: Option<u64>,
+    lost_checkpoint: Option<u64>,
 }
 
-/// Held by the open store, by snapshots being received, and by their readers.
-pub(in crate::backend) struct Holder;
+/// Shows that the disk is open. The open store, incoming snapshots and their readers hold a
+/// reference to it.
+pub(in crate::backend) struct OpenToken;
 
 #[derive(Default)]
-struct Stored {
+struct StoredGeneration {
     durable: Contents,
     /// Batches written since, oldest first.
-    later: Vec<Written>,
+    later_batches: Vec<WrittenBatch>,
 }
 
-struct Written {
+struct WrittenBatch {
     batch: MemoryBatch,
-    medium: Medium,
+    durability: Durability,
 }
 
 /// Whether a batch is on the simulated disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Medium {
+enum Durability {
     /// Unknown: it is written, but not synced.
     Buffered,
     Synced,
@@ -78,35 +82,36 @@ enum Medium {
     Lost,
 }
 
-impl Stored {
-    /// Opening a store rewrites what is behind the last checkpoint.
+impl StoredGeneration {
+    /// Opening a store rewrites what is after the last checkpoint.
     fn write_again(&mut self) {
         if is_planted(Defect::LostSyncBelieved) {
             return;
         }
-        for written in &mut self.later {
-            written.medium = Medium::Buffered;
+        for written in &mut self.later_batches {
+            written.durability = Durability::Buffered;
         }
     }
 
     /// The number of batches that a power failure may lose.
     fn buffered(&self) -> usize {
-        let buffered = |written: &&Written| written.medium == Medium::Buffered;
-        self.later.iter().filter(buffered).count()
+        let buffered = |written: &&WrittenBatch| written.durability == Durability::Buffered;
+        self.later_batches.iter().filter(buffered).count()
     }
 
     fn sync(&mut self) {
-        for written in &mut self.later {
-            if written.medium == Medium::Buffered {
-                written.medium = Medium::Synced;
+        for written in &mut self.later_batches {
+            if written.durability == Durability::Buffered {
+                written.durability = Durability::Synced;
             }
         }
+        // Batches after a lost one stay in the list, so that they are still applied in order.
         let synced = self
-            .later
+            .later_batches
             .iter()
-            .take_while(|written| written.medium == Medium::Synced)
+            .take_while(|written| written.durability == Durability::Synced)
             .count();
-        for written in self.later.drain(..synced) {
+        for written in self.later_batches.drain(..synced) {
             self.durable.apply(&written.batch);
         }
     }
@@ -141,11 +146,11 @@ impl MemoryStore {
             .retain(|generation, _| *generation == current);
         if let Some(stored) = disk.generations.get_mut(&current) {
             let mut survive = pick(stored.buffered() as u64 + 1);
-            for Written { batch, medium } in std::mem::take(&mut stored.later) {
-                let survives = match medium {
-                    Medium::Synced => true,
-                    Medium::Lost => false,
-                    Medium::Buffered => {
+            for WrittenBatch { batch, durability } in std::mem::take(&mut stored.later_batches) {
+                let survives = match durability {
+                    Durability::Synced => true,
+                    Durability::Lost => false,
+                    Durability::Buffered => {
                         let survives = survive > 0;
                         survive = survive.saturating_sub(1);
                         survives
@@ -163,7 +168,7 @@ impl MemoryStore {
         let disk = self.disk.lock();
         disk.generations
             .get(&disk.current.generation)
-            .map_or(0, Stored::buffered)
+            .map_or(0, StoredGeneration::buffered)
     }
 
     /// While full, nothing can be persisted or checkpointed: both fail with
@@ -189,16 +194,18 @@ impl MemoryStore {
     /// [`MemoryStore::crash`], and no later checkpoint makes it durable.
     pub fn lose_checkpoint(&self, nth: u64) {
         let mut disk = self.disk.lock();
-        disk.losing_checkpoint = Some(disk.checkpoints + nth);
+        disk.lost_checkpoint = Some(disk.checkpoints + nth);
     }
 
     /// Opens the disk for a new store. Fails while another store has it open.
-    pub(in crate::backend) fn hold(&self) -> Result<Arc<Holder>, OpenError> {
+    pub(in crate::backend) fn hold(&self) -> Result<Arc<OpenToken>, OpenError> {
         let mut disk = self.disk.lock();
         if disk.holder.strong_count() > 0 {
-            return Err(OpenError::Locked { path: place() });
+            return Err(OpenError::Locked {
+                path: display_path(),
+            });
         }
-        let holder = Arc::new(Holder);
+        let holder = Arc::new(OpenToken);
         disk.holder = Arc::downgrade(&holder);
         // Removes generations that were incomplete when the last holder ended.
         let current = disk.current.generation;
@@ -207,7 +214,7 @@ impl MemoryStore {
         Ok(holder)
     }
 
-    pub(in crate::backend) fn current(&self) -> Current {
+    pub(in crate::backend) fn current(&self) -> CurrentGeneration {
         self.disk.lock().current
     }
 
@@ -215,13 +222,13 @@ impl MemoryStore {
     pub(in crate::backend) fn generation(
         &self,
         generation: u64,
-        holder: &Arc<Holder>,
+        holder: &Arc<OpenToken>,
     ) -> (Arc<MemoryEngine>, LogPosition) {
         let mut disk = self.disk.lock();
         let stored = disk.generations.entry(generation).or_default();
         stored.write_again();
         let mut contents = stored.durable.clone();
-        for written in &stored.later {
+        for written in &stored.later_batches {
             contents.apply(&written.batch);
         }
         let applied = contents.applied;
@@ -237,18 +244,18 @@ impl MemoryStore {
     /// Durably makes `current` the generation to open. Fails if the holder crashed.
     pub(in crate::backend) fn switch(
         &self,
-        current: Current,
-        holder: &Arc<Holder>,
+        current: CurrentGeneration,
+        holder: &Arc<OpenToken>,
     ) -> Result<(), &'static str> {
         let mut disk = self.disk.lock();
         if !disk.is_held_by(holder) {
-            return Err(CRASHED);
+            return Err(CRASHED_REASON);
         }
         disk.current = current;
         Ok(())
     }
 
-    pub(in crate::backend) fn remove(&self, generation: u64, holder: &Arc<Holder>) {
+    pub(in crate::backend) fn remove(&self, generation: u64, holder: &Arc<OpenToken>) {
         let mut disk = self.disk.lock();
         if disk.is_held_by(holder) && disk.current.generation != generation {
             disk.generations.remove(&generation);
@@ -256,22 +263,24 @@ impl MemoryStore {
     }
 }
 
-const CRASHED: &str = "the disk crashed since the store was opened";
+const CRASHED_REASON: &str = "the disk crashed since the store was opened";
 
 impl Disk {
-    fn is_held_by(&self, holder: &Arc<Holder>) -> bool {
+    fn is_held_by(&self, holder: &Arc<OpenToken>) -> bool {
         std::ptr::eq(self.holder.as_ptr(), Arc::as_ptr(holder))
     }
 
-    fn check(&self, holder: &Arc<Holder>) -> Result<(), PersistError> {
+    fn check(&self, holder: &Arc<OpenToken>) -> Result<(), PersistError> {
         if !self.is_held_by(holder) {
             return Err(PersistError::Stopped {
-                path: place(),
-                reason: CRASHED.to_owned(),
+                path: display_path(),
+                reason: CRASHED_REASON.to_owned(),
             });
         }
         if self.full {
-            return Err(PersistError::NoSpace { path: place() });
+            return Err(PersistError::NoSpace {
+                path: display_path(),
+            });
         }
         Ok(())
     }
@@ -282,13 +291,15 @@ fn count(calls: &mut u64, failing: &mut Option<u64>) -> Result<(), PersistError>
     *calls += 1;
     if *failing == Some(*calls) {
         *failing = None;
-        return Err(PersistError::NoSpace { path: place() });
+        return Err(PersistError::NoSpace {
+            path: display_path(),
+        });
     }
     Ok(())
 }
 
 /// The path that messages show.
-pub(in crate::backend) fn place() -> PathBuf {
+pub(in crate::backend) fn display_path() -> PathBuf {
     PathBuf::from("(memory)")
 }
 
@@ -328,7 +339,7 @@ fn change<K: Ord + Clone>(map: &mut BTreeMap<K, Bytes>, changes: &[(K, Option<By
 /// One open generation: what is durable, and what was written since.
 pub(in crate::backend) struct MemoryEngine {
     store: MemoryStore,
-    holder: Arc<Holder>,
+    holder: Arc<OpenToken>,
     generation: u64,
     /// Shared with snapshots; a write copies it if there is one.
     contents: RwLock<Arc<Contents>>,
@@ -355,9 +366,9 @@ impl MemoryEngine {
         count(&mut disk.persists, &mut disk.failing_persist)?;
         Arc::make_mut(&mut *self.contents.write()).apply(&batch);
         let stored = disk.generations.entry(self.generation).or_default();
-        stored.later.push(Written {
+        stored.later_batches.push(WrittenBatch {
             batch,
-            medium: Medium::Buffered,
+            durability: Durability::Buffered,
         });
         Ok(())
     }
@@ -382,7 +393,7 @@ impl MemoryEngine {
         })
     }
 
-    /// Makes a tenant's rows invalid, as far as `is_hit` chooses them.
+    /// Corrupts those rows of a tenant for which `is_hit` returns true.
     pub(in crate::backend) fn damage(
         &self,
         tenant: TenantId,
@@ -407,15 +418,15 @@ impl MemoryEngine {
         disk.check(&self.holder)?;
         count(&mut disk.checkpoints, &mut disk.failing_checkpoint)?;
         let stored = disk.generations.entry(self.generation).or_default();
-        if disk.losing_checkpoint == Some(disk.checkpoints) {
-            disk.losing_checkpoint = None;
-            for written in &mut stored.later {
-                if written.medium == Medium::Buffered {
-                    written.medium = Medium::Lost;
+        if disk.lost_checkpoint == Some(disk.checkpoints) {
+            disk.lost_checkpoint = None;
+            for written in &mut stored.later_batches {
+                if written.durability == Durability::Buffered {
+                    written.durability = Durability::Lost;
                 }
             }
             return Err(PersistError::Stopped {
-                path: place(),
+                path: display_path(),
                 reason: "injected sync failure".to_owned(),
             });
         }

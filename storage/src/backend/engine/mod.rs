@@ -6,7 +6,9 @@
 mod memory;
 
 pub use memory::MemoryStore;
-pub(super) use memory::{Contents, Holder, MemoryBatch, MemoryEngine, place as memory_place};
+pub(super) use memory::{
+    Contents, MemoryBatch, MemoryEngine, OpenToken, display_path as memory_path,
+};
 
 use super::{
     errors::ReadError,
@@ -141,7 +143,7 @@ impl RowIter {
                     return Ok(None);
                 };
                 let found = contents.rows.range((from, Included(*last))).next();
-                // A range that begins behind its last key would be invalid.
+                // A range that begins after its last key would be invalid.
                 *next = found
                     .map(|(key, _)| *key)
                     .filter(|key| key < last)

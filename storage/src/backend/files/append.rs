@@ -5,9 +5,9 @@
 //! little endian.
 
 use super::{
-    block::{self, Place},
-    directory::Part,
-    segment::{Entry, ROWS_MAX, Segment, SegmentId},
+    block::{self, BlockAddress},
+    directory::SegmentFile,
+    segment::{ROWS_MAX, RowEntry, Segment, SegmentId},
 };
 use crate::{
     backend::record,
@@ -15,29 +15,31 @@ use crate::{
     types::{Revision, Row},
 };
 use bytes::BufMut;
+use holdfast_codec::ByteWriter;
 use std::sync::Arc;
 
 /// The window of LZ4: longer blocks would not compress better.
 const HEADER_BLOCK_BYTES: usize = 64 << 10;
 
-/// Rows in memory that continue a segment.
-pub(super) struct Append {
+/// Encoded rows in memory, to be appended to the two files of one segment.
+pub(super) struct SegmentAppend {
     pub(super) id: SegmentId,
     keyring: Option<Arc<Keyring>>,
-    /// The segment's rows before, and the lengths of its files.
+    /// The number of rows in the segment before this append. The two offsets below are the lengths
+    /// of its files at that time.
     rows_before: usize,
     row_offset: u32,
     header_offset: u32,
-    entries: Vec<Entry>,
+    entries: Vec<RowEntry>,
     rows: Vec<u8>,
     headers: Vec<u8>,
     /// Headers that are in no block yet.
     open_block: Vec<u8>,
 }
 
-impl Append {
-    pub(super) fn to(segment: &Segment, keyring: Option<Arc<Keyring>>) -> Append {
-        Append {
+impl SegmentAppend {
+    pub(super) fn to(segment: &Segment, keyring: Option<Arc<Keyring>>) -> SegmentAppend {
+        SegmentAppend {
             id: *segment.id,
             keyring,
             rows_before: segment.entries.len(),
@@ -66,14 +68,15 @@ impl Append {
         let (header, start) = (record::without_value(record)?, self.rows.len());
         block::encode(
             self.keyring.as_deref(),
-            Place::Row(self.id.tenant, revision),
+            BlockAddress::Row(self.id.tenant, revision),
             record,
             &mut self.rows,
         )?;
         self.push_header(revision, header, self.rows.len() - start)
     }
 
-    /// Adds a row of another segment. If its block is damaged, it stays so.
+    /// Adds a row of another segment without decoding its block. A damaged block is copied as it
+    /// is, so the damage stays detectable.
     pub(super) fn push_block(
         &mut self,
         revision: Revision,
@@ -90,43 +93,46 @@ impl Append {
         header: &[u8],
         block_bytes: usize,
     ) -> Result<(), &'static str> {
-        self.entries.push(Entry::new(
+        self.entries.push(RowEntry::new(
             revision,
             self.row_offset + self.rows.len() as u32,
         ));
         self.open_block.put_i64_le(revision.main);
         self.open_block.put_u32_le(revision.sub);
         self.open_block.put_u32_le(block_bytes as u32);
-        self.open_block.put_u32_le(header.len() as u32);
-        self.open_block.put_slice(header);
+        self.open_block.put_blob_u32(header);
         if self.open_block.len() >= HEADER_BLOCK_BYTES {
             self.end_block()?;
         }
         Ok(())
     }
 
-    /// Must follow the last row.
+    /// Encodes the pending headers as one block. Must also be called after the last row.
     pub(super) fn end_block(&mut self) -> Result<(), &'static str> {
         if self.open_block.is_empty() {
             return Ok(());
         }
         let offset = self.header_offset + self.headers.len() as u32;
-        let (place, mut block) = (
-            Place::Headers(self.id.tenant, self.id.number, offset),
+        let (address, mut block) = (
+            BlockAddress::Headers(self.id.tenant, self.id.number, offset),
             Vec::new(),
         );
-        block::encode(self.keyring.as_deref(), place, &self.open_block, &mut block)?;
-        self.headers.put_u32_le(block.len() as u32);
-        self.headers.put_slice(&block);
+        block::encode(
+            self.keyring.as_deref(),
+            address,
+            &self.open_block,
+            &mut block,
+        )?;
+        self.headers.put_blob_u32(&block);
         self.open_block.clear();
         Ok(())
     }
 
     /// What is to be written to each file, and at which offset.
-    pub(super) fn writes(&self) -> [(Part, u32, &[u8]); 2] {
+    pub(super) fn writes(&self) -> [(SegmentFile, u32, &[u8]); 2] {
         [
-            (Part::Rows, self.row_offset, &self.rows),
-            (Part::Headers, self.header_offset, &self.headers),
+            (SegmentFile::Rows, self.row_offset, &self.rows),
+            (SegmentFile::Headers, self.header_offset, &self.headers),
         ]
     }
 

@@ -1,5 +1,9 @@
-//! An allocated file without data, which shrinks when the disk is full. Freeing space needs some
-//! first, and other programs do not respect this member's reserves.
+//! The ballast: an allocated file without data, which reserves disk space for a full disk.
+//!
+//! To free space, the store must first write: tombstones, a copy of the live rows, a checkpoint.
+//! Leaving some space unused would not be enough, because other programs can fill the disk. So the
+//! store allocates the space in advance, shrinks the file when such a write fails, and grows it
+//! again afterwards.
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
@@ -70,7 +74,7 @@ impl Ballast {
         }
     }
 
-    /// Returns whether it has freed any space.
+    /// Shrinks the file to `bytes`. Returns whether that has freed any space.
     pub(super) fn shrink_to(&mut self, bytes: u64) -> bool {
         // A file system with a journal reuses blocks only after a sync.
         let shrink = |file: File| file.set_len(bytes).and_then(|()| file.sync_all());
@@ -85,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_file_system_without_fallocate_is_not_tried_again() {
+    fn a_failed_allocation_is_retried_unless_fallocate_is_unsupported() {
         for (error, expected) in [(Errno::OPNOTSUPP, 1), (Errno::NOSPC, 3)] {
             let dir = tempfile::tempdir().unwrap();
             let mut ballast = Ballast::open(dir.path().join("ballast"));

@@ -1,6 +1,6 @@
-//! The stored form of a row, or of some headers: `crc32c u32 LE | compression u8 | payload`.
-//! With a keyring, all behind the checksum is encrypted.
-//! All keys and values reach a segment through [`encode`], and leave it through [`decode`].
+//! The stored form of a row, or of some headers: `crc32c u32 LE | compression u8 | payload`. With a
+//! keyring, everything after the checksum is encrypted. All keys and values reach a segment through
+//! [`encode`], and leave it through [`decode`].
 
 use crate::keyring::{CipherError, KeyOwner, Keyring};
 use crate::types::{Revision, TenantId};
@@ -15,42 +15,43 @@ const COMPRESSED_BYTES_MIN: usize = 512;
 /// The format of LZ4 cannot expand its input by more.
 const EXPANSION_MAX: usize = 255;
 
-/// What a block belongs to. The checksum covers it, so a block is invalid in any other place.
+/// Identifies the data of a block. The address is not stored, but checksum and encryption cover it.
+/// So a block that is read under another address is invalid.
 #[derive(Clone, Copy)]
-pub(super) enum Place {
+pub(super) enum BlockAddress {
     /// A row, which may be copied to another segment as it is.
     Row(TenantId, Revision),
     /// Headers, with the number of their segment and their offset in its file.
     Headers(TenantId, u64, u32),
 }
 
-impl Place {
+impl BlockAddress {
     fn owner(self) -> KeyOwner {
-        let (Place::Row(tenant, _) | Place::Headers(tenant, ..)) = self;
+        let (BlockAddress::Row(tenant, _) | BlockAddress::Headers(tenant, ..)) = self;
         KeyOwner::Tenant(tenant.owner())
     }
 
     fn bytes(self) -> [u8; 17] {
         let (kind, tenant, major, minor) = match self {
-            Place::Row(tenant, revision) => (0, tenant, revision.main as u64, revision.sub),
-            Place::Headers(tenant, segment, offset) => (1, tenant, segment, offset),
+            BlockAddress::Row(tenant, revision) => (0, tenant, revision.main as u64, revision.sub),
+            BlockAddress::Headers(tenant, segment, offset) => (1, tenant, segment, offset),
         };
-        let place = u128::from(tenant.0) << 96 | u128::from(major) << 32 | u128::from(minor);
+        let address = u128::from(tenant.0) << 96 | u128::from(major) << 32 | u128::from(minor);
         let mut bytes = [kind; 17];
-        bytes[1..].copy_from_slice(&place.to_le_bytes());
+        bytes[1..].copy_from_slice(&address.to_le_bytes());
         bytes
     }
 
     fn checksum(self, body: &[u8]) -> u32 {
-        let [kind, place @ ..] = self.bytes();
-        crc32c_append(crc32c_append(kind.into(), &place), body)
+        let [kind, address @ ..] = self.bytes();
+        crc32c_append(crc32c_append(kind.into(), &address), body)
     }
 }
 
 /// Appends the block of `plain` to `out`.
 pub(super) fn encode(
     keyring: Option<&Keyring>,
-    place: Place,
+    address: BlockAddress,
     plain: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), &'static str> {
@@ -63,30 +64,30 @@ pub(super) fn encode(
     let parts = [&compression[..], compressed.as_deref().unwrap_or(plain)];
     match keyring {
         Some(keyring) => keyring
-            .key_of(place.owner())
-            .and_then(|key| key.seal(&place.bytes(), &parts, out))
+            .key_of(address.owner())
+            .and_then(|key| key.seal(&address.bytes(), &parts, out))
             .map_err(CipherError::reason)?,
         None => parts.iter().for_each(|part| out.extend_from_slice(part)),
     }
     let (checksum, body) = out[start..].split_at_mut(4);
-    checksum.copy_from_slice(&place.checksum(body).to_le_bytes());
+    checksum.copy_from_slice(&address.checksum(body).to_le_bytes());
     Ok(())
 }
 
 /// The contents of a block, which may share its memory. The error says what is wrong with it.
 pub(super) fn decode(
     keyring: Option<&Keyring>,
-    place: Place,
+    address: BlockAddress,
     block: &Bytes,
 ) -> Result<Bytes, &'static str> {
     let (checksum, body) = block.split_first_chunk().ok_or("block is truncated")?;
-    if u32::from_le_bytes(*checksum) != place.checksum(body) {
+    if u32::from_le_bytes(*checksum) != address.checksum(body) {
         return Err("checksum does not match");
     }
     let mut body = match keyring {
         Some(keyring) => Bytes::from(
             keyring
-                .open(place.owner(), &place.bytes(), body)
+                .open(address.owner(), &address.bytes(), body)
                 .map_err(CipherError::reason)?,
         ),
         None => block.slice_ref(body),
@@ -114,10 +115,10 @@ mod tests {
     fn a_repaired_checksum_does_not_hide_a_changed_moved_or_plain_block() {
         let keyring = crate::keyring::for_test();
         keyring.add_tenants([1, 2].map(TenantId)).unwrap();
-        let row = |tenant, main| Place::Row(TenantId(tenant), Revision::first(main));
-        let repaired = |place: Place, body: &[u8]| {
-            let block = [&place.checksum(body).to_le_bytes()[..], body].concat();
-            decode(Some(&*keyring), place, &block.into())
+        let row = |tenant, main| BlockAddress::Row(TenantId(tenant), Revision::first(main));
+        let repaired = |address: BlockAddress, body: &[u8]| {
+            let block = [&address.checksum(body).to_le_bytes()[..], body].concat();
+            decode(Some(&*keyring), address, &block.into())
         };
         let mut block = Vec::new();
         encode(Some(&*keyring), row(1, 2), &[7; 5_000], &mut block).unwrap();
@@ -128,7 +129,7 @@ mod tests {
             row(2, 2),
             row(1, 3),
             row(1 | TenantId::STAGING_BIT, 2),
-            Place::Headers(TenantId(1), 2, 0),
+            BlockAddress::Headers(TenantId(1), 2, 0),
         ] {
             assert_eq!(
                 repaired(other, body),
@@ -144,8 +145,8 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_valid_only_unchanged_and_in_its_place() {
-        let row = |tenant, main| Place::Row(TenantId(tenant), Revision::first(main));
+    fn a_block_is_valid_only_unchanged_and_at_its_address() {
+        let row = |tenant, main| BlockAddress::Row(TenantId(tenant), Revision::first(main));
         for plain in [Vec::new(), vec![7; 100], vec![0; 1 << 20]] {
             let mut block = Vec::new();
             encode(None, row(1, 2), &plain, &mut block).unwrap();
@@ -154,7 +155,11 @@ mod tests {
                 decode(None, row(1, 2), &block.clone().into()).unwrap(),
                 plain
             );
-            for other in [row(2, 2), row(1, 3), Place::Headers(TenantId(1), 2, 0)] {
+            for other in [
+                row(2, 2),
+                row(1, 3),
+                BlockAddress::Headers(TenantId(1), 2, 0),
+            ] {
                 assert!(decode(None, other, &block.clone().into()).is_err());
             }
             for at in 0..block.len() {

@@ -1,12 +1,16 @@
-//! The LSM tree with all small records. Changes stay in memory until a flush writes all or none.
-//! It is a keyspace of fjall. At format level 1, it is a tree of fjall's engine, lsm-tree.
+//! The catalog: the LSM tree with the state records, the list of segments and the applied position.
+//! Changes stay in memory until a flush writes all of them atomically. The tree is a keyspace of
+//! fjall. At format level 1, it is a tree of fjall's engine, lsm-tree.
+//!
+//! The tree's sequence numbers also serve the store as a logical clock. For example, a file that
+//! was replaced at number 70 can be removed once [`Catalog::oldest_view`] is at least 70.
 
 use super::database::{
     CACHE_BYTES, CatalogDatabase, FJALL_DIR, OPEN_FILES_MAX, io_error, remove_unused,
 };
 use super::manifests::{CURRENT_FILE, TABLES_DIR, check_manifest};
 use super::sealed_record;
-use crate::backend::{StoreOptions, anchor::Anchor, errors::OpenError};
+use crate::backend::{StoreOptions, anchor::DirectoryAnchor, errors::OpenError};
 use crate::keyring::{CipherError, Keyring};
 use crate::level::SECOND_LEVEL;
 use bytes::Bytes;
@@ -24,7 +28,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
-/// The tree's keys have at most 65,535 bytes, one of which is the [`Kind`].
+/// The tree's keys have at most 65,535 bytes, one of which is the [`CatalogKind`].
 pub(in crate::backend) const KEY_BYTES_MAX: usize = 65_534;
 /// Small tables keep merges short, and the space that they need small.
 const TABLE_BYTES: u64 = 2 << 20;
@@ -33,7 +37,7 @@ const UNMERGED_FLUSHES_MAX: usize = 200;
 
 /// The first byte of a key. All numbers are big endian.
 #[derive(Clone, Copy)]
-pub(super) enum Kind {
+pub(super) enum CatalogKind {
     /// One record: `format u32 | applied index u64 | applied term u64`.
     Checkpoint = 0,
     /// `tenant u32 | number u64` to `length of the headers u32 | bitmap of the dropped rows`.
@@ -44,7 +48,7 @@ pub(super) enum Kind {
     Erasure = 3,
 }
 
-impl Kind {
+impl CatalogKind {
     fn key(self, rest: &[u8]) -> Vec<u8> {
         [&[self as u8], rest].concat()
     }
@@ -58,10 +62,11 @@ pub(super) struct CatalogView {
     overlay: Option<Arc<Memtable>>,
     folder: Arc<Path>,
     keyring: Option<Arc<Keyring>>,
-    /// The tree keeps its state at this sequence number while a clone exists.
-    before: Arc<SeqNo>,
+    /// The view sees the changes with lower sequence numbers. The tree keeps those versions while a
+    /// clone of this `Arc` exists.
+    seqno_limit: Arc<SeqNo>,
     /// See [`Catalog::anchor`].
-    _anchor: Arc<Anchor>,
+    _anchor: Arc<DirectoryAnchor>,
 }
 
 impl CatalogView {
@@ -69,15 +74,22 @@ impl CatalogView {
         &self.folder
     }
 
-    /// The records whose key begins with `prefix`. With a keyring, it reads all state records of the
-    /// same kind and tenant.
-    pub(super) fn records(&self, kind: Kind, prefix: &[u8]) -> io::Result<BTreeMap<Bytes, Bytes>> {
+    /// The records whose key begins with `prefix`. With a keyring, it reads all state records of
+    /// the same kind and tenant.
+    pub(super) fn records(
+        &self,
+        kind: CatalogKind,
+        prefix: &[u8],
+    ) -> io::Result<BTreeMap<Bytes, Bytes>> {
         let mut stored_prefix = kind.key(prefix);
         if self.keyring.is_some() {
-            stored_prefix.truncate(sealed_record::visible(&stored_prefix).len());
+            stored_prefix.truncate(sealed_record::plaintext_prefix(&stored_prefix).len());
         }
-        let overlay = self.overlay.clone().map(|overlay| (overlay, *self.before));
-        let found = self.tree.prefix(stored_prefix, *self.before, overlay);
+        let overlay = self
+            .overlay
+            .clone()
+            .map(|overlay| (overlay, *self.seqno_limit));
+        let found = self.tree.prefix(stored_prefix, *self.seqno_limit, overlay);
         // Copies, because a slice would keep its whole block in memory.
         let copies = found.map(|record| -> io::Result<(Bytes, Bytes)> {
             let (key, value) = record.into_inner().map_err(io_error)?;
@@ -95,24 +107,24 @@ impl CatalogView {
     }
 }
 
-/// The writing side.
+/// Writes the catalog. Readers use a [`CatalogView`].
 pub(super) struct Catalog {
     pub(super) folder: Arc<Path>,
     pub(super) tree: AnyTree,
     /// The owner of `tree`; `None` at format level 1.
     database: Option<CatalogDatabase>,
-    /// [`Catalog::now`] after a conversion, while the old files exist.
+    /// [`Catalog::next_seqno`] after a conversion, while the old files exist.
     converted_at: Option<SeqNo>,
     keyring: Option<Arc<Keyring>>,
     /// Why a record could not be encrypted. No flush may follow.
     failure: Option<CipherError>,
     sequence: SequenceNumberCounter,
-    /// The oldest first.
+    /// The sequence numbers of the views, oldest first.
     views: Vec<Weak<SeqNo>>,
     /// The memory of the changes since the last attempt to flush.
     pub(super) buffered_bytes: u64,
     /// Must be dropped after `tree`, whose last clone removes replaced tables by their paths.
-    anchor: Arc<Anchor>,
+    anchor: Arc<DirectoryAnchor>,
 }
 
 /// Opens or creates the tree of format level 1.
@@ -134,7 +146,7 @@ impl Catalog {
     pub(super) fn create(
         folder: &Path,
         options: &StoreOptions,
-        anchor: &Arc<Anchor>,
+        anchor: &Arc<DirectoryAnchor>,
     ) -> io::Result<Catalog> {
         let mut database = None;
         if options.level >= SECOND_LEVEL {
@@ -148,7 +160,7 @@ impl Catalog {
     pub(super) fn open(
         folder: &Path,
         options: &StoreOptions,
-        anchor: &Arc<Anchor>,
+        anchor: &Arc<DirectoryAnchor>,
     ) -> Result<Catalog, OpenError> {
         let unreadable = |error| OpenError::unreadable(folder, error);
         let path = folder.join(FJALL_DIR);
@@ -167,7 +179,7 @@ impl Catalog {
         folder: &Path,
         database: Option<CatalogDatabase>,
         options: &StoreOptions,
-        anchor: &Arc<Anchor>,
+        anchor: &Arc<DirectoryAnchor>,
     ) -> io::Result<Catalog> {
         let (tree, sequence) = match &database {
             Some(database) => (database.tree(), database.sequence()),
@@ -194,40 +206,40 @@ impl Catalog {
 
     /// Continues on a copy of all records. Existing views keep the old tree.
     pub(super) fn switch_to(&mut self, database: CatalogDatabase) {
-        database.sequence().fetch_max(self.now() + 1);
+        database.sequence().fetch_max(self.next_seqno() + 1);
         (self.tree, self.sequence) = (database.tree(), database.sequence());
         self.database = Some(database);
-        self.converted_at = Some(self.now());
+        self.converted_at = Some(self.next_seqno());
     }
 
-    /// `None` removes the record.
-    pub(super) fn set(&mut self, kind: Kind, key: &[u8], value: Option<&[u8]>) {
-        let (key, now) = (kind.key(key), self.sequence.next());
+    /// Writes a record in memory. A `value` of `None` removes the record.
+    pub(super) fn set(&mut self, kind: CatalogKind, key: &[u8], value: Option<&[u8]>) {
+        let (key, seqno) = (kind.key(key), self.sequence.next());
         match (&self.keyring, value) {
-            (None, value) => self.buffer(key, value, now),
+            (None, value) => self.buffer(key, value, seqno),
             (Some(keyring), Some(value)) => match sealed_record::seal(keyring, &key, value) {
-                Ok((key, value)) => self.buffer(key, Some(&value), now),
+                Ok((key, value)) => self.buffer(key, Some(&value), seqno),
                 Err(error) => self.failure = Some(error),
             },
             (Some(keyring), None) => {
                 // A tenant without a key has no records.
                 if let Ok(key) = sealed_record::stored_key(keyring, &key) {
-                    self.buffer(key, None, now);
+                    self.buffer(key, None, seqno);
                 }
             }
         }
     }
 
-    fn buffer(&mut self, key: Vec<u8>, value: Option<&[u8]>, now: SeqNo) {
+    fn buffer(&mut self, key: Vec<u8>, value: Option<&[u8]>, seqno: SeqNo) {
         let (bytes, _) = match (&self.database, value) {
             (Some(database), value) => {
                 let kind = value.map_or(ValueType::Tombstone, |_| ValueType::Value);
                 let change =
-                    InternalValue::from_components(key, value.unwrap_or_default(), now, kind);
+                    InternalValue::from_components(key, value.unwrap_or_default(), seqno, kind);
                 database.overlay.insert(change)
             }
-            (None, Some(value)) => self.tree.insert(key, value, now),
-            (None, None) => self.tree.remove(key, now),
+            (None, Some(value)) => self.tree.insert(key, value, seqno),
+            (None, None) => self.tree.remove(key, seqno),
         };
         self.buffered_bytes += bytes;
     }
@@ -239,14 +251,14 @@ impl Catalog {
     }
 
     /// A number above those of all changes, flushes and merges so far.
-    pub(super) fn now(&self) -> SeqNo {
+    pub(super) fn next_seqno(&self) -> SeqNo {
         self.sequence.get()
     }
 
     pub(super) fn view(&mut self) -> CatalogView {
-        let before = Arc::new(self.now());
+        let seqno_limit = Arc::new(self.next_seqno());
         self.views.retain(|view| view.strong_count() > 0);
-        self.views.push(Arc::downgrade(&before));
+        self.views.push(Arc::downgrade(&seqno_limit));
         CatalogView {
             tree: self.tree.clone(),
             overlay: self
@@ -255,17 +267,17 @@ impl Catalog {
                 .map(|database| Arc::clone(&database.overlay)),
             folder: Arc::clone(&self.folder),
             keyring: self.keyring.clone(),
-            before,
+            seqno_limit,
             _anchor: Arc::clone(&self.anchor),
         }
     }
 
-    /// [`Catalog::now`] of the oldest view.
+    /// [`Catalog::next_seqno`] of the oldest view.
     pub(super) fn oldest_view(&self) -> SeqNo {
         self.views
             .iter()
             .find_map(Weak::upgrade)
-            .map_or(self.now(), |before| *before)
+            .map_or(self.next_seqno(), |seqno_limit| *seqno_limit)
     }
 
     /// Removes the files that were replaced before the oldest view.
@@ -318,7 +330,8 @@ impl Catalog {
         })
     }
 
-    /// If the error says that the disk is full, nothing has changed, and the call can be repeated.
+    /// Runs a flush or a merge, and removes its unfinished tables if it fails. After an error for a
+    /// full disk, nothing has changed, and the call can be repeated.
     fn write(tree: &AnyTree, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let path = &tree.tree_config().path;
         let current = || fs::read(path.join(CURRENT_FILE));

@@ -1,13 +1,14 @@
-//! What readers share with the writer. No lock here is held during I/O.
+//! The state that readers share with the writer: the list of segments, and a view of the catalog.
+//! No lock here is held during I/O.
 
 use super::{
     catalog::CatalogView,
-    directory::Directory,
+    directory::SegmentDirectory,
     segment::{Segment, SegmentId},
 };
 use crate::{
     backend::{
-        anchor::shown,
+        anchor::real_path,
         errors::{Damage, ReadError, is_damage},
     },
     types::TenantId,
@@ -38,8 +39,8 @@ pub struct StoreSpace {
 pub(in crate::backend) struct Contents {
     /// In revision order. No list is empty, and each segment has a row that is not dropped.
     pub(super) tenants: BTreeMap<TenantId, Arc<Vec<Segment>>>,
-    /// The segments that the start has found damaged. They are not in `tenants`, and their files and
-    /// records stay as they are. No row of their tenants can be read.
+    /// The segments that the start has found damaged. They are not in `tenants`, and their files
+    /// and records stay as they are. No row of their tenants can be read.
     pub(super) unopened: Arc<BTreeMap<SegmentId, Damage>>,
     pub(super) catalog: CatalogView,
     /// The first damage that a read of the catalog has met, through any view.
@@ -64,7 +65,8 @@ impl Contents {
             .next()
     }
 
-    /// Fails if [`Contents::segments`] lacks some.
+    /// Fails if a segment of the tenant was found damaged at startup, and is therefore missing from
+    /// [`Contents::segments`].
     pub(super) fn check_opened(&self, tenant: TenantId) -> Result<(), Damage> {
         match self.first_unopened(tenant) {
             Some((id, damage)) if id.tenant == tenant => Err(damage.clone()),
@@ -77,14 +79,16 @@ impl Contents {
         &self,
         prefix: &[u8],
     ) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
-        let records = self.catalog.records(super::catalog::Kind::State, prefix);
+        let records = self
+            .catalog
+            .records(super::catalog::CatalogKind::State, prefix);
         if let Err(error) = &records
             && is_damage(error)
         {
             self.catalog_damage.get_or_init(|| error.to_string());
         }
         records.map_err(|source| ReadError::Io {
-            path: shown(self.catalog.path()),
+            path: real_path(self.catalog.path()),
             source,
         })
     }
@@ -100,7 +104,7 @@ pub(in crate::backend) struct FileEngine {
     /// See [`crate::backend::Store::expect_repairs`].
     pub(in crate::backend) can_repair: AtomicBool,
     pub(super) path: PathBuf,
-    pub(super) directory: Directory,
+    pub(super) directory: SegmentDirectory,
 }
 
 impl FileEngine {

@@ -12,7 +12,7 @@ use super::{
         COPY_DIR, CatalogDatabase, FJALL_DIR, invalidate_old_tree, io_error, remove_unused,
     },
     read::invalid,
-    writer::{Erasure, FileWriter},
+    writer::{ErasurePhase, FileWriter},
 };
 use crate::{
     backend::errors::{ConversionError, OpenError},
@@ -31,7 +31,7 @@ fn stored_records(tree: &AnyTree) -> impl Iterator<Item = io::Result<KvPair>> + 
 fn open_copy(path: &Path) -> io::Result<CatalogDatabase> {
     CatalogDatabase::open(path).map_err(|error| match error {
         OpenError::Io { source, .. } => source,
-        error => io::Error::new(io::ErrorKind::InvalidData, error.shown()),
+        error => io::Error::new(io::ErrorKind::InvalidData, error.with_real_path()),
     })
 }
 
@@ -73,7 +73,7 @@ impl FileWriter {
             ));
         }
         self.checkpoint(position)?;
-        if self.checkpointed != (position, self.catalog.now()) {
+        if self.last_checkpoint != (position, self.catalog.next_seqno()) {
             return Err(ConversionError::Postponed(io::Error::other(
                 "the store cannot make a checkpoint",
             )));
@@ -90,12 +90,12 @@ impl FileWriter {
         invalidate_old_tree(&folder).map_err(|error| self.stop(error))?;
         self.catalog.switch_to(database);
         // Like a merge of all tables, the copy has left out the removed records.
-        let now = self.catalog.now();
+        let now = self.catalog.next_seqno();
         self.erasures
             .values_mut()
-            .for_each(|erasure| *erasure = Erasure::Merged(now));
+            .for_each(|erasure| *erasure = ErasurePhase::Merged(now));
         self.removed_commands.mark_rewritten(now, now);
-        self.checkpointed.1 = now;
+        self.last_checkpoint.1 = now;
         self.publish();
         Ok(self.remove_obsolete()?)
     }

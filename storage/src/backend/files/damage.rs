@@ -1,15 +1,20 @@
-//! Attributes damage in segments to their tenants, and replaces a tenant's segments.
+//! Confines damage in a segment to its tenant, and replaces a tenant's segments in a repair.
+//!
+//! A segment has the rows of only one tenant. So a failed read is recorded as damage of that
+//! tenant, and the store goes on serving the others. A failed write is treated alike if another
+//! member can supply a copy. Checkpoints then do not advance until the repair, because the lost
+//! rows are only in the raft log. Without a repair in time, the store stops.
 
 use super::{
-    catalog::Kind,
+    catalog::CatalogKind,
     contents::FileEngine,
-    directory::Part,
+    directory::SegmentFile,
     segment::{Segment, SegmentId},
     writer::FileWriter,
 };
 use crate::{
     backend::{
-        anchor::shown,
+        anchor::real_path,
         errors::{Damage, is_damage},
     },
     types::TenantId,
@@ -32,11 +37,12 @@ impl FileEngine {
         self.damaged.lock().values().cloned().collect()
     }
 
-    /// Records what a read has found, unless it has used an old view of a replaced segment.
-    pub(super) fn note_damage(
+    /// Records damage that a read has found, unless the segment has been replaced since the reader
+    /// took its view.
+    pub(super) fn report_read_damage(
         &self,
         id: SegmentId,
-        part: Part,
+        part: SegmentFile,
         offset: Option<u32>,
         damage: Damage,
     ) -> Damage {
@@ -51,22 +57,29 @@ impl FileEngine {
         damage
     }
 
-    fn record_damage(&self, id: SegmentId, part: Part, offset: Option<u32>, damage: &Damage) {
+    fn record_damage(
+        &self,
+        id: SegmentId,
+        part: SegmentFile,
+        offset: Option<u32>,
+        damage: &Damage,
+    ) {
         if let Entry::Vacant(entry) = self.damaged.lock().entry(id) {
             entry.insert(damage.clone());
-            let path = shown(&self.directory.path_of(id, part));
+            let path = real_path(&self.directory.path_of(id, part));
             tracing::error!(path = %path.display(), offset, error = %damage, "a segment of the store is damaged");
         }
     }
 }
 
 impl FileWriter {
-    /// Takes a failed write or sync as damage of the file's tenant, or returns the error. The
-    /// segment then lists rows that its file lacks, which their checksums show.
-    pub(super) fn contain_failure(
+    /// Records a failed write or sync as damage of the file's tenant. Returns the error instead if
+    /// the store must stop. A damaged segment lists rows that its file lacks; reads detect that by
+    /// the checksums.
+    pub(super) fn treat_as_tenant_damage(
         &mut self,
         id: SegmentId,
-        part: Part,
+        part: SegmentFile,
         synced_bytes: u32,
         error: io::Error,
     ) -> io::Result<()> {
@@ -85,13 +98,15 @@ impl FileWriter {
         Ok(())
     }
 
-    /// A failed write for which the store must stop after all.
+    /// Describes a failed write that was not repaired within [`WRITE_REPAIR_TIMEOUT`], if there is
+    /// one. The store must then stop.
     pub(super) fn unrepaired_write(&self) -> Option<String> {
         let mut failed = self.failed_writes.values();
         let (_, damage) = failed.find(|(at, _)| at.elapsed() > WRITE_REPAIR_TIMEOUT)?;
         Some(format!("{damage}, and no repair followed"))
     }
 
+    /// Clears a tenant's recorded damage. Fails after a failed write, which only a repair can undo.
     pub(in crate::backend) fn forget_damage(&self, tenant: TenantId) -> Result<(), Damage> {
         if let Some((_, damage)) = self.failed_writes.get(&tenant) {
             return Err(damage.clone());
@@ -103,8 +118,9 @@ impl FileWriter {
         Ok(())
     }
 
-    /// Gives `copy` numbers that no segment here has. The checksums of headers cover the number, so
-    /// a segment keeps it when it moves.
+    /// Reserves a range of segment numbers for `copy`, which receives a tenant from another member.
+    /// Its segments cannot be renumbered when they move here, because the checksums of headers
+    /// cover the number.
     pub(in crate::backend) fn reserve_numbers_for(&mut self, copy: &mut FileWriter) {
         copy.next_number = self.next_number;
         self.next_number += COPY_SEGMENTS_MAX;
@@ -120,7 +136,8 @@ impl FileWriter {
         let mut new = copy.engine.contents.read().tenants.clone();
         new.retain(|id, _| id.owner() == tenant);
         let segments = || new.values().flat_map(|segments| segments.iter());
-        let files = || segments().flat_map(|segment| Part::BOTH.map(|part| (*segment.id, part)));
+        let files =
+            || segments().flat_map(|segment| SegmentFile::BOTH.map(|part| (*segment.id, part)));
         let (from, to) = (&copy.engine.directory, &self.engine.directory);
         let moved = files()
             .try_for_each(|(id, part)| fs::rename(from.path_of(id, part), to.path_of(id, part)));
@@ -134,16 +151,17 @@ impl FileWriter {
             self.changed.insert(*segment.id);
         }
         for (key, value) in records {
-            self.catalog.set(Kind::State, key, value.as_deref());
+            self.catalog.set(CatalogKind::State, key, value.as_deref());
             self.removed_commands
-                .count(key, value.as_deref(), self.catalog.now());
+                .record_change(key, value.as_deref(), self.catalog.next_seqno());
         }
         self.replace_segments(tenant, new);
         self.publish();
         Ok(())
     }
 
-    /// Without known damage, the tenant's hash has differed, and any of its files may show why.
+    /// Preserves a tenant's damaged files for examination. If no segment is known to be damaged,
+    /// the cause of the repair was a hash mismatch, so all files of the tenant are preserved.
     fn keep_damaged_files(&mut self, tenant: TenantId) {
         let mut ids: Vec<SegmentId> = self.engine.damaged.lock().keys().copied().collect();
         ids.retain(|id| id.tenant.owner() == tenant);
@@ -158,8 +176,8 @@ impl FileWriter {
             );
         }
         for id in ids {
-            for part in Part::BOTH {
-                self.kept_files
+            for part in SegmentFile::BOTH {
+                self.damaged_files
                     .keep(tenant, &self.engine.directory.path_of(id, part));
             }
         }

@@ -18,7 +18,7 @@ use std::{fs, io, path::Path, sync::Arc};
 
 /// The database's folder in that of the catalog.
 pub(super) const FJALL_DIR: &str = "fjall";
-/// The same during a conversion, until the copy is verified.
+/// The database's folder during a conversion, until the copy is verified.
 pub(super) const COPY_DIR: &str = "fjall.new";
 pub(super) const CACHE_BYTES: u64 = 2 << 20;
 pub(super) const OPEN_FILES_MAX: usize = 16;
@@ -104,7 +104,7 @@ impl CatalogDatabase {
     /// Creates and syncs an empty database. The caller must sync the folder above it.
     pub(super) fn create(path: &Path) -> io::Result<CatalogDatabase> {
         let created = Self::with_keyspace(open_or_create(path)?)?;
-        // fjall has extended it to 64 MiB.
+        // fjall has extended the unused journal to 64 MiB.
         let journal = fs::File::options()
             .write(true)
             .open(path.join(JOURNAL_FILE))?;
@@ -116,8 +116,8 @@ impl CatalogDatabase {
         Ok(created)
     }
 
-    /// Checks the files first. fjall takes a missing one for an unfinished creation: it would remove
-    /// the keyspace, or show it as empty.
+    /// Checks the files first. fjall takes a missing one for an unfinished creation: it would
+    /// remove the keyspace, or show it as empty.
     pub(super) fn open(path: &Path) -> Result<CatalogDatabase, OpenError> {
         let unreadable = |error| OpenError::unreadable(path, error);
         for (name, expected) in CONSTANT_FILES {

@@ -9,7 +9,7 @@ use std::{
     fs::File, io, num::NonZeroU64, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc,
 };
 
-/// Files of rows that stay open for readers.
+/// The maximum number of `.rows` files that stay open for readers.
 const OPEN_FILES_MAX: usize = 96;
 /// Write-back starts whenever a file has grown by this much. Otherwise a checkpoint would write
 /// many megabytes at once, and delay the syncs of the raft log.
@@ -17,20 +17,20 @@ const WRITE_BACK_BYTES: u64 = 1 << 20;
 
 /// One of the two files of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum SegmentFile {
     /// A block for each row.
     Rows,
     /// The rows again without their values, so that a start need not read those.
     Headers,
 }
 
-impl Part {
-    pub(super) const BOTH: [Part; 2] = [Part::Rows, Part::Headers];
+impl SegmentFile {
+    pub(super) const BOTH: [SegmentFile; 2] = [SegmentFile::Rows, SegmentFile::Headers];
 
     pub(super) fn extension(self) -> &'static str {
         match self {
-            Part::Rows => "rows",
-            Part::Headers => "headers",
+            SegmentFile::Rows => "rows",
+            SegmentFile::Headers => "headers",
         }
     }
 
@@ -39,16 +39,19 @@ impl Part {
     }
 }
 
-pub(super) struct Directory {
+pub(super) struct SegmentDirectory {
     pub(super) path: PathBuf,
     pub(super) keyring: Option<Arc<Keyring>>,
     handle: File,
     open_files: Cache<u64, Arc<File>>,
 }
 
-impl Directory {
-    pub(super) fn open(path: PathBuf, keyring: Option<Arc<Keyring>>) -> io::Result<Directory> {
-        Ok(Directory {
+impl SegmentDirectory {
+    pub(super) fn open(
+        path: PathBuf,
+        keyring: Option<Arc<Keyring>>,
+    ) -> io::Result<SegmentDirectory> {
+        Ok(SegmentDirectory {
             handle: File::open(&path)?,
             keyring,
             path,
@@ -56,21 +59,27 @@ impl Directory {
         })
     }
 
-    pub(super) fn path_of(&self, id: SegmentId, part: Part) -> PathBuf {
+    pub(super) fn path_of(&self, id: SegmentId, part: SegmentFile) -> PathBuf {
         self.path.join(part.file_name(id))
     }
 
-    fn file(&self, id: SegmentId, part: Part, flags: OFlags) -> io::Result<File> {
+    fn file(&self, id: SegmentId, part: SegmentFile, flags: OFlags) -> io::Result<File> {
         let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
         Ok(openat(&self.handle, part.file_name(id), flags, mode)?.into())
     }
 
-    pub(super) fn read(&self, id: SegmentId, part: Part, extent: Range<u32>) -> io::Result<Bytes> {
+    pub(super) fn read(
+        &self,
+        id: SegmentId,
+        part: SegmentFile,
+        extent: Range<u32>,
+    ) -> io::Result<Bytes> {
         let open = || self.file(id, part, OFlags::RDONLY).map(Arc::new);
         let file = match part {
-            Part::Rows => self.open_files.get_or_insert_with(&id.number, open)?,
-            Part::Headers => {
-                // A verification reads these first, and must notice if the other file was deleted.
+            SegmentFile::Rows => self.open_files.get_or_insert_with(&id.number, open)?,
+            SegmentFile::Headers => {
+                // A verification reads the headers first. Closing the cached file of rows lets it
+                // notice if that file was deleted.
                 self.open_files.remove(&id.number);
                 open()?
             }
@@ -84,7 +93,7 @@ impl Directory {
     pub(super) fn write(
         &self,
         id: SegmentId,
-        part: Part,
+        part: SegmentFile,
         offset: u32,
         bytes: &[u8],
     ) -> io::Result<()> {
@@ -116,7 +125,7 @@ impl Directory {
     pub(super) fn sync(
         &self,
         id: SegmentId,
-        part: Part,
+        part: SegmentFile,
         extent: Range<u32>,
         crc: u32,
     ) -> io::Result<()> {
@@ -142,8 +151,8 @@ impl Directory {
         self.handle.sync_all()
     }
 
-    /// Cuts a file. At length 0, it removes it.
-    pub(super) fn truncate(&self, id: SegmentId, part: Part, length: u32) -> io::Result<()> {
+    /// Truncates a file to `length`, or removes the file if `length` is 0.
+    pub(super) fn truncate(&self, id: SegmentId, part: SegmentFile, length: u32) -> io::Result<()> {
         if length > 0 {
             return self.file(id, part, OFlags::WRONLY)?.set_len(length.into());
         }

@@ -1,13 +1,14 @@
-//! Checks the catalog's list of tables, and the tables' own lists of sections, before lsm-tree reads
-//! them. It would panic on a damaged list, and begin a new tree if the list is missing. The content
-//! of the sections has checksums that it does verify.
+//! Checks the catalog's list of tables, and the tables' own lists of sections, before lsm-tree
+//! reads them. It would panic on a damaged list, and begin a new tree if the list is missing. The
+//! content of the sections has checksums that it does verify.
 //!
 //! `current` is `version u64 | xxh3 of the list u128 | 0`, all little-endian; the list is
-//! `v<version>`. Its section `tables` is `levels u8`, for each `runs u8`, for each `tables u32`, for
-//! each `number u64 | 0 | xxh3 u128 | sequence u64`. A table, `tables/<number>`, ends with its
+//! `v<version>`. Its section `tables` is `levels u8`, for each `runs u8`, for each `tables u32`,
+//! for each `number u64 | 0 | xxh3 u128 | sequence u64`. A table, `tables/<number>`, ends with its
 //! sections and `"SFA!" | 1 | 0 | xxh3 of the sections u128 | their offset u64 | their length u64`.
 
 use crate::backend::errors::OpenError;
+use holdfast_codec::ByteReader;
 use std::{
     fs::File,
     io::{self, Read, Seek, SeekFrom},
@@ -36,7 +37,7 @@ pub(super) fn check_manifest(catalog: &Path) -> Result<(), OpenError> {
         .ok_or_else(|| OpenError::damaged(&manifest, "has no valid list of tables"))?;
     for table in tables {
         let path = catalog.join(TABLES_DIR).join(table.to_string());
-        match has_sections(&path) {
+        match has_valid_sections(&path) {
             Ok(true) => {}
             Ok(false) => {
                 return Err(OpenError::damaged(
@@ -58,24 +59,18 @@ fn tables(manifest: &[u8]) -> Option<Vec<u64>> {
     let from = usize::try_from(section.pos()).ok()?;
     let mut rest = manifest.get(from..)?;
     let mut found = Vec::new();
-    for _level in 0..take::<1>(&mut rest)?[0] {
-        for _run in 0..take::<1>(&mut rest)?[0] {
-            for _table in 0..u32::from_le_bytes(take(&mut rest)?) {
-                found.push(u64::from_le_bytes(take(&mut rest)?));
-                let _checksum_and_number: [u8; 25] = take(&mut rest)?;
+    for _level in 0..rest.take_u8().ok()? {
+        for _run in 0..rest.take_u8().ok()? {
+            for _table in 0..rest.take_u32_le().ok()? {
+                found.push(rest.take_u64_le().ok()?);
+                let _checksum_and_number: [u8; 25] = rest.take_array().ok()?;
             }
         }
     }
     Some(found)
 }
 
-fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (taken, after) = rest.split_first_chunk()?;
-    *rest = after;
-    Some(*taken)
-}
-
-fn has_sections(table: &Path) -> io::Result<bool> {
+fn has_valid_sections(table: &Path) -> io::Result<bool> {
     let mut file = File::open(table)?;
     let Some(end) = file.metadata()?.len().checked_sub(TRAILER_BYTES) else {
         return Ok(false);
@@ -100,7 +95,7 @@ fn has_sections(table: &Path) -> io::Result<bool> {
 }
 
 fn parse_current(mut bytes: &[u8]) -> Option<(u64, u128)> {
-    let version = u64::from_le_bytes(take(&mut bytes)?);
-    let checksum = u128::from_le_bytes(take(&mut bytes)?);
+    let version = bytes.take_u64_le().ok()?;
+    let checksum = u128::from_le_bytes(bytes.take_array().ok()?);
     (bytes == [0]).then_some((version, checksum))
 }

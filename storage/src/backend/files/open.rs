@@ -1,23 +1,24 @@
-//! Opens the files as of their last checkpoint. It reads the catalog and the headers, but no values.
+//! Opens the files as of their last checkpoint. It reads the catalog and the headers, but no
+//! values.
 
 use super::{
     ballast::Ballast,
-    catalog::{Catalog, CatalogView, Kind},
+    catalog::{Catalog, CatalogKind, CatalogView},
     checkpoint::{FORMAT_VERSION, set_position},
     contents::{Contents, FileEngine},
+    damaged_files::DamagedFiles,
     database,
-    directory::{Directory, Part},
-    kept_files::KeptFiles,
+    directory::{SegmentDirectory, SegmentFile},
     read::{Headers, invalid},
     removed_commands::RemovedCommands,
-    segment::{Entry, Segment, SegmentId},
+    segment::{RowEntry, Segment, SegmentId},
     spare_inodes::SpareInodes,
-    writer::{Erasure, FileWriter},
+    writer::{ErasurePhase, FileWriter},
 };
 use crate::{
     backend::{
         StoreOptions,
-        anchor::{Anchor, shown},
+        anchor::{DirectoryAnchor, real_path},
         errors::{Damage, OpenError, is_damage},
     },
     disk::Purpose,
@@ -45,7 +46,7 @@ const FINGERPRINT_FILE: &str = "fingerprint";
 pub(in crate::backend) fn create(
     path: &Path,
     options: &StoreOptions,
-    anchor: &Arc<Anchor>,
+    anchor: &Arc<DirectoryAnchor>,
 ) -> io::Result<()> {
     fs::create_dir_all(path.join(SEGMENTS_DIR))?;
     if let Some(keyring) = &options.keyring {
@@ -66,7 +67,7 @@ pub(in crate::backend) fn open(
     path: &Path,
     generation: u64,
     options: &StoreOptions,
-    anchor: &Arc<Anchor>,
+    anchor: &Arc<DirectoryAnchor>,
 ) -> Result<(FileWriter, LogPosition), OpenError> {
     let (catalog_path, segments_path) = (path.join(CATALOG_DIR), path.join(SEGMENTS_DIR));
     let in_catalog = |error| OpenError::unreadable(&catalog_path, error);
@@ -74,9 +75,9 @@ pub(in crate::backend) fn open(
     let mut catalog = Catalog::open(&catalog_path, options, anchor)?;
     let view = catalog.view();
     let applied = read_position(&view)?;
-    let erasures = read_erasures(&view, catalog.now()).map_err(in_catalog)?;
+    let erasures = read_erasures(&view, catalog.next_seqno()).map_err(in_catalog)?;
     database::remove_unused(&catalog_path, catalog.is_on_fjall()).map_err(in_catalog)?;
-    let directory = Directory::open(segments_path.clone(), options.keyring.clone());
+    let directory = SegmentDirectory::open(segments_path.clone(), options.keyring.clone());
     let directory = directory.map_err(|error| OpenError::unreadable(&segments_path, error))?;
     let (segments, unopened) = read_segments(&view, &directory, options)?;
     let ids = segments
@@ -110,7 +111,7 @@ pub(in crate::backend) fn open(
         segment_bytes: options.segment_bytes,
         next_number,
         failed_writes: BTreeMap::new(),
-        kept_files: KeptFiles::list(&segments_path).map_err(OpenError::io(&segments_path))?,
+        damaged_files: DamagedFiles::list(&segments_path).map_err(OpenError::io(&segments_path))?,
         total_bytes: segments.iter().map(Segment::bytes).sum(),
         dropped_bytes: segments
             .iter()
@@ -122,17 +123,18 @@ pub(in crate::backend) fn open(
         unreadable: BTreeMap::new(),
         erasures,
         removed_commands: RemovedCommands::new(&catalog),
-        checkpointed: (applied, catalog.now()),
+        last_checkpoint: (applied, catalog.next_seqno()),
         catalog,
         is_full: false,
-        stopped: None,
+        stop_reason: None,
     };
     writer.renew_ballast();
     writer.publish();
     Ok((writer, applied))
 }
 
-/// Comes before the catalog is opened, because that removes files.
+/// Checks that the keyring is the one that the store was created with. Must run before the catalog
+/// is opened, because opening removes files.
 fn check_keyring(generation: &Path, keyring: Option<&Keyring>) -> Result<(), OpenError> {
     let path = generation.join(FINGERPRINT_FILE);
     let found = match fs::read(&path).map(Bytes::from) {
@@ -151,15 +153,15 @@ fn check_keyring(generation: &Path, keyring: Option<&Keyring>) -> Result<(), Ope
 }
 
 /// The erasures that were not finished. They begin again.
-fn read_erasures(catalog: &CatalogView, now: u64) -> io::Result<BTreeMap<TenantId, Erasure>> {
-    let erasure = |mut key: Bytes| Ok((TenantId(key.try_get_u32()?), Erasure::Removed(now)));
-    let records = catalog.records(Kind::Erasure, &[])?;
+fn read_erasures(catalog: &CatalogView, now: u64) -> io::Result<BTreeMap<TenantId, ErasurePhase>> {
+    let erasure = |mut key: Bytes| Ok((TenantId(key.try_get_u32()?), ErasurePhase::Removed(now)));
+    let records = catalog.records(CatalogKind::Erasure, &[])?;
     records.into_keys().map(erasure).collect()
 }
 
 fn read_position(catalog: &CatalogView) -> Result<LogPosition, OpenError> {
     let path = catalog.path();
-    let records = catalog.records(Kind::Checkpoint, &[]);
+    let records = catalog.records(CatalogKind::Checkpoint, &[]);
     let records = records.map_err(|error| OpenError::unreadable(path, error))?;
     let mut record = records.into_values().next().unwrap_or_default();
     match (
@@ -181,10 +183,10 @@ fn read_position(catalog: &CatalogView) -> Result<LogPosition, OpenError> {
 /// rebuild the store, damage is an error.
 fn read_segments(
     catalog: &CatalogView,
-    directory: &Directory,
+    directory: &SegmentDirectory,
     options: &StoreOptions,
 ) -> Result<(Vec<Segment>, BTreeMap<SegmentId, Damage>), OpenError> {
-    let records = catalog.records(Kind::Segment, &[]);
+    let records = catalog.records(CatalogKind::Segment, &[]);
     let (mut segments, mut unopened) = (Vec::new(), BTreeMap::new());
     for (key, mut record) in
         records.map_err(|error| OpenError::unreadable(catalog.path(), error))?
@@ -210,7 +212,7 @@ fn read_segments(
             Err(OpenError::Io { path, source }) if is_damage(&source) => (path, source.to_string()),
             Err(error) => return Err(error),
         };
-        tracing::error!(path = %shown(&path).display(), error = reason, "a segment of the store is damaged");
+        tracing::error!(path = %real_path(&path).display(), error = reason, "a segment of the store is damaged");
         unopened.insert(id, Damage::of_file(id.tenant, &path, reason));
     }
     segments.sort_by_key(|segment| (segment.id.tenant, segment.first()));
@@ -224,11 +226,11 @@ fn read_segments(
 }
 
 fn read_segment(
-    directory: &Directory,
+    directory: &SegmentDirectory,
     segment: &mut Segment,
     dropped: &[u8],
 ) -> Result<(), OpenError> {
-    let [rows, headers] = Part::BOTH.map(|part| directory.path_of(*segment.id, part));
+    let [rows, headers] = SegmentFile::BOTH.map(|part| directory.path_of(*segment.id, part));
     check_length(&headers, segment.header_bytes)?;
     read_entries(directory, segment, &BitVec::from_bytes(dropped))
         .map_err(|error| OpenError::unreadable(&headers, error))?;
@@ -249,15 +251,20 @@ fn check_length(path: &Path, synced: u32) -> Result<(), OpenError> {
     }
 }
 
-fn read_entries(directory: &Directory, segment: &mut Segment, dropped: &BitVec) -> io::Result<()> {
+/// Rebuilds a segment's entries from its file of headers, and marks the `dropped` rows.
+fn read_entries(
+    directory: &SegmentDirectory,
+    segment: &mut Segment,
+    dropped: &BitVec,
+) -> io::Result<()> {
     let (mut headers, mut entries, mut end) =
         (Headers::read(directory, segment)?, Vec::new(), 0u32);
     while !headers.is_at_end() {
         let header = headers.take()?;
-        let is_next = entries.last().map(Entry::revision) < Some(header.revision);
+        let is_next = entries.last().map(RowEntry::revision) < Some(header.revision);
         end = (end.checked_add(header.block_bytes).filter(|_| is_next))
             .ok_or_else(|| invalid("rows are out of order, or too long"))?;
-        entries.push(Entry::new(header.revision, end));
+        entries.push(RowEntry::new(header.revision, end));
     }
     entries.shrink_to_fit();
     segment.entries = Arc::new(entries);
@@ -272,19 +279,19 @@ fn read_entries(directory: &Directory, segment: &mut Segment, dropped: &BitVec) 
 
 /// Removes what was written after the checkpoint, and the segments that were obsolete at it.
 fn discard_unsynced(
-    directory: &Directory,
+    directory: &SegmentDirectory,
     segments: &[Segment],
     unopened: &BTreeMap<SegmentId, Damage>,
 ) -> io::Result<()> {
     let untouched: BTreeSet<_> = unopened
         .keys()
-        .flat_map(|id| Part::BOTH.map(|part| directory.path_of(*id, part)))
+        .flat_map(|id| SegmentFile::BOTH.map(|part| directory.path_of(*id, part)))
         .collect();
     let mut listed = HashMap::new();
     for segment in segments {
         for (part, length) in [
-            (Part::Rows, segment.row_bytes()),
-            (Part::Headers, segment.header_bytes),
+            (SegmentFile::Rows, segment.row_bytes()),
+            (SegmentFile::Headers, segment.header_bytes),
         ] {
             listed.insert(
                 directory.path_of(*segment.id, part),
@@ -299,7 +306,7 @@ fn discard_unsynced(
             Some(&(id, part, length)) if path.metadata()?.len() > length.into() => {
                 directory.truncate(id, part, length)?
             }
-            None if Part::BOTH
+            None if SegmentFile::BOTH
                 .iter()
                 .any(|part| path.extension() == Some(part.extension().as_ref())) =>
             {
@@ -321,10 +328,10 @@ mod tests {
         let mut catalog = Catalog::create(
             dir.path(),
             &StoreOptions::default(),
-            &Anchor::take(dir.path()).unwrap(),
+            &DirectoryAnchor::open_and_lock(dir.path()).unwrap(),
         )
         .unwrap();
-        catalog.set(Kind::Checkpoint, &[], Some(&3u32.to_be_bytes()));
+        catalog.set(CatalogKind::Checkpoint, &[], Some(&3u32.to_be_bytes()));
         assert!(matches!(
             read_position(&catalog.view()),
             Err(OpenError::NewerFormat { found: 3, .. })

@@ -4,22 +4,23 @@
 //! tombstones share long keys with the index, but their encoded form has each key twice.
 
 use super::{
-    append::Append,
-    directory::Part,
+    append::SegmentAppend,
+    directory::SegmentFile,
     segment::{Segment, SegmentId},
     writer::FileWriter,
 };
-use crate::backend::{StoreOptions, anchor::shown, batch::Batch, errors::PersistError};
+use crate::backend::{StoreOptions, anchor::real_path, batch::Batch, errors::PersistError};
 use holdfast_threads::CpuYielder;
 use std::ops::Range;
 
-/// No row takes more in its two files, besides its key and value.
+/// An upper bound on what a row takes in its two files, besides its key and value.
 const ROW_OVERHEAD_BYTES_MAX: usize = 256;
 
-/// The state of a file before a piece was written to it.
-struct Undo {
-    file: (SegmentId, Part),
+/// The state of a file before a piece was written to it. It is restored if a later piece fails.
+struct UndoRecord {
+    file: (SegmentId, SegmentFile),
     length: u32,
+    /// The file's entry in [`FileWriter::unsynced`].
     unsynced: Option<(Range<u32>, u32)>,
 }
 
@@ -29,17 +30,17 @@ impl FileWriter {
         &mut self,
         batch: &Batch<'_>,
         options: &StoreOptions,
-    ) -> Result<Vec<Append>, PersistError> {
+    ) -> Result<Vec<SegmentAppend>, PersistError> {
         if batch.rows.is_empty() {
             return Ok(Vec::new());
         }
         let (total_bytes, ballast_bytes) = (self.total_bytes, self.ballast.bytes());
         let (mut appends, mut undo) = (Vec::new(), Vec::new());
-        let write_piece = |writer: &mut FileWriter, mut piece: Vec<Append>| {
+        let write_piece = |writer: &mut FileWriter, mut piece: Vec<SegmentAppend>| {
             let before = Vec::from_iter(piece.iter().flat_map(|append| writer.undo_of(append)));
             writer.write_appends(&mut piece, options.reserve_bytes, batch.is_rescue)?;
             undo.extend(before);
-            piece.iter_mut().for_each(Append::free_buffers);
+            piece.iter_mut().for_each(SegmentAppend::free_buffers);
             appends.extend(piece);
             Ok(())
         };
@@ -71,6 +72,7 @@ impl FileWriter {
         }
         let space = self.disk_space();
         let reserve = options.reserve_bytes.unwrap_or(space.reserve(self.purpose));
+        // A batch that frees space may also use the ballast, except for the part for checkpoints.
         let of_ballast = match batch.is_rescue {
             true => self
                 .ballast
@@ -88,9 +90,9 @@ impl FileWriter {
         }
         // Only encoding shows how well the rows compress.
         self.encode(batch, options, |writer, piece| {
-            let rest = room.checked_sub(piece.iter().map(Append::bytes).sum());
+            let rest = room.checked_sub(piece.iter().map(SegmentAppend::bytes).sum());
             room = rest.ok_or_else(|| PersistError::NoSpace {
-                path: shown(&writer.engine.path),
+                path: real_path(&writer.engine.path),
             })?;
             Ok(())
         })
@@ -102,16 +104,17 @@ impl FileWriter {
         &mut self,
         batch: &Batch<'_>,
         options: &StoreOptions,
-        mut take: impl FnMut(&mut FileWriter, Vec<Append>) -> Result<(), PersistError>,
+        mut take: impl FnMut(&mut FileWriter, Vec<SegmentAppend>) -> Result<(), PersistError>,
     ) -> Result<(), PersistError> {
         let (mut piece, mut piece_bytes) = (Vec::new(), 0);
         let (segment_bytes, mut yielder) = (self.segment_bytes, CpuYielder::default());
         for rows in batch.rows.chunk_by(|a, b| a.0 == b.0) {
             let tenant = rows[0].0;
+            // The rows continue the tenant's last segment, unless that is full.
             let tail = self.engine.contents.read().segments(tenant).last().cloned();
             let mut last = tail.as_ref().and_then(Segment::last);
             let mut open = tail
-                .map(|tail| Append::to(&tail, self.keyring()))
+                .map(|tail| SegmentAppend::to(&tail, self.keyring()))
                 .filter(|open| !open.is_full(segment_bytes));
             for (count, (_, row)) in (1..).zip(rows) {
                 if last.replace(row.revision) >= Some(row.revision) {
@@ -121,8 +124,9 @@ impl FileWriter {
                     take(self, std::mem::take(&mut piece))?;
                     piece_bytes = 0;
                 }
-                let append = open
-                    .get_or_insert_with(|| Append::to(&self.new_segment(tenant), self.keyring()));
+                let append = open.get_or_insert_with(|| {
+                    SegmentAppend::to(&self.new_segment(tenant), self.keyring())
+                });
                 append.push(row).map_err(|reason| self.stop(reason))?;
                 if count == rows.len() || append.is_full(segment_bytes) {
                     append.end_block().map_err(|reason| self.stop(reason))?;
@@ -135,15 +139,15 @@ impl FileWriter {
         take(self, piece)
     }
 
-    fn undo_of(&self, append: &Append) -> [Undo; 2] {
-        append.writes().map(|(part, length, _)| Undo {
+    fn undo_of(&self, append: &SegmentAppend) -> [UndoRecord; 2] {
+        append.writes().map(|(part, length, _)| UndoRecord {
             file: (append.id, part),
             length,
             unsynced: self.unsynced.get(&(append.id, part)).cloned(),
         })
     }
 
-    fn undo(&mut self, undo: Undo) -> Result<(), PersistError> {
+    fn undo(&mut self, undo: UndoRecord) -> Result<(), PersistError> {
         let (id, part) = undo.file;
         match undo.unsynced {
             Some(unsynced) => self.unsynced.insert(undo.file, unsynced),

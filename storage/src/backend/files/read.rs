@@ -1,20 +1,21 @@
 //! Reads rows and headers from segments.
 
 use super::{
-    block::{self, Place},
+    block::{self, BlockAddress},
     contents::FileEngine,
-    directory::{Directory, Part},
+    directory::{SegmentDirectory, SegmentFile},
     segment::{self, Segment, SegmentId},
 };
 use crate::{
     backend::{
-        anchor::shown,
+        anchor::real_path,
         errors::{Damage, ReadError, is_damage},
     },
     keyring::Keyring,
     types::{Revision, TenantId},
 };
 use bytes::{Buf, Bytes};
+use holdfast_codec::ByteReader;
 use std::{io, ops::Range, sync::Arc};
 
 /// A scan reads this many bytes of rows at once.
@@ -40,10 +41,9 @@ pub(super) struct Headers {
 
 /// Takes `length u32 LE | bytes`.
 fn take_sized(input: &mut Bytes) -> io::Result<Bytes> {
-    match input.try_get_u32_le()? as usize {
-        length if length <= input.len() => Ok(input.split_to(length)),
-        _ => Err(invalid("a length exceeds the data")),
-    }
+    let length = input.try_get_u32_le()? as usize;
+    let bytes = input.take_bytes(length);
+    bytes.map_err(|_| invalid("a length exceeds the data"))
 }
 
 pub(super) fn invalid(reason: &str) -> io::Error {
@@ -51,12 +51,12 @@ pub(super) fn invalid(reason: &str) -> io::Error {
 }
 
 impl Headers {
-    pub(super) fn read(directory: &Directory, segment: &Segment) -> io::Result<Headers> {
+    pub(super) fn read(directory: &SegmentDirectory, segment: &Segment) -> io::Result<Headers> {
         Ok(Headers {
             id: *segment.id,
             keyring: directory.keyring.clone(),
             file_bytes: segment.header_bytes,
-            file: directory.read(*segment.id, Part::Headers, 0..segment.header_bytes)?,
+            file: directory.read(*segment.id, SegmentFile::Headers, 0..segment.header_bytes)?,
             block: Bytes::new(),
         })
     }
@@ -69,9 +69,9 @@ impl Headers {
     pub(super) fn take(&mut self) -> io::Result<Header> {
         if self.block.is_empty() {
             let offset = self.file_bytes - self.file.len() as u32;
-            let place = Place::Headers(self.id.tenant, self.id.number, offset);
+            let address = BlockAddress::Headers(self.id.tenant, self.id.number, offset);
             let block = take_sized(&mut self.file).and_then(|block| {
-                block::decode(self.keyring.as_deref(), place, &block).map_err(invalid)
+                block::decode(self.keyring.as_deref(), address, &block).map_err(invalid)
             });
             self.block = block.map_err(|error| invalid(&format!("at offset {offset}: {error}")))?;
         }
@@ -124,10 +124,10 @@ impl FileEngine {
     ) -> Result<Bytes, ReadError> {
         let tenant = id.tenant;
         let keyring = self.directory.keyring.as_deref();
-        block::decode(keyring, Place::Row(tenant, revision), block).map_err(|reason| {
-            self.note_damage(
+        block::decode(keyring, BlockAddress::Row(tenant, revision), block).map_err(|reason| {
+            self.report_read_damage(
                 id,
-                Part::Rows,
+                SegmentFile::Rows,
                 Some(offset),
                 Damage::of_row(tenant, revision, reason),
             )
@@ -136,22 +136,28 @@ impl FileEngine {
     }
 
     fn read_rows(&self, id: SegmentId, extent: Range<u32>) -> Result<Bytes, ReadError> {
-        let read = self.directory.read(id, Part::Rows, extent);
-        read.map_err(|error| self.unreadable(id, Part::Rows, error))
+        let read = self.directory.read(id, SegmentFile::Rows, extent);
+        read.map_err(|error| self.unreadable(id, SegmentFile::Rows, error))
     }
 
-    pub(super) fn unreadable(&self, id: SegmentId, part: Part, source: io::Error) -> ReadError {
-        let path = shown(&self.directory.path_of(id, part));
+    pub(super) fn unreadable(
+        &self,
+        id: SegmentId,
+        part: SegmentFile,
+        source: io::Error,
+    ) -> ReadError {
+        let path = real_path(&self.directory.path_of(id, part));
         match is_damage(&source) {
             true => self
-                .note_damage(id, part, None, Damage::of_file(id.tenant, &path, source))
+                .report_read_damage(id, part, None, Damage::of_file(id.tenant, &path, source))
                 .into(),
             false => ReadError::Io { path, source },
         }
     }
 }
 
-/// A tenant's rows between two revisions. It keeps only that tenant's files.
+/// Reads a tenant's rows between two revisions. A scan prevents the removal of that tenant's files
+/// only.
 pub(in crate::backend) struct SegmentScan {
     engine: Arc<FileEngine>,
     segments: Arc<Vec<Segment>>,
@@ -212,6 +218,7 @@ impl SegmentScan {
         };
         let segment = &self.segments[at];
         let Range { start, end } = segment.extent(row);
+        // If the buffer lacks this row, read it and some following ones, but none beyond `through`.
         if (end - self.rows.0) as usize > self.rows.1.len() {
             let wanted = segment
                 .entries
@@ -239,7 +246,10 @@ impl SegmentScan {
             return Ok(None);
         };
         let segment = &self.segments[at];
-        let unreadable = |error| self.engine.unreadable(*segment.id, Part::Headers, error);
+        let unreadable = |error| {
+            self.engine
+                .unreadable(*segment.id, SegmentFile::Headers, error)
+        };
         let headers = match &mut self.headers {
             Some(headers) => headers,
             none => {

@@ -1,32 +1,38 @@
 //! Decides when the catalog is rewritten to remove queued commands that were applied.
 //!
-//! These records are large, and have clients' keys and values. Their tombstones are so small that
-//! ordinary merges may never carry them to the level of the records.
+//! A command in a tenant's backlog is stored as a state record until it is applied. These records
+//! are large, and contain clients' keys and values. Removing one only writes a tombstone, and
+//! tombstones are so small that ordinary merges may never carry them to the level of the records.
+//! The data would stay on disk indefinitely. So the whole catalog is rewritten when removed
+//! commands take much space, or when a defragmentation requests it.
 
 use super::catalog::Catalog;
 use crate::{RecordKind, types::TenantId};
 use lsm_tree::{AbstractTree, SeqNo};
 use std::collections::BTreeMap;
 
-/// Removed commands may take this much, or half of the catalog. So a rewrite copies about one byte
-/// for each that it frees.
+/// A rewrite is due when removed commands take this much and also half of the catalog. So a rewrite
+/// copies at most about one byte for each byte that it frees.
 const TOLERATED_BYTES: u64 = 4 << 20;
 
-/// What the catalog's files may have of removed commands. Times are values of [`Catalog::now`].
+/// Estimates which removed commands are still in the catalog's files. All points in time are values
+/// of [`Catalog::next_seqno`].
 #[derive(Default)]
 pub(super) struct RemovedCommands {
-    /// The commands that are not removed. A removal counts with their average size.
+    /// The number of commands that are still queued. A removal counts with their average size.
     queued_count: u64,
     queued_bytes: u64,
     removed_bytes: u64,
-    /// The last removal of each tenant, and of any.
+    /// When the last command of each tenant was removed.
     removed_at: BTreeMap<TenantId, SeqNo>,
     last_removed_at: SeqNo,
-    /// The start, if the files had tombstones then. They may be of any tenant.
+    /// When the catalog was opened, if it had tombstones then, and otherwise 0. Those tombstones
+    /// may be of any tenant.
     opened_at: SeqNo,
     /// The earliest removal that a defragmentation waits for.
     requested: Option<SeqNo>,
-    /// While the tables from before a rewrite exist: the removals that it covered, and its end.
+    /// Set while the tables from before a rewrite still exist: up to when the rewrite has covered
+    /// removals, and when it ended.
     rewrite: Option<(SeqNo, SeqNo)>,
     /// No file has the commands that were removed until then.
     purged_through: SeqNo,
@@ -39,14 +45,14 @@ impl RemovedCommands {
             removed_bytes: catalog.disk_bytes(),
             opened_at: match catalog.tree.tombstone_count() {
                 0 => 0,
-                _ => catalog.now(),
+                _ => catalog.next_seqno(),
             },
             ..RemovedCommands::default()
         }
     }
 
-    /// Follows each change of a state record.
-    pub(super) fn count(&mut self, key: &[u8], value: Option<&[u8]>, now: SeqNo) {
+    /// Must be called for each change of a state record. Ignores all but queued commands.
+    pub(super) fn record_change(&mut self, key: &[u8], value: Option<&[u8]>, now: SeqNo) {
         let Some((RecordKind::Queued, tenant)) = RecordKind::of_key(key) else {
             return;
         };
@@ -71,8 +77,8 @@ impl RemovedCommands {
             .unwrap_or(self.opened_at)
     }
 
-    /// Asks for a rewrite, if files may have a command that was removed until `at`. Returns whether
-    /// they may.
+    /// Requests a rewrite if the files may still contain a command that was removed up to `at`.
+    /// Returns whether they may contain one.
     pub(super) fn request_purge(&mut self, at: SeqNo) -> bool {
         if at > self.purged_through && self.rewrite.is_none() {
             self.requested = Some(self.requested.map_or(at, |other| other.min(at)));
@@ -80,7 +86,8 @@ impl RemovedCommands {
         at > self.purged_through
     }
 
-    /// A rewrite keeps what the oldest view can see, so it waits for that view.
+    /// Whether to rewrite now. A rewrite keeps all records that the oldest view can see, so it
+    /// waits until that view is newer than the removals.
     pub(super) fn is_rewrite_due(&self, oldest_view: SeqNo, catalog_bytes: u64) -> bool {
         let has_removals = self.last_removed_at.max(self.opened_at) > self.purged_through;
         let is_large =
@@ -97,7 +104,8 @@ impl RemovedCommands {
         }
     }
 
-    /// Follows [`Catalog::remove_replaced`], before which `oldest_view` was read.
+    /// Completes a rewrite whose old tables are deleted. Call it after
+    /// [`Catalog::remove_replaced`], with the `oldest_view` from before that call.
     pub(super) fn mark_unlinked(&mut self, oldest_view: SeqNo) {
         if let Some((through, _)) = self.rewrite.take_if(|(_, at)| *at <= oldest_view) {
             self.purged_through = through;

@@ -1,10 +1,10 @@
-//! The encrypted form of the catalog's records. Keys here begin with their [`Kind`].
+//! The encrypted form of the catalog's records. Keys here begin with their [`CatalogKind`].
 //!
-//! The stored value is the ciphertext of `key length u32 | key | value`, and is valid only under its
-//! stored key. Keys of state records contain names. So only their kind and tenant are stored, and
-//! then a keyed hash.
+//! The stored value is the ciphertext of `key length u32 | key | value`, and is valid only under
+//! its stored key. Keys of state records contain names. So only their kind and tenant are stored,
+//! and then a keyed hash.
 
-use super::catalog::Kind;
+use super::catalog::CatalogKind;
 use crate::RecordKind;
 use crate::{
     keyring::{CipherError, KeyOwner, Keyring},
@@ -12,8 +12,8 @@ use crate::{
 };
 use bytes::{Buf, Bytes};
 
-const SEGMENT: u8 = Kind::Segment as u8;
-const STATE: u8 = Kind::State as u8;
+const SEGMENT: u8 = CatalogKind::Segment as u8;
+const STATE: u8 = CatalogKind::State as u8;
 /// A tenant's entry in the registry belongs to the cluster, but is looked up by its number.
 const REGISTRY_ENTRY: u8 = b't';
 /// Clients cannot search for collisions, because the hash has a secret key.
@@ -30,7 +30,8 @@ pub(super) fn tenant_of(key: &[u8]) -> Option<TenantId> {
 }
 
 /// The part of a key, or of a prefix, that is stored as it is.
-pub(super) fn visible(key: &[u8]) -> &[u8] {
+pub(super) fn plaintext_prefix(key: &[u8]) -> &[u8] {
+    // A state record keeps both kind bytes, and the four bytes of a tenant's number if it has one.
     let bytes = match key {
         [STATE, kind, ..] if *kind == REGISTRY_ENTRY || RecordKind::of_tag(*kind).is_some() => 6,
         [STATE, ..] => 2,
@@ -39,8 +40,8 @@ pub(super) fn visible(key: &[u8]) -> &[u8] {
     key.get(..bytes).unwrap_or(key)
 }
 
-fn owner(visible: &[u8]) -> KeyOwner {
-    let tenant = match visible {
+fn owner(plaintext_prefix: &[u8]) -> KeyOwner {
+    let tenant = match plaintext_prefix {
         [STATE, key @ ..] => tenant_of(key),
         [SEGMENT, id @ ..] => leading_tenant(id).map(TenantId::owner),
         _ => None,
@@ -48,12 +49,12 @@ fn owner(visible: &[u8]) -> KeyOwner {
     tenant.map_or(KeyOwner::Member, KeyOwner::Tenant)
 }
 
-fn place(stored_key: &[u8]) -> Vec<u8> {
+fn associated_data(stored_key: &[u8]) -> Vec<u8> {
     [&b"catalog"[..], stored_key].concat()
 }
 
 pub(super) fn stored_key(keyring: &Keyring, key: &[u8]) -> Result<Vec<u8>, CipherError> {
-    let mut stored = visible(key).to_vec();
+    let mut stored = plaintext_prefix(key).to_vec();
     if key.starts_with(&[STATE]) {
         stored.extend_from_slice(&keyring.key_of(owner(key))?.hash(key)[..HASH_BYTES]);
     }
@@ -68,23 +69,29 @@ pub(super) fn seal(
 ) -> Result<(Vec<u8>, Vec<u8>), CipherError> {
     let (stored, mut sealed) = (stored_key(keyring, key)?, Vec::new());
     let length = (key.len() as u32).to_be_bytes();
-    keyring
-        .key_of(owner(key))?
-        .seal(&place(&stored), &[&length[..], key, value], &mut sealed)?;
+    keyring.key_of(owner(key))?.seal(
+        &associated_data(&stored),
+        &[&length[..], key, value],
+        &mut sealed,
+    )?;
     Ok((stored, sealed))
 }
 
-/// Returns the key without its [`Kind`], and the value.
+/// Returns the key without its [`CatalogKind`], and the value.
 pub(super) fn open(
     keyring: &Keyring,
     stored_key: &[u8],
     sealed: &[u8],
 ) -> Result<(Bytes, Bytes), CipherError> {
-    let visible = match stored_key {
+    let plaintext_prefix = match stored_key {
         [STATE, ..] => &stored_key[..stored_key.len().saturating_sub(HASH_BYTES)],
         whole => whole,
     };
-    let plain = keyring.open(owner(visible), &place(stored_key), sealed)?;
+    let plain = keyring.open(
+        owner(plaintext_prefix),
+        &associated_data(stored_key),
+        sealed,
+    )?;
     let mut rest = plain.as_slice();
     let length = rest.try_get_u32().unwrap_or(0) as usize;
     match rest.split_at_checked(length) {

@@ -4,7 +4,8 @@ use crate::types::{Revision, TenantId};
 use bit_vec::BitVec;
 use std::{ops::Range, sync::Arc};
 
-/// Bounds the entries that an append must copy while a view shares them.
+/// The maximum number of rows in a segment. It bounds the entries that an append must copy while a
+/// view shares them.
 pub(super) const ROWS_MAX: usize = 32_768;
 
 /// Names the files of a segment. Numbers are unique among all tenants, and rise with time.
@@ -31,15 +32,15 @@ impl SegmentId {
 
 /// A row's revision, and the offset at which it ends. It has no `Revision`, to fit in 16 bytes.
 #[derive(Clone, Copy)]
-pub(super) struct Entry {
+pub(super) struct RowEntry {
     main: i64,
     sub: u32,
     end: u32,
 }
 
-impl Entry {
-    pub(super) fn new(Revision { main, sub }: Revision, end: u32) -> Entry {
-        Entry { main, sub, end }
+impl RowEntry {
+    pub(super) fn new(Revision { main, sub }: Revision, end: u32) -> RowEntry {
+        RowEntry { main, sub, end }
     }
 
     pub(super) fn revision(&self) -> Revision {
@@ -56,10 +57,10 @@ pub(super) struct Segment {
     /// The files stay while a reader has a clone of this.
     pub(super) id: Arc<SegmentId>,
     /// In revision order.
-    pub(super) entries: Arc<Vec<Entry>>,
-    /// By entry. Rows beyond its end are not dropped.
+    pub(super) entries: Arc<Vec<RowEntry>>,
+    /// One bit for each entry, set if the row is dropped. Rows beyond the end are not dropped.
     pub(super) dropped: Arc<BitVec>,
-    /// The part of the file of rows that dropped ones take.
+    /// The bytes that dropped rows take in the file of rows.
     pub(super) dropped_bytes: u32,
     /// The length of the file of headers.
     pub(super) header_bytes: u32,
@@ -95,11 +96,11 @@ impl Segment {
     }
 
     pub(super) fn first(&self) -> Option<Revision> {
-        self.entries.first().map(Entry::revision)
+        self.entries.first().map(RowEntry::revision)
     }
 
     pub(super) fn last(&self) -> Option<Revision> {
-        self.entries.last().map(Entry::revision)
+        self.entries.last().map(RowEntry::revision)
     }
 
     /// Where a row is in the file of rows.
@@ -123,7 +124,8 @@ impl Segment {
     }
 }
 
-/// The places of the segment and the entry of the first row from `revision` on, dropped or not.
+/// Finds the first row from `revision` on, dropped or not. Returns the index of its segment, and of
+/// its entry in that segment.
 pub(super) fn seek(segments: &[Segment], revision: Revision) -> Option<(usize, usize)> {
     let at = segments.partition_point(|segment| segment.last() < Some(revision));
     let entries = &segments.get(at)?.entries;

@@ -1,14 +1,18 @@
-//! Empty files, which are removed when the file system has no free inodes. Segments are removed
-//! only after a checkpoint, and that creates files first.
+//! Empty files that reserve inodes, as the ballast reserves bytes.
+//!
+//! Segments are removed only after a checkpoint, and a checkpoint creates files. On a file system
+//! without free inodes, the store could therefore never free any. So it removes some of these files
+//! when a write fails, and creates them again afterwards.
 
 use crate::disk::is_disk_full;
 use std::{fs, io, path::PathBuf};
 
 /// Enough for a checkpoint, and for the new segments of twelve tenants in a batch that frees space.
 const SPARE_INODES: usize = 32;
-/// The part that only a checkpoint may use. A flush or a small merge creates three files.
+/// The number of spare inodes that only a checkpoint may use. A flush or a small merge creates
+/// three files.
 pub(super) const CHECKPOINT_INODES: usize = 8;
-/// Another program may take what is freed beyond the need.
+/// Inodes are released in small steps, because another program may take any surplus.
 const STEP_INODES: usize = 4;
 
 pub(super) struct SpareInodes {
@@ -37,7 +41,8 @@ impl SpareInodes {
         }
     }
 
-    /// Frees some inodes above `kept`, if their lack may have caused `error`. Returns whether it did.
+    /// Releases some inodes if a lack of inodes may have caused `error`, but keeps at least `kept`.
+    /// Returns whether it has released any.
     pub(super) fn release_after(&mut self, error: &io::Error, kept: usize) -> bool {
         // The failed work has removed its own files, so some inodes may be free.
         let is_short =
@@ -57,7 +62,7 @@ impl SpareInodes {
     }
 
     /// Runs a part of a checkpoint, and repeats it while it lacks inodes that can be freed.
-    pub(super) fn lend_to(&mut self, work: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn run_with_spares(&mut self, work: impl Fn() -> io::Result<()>) -> io::Result<()> {
         loop {
             match work() {
                 Err(error) if self.release_after(&error, 0) => {}

@@ -1,9 +1,10 @@
-//! Adds a tenant's key before its first data, and removes it at the end of its erasure.
+//! Keeps the keyring in step with the store: a tenant's encryption key is added before its first
+//! data is written, and removed at the end of its erasure.
 
-use super::{catalog::Kind, sealed_record::tenant_of, writer::FileWriter};
+use super::{catalog::CatalogKind, sealed_record::tenant_of, writer::FileWriter};
 use crate::RecordKind;
 use crate::{
-    backend::{anchor::shown, batch::Batch, errors::PersistError},
+    backend::{anchor::real_path, batch::Batch, errors::PersistError},
     keyring::{Keyring, KeyringError},
     types::TenantId,
 };
@@ -50,9 +51,10 @@ impl FileWriter {
         Ok(tenants)
     }
 
-    /// Removes the keys of tenants whose data has not changed since the last checkpoint. `None` if
-    /// that fails. Returns those that keep their key, because a snapshot has brought their data
-    /// back. The state machine erases them again.
+    /// Removes the encryption keys of the `erased` tenants, whose data must not have changed since
+    /// the last checkpoint. Returns `None` if that fails. Otherwise returns the tenants that keep
+    /// their key, because a snapshot has brought their data back. The state machine erases those
+    /// again.
     pub(super) fn remove_keys(&mut self, erased: &[TenantId]) -> Option<BTreeSet<TenantId>> {
         let (mut in_use, mut unused) = (BTreeSet::new(), BTreeSet::new());
         if !erased.is_empty()
@@ -84,7 +86,11 @@ impl FileWriter {
         let mut found = ids.iter().any(|id| contents.tenants.contains_key(id));
         for kind in RecordKind::ALL {
             let prefix = kind.prefix(tenant);
-            found = found || !contents.catalog.records(Kind::State, &prefix)?.is_empty();
+            found = found
+                || !contents
+                    .catalog
+                    .records(CatalogKind::State, &prefix)?
+                    .is_empty();
         }
         Ok(found)
     }
@@ -92,7 +98,7 @@ impl FileWriter {
     fn keyring_failed(&mut self, error: KeyringError) -> PersistError {
         match error.is_disk_full() {
             true => PersistError::NoSpace {
-                path: shown(&self.engine.path),
+                path: real_path(&self.engine.path),
             },
             false => self.stop(error),
         }

@@ -1,12 +1,12 @@
 //! Writes batches: appends their rows, marks dropped ones, and buffers their state records.
 
 use super::{
-    append::Append,
+    append::SegmentAppend,
     ballast::{Ballast, STEP_BYTES_MIN},
-    catalog::{Catalog, Kind},
+    catalog::{Catalog, CatalogKind},
     contents::{FileEngine, StoreSpace},
-    directory::Part,
-    kept_files::KeptFiles,
+    damaged_files::DamagedFiles,
+    directory::SegmentFile,
     removed_commands::RemovedCommands,
     segment::{self, Segment, SegmentId},
     spare_inodes::{CHECKPOINT_INODES, SpareInodes},
@@ -14,7 +14,7 @@ use super::{
 use crate::{
     backend::{
         StoreOptions,
-        anchor::shown,
+        anchor::real_path,
         batch::Batch,
         errors::{Damage, PersistError, is_damage},
     },
@@ -30,20 +30,21 @@ use std::{
     time::Instant,
 };
 
-/// Rows that are marked as dropped while readers wait.
-const DROPS_AT_ONCE: usize = 256;
+/// The number of rows that are marked as dropped under one lock, which blocks readers.
+const DROPS_PER_LOCK: usize = 256;
 
 /// A segment that new readers do not see any more.
-pub(super) struct Obsolete {
+pub(super) struct ObsoleteSegment {
     pub(super) id: Arc<SegmentId>,
     pub(super) bytes: u64,
-    /// [`Catalog::now`] when its record had been removed.
+    /// [`Catalog::next_seqno`] when its record had been removed.
     pub(super) since: SeqNo,
 }
 
-/// How far the erasure of a tenant is, with [`Catalog::now`] after that step.
+/// The progress of erasing a removed tenant from all files. Each phase has the sequence number that
+/// the oldest view must reach before the next phase, because older views still read the data.
 #[derive(Clone, Copy)]
-pub(super) enum Erasure {
+pub(super) enum ErasurePhase {
     /// Its segments are obsolete, and its state records removed.
     Removed(SeqNo),
     /// The catalog's tables were rewritten without them.
@@ -61,33 +62,37 @@ pub(in crate::backend) struct FileWriter {
     pub(super) removed_commands: RemovedCommands,
     pub(super) ballast: Ballast,
     pub(super) spare_inodes: SpareInodes,
+    /// See [`StoreOptions::segment_bytes`].
     pub(super) segment_bytes: u64,
+    /// The number of the next new segment.
     pub(super) next_number: u64,
     /// The length of all segments in use, and the part of it that is dropped.
     pub(super) total_bytes: u64,
     pub(super) dropped_bytes: u64,
     /// What was written to each file since its last sync, and the CRC-32C of that.
-    pub(super) unsynced: BTreeMap<(SegmentId, Part), (Range<u32>, u32)>,
+    pub(super) unsynced: BTreeMap<(SegmentId, SegmentFile), (Range<u32>, u32)>,
     /// Segments whose records in the catalog are out of date.
     pub(super) changed: BTreeSet<SegmentId>,
-    pub(super) obsolete: Vec<Obsolete>,
+    pub(super) obsolete: Vec<ObsoleteSegment>,
     /// Segments that could not be read for a copy, and when.
     pub(super) unreadable: BTreeMap<SegmentId, Instant>,
     /// The first failed write of each tenant that is not repaired yet. No checkpoint may follow.
     pub(super) failed_writes: BTreeMap<TenantId, (Instant, Damage)>,
-    pub(super) kept_files: KeptFiles,
-    pub(super) erasures: BTreeMap<TenantId, Erasure>,
-    /// The position of the last checkpoint, and [`Catalog::now`] after it.
-    pub(super) checkpointed: (LogPosition, SeqNo),
-    /// Whether the last append found no room. A quota may end before the disk does.
+    pub(super) damaged_files: DamagedFiles,
+    pub(super) erasures: BTreeMap<TenantId, ErasurePhase>,
+    /// The position of the last checkpoint, and [`Catalog::next_seqno`] after it.
+    pub(super) last_checkpoint: (LogPosition, SeqNo),
+    /// Whether the last append found no room. That can happen with free space, if a disk quota is
+    /// exhausted.
     pub(super) is_full: bool,
     /// The first failure after which the contents of the files are unknown.
-    pub(super) stopped: Option<String>,
+    pub(super) stop_reason: Option<String>,
 }
 
 impl FileWriter {
-    /// After [`PersistError::NoSpace`], nothing has changed. Readers may see a part of the batch
-    /// early, but its staged changes hide that.
+    /// Writes a batch without making it durable. After [`PersistError::NoSpace`], nothing has
+    /// changed. The engine may show a part of the batch early, but readers look at the staged
+    /// changes first, which have all of it.
     pub(in crate::backend) fn write(
         &mut self,
         batch: &Batch<'_>,
@@ -110,17 +115,18 @@ impl FileWriter {
         }
         for of_tenant in batch.drops.chunk_by(|a, b| a.0 == b.0) {
             of_tenant
-                .chunks(DROPS_AT_ONCE)
+                .chunks(DROPS_PER_LOCK)
                 .for_each(|rows| self.drop_rows(rows));
         }
         for (key, value) in &batch.meta {
-            self.catalog.set(Kind::State, key, value.as_deref());
+            self.catalog.set(CatalogKind::State, key, value.as_deref());
             self.removed_commands
-                .count(key, value.as_deref(), self.catalog.now());
+                .record_change(key, value.as_deref(), self.catalog.next_seqno());
         }
         batch.erased.iter().for_each(|tenant| self.erase(*tenant));
         for tenant in tenants {
-            // The last checkpoint and older views may need its key for what this batch has dropped.
+            // Restart the erasure: the last checkpoint and older views may need the tenant's key
+            // for the data that this batch has dropped.
             if self.erasures.contains_key(&tenant) {
                 self.begin_erasure(tenant);
             }
@@ -136,18 +142,19 @@ impl FileWriter {
         Segment::empty(SegmentId { tenant, number })
     }
 
-    /// Writes all or nothing. The caller must then apply them to their segments.
+    /// Writes all `appends` or none. The caller must then apply them to their segments. Only a
+    /// write that `frees_space` may use the ballast.
     pub(super) fn write_appends(
         &mut self,
-        appends: &mut [Append],
+        appends: &mut [SegmentAppend],
         reserve_bytes: Option<u64>,
         frees_space: bool,
     ) -> Result<(), PersistError> {
         appends
             .iter_mut()
-            .try_for_each(Append::end_block)
+            .try_for_each(SegmentAppend::end_block)
             .map_err(|reason| self.stop(reason))?;
-        let bytes: u64 = appends.iter().map(Append::bytes).sum();
+        let bytes: u64 = appends.iter().map(SegmentAppend::bytes).sum();
         let writes = || {
             appends
                 .iter()
@@ -162,7 +169,8 @@ impl FileWriter {
             let (space, engine) = (writer.disk_space(), Arc::clone(&writer.engine));
             let directory = &engine.directory;
             let reserve = reserve_bytes.unwrap_or_else(|| space.reserve(writer.purpose));
-            // Without a reserve, it tries: a disk that is short of inodes counts as full, but is not.
+            // A write that needs no reserve is always tried, because a disk with few inodes reports
+            // no free space although it has some.
             if reserve > 0 && space.free < reserve.saturating_add(bytes) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
@@ -173,7 +181,7 @@ impl FileWriter {
                             .unsynced
                             .get(&(id, part))
                             .map_or(offset, |(extent, _)| extent.start);
-                        writer.contain_failure(id, part, synced, error)
+                        writer.treat_as_tenant_damage(id, part, synced, error)
                     }
                     written => written,
                 }
@@ -199,18 +207,18 @@ impl FileWriter {
 
     /// Syncs a finished segment while its pages are still in memory.
     pub(super) fn sync_segment(&mut self, id: SegmentId) -> Result<(), PersistError> {
-        for part in Part::BOTH {
+        for part in SegmentFile::BOTH {
             if let Some((extent, crc)) = self.unsynced.remove(&(id, part)) {
                 let synced = self.engine.directory.sync(id, part, extent.clone(), crc);
                 synced
-                    .or_else(|error| self.contain_failure(id, part, extent.start, error))
+                    .or_else(|error| self.treat_as_tenant_damage(id, part, extent.start, error))
                     .map_err(|error| self.stop(error))?;
             }
         }
         Ok(())
     }
 
-    /// Marks some rows of one tenant.
+    /// Marks rows of one tenant as dropped, and retires the segments that have no live row left.
     fn drop_rows(&mut self, rows: &[(TenantId, Revision)]) {
         let mut emptied = Vec::new();
         self.engine.change(rows[0].0, |segments| {
@@ -236,17 +244,18 @@ impl FileWriter {
     }
 
     pub(in crate::backend) fn begin_erasure(&mut self, tenant: TenantId) {
-        if let Err(error) = self.kept_files.remove_of(tenant) {
+        if let Err(error) = self.damaged_files.remove_of(tenant) {
             self.stop(error);
         }
         self.catalog
-            .set(Kind::Erasure, &tenant.0.to_be_bytes(), Some(&[]));
+            .set(CatalogKind::Erasure, &tenant.0.to_be_bytes(), Some(&[]));
         self.erasures
-            .insert(tenant, Erasure::Removed(self.catalog.now()));
+            .insert(tenant, ErasurePhase::Removed(self.catalog.next_seqno()));
         self.publish();
     }
 
-    /// Takes segments that were removed from the contents. Their files go after a checkpoint.
+    /// Makes segments obsolete that were removed from the contents. Their files are deleted after a
+    /// checkpoint.
     pub(super) fn retire(&mut self, segments: Vec<Segment>) {
         for segment in segments {
             let (id, bytes) = (*segment.id, segment.bytes());
@@ -255,14 +264,14 @@ impl FileWriter {
             self.changed.remove(&id);
             self.unreadable.remove(&id);
             self.engine.damaged.lock().remove(&id);
-            for part in Part::BOTH {
+            for part in SegmentFile::BOTH {
                 self.unsynced.remove(&(id, part));
             }
-            self.catalog.set(Kind::Segment, &id.key(), None);
-            self.obsolete.push(Obsolete {
+            self.catalog.set(CatalogKind::Segment, &id.key(), None);
+            self.obsolete.push(ObsoleteSegment {
                 id: segment.id,
                 bytes,
-                since: self.catalog.now(),
+                since: self.catalog.next_seqno(),
             });
         }
     }
@@ -292,9 +301,12 @@ impl FileWriter {
         (self.total_bytes / 8 + self.catalog.disk_bytes()).clamp(256 << 10, 4 << 20)
     }
 
-    /// Runs `work`, which writes about `bytes`. While the disk is full, it frees that much of the
-    /// ballast above `kept_bytes` and tries again. Another program may take whatever more it freed.
-    /// Work that may use all, some or none of the ballast may do so with the spare inodes, too.
+    /// Runs `work`, which writes about `bytes`. While the disk is full, it shrinks the ballast and
+    /// tries again. The steps start at about `bytes` and double, because another program may take
+    /// any surplus.
+    ///
+    /// At least `kept_bytes` of the ballast remain: 0 lets `work` use all of the ballast and of the
+    /// spare inodes, and `u64::MAX` none. Any other value keeps the inodes for a checkpoint.
     pub(super) fn using_ballast(
         &mut self,
         bytes: u64,
@@ -318,7 +330,7 @@ impl FileWriter {
                 Err(_) if can_help && self.ballast.shrink_to(smaller) => step *= 2,
                 Err(_) => {
                     break Err(PersistError::NoSpace {
-                        path: shown(&self.engine.path),
+                        path: real_path(&self.engine.path),
                     });
                 }
             }
@@ -329,7 +341,7 @@ impl FileWriter {
     }
 
     pub(in crate::backend) fn check_running(&mut self) -> Result<(), PersistError> {
-        match self.stopped.clone().or_else(|| self.unrepaired_write()) {
+        match self.stop_reason.clone().or_else(|| self.unrepaired_write()) {
             None => Ok(()),
             Some(reason) => Err(self.stop(reason)),
         }
@@ -338,8 +350,8 @@ impl FileWriter {
     /// Refuses all further writes.
     pub(in crate::backend) fn stop(&mut self, reason: impl std::fmt::Display) -> PersistError {
         PersistError::Stopped {
-            path: shown(&self.engine.path),
-            reason: self.stopped.insert(reason.to_string()).clone(),
+            path: real_path(&self.engine.path),
+            reason: self.stop_reason.insert(reason.to_string()).clone(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     damage::{files_in, image},
-    reclaiming::{SECRET, has_secret, settle},
+    reclaiming::{SECRET, finish_erasures, has_secret},
     *,
 };
 use crate::{
@@ -67,17 +67,20 @@ fn a_received_snapshot_is_on_fjall_only_from_level_2_on() {
 #[test]
 fn the_old_files_and_an_erasure_wait_for_views_from_before_the_conversion() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, gone) = (filled(dir.path(), FIRST_LEVEL), TenantId(9));
+    let (store, erased_tenant) = (filled(dir.path(), FIRST_LEVEL), TenantId(9));
     store.stage(at(21), vec![Change::PutMeta(SECRET.into(), Bytes::new())]);
     sync(&store);
     let view = store.view();
     store.stage(
         at(22),
-        vec![Change::DropMeta(SECRET.into()), Change::EraseTenant(gone)],
+        vec![
+            Change::DropMeta(SECRET.into()),
+            Change::EraseTenant(erased_tenant),
+        ],
     );
     store.persist().unwrap();
     store.convert_catalog().unwrap();
-    assert_eq!(settle(&store), []);
+    assert_eq!(finish_erasures(&store), []);
     assert_eq!(view.meta(SECRET).unwrap().len(), 1);
     check(&store, 20);
 
@@ -89,7 +92,7 @@ fn the_old_files_and_an_erasure_wait_for_views_from_before_the_conversion() {
     assert!(matches!(opened, Err(OpenError::Damaged { .. })));
 
     drop(view);
-    assert_eq!(settle(&store), [gone]);
+    assert_eq!(finish_erasures(&store), [erased_tenant]);
     assert!(has_only_fjall(dir.path()) && !has_secret(dir.path()));
 }
 
@@ -100,6 +103,8 @@ fn a_conversion_continues_after_a_kill_at_each_step() {
     drop(filled(&old, FIRST_LEVEL));
     image(&old, &new);
     open(&new, SECOND_LEVEL).convert_catalog().unwrap();
+    // Each case has the folder of the copy, and a missing file. The kill comes during the copy,
+    // before its rename, after the rename, and after the old tree was invalidated.
     for (copy, missing) in [
         ("fjall.new", Some("fjall.new/keyspaces/1/current")),
         ("fjall.new", None),
@@ -189,6 +194,7 @@ fn applied_commands_leave_the_catalog_by_themselves_when_they_take_much_space() 
     ] {
         let dir = tempfile::tempdir().unwrap();
         let mut store = open(dir.path(), level);
+        // This view prevents the rewrite of the catalog until it is dropped.
         let view = store.view();
         queue_and_apply(&store, 80);
         assert!(store.disk_bytes() > 5 << 20);
@@ -226,7 +232,7 @@ fn a_defragmentation_ends_when_no_file_has_the_tenants_applied_commands() {
 
 #[test]
 #[ignore = "prints times"]
-fn how_long_a_million_leases_take() {
+fn measure_the_catalog_with_a_million_leases() {
     for level in LEVELS {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions {

@@ -35,6 +35,7 @@ pub(super) fn image(from: &Path, to: &Path) {
     }
 }
 
+/// Options without a cache, with which a damaged segment is reported and does not fail the start.
 pub(super) fn strict() -> StoreOptions {
     StoreOptions {
         refuses_damaged_segments: false,
@@ -65,7 +66,7 @@ pub(super) fn flip(path: &Path, at: usize) {
 }
 
 #[test]
-fn whatever_became_of_later_writes_a_store_opens_at_its_checkpoint() {
+fn a_store_opens_at_its_checkpoint_even_if_later_writes_are_damaged() {
     for damage in ["none", "cut", "zeros", "garbage"] {
         let dir = tempfile::tempdir().unwrap();
         let store = checkpointed(dir.path());
@@ -151,6 +152,7 @@ fn a_short_segment_is_reported_or_refused_and_stays_untouched() {
         let path = dir.path().join("store");
         drop(checkpointed(&path));
         fs::write(segment_file(&path, name), b"short").unwrap();
+        // Without `refuses_damaged_segments`, only the segment's tenant is affected.
         let (store, _) = Store::open(&path, strict()).unwrap();
         assert!(
             matches!(&store.damage()[..], [one] if one.tenant == T1 && one.part.ends_with(name))
@@ -159,6 +161,7 @@ fn a_short_segment_is_reported_or_refused_and_stays_untouched() {
         assert_eq!(store.tenants().unwrap(), [T1, T2]);
         store.scrub(T2).unwrap();
         drop(store);
+        // With that option, the start fails, and does not even remove unlisted files.
         fs::write(segment_file(&path, "1-77.rows"), b"unlisted").unwrap();
         let refused = Store::open(&path, small());
         assert!(matches!(refused, Err(OpenError::Damaged { .. })));
@@ -246,7 +249,8 @@ fn a_start_and_an_index_need_no_values() {
     assert!(store.row_headers(T1).map(Result::unwrap).eq(expected));
 }
 
-/// Their paths begin at a descriptor, whose number another store may get once it is closed.
+/// The tables' paths go through the directory's file descriptor, whose number another store may get
+/// once it is closed.
 #[test]
 fn replaced_tables_are_removed_before_the_directory_is_closed() {
     let dir = tempfile::tempdir().unwrap();

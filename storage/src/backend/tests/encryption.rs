@@ -1,14 +1,14 @@
 //! A store with a keyring: wrong keyrings, and the life cycle of tenants' keys.
 
 use super::damage::files_in;
-use super::reclaiming::{SECRET, has_secret, put_secret, settle};
+use super::reclaiming::{SECRET, finish_erasures, has_secret, put_secret};
 use super::*;
 use crate::disk::MemDisk;
 use crate::keyring::{self, LockedKeyring};
 use crate::snapshot::SnapshotReader;
 use std::{fs, io::ErrorKind};
 
-const GONE: TenantId = TenantId(9);
+const ERASED: TenantId = TenantId(9);
 const STAGING: TenantId = TenantId(9 | TenantId::STAGING_BIT);
 
 fn user() -> Bytes {
@@ -41,7 +41,7 @@ fn filled(dir: &Path, keys: &MemDisk) -> Store {
         at(1),
         vec![
             put(T1, 2),
-            put_secret(GONE, 2),
+            put_secret(ERASED, 2),
             put_secret(STAGING, 2),
             Change::PutMeta(user(), SECRET.into()),
         ],
@@ -51,7 +51,7 @@ fn filled(dir: &Path, keys: &MemDisk) -> Store {
 }
 
 fn check_filled(store: &Store) {
-    for tenant in [GONE, STAGING] {
+    for tenant in [ERASED, STAGING] {
         assert_eq!(store.get(tenant, rev(2)).unwrap().unwrap().value, SECRET);
     }
     for end in 0..=user().len() {
@@ -61,7 +61,7 @@ fn check_filled(store: &Store) {
         );
     }
     assert!(store.meta(b"u\0\0\0\x09other").unwrap().is_empty());
-    assert_eq!(store.tenants_with_keys(), [T1, GONE]);
+    assert_eq!(store.tenants_with_keys(), [T1, ERASED]);
 }
 
 fn erase(store: &Store) {
@@ -70,7 +70,7 @@ fn erase(store: &Store) {
         vec![
             Change::DropMeta(user()),
             Change::DropRow(STAGING, rev(2)),
-            Change::EraseTenant(GONE),
+            Change::EraseTenant(ERASED),
         ],
     );
 }
@@ -88,6 +88,7 @@ fn check_erased(store: &Store) {
 fn only_its_own_keyring_opens_a_store() {
     let (dir, keys) = (tempfile::tempdir().unwrap(), MemDisk::new());
     unlock(&keys);
+    // A copy of the keyring from before the tenants got their keys.
     let outdated = unlock(&keys.fork());
     let [encrypted, plain] = ["encrypted", "plain"].map(|name| dir.path().join(name));
     drop((filled(&encrypted, &keys), open(&plain, None).unwrap()));
@@ -134,7 +135,7 @@ fn a_kill_at_any_step_of_an_erasure_neither_loses_the_key_early_nor_keeps_it() {
             check_filled(&store);
             erase(&store);
         }
-        settle(&store);
+        finish_erasures(&store);
         check_erased(&store);
     }
 }
@@ -145,8 +146,11 @@ fn a_full_disk_delays_the_removal_and_the_creation_of_a_key() {
     let store = filled(dir.path(), &keys);
     erase(&store);
     keys.fail_write(1, ErrorKind::StorageFull);
-    assert_eq!((settle(&store), store.pending_erasures()), (vec![], 1));
-    assert_eq!(settle(&store), [GONE]);
+    assert_eq!(
+        (finish_erasures(&store), store.pending_erasures()),
+        (vec![], 1)
+    );
+    assert_eq!(finish_erasures(&store), [ERASED]);
     check_erased(&store);
     store.stage(at(3), vec![put(T2, 2)]);
     keys.fail_write(1, ErrorKind::StorageFull);
@@ -166,20 +170,25 @@ fn a_key_stays_while_a_received_or_a_replaced_generation_needs_it() {
         }
         installer.finish().unwrap()
     };
+    // A received snapshot has the tenant, so its key must outlast the erasure.
     let incoming = receive();
     assert!(!has_secret(dir.path()));
     erase(&store);
-    assert_eq!((settle(&store), store.pending_erasures()), (vec![], 1));
+    assert_eq!(
+        (finish_erasures(&store), store.pending_erasures()),
+        (vec![], 1)
+    );
     store.install(incoming).unwrap();
-    assert_eq!(settle(&store), []);
+    assert_eq!(finish_erasures(&store), []);
     check_filled(&store);
 
+    // A view of contents that a snapshot has replaced needs the key, too.
     let replaced = store.view();
     store.install(receive()).unwrap();
     erase(&store);
-    assert_eq!(settle(&store), []);
+    assert_eq!(finish_erasures(&store), []);
     assert_eq!(replaced.meta(&[]).unwrap().len(), 1);
     drop(replaced);
-    assert_eq!(settle(&store), [GONE]);
+    assert_eq!(finish_erasures(&store), [ERASED]);
     check_erased(&store);
 }

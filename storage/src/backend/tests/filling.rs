@@ -22,13 +22,13 @@ fn rows_of(store: &Store, tenant: u32) -> Vec<Row> {
 }
 
 /// A store that received `last` rows of each tenant.
-fn filled(ground: &Ground, last: i64) -> Store {
+fn filled(location: &StoreLocation, last: i64) -> Store {
     let (source, _) = Store::in_memory(&MemoryStore::default(), small()).unwrap();
     for main in 1..=last {
         let rows = (0..TENANTS).map(|t| Change::PutRow(TenantId(t), large(t, main)));
         source.stage(at(main as u64), rows.collect());
     }
-    let (store, _) = ground.open();
+    let (store, _) = location.open();
     let mut installer = store.incoming(None).unwrap();
     for piece in SnapshotReader::new(source.view(), 1).unwrap() {
         installer.push(&piece.unwrap()).unwrap();
@@ -38,9 +38,9 @@ fn filled(ground: &Ground, last: i64) -> Store {
 }
 
 #[test]
-fn what_becomes_of_received_rows_outlives_restarts() {
-    let ground = Ground::Directory(tempfile::tempdir().unwrap());
-    let store = filled(&ground, LAST);
+fn changes_to_received_rows_survive_restarts() {
+    let location = StoreLocation::Directory(tempfile::tempdir().unwrap());
+    let store = filled(&location, LAST);
     let dropped = |main: i64| main % 2 == 0;
     for main in (1..=LAST).filter(|m| dropped(*m)) {
         let drops = (0..TENANTS).map(|t| Change::DropRow(TenantId(t), rev(main)));
@@ -62,7 +62,7 @@ fn what_becomes_of_received_rows_outlives_restarts() {
     check(&store);
     drop(store);
     for _ in 0..2 {
-        let (store, opened) = ground.open();
+        let (store, opened) = location.open();
         assert_eq!(opened.applied, at(20_000));
         check(&store);
         // Also once the segments are rewritten.

@@ -4,7 +4,7 @@ use super::*;
 
 /// A store after the end of its process: transactions 2 to 40, one batch each, with a checkpoint at
 /// 20.
-fn died(memory: &MemoryStore) {
+fn fill_and_kill(memory: &MemoryStore) {
     let (store, _) = Store::in_memory(memory, small()).unwrap();
     for main in 2..=40 {
         stage(&store, main..=main);
@@ -17,9 +17,9 @@ fn died(memory: &MemoryStore) {
 }
 
 #[test]
-fn the_death_of_the_process_loses_what_was_staged_and_no_more() {
+fn a_killed_process_loses_only_staged_changes() {
     let memory = MemoryStore::default();
-    died(&memory);
+    fill_and_kill(&memory);
     let (store, opened) = Store::in_memory(&memory, small()).unwrap();
     assert_eq!(opened.applied, at(40));
     check(&store, 40);
@@ -29,7 +29,7 @@ fn the_death_of_the_process_loses_what_was_staged_and_no_more() {
 fn a_power_cut_keeps_a_prefix_of_the_batches_since_the_checkpoint() {
     for kept in 0..=20 {
         let memory = MemoryStore::default();
-        died(&memory);
+        fill_and_kill(&memory);
         assert_eq!(memory.unsynced_batches(), 20);
         let mut asked = Vec::new();
         memory.crash(&mut |n| {
@@ -51,7 +51,7 @@ fn a_power_cut_keeps_a_prefix_of_the_batches_since_the_checkpoint() {
 }
 
 #[test]
-fn who_had_it_open_in_the_power_cut_reads_on_but_writes_nothing() {
+fn a_store_that_was_open_in_a_power_cut_can_read_but_not_write() {
     let memory = MemoryStore::default();
     let (old, _) = Store::in_memory(&memory, small()).unwrap();
     assert!(matches!(
@@ -86,15 +86,18 @@ fn injected_failures_leave_everything_staged_and_a_retry_succeeds() {
     let no_space = |result: Result<LogPosition, PersistError>| {
         assert!(matches!(result, Err(PersistError::NoSpace { .. })));
     };
+    // A full disk fails both operations.
     memory.set_full(true);
     no_space(store.persist().map(|p| p.position));
     no_space(store.checkpoint());
     assert!(store.staged_bytes() > 0);
     memory.set_full(false);
+    // A single batch fails.
     memory.fail_persist(1);
     no_space(store.persist().map(|p| p.position));
     check(&store, 30);
     assert_eq!(store.persist().unwrap().position, at(30));
+    // The second checkpoint from now fails.
     memory.fail_checkpoint(2);
     assert_eq!(store.checkpoint().unwrap(), at(30));
     stage(&store, 31..=32);

@@ -19,23 +19,25 @@ pub(super) const T1: TenantId = TenantId(1);
 pub(super) const T2: TenantId = TenantId(2);
 
 /// Where a store is kept. Every engine must behave the same.
-pub(super) enum Ground {
+pub(super) enum StoreLocation {
     Directory(tempfile::TempDir),
     Memory(MemoryStore),
 }
 
-impl Ground {
-    pub(super) fn both() -> [Ground; 2] {
+impl StoreLocation {
+    pub(super) fn both() -> [StoreLocation; 2] {
         [
-            Ground::Directory(tempfile::tempdir().unwrap()),
-            Ground::Memory(MemoryStore::default()),
+            StoreLocation::Directory(tempfile::tempdir().unwrap()),
+            StoreLocation::Memory(MemoryStore::default()),
         ]
     }
 
     pub(super) fn try_open(&self, options: StoreOptions) -> Result<(Store, Opened), OpenError> {
         match self {
-            Ground::Directory(dir) => Store::open(&dir.path().join("deep").join("store"), options),
-            Ground::Memory(memory) => Store::in_memory(memory, options),
+            StoreLocation::Directory(dir) => {
+                Store::open(&dir.path().join("deep").join("store"), options)
+            }
+            StoreLocation::Memory(memory) => Store::in_memory(memory, options),
         }
     }
 
@@ -49,7 +51,7 @@ pub(super) fn sync(store: &Store) {
     store.checkpoint().unwrap();
 }
 
-/// Makes all steps, and a checkpoint.
+/// Runs all steps of a defragmentation and a checkpoint, and returns the defragmentation's result.
 pub(super) fn defragment(store: &Store, tenant: TenantId) -> Reclaimed {
     let mut job = Defragmentation::new(tenant);
     store.persist().unwrap();
@@ -132,9 +134,9 @@ pub(super) fn check(store: &Store, last: i64) {
 }
 
 #[test]
-fn what_was_persisted_is_there_after_a_restart() {
-    for ground in Ground::both() {
-        let (store, opened) = ground.open();
+fn persisted_changes_survive_a_restart() {
+    for location in StoreLocation::both() {
+        let (store, opened) = location.open();
         assert_eq!(opened, Opened::default());
         stage(&store, 2..=300);
         let moved = store.persist().unwrap();
@@ -144,16 +146,16 @@ fn what_was_persisted_is_there_after_a_restart() {
         check(&store, 300);
         assert_eq!(store.checkpoint().unwrap(), at(300));
         let bytes = store.disk_bytes();
-        match ground {
-            Ground::Directory(_) => assert!(bytes > 100_000 && bytes < 2_000_000),
-            Ground::Memory(_) => assert_eq!(bytes, 0),
+        match location {
+            StoreLocation::Directory(_) => assert!(bytes > 100_000 && bytes < 2_000_000),
+            StoreLocation::Memory(_) => assert_eq!(bytes, 0),
         }
         // Only staged: lost with the process, and not counted as applied.
         stage(&store, 301..=310);
         check(&store, 310);
         drop(store);
 
-        let (store, opened) = ground.open();
+        let (store, opened) = location.open();
         assert_eq!(
             opened,
             Opened {
@@ -170,8 +172,8 @@ fn what_was_persisted_is_there_after_a_restart() {
 
 #[test]
 fn staged_changes_are_visible_at_once_and_overlay_the_disk() {
-    for ground in Ground::both() {
-        let (store, _) = ground.open();
+    for location in StoreLocation::both() {
+        let (store, _) = location.open();
         assert_eq!(store.tenants().unwrap(), []);
         stage(&store, 2..=40);
         check(&store, 40);
@@ -195,6 +197,7 @@ fn staged_changes_are_visible_at_once_and_overlay_the_disk() {
             at(62),
             vec![Change::DropMeta(Bytes::from_static(b"consistent"))],
         );
+        // The results are the same before and after the changes are persisted.
         for _ in 0..2 {
             assert_eq!(mains(9, 11), [9, 11]);
             assert_eq!(mains(44, 46), [44, 46]);
@@ -214,9 +217,9 @@ fn staged_changes_are_visible_at_once_and_overlay_the_disk() {
 }
 
 #[test]
-fn several_rows_of_a_transaction_and_many_at_once() {
-    for ground in Ground::both() {
-        let (store, _) = ground.open();
+fn several_rows_of_one_transaction_are_stored_and_read_together() {
+    for location in StoreLocation::both() {
+        let (store, _) = location.open();
         let sub = |main, sub| Row {
             revision: Revision { main, sub },
             ..row(main)
@@ -276,15 +279,15 @@ fn a_full_disk_leaves_everything_staged_and_a_retry_succeeds() {
 
 #[test]
 fn positions_advance_without_changes() {
-    for ground in Ground::both() {
-        let (store, _) = ground.open();
+    for location in StoreLocation::both() {
+        let (store, _) = location.open();
         store.stage(at(5), Vec::new());
         assert_eq!(store.staged_position(), at(5));
         assert_eq!(store.persist().unwrap().position, at(5));
         assert_eq!(store.persist().unwrap().rows, 0);
         store.checkpoint().unwrap();
         drop(store);
-        assert_eq!(ground.open().1.applied, at(5));
+        assert_eq!(location.open().1.applied, at(5));
     }
 }
 
@@ -302,15 +305,15 @@ fn a_second_opener_is_refused() {
 
 #[test]
 fn the_cache_is_bounded_and_may_be_off() {
-    for (cache_bytes, ground) in [0, 64 << 10]
+    for (cache_bytes, location) in [0, 64 << 10]
         .into_iter()
-        .flat_map(|bytes| Ground::both().map(|ground| (bytes, ground)))
+        .flat_map(|bytes| StoreLocation::both().map(|location| (bytes, location)))
     {
         let options = StoreOptions {
             cache_bytes,
             ..small()
         };
-        let (store, _) = ground.try_open(options).unwrap();
+        let (store, _) = location.try_open(options).unwrap();
         stage(&store, 2..=1000);
         store.persist().unwrap();
         assert!(store.cache.bytes() <= cache_bytes);
@@ -321,13 +324,13 @@ fn the_cache_is_bounded_and_may_be_off() {
 }
 
 #[test]
-fn a_large_value_has_a_place_in_a_small_cache() {
+fn a_small_cache_can_hold_a_large_value() {
     let options = StoreOptions {
         cache_bytes: 1 << 20,
         ..small()
     };
-    for ground in Ground::both() {
-        let (store, _) = ground.try_open(options.clone()).unwrap();
+    for location in StoreLocation::both() {
+        let (store, _) = location.try_open(options.clone()).unwrap();
         let mut large = row(2);
         large.value = vec![7; 300 << 10].into();
         store.stage(at(2), vec![Change::PutRow(T1, large.clone())]);

@@ -31,6 +31,7 @@ fn a_full_disk_at_a_later_piece_undoes_the_earlier_pieces() {
             store.checkpoint().unwrap();
         }
         let before = segment_files(dir.path());
+        // Writes to a later segment fail as on a full disk. The failed write removes this link.
         let later = before.keys().next().unwrap().with_file_name("1-15.rows");
         std::os::unix::fs::symlink("/dev/full", later).unwrap();
 

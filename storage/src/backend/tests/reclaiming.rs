@@ -33,7 +33,7 @@ fn segment_bytes(dir: &Path) -> u64 {
 }
 
 /// Makes the checkpoints that the store asks for, and returns the erased tenants.
-pub(super) fn settle(store: &Store) -> Vec<TenantId> {
+pub(super) fn finish_erasures(store: &Store) -> Vec<TenantId> {
     sync(store);
     while store.wants_checkpoint() {
         store.checkpoint().unwrap();
@@ -78,6 +78,7 @@ fn a_defragmentation_removes_every_dropped_row_and_leaves_other_tenants_alone() 
     store.stage(at(1), vec![put_secret(T1, 1), put(T2, 1)]);
     stage(&store, 2..=200);
     sync(&store);
+    // An open scan keeps the segment with the dropped row on disk.
     let mut reader = store.scan(T1, rev(0), 1);
     store.stage(
         at(201),
@@ -89,6 +90,7 @@ fn a_defragmentation_removes_every_dropped_row_and_leaves_other_tenants_alone() 
     drop(reader);
     assert_eq!(defragment(&store, T1), Reclaimed::Done);
     assert!(!has_secret(dir.path()));
+    // The dropped row of the other tenant is still there.
     assert!(store.space().reclaimable_bytes > 0);
     check(&store, 200);
 }
@@ -97,11 +99,11 @@ fn a_defragmentation_removes_every_dropped_row_and_leaves_other_tenants_alone() 
 fn an_erasure_is_reported_when_no_file_has_the_tenants_rows_or_records() {
     for obstacle in ["none", "view", "scan", "restart"] {
         let dir = tempfile::tempdir().unwrap();
-        let (mut store, gone) = (Store::open(dir.path(), small()).unwrap().0, TenantId(9));
+        let (mut store, erased_tenant) = (Store::open(dir.path(), small()).unwrap().0, TenantId(9));
         store.stage(
             at(1),
             vec![
-                put_secret(gone, 1),
+                put_secret(erased_tenant, 1),
                 Change::PutMeta(SECRET.into(), Bytes::new()),
             ],
         );
@@ -109,10 +111,13 @@ fn an_erasure_is_reported_when_no_file_has_the_tenants_rows_or_records() {
         sync(&store);
         assert!(has_secret(&dir.path().join("generation-0/catalog")));
         let view = (obstacle == "view").then(|| store.view());
-        let scan = (obstacle == "scan").then(|| store.scan(gone, rev(0), 9));
+        let scan = (obstacle == "scan").then(|| store.scan(erased_tenant, rev(0), 9));
         store.stage(
             at(21),
-            vec![Change::DropMeta(SECRET.into()), Change::EraseTenant(gone)],
+            vec![
+                Change::DropMeta(SECRET.into()),
+                Change::EraseTenant(erased_tenant),
+            ],
         );
         assert_eq!(store.pending_erasures(), 1);
         check(&store, 20);
@@ -121,11 +126,11 @@ fn an_erasure_is_reported_when_no_file_has_the_tenants_rows_or_records() {
             drop(store);
             store = Store::open(dir.path(), small()).unwrap().0;
         } else if obstacle != "none" {
-            assert_eq!(settle(&store), []);
+            assert_eq!(finish_erasures(&store), []);
         }
         assert_eq!(store.pending_erasures(), 1);
         drop((view, scan));
-        assert_eq!(settle(&store), [gone], "{obstacle}");
+        assert_eq!(finish_erasures(&store), [erased_tenant], "{obstacle}");
         assert!(!has_secret(dir.path()), "{obstacle}");
         assert_eq!(store.pending_erasures(), 0);
         check(&store, 20);
@@ -139,6 +144,7 @@ fn drops_do_not_wait_behind_their_own_rows_on_a_full_disk() {
     stage(&store, 2..=100);
     sync(&store);
     store.options.reserve_bytes = Some(u64::MAX);
+    // No row fits on the disk. The batch succeeds once all its rows are also dropped.
     stage(&store, 101..=400);
     store.stage(at(401), vec![Change::EraseTenant(T2)]);
     assert!(matches!(store.persist(), Err(PersistError::NoSpace { .. })));
@@ -148,7 +154,7 @@ fn drops_do_not_wait_behind_their_own_rows_on_a_full_disk() {
             .map(|main| Change::DropRow(T1, rev(main)))
             .collect(),
     );
-    assert_eq!(settle(&store), [T2]);
+    assert_eq!(finish_erasures(&store), [T2]);
     assert_eq!(segment_bytes(dir.path()), 0);
 }
 

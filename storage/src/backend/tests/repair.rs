@@ -26,6 +26,7 @@ fn a_repair_survives_from_the_next_checkpoint_and_its_kept_files_go_with_the_ten
     repair(&store, &checkpointed(&other));
     assert_eq!(store.damage(), []);
     check(&store, 61);
+    // After a crash before the next checkpoint, the damage is back.
     image(&own, &crashed);
     assert_eq!(open(&crashed).damage().len(), 1);
     stage(&store, 62..=70);
@@ -33,6 +34,7 @@ fn a_repair_survives_from_the_next_checkpoint_and_its_kept_files_go_with_the_ten
     drop(store);
     let store = open(&own);
     check(&store, 70);
+    // The damaged file is kept for examination until its tenant is erased.
     assert!(segment_file(&own, "1-0.headers.damaged").exists());
     store.stage(at(71), [T1, T2].map(Change::EraseTenant).into());
     sync(&store);
@@ -63,7 +65,8 @@ fn a_lost_write_delays_the_checkpoint_until_its_tenant_is_repaired() {
     let rows = segment_file(&dir.path().join("own"), "1-0.rows");
     flip(&rows, 30);
     assert_eq!(store.checkpoint().unwrap(), LogPosition::default());
-    // The page cache may have what the disk has not.
+    // The file is readable again, but that proves nothing: the page cache may have what the disk
+    // lacks.
     flip(&rows, 30);
     assert!(matches!(store.scrub(T1), Err(ReadError::Damaged(_))));
     repair(&store, &source);

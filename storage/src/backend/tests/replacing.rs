@@ -56,9 +56,9 @@ fn check_tagged(store: &Store, last: i64, tag: u64) {
 }
 
 /// Tells the other threads to end, even if this one panics. Otherwise the test would wait forever.
-struct Ends<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Release);
     }
@@ -74,9 +74,9 @@ fn entries(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_snapshot_takes_the_place_of_everything() {
-    for ground in Ground::both() {
-        let (store, _) = ground.open();
+fn an_installed_snapshot_replaces_all_contents() {
+    for location in StoreLocation::both() {
+        let (store, _) = location.open();
         stage(&store, 2..=60);
         store.persist().unwrap();
         store.checkpoint().unwrap();
@@ -105,7 +105,7 @@ fn a_snapshot_takes_the_place_of_everything() {
         assert_eq!(before.position(), at(80));
         assert_eq!(before.scan(T1, rev(0), i64::MAX).count(), 79);
         assert_eq!(before.meta(b"").unwrap().len(), 1);
-        if let Ground::Directory(dir) = &ground {
+        if let StoreLocation::Directory(dir) = &location {
             let dir = dir.path().join("deep").join("store");
             assert!(dir.join("generation-0").exists());
             drop(before);
@@ -114,8 +114,9 @@ fn a_snapshot_takes_the_place_of_everything() {
         }
         drop(store);
 
+        // `installed` stays set across restarts until `confirm_install`.
         for recorded in [false, true] {
-            let (store, opened) = ground.open();
+            let (store, opened) = location.open();
             let expected = Opened {
                 applied: at(1006),
                 installed: true,
@@ -123,17 +124,17 @@ fn a_snapshot_takes_the_place_of_everything() {
             assert_eq!(opened, expected);
             check_tagged(&store, 31, 5);
             if recorded {
-                store.installed_recorded().unwrap();
+                store.confirm_install().unwrap();
             }
         }
-        let (store, opened) = ground.open();
+        let (store, opened) = location.open();
         assert!(!opened.installed);
-        store.installed_recorded().unwrap();
-        // And once more.
+        store.confirm_install().unwrap();
+        // A second snapshot replaces the first.
         store.install(receive(&store, &self::stream(9, 6))).unwrap();
         check_tagged(&store, 9, 6);
         drop(store);
-        let (store, opened) = ground.open();
+        let (store, opened) = location.open();
         assert!(opened.installed);
         assert_eq!(opened.applied, at(1006));
         check_tagged(&store, 9, 6);
@@ -141,17 +142,17 @@ fn a_snapshot_takes_the_place_of_everything() {
 }
 
 #[test]
-fn what_was_received_but_not_installed_is_removed() {
-    for ground in Ground::both() {
-        let (store, _) = ground.open();
+fn a_snapshot_that_is_not_installed_is_removed() {
+    for location in StoreLocation::both() {
+        let (store, _) = location.open();
         stage(&store, 2..=40);
         sync(&store);
         let stream = stream(1000, 5);
         let mut half = store.incoming(Some(CLUSTER)).unwrap();
         half.push(&stream[0]).unwrap();
         let whole = receive(&store, &stream);
-        match &ground {
-            Ground::Directory(dir) => {
+        match &location {
+            StoreLocation::Directory(dir) => {
                 let dir = dir.path().join("deep").join("store");
                 // Killed here.
                 let killed = dir.with_file_name("killed");
@@ -165,7 +166,7 @@ fn what_was_received_but_not_installed_is_removed() {
                 drop((half, whole));
                 assert_eq!(entries(&dir), left);
             }
-            Ground::Memory(memory) => {
+            StoreLocation::Memory(memory) => {
                 memory.crash(&mut |n| n - 1);
                 assert!(store.install(whole).is_err());
                 let (store, opened) = Store::in_memory(memory, small()).unwrap();
@@ -255,8 +256,8 @@ fn a_damaged_or_missing_name_of_the_current_contents_is_damage() {
         refuses_damaged_segments: false,
         ..small()
     };
-    type Harm = fn(&Path);
-    let cases: [(&str, Harm); 3] = [
+    type DamageFn = fn(&Path);
+    let cases: [(&str, DamageFn); 3] = [
         ("missing", |dir| {
             fs::remove_file(dir.join("current")).unwrap();
         }),
@@ -280,13 +281,14 @@ fn a_damaged_or_missing_name_of_the_current_contents_is_damage() {
 
 #[test]
 fn a_switch_that_fails_leaves_the_old_contents() {
-    let ground = Ground::Directory(tempfile::tempdir().unwrap());
-    let Ground::Directory(dir) = &ground else {
+    let location = StoreLocation::Directory(tempfile::tempdir().unwrap());
+    let StoreLocation::Directory(dir) = &location else {
         unreachable!()
     };
     let dir = dir.path().join("deep").join("store");
-    let (store, _) = ground.open();
+    let (store, _) = location.open();
     stage(&store, 2..=40);
+    // The temporary file cannot be written, so the switch has certainly not happened.
     fs::create_dir(dir.join("current.new")).unwrap();
     let failed = store.install(receive(&store, &stream(30, 5)));
     assert!(matches!(failed, Err(ReplaceError::NotSwitched { .. })));
@@ -313,7 +315,7 @@ fn a_switch_that_fails_leaves_the_old_contents() {
 
 #[test]
 fn contents_for_another_store_and_a_full_disk_are_refused() {
-    let [first, second] = Ground::both();
+    let [first, second] = StoreLocation::both();
     let (store, _) = first.open();
     stage(&store, 2..=20);
     let (other, _) = second.open();
@@ -321,7 +323,7 @@ fn contents_for_another_store_and_a_full_disk_are_refused() {
     assert!(matches!(refused, Err(ReplaceError::OtherStore)));
     check(&store, 20);
 
-    let Ground::Memory(memory) = &second else {
+    let StoreLocation::Memory(memory) = &second else {
         unreachable!()
     };
     stage(&other, 2..=20);
@@ -341,8 +343,8 @@ fn contents_for_another_store_and_a_full_disk_are_refused() {
 fn every_read_at_the_switch_sees_the_old_or_the_new() {
     const LAST: i64 = 120;
     let rounds: u64 = crate::quick_or_full(6, 30);
-    for ground in Ground::both() {
-        let (store, _) = ground
+    for location in StoreLocation::both() {
+        let (store, _) = location
             .try_open(StoreOptions {
                 // Room for some of the rows only, so that reads mix cache and engine.
                 cache_bytes: 24 << 10,
@@ -352,7 +354,7 @@ fn every_read_at_the_switch_sees_the_old_or_the_new() {
         let streams: Vec<_> = (0..rounds).map(|tag| stream(LAST, tag)).collect();
         store.install(receive(&store, &streams[0])).unwrap();
         // The newest contents that are certainly in use, and the newest that may be.
-        let (least, most) = (AtomicU64::new(0), AtomicU64::new(0));
+        let (min_tag, max_tag) = (AtomicU64::new(0), AtomicU64::new(0));
         let done = AtomicBool::new(false);
         let revisions: Vec<Revision> = (2..=LAST).map(rev).collect();
         let tag_of = |rows: &[Row], case: &str| {
@@ -368,23 +370,23 @@ fn every_read_at_the_switch_sees_the_old_or_the_new() {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 while !done.load(Ordering::Acquire) {
-                    let low = least.load(Ordering::Acquire);
+                    let low = min_tag.load(Ordering::Acquire);
                     store.persist().unwrap();
                     let position = store.checkpoint().unwrap();
-                    let high = most.load(Ordering::Acquire);
+                    let high = max_tag.load(Ordering::Acquire);
                     assert!((1000 + low..=1000 + high).contains(&position.index));
                 }
             });
             for reader in 0..2 {
-                let (store, least, most, done, revisions) =
-                    (&store, &least, &most, &done, &revisions);
+                let (store, min_tag, max_tag, done, revisions) =
+                    (&store, &min_tag, &max_tag, &done, &revisions);
                 scope.spawn(move || {
                     let mut out = Vec::new();
                     for round in reader.. {
                         if done.load(Ordering::Acquire) {
                             break;
                         }
-                        let low = least.load(Ordering::Acquire);
+                        let low = min_tag.load(Ordering::Acquire);
                         let (rows, case): (Vec<Row>, _) = match round % 4 {
                             0 => {
                                 store.get_many(T1, revisions, &mut out).unwrap();
@@ -413,23 +415,23 @@ fn every_read_at_the_switch_sees_the_old_or_the_new() {
                                 (whole.collect(), "get")
                             }
                         };
-                        let high = most.load(Ordering::Acquire);
+                        let high = max_tag.load(Ordering::Acquire);
                         let tag = tag_of(&rows, case);
                         assert!((low..=high).contains(&tag), "{case}: {low} {tag} {high}");
                     }
                 });
             }
-            let _ends = Ends(&done);
+            let _ends = StopOnDrop(&done);
             for (tag, stream) in (0..).zip(&streams).skip(1) {
                 let incoming = receive(&store, stream);
-                most.store(tag, Ordering::Release);
+                max_tag.store(tag, Ordering::Release);
                 store.install(incoming).unwrap();
-                least.store(tag, Ordering::Release);
+                min_tag.store(tag, Ordering::Release);
                 check_tagged(&store, LAST, tag);
             }
         });
         store.persist().unwrap();
-        if let Ground::Directory(dir) = &ground {
+        if let StoreLocation::Directory(dir) = &location {
             let dir = dir.path().join("deep").join("store");
             assert_eq!(entries(&dir).len(), 3, "{:?}", entries(&dir));
         }
@@ -437,7 +439,7 @@ fn every_read_at_the_switch_sees_the_old_or_the_new() {
 }
 
 #[test]
-fn a_power_cut_takes_nothing_of_what_was_installed() {
+fn an_installed_snapshot_survives_a_power_cut() {
     let memory = MemoryStore::default();
     let (store, _) = Store::in_memory(&memory, small()).unwrap();
     stage(&store, 2..=40);

@@ -5,19 +5,19 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 #[test]
 fn every_scan_sees_each_row_once_while_rows_are_staged_and_persisted() {
-    for ground in Ground::both() {
-        scan_while_rows_move(&ground);
+    for location in StoreLocation::both() {
+        scan_while_rows_move(&location);
     }
 }
 
-fn scan_while_rows_move(ground: &Ground) {
+fn scan_while_rows_move(location: &StoreLocation) {
     const LAST: i64 = 6000;
     let options = StoreOptions {
         cache_bytes: 32 << 10,
         max_batch_bytes: 8 << 10,
         ..small()
     };
-    let (store, _) = ground.try_open(options).unwrap();
+    let (store, _) = location.try_open(options).unwrap();
     let staged = AtomicI64::new(1);
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -38,7 +38,8 @@ fn scan_while_rows_move(ground: &Ground) {
         });
         let mut from = 2;
         while !done.load(Ordering::Acquire) {
-            let least = staged.load(Ordering::Acquire);
+            // The scan must reach at least this revision, which was staged before it began.
+            let min_revision = staged.load(Ordering::Acquire);
             let seen: Vec<i64> = store
                 .scan(T1, rev(from), i64::MAX)
                 .map(|r| {
@@ -48,10 +49,10 @@ fn scan_while_rows_move(ground: &Ground) {
                 })
                 .collect();
             let last = seen.last().copied().unwrap_or(from - 1);
-            assert!(last >= least.max(from - 1));
+            assert!(last >= min_revision.max(from - 1));
             assert_eq!(seen, (from..=last).collect::<Vec<_>>());
-            if least > 1 {
-                let any = 2 + (least * 7919) % (least - 1).max(1);
+            if min_revision > 1 {
+                let any = 2 + (min_revision * 7919) % (min_revision - 1).max(1);
                 assert_eq!(store.get(T1, rev(any)).unwrap(), Some(row(any)));
             }
             // A view is consistent: rows and position agree.

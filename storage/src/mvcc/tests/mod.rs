@@ -165,7 +165,7 @@ fn a_tombstone_at_the_mark_stays_until_the_next_compaction() {
 }
 
 #[test]
-fn one_key_written_very_often() {
+fn a_key_with_very_many_versions_is_read_and_pruned_correctly() {
     let mut mvcc = Mvcc::new();
     let mut held = Vec::new();
     for round in 0..20_000 {
@@ -220,24 +220,27 @@ fn one_key_written_very_often() {
 fn pruning_keeps_a_deep_tree_in_order() {
     const KEYS: usize = 3_000;
     let key = |number: usize| format!("{:05}", number).into_bytes();
+    // Keys are inserted in ascending, scattered and descending order. `seed` varies the deletions.
     for (seed, order) in [(1, 1), (2, 1_007), (3, 2_999)] {
         let mut mvcc = Mvcc::new();
         for number in 0..KEYS {
             mvcc.begin().put(&key(number * order % KEYS), 0);
         }
         mvcc.root.check();
-        let mut alive: Vec<bool> = vec![true; KEYS];
+        let mut is_live: Vec<bool> = vec![true; KEYS];
         for round in 1..60 {
             let start = round * 1_361 * seed % KEYS;
             let end = (start + round * 11 % 300).min(KEYS);
             mvcc.begin()
                 .delete_range(KeySpan::between(&key(start), &key(end)));
-            alive[start..end].fill(false);
+            is_live[start..end].fill(false);
             // Some keys return, so that nodes grow again between the merges.
             for number in (start..end).step_by(5).filter(|_| round % 3 == 0) {
                 mvcc.begin().put(&key(number), 0);
-                alive[number] = true;
+                is_live[number] = true;
             }
+            // A further write moves the compaction beyond the tombstones, so that they become
+            // garbage.
             let probe = mvcc.begin().put(b"probe", 0);
             mvcc.compact(probe.revision.main).unwrap();
             while !mvcc.prune(64).done {
@@ -245,7 +248,7 @@ fn pruning_keeps_a_deep_tree_in_order() {
             }
             mvcc.root.check();
             let expected = (0..KEYS)
-                .filter(|number| alive[*number])
+                .filter(|number| is_live[*number])
                 .map(key)
                 .chain([b"probe".to_vec()]);
             assert!(
@@ -254,7 +257,7 @@ fn pruning_keeps_a_deep_tree_in_order() {
                     .map(|(key, _)| key.to_vec())
                     .eq(expected)
             );
-            assert!((0..KEYS).all(|number| mvcc.get(&key(number)).is_some() == alive[number]));
+            assert!((0..KEYS).all(|number| mvcc.get(&key(number)).is_some() == is_live[number]));
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::Revision;
 use crate::mvcc::Version;
 use crate::mvcc::entries::Entries;
-use crate::mvcc::packed::{Chain, Head, LINK_MAX, ORIGIN, Scratch};
+use crate::mvcc::packed::{Chain, Head, LINK_BYTES_MAX, ORIGIN, Scratch};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -99,16 +99,19 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
+/// An operation on a leaf's entries. Its first number selects the position of a key.
 #[derive(Clone, Debug)]
 enum Step {
     Insert(usize, Version),
     /// The same key again and again.
     Supersede(usize, Vec<Change>),
-    /// At a mark near one of the key's versions.
+    /// Prunes at a mark near a version of the key: the position, the index of that version, the
+    /// mark's distance from it, and the limit.
     Prune(usize, usize, i64, usize),
     /// Splits the entries and merges them again.
     Part(usize),
     Remove(usize),
+    /// Keeps a clone, which later steps must not change.
     Hold,
 }
 
@@ -126,7 +129,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// The mark at which the oldest of a key's versions is garbage.
-fn due(versions: &[Version]) -> i64 {
+fn garbage_at(versions: &[Version]) -> i64 {
     let superseded = versions.get(1).map_or(i64::MAX, |next| next.modified.main);
     match versions[0].version {
         0 => superseded.min(versions[0].modified.main.saturating_add(1)),
@@ -141,9 +144,9 @@ fn compare(entries: &Entries, model: &[Vec<Version>]) {
         let newest = versions[versions.len() - 1];
         assert_eq!(entries.versions(at), *versions);
         assert_eq!(entries.current(at), newest);
-        assert_eq!(entries.alive(at), newest.version != 0);
+        assert_eq!(entries.is_live(at), newest.version != 0);
         assert_eq!(entries.newest(at), newest.modified.main);
-        assert_eq!(entries.due(at), due(versions));
+        assert_eq!(entries.garbage_at(at), garbage_at(versions));
         let mut found = Vec::new();
         for version in versions {
             let Revision { main, sub } = version.modified;
@@ -179,12 +182,13 @@ struct Run {
 
 impl Run {
     fn prune(&mut self, at: usize, mark: i64, limit: usize) {
+        // `dropped` starts with one element, as if another key had been pruned in the same pass.
         let mut dropped = vec![Revision::first(0)];
         let limit = limit.saturating_add(1);
         let over = self.entries.prune(at, mark, limit, &mut dropped);
         let mut expected = vec![Revision::first(0)];
         let versions = &mut self.model[at];
-        while expected.len() < limit && !versions.is_empty() && due(versions) <= mark {
+        while expected.len() < limit && !versions.is_empty() && garbage_at(versions) <= mark {
             expected.push(versions.remove(0).modified);
         }
         assert_eq!(dropped, expected, "at mark {mark}, at most {limit}");
@@ -211,10 +215,10 @@ impl Run {
                     let Some(new) = change.after(&old) else {
                         break;
                     };
-                    let before = due(versions);
+                    let before = garbage_at(versions);
                     versions.push(new);
                     let bound = self.entries.supersede(at, &old, &new);
-                    assert_eq!(before.min(bound), due(versions));
+                    assert_eq!(before.min(bound), garbage_at(versions));
                 }
             }
             Step::Prune(at, nth, by, limit) if len > 0 => {
@@ -243,13 +247,13 @@ impl Run {
 proptest! {
     #![proptest_config(ProptestConfig { cases: crate::quick_or_full(300, 2_000), ..ProptestConfig::default() })]
     #[test]
-    fn any_chain_comes_back(versions in vec(version(), 1..20)) {
+    fn any_chain_round_trips(versions in vec(version(), 1..20)) {
         let mut bytes = Vec::new();
         let mut newer = ORIGIN;
         for version in &versions {
             let mut link = Scratch::new();
             link.link(&newer, version);
-            prop_assert!((1..=LINK_MAX).contains(&link.len()));
+            prop_assert!((1..=LINK_BYTES_MAX).contains(&link.len()));
             bytes.extend_from_slice(link.as_slice());
             newer = *version;
         }
@@ -259,23 +263,23 @@ proptest! {
     }
 
     #[test]
-    fn any_current_version_comes_back(version in version()) {
+    fn any_current_version_round_trips(version in version()) {
         let mut rest = Scratch::new();
         let head = Head::pack(&version, &mut rest);
-        prop_assert!(rest.len() <= LINK_MAX);
+        prop_assert!(rest.len() <= LINK_BYTES_MAX);
         let mut record = rest.as_slice().to_vec();
         record.extend([0xff; 3]);
         prop_assert_eq!(head.unpack(&record), (version, rest.len()));
-        prop_assert_eq!((head.main(), head.alive(), head.more()),
+        prop_assert_eq!((head.main(), head.is_live(), head.has_extra_fields()),
             (version.modified.main, version.version != 0, rest.len() > 0));
-        if !head.more() {
+        if !head.has_extra_fields() {
             prop_assert_eq!(head.plain(), version);
         }
     }
 
     /// Damaged bytes lead to fewer or other versions, but not to a panic.
     #[test]
-    fn a_chain_of_any_bytes_ends(bytes in vec(any::<u8>(), 0..100)) {
+    fn decoding_arbitrary_bytes_as_a_chain_terminates(bytes in vec(any::<u8>(), 0..100)) {
         prop_assert!(Chain::new(ORIGIN, &bytes).count() <= bytes.len());
     }
 }
@@ -299,7 +303,7 @@ proptest! {
 
 /// The size of most versions.
 #[test]
-fn versions_that_follow_take_a_few_bytes() {
+fn consecutive_versions_take_a_few_bytes_each() {
     let put = |before: Option<&Version>, main| Version::following(before, Revision::first(main), 0);
     let first = put(None, 1_000_000);
     let second = put(Some(&first), 2_000_000);

@@ -107,7 +107,7 @@ fn impossible_marks_are_refused() {
 }
 
 #[test]
-fn a_history_may_begin_anywhere() {
+fn the_first_row_of_a_key_may_have_any_version() {
     let mut mvcc = restore(
         &[
             put(5, b"a", 2, 4),
@@ -133,7 +133,7 @@ fn a_history_may_begin_anywhere() {
 }
 
 #[test]
-fn long_histories_come_back_as_they_were() {
+fn long_histories_are_restored_unchanged() {
     let mut mvcc = Mvcc::new();
     let mut rows = Vec::new();
     for round in 0..3_000i64 {

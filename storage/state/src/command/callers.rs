@@ -1,20 +1,20 @@
 //! Encodes the caller of a command, and changes of users and roles.
 
 use super::DecodeError;
-use super::codec::{
-    blob, decode_keys, encode_keys, take_blob, take_count, take_u8, take_unsigned, unsigned,
-};
+use super::codec::{decode_keys, encode_keys};
 use crate::command::codec::RESERVE;
 use crate::membership::token_key::TokenKeyRecord;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_auth::{
-    AccessChanges, AuthChange, Caller, KeyRange, LimitChanges, OidcCaller, PasswordHash,
-    Permission, PermissionKind, TokenEpochs, UserId, UserLimit, bounds,
+    AccessChanges, AuthChange, Caller, CertificateIds, KeyRange, LimitChanges, OidcCaller,
+    PasswordHash, Permission, PermissionKind, Revocation, RevocationId, TokenEpochs, UserId,
+    UserLimit, bounds,
 };
+use holdfast_codec::{ByteReader, ByteWriter, FormatError};
 use std::sync::Arc;
 
-/// Maximum bytes of the subject of a caller that another issuer authenticates. With its kind it is
-/// a lease's owner, which has at most 512.
+/// Maximum bytes of an external caller's subject: the name that another issuer has authenticated. A
+/// lease's owner has at most 512 bytes, one of which is for the kind of the caller.
 pub const SUBJECT_BYTES_MAX: usize = 511;
 
 const ANONYMOUS: u8 = 1;
@@ -22,22 +22,30 @@ const USER: u8 = 2;
 const USER_WITH_TOKEN: u8 = 3;
 const EXTERNAL: u8 = 4;
 const OIDC: u8 = 5;
+/// A caller with a client certificate, from format level 2. One of the other kinds of caller
+/// follows.
+const CERTIFIED: u8 = 6;
 
 /// Writes a caller other than the server.
 pub(super) fn encode_caller(caller: &Caller, out: &mut Vec<u8>) {
-    match caller {
+    if let Some(certificate) = caller.certificate() {
+        out.put_u8(CERTIFIED);
+        out.put_varint(certificate.issued_at);
+        encode_ids(&certificate.ids, out);
+    }
+    match caller.principal() {
         Caller::User { id, token: None } => {
             out.put_u8(USER);
-            unsigned(id.0, out);
+            out.put_varint(id.0);
         }
         Caller::User {
             id,
             token: Some(token),
         } => {
             out.put_u8(USER_WITH_TOKEN);
-            unsigned(id.0, out);
-            unsigned(token.epoch, out);
-            unsigned(token.credential, out);
+            out.put_varint(id.0);
+            out.put_varint(token.epoch);
+            out.put_varint(token.credential);
         }
         Caller::External { subject, roles } if is_bounded(subject, roles) => {
             out.put_u8(EXTERNAL);
@@ -45,27 +53,29 @@ pub(super) fn encode_caller(caller: &Caller, out: &mut Vec<u8>) {
         }
         Caller::Oidc(caller) if is_bounded(&caller.name, &caller.groups) => {
             out.put_u8(OIDC);
-            unsigned(caller.epoch, out);
+            out.put_varint(caller.epoch);
             encode_names(&caller.name, &caller.groups, out);
         }
         // A caller beyond the limits becomes anonymous: a log that cannot be read would stop all
         // members.
-        Caller::External { .. } | Caller::Oidc(_) | Caller::Anonymous | Caller::Server => {
-            out.put_u8(ANONYMOUS)
-        }
+        Caller::External { .. }
+        | Caller::Oidc(_)
+        | Caller::Certified(_)
+        | Caller::Anonymous
+        | Caller::Server => out.put_u8(ANONYMOUS),
     }
 }
 
 /// Writes the name of a caller, and those of its roles or groups.
 fn encode_names(subject: &str, names: &[Arc<str>], out: &mut Vec<u8>) {
-    blob(subject.as_bytes(), out);
-    unsigned(names.len() as u64, out);
-    names.iter().for_each(|name| blob(name.as_bytes(), out));
+    out.put_blob(subject.as_bytes());
+    out.put_varint(names.len() as u64);
+    names.iter().for_each(|name| out.put_blob(name.as_bytes()));
 }
 
 fn decode_names(body: &mut Bytes) -> Result<(Arc<str>, Vec<Arc<str>>), DecodeError> {
     let subject = Arc::from(take_text(body)?);
-    let count = take_count(body)?;
+    let count = body.take_count()?;
     let mut names: Vec<Arc<str>> = Vec::with_capacity(count.min(RESERVE));
     for _ in 0..count.min(bounds::ROLES_PER_USER + 1) {
         names.push(Arc::from(take_text(body)?));
@@ -78,24 +88,69 @@ fn decode_names(body: &mut Bytes) -> Result<(Arc<str>, Vec<Arc<str>>), DecodeErr
     Ok((subject, names))
 }
 
+/// Whether a caller's name, and its roles or groups, are within the limits that decoding accepts.
 fn is_bounded(subject: &str, roles: &[Arc<str>]) -> bool {
     subject.len() <= SUBJECT_BYTES_MAX
         && roles.len() <= bounds::ROLES_PER_USER
         && roles.iter().all(|role| role.len() <= bounds::NAME_BYTES)
 }
 
+fn encode_ids(ids: &[RevocationId], out: &mut Vec<u8>) {
+    out.put_varint(ids.len() as u64);
+    ids.iter().for_each(|id| out.put_u64_le(id.0));
+}
+
+fn take_revocation_count(body: &mut Bytes, max: usize) -> Result<usize, DecodeError> {
+    let count = Some(body.take_count()?).filter(|count| *count <= max);
+    count.ok_or(DecodeError::Unknown("number of revocations"))
+}
+
+fn decode_ids(body: &mut Bytes, max: usize) -> Result<Arc<[RevocationId]>, DecodeError> {
+    let count = take_revocation_count(body, max)?;
+    let next = |_| Ok(RevocationId(body.take_u64_le()?));
+    (0..count).map(next).collect()
+}
+
+pub(super) fn encode_revocations(all: &[Revocation], out: &mut Vec<u8>) {
+    out.put_varint(all.len() as u64);
+    all.iter().for_each(|one| out.put_blob(&one.encode()));
+}
+
+pub(super) fn decode_revocations(
+    body: &mut Bytes,
+    max: usize,
+) -> Result<Arc<[Revocation]>, DecodeError> {
+    let count = take_revocation_count(body, max)?;
+    let next =
+        |_| Revocation::decode(&body.take_blob()?).map_err(|_| DecodeError::Unknown("revocation"));
+    (0..count).map(next).collect()
+}
+
 pub(super) fn decode_caller(body: &mut Bytes) -> Result<Caller, DecodeError> {
-    Ok(match take_u8(body)? {
+    if body.first() != Some(&CERTIFIED) {
+        return decode_principal(body);
+    }
+    body.advance(1);
+    let certificate = CertificateIds {
+        issued_at: body.take_varint()?,
+        ids: decode_ids(body, CertificateIds::IDS_MAX)?,
+    };
+    Ok(decode_principal(body)?.with_certificate(Some(&certificate)))
+}
+
+/// Decodes a caller without the ids of its certificate.
+fn decode_principal(body: &mut Bytes) -> Result<Caller, DecodeError> {
+    Ok(match body.take_u8()? {
         ANONYMOUS => Caller::Anonymous,
         USER => Caller::User {
-            id: UserId(take_unsigned(body)?),
+            id: UserId(body.take_varint()?),
             token: None,
         },
         USER_WITH_TOKEN => Caller::User {
-            id: UserId(take_unsigned(body)?),
+            id: UserId(body.take_varint()?),
             token: Some(TokenEpochs {
-                epoch: take_unsigned(body)?,
-                credential: take_unsigned(body)?,
+                epoch: body.take_varint()?,
+                credential: body.take_varint()?,
             }),
         },
         EXTERNAL => {
@@ -106,7 +161,7 @@ pub(super) fn decode_caller(body: &mut Bytes) -> Result<Caller, DecodeError> {
             }
         }
         OIDC => {
-            let epoch = take_unsigned(body)?;
+            let epoch = body.take_varint()?;
             let (name, groups) = decode_names(body)?;
             Caller::Oidc(Arc::new(OidcCaller {
                 name,
@@ -134,11 +189,13 @@ const USER_SET_LIMITS: u8 = 13;
 const ROLE_SET_LIMITS: u8 = 14;
 const RECORD_WRITERS: u8 = 15;
 const BATCH: u8 = 16;
+const REVOKE: u8 = 17;
+const UNREVOKE: u8 = 18;
 
 pub(super) fn encode_auth(change: &AuthChange, out: &mut Vec<u8>) {
     let mut named = |kind: u8, names: &[&str]| {
         out.put_u8(kind);
-        names.iter().for_each(|name| blob(name.as_bytes(), out));
+        names.iter().for_each(|name| out.put_blob(name.as_bytes()));
     };
     match change {
         AuthChange::Enable => named(ENABLE, &[]),
@@ -182,7 +239,15 @@ pub(super) fn encode_auth(change: &AuthChange, out: &mut Vec<u8>) {
         }
         AuthChange::Batch(changes) => {
             named(BATCH, &[]);
-            blob(&changes.encode(), out);
+            out.put_blob(&changes.encode());
+        }
+        AuthChange::Revoke(all) => {
+            named(REVOKE, &[]);
+            encode_revocations(all, out);
+        }
+        AuthChange::Unrevoke(ids) => {
+            named(UNREVOKE, &[]);
+            encode_ids(ids, out);
         }
         AuthChange::RecordWriters => named(RECORD_WRITERS, &[]),
         AuthChange::UpgradePassword {
@@ -191,15 +256,16 @@ pub(super) fn encode_auth(change: &AuthChange, out: &mut Vec<u8>) {
             password,
         } => {
             named(UPGRADE_PASSWORD, &[text_of(Some(password))]);
-            unsigned(user.0, out);
-            unsigned(*credential, out);
+            out.put_varint(user.0);
+            out.put_varint(*credential);
         }
     }
 }
 
-/// Names and ranges are decoded as requested. The state refuses invalid ones, with an answer.
+/// Names and ranges are not validated here. Applying the command refuses invalid ones, whereas a
+/// decoding error would stop the member.
 pub(super) fn decode_auth(body: &mut Bytes) -> Result<AuthChange, DecodeError> {
-    Ok(match take_u8(body)? {
+    Ok(match body.take_u8()? {
         ENABLE => AuthChange::Enable,
         DISABLE => AuthChange::Disable,
         USER_ADD => AuthChange::UserAdd {
@@ -229,7 +295,7 @@ pub(super) fn decode_auth(body: &mut Bytes) -> Result<AuthChange, DecodeError> {
         },
         ROLE_GRANT_PERMISSION => AuthChange::RoleGrantPermission {
             role: take_text(body)?,
-            permission: match take_u8(body)? {
+            permission: match body.take_u8()? {
                 0 => None,
                 kind => Some(Permission {
                     kind: match kind {
@@ -255,40 +321,34 @@ pub(super) fn decode_auth(body: &mut Bytes) -> Result<AuthChange, DecodeError> {
             changes: decode_limits(body)?,
         },
         BATCH => {
-            let changes = AccessChanges::decode(&take_blob(body)?);
+            let changes = AccessChanges::decode(&body.take_blob()?);
             AuthChange::Batch(changes.map_err(|_| DecodeError::Unknown("batch"))?.into())
         }
+        REVOKE => AuthChange::Revoke(decode_revocations(body, bounds::REVOCATIONS_PER_CHANGE)?),
+        UNREVOKE => AuthChange::Unrevoke(decode_ids(body, bounds::REVOCATIONS_PER_CHANGE)?),
         RECORD_WRITERS => AuthChange::RecordWriters,
         UPGRADE_PASSWORD => AuthChange::UpgradePassword {
             password: take_password(body)?.ok_or(DecodeError::Unknown("password hash"))?,
-            user: UserId(take_unsigned(body)?),
-            credential: take_unsigned(body)?,
+            user: UserId(body.take_varint()?),
+            credential: body.take_varint()?,
         },
         _ => return Err(DecodeError::Unknown("change of users or roles")),
     })
 }
 
 fn encode_limits(changes: &LimitChanges, out: &mut Vec<u8>) {
-    unsigned(changes.len() as u64, out);
+    out.put_varint(changes.len() as u64);
     for (limit, value) in changes {
         out.put_u8(limit.code());
-        out.put_u8(u8::from(value.is_some()));
-        if let Some(value) = value {
-            unsigned(*value, out);
-        }
+        put_optional(*value, out);
     }
 }
 
 fn decode_limits(body: &mut Bytes) -> Result<LimitChanges, DecodeError> {
     let mut changes = LimitChanges::new();
-    for _ in 0..take_count(body)? {
-        let limit = UserLimit::from_code(take_u8(body)?).ok_or(DecodeError::Unknown("limit"))?;
-        let value = match take_u8(body)? {
-            0 => None,
-            1 => Some(take_unsigned(body)?),
-            _ => return Err(DecodeError::Unknown("flag")),
-        };
-        changes.insert(limit, value);
+    for _ in 0..body.take_count()? {
+        let limit = UserLimit::from_code(body.take_u8()?).ok_or(DecodeError::Unknown("limit"))?;
+        changes.insert(limit, take_optional(body)?);
     }
     Ok(changes)
 }
@@ -298,46 +358,41 @@ pub(super) fn encode_token_key(
     retire_older_at: Option<u64>,
     out: &mut Vec<u8>,
 ) {
-    blob(key.kid.as_bytes(), out);
+    out.put_blob(key.kid.as_bytes());
     out.put_slice(&key.public_key);
-    unsigned(key.made_at, out);
-    unsigned(key.member, out);
-    for time in [key.retires_at, retire_older_at] {
-        match time {
-            None => out.put_u8(0),
-            Some(at) => {
-                out.put_u8(1);
-                unsigned(at, out);
-            }
-        }
-    }
+    out.put_varint(key.made_at);
+    out.put_varint(key.member);
+    put_optional(key.retires_at, out);
+    put_optional(retire_older_at, out);
 }
 
 pub(super) fn decode_token_key(
     body: &mut Bytes,
 ) -> Result<(TokenKeyRecord, Option<u64>), DecodeError> {
-    let kid = take_text(body)?;
-    let mut public_key = [0; 32];
-    if body.len() < public_key.len() {
-        return Err(DecodeError::Truncated);
-    }
-    body.copy_to_slice(&mut public_key);
-    let (made_at, member) = (take_unsigned(body)?, take_unsigned(body)?);
-    let mut time = || match take_u8(body)? {
-        0 => Ok(None),
-        1 => take_unsigned(body).map(Some),
-        _ => Err(DecodeError::Unknown("flag")),
-    };
     let key = TokenKeyRecord {
-        kid,
-        public_key,
-        made_at,
-        member,
-        retires_at: time()?,
+        kid: take_text(body)?,
+        public_key: body.take_array()?,
+        made_at: body.take_varint()?,
+        member: body.take_varint()?,
+        retires_at: take_optional(body)?,
     };
-    Ok((key, time()?))
+    Ok((key, take_optional(body)?))
 }
 
+/// Writes 0, or 1 and a varint.
+fn put_optional(number: Option<u64>, out: &mut Vec<u8>) {
+    out.put_u8(u8::from(number.is_some()));
+    if let Some(number) = number {
+        out.put_varint(number);
+    }
+}
+
+fn take_optional(body: &mut Bytes) -> Result<Option<u64>, FormatError> {
+    let is_present = body.take_bool("flag")?;
+    is_present.then(|| body.take_varint()).transpose()
+}
+
+/// The encoded form of a password hash. The empty text stands for no password.
 fn text_of(password: Option<&PasswordHash>) -> &str {
     password.map_or("", PasswordHash::as_str)
 }
@@ -353,7 +408,7 @@ fn take_password(body: &mut Bytes) -> Result<Option<PasswordHash>, DecodeError> 
 }
 
 pub(super) fn take_text(body: &mut Bytes) -> Result<String, DecodeError> {
-    let bytes = take_blob(body)?;
+    let bytes = body.take_blob()?;
     match std::str::from_utf8(&bytes) {
         Ok(text) => Ok(text.to_owned()),
         Err(_) => Err(DecodeError::Unknown("text")),

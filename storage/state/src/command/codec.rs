@@ -1,11 +1,12 @@
 //! The bodies of commands, field by field.
 
-use crate::request::answer::{Alarm, AlarmKind};
+use crate::request::response::{Alarm, AlarmKind};
 use crate::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, RevisionFilter, SortTarget, Txn,
 };
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
 use holdfast_auth::KeyRange;
+use holdfast_codec::{ByteReader, ByteWriter, FormatError};
 
 /// Deeper nesting is refused in requests and when decoding, because each level takes stack space.
 pub const MAX_TXN_DEPTH: usize = 64;
@@ -31,17 +32,25 @@ pub enum DecodeError {
     /// The transaction is nested deeper than [`MAX_TXN_DEPTH`].
     #[error("the transaction is nested too deeply")]
     TooDeep,
-    /// There are bytes behind the command.
+    /// There are bytes after the command.
     #[error("the command has bytes left over")]
     Trailing,
 }
 
-pub(super) fn decode_alarm(body: &mut Bytes) -> Result<Alarm, DecodeError> {
-    if body.len() < 9 {
-        return Err(DecodeError::Truncated);
+impl From<FormatError> for DecodeError {
+    #[inline]
+    fn from(error: FormatError) -> Self {
+        match error {
+            FormatError::Truncated => Self::Truncated,
+            FormatError::Trailing => Self::Trailing,
+            FormatError::Invalid(field) => Self::Unknown(field),
+        }
     }
-    let member = body.get_u64_le();
-    let kind = match body.get_u8() {
+}
+
+pub(super) fn decode_alarm(body: &mut Bytes) -> Result<Alarm, DecodeError> {
+    let member = body.take_u64_le()?;
+    let kind = match body.take_u8()? {
         1 => AlarmKind::NoSpace,
         2 => AlarmKind::Corrupt,
         _ => return Err(DecodeError::Unknown("alarm")),
@@ -54,20 +63,13 @@ const KEEP_VALUE: u8 = 2;
 const KEEP_LEASE: u8 = 4;
 
 pub(super) fn encode_put(put: &Put, out: &mut Vec<u8>) {
-    let mut flags = 0;
-    for (set, bit) in [
-        (put.previous, PREVIOUS),
-        (put.keep_value, KEEP_VALUE),
-        (put.keep_lease, KEEP_LEASE),
-    ] {
-        if set {
-            flags |= bit;
-        }
-    }
+    let flags = flag_if(put.previous, PREVIOUS)
+        | flag_if(put.keep_value, KEEP_VALUE)
+        | flag_if(put.keep_lease, KEEP_LEASE);
     out.put_u8(flags);
-    signed(put.lease, out);
-    blob(&put.key, out);
-    blob(&put.value, out);
+    out.put_signed_varint(put.lease);
+    out.put_blob(&put.key);
+    out.put_blob(&put.value);
 }
 
 pub(super) fn decode_put(body: &mut Bytes) -> Result<Put, DecodeError> {
@@ -76,9 +78,9 @@ pub(super) fn decode_put(body: &mut Bytes) -> Result<Put, DecodeError> {
         previous: flags & PREVIOUS != 0,
         keep_value: flags & KEEP_VALUE != 0,
         keep_lease: flags & KEEP_LEASE != 0,
-        lease: take_signed(body)?,
-        key: take_blob(body)?,
-        value: take_blob(body)?,
+        lease: body.take_signed_varint()?,
+        key: body.take_blob()?,
+        value: body.take_blob()?,
     })
 }
 
@@ -100,20 +102,14 @@ const COUNT_ONLY: u8 = 2;
 const FILTERED: u8 = 4;
 
 pub(super) fn encode_range(range: &Range, out: &mut Vec<u8>) {
-    let mut flags = 0;
-    for (set, bit) in [
-        (range.keys_only, KEYS_ONLY),
-        (range.count_only, COUNT_ONLY),
-        (range.filter.is_set(), FILTERED),
-    ] {
-        if set {
-            flags |= bit;
-        }
-    }
+    let flags = flag_if(range.keys_only, KEYS_ONLY)
+        | flag_if(range.count_only, COUNT_ONLY)
+        | flag_if(range.filter.is_set(), FILTERED);
     out.put_u8(flags);
     encode_keys(&range.keys, out);
-    unsigned(range.limit, out);
-    signed(range.revision, out);
+    out.put_varint(range.limit);
+    out.put_signed_varint(range.revision);
+    // The high four bits are the kind of the order, and the low four bits the sort target.
     out.put_u8(match range.order {
         Order::Natural => 0,
         Order::SortedPrefix(target) => 0x10 | target_code(target),
@@ -134,7 +130,7 @@ pub(super) fn encode_range(range: &Range, out: &mut Vec<u8>) {
             filter.min_create,
             filter.max_create,
         ] {
-            signed(bound, out);
+            out.put_signed_varint(bound);
         }
     }
 }
@@ -142,9 +138,9 @@ pub(super) fn encode_range(range: &Range, out: &mut Vec<u8>) {
 pub(super) fn decode_range(body: &mut Bytes) -> Result<Range, DecodeError> {
     let flags = take_flags(body, KEYS_ONLY | COUNT_ONLY | FILTERED)?;
     let keys = decode_keys(body)?;
-    let limit = take_unsigned(body)?;
-    let revision = take_signed(body)?;
-    let code = take_u8(body)?;
+    let limit = body.take_varint()?;
+    let revision = body.take_signed_varint()?;
+    let code = body.take_u8()?;
     let order = match code >> 4 {
         0 if code == 0 => Order::Natural,
         1 => Order::SortedPrefix(sort_target(code & 15)?),
@@ -160,10 +156,10 @@ pub(super) fn decode_range(body: &mut Bytes) -> Result<Range, DecodeError> {
     };
     let mut filter = RevisionFilter::default();
     if flags & FILTERED != 0 {
-        filter.min_mod = take_signed(body)?;
-        filter.max_mod = take_signed(body)?;
-        filter.min_create = take_signed(body)?;
-        filter.max_create = take_signed(body)?;
+        filter.min_mod = body.take_signed_varint()?;
+        filter.max_mod = body.take_signed_varint()?;
+        filter.min_create = body.take_signed_varint()?;
+        filter.max_create = body.take_signed_varint()?;
         if !filter.is_set() {
             return Err(DecodeError::Unknown("flag"));
         }
@@ -201,12 +197,12 @@ pub(super) fn sort_target(code: u8) -> Result<SortTarget, DecodeError> {
 }
 
 pub(super) fn encode_txn(txn: &Txn, out: &mut Vec<u8>) {
-    unsigned(txn.compares.len() as u64, out);
+    out.put_varint(txn.compares.len() as u64);
     for compare in &txn.compares {
         encode_compare(compare, out);
     }
     for arm in [&txn.success, &txn.failure] {
-        unsigned(arm.len() as u64, out);
+        out.put_varint(arm.len() as u64);
         for op in arm {
             match op {
                 Op::Range(range) => {
@@ -234,31 +230,19 @@ pub(super) fn decode_txn(body: &mut Bytes, depth: usize) -> Result<Txn, DecodeEr
     if depth >= MAX_TXN_DEPTH {
         return Err(DecodeError::TooDeep);
     }
-    let count = take_count(body)?;
-    let mut compares = Vec::with_capacity(count.min(RESERVE));
-    for _ in 0..count {
-        compares.push(decode_compare(body)?);
-    }
-    let mut arm = || {
-        let count = take_count(body)?;
-        let mut ops = Vec::with_capacity(count.min(RESERVE));
-        for _ in 0..count {
-            ops.push(match take_u8(body)? {
-                0 => Op::Range(decode_range(body)?),
-                PUT => Op::Put(decode_put(body)?),
-                DELETE_RANGE => Op::DeleteRange(decode_delete(body)?),
-                TXN => Op::Txn(decode_txn(body, depth + 1)?),
-                _ => return Err(DecodeError::Unknown("transaction step")),
-            });
-        }
-        Ok(ops)
+    let decode_op = |body: &mut Bytes| {
+        Ok(match body.take_u8()? {
+            0 => Op::Range(decode_range(body)?),
+            PUT => Op::Put(decode_put(body)?),
+            DELETE_RANGE => Op::DeleteRange(decode_delete(body)?),
+            TXN => Op::Txn(decode_txn(body, depth + 1)?),
+            _ => return Err(DecodeError::Unknown("transaction step")),
+        })
     };
-    let success = arm()?;
-    let failure = arm()?;
     Ok(Txn {
-        compares,
-        success,
-        failure,
+        compares: take_list(body, decode_compare)?,
+        success: take_list(body, decode_op)?,
+        failure: take_list(body, decode_op)?,
     })
 }
 
@@ -279,13 +263,13 @@ pub(super) fn encode_compare(compare: &Compare, out: &mut Vec<u8>) {
     out.put_u8(relation << 4 | target);
     encode_keys(&compare.keys, out);
     match &compare.operand {
-        Operand::Value(value) => blob(value, out),
-        _ => signed(number, out),
+        Operand::Value(value) => out.put_blob(value),
+        _ => out.put_signed_varint(number),
     }
 }
 
 pub(super) fn decode_compare(body: &mut Bytes) -> Result<Compare, DecodeError> {
-    let code = take_u8(body)?;
+    let code = body.take_u8()?;
     let relation = match code >> 4 {
         0 => Relation::Equal,
         1 => Relation::Greater,
@@ -295,11 +279,11 @@ pub(super) fn decode_compare(body: &mut Bytes) -> Result<Compare, DecodeError> {
     };
     let keys = decode_keys(body)?;
     let operand = match code & 15 {
-        0 => Operand::Version(take_signed(body)?),
-        1 => Operand::Create(take_signed(body)?),
-        2 => Operand::Mod(take_signed(body)?),
-        3 => Operand::Value(take_blob(body)?),
-        4 => Operand::Lease(take_signed(body)?),
+        0 => Operand::Version(body.take_signed_varint()?),
+        1 => Operand::Create(body.take_signed_varint()?),
+        2 => Operand::Mod(body.take_signed_varint()?),
+        3 => Operand::Value(body.take_blob()?),
+        4 => Operand::Lease(body.take_signed_varint()?),
         _ => return Err(DecodeError::Unknown("compare target")),
     };
     Ok(Compare {
@@ -313,109 +297,56 @@ pub(super) fn encode_keys(keys: &KeyRange, out: &mut Vec<u8>) {
     match keys {
         KeyRange::Point(key) => {
             out.put_u8(0);
-            blob(key, out);
+            out.put_blob(key);
         }
         KeyRange::Span { start, end } => {
             out.put_u8(1);
-            blob(start, out);
-            blob(end, out);
+            out.put_blob(start);
+            out.put_blob(end);
         }
         KeyRange::From(start) => {
             out.put_u8(2);
-            blob(start, out);
+            out.put_blob(start);
         }
         KeyRange::All => out.put_u8(3),
     }
 }
 
 pub(super) fn decode_keys(body: &mut Bytes) -> Result<KeyRange, DecodeError> {
-    Ok(match take_u8(body)? {
-        0 => KeyRange::Point(take_blob(body)?),
+    Ok(match body.take_u8()? {
+        0 => KeyRange::Point(body.take_blob()?),
         1 => KeyRange::Span {
-            start: take_blob(body)?,
-            end: take_blob(body)?,
+            start: body.take_blob()?,
+            end: body.take_blob()?,
         },
-        2 => KeyRange::From(take_blob(body)?),
+        2 => KeyRange::From(body.take_blob()?),
         3 => KeyRange::All,
         _ => return Err(DecodeError::Unknown("key range")),
     })
 }
 
-pub(super) fn unsigned(mut n: u64, out: &mut Vec<u8>) {
-    while n >= 0x80 {
-        out.put_u8(n as u8 | 0x80);
-        n >>= 7;
-    }
-    out.put_u8(n as u8);
+fn flag_if(is_set: bool, flag: u8) -> u8 {
+    if is_set { flag } else { 0 }
 }
 
-pub(super) fn signed(n: i64, out: &mut Vec<u8>) {
-    unsigned(((n << 1) ^ (n >> 63)) as u64, out);
-}
-
-pub(super) fn blob(bytes: &[u8], out: &mut Vec<u8>) {
-    unsigned(bytes.len() as u64, out);
-    out.put_slice(bytes);
-}
-
-pub(super) fn take_u8(body: &mut Bytes) -> Result<u8, DecodeError> {
-    if body.is_empty() {
-        return Err(DecodeError::Truncated);
-    }
-    Ok(body.get_u8())
-}
-
-pub(super) fn take_u32(body: &mut Bytes) -> Result<u32, DecodeError> {
-    if body.len() < 4 {
-        return Err(DecodeError::Truncated);
-    }
-    Ok(body.get_u32_le())
-}
-
+/// Takes a byte of flags, and fails if it has a bit outside `known`.
 pub(super) fn take_flags(body: &mut Bytes, known: u8) -> Result<u8, DecodeError> {
-    let flags = take_u8(body)?;
+    let flags = body.take_u8()?;
     if flags & !known != 0 {
         return Err(DecodeError::Unknown("flag"));
     }
     Ok(flags)
 }
 
-pub(super) fn take_unsigned(body: &mut Bytes) -> Result<u64, DecodeError> {
-    let mut n = 0u64;
-    for shift in (0..64).step_by(7) {
-        let byte = take_u8(body)?;
-        let bits = u64::from(byte & 0x7f);
-        // More than 64 bits, or zeros at the end: each number has only one encoding.
-        if shift == 63 && bits > 1 || shift > 0 && byte == 0 {
-            return Err(DecodeError::Unknown("number"));
-        }
-        n |= bits << shift;
-        if byte & 0x80 == 0 {
-            return Ok(n);
-        }
+/// Takes a count and that many items.
+pub(super) fn take_list<T>(
+    body: &mut Bytes,
+    take_item: impl Fn(&mut Bytes) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    let count = body.take_count()?;
+    let mut items = Vec::with_capacity(count.min(RESERVE));
+    for _ in 0..count {
+        items.push(take_item(body)?);
     }
-    Err(DecodeError::Unknown("number"))
-}
-
-pub(super) fn take_signed(body: &mut Bytes) -> Result<i64, DecodeError> {
-    let n = take_unsigned(body)?;
-    Ok((n >> 1) as i64 ^ -((n & 1) as i64))
-}
-
-/// The number of items that follow. Each takes at least one byte, which limits the memory reserved
-/// for them.
-pub(super) fn take_count(body: &mut Bytes) -> Result<usize, DecodeError> {
-    let count = take_unsigned(body)?;
-    if count > body.len() as u64 {
-        return Err(DecodeError::Truncated);
-    }
-    Ok(count as usize)
-}
-
-pub(super) fn take_blob(body: &mut Bytes) -> Result<Bytes, DecodeError> {
-    let length = take_unsigned(body)?;
-    if length > body.len() as u64 {
-        return Err(DecodeError::Truncated);
-    }
-    Ok(body.split_to(length as usize))
+    Ok(items)
 }

@@ -12,19 +12,19 @@ use super::callers::{
 };
 use super::codec::{
     decode_alarm, decode_delete, decode_put, decode_txn, encode_delete, encode_put, encode_txn,
-    signed, take_count, take_signed, take_u8, take_u32, take_unsigned, unsigned,
 };
 use super::members::{
     MemberKind, decode_add, decode_key, decode_publish, decode_update, encode_add, encode_publish,
     encode_urls,
 };
 use super::tenants::{decode_registration, decode_tenant, encode_registration, encode_tenant};
-use crate::command::codec::{DELETE_RANGE, DecodeError, PUT, RESERVE, TXN};
+use crate::command::codec::{DELETE_RANGE, DecodeError, PUT, TXN, take_list};
 use crate::command::import::{decode_import, encode_import};
-use crate::command::{Command, Dependencies};
-use crate::request::answer::AlarmKind;
+use crate::command::{Command, EntryDependencies};
+use crate::request::response::AlarmKind;
 use bytes::{BufMut, Bytes};
 use holdfast_auth::Caller;
+use holdfast_codec::{ByteReader, ByteWriter};
 use holdfast_storage::TenantId;
 
 pub(super) const COMPACT: u8 = 4;
@@ -67,17 +67,17 @@ impl Command {
             Command::Put(put) => encode_put(put, out),
             Command::DeleteRange(delete) => encode_delete(delete, out),
             Command::Txn(txn) => encode_txn(txn, out),
-            Command::Compact { revision } => signed(*revision, out),
+            Command::Compact { revision } => out.put_signed_varint(*revision),
             Command::LeaseGrant { id, ttl } => {
-                signed(*id, out);
-                signed(*ttl, out);
+                out.put_signed_varint(*id);
+                out.put_signed_varint(*ttl);
             }
-            Command::LeaseRevoke { id } => signed(*id, out),
+            Command::LeaseRevoke { id } => out.put_signed_varint(*id),
             Command::LeaseCheckpoint(items) => {
-                unsigned(items.len() as u64, out);
+                out.put_varint(items.len() as u64);
                 for (id, remaining) in items {
-                    signed(*id, out);
-                    signed(*remaining, out);
+                    out.put_signed_varint(*id);
+                    out.put_signed_varint(*remaining);
                 }
             }
             Command::EnableLeaseOwnership => {}
@@ -105,15 +105,15 @@ impl Command {
                 wants_vote,
             } => {
                 let kind = match (is_learner, wants_vote) {
-                    (_, true) => MemberKind::LaterVoter,
+                    (_, true) => MemberKind::AutoPromotedLearner,
                     (true, false) => MemberKind::Learner,
                     (false, false) => MemberKind::Voter,
                 };
                 encode_add(*id, peer_urls, kind, *max_learners, out);
             }
-            Command::MemberPromote { id } | Command::MemberRemove { id } => unsigned(*id, out),
+            Command::MemberPromote { id } | Command::MemberRemove { id } => out.put_varint(*id),
             Command::MemberUpdate { id, peer_urls } => {
-                unsigned(*id, out);
+                out.put_varint(*id);
                 encode_urls(peer_urls, out);
             }
             Command::MemberPublish {
@@ -124,13 +124,13 @@ impl Command {
                 version,
             } => encode_publish(*id, name, client_urls, *instance, version, out),
             Command::MemberKey { id, key } => {
-                unsigned(*id, out);
+                out.put_varint(*id);
                 out.put_slice(key);
             }
             Command::Tenant(change) => encode_tenant(change, out),
             Command::SetClientCas(cas, authorized_at) => {
                 encode_registration(cas, out);
-                unsigned(*authorized_at, out);
+                out.put_varint(*authorized_at);
             }
             Command::Import(step) => encode_import(step, out),
         }
@@ -167,15 +167,18 @@ impl Command {
         }
     }
 
-    /// Reads the kinds of an entry's commands, as far as it is valid.
-    pub(crate) fn dependencies(mut entry: &[u8]) -> Dependencies {
-        let mut found = Dependencies::default();
+    /// Finds the dependencies of an entry from the kinds of its commands. Stops where the entry is
+    /// invalid.
+    pub(crate) fn dependencies(mut entry: &[u8]) -> EntryDependencies {
+        let mut found = EntryDependencies::default();
+        // `a` to `d` are the bytes of the tenant's id.
         while let Some((length, body @ &[kind, a, b, c, d, ..])) = entry.split_first_chunk() {
             let is_default = TenantId(u32::from_le_bytes([a, b, c, d])) == TenantId::DEFAULT;
             match kind & !WITH_CALLER {
                 ENABLE_LEASE_OWNERSHIP => found.changes_all_tenants = true,
                 AUTH => found.changes_platform_users |= is_default,
-                // The kind of the step follows the caller, whose length varies.
+                // A rollback may replace the users of `default`. The kind of the step follows the
+                // caller, whose length varies, so the whole command must be decoded.
                 IMPORT if is_default => {
                     let own = entry.get(..length.len() + u32::from_le_bytes(*length) as usize);
                     let mut own = Bytes::copy_from_slice(own.unwrap_or_default());
@@ -201,13 +204,9 @@ impl Command {
         let mut lengths = Vec::new();
         while !rest.is_empty() {
             let before = rest.len();
-            let Ok(length) = take_u32(&mut rest) else {
-                return Vec::new();
-            };
-            if length as usize > rest.len() {
+            if rest.take_blob_u32().is_err() {
                 return Vec::new();
             }
-            let _command = rest.split_to(length as usize);
             lengths.push(before - rest.len());
         }
         lengths
@@ -223,12 +222,8 @@ impl Command {
         if entry.is_empty() {
             return Ok(None);
         }
-        let length = take_u32(entry)? as usize;
-        if length > entry.len() {
-            return Err(DecodeError::Truncated);
-        }
-        let mut body = entry.split_to(length);
-        let kind = take_u8(&mut body)?;
+        let mut body = entry.take_blob_u32()?;
+        let kind = body.take_u8()?;
         let tenant = take_tenant(&mut body)?;
         let caller = if kind & WITH_CALLER == 0 {
             Caller::Server
@@ -241,23 +236,18 @@ impl Command {
             DELETE_RANGE => Command::DeleteRange(decode_delete(body_ref)?),
             TXN => Command::Txn(decode_txn(body_ref, 0)?),
             COMPACT => Command::Compact {
-                revision: take_signed(body_ref)?,
+                revision: body_ref.take_signed_varint()?,
             },
             LEASE_GRANT => Command::LeaseGrant {
-                id: take_signed(body_ref)?,
-                ttl: take_signed(body_ref)?,
+                id: body_ref.take_signed_varint()?,
+                ttl: body_ref.take_signed_varint()?,
             },
             LEASE_REVOKE => Command::LeaseRevoke {
-                id: take_signed(body_ref)?,
+                id: body_ref.take_signed_varint()?,
             },
-            LEASE_CHECKPOINT => {
-                let count = take_count(body_ref)?;
-                let mut items = Vec::with_capacity(count.min(RESERVE));
-                for _ in 0..count {
-                    items.push((take_signed(body_ref)?, take_signed(body_ref)?));
-                }
-                Command::LeaseCheckpoint(items)
-            }
+            LEASE_CHECKPOINT => Command::LeaseCheckpoint(take_list(body_ref, |body| {
+                Ok((body.take_signed_varint()?, body.take_signed_varint()?))
+            })?),
             RAISE_ALARM => Command::RaiseAlarm(decode_alarm(body_ref)?),
             CLEAR_ALARM => Command::ClearAlarm(decode_alarm(body_ref)?),
             AUTH => Command::Auth(decode_auth(body_ref)?),
@@ -270,10 +260,10 @@ impl Command {
             }
             MEMBER_ADD => decode_add(body_ref)?,
             MEMBER_PROMOTE => Command::MemberPromote {
-                id: take_unsigned(body_ref)?,
+                id: body_ref.take_varint()?,
             },
             MEMBER_REMOVE => Command::MemberRemove {
-                id: take_unsigned(body_ref)?,
+                id: body_ref.take_varint()?,
             },
             MEMBER_UPDATE => decode_update(body_ref)?,
             MEMBER_PUBLISH => decode_publish(body_ref)?,
@@ -282,20 +272,18 @@ impl Command {
             VERIFY => Command::Verify(take_tenant(body_ref)?..=take_tenant(body_ref)?),
             TENANT => Command::Tenant(decode_tenant(body_ref)?),
             SET_CLIENT_CAS => {
-                Command::SetClientCas(decode_registration(body_ref)?, take_unsigned(body_ref)?)
+                Command::SetClientCas(decode_registration(body_ref)?, body_ref.take_varint()?)
             }
             IMPORT => Command::Import(decode_import(body_ref)?),
             _ => return Err(DecodeError::Unknown("command kind")),
         };
-        if !body.is_empty() {
-            return Err(DecodeError::Trailing);
-        }
+        body.check_end()?;
         Ok(Some((tenant, caller, command)))
     }
 }
 
 fn take_tenant(body: &mut Bytes) -> Result<TenantId, DecodeError> {
-    take_u32(body).map(TenantId)
+    Ok(TenantId(body.take_u32_le()?))
 }
 
 /// Encodes a caller as in the log, for requests to another member on its behalf.
@@ -311,7 +299,7 @@ pub fn caller_bytes(caller: &Caller) -> Vec<u8> {
 ///
 /// # Errors
 /// [`DecodeError`] for anything else.
-pub fn caller_of_bytes(mut bytes: Bytes) -> Result<Caller, DecodeError> {
+pub fn caller_from_bytes(mut bytes: Bytes) -> Result<Caller, DecodeError> {
     if bytes.is_empty() {
         return Ok(Caller::Server);
     }

@@ -1,13 +1,12 @@
-//! The steps of an import, field by field.
+//! Encodes and decodes the steps of imports and rollbacks ([`ImportStep`]) for the raft log.
 
 use super::DecodeError;
 use super::callers::take_text;
-use super::codec::{
-    blob, signed, take_blob, take_count, take_flags, take_signed, take_u8, take_unsigned, unsigned,
-};
+use super::codec::take_flags;
 use crate::transfer::import::{IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep};
 use crate::transfer::rollback::{RollbackPart, RollbackStep};
 use bytes::{BufMut, Bytes};
+use holdfast_codec::{ByteReader, ByteWriter};
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
 
@@ -27,8 +26,10 @@ const RAISE_REVISION: u8 = 13;
 const STAGE_ACCESS: u8 = 14;
 const COMMIT_WITH_ACCESS: u8 = 15;
 
+// The flags of a row.
 const TOMBSTONE: u8 = 1;
 const HAS_WRITER: u8 = 2;
+/// The flag of an `ImportStep::Fence` that lifts the fence.
 const LIFTS: u8 = 1;
 
 pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
@@ -38,8 +39,8 @@ pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
             source_compacted,
         } => {
             out.put_u8(BEGIN);
-            blob(source.as_bytes(), out);
-            signed(*source_compacted, out);
+            out.put_blob(source.as_bytes());
+            out.put_signed_varint(*source_compacted);
         }
         ImportStep::Rows {
             after,
@@ -49,13 +50,13 @@ pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
         } => {
             out.put_u8(ROWS);
             encode_revision(*after, out);
-            signed(*through, out);
-            unsigned(*held_max, out);
+            out.put_signed_varint(*through);
+            out.put_varint(*held_max);
             encode_rows(rows, out);
         }
         ImportStep::Follow { compacted } => {
             out.put_u8(FOLLOW);
-            signed(*compacted, out);
+            out.put_signed_varint(*compacted);
         }
         ImportStep::Leases(leases) => {
             out.put_u8(LEASES);
@@ -67,34 +68,34 @@ pub(crate) fn encode_import(step: &ImportStep, out: &mut Vec<u8>) {
         ImportStep::Rollback(step) => encode_rollback(step, out),
         ImportStep::Fence { target, lifts } => {
             out.put_u8(FENCE);
-            blob(target.as_bytes(), out);
+            out.put_blob(target.as_bytes());
             out.put_u8(if *lifts { LIFTS } else { 0 });
         }
         ImportStep::Finish { lease_keys_max } => {
             out.put_u8(FINISH);
-            unsigned(*lease_keys_max, out);
+            out.put_varint(*lease_keys_max);
         }
     }
 }
 
 pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError> {
-    Ok(match take_u8(body)? {
+    Ok(match body.take_u8()? {
         BEGIN => ImportStep::Begin {
             source: take_side(body)?,
-            source_compacted: take_signed(body)?,
+            source_compacted: body.take_signed_varint()?,
         },
         ROWS => ImportStep::Rows {
             after: decode_revision(body)?,
-            through: take_signed(body)?,
-            held_max: take_unsigned(body)?,
+            through: body.take_signed_varint()?,
+            held_max: body.take_varint()?,
             rows: decode_rows(body)?,
         },
         FOLLOW => ImportStep::Follow {
-            compacted: take_signed(body)?,
+            compacted: body.take_signed_varint()?,
         },
         LEASES => ImportStep::Leases(decode_items(body, decode_lease)?),
         FINISH => ImportStep::Finish {
-            lease_keys_max: take_unsigned(body)?,
+            lease_keys_max: body.take_varint()?,
         },
         FENCE => ImportStep::Fence {
             target: take_side(body)?,
@@ -105,25 +106,25 @@ pub(crate) fn decode_import(body: &mut Bytes) -> Result<ImportStep, DecodeError>
         RAISE_REVISION => ImportStep::RaiseRevision,
         STAGE => ImportStep::Rollback(RollbackStep::Stage(decode_part(body)?)),
         COMMIT => ImportStep::Rollback(RollbackStep::Commit {
-            id: take_unsigned(body)?,
-            parts: take_unsigned(body)?,
-            leases_max: take_unsigned(body)?,
+            id: body.take_varint()?,
+            parts: body.take_varint()?,
+            leases_max: body.take_varint()?,
         }),
         STAGE_ACCESS => ImportStep::Rollback(RollbackStep::StageAccess {
-            id: take_unsigned(body)?,
-            number: take_unsigned(body)?,
-            bytes_max: take_unsigned(body)?,
-            piece: take_blob(body)?,
+            id: body.take_varint()?,
+            number: body.take_varint()?,
+            bytes_max: body.take_varint()?,
+            piece: body.take_blob()?,
         }),
         COMMIT_WITH_ACCESS => ImportStep::Rollback(RollbackStep::CommitWithAccess {
-            id: take_unsigned(body)?,
-            parts: take_unsigned(body)?,
-            leases_max: take_unsigned(body)?,
-            end: take_unsigned(body)?,
-            auth_revision: take_unsigned(body)?,
+            id: body.take_varint()?,
+            parts: body.take_varint()?,
+            leases_max: body.take_varint()?,
+            end: body.take_varint()?,
+            auth_revision: body.take_varint()?,
         }),
-        CONTINUE => ImportStep::Rollback(RollbackStep::Continue(take_signed(body)?)),
-        DISCARD => ImportStep::Rollback(RollbackStep::Discard(take_unsigned(body)?)),
+        CONTINUE => ImportStep::Rollback(RollbackStep::Continue(body.take_signed_varint()?)),
+        DISCARD => ImportStep::Rollback(RollbackStep::Discard(body.take_varint()?)),
         _ => return Err(DecodeError::Unknown("step of an import")),
     })
 }
@@ -141,7 +142,7 @@ fn encode_rollback(step: &RollbackStep, out: &mut Vec<u8>) {
         } => {
             out.put_u8(COMMIT);
             for number in [id, parts, leases_max] {
-                unsigned(*number, out);
+                out.put_varint(*number);
             }
         }
         RollbackStep::StageAccess {
@@ -152,9 +153,9 @@ fn encode_rollback(step: &RollbackStep, out: &mut Vec<u8>) {
         } => {
             out.put_u8(STAGE_ACCESS);
             for number in [id, number, bytes_max] {
-                unsigned(*number, out);
+                out.put_varint(*number);
             }
-            blob(piece, out);
+            out.put_blob(piece);
         }
         RollbackStep::CommitWithAccess {
             id,
@@ -165,23 +166,23 @@ fn encode_rollback(step: &RollbackStep, out: &mut Vec<u8>) {
         } => {
             out.put_u8(COMMIT_WITH_ACCESS);
             for number in [id, parts, leases_max, end, auth_revision] {
-                unsigned(*number, out);
+                out.put_varint(*number);
             }
         }
         RollbackStep::Continue(revision) => {
             out.put_u8(CONTINUE);
-            signed(*revision, out);
+            out.put_signed_varint(*revision);
         }
         RollbackStep::Discard(id) => {
             out.put_u8(DISCARD);
-            unsigned(*id, out);
+            out.put_varint(*id);
         }
     }
 }
 
 pub(crate) fn encode_part(part: &RollbackPart, out: &mut Vec<u8>) {
     for number in [part.id, part.number, part.bytes_max, part.lease_keys_max] {
-        unsigned(number, out);
+        out.put_varint(number);
     }
     encode_leases(&part.leases, out);
     encode_rows(&part.rows, out);
@@ -189,24 +190,25 @@ pub(crate) fn encode_part(part: &RollbackPart, out: &mut Vec<u8>) {
 
 pub(crate) fn decode_part(body: &mut Bytes) -> Result<RollbackPart, DecodeError> {
     Ok(RollbackPart {
-        id: take_unsigned(body)?,
-        number: take_unsigned(body)?,
-        bytes_max: take_unsigned(body)?,
-        lease_keys_max: take_unsigned(body)?,
+        id: body.take_varint()?,
+        number: body.take_varint()?,
+        bytes_max: body.take_varint()?,
+        lease_keys_max: body.take_varint()?,
         leases: decode_items(body, decode_lease)?,
         rows: decode_rows(body)?,
     })
 }
 
 fn encode_leases(leases: &[(i64, LeaseRecord)], out: &mut Vec<u8>) {
-    unsigned(leases.len() as u64, out);
+    out.put_varint(leases.len() as u64);
     for (id, lease) in leases {
         for number in [*id, lease.ttl_secs, lease.checkpoint_secs] {
-            signed(number, out);
+            out.put_signed_varint(number);
         }
     }
 }
 
+/// Takes the name of one side of an import: the source or the target.
 fn take_side(body: &mut Bytes) -> Result<String, DecodeError> {
     Some(take_text(body)?)
         .filter(|side| side.len() <= IMPORT_SOURCE_BYTES_MAX)
@@ -217,15 +219,16 @@ fn decode_items<T>(
     body: &mut Bytes,
     decode: fn(&mut Bytes) -> Result<T, DecodeError>,
 ) -> Result<Vec<T>, DecodeError> {
-    match take_count(body)? {
+    match body.take_count()? {
         count @ ..=IMPORT_ITEMS_MAX => (0..count).map(|_| decode(body)).collect(),
         _ => Err(DecodeError::Unknown("number of rows or leases")),
     }
 }
 
 fn decode_lease(body: &mut Bytes) -> Result<(i64, LeaseRecord), DecodeError> {
-    let id = take_signed(body)?;
-    let times = (take_signed(body)?, take_signed(body)?);
+    let id = body.take_signed_varint()?;
+    let times = (body.take_signed_varint()?, body.take_signed_varint()?);
+    // `nearest` corrects invalid times, so a changed time means that the input is invalid.
     let lease = LeaseRecord::nearest(times.0, times.1);
     match times == (lease.ttl_secs, lease.checkpoint_secs) {
         true => Ok((id, lease)),
@@ -234,29 +237,29 @@ fn decode_lease(body: &mut Bytes) -> Result<(i64, LeaseRecord), DecodeError> {
 }
 
 fn encode_revision(revision: Revision, out: &mut Vec<u8>) {
-    signed(revision.main, out);
-    unsigned(revision.sub.into(), out);
+    out.put_signed_varint(revision.main);
+    out.put_varint(revision.sub.into());
 }
 
 fn decode_revision(body: &mut Bytes) -> Result<Revision, DecodeError> {
-    let (main, sub) = (take_signed(body)?, take_unsigned(body)?);
+    let (main, sub) = (body.take_signed_varint()?, body.take_varint()?);
     let sub = u32::try_from(sub).map_err(|_| DecodeError::Unknown("revision"))?;
     Ok(Revision { main, sub })
 }
 
 pub(crate) fn encode_rows(rows: &[Row], out: &mut Vec<u8>) {
-    unsigned(rows.len() as u64, out);
+    out.put_varint(rows.len() as u64);
     for row in rows {
         let has_writer = if row.writer != 0 { HAS_WRITER } else { 0 };
         out.put_u8(has_writer | if row.tombstone { TOMBSTONE } else { 0 });
         encode_revision(row.revision, out);
         for number in [row.create_revision, row.version, row.lease] {
-            signed(number, out);
+            out.put_signed_varint(number);
         }
-        blob(&row.key, out);
-        blob(&row.value, out);
+        out.put_blob(&row.key);
+        out.put_blob(&row.value);
         if row.writer != 0 {
-            unsigned(row.writer, out);
+            out.put_varint(row.writer);
         }
     }
 }
@@ -267,14 +270,14 @@ pub(crate) fn decode_rows(body: &mut Bytes) -> Result<Vec<Row>, DecodeError> {
         Ok(Row {
             tombstone: flags & TOMBSTONE != 0,
             revision: decode_revision(body)?,
-            create_revision: take_signed(body)?,
-            version: take_signed(body)?,
-            lease: take_signed(body)?,
-            key: take_blob(body)?,
-            value: take_blob(body)?,
+            create_revision: body.take_signed_varint()?,
+            version: body.take_signed_varint()?,
+            lease: body.take_signed_varint()?,
+            key: body.take_blob()?,
+            value: body.take_blob()?,
             writer: match flags & HAS_WRITER {
                 0 => 0,
-                _ => take_unsigned(body)?,
+                _ => body.take_varint()?,
             },
         })
     })

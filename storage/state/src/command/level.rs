@@ -1,4 +1,5 @@
-//! Which members can read a command.
+//! The format level that each command needs (`docs/internals/upgrades.md`). During a rolling
+//! upgrade, a command must not be proposed before all members can decode it.
 
 use super::Command;
 use crate::registry::{Move, MoveStep, TenantChange, TenantLimit};
@@ -8,12 +9,13 @@ use holdfast_auth::AuthChange;
 use holdfast_storage::level::{FIRST_LEVEL, SECOND_LEVEL, TEST_LEVEL, newest_level};
 
 impl Command {
-    /// The format level that the cluster needs for this command. A member below it stops at the entry
-    /// and cannot continue. A new kind of command, or a new flag in one, needs a new level, and so do
-    /// the records and snapshot parts that result from it.
+    /// The format level that the cluster needs for this command. A member below it stops at the
+    /// entry and cannot continue. A new kind of command, or a new flag in one, needs a new level,
+    /// and so do the records and snapshot parts that result from it.
     pub(crate) fn level(&self) -> u32 {
         match self {
             Command::Import(ImportStep::AdoptAll | ImportStep::RaiseRevision) => SECOND_LEVEL,
+            Command::Auth(AuthChange::Revoke(_) | AuthChange::Unrevoke(_)) => SECOND_LEVEL,
             Command::Tenant(TenantChange::Reset { .. }) => SECOND_LEVEL,
             Command::Tenant(TenantChange::Move { step, .. }) => step.level(),
             Command::Tenant(TenantChange::Create { limits, .. }) => level_of_limits(limits.keys()),
@@ -26,7 +28,13 @@ impl Command {
             {
                 TEST_LEVEL
             }
-            // 0.1.0 proposes no writers in a rollback, and would drop them.
+            Command::Auth(AuthChange::Batch(changes))
+                if changes.issuers.values().flatten().any(|it| it.requires_uid) =>
+            {
+                SECOND_LEVEL
+            }
+            // A row's writer is the user whose quota it uses. Release 0.1.0 proposes no writers in
+            // a rollback, and would drop those that it receives.
             Command::Import(step @ ImportStep::Rollback(_)) if step.has_writers() => SECOND_LEVEL,
             Command::Import(ImportStep::Rollback(
                 RollbackStep::StageAccess { .. } | RollbackStep::CommitWithAccess { .. },

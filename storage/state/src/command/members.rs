@@ -1,11 +1,11 @@
 //! Encodes the membership commands.
 
 use super::callers::take_text;
-use super::codec::{blob, take_count, take_u8, take_unsigned, unsigned};
+use super::codec::take_list;
 use super::{Command, DecodeError};
-use crate::command::codec::RESERVE;
 use crate::membership::MemberVersion;
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
+use holdfast_codec::{ByteReader, ByteWriter};
 
 /// The initial role of a member.
 #[derive(Clone, Copy)]
@@ -13,7 +13,7 @@ pub(super) enum MemberKind {
     Voter = 0,
     Learner = 1,
     /// A learner that becomes a voter automatically.
-    LaterVoter = 2,
+    AutoPromotedLearner = 2,
 }
 
 pub(super) fn encode_add(
@@ -23,15 +23,15 @@ pub(super) fn encode_add(
     max_learners: u32,
     out: &mut Vec<u8>,
 ) {
-    unsigned(id, out);
+    out.put_varint(id);
     encode_urls(peer_urls, out);
     out.put_u8(kind as u8);
-    unsigned(u64::from(max_learners), out);
+    out.put_varint(u64::from(max_learners));
 }
 
 pub(super) fn decode_add(body: &mut Bytes) -> Result<Command, DecodeError> {
-    let (id, peer_urls) = (take_unsigned(body)?, decode_urls(body)?);
-    let (is_learner, wants_vote) = match take_u8(body)? {
+    let (id, peer_urls) = (body.take_varint()?, decode_urls(body)?);
+    let (is_learner, wants_vote) = match body.take_u8()? {
         0 => (false, false),
         1 => (true, false),
         2 => (true, true),
@@ -41,14 +41,14 @@ pub(super) fn decode_add(body: &mut Bytes) -> Result<Command, DecodeError> {
         id,
         peer_urls,
         is_learner,
-        max_learners: take_unsigned_u32(body)?,
+        max_learners: body.take_varint_as()?,
         wants_vote,
     })
 }
 
 pub(super) fn decode_update(body: &mut Bytes) -> Result<Command, DecodeError> {
     Ok(Command::MemberUpdate {
-        id: take_unsigned(body)?,
+        id: body.take_varint()?,
         peer_urls: decode_urls(body)?,
     })
 }
@@ -61,50 +61,40 @@ pub(super) fn encode_publish(
     version: &MemberVersion,
     out: &mut Vec<u8>,
 ) {
-    unsigned(id, out);
-    blob(name.as_bytes(), out);
+    out.put_varint(id);
+    out.put_blob(name.as_bytes());
     encode_urls(client_urls, out);
-    unsigned(instance, out);
-    unsigned(u64::from(version.level), out);
-    blob(version.text.as_bytes(), out);
+    out.put_varint(instance);
+    out.put_varint(u64::from(version.level));
+    out.put_blob(version.text.as_bytes());
 }
 
 pub(super) fn decode_publish(body: &mut Bytes) -> Result<Command, DecodeError> {
     Ok(Command::MemberPublish {
-        id: take_unsigned(body)?,
+        id: body.take_varint()?,
         name: take_text(body)?,
         client_urls: decode_urls(body)?,
-        instance: take_unsigned(body)?,
+        instance: body.take_varint()?,
         version: MemberVersion {
-            level: take_unsigned_u32(body)?,
+            level: body.take_varint_as()?,
             text: take_text(body)?,
         },
     })
 }
 
 pub(super) fn decode_key(body: &mut Bytes) -> Result<Command, DecodeError> {
-    let id = take_unsigned(body)?;
-    let mut key = [0; 32];
-    body.try_copy_to_slice(&mut key)
-        .map_err(|_| DecodeError::Truncated)?;
+    let id = body.take_varint()?;
+    let key = body.take_array()?;
     Ok(Command::MemberKey { id, key })
 }
 
 pub(super) fn encode_urls(urls: &[String], out: &mut Vec<u8>) {
-    unsigned(urls.len() as u64, out);
-    urls.iter().for_each(|url| blob(url.as_bytes(), out));
+    out.put_varint(urls.len() as u64);
+    urls.iter().for_each(|url| out.put_blob(url.as_bytes()));
 }
 
-/// Decodes all URLs as requested. The state refuses too many, with an answer.
+/// Decodes any number of URLs. Applying the command refuses too many, whereas a decoding error
+/// would stop the member.
 fn decode_urls(body: &mut Bytes) -> Result<Vec<String>, DecodeError> {
-    let count = take_count(body)?;
-    let mut urls = Vec::with_capacity(count.min(RESERVE));
-    for _ in 0..count {
-        urls.push(take_text(body)?);
-    }
-    Ok(urls)
-}
-
-fn take_unsigned_u32(body: &mut Bytes) -> Result<u32, DecodeError> {
-    u32::try_from(take_unsigned(body)?).map_err(|_| DecodeError::Unknown("number"))
+    take_list(body, take_text)
 }

@@ -10,7 +10,7 @@ mod tenants;
 
 pub use callers::SUBJECT_BYTES_MAX;
 pub use codec::{DecodeError, MAX_TXN_DEPTH};
-pub use entry::{caller_bytes, caller_of_bytes};
+pub use entry::{caller_bytes, caller_from_bytes};
 pub(crate) use import::{
     decode_import, decode_part, decode_rows, encode_import, encode_part, encode_rows,
 };
@@ -18,7 +18,7 @@ pub(crate) use import::{
 use crate::membership::MemberVersion;
 use crate::membership::token_key::TokenKeyRecord;
 use crate::registry::{Registration, TenantChange};
-use crate::request::answer::Alarm;
+use crate::request::response::Alarm;
 use crate::request::{DeleteRange, Put, Txn};
 use crate::transfer::import::ImportStep;
 use crate::transfer::rollback::RollbackStep;
@@ -132,8 +132,8 @@ pub enum Command {
     /// Change the tenants of the group. Like a membership command, it belongs to tenant `default`.
     Tenant(TenantChange),
     /// Replace the CAs that sign this tenant's client certificates. Only its own administrators may
-    /// do this, not those of the platform: whoever chooses the CA can act as any user.
-    /// The number is a log index: the caller was authorized with all commands up to there applied.
+    /// do this, not those of the platform, because the holder of a CA can act as any user. The
+    /// number is the log index that was applied when the caller was authorized.
     SetClientCas(Registration, u64),
     /// A step of filling the tenant with the keys of another etcd.
     Import(ImportStep),
@@ -154,13 +154,13 @@ impl Command {
 
 impl Command {
     /// Whether this affects the whole group, not only one tenant.
-    pub fn is_of_group(&self) -> bool {
-        self.is_of_members() || matches!(self, Command::Tenant(_))
+    pub fn affects_group(&self) -> bool {
+        self.changes_members() || matches!(self, Command::Tenant(_))
     }
 
     /// Whether this changes state that no tenant owns. Such a command is never queued.
-    pub fn is_of_platform(&self) -> bool {
-        self.is_of_group()
+    pub fn changes_platform(&self) -> bool {
+        self.affects_group()
             || matches!(
                 self,
                 Command::EnableLeaseOwnership
@@ -179,7 +179,7 @@ impl Command {
     }
 
     /// Whether this changes the membership.
-    pub fn is_of_members(&self) -> bool {
+    pub fn changes_members(&self) -> bool {
         matches!(
             self,
             Command::MemberAdd { .. }
@@ -226,7 +226,7 @@ impl RequiredAccess for Command {
             Command::DeleteRange(delete) => delete.required_access(demand),
             Command::Txn(txn) => txn.required_access(demand),
             // For leases, the required access depends on the tenant's state, not on the request.
-            // The others need a required_role.
+            // The other commands are protected by `required_role`.
             Command::Compact { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
@@ -250,16 +250,20 @@ impl RequiredAccess for Command {
     }
 }
 
-/// How the commands of an entry connect the platform's state with that of tenants.
+/// The ordering constraints of an entry. Commands of the platform are applied at once, while those
+/// of tenants may wait in backlogs. An entry in which one kind depends on the other must wait for
+/// those backlogs, or members would apply it to different states.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Dependencies {
-    /// It has a command of the platform that the users of `default` must permit.
+pub(crate) struct EntryDependencies {
+    /// The entry has a command of the platform, which is authorized against the users of `default`.
     pub(crate) reads_platform_users: bool,
+    /// The entry has a command that may change the users or roles of `default`.
     pub(crate) changes_platform_users: bool,
+    /// The entry has a command that changes every tenant: `EnableLeaseOwnership`.
     pub(crate) changes_all_tenants: bool,
 }
 
-impl Dependencies {
+impl EntryDependencies {
     /// Whether the entry's commands of this tenant must not be queued.
     pub(crate) fn is_inline(self, tenant: TenantId) -> bool {
         self.changes_all_tenants

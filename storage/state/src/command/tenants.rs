@@ -1,15 +1,15 @@
 //! Encodes the changes of tenants.
 
 use super::DecodeError;
-use super::callers::take_text;
-use super::codec::{blob, take_blob, take_count, take_u8, take_unsigned, unsigned};
-use crate::command::codec::RESERVE;
+use super::callers::{decode_revocations, encode_revocations, take_text};
+use super::codec::take_list;
 use crate::records::timeline::Timeline;
 use crate::registry::{
     ClientCa, Move, MovePhase, MoveStep, Registration, TenantChange, TenantLimit, TenantLimits,
     TenantMode, TenantRecord, TenantUid, record,
 };
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
+use holdfast_codec::{ByteReader, ByteWriter};
 use holdfast_storage::TenantId;
 
 const CREATE: u8 = 1;
@@ -35,11 +35,11 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
             now,
         } => {
             out.put_u8(CREATE);
-            blob(name.as_bytes(), out);
+            out.put_blob(name.as_bytes());
             encode_limits(limits, out);
             out.put_u128(uid.0);
             out.put_u8(u8::from(*accepts_platform_ca));
-            unsigned(*now, out);
+            out.put_varint(*now);
         }
         TenantChange::Register { uid, registration } => {
             out.put_u8(REGISTER);
@@ -48,16 +48,16 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
         }
         TenantChange::Limit { name, set, reset } => {
             out.put_u8(LIMIT);
-            blob(name.as_bytes(), out);
+            out.put_blob(name.as_bytes());
             encode_limits(set, out);
-            unsigned(reset.len() as u64, out);
+            out.put_varint(reset.len() as u64);
             for limit in reset {
-                unsigned(u64::from(limit.code()), out);
+                out.put_varint(u64::from(limit.code()));
             }
         }
         TenantChange::SetClientUrl { name, url } => {
             out.put_u8(SET_CLIENT_URL);
-            blob(name.as_bytes(), out);
+            out.put_blob(name.as_bytes());
             record::put_text(url, out);
         }
         TenantChange::Move { uid, id, step } => {
@@ -73,58 +73,59 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
         }
         TenantChange::Rename { name, new_name } => {
             out.put_u8(RENAME);
-            blob(name.as_bytes(), out);
-            blob(new_name.as_bytes(), out);
+            out.put_blob(name.as_bytes());
+            out.put_blob(new_name.as_bytes());
         }
         TenantChange::SetMode { name, mode } => {
             out.put_u8(SET_MODE);
-            blob(name.as_bytes(), out);
+            out.put_blob(name.as_bytes());
             out.put_u8(mode.code());
         }
         TenantChange::Delete { name, purged_at } => {
             out.put_u8(DELETE);
-            blob(name.as_bytes(), out);
-            unsigned(*purged_at, out);
+            out.put_blob(name.as_bytes());
+            out.put_varint(*purged_at);
         }
         TenantChange::Undelete { name } => {
             out.put_u8(UNDELETE);
-            blob(name.as_bytes(), out);
+            out.put_blob(name.as_bytes());
         }
-        TenantChange::Reset { id, last_revision } => {
+        TenantChange::Reset {
+            id,
+            last_revision,
+            revocations,
+        } => {
             out.put_u8(RESET);
-            unsigned(u64::from(id.0), out);
-            unsigned(*last_revision, out);
+            out.put_varint(u64::from(id.0));
+            out.put_varint(*last_revision);
+            encode_revocations(revocations, out);
         }
         TenantChange::Purge { id, now } => {
             out.put_u8(PURGE);
-            unsigned(u64::from(id.0), out);
-            unsigned(*now, out);
+            out.put_varint(u64::from(id.0));
+            out.put_varint(*now);
         }
     }
 }
 
 pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeError> {
-    Ok(match take_u8(body)? {
+    Ok(match body.take_u8()? {
         CREATE => TenantChange::Create {
             name: take_text(body)?,
             limits: decode_limits(body)?,
             uid: take_uid(body)?,
-            accepts_platform_ca: take_flag(body)?,
-            now: take_unsigned(body)?,
+            accepts_platform_ca: body.take_bool("flag")?,
+            now: body.take_varint()?,
         },
         REGISTER => TenantChange::Register {
             uid: take_uid(body)?,
             registration: decode_registration(body)?,
         },
-        LIMIT => {
-            let (name, set) = (take_text(body)?, decode_limits(body)?);
-            let count = take_count(body)?;
-            let mut reset = Vec::with_capacity(count.min(RESERVE));
-            for _ in 0..count {
-                reset.push(take_limit(body)?);
-            }
-            TenantChange::Limit { name, set, reset }
-        }
+        LIMIT => TenantChange::Limit {
+            name: take_text(body)?,
+            set: decode_limits(body)?,
+            reset: take_list(body, take_limit)?,
+        },
         SET_CLIENT_URL => TenantChange::SetClientUrl {
             name: take_text(body)?,
             url: record::take_text(body).map_err(|_| DecodeError::Unknown("URL"))?,
@@ -144,22 +145,23 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
         },
         SET_MODE => TenantChange::SetMode {
             name: take_text(body)?,
-            mode: TenantMode::from_code(take_u8(body)?).ok_or(DecodeError::Unknown("mode"))?,
+            mode: TenantMode::from_code(body.take_u8()?).ok_or(DecodeError::Unknown("mode"))?,
         },
         DELETE => TenantChange::Delete {
             name: take_text(body)?,
-            purged_at: take_unsigned(body)?,
+            purged_at: body.take_varint()?,
         },
         UNDELETE => TenantChange::Undelete {
             name: take_text(body)?,
         },
         RESET => TenantChange::Reset {
-            id: take_tenant(body)?,
-            last_revision: take_unsigned(body)?,
+            id: TenantId(body.take_varint_as()?),
+            last_revision: body.take_varint()?,
+            revocations: decode_revocations(body, usize::MAX)?,
         },
         PURGE => TenantChange::Purge {
-            id: take_tenant(body)?,
-            now: take_unsigned(body)?,
+            id: TenantId(body.take_varint_as()?),
+            now: body.take_varint()?,
         },
         _ => return Err(DecodeError::Unknown("change of a tenant")),
     })
@@ -188,12 +190,12 @@ fn encode_move_step(step: &MoveStep, out: &mut Vec<u8>) {
         MoveStep::Accept(risks) => out.put_u32_le(*risks),
         MoveStep::ForceOpen(phase) => out.put_u8(*phase as u8),
         MoveStep::Keep { from, until } => {
-            unsigned(*from, out);
-            unsigned(*until, out);
+            out.put_varint(*from);
+            out.put_varint(*until);
         }
         MoveStep::Report(text) | MoveStep::Abort(text) => record::put_text(text, out),
-        MoveStep::Complete(at) | MoveStep::Discard(at) => unsigned(*at, out),
-        MoveStep::Receive(record) | MoveStep::Open(record) => blob(&record.encode(), out),
+        MoveStep::Complete(at) | MoveStep::Discard(at) => out.put_varint(*at),
+        MoveStep::Receive(record) | MoveStep::Open(record) => out.put_blob(&record.encode()),
         MoveStep::Restart
         | MoveStep::Follow
         | MoveStep::Finish
@@ -204,43 +206,43 @@ fn encode_move_step(step: &MoveStep, out: &mut Vec<u8>) {
 
 fn decode_move_step(body: &mut Bytes) -> Option<MoveStep> {
     let take_record =
-        |body: &mut Bytes| TenantRecord::from_bytes(take_blob(body).ok()?).map(Box::new);
-    Some(match take_u8(body).ok()? {
+        |body: &mut Bytes| TenantRecord::from_bytes(body.take_blob().ok()?).map(Box::new);
+    Some(match body.take_u8().ok()? {
         1 => MoveStep::Start(Box::new(Move::decode(body).ok()?)),
         2 => MoveStep::Restart,
         3 => MoveStep::Report(record::take_text(body).ok()?),
         4 => MoveStep::Follow,
         5 => MoveStep::Finish,
         6 => MoveStep::Fence,
-        7 => MoveStep::Complete(take_unsigned(body).ok()?),
+        7 => MoveStep::Complete(body.take_varint().ok()?),
         8 => MoveStep::Abort(record::take_text(body).ok()?),
         9 => MoveStep::Reopen,
         10 => MoveStep::Receive(take_record(body)?),
         11 => MoveStep::Open(take_record(body)?),
-        12 => MoveStep::Discard(take_unsigned(body).ok()?),
-        13 => MoveStep::Accept(body.try_get_u32_le().ok()?),
-        14 => MoveStep::ForceOpen(*MovePhase::ALL.get(usize::from(take_u8(body).ok()?))?),
+        12 => MoveStep::Discard(body.take_varint().ok()?),
+        13 => MoveStep::Accept(body.take_u32_le().ok()?),
+        14 => MoveStep::ForceOpen(*MovePhase::ALL.get(usize::from(body.take_u8().ok()?))?),
         15 => MoveStep::Keep {
-            from: take_unsigned(body).ok()?,
-            until: take_unsigned(body).ok()?,
+            from: body.take_varint().ok()?,
+            until: body.take_varint().ok()?,
         },
         _ => return None,
     })
 }
 
 fn encode_limits(limits: &TenantLimits, out: &mut Vec<u8>) {
-    unsigned(limits.len() as u64, out);
+    out.put_varint(limits.len() as u64);
     for (limit, value) in limits {
-        unsigned(u64::from(limit.code()), out);
-        unsigned(*value, out);
+        out.put_varint(u64::from(limit.code()));
+        out.put_varint(*value);
     }
 }
 
 fn decode_limits(body: &mut Bytes) -> Result<TenantLimits, DecodeError> {
-    let count = take_count(body)?;
+    let count = body.take_count()?;
     let mut limits = TenantLimits::new();
     for _ in 0..count {
-        let (limit, value) = (take_limit(body)?, take_unsigned(body)?);
+        let (limit, value) = (take_limit(body)?, body.take_varint()?);
         if !limit.values().contains(&value) {
             return Err(DecodeError::Unknown("value of a limit"));
         }
@@ -250,66 +252,41 @@ fn decode_limits(body: &mut Bytes) -> Result<TenantLimits, DecodeError> {
 }
 
 fn take_limit(body: &mut Bytes) -> Result<TenantLimit, DecodeError> {
-    let code = u16::try_from(take_unsigned(body)?).ok();
+    let code = u16::try_from(body.take_varint()?).ok();
     code.and_then(TenantLimit::from_code)
         .ok_or(DecodeError::Unknown("limit"))
 }
 
-fn take_tenant(body: &mut Bytes) -> Result<TenantId, DecodeError> {
-    let number = u32::try_from(take_unsigned(body)?);
-    number
-        .map(TenantId)
-        .map_err(|_| DecodeError::Unknown("number"))
-}
-
 fn take_uid(body: &mut Bytes) -> Result<TenantUid, DecodeError> {
-    let uid = body.try_get_u128().map_err(|_| DecodeError::Truncated)?;
-    Ok(TenantUid(uid))
-}
-
-fn take_flag(body: &mut Bytes) -> Result<bool, DecodeError> {
-    match take_u8(body)? {
-        0 => Ok(false),
-        1 => Ok(true),
-        _ => Err(DecodeError::Unknown("flag")),
-    }
+    Ok(TenantUid(u128::from_be_bytes(body.take_array()?)))
 }
 
 pub(super) fn encode_registration(registration: &Registration, out: &mut Vec<u8>) {
-    unsigned(registration.generation, out);
+    out.put_varint(registration.generation);
     out.put_u8(u8::from(registration.accepts_platform_ca));
-    unsigned(registration.client_cas.len() as u64, out);
+    out.put_varint(registration.client_cas.len() as u64);
     for ca in &registration.client_cas {
         out.put_slice(&ca.key_sha256);
         out.put_slice(&ca.subject_sha256);
-        unsigned(ca.not_after, out);
-        blob(&ca.certificate, out);
+        out.put_varint(ca.not_after);
+        out.put_blob(&ca.certificate);
     }
 }
 
-/// Decodes all CAs. The state refuses too many, with an answer.
+/// Decodes any number of CAs. Applying the command refuses too many, whereas a decoding error would
+/// stop the member.
 pub(super) fn decode_registration(body: &mut Bytes) -> Result<Registration, DecodeError> {
-    let (generation, accepts_platform_ca) = (take_unsigned(body)?, take_flag(body)?);
-    let count = take_count(body)?;
-    let mut cas = Vec::with_capacity(count.min(RESERVE));
-    for _ in 0..count {
-        let mut hashes = [[0; 32]; 2];
-        for hash in &mut hashes {
-            body.try_copy_to_slice(hash)
-                .map_err(|_| DecodeError::Truncated)?;
-        }
-        let [key_sha256, subject_sha256] = hashes;
-        cas.push(ClientCa {
-            key_sha256,
-            subject_sha256,
-            not_after: take_unsigned(body)?,
-            sequence: 0,
-            certificate: take_blob(body)?,
-        });
-    }
     Ok(Registration {
-        generation,
-        client_cas: cas,
-        accepts_platform_ca,
+        generation: body.take_varint()?,
+        accepts_platform_ca: body.take_bool("flag")?,
+        client_cas: take_list(body, |body| {
+            Ok(ClientCa {
+                key_sha256: body.take_array()?,
+                subject_sha256: body.take_array()?,
+                not_after: body.take_varint()?,
+                sequence: 0,
+                certificate: body.take_blob()?,
+            })
+        })?,
     })
 }

@@ -8,7 +8,8 @@ use crate::request::{Compare, Op, Operand, Order, Range, Relation, RevisionFilte
 use crate::{ClientCa, TenantUid};
 use holdfast_auth::Caller;
 use holdfast_auth::{
-    LimitChanges, PasswordHash, Permission, PermissionKind, TokenEpochs, UserId, UserLimit,
+    CertificateIds, LimitChanges, PasswordHash, Permission, PermissionKind, Revocation,
+    RevocationId, RevocationTarget, TokenEpochs, UserId, UserLimit,
 };
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -135,12 +136,32 @@ fn hash() -> impl Strategy<Value = PasswordHash> {
     .prop_map(|text| PasswordHash::parse(text).unwrap())
 }
 
+fn revocation_ids() -> impl Strategy<Value = Arc<[RevocationId]>> {
+    proptest::collection::vec(any::<u64>().prop_map(RevocationId), 0..4).prop_map(Arc::from)
+}
+
+fn revocation() -> impl Strategy<Value = Revocation> {
+    ("[1-9a-f]{1,40}", any::<(Option<[u8; 32]>, u64)>()).prop_map(
+        |(serial, (issuer, revoked_at))| Revocation {
+            target: RevocationTarget::Certificate {
+                serial: serial.into(),
+                issuer,
+            },
+            revoked_at,
+            revoked_by: "root".into(),
+        },
+    )
+}
+
 fn caller() -> impl Strategy<Value = Caller> {
     let token = any::<Option<(u64, u64)>>()
         .prop_map(|token| token.map(|(epoch, credential)| TokenEpochs { epoch, credential }));
     prop_oneof![
         Just(Caller::Server),
         Just(Caller::Anonymous),
+        (revocation_ids(), any::<u64>()).prop_map(|(ids, issued_at)| {
+            Caller::Anonymous.with_certificate(Some(&CertificateIds { ids, issued_at }))
+        }),
         (
             any::<u64>(),
             "[a-z:]{0,9}",
@@ -195,6 +216,8 @@ fn auth_change() -> impl Strategy<Value = AuthChange> {
             .prop_map(|(role, permission)| AuthChange::RoleGrantPermission { role, permission }),
         (text(), keys()).prop_map(|(role, keys)| AuthChange::RoleRevokePermission { role, keys }),
         Just(AuthChange::RecordWriters),
+        revocation_ids().prop_map(AuthChange::Unrevoke),
+        revocation().prop_map(|one| AuthChange::Revoke([one].into())),
         (any::<u64>(), "[a-z]{1,9}").prop_map(|(revision, name)| AuthChange::Batch(Arc::new(
             holdfast_auth::AccessChanges {
                 revision,
@@ -244,7 +267,7 @@ fn token_key() -> impl Strategy<Value = Command> {
     )
 }
 
-fn of_members() -> impl Strategy<Value = Command> {
+fn member_command() -> impl Strategy<Value = Command> {
     let urls = || proptest::collection::vec(text(), 0..4);
     let version = || (any::<u32>(), text()).prop_map(|(level, text)| MemberVersion { level, text });
     let of_publish = (any::<u64>(), text(), urls(), any::<u64>(), version());
@@ -292,7 +315,7 @@ fn registration() -> impl Strategy<Value = Registration> {
     )
 }
 
-fn of_tenants() -> impl Strategy<Value = TenantChange> {
+fn tenant_change() -> impl Strategy<Value = TenantChange> {
     let limits = || {
         let values = proptest::collection::vec(any::<u64>(), 0..=TenantLimit::ALL.len());
         values.prop_map(|values| {
@@ -347,9 +370,12 @@ fn of_tenants() -> impl Strategy<Value = TenantChange> {
             step
         }),
         text().prop_map(|name| TenantChange::Undelete { name }),
-        any::<(u32, u64)>().prop_map(|(id, last_revision)| TenantChange::Reset {
-            id: TenantId(id),
-            last_revision
+        (any::<(u32, u64)>(), revocation()).prop_map(|((id, last_revision), one)| {
+            TenantChange::Reset {
+                id: TenantId(id),
+                last_revision,
+                revocations: [one].into(),
+            }
         }),
         (any::<u32>(), any::<u64>()).prop_map(|(id, now)| TenantChange::Purge {
             id: TenantId(id),
@@ -429,8 +455,8 @@ fn command() -> impl Strategy<Value = Command> {
         alarm.prop_map(Command::ClearAlarm),
         auth_change().prop_map(Command::Auth),
         token_key(),
-        of_members(),
-        of_tenants().prop_map(Command::Tenant),
+        member_command(),
+        tenant_change().prop_map(Command::Tenant),
         (registration(), any::<u64>()).prop_map(|(cas, index)| Command::SetClientCas(cas, index)),
         import_step().prop_map(Command::Import),
     ]
@@ -479,7 +505,7 @@ fn import_step() -> impl Strategy<Value = ImportStep> {
 
 proptest! {
     #[test]
-    fn commands_come_back_as_they_went(
+    fn commands_round_trip(
         items in proptest::collection::vec((any::<u32>(), caller(), command()), 0..4),
     ) {
         let mut entry = Vec::new();
@@ -502,7 +528,7 @@ proptest! {
 
     /// The length says where the command ends; any earlier end is an error.
     #[test]
-    fn a_cut_command_is_an_error(caller in caller(), command in command()) {
+    fn a_truncated_command_is_an_error(caller in caller(), command in command()) {
         let mut whole = Vec::new();
         command.encode(TenantId::DEFAULT, &caller, &mut whole);
         for cut in 1..whole.len() {
@@ -556,7 +582,8 @@ fn a_command_without_a_caller_is_the_servers() {
 /// The server refuses requests of such a caller. If one got into the log, an unreadable entry would
 /// stop every member, so the caller becomes anonymous instead.
 #[test]
-fn a_caller_beyond_the_bounds_is_nobody() {
+fn an_oversized_caller_is_encoded_as_anonymous() {
+    // The length of the subject, the number of roles, their length, and whether the caller is kept.
     let check = |subject: usize, roles: usize, role: usize, expected: bool| {
         let caller = Caller::External {
             subject: "s".repeat(subject).into(),

@@ -1,6 +1,7 @@
 //! The form in which checksums cover a row.
 
 use bytes::BufMut;
+use holdfast_codec::ByteWriter;
 use holdfast_storage::Row;
 
 /// A row's key and value in etcd's table: `main BE | '_' | sub BE [| 't']`, and the encoded
@@ -12,10 +13,11 @@ pub(crate) fn encode_as_etcd(row: &Row, out: &mut Vec<u8>) {
     if row.tombstone {
         out.put_u8(b't');
     }
+    // The protobuf fields follow, without those that have their default. Each tag is `field number
+    // << 3 | wire type`.
     if !row.key.is_empty() {
         out.put_u8(0x0a);
-        varint(row.key.len() as u64, out);
-        out.put_slice(&row.key);
+        out.put_blob(&row.key);
     }
     if row.tombstone {
         return;
@@ -27,24 +29,15 @@ pub(crate) fn encode_as_etcd(row: &Row, out: &mut Vec<u8>) {
     ] {
         if number != 0 {
             out.put_u8(tag);
-            varint(number as u64, out);
+            out.put_varint(number as u64);
         }
     }
     if !row.value.is_empty() {
         out.put_u8(0x2a);
-        varint(row.value.len() as u64, out);
-        out.put_slice(&row.value);
+        out.put_blob(&row.value);
     }
     if row.lease != 0 {
         out.put_u8(0x30);
-        varint(row.lease as u64, out);
+        out.put_varint(row.lease as u64);
     }
-}
-
-fn varint(mut number: u64, out: &mut Vec<u8>) {
-    while number >= 0x80 {
-        out.put_u8(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.put_u8(number as u8);
 }

@@ -1,11 +1,11 @@
 //! Runs the steps of a command that writes, after [`crate::kv::txn`] has checked them.
 
-use crate::kv::bounds::{ANSWER_BYTES_MAX, APPLIED_BYTES_MAX, DEFERRED_ROWS_MAX};
+use crate::kv::bounds::{APPLIED_BYTES_MAX, DEFERRED_ROWS_MAX, RESPONSE_BYTES_MAX};
 use crate::kv::read;
-use crate::kv::read::AnswerLimit;
-use crate::kv::txn::{PendingRows, Verdict, revision_of};
-use crate::request::answer::{
-    DeferredRows, DeleteAnswer, PutAnswer, RangeAnswer, Refusal, StepAnswer, TxnAnswer,
+use crate::kv::read::ResponseLimit;
+use crate::kv::txn::{ChosenArms, PendingRows, revision_of};
+use crate::request::response::{
+    DeferredRows, DeleteResponse, PutResponse, RangeResponse, Refusal, StepResponse, TxnResponse,
 };
 use crate::request::{DeleteRange, Op, Put, Range, Txn};
 use crate::watch::Event;
@@ -16,8 +16,8 @@ use holdfast_storage::mvcc::{Deleted, WriteTxn};
 use holdfast_storage::{Revision, Row, TenantId};
 use parking_lot::{Mutex, MutexGuard};
 
-/// The leases while a transaction runs. They are locked for all of it, or, if it takes long and
-/// others need them, for each access.
+/// Access to the lease table during a transaction. A short transaction holds the lock throughout. A
+/// long one locks for each access, so that renewals are not blocked.
 pub(crate) enum Leases<'a> {
     Held(MutexGuard<'a, LeaseTable>),
     Shared(&'a Mutex<LeaseTable>),
@@ -47,7 +47,7 @@ impl Leases<'_> {
 }
 
 /// A transaction that writes, in progress.
-pub(crate) struct Execution<'a, 'l> {
+pub(crate) struct TxnExecution<'a, 'l> {
     pub(crate) txn: WriteTxn<'a>,
     pub(crate) store: &'a Store,
     pub(crate) tenant: TenantId,
@@ -55,52 +55,56 @@ pub(crate) struct Execution<'a, 'l> {
     /// Collected only if the tenant has watch streams.
     pub(crate) events: Option<&'a mut Vec<Event>>,
     pub(crate) leases: &'a mut Leases<'l>,
-    /// Limits the rows in the answer.
-    pub(crate) limit: AnswerLimit,
+    /// Limits the rows in the response.
+    pub(crate) limit: ResponseLimit,
     /// Whether the limit was exceeded. The writes do not depend on it.
-    pub(crate) is_answer_cut: bool,
+    pub(crate) is_response_omitted: bool,
     /// See [`crate::Machine::defer_rows_after`].
     pub(crate) applied_rows_max: Option<u64>,
     pub(crate) deferred: Vec<DeferredRows>,
     /// The number of rows in `deferred`.
     pub(crate) deferred_rows: u64,
-    /// The number of rows in the answer that were made from the index alone.
-    pub(crate) bare_rows: u64,
+    /// The number of rows in the response that were made from the index alone.
+    pub(crate) index_only_rows: u64,
     /// See [`DeferredRows::step`].
     pub(crate) step: usize,
     /// Bytes of the values that puts have kept.
     pub(crate) kept_bytes: u64,
-    /// The writer of the puts.
+    /// The user whose quota the puts are charged to.
     pub(crate) writer: u64,
 }
 
-impl Execution<'_, '_> {
-    fn pending(&self, is_answered: bool) -> PendingRows<'_> {
+impl TxnExecution<'_, '_> {
+    /// The rows of the store and of the current entry. With `is_in_response`, the rows that are
+    /// fetched count against the response's limit.
+    fn pending(&self, is_in_response: bool) -> PendingRows<'_> {
         PendingRows {
             store: self.store,
             tenant: self.tenant,
             rows: self.rows,
-            limit: is_answered.then_some(&self.limit),
+            limit: is_in_response.then_some(&self.limit),
         }
     }
 
-    /// Continues without rows that are too long for the answer.
-    fn or_cut<T: Default>(&mut self, read: Result<T, Refusal>) -> Result<T, Refusal> {
+    /// If a read has exceeded the response's limit, marks the response as omitted and continues
+    /// without the rows. The transaction must still make all its writes.
+    fn or_omit<T: Default>(&mut self, read: Result<T, Refusal>) -> Result<T, Refusal> {
         match read {
-            Err(Refusal::AnswerTooLarge { .. }) => {
-                self.is_answer_cut = true;
+            Err(Refusal::ResponseTooLarge { .. }) => {
+                self.is_response_omitted = true;
                 Ok(T::default())
             }
             read => read,
         }
     }
 
-    /// Reads the rows that the current step returns, or its first ones if the others are deferred.
+    /// Reads the rows that the current step returns. Beyond a small limit, only their revisions are
+    /// recorded. Those rows are *deferred*: they are read after the command is applied.
     fn returned_rows(&mut self, mut revisions: Vec<Revision>) -> Result<Vec<Row>, Refusal> {
         let mut rows = Vec::new();
         for revision in &revisions {
             let (count, bytes) = self.limit.taken();
-            let is_full = |most| count >= most || bytes >= APPLIED_BYTES_MAX;
+            let is_full = |max_rows| count >= max_rows || bytes >= APPLIED_BYTES_MAX;
             if self.applied_rows_max.is_some_and(is_full) {
                 break;
             }
@@ -112,8 +116,8 @@ impl Execution<'_, '_> {
             revisions.drain(..rows.len());
             self.deferred_rows += revisions.len() as u64;
             if self.deferred_rows > DEFERRED_ROWS_MAX {
-                let limit = ANSWER_BYTES_MAX;
-                return Err(Refusal::AnswerTooLarge { limit });
+                let limit = RESPONSE_BYTES_MAX;
+                return Err(Refusal::ResponseTooLarge { limit });
             }
             let step = self.step;
             self.deferred.push(DeferredRows { step, revisions });
@@ -121,57 +125,59 @@ impl Execution<'_, '_> {
         Ok(rows)
     }
 
-    fn range(&mut self, range: &Range) -> Result<RangeAnswer, Refusal> {
+    fn range(&mut self, range: &Range) -> Result<RangeResponse, Refusal> {
         let (view, rows) = (self.txn.view(), self.pending(true));
         let mut selection = read::select(view, &rows, range, revision_of(view, range))?;
         if range.keys_only {
-            let answer = selection.fetch(&rows, true)?;
-            self.bare_rows += answer.rows.len() as u64;
-            return Ok(answer);
+            let response = selection.fetch(&rows, true)?;
+            self.index_only_rows += response.rows.len() as u64;
+            return Ok(response);
         }
         let revisions = selection.take_revisions();
-        let mut answer = selection.fetch(&rows, false)?;
+        let mut response = selection.fetch(&rows, false)?;
         if !revisions.is_empty() {
-            answer.rows = self.returned_rows(revisions)?;
+            response.rows = self.returned_rows(revisions)?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    pub(crate) fn run(&mut self, txn: &Txn, verdict: &Verdict) -> Result<TxnAnswer, Refusal> {
-        let mut steps = Vec::with_capacity(verdict.arm(txn).len());
-        let mut nested = verdict.nested.iter();
-        for op in verdict.arm(txn) {
+    pub(crate) fn run(&mut self, txn: &Txn, chosen: &ChosenArms) -> Result<TxnResponse, Refusal> {
+        let mut steps = Vec::with_capacity(chosen.arm(txn).len());
+        let mut nested = chosen.nested.iter();
+        for op in chosen.arm(txn) {
             steps.push(match op {
-                // The client will not receive it.
-                Op::Range(_) if self.is_answer_cut => StepAnswer::Range(RangeAnswer::default()),
+                // The response is omitted, so the read can be skipped.
+                Op::Range(_) if self.is_response_omitted => {
+                    StepResponse::Range(RangeResponse::default())
+                }
                 Op::Range(range) => {
                     let read = self.range(range);
-                    StepAnswer::Range(self.or_cut(read)?)
+                    StepResponse::Range(self.or_omit(read)?)
                 }
-                Op::Put(put) => StepAnswer::Put(self.put(put)?),
-                Op::DeleteRange(delete) => StepAnswer::Delete(self.delete(delete)?),
+                Op::Put(put) => StepResponse::Put(self.put(put)?),
+                Op::DeleteRange(delete) => StepResponse::Delete(self.delete(delete)?),
                 Op::Txn(inner) => match nested.next() {
-                    Some(verdict) => StepAnswer::Txn(self.run(inner, verdict)?),
+                    Some(chosen) => StepResponse::Txn(self.run(inner, chosen)?),
                     None => continue,
                 },
             });
             self.step += usize::from(!matches!(op, Op::Txn(_)));
         }
-        Ok(TxnAnswer {
+        Ok(TxnResponse {
             revision: self.txn.revision(),
-            succeeded: verdict.succeeded,
+            succeeded: chosen.succeeded,
             steps,
         })
     }
 
-    pub(crate) fn put(&mut self, put: &Put) -> Result<PutAnswer, Refusal> {
+    pub(crate) fn put(&mut self, put: &Put) -> Result<PutResponse, Refusal> {
         let mut previous = None;
         if put.previous
-            && !self.is_answer_cut
+            && !self.is_response_omitted
             && let Some(version) = self.txn.get(&put.key)
         {
             let read = self.returned_rows(vec![version.modified]);
-            previous = self.or_cut(read)?.pop();
+            previous = self.or_omit(read)?.pop();
         }
         let lease = if put.keep_lease {
             self.txn.get(&put.key).map_or(0, |version| version.lease)
@@ -212,26 +218,26 @@ impl Execution<'_, '_> {
             },
             done.previous.map(|version| version.modified),
         );
-        Ok(PutAnswer {
+        Ok(PutResponse {
             revision: self.txn.revision(),
             previous,
         })
     }
 
-    pub(crate) fn delete(&mut self, delete: &DeleteRange) -> Result<DeleteAnswer, Refusal> {
+    pub(crate) fn delete(&mut self, delete: &DeleteRange) -> Result<DeleteResponse, Refusal> {
         let deleted = self.txn.delete_range(read::span(&delete.keys));
         let mut previous = Vec::new();
-        if delete.previous && !self.is_answer_cut {
+        if delete.previous && !self.is_response_omitted {
             let revisions = deleted.iter().map(|item| item.previous.modified);
             let read = self.returned_rows(revisions.collect());
-            previous = self.or_cut(read)?;
+            previous = self.or_omit(read)?;
         }
         let count = deleted.len() as u64;
         for item in deleted.iter().filter(|item| item.previous.lease != 0) {
             self.leases.detach(item.previous.lease, &item.key);
         }
         self.write_tombstones(deleted);
-        Ok(DeleteAnswer {
+        Ok(DeleteResponse {
             revision: self.txn.revision(),
             deleted: count,
             previous,
@@ -259,7 +265,8 @@ impl Execution<'_, '_> {
                     version: 0,
                     lease: 0,
                     tombstone: true,
-                    // Otherwise a user could fill the quota of whoever deletes its keys.
+                    // A tombstone is charged to no user. Otherwise one user's keys could fill the
+                    // quota of another user who deletes them.
                     writer: 0,
                 },
                 Some(item.previous.modified),

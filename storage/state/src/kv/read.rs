@@ -1,8 +1,8 @@
-//! Reads ranges: selects and orders the key-values of an answer. The same code reads a snapshot and
-//! the state inside a transaction.
+//! Reads ranges: selects and orders the key-values of a response. The same code reads a snapshot
+//! and the state inside a transaction.
 
 use crate::kv::bounds::{ROW_OVERHEAD_BYTES, row_bytes};
-use crate::request::answer::{RangeAnswer, Refusal};
+use crate::request::response::{RangeResponse, Refusal};
 use crate::request::{Order, Range, SortTarget};
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
@@ -16,27 +16,28 @@ pub(crate) trait Rows {
     /// The rows at these revisions, in this order. All of them exist.
     fn fetch(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal>;
 
-    /// Counts rows of the answer that will be made from the index alone.
+    /// Counts rows of the response that will be made from the index alone.
     fn count(&self, bytes: u64) -> Result<(), Refusal>;
 }
 
-/// Limits the bytes of rows in an answer.
-pub(crate) struct AnswerLimit {
+/// Limits the bytes of rows in a response.
+pub(crate) struct ResponseLimit {
     limit: u64,
+    /// The bytes of `limit` that are still unused.
     left: Cell<u64>,
     rows: Cell<u64>,
 }
 
-impl AnswerLimit {
-    pub(crate) fn new(limit: u64) -> AnswerLimit {
-        AnswerLimit {
+impl ResponseLimit {
+    pub(crate) fn new(limit: u64) -> ResponseLimit {
+        ResponseLimit {
             limit,
             left: Cell::new(limit),
             rows: Cell::new(0),
         }
     }
 
-    /// The rows that were read from the store, and the bytes of all.
+    /// The number of rows read from the store so far, and the bytes of all rows in the response.
     pub(crate) fn taken(&self) -> (u64, u64) {
         (self.rows.get(), self.limit - self.left.get())
     }
@@ -52,7 +53,7 @@ impl AnswerLimit {
     pub(crate) fn take_bytes(&self, bytes: u64) -> Result<(), Refusal> {
         let left = self.left.get().checked_sub(bytes);
         self.left
-            .set(left.ok_or(Refusal::AnswerTooLarge { limit: self.limit })?);
+            .set(left.ok_or(Refusal::ResponseTooLarge { limit: self.limit })?);
         Ok(())
     }
 }
@@ -96,12 +97,12 @@ pub(crate) struct Selection {
     revision: i64,
     more: bool,
     count: u64,
-    found: Found,
+    found: SelectedRows,
 }
 
-enum Found {
+enum SelectedRows {
     /// The index has everything that was requested.
-    Bare(Vec<Row>),
+    FromIndex(Vec<Row>),
     /// The rows to read, in order.
     Rows(Vec<Revision>),
     /// Rows that were read to be sorted by value.
@@ -110,21 +111,21 @@ enum Found {
 
 impl Selection {
     /// Reads the rows.
-    pub(crate) fn fetch(self, rows: &dyn Rows, keys_only: bool) -> Result<RangeAnswer, Refusal> {
-        let mut answer = match self.found {
-            Found::Bare(bare) => bare,
-            Found::Rows(revisions) if revisions.is_empty() => Vec::new(),
-            Found::Rows(revisions) => rows.fetch(&revisions)?,
-            Found::Sorted(rows) => rows,
+    pub(crate) fn fetch(self, rows: &dyn Rows, keys_only: bool) -> Result<RangeResponse, Refusal> {
+        let mut response = match self.found {
+            SelectedRows::FromIndex(found) => found,
+            SelectedRows::Rows(revisions) if revisions.is_empty() => Vec::new(),
+            SelectedRows::Rows(revisions) => rows.fetch(&revisions)?,
+            SelectedRows::Sorted(rows) => rows,
         };
         if keys_only {
-            for row in &mut answer {
+            for row in &mut response {
                 row.value = Bytes::new();
             }
         }
-        Ok(RangeAnswer {
+        Ok(RangeResponse {
             revision: self.revision,
-            rows: answer,
+            rows: response,
             more: self.more,
             count: self.count,
         })
@@ -133,16 +134,16 @@ impl Selection {
     /// Leaves the rows that are still to be read to the caller.
     pub(crate) fn take_revisions(&mut self) -> Vec<Revision> {
         match &mut self.found {
-            Found::Rows(revisions) => std::mem::take(revisions),
-            Found::Bare(_) | Found::Sorted(_) => Vec::new(),
+            SelectedRows::Rows(revisions) => std::mem::take(revisions),
+            SelectedRows::FromIndex(_) | SelectedRows::Sorted(_) => Vec::new(),
         }
     }
 
     /// The oldest revision of the rows to read.
     pub(crate) fn oldest(&self) -> Option<i64> {
         match &self.found {
-            Found::Rows(revisions) => revisions.iter().map(|revision| revision.main).min(),
-            Found::Bare(_) | Found::Sorted(_) => None,
+            SelectedRows::Rows(revisions) => revisions.iter().map(|revision| revision.main).min(),
+            SelectedRows::FromIndex(_) | SelectedRows::Sorted(_) => None,
         }
     }
 }
@@ -165,7 +166,7 @@ pub(crate) fn range(
     rows: &dyn Rows,
     range: &Range,
     at: i64,
-) -> Result<RangeAnswer, Refusal> {
+) -> Result<RangeResponse, Refusal> {
     select(view, rows, range, at)?.fetch(rows, range.keys_only)
 }
 
@@ -175,11 +176,11 @@ pub(crate) fn page(
     rows: &dyn Rows,
     range: &Range,
     at: i64,
-) -> Result<RangeAnswer, Refusal> {
+) -> Result<RangeResponse, Refusal> {
     select_page(view, rows, range, at)?.fetch(rows, range.keys_only)
 }
 
-/// Selects the key-values that answer a range. Reads rows only if it [`needs_rows`].
+/// Selects the key-values for the response to a range. Reads rows only if the range [`needs_rows`].
 pub(crate) fn select(
     view: View<'_>,
     rows: &dyn Rows,
@@ -187,6 +188,7 @@ pub(crate) fn select(
     at: i64,
 ) -> Result<Selection, Refusal> {
     let mut selection = select_page(view, rows, range, at)?;
+    // The API counts all keys in the range, also those that the limit or a filter has left out.
     let is_counted = range.count_only || matches!(range.keys, KeyRange::Point(_));
     if !is_counted && (selection.more || range.filter.is_set()) {
         selection.count = view.count_at(span(&range.keys), at);
@@ -206,16 +208,16 @@ fn select_page(
         revision: view.revision(),
         more: false,
         count: 0,
-        found: Found::Bare(Vec::new()),
+        found: SelectedRows::FromIndex(Vec::new()),
     };
     if range.count_only {
         selection.count = view.count_at(keys, at);
         return Ok(selection);
     }
     if let KeyRange::Point(key) = &range.keys {
-        point(view, range, key, at, &mut selection);
-        if let Found::Bare(bare) = &selection.found {
-            rows.count(bare.iter().map(row_bytes).sum())?;
+        select_point(view, range, key, at, &mut selection);
+        if let SelectedRows::FromIndex(found) = &selection.found {
+            rows.count(found.iter().map(row_bytes).sum())?;
         }
         return Ok(selection);
     }
@@ -223,7 +225,7 @@ fn select_page(
         0 => usize::MAX,
         limit => usize::try_from(limit).unwrap_or(usize::MAX),
     };
-    // Without a sort or a filter nothing beyond the limit can be part of the answer.
+    // Without a sort or a filter nothing beyond the limit can be part of the response.
     let fetched = match range.order {
         Order::Natural | Order::SortedPrefix(_) if !range.filter.is_set() => limit,
         _ => usize::MAX,
@@ -239,6 +241,7 @@ fn select_page(
             target: SortTarget::Key,
             descending: true,
         };
+    // One key beyond the limit is taken, to learn whether the response must set `more`.
     let mut found: Vec<(&[u8], Version)> = Vec::new();
     if descending_keys {
         found.extend(scan.rev().filter(admitted).take(limit.saturating_add(1)));
@@ -261,7 +264,7 @@ fn select_page(
     selection.found = match values {
         Some(mut values) => {
             values.truncate(limit);
-            Found::Sorted(values)
+            SelectedRows::Sorted(values)
         }
         None if range.keys_only => {
             // Counted before they are copied: a key can be as long as a request.
@@ -271,19 +274,19 @@ fn select_page(
                     .map(|(key, _)| ROW_OVERHEAD_BYTES + key.len() as u64)
                     .sum(),
             )?;
-            Found::Bare(
+            SelectedRows::FromIndex(
                 found
                     .iter()
-                    .map(|(key, version)| bare(key, version))
+                    .map(|(key, version)| row_from_index(key, version))
                     .collect(),
             )
         }
-        None => Found::Rows(found.iter().map(|(_, version)| version.modified).collect()),
+        None => SelectedRows::Rows(found.iter().map(|(_, version)| version.modified).collect()),
     };
     Ok(selection)
 }
 
-fn point(view: View<'_>, range: &Range, key: &[u8], at: i64, selection: &mut Selection) {
+fn select_point(view: View<'_>, range: &Range, key: &[u8], at: i64, selection: &mut Selection) {
     let version = if at >= selection.revision {
         view.get(key)
     } else {
@@ -299,15 +302,15 @@ fn point(view: View<'_>, range: &Range, key: &[u8], at: i64, selection: &mut Sel
     {
         // etcd also takes keys alone from its index, but not if the order depends on the value.
         selection.found = if range.keys_only && !needs_rows(range) {
-            Found::Bare(vec![bare(key, &version)])
+            SelectedRows::FromIndex(vec![row_from_index(key, &version)])
         } else {
-            Found::Rows(vec![version.modified])
+            SelectedRows::Rows(vec![version.modified])
         };
     }
 }
 
 /// A key-value from the index alone. The lease is left out, as in etcd 3.7.
-fn bare(key: &[u8], version: &Version) -> Row {
+fn row_from_index(key: &[u8], version: &Version) -> Row {
     Row {
         revision: version.modified,
         key: Bytes::copy_from_slice(key),

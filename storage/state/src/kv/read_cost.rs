@@ -3,9 +3,9 @@
 //! A committed command cannot be canceled, and a start may execute it again. So its work must not
 //! exceed a few passes over its tenant's keys.
 
-use crate::kv::own_puts::OwnPuts;
+use crate::kv::own_puts::TxnPuts;
 use crate::kv::read;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::request::{Op, Operand, Order, Range, Txn};
 use holdfast_auth::KeyRange;
 use holdfast_storage::mvcc::View;
@@ -13,33 +13,37 @@ use holdfast_storage::mvcc::View;
 /// Keys that can be compared, sorted or selected in the time in which one is changed.
 pub(crate) const VISITS_PER_COST: u64 = 4;
 
-/// A transaction may visit this many keys, and all keys of its tenant [`PASSES_MAX`] times. Both
-/// decide at apply, so they and the way of counting change only with a format level.
+/// A transaction that writes may visit `VISITS_MAX + PASSES_MAX × keys of the tenant` keys: about
+/// 1.85 million in a tenant with 100,000 keys. The limit is checked when the command is applied, so
+/// all members must agree on it. The two constants and the way of counting may change only with a
+/// format level.
 const VISITS_MAX: u64 = 1 << 20;
 const PASSES_MAX: u64 = 8;
 
 /// Which keys count for a read of an old revision.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Counted {
-    /// Those that exist, which are the same on all members.
+pub(crate) enum CountedKeys {
+    /// The keys that exist. This count is the same on all members, so it is used when a command is
+    /// applied.
     Live,
-    /// Also the deleted ones that this member has not pruned.
+    /// Also the deleted keys that this member has not pruned yet. This count differs between
+    /// members.
     Stored,
 }
 
-/// The reads and compares at every level and in both arms: which one runs is known only after the
-/// compares.
+/// The work of a transaction's reads and compares, including nested ones. Both arms count, because
+/// only the compares decide which one runs.
 #[derive(Default)]
-pub(crate) struct Reads {
+pub(crate) struct TxnReads {
     pub(crate) visits: u64,
     /// Values that are compared or sorted.
     pub(crate) values: u64,
 }
 
-impl Reads {
-    pub(crate) fn of(view: View<'_>, txn: &Txn, counted: Counted) -> Reads {
-        let mut reads = Reads::default();
-        reads.add_txn(view, txn, &OwnPuts::of(txn), counted);
+impl TxnReads {
+    pub(crate) fn of(view: View<'_>, txn: &Txn, counted: CountedKeys) -> TxnReads {
+        let mut reads = TxnReads::default();
+        reads.add_txn(view, txn, &TxnPuts::of(txn), counted);
         reads
     }
 
@@ -48,7 +52,7 @@ impl Reads {
         self.values = self.values.saturating_add(keys * u64::from(reads_values));
     }
 
-    fn add_txn(&mut self, view: View<'_>, txn: &Txn, puts: &OwnPuts<'_>, counted: Counted) {
+    fn add_txn(&mut self, view: View<'_>, txn: &Txn, puts: &TxnPuts<'_>, counted: CountedKeys) {
         for compare in &txn.compares {
             self.add(
                 keys(view, &compare.keys),
@@ -68,14 +72,15 @@ impl Reads {
     }
 }
 
-fn visits(view: View<'_>, range: &Range, puts: &OwnPuts<'_>, counted: Counted) -> u64 {
+/// The number of keys that one range read of a transaction visits.
+fn visits(view: View<'_>, range: &Range, puts: &TxnPuts<'_>, counted: CountedKeys) -> u64 {
     // Only the current revision can be counted without a visit of each key.
     let is_old = range.revision > 0;
     if matches!(range.keys, KeyRange::Point(_)) || (range.count_only && !is_old) {
         return 1;
     }
     let all = puts.count(&range.keys)
-        + match is_old && counted == Counted::Stored {
+        + match is_old && counted == CountedKeys::Stored {
             true => view.stored_keys(read::span(&range.keys)),
             false => keys(view, &range.keys),
         };
@@ -96,16 +101,16 @@ pub(crate) fn keys(view: View<'_>, range: &KeyRange) -> u64 {
 }
 
 /// Checks a transaction that writes, on the state before it.
-pub(crate) fn check_visits(view: View<'_>, txn: &Txn, counted: Counted) -> Result<(), Refusal> {
-    let found = Reads::of(view, txn, counted).visits;
+pub(crate) fn check_visits(view: View<'_>, txn: &Txn, counted: CountedKeys) -> Result<(), Refusal> {
+    let found = TxnReads::of(view, txn, counted).visits;
     if found <= VISITS_MAX {
         return Ok(());
     }
     let limit = VISITS_MAX
         + PASSES_MAX
             * match counted {
-                Counted::Live => keys(view, &KeyRange::All),
-                Counted::Stored => view.stored_keys(read::span(&KeyRange::All)),
+                CountedKeys::Live => keys(view, &KeyRange::All),
+                CountedKeys::Stored => view.stored_keys(read::span(&KeyRange::All)),
             };
     match found > limit {
         true => Err(Refusal::TooManyReads { limit, found }),

@@ -3,8 +3,8 @@
 //! changed nothing.
 
 use crate::kv::read;
-use crate::kv::read::{AnswerLimit, Rows};
-use crate::request::answer::{Refusal, StepAnswer, TxnAnswer};
+use crate::kv::read::{ResponseLimit, Rows};
+use crate::request::response::{Refusal, StepResponse, TxnResponse};
 use crate::request::{Compare, Op, Operand, Put, Range, Relation, Txn};
 use holdfast_auth::KeyRange;
 use holdfast_storage::backend::Store;
@@ -13,12 +13,12 @@ use holdfast_storage::{Revision, Row, TenantId};
 
 /// Which arms run: the result of a transaction's compares, and those of the transactions nested in
 /// the chosen arm, in order.
-pub(crate) struct Verdict {
+pub(crate) struct ChosenArms {
     pub(crate) succeeded: bool,
-    pub(crate) nested: Vec<Verdict>,
+    pub(crate) nested: Vec<ChosenArms>,
 }
 
-impl Verdict {
+impl ChosenArms {
     pub(crate) fn arm<'t>(&self, txn: &'t Txn) -> &'t [Op] {
         if self.succeeded {
             &txn.success
@@ -29,26 +29,30 @@ impl Verdict {
 }
 
 /// Evaluates all compares, at every level, on one state.
-pub(crate) fn judge(view: View<'_>, rows: &dyn Rows, txn: &Txn) -> Result<Verdict, Refusal> {
-    let mut verdict = Verdict {
+pub(crate) fn evaluate_compares(
+    view: View<'_>,
+    rows: &dyn Rows,
+    txn: &Txn,
+) -> Result<ChosenArms, Refusal> {
+    let mut chosen = ChosenArms {
         succeeded: true,
         nested: Vec::new(),
     };
     for compare in &txn.compares {
-        if !holds(view, rows, compare)? {
-            verdict.succeeded = false;
+        if !compare_holds(view, rows, compare)? {
+            chosen.succeeded = false;
             break;
         }
     }
-    for op in verdict.arm(txn) {
+    for op in chosen.arm(txn) {
         if let Op::Txn(inner) = op {
-            verdict.nested.push(judge(view, rows, inner)?);
+            chosen.nested.push(evaluate_compares(view, rows, inner)?);
         }
     }
-    Ok(verdict)
+    Ok(chosen)
 }
 
-fn holds(view: View<'_>, rows: &dyn Rows, compare: &Compare) -> Result<bool, Refusal> {
+fn compare_holds(view: View<'_>, rows: &dyn Rows, compare: &Compare) -> Result<bool, Refusal> {
     let mut seen = false;
     if let KeyRange::Point(key) = &compare.keys {
         if let Some(version) = view.get(key) {
@@ -70,27 +74,27 @@ fn holds(view: View<'_>, rows: &dyn Rows, compare: &Compare) -> Result<bool, Ref
     Ok(match compare.operand {
         Operand::Value(_) => false,
         Operand::Version(n) | Operand::Create(n) | Operand::Mod(n) | Operand::Lease(n) => {
-            relates(compare.relation, &0, &n)
+            satisfies(compare.relation, &0, &n)
         }
     })
 }
 
 fn version_holds(rows: &dyn Rows, compare: &Compare, version: &Version) -> Result<bool, Refusal> {
     Ok(match &compare.operand {
-        Operand::Version(n) => relates(compare.relation, &version.version, n),
-        Operand::Create(n) => relates(compare.relation, &version.create_revision, n),
-        Operand::Mod(n) => relates(compare.relation, &version.modified.main, n),
-        Operand::Lease(n) => relates(compare.relation, &version.lease, n),
+        Operand::Version(n) => satisfies(compare.relation, &version.version, n),
+        Operand::Create(n) => satisfies(compare.relation, &version.create_revision, n),
+        Operand::Mod(n) => satisfies(compare.relation, &version.modified.main, n),
+        Operand::Lease(n) => satisfies(compare.relation, &version.lease, n),
         Operand::Value(value) => {
             let found = rows.fetch(&[version.modified])?;
             found
                 .first()
-                .is_some_and(|row| relates(compare.relation, &row.value, value))
+                .is_some_and(|row| satisfies(compare.relation, &row.value, value))
         }
     })
 }
 
-fn relates<T: Ord>(relation: Relation, found: &T, operand: &T) -> bool {
+fn satisfies<T: Ord>(relation: Relation, found: &T, operand: &T) -> bool {
     match relation {
         Relation::Equal => found == operand,
         Relation::NotEqual => found != operand,
@@ -99,10 +103,11 @@ fn relates<T: Ord>(relation: Relation, found: &T, operand: &T) -> bool {
     }
 }
 
-/// The values that a transaction reads beside its answer have their own limit.
-pub(crate) fn of_values(refusal: Refusal) -> Refusal {
+/// Converts the error for an oversized response into the one for compared or kept values, which
+/// have their own limit.
+pub(crate) fn as_values_too_large(refusal: Refusal) -> Refusal {
     match refusal {
-        Refusal::AnswerTooLarge { limit } => Refusal::ValuesTooLarge { limit },
+        Refusal::ResponseTooLarge { limit } => Refusal::ValuesTooLarge { limit },
         refusal => refusal,
     }
 }
@@ -113,10 +118,10 @@ pub(crate) fn count_kept(
     view: View<'_>,
     rows: &dyn Rows,
     txn: &Txn,
-    verdict: &Verdict,
+    chosen: &ChosenArms,
 ) -> Result<(), Refusal> {
-    let mut nested = verdict.nested.iter();
-    for op in verdict.arm(txn) {
+    let mut nested = chosen.nested.iter();
+    for op in chosen.arm(txn) {
         match op {
             Op::Put(put) if put.keep_value => {
                 if let Some(version) = view.get(&put.key) {
@@ -124,8 +129,8 @@ pub(crate) fn count_kept(
                 }
             }
             Op::Txn(inner) => {
-                if let Some(verdict) = nested.next() {
-                    count_kept(view, rows, inner, verdict)?;
+                if let Some(chosen) = nested.next() {
+                    count_kept(view, rows, inner, chosen)?;
                 }
             }
             Op::Put(_) | Op::Range(_) | Op::DeleteRange(_) => {}
@@ -138,11 +143,11 @@ pub(crate) fn count_kept(
 pub(crate) fn check(
     view: View<'_>,
     txn: &Txn,
-    verdict: &Verdict,
+    chosen: &ChosenArms,
     lease_exists: &dyn Fn(i64) -> bool,
 ) -> Result<(), Refusal> {
-    let mut nested = verdict.nested.iter();
-    for op in verdict.arm(txn) {
+    let mut nested = chosen.nested.iter();
+    for op in chosen.arm(txn) {
         match op {
             Op::Range(range) if range.revision != 0 => {
                 read::check_revision(range.revision, view)?;
@@ -150,8 +155,8 @@ pub(crate) fn check(
             Op::Range(_) | Op::DeleteRange(_) => {}
             Op::Put(put) => check_put(view, put, lease_exists)?,
             Op::Txn(inner) => {
-                if let Some(verdict) = nested.next() {
-                    check(view, inner, verdict, lease_exists)?;
+                if let Some(chosen) = nested.next() {
+                    check(view, inner, chosen, lease_exists)?;
                 }
             }
         }
@@ -178,43 +183,43 @@ pub(crate) fn check_put(
     Ok(())
 }
 
-/// Runs a read-only transaction on a state. Rows from `compared` do not count for the answer.
+/// Runs a read-only transaction on a state. Rows from `compared` do not count for the response.
 pub(crate) fn read_only(
     view: View<'_>,
     compared: &dyn Rows,
     rows: &dyn Rows,
     txn: &Txn,
-) -> Result<TxnAnswer, Refusal> {
-    let verdict = judge(view, compared, txn).map_err(of_values)?;
-    check(view, txn, &verdict, &|_| false)?;
-    run_reads(view, rows, txn, &verdict)
+) -> Result<TxnResponse, Refusal> {
+    let chosen = evaluate_compares(view, compared, txn).map_err(as_values_too_large)?;
+    check(view, txn, &chosen, &|_| false)?;
+    run_reads(view, rows, txn, &chosen)
 }
 
 fn run_reads(
     view: View<'_>,
     rows: &dyn Rows,
     txn: &Txn,
-    verdict: &Verdict,
-) -> Result<TxnAnswer, Refusal> {
+    chosen: &ChosenArms,
+) -> Result<TxnResponse, Refusal> {
     let mut steps = Vec::new();
-    let mut nested = verdict.nested.iter();
-    for op in verdict.arm(txn) {
+    let mut nested = chosen.nested.iter();
+    for op in chosen.arm(txn) {
         match op {
             Op::Range(range) => {
-                let answer = read::range(view, rows, range, revision_of(view, range))?;
-                steps.push(StepAnswer::Range(answer));
+                let response = read::range(view, rows, range, revision_of(view, range))?;
+                steps.push(StepResponse::Range(response));
             }
             Op::Txn(inner) => {
-                if let Some(verdict) = nested.next() {
-                    steps.push(StepAnswer::Txn(run_reads(view, rows, inner, verdict)?));
+                if let Some(chosen) = nested.next() {
+                    steps.push(StepResponse::Txn(run_reads(view, rows, inner, chosen)?));
                 }
             }
             Op::Put(_) | Op::DeleteRange(_) => {}
         }
     }
-    Ok(TxnAnswer {
+    Ok(TxnResponse {
         revision: view.revision(),
-        succeeded: verdict.succeeded,
+        succeeded: chosen.succeeded,
         steps,
     })
 }
@@ -234,8 +239,8 @@ pub(crate) struct PendingRows<'a> {
     pub(crate) tenant: TenantId,
     /// In revision order.
     pub(crate) rows: &'a [Row],
-    /// `None` for rows that are not part of the answer.
-    pub(crate) limit: Option<&'a AnswerLimit>,
+    /// `None` for rows that are not part of the response.
+    pub(crate) limit: Option<&'a ResponseLimit>,
 }
 
 impl Rows for PendingRows<'_> {

@@ -25,7 +25,7 @@ pub struct TenantLeases {
     table: Mutex<LeaseTable>,
     share: Mutex<LeaseShare>,
     /// Locked after `table`.
-    reserved: Mutex<Reserved>,
+    reserved: Mutex<ReservedLeaseKeys>,
     are_owned: AtomicBool,
 }
 
@@ -51,7 +51,8 @@ impl TenantLeases {
         self.share.lock()
     }
 
-    /// Lets leases belong to their creators. This is never undone.
+    /// Turns on lease ownership: each lease belongs to the user who created it. This is never
+    /// undone.
     pub(crate) fn enable_ownership(&self) {
         self.are_owned.store(true, Ordering::Release);
     }
@@ -66,11 +67,11 @@ impl TenantLeases {
         self.lock().contains(id)
     }
 
-    /// The keys attached to a lease; `None` if there are more than `most`.
-    pub fn keys(&self, id: i64, most: usize) -> Option<Vec<Vec<u8>>> {
+    /// The keys attached to a lease; `None` if there are more than `max_keys`.
+    pub fn keys(&self, id: i64, max_keys: usize) -> Option<Vec<Vec<u8>>> {
         let leases = self.lock();
-        let keys = leases.keys(id).take(most + 1).map(<[u8]>::to_vec);
-        Some(keys.collect()).filter(|keys: &Vec<_>| keys.len() <= most)
+        let keys = leases.keys(id).take(max_keys + 1).map(<[u8]>::to_vec);
+        Some(keys.collect()).filter(|keys: &Vec<_>| keys.len() <= max_keys)
     }
 
     /// How many leases there are.
@@ -120,7 +121,7 @@ impl TenantLeases {
     }
 
     /// Renews a lease. Returns its TTL in seconds, and whether a checkpoint must be cleared through
-    /// the log ([`crate::Command::LeaseCheckpoint`] with 0) before the client gets its answer.
+    /// the log ([`crate::Command::LeaseCheckpoint`] with 0) before the client gets its response.
     /// `None` if there is no such lease, or it has expired.
     ///
     /// # Errors
@@ -136,7 +137,8 @@ impl TenantLeases {
         self.lock().is_primary()
     }
 
-    /// On the leader, restarts the time of all leases, whose holders could not renew them.
+    /// On the leader, restarts the countdown of all leases. Called after a period in which clients
+    /// could not renew them.
     pub(crate) fn restart(&self, now: Millis) {
         let mut leases = self.lock();
         if leases.is_primary() {
@@ -169,12 +171,14 @@ impl TenantLeases {
     }
 }
 
-/// What the commands of this member's clients may add to a tenant's leases. Locked after the lease
-/// table, and never while waiting for it: a reservation is released by each command that is done.
-/// It is released somewhat after its command was applied, so what is in the table by then does not
-/// count.
+/// The keys that commands in flight from this member's clients may attach to leases
+/// (`reservation.rs`). A reservation is released shortly after its command was applied, so a key
+/// that is already in the lease table is not counted again.
+///
+/// Lock this after the lease table, and never hold it while waiting for the table: every finished
+/// command needs it.
 #[derive(Default)]
-pub(crate) struct Reserved {
+pub(crate) struct ReservedLeaseKeys {
     /// Keys to attach, by lease, each with the number of commands that attach it.
     keys: HashMap<i64, HashMap<Bytes, u32>>,
 }

@@ -1,7 +1,12 @@
-//! Grants and expires leases fairly between their owners. That needs the tenant's users and limits.
+//! Admits lease grants, and finds expired leases, fairly between their *owners*: the users who
+//! created them.
+//!
+//! The cluster has one limit for the leases of all tenants. To keep one client from using it up,
+//! each tenant may hold only a weighted *share* of that limit, and each owner a share of its
+//! tenant's. A share shrinks as the others hold more; [`Threshold`] has the formula.
 
 use crate::registry::TenantLimit;
-use crate::request::answer::{AlarmKind, Refusal};
+use crate::request::response::{AlarmKind, Refusal};
 use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
 use bytes::Bytes;
@@ -15,11 +20,13 @@ use std::sync::Arc;
 /// locked meanwhile. Those that have waited longest come first.
 const DUE_OWNERS_MAX: usize = 1_024;
 
-/// A tenant's share shrinks when other tenants grow, so one owner may hold more than all of it. Its
-/// other owners then still get one part in this many of the limit each.
+/// A tenant's share shrinks when other tenants grow, so a single owner may hold more than the whole
+/// share. The tenant's other owners must not starve then. So an owner with at most `limit /
+/// SMALL_OWNER_PARTS` leases may still create one: 976 with a limit of a million.
 const SMALL_OWNER_PARTS: u64 = 1_024;
 
-/// That exception ends when only one part in this many is free: a tenant can create many owners.
+/// The exception for small owners ends when only `limit / LAST_FREE_PARTS` leases are free, because
+/// a tenant can create many owners.
 const LAST_FREE_PARTS: u64 = 32;
 
 /// Counts a grant as a lease while it is in flight. Must be kept until the command is applied, or
@@ -27,6 +34,7 @@ const LAST_FREE_PARTS: u64 = 32;
 pub struct GrantReservation {
     tenant: Arc<Tenant>,
     owner: Bytes,
+    /// The lease's id, and a serial number that tells concurrent grants of that id apart.
     grant: (i64, u64),
 }
 
@@ -44,11 +52,15 @@ impl Tenant {
     /// leases and for their expiry. It is called without any lock of the tenant.
     pub(crate) fn lease_weights(&self, owner: &[u8]) -> (Weight, Weight) {
         let user = UserId::of_owner(owner).map(|id| Caller::User { id, token: None });
-        let own = user.and_then(|user| self.auth().limits_of(&user).weight);
-        (Weight::of(self.limit(TenantLimit::Weight)), Weight::of(own))
+        let weight = user.and_then(|user| self.auth().limits_of(&user).weight);
+        (
+            Weight::of(self.limit(TenantLimit::Weight)),
+            Weight::of(weight),
+        )
     }
 
-    /// How many leases may replace the present ones. All tenants together may have `max_leases`.
+    /// The maximum number of leases that this tenant may have if its present ones are replaced, as
+    /// in a rollback. All tenants together may have `max_leases`.
     pub fn leases_max(&self, max_leases: u64) -> u64 {
         let (weight, _) = self.lease_weights(&[]);
         let share = self.leases.share();
@@ -71,34 +83,40 @@ impl Tenant {
     ) -> Result<GrantReservation, Refusal> {
         let owner = caller.owner().unwrap_or_default();
         let (tenant_weight, owner_weight) = self.lease_weights(&owner);
-        let fixed = self.limit(TenantLimit::Leases).unwrap_or(u64::MAX);
+        let fixed_limit = self.limit(TenantLimit::Leases).unwrap_or(u64::MAX);
         let leases = self.leases.lock();
         let mut share = self.leases.share();
         let applied = leases.len_of(&owner);
         let other_owners = leases.owner_count() - usize::from(applied > 0);
         drop(leases);
-        let own = (applied + share.grants.get(&owner).map_or(0, BTreeSet::len)) as u64;
+        let owner_leases = (applied + share.grants.get(&owner).map_or(0, BTreeSet::len)) as u64;
         let held = share.held;
-        if held >= fixed {
+        // The limit that the platform has set for the tenant has no exception.
+        if held >= fixed_limit {
             return Err(Refusal::TooManyLeases);
         }
         let totals = share.totals.clone();
         let mut totals = totals.lock();
+        // The tenant gets a share of the cluster's limit, and the owner a share of the tenant's.
         let tenant_limit = totals.limit(held, max_leases, tenant_weight);
-        let own_limit = Threshold {
-            capacity: tenant_limit.min(fixed),
-            held_by_others: held.saturating_sub(own),
+        let owner_limit = Threshold {
+            capacity: tenant_limit.min(fixed_limit),
+            held_by_others: held.saturating_sub(owner_leases),
             others: other_owners as u64,
         }
         .limit(owner_weight);
         // Without authentication, a tenant's clients cannot be told apart.
-        let has_room = held < tenant_limit && (owner.is_empty() || own < own_limit);
-        let is_small = own <= max_leases.min(fixed) / SMALL_OWNER_PARTS
+        let has_room = held < tenant_limit && (owner.is_empty() || owner_leases < owner_limit);
+        // An owner with few leases may exceed the shares: see `SMALL_OWNER_PARTS`.
+        let is_small = owner_leases <= max_leases.min(fixed_limit) / SMALL_OWNER_PARTS
             && totals.leases < max_leases - max_leases / LAST_FREE_PARTS;
         if !has_room && !is_small {
             drop((totals, share));
+            // The error names the user, unless the whole tenant is at its limit.
             let (holder, held, limit) = match self.name_of(caller) {
-                Some(name) if held < tenant_limit => (format!("user {name}"), own, own_limit),
+                Some(name) if held < tenant_limit => {
+                    (format!("user {name}"), owner_leases, owner_limit)
+                }
                 _ => (format!("tenant {}", self.name()), held, tenant_limit),
             };
             return Err(Refusal::LeaseShareUsed {
@@ -124,6 +142,7 @@ impl Tenant {
             Caller::User { id, .. } => Some(self.auth().user_by_id(*id)?.name.clone()),
             Caller::External { subject, .. } => Some(subject.clone()),
             Caller::Oidc(caller) => Some(caller.name.clone()),
+            Caller::Certified(_) => self.name_of(caller.principal()),
             Caller::Server | Caller::Anonymous => None,
         }
     }
@@ -175,13 +194,13 @@ impl Tenant {
             .take_due(owner, now, cost_max, may_revoke)
     }
 
-    /// Like [`TenantLeases::expire_all_of`], for all users that were ever deleted.
-    pub(crate) fn expire_leases_of_deleted_users(&self) {
+    /// Like [`TenantLeases::expire_all_of`], for all owners that no longer exist.
+    pub(crate) fn expire_leases_of_deleted_owners(&self) {
         if self.leases.are_owned() {
             let auth = self.auth.read();
-            self.leases.lock().expire_owners(|owner| {
-                UserId::of_owner(owner).is_some_and(|id| auth.user_by_id(id).is_none())
-            });
+            self.leases
+                .lock()
+                .expire_owners(|owner| !auth.has_owner(owner));
         }
     }
 }

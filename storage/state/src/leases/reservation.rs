@@ -6,7 +6,7 @@
 //! times as many keys as the limit.
 
 use crate::command::Command;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::request::{Op, Put, Txn};
 use crate::tenant::Tenant;
 use bytes::Bytes;
@@ -44,6 +44,8 @@ impl LeaseReservation {
             _ => {}
         }
         let mut reserved = tenant.leases.reserved.lock();
+        // Check all leases before anything is reserved. `others` has the keys that other commands
+        // in flight attach to the same lease.
         for (id, new) in &keys {
             let free = limit.saturating_sub(leases.key_count(*id) as u64) as usize;
             let Some(others) = reserved.keys.get(id) else {
@@ -53,7 +55,7 @@ impl LeaseReservation {
                 continue;
             };
             let is_other = |key: &&Bytes| !new.contains(*key) && !leases.has_key(*id, key);
-            // Counted exactly only near the limit.
+            // The sum may count a key twice. The slower exact count is made only near the limit.
             if others.len() + new.len() > free
                 && others.keys().filter(is_other).count() + new.len() > free
             {

@@ -35,8 +35,9 @@ pub enum LeaseUse {
 const LEASES_AT_ONCE: usize = 256;
 /// The memory of attached keys that are copied each time the lock is taken: some 100 µs.
 const BYTES_COPIED_AT_ONCE: usize = 128 << 10;
-/// A caller whose permissions cover a lease's keys only with more separate ranges is denied. The
-/// lease table is locked during the check, some 5 ms.
+/// Maximum separate permission ranges that are examined to cover the keys of one lease. A caller
+/// who needs more is denied, because the lease table is locked during the check: some 5 ms at this
+/// limit.
 const COVERING_RANGES_MAX: u64 = 10_000;
 
 impl TenantLeases {
@@ -108,11 +109,14 @@ impl TenantLeases {
         };
         let permitted = if self.are_owned() {
             if owns(leases, caller.owner().as_deref(), id) {
+                // The owner needs a permission only to list the keys.
                 !names_keys || covers(access, verb, leases, id)
             } else {
+                // Other users need the permission on all keys, and there must be a key.
                 leases.keys(id).next().is_some() && covers(access, verb, leases, id)
             }
         } else {
+            // etcd's rule: only reading the remaining time needs no permission on the keys.
             (verb == Verb::Read && !names_keys) || covers(access, verb, leases, id)
         };
         if permitted {
@@ -163,7 +167,7 @@ impl TenantLeases {
                 }
             }
             MutexGuard::unlock_fair(leases);
-            // Some of them may be new.
+            // Keys may have been attached since the permission was checked.
             if next
                 .iter()
                 .any(|key| access.granted_until(Verb::Read, key).is_none())
@@ -225,7 +229,7 @@ fn covers(access: &Access<'_>, verb: Verb, leases: &LeaseTable, id: i64) -> bool
     check_keys(access, verb, leases, id).0
 }
 
-/// The same, and the number of keys that it has looked at: one of each granted range.
+/// Like [`covers`]. Also returns the number of keys that were examined: one for each granted range.
 fn check_keys(access: &Access<'_>, verb: Verb, leases: &LeaseTable, id: i64) -> (bool, u64) {
     let mut from: &[u8] = &[];
     for checked in 0..=COVERING_RANGES_MAX {
@@ -233,6 +237,7 @@ fn check_keys(access: &Access<'_>, verb: Verb, leases: &LeaseTable, id: i64) -> 
             return (true, checked);
         };
         match access.granted_until(verb, key) {
+            // All keys below `end` are granted, so the search skips them.
             Some(Bound::Excluded(end)) => from = end,
             end => return (end.is_some(), checked + 1),
         }

@@ -1,4 +1,8 @@
-//! Shares the cluster's limit of leases between tenants, and between the owners in each.
+//! Counts the leases of each tenant and of the whole cluster, from which `owners.rs` computes fair
+//! shares of the cluster's limit.
+//!
+//! A grant counts from its admission, while it is still *in flight*. Otherwise concurrent grants
+//! would all see the same free share.
 
 use bytes::Bytes;
 use holdfast_shares::{Threshold, Weight};
@@ -10,14 +14,14 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct LeaseTotals {
     pub(super) leases: u64,
-    /// Tenants with at least one.
+    /// The number of tenants with at least one lease.
     pub(super) tenants: u64,
 }
 
 /// A tenant's part of the [`LeaseTotals`]. Locked after its lease table and before the totals.
 pub(crate) struct LeaseShare {
     pub(super) totals: Arc<Mutex<LeaseTotals>>,
-    /// The tenant's leases and grants in flight, as the totals have them.
+    /// The tenant's leases and grants in flight, as currently counted in `totals`.
     pub(super) held: u64,
     /// This member's grants in flight by owner: the lease's id, and a serial number.
     pub(super) grants: BTreeMap<Bytes, BTreeSet<(i64, u64)>>,
@@ -45,7 +49,7 @@ impl LeaseShare {
     }
 
     /// Like [`LeaseShare::set_leases`] after a grant, which then no longer counts as in flight.
-    pub(crate) fn granted(&mut self, owner: &[u8], id: i64, leases: usize) {
+    pub(crate) fn record_grant(&mut self, owner: &[u8], id: i64, leases: usize) {
         let grants = self.grants.get(owner);
         if let Some(&grant) = grants.and_then(|all| all.range((id, 0)..=(id, u64::MAX)).next()) {
             self.remove_grant(owner, grant);
@@ -74,7 +78,7 @@ impl LeaseTotals {
         .limit(weight)
     }
 
-    /// Changes what one tenant holds.
+    /// Sets one tenant's count `held` to `to`, and adjusts the totals.
     pub(super) fn update(&mut self, held: &mut u64, to: u64) {
         self.leases = self.leases + to - *held;
         self.tenants = self.tenants + u64::from(to > 0) - u64::from(*held > 0);

@@ -2,7 +2,7 @@
 
 use super::executor::{Executor, Outcome};
 use crate::records::{BY_QUOTA, alarm_key};
-use crate::request::answer::{ALARMS_MAX, Alarm, AlarmKind, Refusal};
+use crate::request::response::{ALARMS_MAX, Alarm, AlarmKind, Refusal};
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use bytes::Bytes;
@@ -37,9 +37,10 @@ impl Tenants {
 impl Executor {
     pub(super) fn raise(&mut self, tenant: &Tenant, caller: &Caller, alarm: Alarm) -> Outcome {
         if self.context.is_member_removed {
-            // It may have proposed this before it learned of its removal.
+            // The member may have proposed the alarm before it learned of its removal.
             return Err(Refusal::MemberNotFound);
         }
+        // `None` at the limit of alarms, and otherwise whether the alarm is new.
         let raised = tenant.alarms.change(|alarms| {
             (alarms.len() < ALARMS_MAX || alarms.contains(&alarm)).then(|| alarms.insert(alarm))
         });

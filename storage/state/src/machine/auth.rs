@@ -1,21 +1,22 @@
-//! Changes of users and roles, and token keys.
+//! Applies changes of users and roles, and of the public keys that verify login tokens.
 
 use super::executor::{Executor, Outcome};
-use super::queued::Context;
-use crate::membership::token_key::{KEYS_OF_MEMBER_MAX, TokenKeyRecord};
+use super::queued::PlatformContext;
+use crate::membership::token_key::{KEYS_PER_MEMBER_MAX, TokenKeyRecord};
 use crate::records::{auth_key, token_key};
 use crate::registry::TenantError;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::tenant::Tenant;
-use crate::watch::{AuthNotice, Message, Rights};
-use holdfast_auth::{Affected, Applied, AuthChange, AuthState, RecordChange};
+use crate::watch::{AuthNotice, Message, PermissionChange};
+use holdfast_auth::{Affected, Applied, AuthChange, AuthState, RecordChange, RevocationTarget};
 use holdfast_storage::Change;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// How long another member's retired token key is kept, because the new key's time is from another
-/// clock.
-const CLOCKS_DIFFER_SECONDS: u64 = 7 * 24 * 3600;
+/// The tolerated difference between the clocks of members. When a member publishes a token key,
+/// keys that had retired before its creation are removed. The retirement time of another member's
+/// key is from another clock, so that key is kept this much longer.
+const CLOCK_SKEW_SECONDS: u64 = 7 * 24 * 3600;
 
 /// Checks that a change does not increase the users or roles beyond a tenant's limits.
 ///
@@ -38,6 +39,8 @@ pub fn check_auth_counts(
 }
 
 impl Executor {
+    /// Applies a change of users, roles, issuers or revocations, and lets the leases of the owners
+    /// that it removes expire.
     pub(super) fn change_auth(&mut self, tenant: &Tenant, change: &AuthChange) -> Outcome {
         // A copy is changed, so that no reader waits for a long change.
         let before = tenant.auth.read().clone();
@@ -46,13 +49,15 @@ impl Executor {
         let applied = Arc::make_mut(&mut state)
             .apply(change)
             .map_err(Refusal::Auth)?;
-        let Context {
+        let PlatformContext {
             users_max,
             roles_max,
             ..
         } = self.context;
         check_auth_counts(&before, &state, users_max, roles_max)?;
         self.publish_auth(tenant, state.clone(), applied);
+        // The leases of a deleted user expire. `named` has the users that the change may have
+        // deleted.
         let named: Vec<&str> = match change {
             AuthChange::UserDelete { name } => vec![name],
             AuthChange::Batch(changes) => changes.users.keys().map(AsRef::as_ref).collect(),
@@ -63,10 +68,24 @@ impl Executor {
                 tenant.leases.expire_all_of(user.id);
             }
         }
+        // Users of single sign-on (subjects) have no user record. They lose their leases when their
+        // issuer is removed or they are revoked, so after such a change all lease owners are
+        // checked.
+        let may_remove_subjects = match change {
+            AuthChange::Batch(changes) => !changes.issuers.is_empty(),
+            AuthChange::Revoke(all) => all
+                .iter()
+                .any(|it| matches!(it.target, RevocationTarget::Subject { .. })),
+            _ => false,
+        };
+        if may_remove_subjects {
+            tenant.expire_leases_of_deleted_owners();
+        }
         Ok(self.done(tenant, Vec::new()))
     }
 
-    /// Passes changed users and roles on to requests, the store and the watch hub.
+    /// Passes changed users and roles on to requests, to the store, and to the watch hub, which
+    /// ends the watches that have lost their permission.
     pub(super) fn publish_auth(
         &mut self,
         tenant: &Tenant,
@@ -75,7 +94,8 @@ impl Executor {
     ) {
         let mut auth = tenant.auth.write();
         *auth = state.clone();
-        // Counted while the state is locked: a stream that is opened later uses the new state.
+        // The hub needs a notice only if the tenant has watch streams. Count them under the lock,
+        // so that a stream that is not counted is authorized with the new state.
         let watched = tenant.watches.stream_count() > 0;
         drop(auth);
         self.tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
@@ -86,8 +106,8 @@ impl Executor {
             }));
         let rights = match applied.affected {
             Affected::Nobody => None,
-            Affected::NamedLike(name) => Some(Rights::NewUser(name)),
-            affected => Some(Rights::Changed { affected, state }),
+            Affected::ExternalCallersNamed(name) => Some(PermissionChange::NewUser(name)),
+            affected => Some(PermissionChange::Changed { affected, state }),
         };
         if let Some(rights) = rights.filter(|_| watched) {
             self.flush_transactions();
@@ -109,22 +129,24 @@ impl Executor {
         if !key.has_valid_kid() {
             return Err(Refusal::Malformed("token key id"));
         }
-        // No removal of a member would remove a key without a member.
+        // Keys are removed with their member, so the key of an unknown member would stay forever.
         if self.tenants.members.read().get(key.member).is_none() {
             return Err(Refusal::MemberNotFound);
         }
         let before = self.tenants.token_keys();
+        // Drop the keys that had retired before the new key was made.
         let mut keys: Vec<TokenKeyRecord> = before
             .iter()
             .filter(|known| {
                 let is_own = known.member == key.member;
                 let retired = known
                     .retires_at
-                    .map(|at| at.saturating_add(if is_own { 0 } else { CLOCKS_DIFFER_SECONDS }));
+                    .map(|at| at.saturating_add(if is_own { 0 } else { CLOCK_SKEW_SECONDS }));
                 known.kid == key.kid || retired.is_none_or(|at| at >= key.made_at)
             })
             .cloned()
             .collect();
+        // In a rotation, the member's older keys stay valid until `retire_older_at` at most.
         if let Some(at) = retire_older_at {
             for known in &mut keys {
                 if known.member == key.member && known.kid != key.kid {
@@ -132,6 +154,8 @@ impl Executor {
                 }
             }
         }
+        // Publishing the same key again is harmless, but an id must never get another key or
+        // member.
         match keys.iter().find(|known| known.kid == key.kid) {
             Some(known) if known.public_key != key.public_key || known.member != key.member => {
                 return Err(Refusal::Malformed("token key id is already in use"));
@@ -140,9 +164,9 @@ impl Executor {
             None => {
                 let own = |known: &&TokenKeyRecord| known.member == key.member;
                 let retires_at = |known: &&TokenKeyRecord| known.retires_at.unwrap_or(u64::MAX);
-                // The member's own key that would retire first is removed now. Its overlap is
-                // shortened, but no rotation is ever refused.
-                if keys.iter().filter(own).count() >= KEYS_OF_MEMBER_MAX
+                // If the member has the maximum number of keys, remove the one that would retire
+                // first. Its tokens become invalid early, but no rotation is ever refused.
+                if keys.iter().filter(own).count() >= KEYS_PER_MEMBER_MAX
                     && let Some(first) = keys.iter().filter(own).min_by_key(retires_at).cloned()
                 {
                     keys.retain(|known| known.kid != first.kid);
@@ -150,6 +174,7 @@ impl Executor {
                 keys.push(key.clone());
             }
         }
+        // Write the difference between the old and the new list to the store.
         for known in before.iter() {
             if !keys.iter().any(|kept| kept.kid == known.kid) {
                 self.changes.push(Change::DropMeta(token_key(&known.kid)));
@@ -161,7 +186,7 @@ impl Executor {
                     .push(Change::PutMeta(token_key(&kept.kid), kept.encode()));
             }
         }
-        // A restore has the same order.
+        // Sort by id, as `restore_token_keys` does, so that a restart gives the same list.
         keys.sort_by(|a, b| a.kid.cmp(&b.kid));
         *self.tenants.token_keys.write() = Arc::new(keys);
         Ok(())

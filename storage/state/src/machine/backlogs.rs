@@ -1,7 +1,13 @@
-//! One queue for each tenant that is behind the log, served round-robin by a few threads.
+//! Applies long commands outside the thread that drives Raft, so that they delay only their own
+//! tenant.
 //!
-//! Each queued command is also a state record. That is staged with its entry, and removed with the
-//! command's changes. So checkpoints and snapshots have each command exactly once.
+//! A long command goes to its tenant's *backlog*, a queue. So do all later commands of that tenant
+//! until the backlog is empty, which keeps their order. A few threads serve the backlogs
+//! round-robin.
+//!
+//! The applied index passes a queued command, so the log may be cut before the command is executed.
+//! Therefore the command is also stored as a state record, which is removed atomically with the
+//! command's changes. Checkpoints and snapshots then contain each command exactly once.
 
 use super::executor::{Applied, ApplyError, Executor, unless_quarantined};
 use super::panic_context::PanicContext;
@@ -18,19 +24,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 
-/// With this many bytes in all backlogs, further entries stay in the log. From half of it, no tenant
-/// with a backlog admits commands, so only a member that is slower than the others gets here.
-const BYTES_MAX: usize = 128 << 20;
+/// When all backlogs together have this many bytes, further entries wait in the log. From half of
+/// this limit, tenants with a backlog admit no new commands. So only a member that is slower than
+/// its peers reaches the limit.
+const BACKLOGS_BYTES_MAX: usize = 128 << 20;
 
 /// After this time, a tenant's next command waits for the other tenants.
-const TURN: Millis = Millis(50);
+const TIME_SLICE: Millis = Millis(50);
 
-/// A load for which no request waits begins only while fewer threads than this are busy.
+/// A *preload* is the load of an index for which no request waits. It begins only while fewer
+/// threads than this are busy.
 const PRELOAD_THREADS: usize = 2;
 
-/// What must happen in the order of a tenant's commands.
+/// An item of a backlog: work that must run in the order of the tenant's commands.
 pub(super) enum Work {
-    Command(QueuedCommand, Option<Reply>),
+    Command(QueuedCommand, Option<Responder>),
     /// The first load of the index. It stays loaded if all indexes take at most this many bytes.
     Load(u64),
     /// Begin to count the time of leases, if [`Backlogs::leadership`] still has this value.
@@ -38,13 +46,15 @@ pub(super) enum Work {
         leadership: u64,
         extend: Millis,
     },
+    /// Capture the tenant's state at this position, for a verification of its data.
     Verify(oneshot::Sender<TenantScan>),
 }
 
-/// Where the result of a command goes. One that was read from a store has none.
-pub(super) struct Reply {
+/// Sends the result of a queued command to its client. A command that was restored from the store
+/// has none.
+pub(super) struct Responder {
     pub(super) sender: oneshot::Sender<Applied>,
-    pub(super) keeps_answer: bool,
+    pub(super) keeps_response: bool,
 }
 
 impl Work {
@@ -58,25 +68,28 @@ impl Work {
 
 struct Backlog {
     tenant: Arc<Tenant>,
-    /// With the times at which it was queued, and without the work that is running.
+    /// The waiting items, each with the time at which it was queued. The running item is not
+    /// included.
     queue: VecDeque<(Millis, Work)>,
     /// When the running work was queued.
     queued_at: Millis,
-    /// The amounts of work that were ever added and finished.
+    /// The numbers of items that were ever added and finished.
     added: u64,
     finished: u64,
     /// The value of `added` after the last change of users or roles.
     auth_added: u64,
-    /// With the value of `finished` that each waits for, ascending.
+    /// The callers of [`Backlogs::when_applied`], each with the value of `finished` that it waits
+    /// for, ascending.
     waiters: VecDeque<(u64, oneshot::Sender<()>)>,
-    /// Whether it is in [`State::preloads`].
+    /// Whether it is in [`Scheduler::preloads`].
     is_preload: bool,
-    turn_used: Millis,
+    /// How much of [`TIME_SLICE`] the tenant has used since it last went to the end of the queue.
+    slice_used: Millis,
 }
 
-/// A backlog is ready, a preload, or running.
+/// The scheduler's state. Each backlog is in `ready`, in `preloads`, or running on a thread.
 #[derive(Default)]
-struct State {
+struct Scheduler {
     backlogs: BTreeMap<TenantId, Backlog>,
     ready: VecDeque<TenantId>,
     preloads: VecDeque<TenantId>,
@@ -84,7 +97,8 @@ struct State {
     is_stopped: bool,
 }
 
-impl State {
+impl Scheduler {
+    /// Moves a tenant from `preloads` to `ready`, because a request now waits for its index.
     fn prioritize(&mut self, id: TenantId) {
         if let Some(backlog) = self.backlogs.get_mut(&id)
             && std::mem::take(&mut backlog.is_preload)
@@ -117,8 +131,9 @@ impl State {
 /// The work that a [`crate::Machine`] has left to other threads (`docs/internals/apply.md`).
 pub struct Backlogs {
     tenants: Arc<Tenants>,
-    /// parking_lot's would be handed over to a woken thread of low priority, for which Raft would wait.
-    state: std::sync::Mutex<State>,
+    /// Not parking_lot's mutex: its fair unlocking would hand the lock to a woken thread of low
+    /// priority, and Raft's thread would wait for that thread.
+    state: std::sync::Mutex<Scheduler>,
     changed: Condvar,
     /// Locked for reading while work runs.
     running: RwLock<()>,
@@ -145,7 +160,7 @@ impl Backlogs {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Scheduler> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -154,8 +169,8 @@ impl Backlogs {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the next entry needs the state of a tenant in quarantine. This member then cannot reach
-    /// the position of another member's copy, and only a whole snapshot repairs it.
+    /// Whether the next entry needs the state of a tenant in quarantine. This member then cannot
+    /// reach the position of another member's copy, and only a whole snapshot repairs it.
     pub fn needs_snapshot(&self) -> bool {
         self.is_blocked.load(Ordering::Relaxed)
     }
@@ -165,7 +180,7 @@ impl Backlogs {
         self.lock().backlogs.len()
     }
 
-    /// Those tenants, removed ones included.
+    /// The tenants with a backlog, including removed ones.
     pub fn tenant_ids(&self) -> Vec<TenantId> {
         self.lock().backlogs.keys().copied().collect()
     }
@@ -184,12 +199,12 @@ impl Backlogs {
     /// that a user's series of long ones does not starve the tenant's other users.
     pub fn admits(&self, tenant: &Tenant, may_be_long: bool) -> bool {
         !tenant.lag.has_backlog()
-            || !(may_be_long || tenant.lag.is_full() || self.bytes() > BYTES_MAX / 2)
+            || !(may_be_long || tenant.lag.is_full() || self.bytes() > BACKLOGS_BYTES_MAX / 2)
     }
 
     /// Resolves when the tenant's present backlog is applied; `None` if it has none. The receiver
-    /// is canceled if a snapshot is installed, in which those commands are applied, too. A quarantine
-    /// ends a backlog without applying it, so the caller must check for one.
+    /// is canceled if a snapshot is installed, in which those commands are applied, too. A
+    /// quarantine ends a backlog without applying it, so the caller must check for one.
     pub fn when_applied(&self, tenant: &Tenant) -> Option<oneshot::Receiver<()>> {
         if !tenant.lag.has_backlog() || is_planted(Defect::ReadBeforeBacklog) {
             return None;
@@ -197,6 +212,7 @@ impl Backlogs {
         let mut state = self.lock();
         let backlog = state.backlogs.get_mut(&tenant.id)?;
         let waiters = &mut backlog.waiters;
+        // Before the queue grows, drop the waiters whose requests have ended.
         if waiters.len() == waiters.capacity() {
             waiters.retain(|(_, waiter)| !waiter.is_canceled());
             waiters.reserve(waiters.len());
@@ -243,23 +259,25 @@ impl Backlogs {
         let Some((tenant, work)) = self.lock().take(may_run) else {
             return Ok(None);
         };
-        let (begun, bytes) = (now(), work.command().map_or(0, QueuedCommand::memory_bytes));
-        let (mut answer, _context) = (None, PanicContext::enter(&tenant));
+        let (started_at, bytes) = (now(), work.command().map_or(0, QueuedCommand::memory_bytes));
+        let (mut response, _context) = (None, PanicContext::enter(&tenant));
         match work {
             Work::Command(command, _) if tenant.quarantine.is_active() => {
                 command.wait_for_repair(&tenant)
             }
-            Work::Command(command, reply) => {
+            Work::Command(command, responder) => {
                 let mut executor = Executor::new(self.tenants.clone());
                 executor.applied_rows_max = *self.applied_rows_max.lock();
+                // A command that was restored from the store has no client. Its response is
+                // omitted, unless this machine never defers rows.
                 let by_default = executor.applied_rows_max.is_none();
-                executor.keeps_answers = reply
+                executor.keeps_responses = responder
                     .as_ref()
-                    .map_or(by_default, |reply| reply.keeps_answer);
-                match executor.apply_queued(&tenant, &command, begun)? {
+                    .map_or(by_default, |responder| responder.keeps_response);
+                match executor.apply_queued(&tenant, &command, started_at)? {
                     Some(applied) => {
                         observe(command.position, &applied);
-                        answer = reply.map(|reply| (reply.sender, applied));
+                        response = responder.map(|responder| (responder.sender, applied));
                     }
                     None => command.wait_for_repair(&tenant),
                 }
@@ -267,13 +285,13 @@ impl Backlogs {
             Work::Load(bytes_max) => {
                 unless_quarantined(&tenant, tenant.preload_index(bytes_max))?;
             }
-            Work::Lead { leadership, extend } => self.lead(&tenant, leadership, begun, extend),
+            Work::Lead { leadership, extend } => self.lead(&tenant, leadership, started_at, extend),
             Work::Verify(scan) => {
                 drop(scan.send(TenantScan::of(&tenant, self.tenants.store.view().into())))
             }
         }
-        self.finish(&tenant, bytes, begun, now());
-        if let Some((sender, applied)) = answer {
+        self.finish(&tenant, bytes, started_at, now());
+        if let Some((sender, applied)) = response {
             // The client may be gone.
             let _ = sender.send(applied);
         }
@@ -289,18 +307,20 @@ impl Backlogs {
         Ok(())
     }
 
+    /// Starts the countdown of a tenant's leases, unless the leadership has changed meanwhile.
     pub(super) fn lead(&self, tenant: &Tenant, leadership: u64, now: Millis, extend: Millis) {
-        // Compared under the lock, which a loss of the leadership takes after it has counted.
+        // Compare under the lock of the leases. A demotion increments `leadership` first and takes
+        // this lock afterwards, so it cannot be missed.
         let mut leases = tenant.leases.lock();
         if self.leadership.load(Ordering::SeqCst) == leadership {
             leases.promote(now, extend);
         }
         drop(leases);
-        tenant.expire_leases_of_deleted_users();
+        tenant.expire_leases_of_deleted_owners();
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.bytes() >= BYTES_MAX
+        self.bytes() >= BACKLOGS_BYTES_MAX
     }
 
     pub(super) fn has_auth_change(&self, id: TenantId) -> bool {
@@ -320,7 +340,8 @@ impl Backlogs {
         }
     }
 
-    /// Ends a tenant's quarantine. No read misses the commands that have waited, and no thread skips one.
+    /// Ends a tenant's quarantine and queues its waiting commands in one step, so that no read
+    /// overtakes these commands and no thread skips one.
     pub(super) fn resume(&self, tenant: &Arc<Tenant>, commands: Vec<QueuedCommand>, now: Millis) {
         let state = &mut *self.lock();
         for command in commands {
@@ -330,7 +351,7 @@ impl Backlogs {
         self.is_blocked.store(false, Ordering::Relaxed);
     }
 
-    fn push_locked(&self, state: &mut State, tenant: &Arc<Tenant>, work: Work, now: Millis) {
+    fn push_locked(&self, state: &mut Scheduler, tenant: &Arc<Tenant>, work: Work, now: Millis) {
         let backlog = state.backlogs.entry(tenant.id).or_insert_with(|| {
             tenant.leases.lock().begin_backlog(now);
             tenant.lag.has_backlog.store(true, Ordering::Release);
@@ -349,7 +370,7 @@ impl Backlogs {
                 auth_added: 0,
                 waiters: VecDeque::new(),
                 is_preload,
-                turn_used: Millis(0),
+                slice_used: Millis(0),
             }
         });
         backlog.added += 1;
@@ -373,7 +394,9 @@ impl Backlogs {
         backlog.queue.push_back((now, work));
     }
 
-    fn finish(&self, tenant: &Tenant, bytes: usize, begun: Millis, now: Millis) {
+    /// Accounts for a finished item, schedules the tenant's next one, and wakes the requests that
+    /// waited for it.
+    fn finish(&self, tenant: &Tenant, bytes: usize, started_at: Millis, now: Millis) {
         let state = &mut *self.lock();
         state.running -= 1;
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -387,13 +410,13 @@ impl Backlogs {
         backlog.finished += 1;
         let (waited, is_last) = (now.since(backlog.queued_at), backlog.queue.is_empty());
         tenant.leases.lock().advance_backlog(now, waited, is_last);
-        backlog.turn_used = backlog.turn_used.plus(now.since(begun));
+        backlog.slice_used = backlog.slice_used.plus(now.since(started_at));
         if is_last {
             tenant.lag.has_backlog.store(false, Ordering::Release);
-        } else if backlog.turn_used < TURN {
+        } else if backlog.slice_used < TIME_SLICE {
             state.ready.push_front(tenant.id);
         } else {
-            backlog.turn_used = Millis(0);
+            backlog.slice_used = Millis(0);
             state.ready.push_back(tenant.id);
         }
         while let Some((_, waiter)) = backlog

@@ -5,7 +5,7 @@ use crate::leases::reservation::collect_leases;
 use crate::leases::rules::LeaseUse;
 use crate::registry::TenantChange;
 use crate::request::Txn;
-use crate::request::answer::{AlarmKind, Refusal};
+use crate::request::response::{AlarmKind, Refusal};
 use crate::tenant::Tenant;
 use crate::tenant::alarms::Alarms;
 use crate::transfer::import::ImportStep;
@@ -18,7 +18,7 @@ use std::collections::HashSet;
 /// Whether the caller has the permission now. The server checked it before, perhaps with an older
 /// state.
 pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Result<(), Denied> {
-    if command.is_of_group() && tenant.id != TenantId::DEFAULT {
+    if command.affects_group() && tenant.id != TenantId::DEFAULT {
         // A tenant's root has no rights outside of its tenant.
         return Err(Denied::NotPermitted);
     }
@@ -34,7 +34,7 @@ pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Res
             | Command::Import(ImportStep::Rollback(RollbackStep::Continue(_)))
             | Command::Import(ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision)
             | Command::Verify(_)
-    ) || matches!(command, Command::Tenant(TenantChange::Move { step, .. }) if !step.is_of_administrator())
+    ) || matches!(command, Command::Tenant(TenantChange::Move { step, .. }) if !step.is_for_administrator())
     {
         // A caller who could publish a key could impersonate everyone, in every tenant. One who
         // could publish a member could lock it out. Only the server itself does this.
@@ -42,7 +42,7 @@ pub(super) fn permit(tenant: &Tenant, caller: &Caller, command: &Command) -> Res
     }
     let auth = tenant.auth.read();
     if !auth.is_enabled() {
-        return Ok(());
+        return auth.check_certificate(caller);
     }
     let access = auth.access(caller)?;
     access.permits(Policy::Authenticated, command)?;
@@ -83,6 +83,8 @@ fn may_attach_all(
         .try_for_each(|lease| may_attach(tenant, access, caller, lease))
 }
 
+/// Refuses a command that a raised alarm forbids. CORRUPT forbids all but a few commands, and
+/// NOSPACE those that add data.
 pub(super) fn check_alarms(alarms: &Alarms, command: &Command) -> Result<(), Refusal> {
     if alarms.has(AlarmKind::Corrupt)
         && !matches!(
@@ -91,7 +93,8 @@ pub(super) fn check_alarms(alarms: &Alarms, command: &Command) -> Result<(), Ref
                 | Command::ClearAlarm(_)
                 | Command::LeaseCheckpoint(_)
                 | Command::Import(ImportStep::RaiseRevision)
-                // A tenant can raise the alarm itself, and has no backups during a rollback.
+                // The alarm must not block a rollback: a tenant can raise it itself, and gets no
+                // backups until the rollback has ended.
                 | Command::Import(ImportStep::Rollback(
                     RollbackStep::Continue(_) | RollbackStep::Discard(_)
                 ))

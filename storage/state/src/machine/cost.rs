@@ -6,8 +6,8 @@ use super::inline::{self, LONG_COST};
 use crate::command::Command;
 use crate::kv::bounds::ROW_COST;
 use crate::kv::read;
-use crate::kv::read::AnswerLimit;
-use crate::kv::read_cost::{Counted, Reads, VISITS_PER_COST, changed_keys, keys};
+use crate::kv::read::ResponseLimit;
+use crate::kv::read_cost::{CountedKeys, TxnReads, VISITS_PER_COST, changed_keys, keys};
 use crate::leases::reservation::attached_leases;
 use crate::request::{Op, Operand, Put, Txn};
 use crate::tenant::Tenant;
@@ -18,8 +18,8 @@ use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_shares::units;
 use holdfast_storage::TenantId;
 
-/// What a tenant's commands of one entry may cost before the others are queued: up to 10 ms.
-/// Changing one key costs 1.
+/// The budget for one tenant's commands in one entry on the thread that drives Raft: up to 10 ms.
+/// Further commands go to the tenant's backlog. The unit is the cost of changing one key.
 pub const INLINE_COST_MAX: u64 = 10_000;
 
 /// The bytes of rows that can be read at a cost of 1. The index does not know their sizes, so this
@@ -33,7 +33,8 @@ pub struct WriteCost {
     pub kept_bytes: u64,
     /// Stored values that the command compares, sorts or keeps.
     pub examined_values: u64,
-    /// Whether it is long, or could be after commands that are still queued.
+    /// Whether the command is too long to be applied inline, or may become so after the commands
+    /// that are still queued.
     pub may_be_long: bool,
     payload_bytes: u64,
     /// In the unit of [`INLINE_COST_MAX`].
@@ -72,12 +73,13 @@ impl Tenants {
     }
 }
 
-/// The cost of what was really read within a limit.
-pub(super) fn of_taken(limit: &AnswerLimit) -> u64 {
+/// The cost of the rows that were actually read, as counted by `limit`.
+pub(super) fn of_rows_read(limit: &ResponseLimit) -> u64 {
     let (rows, bytes) = limit.taken();
     (rows * ROW_COST).max(bytes / READ_BYTES_PER_COST)
 }
 
+/// Whether a transaction reads or compares a range of keys, as opposed to single keys.
 fn reads_spans(txn: &Txn) -> bool {
     let is_span = |keys: &KeyRange| !matches!(keys, KeyRange::Point(_));
     txn.compares.iter().any(|compare| is_span(&compare.keys))
@@ -88,6 +90,7 @@ fn reads_spans(txn: &Txn) -> bool {
         })
 }
 
+/// The cost of checking that the caller may attach keys to the command's leases.
 fn cost_of_leases(tenant: &Tenant, caller: &Caller, command: &Command) -> u64 {
     let leases = attached_leases(command);
     if leases.is_empty() {
@@ -117,7 +120,7 @@ pub(super) fn of_keys(tenant: &Tenant, command: &Command) -> (u64, u64) {
             .loaded_index()
             .map_or(1, |index| keys(index.view(), &delete.keys)),
         Command::Txn(txn) => tenant.loaded_index().map_or(0, |index| {
-            let reads = Reads::of(index.view(), txn, Counted::Stored);
+            let reads = TxnReads::of(index.view(), txn, CountedKeys::Stored);
             let (puts, deletes) = changed_keys(index.view(), txn);
             values += reads.values;
             puts + deletes + reads.visits / VISITS_PER_COST + reads.values * ROW_COST
@@ -130,7 +133,7 @@ pub(super) fn of_keys(tenant: &Tenant, command: &Command) -> (u64, u64) {
 
 /// The rest of a command's cost, with that of checking its permissions.
 pub(super) fn besides_keys(tenant: &Tenant, caller: &Caller, command: &Command) -> u64 {
-    let of_decision = match caller {
+    let of_decision = match caller.principal() {
         Caller::Oidc(_) => tenant.auth().decision_micros(caller),
         _ => 0,
     };
@@ -140,11 +143,13 @@ pub(super) fn besides_keys(tenant: &Tenant, caller: &Caller, command: &Command) 
 fn base_cost(tenant: &Tenant, command: &Command) -> u64 {
     match command {
         Command::DeleteRange(_) => 0,
-        Command::Auth(AuthChange::Batch(_))
+        Command::Auth(AuthChange::Batch(_) | AuthChange::Revoke(_) | AuthChange::Unrevoke(_))
         | Command::Import(ImportStep::Adopt | ImportStep::AdoptAll | ImportStep::RaiseRevision) => {
             LONG_COST
         }
         Command::Import(ImportStep::Rows { rows, through, .. }) => {
+            // A step that completes a transaction (`through` is not 0) also writes the rows that
+            // earlier steps have held back.
             let held = if *through == 0 {
                 0
             } else {

@@ -1,16 +1,16 @@
 //! Executes the commands of tenants, and collects their changes for the store and the watch hub.
 
-use super::queued::{Context, QueuedCommand};
+use super::queued::{PlatformContext, QueuedCommand};
 use super::{checks, cost};
 use crate::command::{Command, DecodeError};
-use crate::kv::bounds::{ANSWER_BYTES_MAX, KEPT_BYTES_MAX, VALUES_BYTES_MAX, row_bytes};
-use crate::kv::execution::{Execution, Leases};
-use crate::kv::read::AnswerLimit;
-use crate::kv::read_cost::{Counted, VISITS_PER_COST, check_visits};
+use crate::kv::bounds::{KEPT_BYTES_MAX, RESPONSE_BYTES_MAX, VALUES_BYTES_MAX, row_bytes};
+use crate::kv::execution::{Leases, TxnExecution};
+use crate::kv::read::ResponseLimit;
+use crate::kv::read_cost::{CountedKeys, VISITS_PER_COST, check_visits};
 use crate::kv::txn::{self, PendingRows};
 use crate::records::record_key;
 use crate::registry::TenantError;
-use crate::request::answer::{Alarm, Answer, DeferredAnswer, Refusal};
+use crate::request::response::{Alarm, CommandResponse, DeferredResponse, Refusal};
 use crate::request::{DeleteRange, Put, Txn};
 use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
@@ -33,11 +33,12 @@ const EVENTS_COST_MAX: u64 = 100_000;
 /// If an entry has more rows for a tenant, the store gets their buffer instead of copies.
 const COPIED_ROWS_MAX: usize = 4_096;
 
-/// The same for the bytes of a queued command. Other tenants do not wait until these are written.
+/// A queued command whose rows have this many bytes also passes its buffer to the store. Other
+/// tenants do not wait until these rows are written.
 const BULK_BYTES_MIN: u64 = 2 << 20;
 
 /// The result of an applied command.
-pub type Outcome = Result<Answer, Refusal>;
+pub type Outcome = Result<CommandResponse, Refusal>;
 
 /// An entry that cannot be applied. The machine must not continue: it would differ from other
 /// members, or from itself after a restart.
@@ -66,7 +67,8 @@ impl ApplyError {
     }
 }
 
-/// The result of loading an index; `None` if the tenant is in quarantine now.
+/// Converts the result of loading an index. Returns `None` if the failure has put the tenant in
+/// quarantine.
 pub(super) fn unless_quarantined<T>(
     tenant: &Tenant,
     loaded: Result<T, Refusal>,
@@ -94,7 +96,7 @@ struct IndexCopy {
     collects_events: bool,
 }
 
-/// The changes of one entry, or of one queued command.
+/// Executes commands, and collects the changes of one entry or of one queued command.
 pub(super) struct Executor {
     pub(super) tenants: Arc<Tenants>,
     pub(super) changes: Vec<Change>,
@@ -102,18 +104,20 @@ pub(super) struct Executor {
     pub(super) rows: HashMap<TenantId, Vec<Row>>,
     /// The revisions that imports have reached without a row.
     pub(super) skipped_to: BTreeMap<TenantId, i64>,
-    /// Watched changes since the last of `messages`.
+    /// Transactions for the watch hub that are not in `messages` yet.
     pub(super) transactions: Vec<Transaction>,
     /// For the hub, in the order of the commands.
     pub(super) messages: Vec<Message>,
+    /// The tenants that the collected commands have compacted.
     compacted: Vec<TenantId>,
+    /// Set while a queued command changes a copy of the index. Other commands change it in place.
     copy: Option<IndexCopy>,
-    /// See [`crate::Machine::keep_answers`].
-    pub(super) keeps_answers: bool,
+    /// See [`crate::Machine::keep_responses`].
+    pub(super) keeps_responses: bool,
     /// See [`crate::Machine::defer_rows_after`].
     pub(super) applied_rows_max: Option<u64>,
-    /// That of the current command.
-    pub(super) context: Context,
+    /// The platform's state at the log position of the current command.
+    pub(super) context: PlatformContext,
     /// The cost of the rows that the current command has read and written so far.
     command_cost: u64,
 }
@@ -129,9 +133,9 @@ impl Executor {
             messages: Vec::new(),
             compacted: Vec::new(),
             copy: None,
-            keeps_answers: true,
+            keeps_responses: true,
             applied_rows_max: None,
-            context: Context::default(),
+            context: PlatformContext::default(),
             command_cost: 0,
         }
     }
@@ -145,12 +149,13 @@ impl Executor {
         command: &Command,
         now: Millis,
     ) -> Result<Option<Applied>, ApplyError> {
+        // Remember what was collected before this command, to undo it if it meets damage.
         let (changes, rows) = (
             self.changes.len(),
             self.rows.get(&tenant.id).map_or(0, Vec::len),
         );
         let skipped_to = self.skipped_to.clone();
-        let outcome = self.command(tenant, caller, command, now);
+        let outcome = self.run_command(tenant, caller, command, now);
         let cost = std::mem::take(&mut self.command_cost);
         tenant.quarantine.begin_if_damaged(&outcome);
         match outcome {
@@ -198,13 +203,14 @@ impl Executor {
             self.changes.push(Change::DropMeta(queued.key(tenant.id)));
         }
         let (tenants, touched) = (self.tenants.clone(), std::slice::from_ref(tenant));
-        // The rows come first, so that no reader misses one.
+        // The store gets the rows before the new index is published, so that no reader misses a
+        // row.
         tenants.stage_between_entries(tenant.id, self.take_changes(touched));
         let _replaced = self
             .copy
             .take()
             .map(|copy| self.replace_index(tenant, copy));
-        if let Some(deferred) = self.announce(&tenants, touched) {
+        if let Some(deferred) = self.notify_changes(&tenants, touched) {
             deferred.deliver();
         }
         Ok(Some(applied))
@@ -213,7 +219,8 @@ impl Executor {
     /// Returns the old index, which takes long to free.
     fn replace_index(&mut self, tenant: &Tenant, copy: IndexCopy) -> Index {
         let (mut index, revision) = (tenant.index.write(), copy.mvcc.revision());
-        // Counted while the index is locked, as when a transaction is applied in place.
+        // Count the streams under the index's lock, so that one that is not counted sees the new
+        // index.
         let is_watched = tenant.watches.stream_count() > 0;
         if revision != index.revision() && is_watched && !copy.collects_events {
             // The events of this revision are missing, so no later one may count as delivered.
@@ -253,7 +260,7 @@ impl Executor {
     }
 
     /// Notifies the hub and the compaction, when index and store have the changes.
-    pub(super) fn announce<'a>(
+    pub(super) fn notify_changes<'a>(
         &mut self,
         all: &'a Tenants,
         touched: &[Arc<Tenant>],
@@ -283,7 +290,7 @@ impl Executor {
         }
     }
 
-    fn command(
+    fn run_command(
         &mut self,
         tenant: &Tenant,
         caller: &Caller,
@@ -320,18 +327,18 @@ impl Executor {
             execution.writer = writer;
             let leases = &*execution.leases;
             txn::check_put(execution.txn.view(), put, &|id| leases.contains(id))?;
-            execution.put(put).map(Answer::Put)
+            execution.put(put).map(CommandResponse::Put)
         })
     }
 
     fn delete(&mut self, tenant: &Tenant, delete: &DeleteRange) -> Outcome {
         self.write(tenant, |execution| {
-            execution.delete(delete).map(Answer::Delete)
+            execution.delete(delete).map(CommandResponse::Delete)
         })
     }
 
     fn txn(&mut self, tenant: &Tenant, writer: u64, txn: &Txn) -> Outcome {
-        let values = AnswerLimit::new(VALUES_BYTES_MAX);
+        let values = ResponseLimit::new(VALUES_BYTES_MAX);
         let outcome = self.write(tenant, |execution| {
             execution.writer = writer;
             let pending = PendingRows {
@@ -341,19 +348,20 @@ impl Executor {
                 limit: Some(&values),
             };
             let view = execution.txn.view();
-            check_visits(view, txn, Counted::Live)?;
-            let verdict = txn::judge(view, &pending, txn).map_err(txn::of_values)?;
+            check_visits(view, txn, CountedKeys::Live)?;
+            let chosen =
+                txn::evaluate_compares(view, &pending, txn).map_err(txn::as_values_too_large)?;
             let leases = &*execution.leases;
-            txn::check(view, txn, &verdict, &|id| leases.contains(id))?;
-            let kept = AnswerLimit::new(KEPT_BYTES_MAX);
+            txn::check(view, txn, &chosen, &|id| leases.contains(id))?;
+            let kept = ResponseLimit::new(KEPT_BYTES_MAX);
             let pending = PendingRows {
                 limit: Some(&kept),
                 ..pending
             };
-            txn::count_kept(view, &pending, txn, &verdict).map_err(txn::of_values)?;
-            execution.run(txn, &verdict).map(Answer::Txn)
+            txn::count_kept(view, &pending, txn, &chosen).map_err(txn::as_values_too_large)?;
+            execution.run(txn, &chosen).map(CommandResponse::Txn)
         });
-        self.command_cost += cost::of_taken(&values);
+        self.command_cost += cost::of_rows_read(&values);
         outcome
     }
 
@@ -361,7 +369,7 @@ impl Executor {
     pub(super) fn write(
         &mut self,
         tenant: &Tenant,
-        run: impl FnOnce(&mut Execution<'_, '_>) -> Outcome,
+        run: impl FnOnce(&mut TxnExecution<'_, '_>) -> Outcome,
     ) -> Outcome {
         tenant.index.note_use();
         let mut in_place;
@@ -382,37 +390,39 @@ impl Executor {
         let before = mvcc.revision();
         let rows = self.rows.entry(tenant.id).or_default();
         let rows_before = rows.len();
-        let mut execution = Execution {
+        let mut execution = TxnExecution {
             txn: mvcc.begin(),
             store: &self.tenants.store,
             tenant: tenant.id,
             rows,
             events: watched.then_some(&mut events),
             leases: &mut leases,
-            limit: AnswerLimit::new(ANSWER_BYTES_MAX),
-            is_answer_cut: !self.keeps_answers,
+            limit: ResponseLimit::new(RESPONSE_BYTES_MAX),
+            is_response_omitted: !self.keeps_responses,
             applied_rows_max: self.applied_rows_max,
             deferred: Vec::new(),
             deferred_rows: 0,
-            bare_rows: 0,
+            index_only_rows: 0,
             step: 0,
             kept_bytes: 0,
             writer: 0,
         };
         let mut outcome = run(&mut execution);
-        // While the index is locked, so that no reader sees half of the command.
+        // Begin a quarantine before the index is unlocked, so that no reader sees half of the
+        // command.
         tenant.quarantine.begin_if_damaged(&outcome);
-        if execution.is_answer_cut && self.keeps_answers && outcome.is_ok() {
-            outcome = Err(Refusal::AnswerLeftOut {
-                limit: ANSWER_BYTES_MAX,
+        // The response has exceeded its limit. The writes stay, and the error says so.
+        if execution.is_response_omitted && self.keeps_responses && outcome.is_ok() {
+            outcome = Err(Refusal::ResponseOmitted {
+                limit: RESPONSE_BYTES_MAX,
             });
         }
         if !execution.deferred.is_empty() {
             // Nothing is pruned meanwhile: the index or its pruning is locked.
             let compacted = execution.txn.view().compacted();
-            outcome = outcome.map(|answer| {
-                Answer::Deferred(Box::new(DeferredAnswer {
-                    answer,
+            outcome = outcome.map(|response| {
+                CommandResponse::Deferred(Box::new(DeferredResponse {
+                    response,
                     rows: execution.deferred,
                     bytes: execution.limit.taken().1,
                     pin: tenant.index.pin_rows(compacted, false),
@@ -421,9 +431,9 @@ impl Executor {
             });
         }
         self.command_cost += (execution.rows.len() - rows_before) as u64
-            + cost::of_taken(&execution.limit)
+            + cost::of_rows_read(&execution.limit)
             + execution.kept_bytes / cost::READ_BYTES_PER_COST
-            + (execution.deferred_rows + execution.bare_rows) / VISITS_PER_COST;
+            + (execution.deferred_rows + execution.index_only_rows) / VISITS_PER_COST;
         let main = execution.txn.finish();
         if main > before && !events.is_empty() && !matches!(outcome, Err(Refusal::Damaged(_))) {
             self.transactions.push(Transaction {
@@ -454,7 +464,7 @@ impl Executor {
             record_key(RecordKind::Compacted, tenant.id, &[]),
             Bytes::copy_from_slice(&revision.to_le_bytes()),
         ));
-        Ok(Answer::Compacted {
+        Ok(CommandResponse::Compacted {
             revision: self.revision(tenant),
         })
     }
@@ -467,15 +477,15 @@ impl Executor {
         }
     }
 
-    pub(super) fn done(&self, tenant: &Tenant, alarms: Vec<Alarm>) -> Answer {
-        Answer::Done {
+    pub(super) fn done(&self, tenant: &Tenant, alarms: Vec<Alarm>) -> CommandResponse {
+        CommandResponse::Done {
             alarms,
             revision: self.revision(tenant),
         }
     }
 }
 
-/// The writer of a caller's rows.
+/// The id of the user whose quota a caller's rows are charged to.
 fn writer(tenant: &Tenant, caller: &Caller) -> u64 {
     match tenant.auth().records_writers() {
         true => caller.writer(),

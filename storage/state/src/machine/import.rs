@@ -1,17 +1,18 @@
-//! Applies the steps of an import, and restores its state.
+//! Applies the steps of an import, which fills a tenant with the rows of another store and keeps
+//! their revisions. `transfer/import.rs` explains the phases.
 
 use super::executor::{Executor, Outcome};
 use crate::command::{decode_rows, encode_rows};
 use crate::records::contents::CopyPath;
 use crate::records::tenant_records::TenantRecords;
 use crate::records::{auth_key, lease_key, record_key};
-use crate::request::answer::{Answer, Refusal};
+use crate::request::response::{CommandResponse, Refusal};
 use crate::serving::state::ServingState;
 use crate::tenant::Tenant;
-use crate::transfer::export::decode_record_rows;
 use crate::transfer::import::{
     HELD_BYTES_MAX, HeldRows, ImportError, ImportProgress, ImportSource, ImportStep,
 };
+use crate::transfer::steps::decode_record_rows;
 use crate::transfer::transfers::{Transfers, encode_progress, held_key};
 use crate::transfer::validator::Validator;
 use crate::watch::{Message, Transaction};
@@ -23,12 +24,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// More revisions than a lost target has written: three hours of 100,000 writes a second, or a
-/// day of 10,000.
+/// How far a forced abort of a move raises the revision. Clients may have seen revisions of the
+/// lost target, which must not be used again. This covers three hours of 100,000 writes a second,
+/// or a day of 10,000.
 const FORCED_REVISIONS: i64 = 1_000_000_000;
 
-/// What the step of an import returns instead of an [`Answer`] of its own.
-pub(super) type Step = Result<(), Refusal>;
+/// What the step of an import returns instead of a [`CommandResponse`] of its own.
+pub(super) type StepResult = Result<(), Refusal>;
 
 impl Executor {
     pub(super) fn import(&mut self, tenant: &Tenant, step: &ImportStep, now: Millis) -> Outcome {
@@ -63,7 +65,8 @@ impl Executor {
         Ok(self.done(tenant, Vec::new()))
     }
 
-    fn fence(&mut self, tenant: &Tenant, target: &str, lifts: bool, now: Millis) -> Step {
+    /// Sets or lifts the fence, which stops the tenant's writes while it migrates to `target`.
+    fn fence(&mut self, tenant: &Tenant, target: &str, lifts: bool, now: Millis) -> StepResult {
         let key = record_key(RecordKind::Fence, tenant.id, &[]);
         match (tenant.serving.transfers().fence, lifts) {
             (Some(present), _) if present != target => return Err(ImportError::OtherTarget.into()),
@@ -83,7 +86,7 @@ impl Executor {
         Ok(())
     }
 
-    fn begin_import(&mut self, tenant: &Tenant, source: &str, source_compacted: i64) -> Step {
+    fn begin_import(&mut self, tenant: &Tenant, source: &str, source_compacted: i64) -> StepResult {
         let source = ImportSource::decode(source);
         match tenant.serving.transfers().import {
             _ if source == ImportSource::Move => {
@@ -124,6 +127,7 @@ impl Executor {
         tenant.serving.change_transfers(|all| all.import = import);
     }
 
+    /// Applies [`ImportStep::Rows`], whose fields are the parameters.
     fn import_rows(
         &mut self,
         tenant: &Tenant,
@@ -131,16 +135,18 @@ impl Executor {
         rows: &[Row],
         through: i64,
         held_max: u64,
-    ) -> Step {
+    ) -> StepResult {
         let (revision, held) = (self.revision(tenant), tenant.serving.transfers().held);
         let last = held.last.unwrap_or(Revision::last(revision));
+        // The step must continue where the tenant's rows end, without a gap.
         if after > last {
             return Err(ImportError::Incomplete(revision).into());
         }
+        // A repeated step has rows that the tenant already has.
         let known = rows.iter().take_while(|row| row.revision <= last).count();
         let rows = &rows[known..];
         if through == 0 {
-            return self.hold(tenant, held, rows, held_max);
+            return self.hold_rows(tenant, held, rows, held_max);
         }
         if through > IMPORTED_REVISION_MAX || rows.iter().any(|row| row.revision.main > through) {
             return Err(Refusal::Malformed("revision of imported rows"));
@@ -148,14 +154,22 @@ impl Executor {
         if Revision::last(through) <= last {
             return Ok(());
         }
-        // Invalid rows are dropped, too. Otherwise the import could never continue.
+        // The held rows are removed even if `write_rows` refuses them. Otherwise invalid rows would
+        // block the import forever.
         let mut all = self.take_held(tenant, held)?;
         all.extend_from_slice(rows);
         self.write_rows(tenant, &all, through)
     }
 
-    /// Keeps a part of a transaction, since readers and watches must see all of it at once.
-    fn hold(&mut self, tenant: &Tenant, before: HeldRows, rows: &[Row], most: u64) -> Step {
+    /// Stores the first rows of a transaction that does not fit into one command. They are *held*
+    /// back, because readers and watches must see the whole transaction at once.
+    fn hold_rows(
+        &mut self,
+        tenant: &Tenant,
+        before: HeldRows,
+        rows: &[Row],
+        max_rows: u64,
+    ) -> StepResult {
         let Some(first) = rows.first() else {
             return Ok(());
         };
@@ -166,7 +180,7 @@ impl Executor {
         if rows.iter().any(|row| row.revision.main != main) {
             return Err(Refusal::Malformed("part of an imported transaction"));
         }
-        if held.bytes > HELD_BYTES_MAX || held.rows > most {
+        if held.bytes > HELD_BYTES_MAX || held.rows > max_rows {
             return Err(ImportError::TransactionTooLarge(main).into());
         }
         let (key, mut record) = (held_key(tenant.id, before.records), Vec::new());
@@ -208,7 +222,9 @@ impl Executor {
         Ok(rows)
     }
 
-    fn write_rows(&mut self, tenant: &Tenant, rows: &[Row], through: i64) -> Step {
+    /// Validates all rows, then writes them transaction by transaction, and raises the revision to
+    /// `through`.
+    fn write_rows(&mut self, tenant: &Tenant, rows: &[Row], through: i64) -> StepResult {
         let is_copying = tenant.serving.transfers().lacks_history();
         self.write(tenant, |execution| {
             let mut check = ImportCheck::new(execution.txn.view(), is_copying);
@@ -218,12 +234,12 @@ impl Executor {
                 }
                 check.row(RowHeader::from(row)).map_err(ImportError::from)?;
             }
-            Ok(nothing())
+            Ok(empty_response())
         })?;
         for transaction in rows.chunk_by(|a, b| a.revision.main == b.revision.main) {
             self.write(tenant, |execution| {
                 transaction.iter().for_each(|row| execution.import(row));
-                Ok(nothing())
+                Ok(empty_response())
             })?;
         }
         if self.revision(tenant) < through {
@@ -239,7 +255,7 @@ impl Executor {
     }
 
     /// Raises the revision and compacts there, so that all watchers must list again.
-    pub(super) fn break_history(&mut self, tenant: &Tenant, revisions: i64) -> Step {
+    pub(super) fn break_history(&mut self, tenant: &Tenant, revisions: i64) -> StepResult {
         let revision = self.revision(tenant) + revisions;
         self.skip_to(tenant, revision)?;
         self.compact(tenant, revision)?;
@@ -252,10 +268,10 @@ impl Executor {
     }
 
     /// Raises the revision without a row.
-    pub(super) fn skip_to(&mut self, tenant: &Tenant, revision: i64) -> Step {
+    pub(super) fn skip_to(&mut self, tenant: &Tenant, revision: i64) -> StepResult {
         self.write(tenant, |execution| {
             execution.txn.skip_to(revision);
-            Ok(nothing())
+            Ok(empty_response())
         })?;
         self.skipped_to.insert(tenant.id, revision);
         Ok(())
@@ -277,7 +293,7 @@ impl Executor {
         changes
     }
 
-    fn follow(&mut self, tenant: &Tenant, compacted: i64) -> Step {
+    fn follow(&mut self, tenant: &Tenant, compacted: i64) -> StepResult {
         if compacted > 0 {
             match self.compact(tenant, compacted) {
                 Ok(_) | Err(Refusal::Compacted) => {}
@@ -297,11 +313,11 @@ impl Executor {
         tenant: &Tenant,
         all: &[(i64, LeaseRecord)],
         now: Millis,
-    ) -> Step {
+    ) -> StepResult {
         let mut leases = tenant.leases.lock();
         for (id, lease) in all {
             let record = lease.encode();
-            // It refuses the id 0, and those that exist.
+            // `decode` adds the lease to the table. It refuses the id 0 and ids that exist.
             if leases.decode(*id, &record, now).is_ok() {
                 let key = lease_key(tenant.id, *id);
                 self.changes.push(Change::PutMeta(key, record));
@@ -311,7 +327,10 @@ impl Executor {
         Ok(())
     }
 
-    fn adopt(&mut self, tenant: &Tenant, takes_all: bool, now: Millis) -> Step {
+    /// Ends the import of a move: decodes the held rows as the source's state records, and installs
+    /// the leases, users and roles. With `takes_all`, the source's own import and fence are
+    /// installed, too.
+    fn adopt(&mut self, tenant: &Tenant, takes_all: bool, now: Millis) -> StepResult {
         let before = tenant.serving.transfers();
         if before.serving_state() != ServingState::Elsewhere {
             return Err(ImportError::NotImporting.into());
@@ -361,7 +380,7 @@ impl Executor {
         self.finish_import(tenant, u64::MAX, now)
     }
 
-    fn finish_import(&mut self, tenant: &Tenant, lease_keys_max: u64, now: Millis) -> Step {
+    fn finish_import(&mut self, tenant: &Tenant, lease_keys_max: u64, now: Millis) -> StepResult {
         if tenant.serving.transfers().lacks_history() || tenant.serving.transfers().held.rows > 0 {
             return Err(ImportError::Incomplete(self.revision(tenant)).into());
         }
@@ -387,8 +406,8 @@ impl Executor {
     }
 }
 
-pub(super) fn nothing() -> Answer {
-    Answer::Done {
+pub(super) fn empty_response() -> CommandResponse {
+    CommandResponse::Done {
         alarms: Vec::new(),
         revision: 0,
     }

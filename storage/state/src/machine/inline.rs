@@ -1,8 +1,10 @@
-//! Decides which commands are plainly short, and may be applied on the thread that drives Raft.
+//! Decides which commands are certainly short, and may be applied *inline*: on the thread that
+//! drives Raft. All others go to their tenant's backlog.
 //!
-//! Such a command has few operations, few of them on spans or stored values, and few keys in its
-//! spans. Limits, filters and orders earn no discount: a command that is queued needlessly delays
-//! only its own tenant, but one that is underestimated delays all.
+//! A short command has few operations, few of which read a *span* (a range of keys) or a stored
+//! value, and its spans have few keys. All keys of a span count, whatever its limit, filter or
+//! order. The estimate is pessimistic on purpose: a command that is queued needlessly delays only
+//! its own tenant, but an underestimated one delays all tenants.
 
 use crate::command::Command;
 use crate::kv::read;
@@ -18,7 +20,8 @@ pub(super) const LONG_COST: u64 = 4_000;
 /// What etcd permits by default without nesting: 128 compares, and 128 operations in each arm.
 const OPERATIONS_MAX: u64 = 3 * 128;
 
-/// Spans and stored values together. A lock reads two spans, and a value may have megabytes.
+/// Maximum spans and stored values, together, that a short command reads. Acquiring an etcd lock
+/// reads two spans, and a value may have megabytes.
 const SPANS_AND_VALUES_MAX: u64 = 7;
 
 /// Finding and counting a span visits up to two leaves of the index, even if it is empty.
@@ -27,8 +30,9 @@ const SPAN_COST: u64 = 32;
 /// The bytes of a stored key that can be copied at a cost of 1.
 const KEY_BYTES_PER_COST: u64 = 1_024;
 
-/// The cost of a command that is plainly short, in the unit of [`crate::INLINE_COST_MAX`]. The
-/// decision is short, too. `other` returns the cost of all but the keys.
+/// The cost of a short command, in the unit of [`crate::INLINE_COST_MAX`]; `None` if it may be
+/// long. The work for this estimate is bounded, too. `other` returns the part of the cost that does
+/// not depend on keys.
 pub(super) fn cost_if_short(
     tenant: &Tenant,
     command: &Command,
@@ -57,9 +61,9 @@ pub(super) fn cost_if_short(
 /// What one command accesses. Each method returns a cost, or `None` if the command is not short.
 struct Accesses<'a> {
     tenant: &'a Tenant,
-    /// That of the tenant's longest key.
+    /// The cost assumed for each key, from the length of the tenant's longest key.
     key_cost: u64,
-    /// Each of them may put a key into each span.
+    /// The number of operations in the command. Each may put a key into each span.
     operations: u64,
     spans_and_values: u64,
 }
@@ -71,6 +75,7 @@ impl Accesses<'_> {
         let mut cost = 0;
         for compare in &txn.compares {
             cost += match compare.operand {
+                // Comparing the values of a whole span reads any number of rows.
                 Operand::Value(_) if is_span(&compare.keys) => None,
                 Operand::Value(_) => self.add_span_or_value(),
                 _ => self.add_keys(&compare.keys),
@@ -80,6 +85,7 @@ impl Accesses<'_> {
             cost += match op {
                 Op::Put(put) if put.keep_value => self.add_span_or_value(),
                 Op::Put(_) => Some(1),
+                // An old revision also visits deleted keys, and sorting by value reads all rows.
                 Op::Range(range)
                     if is_span(&range.keys) && (range.revision > 0 || read::needs_rows(range)) =>
                 {

@@ -14,7 +14,7 @@ use crate::membership::Membership;
 use crate::records::error::RestoreError;
 use crate::tenant::{Tenant, TenantState};
 use crate::tenants::Tenants;
-use crate::watch::{AuthNotice, Message, Rights};
+use crate::watch::{AuthNotice, Message, PermissionChange};
 use holdfast_storage::backend::{IncomingStore, ReplaceError};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
@@ -88,8 +88,9 @@ impl IncomingState {
         })
     }
 
-    /// A tenant that this state omits, and whose rows in `own` can repair the sender's. They may be
-    /// the last good copy, so this state must not replace them.
+    /// Finds a tenant that the sender has omitted because its copy is in quarantine, and whose rows
+    /// in `own` could repair it. Those rows may be the last good copy, so this state must not
+    /// replace them.
     pub fn omitted_copy(&self, own: &Tenants) -> Option<Arc<Tenant>> {
         let omitted = self.state.tenants.iter();
         omitted
@@ -147,6 +148,7 @@ impl Machine {
         if state.members.is_empty() && !tenants.members().is_empty() {
             return Err(InstallFault::NoMembers);
         }
+        // The snapshot's queued commands become the new backlogs, except in quarantined tenants.
         let usable = state
             .tenants
             .iter_mut()
@@ -195,9 +197,13 @@ impl Machine {
         *tenants.token_keys.write() = Arc::new(state.token_keys);
         *tenants.members.write() = Arc::new(state.members);
         tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
-        self.given_up = state.given_up;
+        self.abandoned_term = state.abandoned_term;
+        self.tenants
+            .has_timeline
+            .store(state.has_timeline, Ordering::Relaxed);
         let mut registry = state.registry;
-        registry.replaces(&tenants.registry());
+        registry.continue_change_count(&tenants.registry());
+        // After the loop, `gone` has the tenants that this member knows and the snapshot does not.
         let mut gone: Vec<TenantId> = tenants.by_id.read().keys().copied().collect();
         let mut replaced = Vec::new();
         for (
@@ -222,7 +228,9 @@ impl Machine {
                     close_if_omitted(&tenant);
                     tenant.set_record(record, &limits);
                     let before = tenant.replace(state);
-                    self.executor.messages.extend(news(&tenant, &before));
+                    self.executor
+                        .messages
+                        .extend(hub_messages(&tenant, &before));
                     replaced.push((tenant, Some(before)));
                 }
                 None => {
@@ -234,11 +242,13 @@ impl Machine {
                 }
             }
         }
+        // Schedule the erasure of removed tenants that still have data or encryption keys here.
         let with_keys = tenants.store.tenants_with_keys();
         tenants
             .purged
             .lock()
             .replace([&state.purged[..], &gone, &with_keys].concat(), &registry);
+        // Empty the removed tenants, which requests may still refer to, and end their watches.
         for id in gone {
             let Some(tenant) = tenants.by_id.write().remove(&id) else {
                 continue;
@@ -247,7 +257,7 @@ impl Machine {
             self.executor.messages.push(Message::Auth(AuthNotice {
                 tenant: id,
                 revision: before.mvcc.revision(),
-                rights: Rights::Unknown,
+                rights: PermissionChange::Unknown,
             }));
             replaced.push((tenant, Some(before)));
         }
@@ -259,12 +269,12 @@ impl Machine {
 
 /// The notifications for the hub about a tenant whose state was replaced. Permissions come first,
 /// so that no watch gets events from after the end of its permission.
-pub(super) fn news(tenant: &Tenant, before: &TenantState) -> [Message; 2] {
+pub(super) fn hub_messages(tenant: &Tenant, before: &TenantState) -> [Message; 2] {
     [
         Message::Auth(AuthNotice {
             tenant: tenant.id,
             revision: before.mvcc.revision(),
-            rights: Rights::Replaced {
+            rights: PermissionChange::Replaced {
                 before: before.auth.clone(),
                 after: tenant.auth().clone(),
             },

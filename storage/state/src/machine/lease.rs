@@ -2,7 +2,7 @@
 
 use super::executor::{Executor, Outcome};
 use crate::records::{lease_key, record_key};
-use crate::request::answer::{Answer, Refusal};
+use crate::request::response::{CommandResponse, Refusal};
 use crate::tenant::Tenant;
 use bytes::Bytes;
 use holdfast_auth::Caller;
@@ -27,14 +27,14 @@ impl Executor {
         leases
             .grant(id, ttl, Owner::new(&owner), now)
             .map_err(|_| Refusal::LeaseExists)?;
-        tenant.leases.share().granted(&owner, id, leases.len());
+        tenant.leases.share().record_grant(&owner, id, leases.len());
         let granted = leases.time_to_live(id, now);
         if let Some(record) = leases.encode(id) {
             self.changes
                 .push(Change::PutMeta(lease_key(tenant.id, id), record));
         }
         drop(leases);
-        Ok(Answer::LeaseGranted {
+        Ok(CommandResponse::LeaseGranted {
             id,
             ttl: granted.map_or(ttl, |time| time.granted_secs),
             revision: self.revision(tenant),
@@ -52,11 +52,11 @@ impl Executor {
         if keys.is_empty() {
             // The index may not be loaded.
             let revision = self.revision(tenant);
-            return Ok(Answer::LeaseRevoked { revision });
+            return Ok(CommandResponse::LeaseRevoked { revision });
         }
         self.write(tenant, |execution| {
             execution.delete_revoked(&keys);
-            Ok(Answer::LeaseRevoked {
+            Ok(CommandResponse::LeaseRevoked {
                 revision: execution.txn.revision(),
             })
         })
@@ -68,7 +68,7 @@ impl Executor {
         tenant.leases.enable_ownership();
         self.tenants.share_lease_ownership();
         for tenant in self.tenants.all() {
-            tenant.expire_leases_of_deleted_users();
+            tenant.expire_leases_of_deleted_owners();
         }
         let key = record_key(RecordKind::OwnedLeases, tenant.id, &[]);
         self.changes.push(Change::PutMeta(key, Bytes::new()));

@@ -1,36 +1,45 @@
 //! The membership: changed by commands, stored in records, and restored from them.
+//!
+//! After `--force-new-cluster`, the log may still have unapplied entries of the previous,
+//! *abandoned* group. Their membership changes must not bring old members back, so the last term of
+//! that group is recorded until a later term begins.
 
 use super::{Machine, Outcome};
 use crate::command::Command;
 use crate::membership::{Member, Membership, level_record, stored_level};
 use crate::records::error::{RestoreError, damaged};
 use crate::records::timeline::Timeline;
-use crate::records::{GIVEN_UP, MEMBER, REMOVED, TOKEN_KEY, member_key, removed_key, token_key};
-use crate::request::answer::{Alarm, AlarmKind, Answer, Refusal};
+use crate::records::{
+    ABANDONED_GROUP, MEMBER, REMOVED, TOKEN_KEY, member_key, removed_key, token_key,
+};
+use crate::request::response::{Alarm, AlarmKind, CommandResponse, Refusal};
 use bytes::Bytes;
 use holdfast_storage::backend::{Store, StoreView};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::level::{FIRST_LEVEL, LevelError};
 use holdfast_storage::{Change, LogPosition, RecordKind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The value of a removed id's record: only its format.
 const REMOVED_VALUE: &[u8] = &[1];
 /// The first byte of the record of an abandoned group; the term follows, little endian.
-const GIVEN_UP_FORMAT: u8 = 1;
+const ABANDONED_GROUP_FORMAT: u8 = 1;
 
 impl Machine {
-    /// Applies a membership command. The answer is the membership after it.
+    /// Applies a membership command. The response is the membership after it.
     pub(super) fn change_members(&mut self, command: &Command) -> Outcome {
         let before = self.tenants.members();
         let after = match command {
             // The command is of the abandoned group, so it adds no member. The current membership
             // refuses that group's other commands, and its only voter cannot be removed either.
-            Command::MemberAdd { id, .. } if self.given_up.is_some() => before.with_removed(*id)?,
+            Command::MemberAdd { id, .. } if self.abandoned_term.is_some() => {
+                before.with_removed(*id)?
+            }
             _ => before.after(command)?,
         };
         if after == *before {
-            return Ok(Answer::Members(before));
+            return Ok(CommandResponse::Members(before));
         }
         self.executor.changes.extend(difference(&before, &after));
         for id in after.removed().filter(|id| !before.is_removed(*id)) {
@@ -38,7 +47,7 @@ impl Machine {
         }
         let after = Arc::new(after);
         *self.tenants.members.write() = after.clone();
-        Ok(Answer::Members(after))
+        Ok(CommandResponse::Members(after))
     }
 
     /// Makes a member the only one of its group, without a quorum (`--force-new-cluster`). The data
@@ -55,8 +64,10 @@ impl Machine {
         let own = members.get(id).ok_or(Refusal::MemberNotFound)?;
         let timeline = Timeline::read(&self.tenants.store.view());
         let timeline = timeline.map_err(|error| Refusal::Storage(error.to_string()))?;
+        // The history may now differ from the abandoned group's, so backups need a new timeline.
         if timeline.id != 0 {
             self.executor.changes.push(timeline.child().change());
+            self.tenants.has_timeline.store(false, Ordering::Relaxed);
         }
         if own.is_learner {
             self.change_members(&Command::MemberPromote { id })?;
@@ -65,22 +76,24 @@ impl Machine {
             self.change_members(&Command::MemberRemove { id: other.id })?;
         }
         let term = term.max(self.position.term);
-        self.given_up = Some(term);
-        let mut value = vec![GIVEN_UP_FORMAT];
+        self.abandoned_term = Some(term);
+        let mut value = vec![ABANDONED_GROUP_FORMAT];
         value.extend(term.to_le_bytes());
         let mut changes = std::mem::take(&mut self.executor.changes);
-        changes.push(Change::PutMeta(given_up_key(), value.into()));
+        changes.push(Change::PutMeta(abandoned_group_key(), value.into()));
         self.tenants.store.stage(self.position, changes);
-        // No thread runs backlogs yet, so these exist already and need no time.
+        // The time does not matter: the backlogs already exist, and no thread runs them yet.
         self.release_queued(Millis(0));
         Ok(())
     }
 
     /// Called before an entry of a term is applied. Terms never decrease, so after a later term no
     /// entry of the abandoned group can follow.
-    pub(super) fn leave_given_up(&mut self, term: u64) {
-        if self.given_up.take_if(|last| *last < term).is_some() {
-            self.executor.changes.push(Change::DropMeta(given_up_key()));
+    pub(super) fn forget_abandoned_group(&mut self, term: u64) {
+        if self.abandoned_term.take_if(|last| *last < term).is_some() {
+            self.executor
+                .changes
+                .push(Change::DropMeta(abandoned_group_key()));
         }
     }
 
@@ -89,7 +102,8 @@ impl Machine {
     fn forget_member(&mut self, id: u64) {
         for tenant in self.tenants.all() {
             if self.has_queued_commands(&tenant) {
-                // They may raise its alarms.
+                // The tenant's queued commands may still raise alarms of this member, so the alarms
+                // are cleared after them.
                 for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
                     self.queue_effect(&tenant, &Command::ClearAlarm(Alarm { member: id, kind }));
                 }
@@ -116,7 +130,7 @@ impl Machine {
 ///
 /// # Errors
 /// [`RestoreError`] when the members do not make a group.
-pub fn found_anew(
+pub fn reset_to_new_cluster(
     store: &Store,
     position: LogPosition,
     founding: &[Member],
@@ -128,7 +142,7 @@ pub fn found_anew(
     for kind in [
         MEMBER,
         REMOVED,
-        GIVEN_UP,
+        ABANDONED_GROUP,
         RecordKind::Alarm as u8,
         TOKEN_KEY,
     ] {
@@ -190,12 +204,12 @@ pub(super) fn stored_members(store: &StoreView) -> Result<Membership, RestoreErr
 }
 
 /// The last term of an abandoned group, if entries of it may still follow.
-pub(super) fn stored_given_up(store: &StoreView) -> Result<Option<u64>, RestoreError> {
-    let Some((key, value)) = store.meta(&[GIVEN_UP])?.into_iter().next() else {
+pub(super) fn stored_abandoned_term(store: &StoreView) -> Result<Option<u64>, RestoreError> {
+    let Some((key, value)) = store.meta(&[ABANDONED_GROUP])?.into_iter().next() else {
         return Ok(None);
     };
     match value.split_first() {
-        Some((&GIVEN_UP_FORMAT, term)) => <[u8; 8]>::try_from(term)
+        Some((&ABANDONED_GROUP_FORMAT, term)) => <[u8; 8]>::try_from(term)
             .map(|term| Some(u64::from_le_bytes(term)))
             .map_err(|_| damaged(&key, "no term")),
         _ => Err(damaged(&key, "unknown format")),
@@ -218,8 +232,8 @@ pub(super) fn stored_or_founding(
     Ok((founded, changes))
 }
 
-fn given_up_key() -> Bytes {
-    Bytes::from_static(&[GIVEN_UP])
+fn abandoned_group_key() -> Bytes {
+    Bytes::from_static(&[ABANDONED_GROUP])
 }
 
 fn record_id(key: &Bytes) -> Result<u64, RestoreError> {

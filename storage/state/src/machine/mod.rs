@@ -1,8 +1,11 @@
 //! The replicated state machine: applies committed entries to memory, in log order, and returns the
 //! changes for the store.
 //!
-//! It is deterministic: the same entries lead to the same state and answers on every member. Time
+//! It is deterministic: the same entries lead to the same state and responses on every member. Time
 //! is a parameter. It only affects when a lease expires on this member, never what is stored.
+//!
+//! [`Machine::dispatch`] applies short commands at once, and leaves long ones to their tenant's
+//! backlog ([`Backlogs`]). Members may choose differently, because the choice changes no result.
 
 mod alarm;
 mod auth;
@@ -28,7 +31,7 @@ pub use backlogs::Backlogs;
 pub use cost::{INLINE_COST_MAX, WriteCost};
 pub use executor::{Applied, ApplyError, Outcome};
 pub use install::{IncomingState, InstallFault};
-pub use members::{check_stored_level, found_anew};
+pub use members::{check_stored_level, reset_to_new_cluster};
 pub use options::MachineOptions;
 pub use panic_context::applying_tenant;
 pub use queued::CommandPosition;
@@ -36,12 +39,12 @@ pub use repair::{Repair, RepairError, RepairedState};
 
 use crate::command::Command;
 use crate::registry::TenantError;
-use crate::request::answer::{Answer, Refusal};
+use crate::request::response::{CommandResponse, Refusal};
 use crate::tenant::Tenant;
 use crate::tenant::space::RowBytes;
 use crate::tenants::Tenants;
 use crate::tenants::verification::TenantScan;
-use backlogs::{Reply, Work};
+use backlogs::{Responder, Work};
 use bytes::Bytes;
 use executor::{Executor, unless_quarantined};
 use futures::channel::oneshot;
@@ -51,13 +54,14 @@ use holdfast_storage::mvcc::Mvcc;
 use holdfast_storage::planted::{Defect, is_planted};
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
 use panic_context::PanicContext;
-use queued::{Context, QueuedCommand};
+use queued::{PlatformContext, QueuedCommand};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Has no revision: that of a tenant would depend on this member's backlog.
-const PLATFORM_DONE: Answer = Answer::Done {
+/// The response to a command of the platform. It has no revision, because a tenant's revision at
+/// that moment depends on this member's backlog.
+const PLATFORM_DONE: CommandResponse = CommandResponse::Done {
     alarms: Vec::new(),
     revision: 0,
 };
@@ -67,8 +71,8 @@ const PLATFORM_DONE: Answer = Answer::Done {
 pub enum Dispatched {
     /// It was applied.
     Applied(Applied),
-    /// It is in its tenant's backlog. The receiver is canceled if a snapshot replaces that, or in
-    /// a quarantine.
+    /// The command is in its tenant's backlog. The receiver is canceled if a snapshot replaces the
+    /// backlog, or if the tenant enters quarantine.
     Queued(oneshot::Receiver<Applied>),
 }
 
@@ -83,9 +87,9 @@ impl Dispatched {
 }
 
 /// A tenant with commands in the current entry.
-struct Participant {
+struct EntryTenant {
     tenant: Arc<Tenant>,
-    /// `None` once its commands are queued.
+    /// The remaining budget for applying the tenant's commands inline; `None` once they are queued.
     cost_left: Option<u64>,
     has_applied: bool,
 }
@@ -96,12 +100,12 @@ pub struct Machine {
     backlogs: Arc<Backlogs>,
     position: LogPosition,
     /// Set while entries of an abandoned group may follow: the last term of that group.
-    given_up: Option<u64>,
+    abandoned_term: Option<u64>,
     options: MachineOptions,
-    /// See [`Machine::queue_after`].
+    /// See [`Machine::set_inline_cost_max`].
     inline_cost_max: u64,
     executor: Executor,
-    /// The place of the current command.
+    /// The position of the current command.
     current: CommandPosition,
     /// Work of the current entry. It must not run before the entry is staged.
     queued: Vec<(Arc<Tenant>, Work)>,
@@ -170,6 +174,8 @@ impl Machine {
         }
     }
 
+    /// Advances the counter of leadership changes to its next odd value if this member leads, or
+    /// else to its next even value. Returns the new value.
     fn count_leadership(&self, leads: bool) -> u64 {
         let step = if self.leads() == leads { 2 } else { 1 };
         self.backlogs.leadership.fetch_add(step, Ordering::SeqCst) + step
@@ -182,19 +188,19 @@ impl Machine {
     /// Whether the outcomes of the next entries contain the keys and values that the commands
     /// return. They are kept until the whole entry is applied, which can take much memory, and are
     /// useless where no client waits for them. The state is the same in both cases.
-    pub fn keep_answers(&mut self, keeps_answers: bool) {
-        self.executor.keeps_answers = keeps_answers;
+    pub fn keep_responses(&mut self, keeps_responses: bool) {
+        self.executor.keeps_responses = keeps_responses;
     }
 
-    /// From now on a command reads at most this many rows for its answer, and fewer if they are
-    /// large. If it has more, its answer is [`Answer::Deferred`].
+    /// From now on a command reads at most this many rows for its response, and fewer if they are
+    /// large. If it has more, its response is [`CommandResponse::Deferred`].
     pub fn defer_rows_after(&mut self, rows: u64) {
         self.executor.applied_rows_max = Some(rows);
         *self.backlogs.applied_rows_max.lock() = Some(rows);
     }
 
     /// Replaces [`INLINE_COST_MAX`] for the next entries. No result depends on it.
-    pub fn queue_after(&mut self, cost: u64) {
+    pub fn set_inline_cost_max(&mut self, cost: u64) {
         self.inline_cost_max = cost;
     }
 
@@ -204,20 +210,23 @@ impl Machine {
         self.can_pass_backlogs(entry) && self.can_pass_quarantines(entry)
     }
 
+    /// Whether an entry may be dispatched before the backlogs are applied: they have room, and the
+    /// entry does not depend on their commands.
     fn can_pass_backlogs(&self, entry: &[u8]) -> bool {
         if self.backlogs.tenant_count() == 0 {
             return true;
         }
-        let needs = Command::dependencies(entry);
+        let dependencies = Command::dependencies(entry);
         let default_lags = || {
             self.tenants
                 .get(TenantId::DEFAULT)
                 .is_some_and(|default| default.lag.has_backlog())
         };
         let must_wait = self.backlogs.is_full()
-            || needs.changes_all_tenants
-            || (needs.is_inline(TenantId::DEFAULT) && default_lags())
-            || (needs.reads_platform_users && self.backlogs.has_auth_change(TenantId::DEFAULT));
+            || dependencies.changes_all_tenants
+            || (dependencies.is_inline(TenantId::DEFAULT) && default_lags())
+            || (dependencies.reads_platform_users
+                && self.backlogs.has_auth_change(TenantId::DEFAULT));
         !must_wait
     }
 
@@ -235,18 +244,18 @@ impl Machine {
     ) -> Result<(), ApplyError> {
         let tenants = self.tenants.clone();
         let applying = tenants.applying.write();
-        self.leave_given_up(position.term);
+        self.forget_abandoned_group(position.term);
         self.current = CommandPosition {
             index: position.index,
             ..CommandPosition::default()
         };
-        let touched = self.commands(entry, now, results)?;
+        let touched = self.dispatch_commands(entry, now, results)?;
         self.position = position;
         tenants.note_changed_records(&self.executor.changes, position.index);
         tenants
             .store
             .stage(position, self.executor.take_changes(&touched));
-        let deferred = self.executor.announce(&tenants, &touched);
+        let deferred = self.executor.notify_changes(&tenants, &touched);
         if let Some(ids) = self.to_verify.take() {
             self.begin_verification(&ids);
         }
@@ -258,7 +267,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Applies an entry and all backlogs on the calling thread, which must be the only one that does.
+    /// Applies an entry and all backlogs on the calling thread, which must be the only one that
+    /// does.
     ///
     /// # Errors
     /// [`ApplyError`]; the process must stop.
@@ -281,64 +291,84 @@ impl Machine {
         Ok(())
     }
 
-    /// Returns the tenants whose commands it has applied.
-    fn commands(
+    /// Applies or queues each command of an entry. Returns the tenants of the applied commands.
+    fn dispatch_commands(
         &mut self,
         entry: &Bytes,
         now: Millis,
         results: &mut Vec<Dispatched>,
     ) -> Result<Vec<Arc<Tenant>>, ApplyError> {
         let (mut all, mut rest, mut start) = (Vec::new(), entry.clone(), 0);
-        let needs = Command::dependencies(entry);
+        let dependencies = Command::dependencies(entry);
         let at_once = |outcome| Dispatched::Applied(Applied { outcome, cost: 0 });
         while let Some((id, caller, command)) = Command::decode_next(&mut rest)? {
             let encoded = &entry[start..entry.len() - rest.len()];
             start += encoded.len();
-            results.push(match self.participant(&mut all, id) {
+            results.push(match self.entry_tenant(&mut all, id) {
                 // Removed since this was proposed.
                 None => at_once(Err(TenantError::NotFound.into())),
-                Some(own) if command.is_of_platform() => {
-                    at_once(self.platform_command(&own.tenant, &caller, &command, now))
-                }
-                Some(own) => {
-                    let _context = PanicContext::enter(&own.tenant);
-                    self.note_access_change(&own.tenant, &command);
-                    self.executor.context = Context::of(&self.tenants, &own.tenant, &command);
-                    match self.apply_if_short(own, needs.is_inline(id), &caller, &command, now)? {
+                Some(entry_state) if command.changes_platform() => at_once(
+                    self.apply_platform_command(&entry_state.tenant, &caller, &command, now),
+                ),
+                Some(entry_state) => {
+                    let _context = PanicContext::enter(&entry_state.tenant);
+                    self.note_access_change(&entry_state.tenant, &command);
+                    self.executor.context =
+                        PlatformContext::of(&self.tenants, &entry_state.tenant, &command);
+                    match self.apply_if_short(
+                        entry_state,
+                        dependencies.is_inline(id),
+                        &caller,
+                        &command,
+                        now,
+                    )? {
                         Some(applied) => Dispatched::Applied(applied),
-                        // The quarantine has begun within the entry, whose later commands need this one.
-                        None if needs.is_inline(id) && own.tenant.quarantine.is_active() => {
-                            return Err(ApplyError::unreadable(&own.tenant, &Refusal::Quarantined));
+                        // The quarantine has begun within the entry, whose later commands need this
+                        // one.
+                        None if dependencies.is_inline(id)
+                            && entry_state.tenant.quarantine.is_active() =>
+                        {
+                            return Err(ApplyError::unreadable(
+                                &entry_state.tenant,
+                                &Refusal::Quarantined,
+                            ));
                         }
-                        None => Dispatched::Queued(self.queue(&own.tenant, encoded)),
+                        None => Dispatched::Queued(self.queue(&entry_state.tenant, encoded)),
                     }
                 }
             });
             if self.current.effect > 0 {
-                // Later commands of this entry must not overtake the effects.
-                for own in &mut all {
-                    own.cost_left
-                        .take_if(|_| self.has_queued_commands(&own.tenant));
+                // A command of the platform has queued commands in tenants (its effects). Later
+                // commands of those tenants in this entry must be queued behind them.
+                for entry_state in &mut all {
+                    entry_state
+                        .cost_left
+                        .take_if(|_| self.has_queued_commands(&entry_state.tenant));
                 }
             }
             (self.current.offset, self.current.effect) = (self.current.offset + 1, 0);
         }
-        let touched = all.into_iter().filter(|own| own.has_applied);
-        Ok(touched.map(|own| own.tenant).collect())
+        let touched = all
+            .into_iter()
+            .filter(|entry_state| entry_state.has_applied);
+        Ok(touched.map(|entry_state| entry_state.tenant).collect())
     }
 
-    fn participant<'a>(
+    fn entry_tenant<'a>(
         &self,
-        all: &'a mut Vec<Participant>,
+        all: &'a mut Vec<EntryTenant>,
         id: TenantId,
-    ) -> Option<&'a mut Participant> {
-        if let Some(at) = all.iter().position(|own| own.tenant.id == id) {
+    ) -> Option<&'a mut EntryTenant> {
+        if let Some(at) = all
+            .iter()
+            .position(|entry_state| entry_state.tenant.id == id)
+        {
             return all.get_mut(at);
         }
         let tenant = self.tenants.get(id)?;
         self.quarantine_if_named(&tenant);
         let lags = tenant.lag.has_backlog() || self.has_queued_commands(&tenant);
-        all.push(Participant {
+        all.push(EntryTenant {
             cost_left: (!lags).then_some(self.inline_cost_max),
             has_applied: false,
             tenant,
@@ -346,15 +376,19 @@ impl Machine {
         all.last_mut()
     }
 
+    /// Applies a command on this thread if it fits into its tenant's budget for the entry, or if
+    /// `is_forced`. Returns `None` if it must be queued.
     fn apply_if_short(
         &mut self,
-        own: &mut Participant,
+        entry_state: &mut EntryTenant,
         is_forced: bool,
         caller: &Caller,
         command: &Command,
         now: Millis,
     ) -> Result<Option<Applied>, ApplyError> {
-        let (tenant, Some(cost_left)) = (&own.tenant, own.cost_left.take()) else {
+        // The budget is put back only on success. So after one queued command, the tenant's later
+        // commands are queued, too, and keep their order.
+        let (tenant, Some(cost_left)) = (&entry_state.tenant, entry_state.cost_left.take()) else {
             return Ok(None);
         };
         if !tenant.index.is_loaded() && cost::needs_index(tenant, command) {
@@ -371,9 +405,9 @@ impl Machine {
         let Some(applied) = self.executor.execute(tenant, caller, command, now)? else {
             return Ok(None);
         };
-        own.cost_left =
+        entry_state.cost_left =
             Some(cost_left.saturating_sub(short.unwrap_or(cost_left).max(applied.cost)));
-        own.has_applied = true;
+        entry_state.has_applied = true;
         Ok(Some(applied))
     }
 
@@ -385,12 +419,12 @@ impl Machine {
             self.executor.changes.push(record);
         }
         let (sender, receiver) = oneshot::channel();
-        let reply = Reply {
+        let responder = Responder {
             sender,
-            keeps_answer: self.executor.keeps_answers,
+            keeps_response: self.executor.keeps_responses,
         };
         self.queued
-            .push((tenant.clone(), Work::Command(command, Some(reply))));
+            .push((tenant.clone(), Work::Command(command, Some(responder))));
         receiver
     }
 
@@ -399,7 +433,7 @@ impl Machine {
         let mut encoded = Vec::new();
         command.encode(tenant.id, &Caller::Server, &mut encoded);
         self.current.effect += 1;
-        self.executor.context = Context::of(&self.tenants, tenant, command);
+        self.executor.context = PlatformContext::of(&self.tenants, tenant, command);
         drop(self.queue(tenant, &encoded));
     }
 
@@ -415,7 +449,7 @@ impl Machine {
         }
     }
 
-    fn platform_command(
+    fn apply_platform_command(
         &mut self,
         tenant: &Tenant,
         caller: &Caller,
@@ -451,7 +485,8 @@ impl Machine {
             .all()
             .into_iter()
             .filter(|tenant| ids.contains(&tenant.id));
-        // Before the view is taken, which must have the last command of each that does not lag.
+        // Partition before the view is taken, so that the view has the last command of each tenant
+        // without a backlog.
         let (lagging, current): (Vec<_>, Vec<_>) = chosen
             .partition(|tenant| self.has_queued_commands(tenant) && !tenant.quarantine.is_active());
         let view = Arc::new(self.tenants.store.view());
@@ -467,8 +502,8 @@ impl Machine {
             .begin_verification(self.position.index, scans.collect(), later.collect());
     }
 
-    /// Unloads a tenant's index, unless it is needed or too large. Returns it, to be dropped where
-    /// that delays nobody.
+    /// Unloads a tenant's index, unless it is needed or too large. Returns the index, so that the
+    /// caller can free it without blocking the state machine.
     pub fn unload_index(&mut self, tenant: &Tenant) -> Option<Mvcc> {
         tenant.unload_index()
     }

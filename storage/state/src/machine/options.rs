@@ -8,8 +8,8 @@ use holdfast_storage::lease::Millis;
 pub struct MachineOptions {
     /// Maximum logical bytes of a tenant; `None` means no limit.
     pub quota_bytes: Option<u64>,
-    /// The memory for indexes. Of a state that is read from a store, those beyond it are unloaded
-    /// at once.
+    /// The memory budget for the indexes of all tenants. When the state is read from a store,
+    /// indexes that exceed the budget are unloaded at once.
     pub index_bytes_max: u64,
     /// How often the remaining time of long leases is checkpointed.
     pub lease_checkpoint_interval: Millis,

@@ -1,4 +1,8 @@
-//! A command in a backlog, and its state record.
+//! A committed command that waits in its tenant's backlog, and the state record that stores it.
+//!
+//! The platform's state moves on while the command waits, and members execute it at different
+//! times. To get the same result everywhere, the command carries a copy of what it needs of that
+//! state.
 
 use crate::command::Command;
 use crate::records::error::{RestoreError, damaged};
@@ -11,15 +15,17 @@ use crate::tenants::Tenants;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_storage::{RecordKind, TenantId};
 
+/// The length of an encoded [`PlatformContext`]: two bytes of flags, and three limits.
 const CONTEXT_BYTES: usize = 26;
 
 /// The memory of a queued command besides its record.
 const OVERHEAD_BYTES: usize = 256;
 
-/// All that a tenant's command may use of the platform's state, as of its place in the log.
+/// The parts of the platform's state that a tenant's command depends on, as of its position in the
+/// log.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Context {
-    /// The platform's half of the serving state.
+pub(super) struct PlatformContext {
+    /// The serving state that the platform has set for the tenant, such as suspended or read-only.
     pub(super) serving: ServingState,
     /// Whether the command raises an alarm for a removed member.
     pub(super) is_member_removed: bool,
@@ -28,11 +34,11 @@ pub(super) struct Context {
     pub(super) roles_max: u64,
 }
 
-impl Context {
-    pub(super) fn of(tenants: &Tenants, tenant: &Tenant, command: &Command) -> Context {
+impl PlatformContext {
+    pub(super) fn of(tenants: &Tenants, tenant: &Tenant, command: &Command) -> PlatformContext {
         let limit = |limit| tenant.limit(limit).unwrap_or(u64::MAX);
-        Context {
-            serving: tenant.serving.of_platform(),
+        PlatformContext {
+            serving: tenant.serving.platform_state(),
             is_member_removed: matches!(command, Command::RaiseAlarm(alarm)
                 if tenants.members.read().is_removed(alarm.member)),
             keys_max: limit(TenantLimit::Keys),
@@ -42,14 +48,15 @@ impl Context {
     }
 }
 
-/// The place of a command in the log.
+/// The position of a command in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommandPosition {
     /// The index of its entry.
     pub index: u64,
     /// The number of commands before it in the entry.
     pub offset: u32,
-    /// 0, unless that command has caused this one.
+    /// 0 for the command in the log itself. The commands that a platform command causes in tenants,
+    /// its *effects*, count from 1.
     pub effect: u32,
 }
 
@@ -57,14 +64,14 @@ pub struct CommandPosition {
 #[derive(Clone)]
 pub(super) struct QueuedCommand {
     pub(super) position: CommandPosition,
-    pub(super) context: Context,
+    pub(super) context: PlatformContext,
     /// The context, and then the command as in the log.
     pub(super) record: Bytes,
 }
 
 impl QueuedCommand {
     /// Copies the command, which would otherwise keep its whole entry in memory.
-    pub(super) fn new(position: CommandPosition, context: Context, encoded: &[u8]) -> Self {
+    pub(super) fn new(position: CommandPosition, context: PlatformContext, encoded: &[u8]) -> Self {
         let mut record = Vec::with_capacity(CONTEXT_BYTES + encoded.len());
         let is_writable = context.serving.permits(RequestKind::Write);
         let is_away = !context.serving.permits(RequestKind::Connect);
@@ -130,7 +137,7 @@ impl QueuedCommand {
             ServingState::Active,
             ServingState::Elsewhere,
         ];
-        let context = Context {
+        let context = PlatformContext {
             serving: *states.get(usize::from(rest.try_get_u8().ok()?))?,
             is_member_removed: rest.try_get_u8().ok()? != 0,
             keys_max: rest.try_get_u64_le().ok()?,
@@ -138,7 +145,7 @@ impl QueuedCommand {
             roles_max: rest.try_get_u64_le().ok()?,
         };
         let (owner, _, command) = Command::decode_next(&mut rest).ok()??;
-        let is_valid = owner == tenant && !command.is_of_platform();
+        let is_valid = owner == tenant && !command.changes_platform();
         (is_valid && key.is_empty() && rest.is_empty()).then(|| QueuedCommand {
             position,
             context,

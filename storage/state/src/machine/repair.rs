@@ -1,7 +1,11 @@
-//! Ends a quarantine (`docs/internals/damage.md`).
+//! Repairs a tenant that is in quarantine on this member (`docs/internals/damage.md`).
+//!
+//! During a quarantine, the tenant's committed commands wait in the store. A repair replaces the
+//! tenant's data by a validated copy, and then applies the waiting commands that the copy lacks. It
+//! never takes the tenant back to an earlier revision, which clients may already have passed.
 
 use super::Machine;
-use super::install::news;
+use super::install::hub_messages;
 use super::options::MachineOptions;
 use super::queued::QueuedCommand;
 use super::restore::{StoredCopy, restore_tenant};
@@ -39,7 +43,7 @@ pub enum RepairError {
     /// This member would apply commands that the copy already has.
     #[error("this member has not reached the log position of the copy")]
     Ahead,
-    /// See the text.
+    /// Too many commands have arrived during the copy to be replayed from memory.
     #[error("the tenant has written over {} MiB during the copy", REPLAY_BYTES_MAX >> 20)]
     TooManyCommands,
     /// The attempt is no longer needed, or no longer enough.
@@ -70,7 +74,7 @@ pub struct Repair {
     pub min_index: u64,
     tenants: Arc<Tenants>,
     options: MachineOptions,
-    /// These three are as of the begin.
+    /// This and the next two fields have their values from the start of the attempt.
     cause: QuarantineCause,
     waiting_bytes: u64,
     generation: u64,
@@ -95,10 +99,13 @@ impl Repair {
         if let Some((cause, _)) = stored.quarantine {
             return Err(RepairError::Quarantined(cause));
         }
+        // The log index up to which the copy has applied the tenant's commands.
         let applied = stored
             .queued
             .first()
             .map_or(index, |first| first.position.index - 1);
+        // The whole copy is usable if this member can replay all later commands. Otherwise this
+        // member keeps its own state records, and takes only the rows, which must match them.
         let takes_records = self.waits_after(applied)?;
         if !takes_records && !self.has_same_rows(&view)? {
             return Err(RepairError::Behind);
@@ -127,8 +134,8 @@ impl Repair {
             .is_some_and(|first| first.position.index <= index))
     }
 
-    /// Whether an older copy has the rows that this member should have. One log has made both, so equal
-    /// revisions mean equal rows. Only a rollback stages rows without a revision.
+    /// Whether an older copy has the rows that this member should have. One log has made both, so
+    /// equal revisions mean equal rows. Only a rollback stages rows without a revision.
     fn has_same_rows(&self, copy: &StoreView) -> Result<bool, ReadError> {
         let mut is_same = !self.cause.needs_other_copy();
         for kind in [RecordKind::Revision, RecordKind::Rollback] {
@@ -173,7 +180,8 @@ impl Repair {
             .meta(&record_key(RecordKind::Queued, self.tenant.id, &[]))
     }
 
-    /// Returns the size of the commands since the begin.
+    /// Checks that the attempt is not obsolete. Returns the bytes of the commands that have arrived
+    /// since its start.
     fn check_current(&self) -> Result<u64, RepairError> {
         let is_current = self.tenants.get(self.tenant.id).is_some()
             && self.tenants.store.generation() == self.generation;
@@ -205,7 +213,7 @@ impl Tenants {
     /// A view for another member's [`Repair`]. `None` until the tenant has applied the log up to
     /// `min_index`, and while it is in quarantine or damaged here.
     pub fn view_for_repair(&self, tenant: &Tenant, min_index: u64) -> Option<StoreView> {
-        let _settled = self.applying.read();
+        let _guard = self.applying.read();
         let is_ready = self.store.staged_position().index >= min_index
             && !tenant.lag.is_before(min_index)
             && !tenant.quarantine.is_active()
@@ -221,8 +229,8 @@ impl Tenants {
 }
 
 impl Machine {
-    /// Applies no command of a tenant with one of these names, also if the log has yet to create or
-    /// rename it. Must be called before any backlog runs.
+    /// Applies no command of a tenant with one of these names or UIDs, also if the log has yet to
+    /// create or rename it. Must be called before any backlog runs.
     pub fn quarantine_by_name(&mut self, names: Vec<String>) {
         self.quarantined_names = names;
         for tenant in self.tenants.all() {
@@ -234,13 +242,16 @@ impl Machine {
         if self
             .quarantined_names
             .iter()
-            .any(|name| **name == *tenant.name())
+            .any(|name| tenant.has_name_or_uid(name))
         {
             tenant.quarantine.hold();
         }
     }
 
+    /// Whether an entry can be dispatched without the state of a quarantined tenant. If not, this
+    /// also records that the member needs a snapshot.
     pub(super) fn can_pass_quarantines(&self, entry: &[u8]) -> bool {
+        // `default` has the lowest id, so it is the first if it is in quarantine.
         let first = self
             .tenants
             .shared
@@ -339,7 +350,7 @@ impl Machine {
             tenant.replace(state)
         };
         tenants.auth_changes.fetch_add(1, Ordering::Relaxed);
-        tenants.inbox.push_all(news(tenant, &before));
+        tenants.inbox.push_all(hub_messages(tenant, &before));
         tenant.publish_revision();
         self.backlogs.resume(tenant, commands, now);
         if self.leads() {

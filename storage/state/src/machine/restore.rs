@@ -4,16 +4,17 @@ use super::Machine;
 use super::backlogs::{Backlogs, Work};
 use super::cost::INLINE_COST_MAX;
 use super::executor::Executor;
-use super::members::{stored_given_up, stored_members, stored_or_founding};
+use super::members::{stored_abandoned_term, stored_members, stored_or_founding};
 use super::queued::{CommandPosition, QueuedCommand};
 use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
 use crate::records::error::{RestoreError, damaged};
 use crate::records::tenant_records::{decode_alarm, decode_auth_state, stored_revision};
+use crate::records::timeline::Timeline;
 use crate::records::{
-    GIVEN_UP, LEVEL, MEMBER, REMOVED, Records, TIMELINE, TOKEN_KEY, record_key, revision_record,
-    with_prefix,
+    ABANDONED_GROUP, LEVEL, MEMBER, REMOVED, Records, TIMELINE, TOKEN_KEY, record_key,
+    revision_record, with_prefix,
 };
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::tenant::index::{Index, Indexes, attach_keys, build_index};
@@ -67,6 +68,7 @@ impl Machine {
             change_indexes: Mutex::default(),
             registry: RwLock::default(),
             applying: RwLock::default(),
+            has_timeline: (Timeline::read(&view)?.id != 0).into(),
             auth_changes: AtomicU64::new(0),
             compactions: AtomicU64::new(0),
             newly_compacted: Mutex::default(),
@@ -98,7 +100,7 @@ impl Machine {
         *tenants.registry.write() = registry;
         let purged = [purged, store.tenants_with_keys()].concat();
         tenants.purged.lock().replace(purged, &tenants.registry());
-        let given_up = stored_given_up(&view)?;
+        let abandoned_term = stored_abandoned_term(&view)?;
         // The view would keep staged changes in memory.
         drop(view);
         // Staged now, not with the next entry, so that every later read of the store has the
@@ -111,10 +113,10 @@ impl Machine {
             tenants,
             backlogs,
             position: applied,
-            given_up,
+            abandoned_term,
             options,
             inline_cost_max: INLINE_COST_MAX,
-            // After all commands of that entry.
+            // The position is after all commands of the last applied entry.
             current: CommandPosition {
                 index: applied.index,
                 offset: u32::MAX,
@@ -159,7 +161,8 @@ impl StoredCopy {
         })
     }
 
-    /// For a start, which of all tenants needs only the records of `default`.
+    /// Like [`StoredCopy::read`], but a damaged tenant begins in quarantine instead of failing the
+    /// start. Only the records of `default` must be readable.
     fn read_or_quarantine(
         view: &StoreView,
         records: &Records,
@@ -181,6 +184,7 @@ impl StoredCopy {
                 ..stored
             });
         }
+        // The tenant's records are unusable, so it gets a placeholder state until its repair.
         let state = TenantState {
             mvcc: Index::unread(1, -1),
             // Without users, authentication would count as disabled.
@@ -209,7 +213,8 @@ pub(super) struct StoredState {
     /// Ordered by key id.
     pub(super) token_keys: Vec<TokenKeyRecord>,
     pub(super) members: Membership,
-    pub(super) given_up: Option<u64>,
+    pub(super) abandoned_term: Option<u64>,
+    pub(super) has_timeline: bool,
 }
 
 impl StoredState {
@@ -237,7 +242,8 @@ impl StoredState {
         }
         Ok(StoredState {
             members: stored_members(view)?,
-            given_up: stored_given_up(view)?,
+            abandoned_term: stored_abandoned_term(view)?,
+            has_timeline: Timeline::read(view)?.id != 0,
             token_keys: restore_token_keys(view)?,
             registry,
             tenants,
@@ -253,7 +259,7 @@ fn record_tenant(key: &Bytes) -> Result<Option<TenantId>, RestoreError> {
     }
     match key.as_ref() {
         [
-            TOKEN_KEY | MEMBER | REMOVED | GIVEN_UP | LEVEL | TIMELINE,
+            TOKEN_KEY | MEMBER | REMOVED | ABANDONED_GROUP | LEVEL | TIMELINE,
             ..,
         ] => Ok(None),
         _ => Err(damaged(key, "unknown kind")),
@@ -296,6 +302,8 @@ fn restore_registry(
     Ok((registry, with_data.into_iter().collect()))
 }
 
+/// Reads one tenant's state. Without `builds_index`, its rows are read only when the index is first
+/// loaded.
 pub(super) fn restore_tenant(
     store: &StoreView,
     records: &Records,

@@ -1,14 +1,15 @@
-//! Applies the steps of a rollback, and restores its state.
+//! Applies the steps of a rollback: stages the new contents, commits, deletes the old contents, and
+//! writes the staged parts. `transfer/rollback.rs` explains the mechanism.
 
 use super::auth::check_auth_counts;
 use super::executor::Executor;
-use super::import::{Step, nothing};
+use super::import::{StepResult, empty_response};
 use crate::command::{decode_part, encode_part};
 use crate::kv::bounds::row_bytes;
 use crate::records::contents::CopyPath;
 use crate::records::error::RestoreError;
 use crate::records::record_key;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::request::{DeleteRange, Put};
 use crate::tenant::Tenant;
 use crate::transfer::import::{ImportError, ImportSource};
@@ -36,7 +37,12 @@ const ACCESS_PART: &[u8] = b"access";
 const ACCESS_BYTES_MAX: u64 = bounds::STATE_BYTES;
 
 impl Executor {
-    pub(super) fn roll_back(&mut self, tenant: &Tenant, step: &RollbackStep, now: Millis) -> Step {
+    pub(super) fn roll_back(
+        &mut self,
+        tenant: &Tenant,
+        step: &RollbackStep,
+        now: Millis,
+    ) -> StepResult {
         let mut state = tenant.serving.transfers().rollback;
         let mut access = None;
         match *step {
@@ -67,6 +73,7 @@ impl Executor {
                 leases_max,
                 ..
             } => match state.phase {
+                // A repeated commit has no effect.
                 Phase::Deleting | Phase::Writing | Phase::Done if id == state.id => return Ok(()),
                 Phase::Staging if id == state.id && parts == state.end - state.first => {
                     if state.leases > leases_max {
@@ -99,6 +106,7 @@ impl Executor {
             self.discard_history(tenant)?;
             self.publish_auth(tenant, Arc::new(auth), applied);
         }
+        // Store the rollback's state, in the order in which `restore_rollback` reads it.
         let numbers = [
             state.phase as u64,
             state.id,
@@ -141,6 +149,8 @@ impl Executor {
         Ok((after, applied))
     }
 
+    /// Stores one part of the new contents, and returns the rollback's state after it. A part with
+    /// a new id discards the parts of the previous rollback.
     fn stage_part(
         &mut self,
         tenant: &Tenant,
@@ -185,7 +195,7 @@ impl Executor {
         kind: &'static [u8],
         value: Vec<u8>,
     ) {
-        let revision = place(state.end);
+        let revision = part_revision(state.end);
         let row = Row {
             revision,
             key: Bytes::from_static(kind),
@@ -205,17 +215,24 @@ impl Executor {
     fn discard_parts(&mut self, tenant: &Tenant) -> Rollback {
         let (state, id) = (tenant.serving.transfers().rollback, staging_id(tenant.id));
         self.changes
-            .extend((state.first..state.end).map(|part| Change::DropRow(id, place(part))));
+            .extend((state.first..state.end).map(|part| Change::DropRow(id, part_revision(part))));
         without_parts(state)
     }
 
-    fn continue_rollback(&mut self, tenant: &Tenant, state: &mut Rollback, now: Millis) -> Step {
+    /// Does the next short piece of a committed rollback: deletes a batch of the old contents, or
+    /// writes one staged part, or opens the tenant.
+    fn continue_rollback(
+        &mut self,
+        tenant: &Tenant,
+        state: &mut Rollback,
+        now: Millis,
+    ) -> StepResult {
         if state.phase == Phase::Deleting {
-            if !self.delete_some(tenant)? {
+            if !self.delete_batch(tenant)? {
                 state.phase = Phase::Writing;
             }
         } else if state.first < state.end {
-            self.write_part(tenant, place(state.first), now)?;
+            self.write_part(tenant, part_revision(state.first), now)?;
             state.first += 1;
         } else {
             // A command of its own, because readers may not have the index of this entry yet.
@@ -226,14 +243,14 @@ impl Executor {
         self.discard_history(tenant)
     }
 
-    /// Watches get no events, and find their next revision compacted. Open streams can create
-    /// watches at any time, so each step does this.
-    fn discard_history(&mut self, tenant: &Tenant) -> Step {
+    /// Compacts the history, so that watches get no events of the rollback and end as compacted.
+    /// Open streams can create watches at any time, so each step does this.
+    fn discard_history(&mut self, tenant: &Tenant) -> StepResult {
         self.break_history(tenant, 2)
     }
 
     /// Deletes some keys, or else some leases. Returns whether there were any.
-    fn delete_some(&mut self, tenant: &Tenant) -> Result<bool, Refusal> {
+    fn delete_batch(&mut self, tenant: &Tenant) -> Result<bool, Refusal> {
         let mut bytes = 0;
         self.write(tenant, |execution| {
             execution.events = None;
@@ -253,7 +270,7 @@ impl Executor {
                     previous: false,
                 })?;
             }
-            Ok(nothing())
+            Ok(empty_response())
         })?;
         if bytes > 0 {
             return Ok(true);
@@ -271,10 +288,10 @@ impl Executor {
         Ok(!leases.is_empty())
     }
 
-    fn write_part(&mut self, tenant: &Tenant, place: Revision, now: Millis) -> Step {
+    fn write_part(&mut self, tenant: &Tenant, row_revision: Revision, now: Millis) -> StepResult {
         let id = staging_id(tenant.id);
-        let mut row = read_part(&self.tenants.store, id, place)?;
-        self.changes.push(Change::DropRow(id, place));
+        let mut row = read_part(&self.tenants.store, id, row_revision)?;
+        self.changes.push(Change::DropRow(id, row_revision));
         if row.key == ACCESS_PART {
             return Ok(());
         }
@@ -289,6 +306,7 @@ impl Executor {
             ..
         } in part.rows
         {
+            // A key whose lease is missing or full is written without a lease.
             let has_room = tenant.leases.contains(lease)
                 && (tenant.leases.key_count(lease) as u64) < part.lease_keys_max;
             let put = Put {
@@ -302,15 +320,15 @@ impl Executor {
             self.write(tenant, |execution| {
                 execution.events = None;
                 execution.writer = writer;
-                execution.put(&put).map(|_| nothing())
+                execution.put(&put).map(|_| empty_response())
             })?;
         }
         Ok(())
     }
 }
 
-fn read_part(store: &Store, id: TenantId, place: Revision) -> Result<Row, Refusal> {
-    let row = store.get(id, place)?;
+fn read_part(store: &Store, id: TenantId, row_revision: Revision) -> Result<Row, Refusal> {
+    let row = store.get(id, row_revision)?;
     row.ok_or_else(|| Refusal::Damaged("a part of a rollback is missing".into()))
 }
 
@@ -337,14 +355,14 @@ impl Rollback {
     ) -> Result<AuthState, Refusal> {
         let invalid = |reason: String| Refusal::from(ImportError::InvalidAccess(reason));
         let (id, mut pieces, mut bytes) = (staging_id(tenant), Vec::new(), 0);
-        for place in (self.first..self.end).rev().map(place) {
+        for row_revision in (self.first..self.end).rev().map(part_revision) {
             let row = pending.iter().find_map(|change| match change {
-                Change::PutRow(owner, row) if (*owner, row.revision) == (id, place) => {
+                Change::PutRow(owner, row) if (*owner, row.revision) == (id, row_revision) => {
                     Some(row.clone())
                 }
                 _ => None,
             });
-            let row = row.map_or_else(|| read_part(store, id, place), Ok)?;
+            let row = row.map_or_else(|| read_part(store, id, row_revision), Ok)?;
             if row.key != ACCESS_PART {
                 break;
             }
@@ -387,7 +405,8 @@ fn without_parts(state: Rollback) -> Rollback {
     }
 }
 
-/// The revision of a part's row. That of a first row is 2.
-fn place(part: u64) -> Revision {
+/// The revision under which a staged part is stored. As in any tenant, the first row has revision
+/// 2.
+fn part_revision(part: u64) -> Revision {
     Revision::first(2_i64.saturating_add_unsigned(part))
 }

@@ -6,7 +6,7 @@ use crate::records::{auth_key, record_key};
 use crate::registry::{
     Registration, TenantChange, TenantEffect, TenantError, TenantLimits, TenantRecord,
 };
-use crate::request::answer::{Answer, Refusal};
+use crate::request::response::{CommandResponse, Refusal};
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
 use crate::tenant::index::Index;
@@ -14,8 +14,8 @@ use crate::tenant::{Tenant, TenantState};
 use crate::tenants::purged::PurgedData;
 use crate::transfer::import::{ImportSource, ImportStep};
 use crate::transfer::reset::{ResetTenant, initial_users};
-use crate::watch::{AuthNotice, Message, Rights};
-use holdfast_auth::{RecordChange, RequiredAccess, RequiredRole};
+use crate::watch::{AuthNotice, Message, PermissionChange};
+use holdfast_auth::{AuthChange, RecordChange, RequiredAccess, RequiredRole, Revocation};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::mvcc::Mvcc;
 use holdfast_storage::planted::{Defect, is_planted};
@@ -27,8 +27,13 @@ impl Machine {
     pub(super) fn change_tenants(&mut self, change: &TenantChange, now: Millis) -> Outcome {
         let tenants = self.tenants.clone();
         let applied = tenants.registry.write().apply(change)?;
-        // An abandoned group may still write to its timeline.
-        if self.given_up.is_none() || !matches!(change, TenantChange::BeginTimeline(_)) {
+        // After `--force-new-cluster`, ignore a timeline that the abandoned group has begun: the
+        // rest of that group may still write backups to it.
+        let begins_timeline = matches!(change, TenantChange::BeginTimeline(_));
+        if self.abandoned_term.is_none() || !begins_timeline {
+            tenants
+                .has_timeline
+                .fetch_or(begins_timeline, Ordering::Relaxed);
             self.executor.changes.extend(applied.changes);
         }
         let (id, record) = (applied.id, applied.record);
@@ -56,15 +61,16 @@ impl Machine {
             TenantEffect::Reset {
                 replaced,
                 last_revision,
+                revocations,
             } => {
                 self.purge_tenant(replaced);
-                let state = self.reset_state(id, last_revision)?;
+                let state = self.reset_state(id, last_revision, &revocations)?;
                 self.insert_tenant(id, &record, state, now);
             }
             TenantEffect::Purged => self.purge_tenant(id),
             TenantEffect::AllLimits => self.update_limits(),
         }
-        Ok(Answer::Tenant(id, record))
+        Ok(CommandResponse::Tenant(id, record))
     }
 
     /// Records that a command may change who administers its tenant.
@@ -85,8 +91,10 @@ impl Machine {
         }
     }
 
-    /// The registry cannot wait for a tenant's backlog. So the caller's permission is not checked
-    /// again; the command is refused if it could have changed.
+    /// Replaces a tenant's client CAs. This changes the registry, so it cannot wait for the
+    /// tenant's backlog, and the tenant's users may not be up to date. Therefore the caller's
+    /// permission is not checked again. Instead, the command is refused if users or roles may have
+    /// changed since it was authorized.
     pub(super) fn set_client_cas(
         &mut self,
         tenant: &Tenant,
@@ -98,14 +106,14 @@ impl Machine {
         }
         tenant
             .serving
-            .of_platform()
+            .platform_state()
             .check(RequestKind::Administer)?;
         let applied = {
             let mut registry = self.tenants.registry.write();
             registry.set_client_cas(tenant.id, registration)?
         };
         self.executor.changes.extend(applied.changes);
-        Ok(Answer::Tenant(tenant.id, applied.record))
+        Ok(CommandResponse::Tenant(tenant.id, applied.record))
     }
 
     fn create_tenant(
@@ -127,9 +135,21 @@ impl Machine {
         Ok(())
     }
 
-    /// The tenant is closed before any request can find it.
-    fn reset_state(&mut self, id: TenantId, last_revision: u64) -> Result<TenantState, Refusal> {
-        let reset = ResetTenant::after(last_revision).map_err(Refusal::Auth)?;
+    /// Builds the state of a tenant that was reset. That state serves nothing, so no request can
+    /// see the tenant empty.
+    fn reset_state(
+        &mut self,
+        id: TenantId,
+        last_revision: u64,
+        revocations: &[Revocation],
+    ) -> Result<TenantState, Refusal> {
+        let mut reset = ResetTenant::after(last_revision).map_err(Refusal::Auth)?;
+        for revocation in revocations {
+            // A full list refuses the entries of users other than `root`, who no longer exist.
+            let _ = reset
+                .auth
+                .apply(&AuthChange::Revoke([revocation.clone()].into()));
+        }
         let records = reset.records(id).into_iter();
         self.executor
             .changes
@@ -163,9 +183,9 @@ impl Machine {
         let Some(tenant) = self.tenants.get(id) else {
             return;
         };
-        // First, so that the expiry of leases never sees their old deadlines.
+        // Restart the leases before the tenant resumes, so that none expires by its old deadline.
         let expires = |state: ServingState| state.permits(RequestKind::ExpireLeases);
-        if expires(record.serving_state()) && !expires(tenant.serving.of_platform()) {
+        if expires(record.serving_state()) && !expires(tenant.serving.platform_state()) {
             tenant.leases.restart(now);
         }
         tenant.set_record(record, &self.limits_of(id, record));
@@ -198,7 +218,7 @@ impl Machine {
         self.executor.messages.push(Message::Auth(AuthNotice {
             tenant: id,
             revision: self.executor.revision(&tenant),
-            rights: Rights::Unknown,
+            rights: PermissionChange::Unknown,
         }));
         let mut purged = self.tenants.purged.lock();
         purged.add(id);
@@ -206,15 +226,16 @@ impl Machine {
         purged.memory.push(tenant);
     }
 
-    /// Removes the data that [`crate::Tenants::find_purged`] found. It belongs to no tenant, so each member
-    /// does this on its own.
+    /// Removes the data that [`crate::Tenants::find_purged`] found. It belongs to no tenant, so
+    /// each member does this on its own.
     pub fn drop_purged(&mut self, found: PurgedData) {
         let mut purged = self.tenants.purged.lock();
         if purged.installs != found.installs {
-            // It was found in another store.
+            // A snapshot has replaced the store since the data was found.
             return;
         }
-        // Under the lock, so that the tenant always counts as pending in one of the two places.
+        // Stage under the lock, so that `pending_erasures` always finds the tenant either in
+        // `purged` or in the store.
         self.tenants.store.stage(self.position, found.changes);
         purged.ids.remove(&found.tenant);
         self.tenants.shared.quarantines.lock().remove(&found.tenant);

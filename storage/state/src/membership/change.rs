@@ -6,7 +6,7 @@ use super::{
     MEMBER_VERSION_BYTES_MAX, MEMBERS_MAX, Member, MemberVersion, Membership,
 };
 use crate::command::Command;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 
 impl Membership {
     /// The membership after a command; unchanged if it is not a membership command.
@@ -31,7 +31,7 @@ impl Membership {
                 };
                 self.with_added(member, *max_learners)
             }
-            Command::MemberPromote { id } => self.with(*id, |member| {
+            Command::MemberPromote { id } => self.with_changed(*id, |member| {
                 if !member.is_learner {
                     return Err(Refusal::NotLearner);
                 }
@@ -42,7 +42,7 @@ impl Membership {
             Command::MemberRemove { id } => self.without(*id),
             Command::MemberUpdate { id, peer_urls } => {
                 check_peer_urls(peer_urls)?;
-                self.with(*id, |member| {
+                self.with_changed(*id, |member| {
                     if self.has_peer_url(peer_urls, *id) {
                         return Err(Refusal::PeerUrlExists);
                     }
@@ -56,8 +56,10 @@ impl Membership {
                 client_urls,
                 instance,
                 version,
-            } => self.with(*id, |member| {
+            } => self.with_changed(*id, |member| {
                 check_published(name, client_urls, *instance, version)?;
+                // Another instance means a new data directory: the member has lost its log and
+                // votes.
                 if member.instance != 0 && member.instance != *instance {
                     return Err(Refusal::MemberInstance);
                 }
@@ -70,7 +72,7 @@ impl Membership {
                 member.version.clone_from(version);
                 Ok(())
             }),
-            Command::MemberKey { id, key } => self.with(*id, |member| {
+            Command::MemberKey { id, key } => self.with_changed(*id, |member| {
                 member.key = Some(*key);
                 Ok(())
             }),
@@ -132,7 +134,7 @@ impl Membership {
     }
 
     /// Returns the membership with one member changed.
-    fn with(
+    fn with_changed(
         &self,
         id: u64,
         change: impl FnOnce(&mut Member) -> Result<(), Refusal>,
@@ -158,7 +160,7 @@ impl Membership {
 }
 
 fn check_peer_urls(urls: &[String]) -> Result<(), Refusal> {
-    if urls.is_empty() || !are_urls(urls) {
+    if urls.is_empty() || !are_valid_urls(urls) {
         return Err(Refusal::MemberUrlsInvalid);
     }
     Ok(())
@@ -173,13 +175,13 @@ fn check_published(
     if instance == 0 {
         return Err(Refusal::Malformed("member instance 0"));
     }
-    if !are_urls(client_urls) {
+    if !are_valid_urls(client_urls) {
         return Err(Refusal::MemberUrlsInvalid);
     }
-    if !is_name(name) {
+    if !is_valid_name(name) {
         return Err(Refusal::Malformed("member name"));
     }
-    if !is_version(version) {
+    if !is_valid_version(version) {
         return Err(Refusal::Malformed("member version"));
     }
     Ok(())
@@ -193,16 +195,16 @@ pub(super) fn check_member(member: &Member) -> Result<(), &'static str> {
     if member.wants_vote && !member.is_learner {
         return Err("only a learner can wait for its promotion");
     }
-    if member.peer_urls.is_empty() || !are_urls(&member.peer_urls) {
+    if member.peer_urls.is_empty() || !are_valid_urls(&member.peer_urls) {
         return Err("invalid peer URLs");
     }
-    if !are_urls(&member.client_urls) {
+    if !are_valid_urls(&member.client_urls) {
         return Err("invalid client URLs");
     }
-    if !is_name(&member.name) {
+    if !is_valid_name(&member.name) {
         return Err("invalid name");
     }
-    if !is_version(&member.version) {
+    if !is_valid_version(&member.version) {
         return Err("invalid version");
     }
     Ok(())
@@ -210,7 +212,7 @@ pub(super) fn check_member(member: &Member) -> Result<(), &'static str> {
 
 /// Limits the URLs, and excludes characters that would break a log line. All other checks are made
 /// where a URL enters the cluster.
-fn are_urls(urls: &[String]) -> bool {
+fn are_valid_urls(urls: &[String]) -> bool {
     let is_url = |url: &String| {
         (1..=MEMBER_URL_BYTES_MAX).contains(&url.len())
             && !url.chars().any(|c| c.is_control() || c.is_whitespace())
@@ -218,11 +220,11 @@ fn are_urls(urls: &[String]) -> bool {
     urls.len() <= MEMBER_URLS_MAX && urls.iter().all(is_url)
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     name.len() <= MEMBER_NAME_BYTES_MAX && !name.chars().any(char::is_control)
 }
 
-fn is_version(version: &MemberVersion) -> bool {
+fn is_valid_version(version: &MemberVersion) -> bool {
     version.text.len() <= MEMBER_VERSION_BYTES_MAX
         && version.text.bytes().all(|byte| byte.is_ascii_graphic())
 }

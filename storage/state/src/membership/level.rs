@@ -18,7 +18,8 @@ impl Membership {
         self.raised_level.unwrap_or(FIRST_LEVEL)
     }
 
-    /// A member that has not published its version has level 0: it may run the older release.
+    /// Raises the cluster's level to the lowest level of its members. A member that has not
+    /// published its version has level 0, because it may run the older release.
     pub(super) fn raise_level(&mut self) {
         let lowest = self.iter().map(|member| member.version.level).min();
         if lowest.is_some_and(|lowest| lowest > self.level()) {

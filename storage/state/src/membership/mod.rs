@@ -68,7 +68,8 @@ impl Member {
 /// text, so that 3.10 is above 3.9.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberVersion {
-    /// The format level to which the cluster may rise; 0 is unknown. The program may know a higher one.
+    /// The format level to which the cluster may rise; 0 is unknown. The program may know a higher
+    /// one.
     pub level: u32,
     /// The version of etcd's API, such as `3.7.1`.
     pub text: String,
@@ -171,7 +172,7 @@ impl Membership {
 
     /// Whether a new voter starts as a learner. Beside a single voter, a new one would prevent a
     /// quorum until it runs, and forever if its URL is wrong.
-    pub fn gives_vote_later(&self) -> bool {
+    pub fn adds_voters_as_learners(&self) -> bool {
         self.voters().len() == 1
     }
 

@@ -1,17 +1,16 @@
 //! A member as it is stored (`docs/internals/formats.md`, "State records").
 
 use super::{MEMBER_URLS_MAX, Member, MemberVersion, Membership};
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
+use holdfast_codec::{ByteReader, ByteWriter, FormatError};
 
 /// Why bytes are not a member's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RecordError {
     #[error("member record has unknown format {0}")]
     Format(u8),
-    #[error("member record is truncated")]
-    Truncated,
-    #[error("member record has trailing bytes")]
-    Trailing,
+    #[error(transparent)]
+    Malformed(#[from] FormatError),
     #[error("member record has an unknown flag")]
     Flag,
     #[error("member record has too many URLs")]
@@ -33,8 +32,7 @@ impl Membership {
         for member in self.iter() {
             let record = member.encode();
             out.put_u64_le(member.id);
-            out.put_u32_le(record.len() as u32);
-            out.put_slice(&record);
+            out.put_blob_u32(&record);
         }
         out
     }
@@ -43,8 +41,8 @@ impl Membership {
     pub fn decode_list(mut bytes: &[u8]) -> Option<Membership> {
         let mut members = Vec::new();
         while !bytes.is_empty() {
-            let (id, length) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
-            members.push(Member::decode(id, bytes.split_off(..length as usize)?).ok()?);
+            let (id, record) = (bytes.take_u64_le().ok()?, bytes.take_blob_u32().ok()?);
+            members.push(Member::decode(id, record).ok()?);
         }
         Membership::assemble(members, []).ok()
     }
@@ -63,12 +61,12 @@ impl Member {
         );
         out.put_u64_le(self.instance);
         out.put_u32_le(self.version.level);
-        put_text(&self.version.text, &mut out);
-        put_text(&self.name, &mut out);
+        out.put_blob_u16(self.version.text.as_bytes());
+        out.put_blob_u16(self.name.as_bytes());
         for urls in [&self.peer_urls, &self.client_urls] {
             // All texts were limited on arrival, far below 64 Ki.
             out.put_u16_le(urls.len() as u16);
-            urls.iter().for_each(|url| put_text(url, &mut out));
+            urls.iter().for_each(|url| out.put_blob_u16(url.as_bytes()));
         }
         out.extend(self.key.iter().flatten());
         out.into()
@@ -76,16 +74,16 @@ impl Member {
 
     /// Decodes a record. [`super::Membership::assemble`] checks whether its content is valid.
     pub(crate) fn decode(id: u64, mut value: &[u8]) -> Result<Member, RecordError> {
-        let format = value.try_get_u8().map_err(|_| RecordError::Truncated)?;
+        let format = value.take_u8()?;
         if format != FORMAT {
             return Err(RecordError::Format(format));
         }
-        let flags = value.try_get_u8().map_err(|_| RecordError::Truncated)?;
+        let flags = value.take_u8()?;
         if flags & !(LEARNER | WANTS_VOTE | HAS_KEY) != 0 {
             return Err(RecordError::Flag);
         }
-        let instance = value.try_get_u64_le().map_err(|_| RecordError::Truncated)?;
-        let level = value.try_get_u32_le().map_err(|_| RecordError::Truncated)?;
+        let instance = value.take_u64_le()?;
+        let level = value.take_u32_le()?;
         let mut member = Member {
             id,
             is_learner: flags & LEARNER != 0,
@@ -101,36 +99,19 @@ impl Member {
             key: None,
         };
         if flags & HAS_KEY != 0 {
-            let (key, rest) = value.split_first_chunk().ok_or(RecordError::Truncated)?;
-            member.key = Some(*key);
-            value = rest;
+            member.key = Some(value.take_array()?);
         }
-        if !value.is_empty() {
-            return Err(RecordError::Trailing);
-        }
+        value.check_end()?;
         Ok(member)
     }
 }
 
-fn put_text(text: &str, out: &mut Vec<u8>) {
-    out.put_u16_le(text.len() as u16);
-    out.put_slice(text.as_bytes());
-}
-
 fn take_text(value: &mut &[u8]) -> Result<String, RecordError> {
-    let length = value.try_get_u16_le().map_err(|_| RecordError::Truncated)?;
-    let (text, rest) = value
-        .split_at_checked(usize::from(length))
-        .ok_or(RecordError::Truncated)?;
-    *value = rest;
-    match std::str::from_utf8(text) {
-        Ok(text) => Ok(text.to_owned()),
-        Err(_) => Err(RecordError::Text),
-    }
+    String::from_utf8(value.take_blob_u16()?.to_vec()).map_err(|_| RecordError::Text)
 }
 
 fn take_urls(value: &mut &[u8]) -> Result<Vec<String>, RecordError> {
-    let count = value.try_get_u16_le().map_err(|_| RecordError::Truncated)?;
+    let count = value.take_u16_le()?;
     if usize::from(count) > MEMBER_URLS_MAX {
         return Err(RecordError::Urls);
     }

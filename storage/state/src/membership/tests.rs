@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::Command;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use proptest::prelude::*;
 
 fn member(id: u64) -> Member {
@@ -39,6 +39,7 @@ fn the_level_rises_when_all_members_have_published_it() {
         ..member(0xab)
     };
     let mut members = group([member(1), member(2), unnamed]);
+    // Member 0xab never publishes a level, so the level rises only with its removal.
     for command in [publish(1), publish(2), Command::MemberRemove { id: 0xab }] {
         assert_eq!(members.level(), 1);
         members = members.after(&command).unwrap();
@@ -48,6 +49,7 @@ fn the_level_rises_when_all_members_have_published_it() {
 
 #[test]
 fn the_clusters_version_is_the_lowest_that_was_published() {
+    // Each member is given as its level, its version, and whether it is a learner.
     let check = |published: &[(u32, &str, bool)], expected: Option<(u32, &str)>| {
         let members = published
             .iter()
@@ -89,7 +91,7 @@ fn the_clusters_version_is_the_lowest_that_was_published() {
 /// is then allowed: adding a voter, promoting a learner, removing a voter that has started, and one
 /// that has not.
 #[test]
-fn a_majority_of_those_that_have_started_must_be_left() {
+fn a_change_must_leave_a_quorum_of_started_voters() {
     let check = |voters: u64, started: u64, add: bool, promote: bool, remove: [Option<bool>; 2]| {
         let voter = |id: u64| Member {
             name: if id <= started {
@@ -128,7 +130,7 @@ fn a_majority_of_those_that_have_started_must_be_left() {
 }
 
 #[test]
-fn what_makes_no_group_is_refused() {
+fn an_invalid_member_list_is_refused() {
     let check = |members: &[Member], removed: &[u64], expected: MembershipFault| {
         let assembled = Membership::assemble(members.iter().cloned(), removed.iter().copied());
         assert_eq!(assembled, Err(expected));
@@ -240,6 +242,7 @@ fn commands_beyond_the_bounds_are_refused() {
         .is_ok()
     );
 
+    // The limit of members, and then the limit of ids, which includes removed ones.
     let full = group((1..=64).map(member));
     assert_eq!(
         full.after(&add(65, urls(1, 9))),
@@ -250,6 +253,7 @@ fn commands_beyond_the_bounds_are_refused() {
         worn.after(&add(20_000, urls(1, 9))),
         Err(Refusal::TooManyMembers)
     );
+    // The first member of a group cannot be a learner.
     let learner = Command::MemberAdd {
         id: 1,
         peer_urls: urls(1, 9),
@@ -264,7 +268,7 @@ fn commands_beyond_the_bounds_are_refused() {
 }
 
 #[test]
-fn the_texts_are_etcds() {
+fn membership_errors_have_etcds_texts() {
     for (refusal, text) in [
         (Refusal::MemberExists, "member ID already exist"),
         (Refusal::PeerUrlExists, "Peer URLs already exists"),
@@ -316,7 +320,7 @@ fn any_member() -> impl Strategy<Value = Member> {
 
 proptest! {
     #[test]
-    fn records_come_back_as_they_went(member in any_member()) {
+    fn member_records_round_trip(member in any_member()) {
         let record = member.encode();
         prop_assert_eq!(Member::decode(member.id, &record), Ok(member.clone()));
         for cut in 0..record.len() {
@@ -355,7 +359,7 @@ proptest! {
     }
 
     #[test]
-    fn versions_are_in_one_order(versions in proptest::collection::vec((0..2u32, "[0-9.a]{0,4}"), 3)) {
+    fn member_versions_are_totally_ordered(versions in proptest::collection::vec((0..2u32, "[0-9.a]{0,4}"), 3)) {
         let [a, b, c] = [0, 1, 2].map(|at: usize| version(versions[at].0, &versions[at].1));
         prop_assert_eq!(a.cmp(&b), b.cmp(&a).reverse());
         prop_assert_eq!(a == b, a.cmp(&b).is_eq());

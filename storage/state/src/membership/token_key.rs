@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 /// Maximum keys of one member.
-pub(crate) const KEYS_OF_MEMBER_MAX: usize = 16;
+pub(crate) const KEYS_PER_MEMBER_MAX: usize = 16;
 /// Maximum length of a key id in bytes. Ids of this program are shorter; the limit is for damaged
 /// or foreign records.
 pub const KID_BYTES_MAX: usize = 64;
@@ -109,6 +109,7 @@ mod tests {
         ) {
             let mut value = vec![format];
             value.extend(&tail);
+            // Byte 49 says whether the key retires.
             if let Some(at) = value.get_mut(49) {
                 *at = flag;
             }
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_back_as_they_went_and_no_others() {
+    fn token_key_records_round_trip_and_invalid_ones_are_rejected() {
         let mut key = TokenKeyRecord {
             kid: "a-1".into(),
             public_key: [7; 32],

@@ -60,11 +60,11 @@ impl CopyPath {
 /// What a path does with a part of a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyRule {
-    /// It arrives. For state records, this rule alone makes the path take them.
+    /// The part is copied unchanged. For state records, the path needs no code beyond this rule.
     Copied,
     /// The path's own code converts the state records, from [`crate::TenantRecords`] or the store.
     Converted,
-    /// It does not arrive, by design.
+    /// The part is deliberately not copied.
     LeftOut,
 }
 
@@ -151,9 +151,9 @@ impl Content {
                 "A restore leaves out a NOSPACE that the quota has raised.",
             ),
             Content::Record(RecordKind::Auth) => (
-                "users, roles, issuers",
+                "users, roles, issuers, revocations",
                 [Copied, Converted, Copied, Copied, Converted, Converted, Converted, Copied],
-                "Imports and rollbacks keep the present root. A rollback needs --with-users.",
+                "Imports and rollbacks keep the present root and revocations. A rollback needs --with-users.",
             ),
             Content::Record(RecordKind::OwnedLeases) => (
                 "rule that leases have owners",

@@ -1,4 +1,8 @@
 //! Keys and lookup of the state records (`docs/internals/formats.md`, "State records").
+//!
+//! A *state record* is any stored item other than a version of a key: a lease, a user, an alarm, a
+//! member. Its key begins with one byte for its kind, followed by the tenant's id if it belongs to
+//! a tenant.
 
 pub(crate) mod contents;
 pub(crate) mod error;
@@ -8,7 +12,7 @@ pub(crate) mod timeline;
 
 use crate::records::contents::CopyPath;
 use crate::records::error::{RestoreError, damaged};
-use crate::request::answer::{Alarm, AlarmKind};
+use crate::request::response::{Alarm, AlarmKind};
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::{RecordKind, TenantId};
@@ -21,7 +25,7 @@ pub(crate) const MEMBER: u8 = b'm';
 pub(crate) const REMOVED: u8 = b'd';
 /// The last term of a group that was abandoned (`--force-new-cluster`), until an entry of a later
 /// term is applied. It belongs to the whole group.
-pub(crate) const GIVEN_UP: u8 = b'f';
+pub(crate) const ABANDONED_GROUP: u8 = b'f';
 /// The format level of the cluster, once it is above the first. Its encoding must never change.
 pub(crate) const LEVEL: u8 = b'v';
 /// The timeline of the continuous backup. It belongs to the whole group.

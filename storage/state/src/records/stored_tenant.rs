@@ -10,7 +10,7 @@ use bytes::Bytes;
 use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::{Change, RecordKind, TenantId};
 
-const OF_REGISTRY: [u8; 3] = [LAST_TENANT, LIMITS, TENANT];
+const REGISTRY_RECORD_KINDS: [u8; 3] = [LAST_TENANT, LIMITS, TENANT];
 
 /// A tenant in a view of the store, which may lag behind the tenant in memory.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub struct StoredTenant {
 }
 
 impl StoredTenant {
-    /// Reads it.
+    /// Reads the tenant `id` from a view of the store.
     ///
     /// # Errors
     /// [`RestoreError::Read`], [`RestoreError::Record`].
@@ -48,7 +48,8 @@ impl StoredTenant {
         })
     }
 
-    /// The other state records of a tenant, such as its users, roles and leases.
+    /// The state records that the continuous backup copies unchanged, such as a tenant's users,
+    /// roles and leases. For `REGISTRY_ID`, the records of the registry.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -57,20 +58,22 @@ impl StoredTenant {
             return CopyPath::Archive.read_records(view, id);
         }
         let mut records = Vec::new();
-        for kind in OF_REGISTRY {
+        for kind in REGISTRY_RECORD_KINDS {
             records.extend(view.meta(&[kind])?);
         }
         Ok(records)
     }
 }
 
-/// The tenant among whose [`StoredTenant::records`] a change is.
-pub(crate) fn backed_up_for(change: &Change) -> Option<TenantId> {
+/// The tenant whose [`StoredTenant::records`] a change modifies, if any.
+pub(crate) fn tenant_of_backed_up_record(change: &Change) -> Option<TenantId> {
     let (Change::PutMeta(key, _) | Change::DropMeta(key)) = change else {
         return None;
     };
     match RecordKind::of_key(key) {
         Some((kind, id)) => CopyPath::Archive.copies(kind).then_some(id),
-        None => OF_REGISTRY.contains(key.first()?).then_some(REGISTRY_ID),
+        None => REGISTRY_RECORD_KINDS
+            .contains(key.first()?)
+            .then_some(REGISTRY_ID),
     }
 }

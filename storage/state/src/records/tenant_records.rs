@@ -7,7 +7,7 @@ use crate::records::{
     revision_record, with_prefix,
 };
 use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
-use crate::request::answer::{Alarm, AlarmKind};
+use crate::request::response::{Alarm, AlarmKind};
 use bytes::Bytes;
 use holdfast_auth::AuthState;
 use holdfast_storage::backend::StoreView;
@@ -32,7 +32,7 @@ pub struct TenantRecords {
 }
 
 impl TenantRecords {
-    /// Reads those of one tenant.
+    /// Reads and decodes the state records of one tenant.
     ///
     /// # Errors
     /// [`RestoreError::Read`], [`RestoreError::Record`].
@@ -55,7 +55,7 @@ impl TenantRecords {
         record_key(RecordKind::Fence, tenant, &[])
     }
 
-    /// Decodes those of one tenant among `records`, which are ordered by key.
+    /// Decodes the records of `tenant` among `records`, which are ordered by key.
     ///
     /// # Errors
     /// [`RestoreError::Record`].
@@ -93,7 +93,7 @@ impl TenantRecords {
         })
     }
 
-    /// The keys and values with which a store has them for `tenant`.
+    /// Encodes the records as keys and values of the store, for `tenant`.
     pub fn encode(&self, tenant: TenantId) -> impl Iterator<Item = (Bytes, Bytes)> {
         // The id of a restored cluster depends on this order, and must be equal on all members.
         let first = [

@@ -1,4 +1,8 @@
 //! The timeline, which distinguishes the histories of a cluster in the continuous backup.
+//!
+//! A restored cluster uses revisions again that the original cluster has used for other writes. As
+//! in PostgreSQL, it therefore begins a new timeline, so that its backups are never mixed with the
+//! old ones.
 
 use crate::records::TIMELINE;
 use crate::records::error::{RestoreError, damaged};
@@ -17,7 +21,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// That of a store.
+    /// Reads the timeline from a view of the store.
     ///
     /// # Errors
     /// [`RestoreError::Read`], [`RestoreError::Record`].

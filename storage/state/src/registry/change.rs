@@ -1,4 +1,4 @@
-//! Changes of the registry. Every member gets the same result.
+//! Changes of the registry, the replicated list of tenants. Every member gets the same result.
 
 use super::{
     CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, MovePhase,
@@ -7,6 +7,7 @@ use super::{
 };
 use crate::records::timeline::Timeline;
 use crate::registry::{AppliedChange, TenantEffect};
+use holdfast_auth::Revocation;
 use holdfast_storage::{Change, TenantId};
 use std::sync::Arc;
 
@@ -95,6 +96,9 @@ pub enum TenantChange {
         id: TenantId,
         /// The highest revision of it that the proposer knows.
         last_revision: u64,
+        /// Its revocations, as far as the proposer can read them. Without them, a revoked
+        /// certificate of `root` could roll the tenant back, or replace its CAs.
+        revocations: Arc<[Revocation]>,
     },
     /// Remove the data of a deleted tenant permanently. Only the server itself does this.
     Purge {
@@ -129,7 +133,7 @@ impl Registry {
             TenantChange::Limit { name, set, .. }
                 if name == DEFAULT_TENANT && set.keys().any(|limit| limit.stops_requests()) =>
             {
-                // Even the request that removes the limit.
+                // Such a limit on `default` could refuse even the request that removes it.
                 Err(TenantError::Default)
             }
             TenantChange::Limit { name, set, reset } => self.update(name, |record| {
@@ -138,7 +142,7 @@ impl Registry {
                 Ok(())
             }),
             TenantChange::SetClientUrl { name, url } => {
-                let (id, _) = self.find_other(name)?;
+                let (id, _) = self.find_non_default(name)?;
                 self.change(id, |record| {
                     record.client_url.clone_from(url);
                     Ok(())
@@ -153,7 +157,7 @@ impl Registry {
             }),
             TenantChange::Rename { name, new_name } => self.rename(name, new_name),
             TenantChange::SetMode { name, mode } => {
-                let (id, _) = self.find_other(name)?;
+                let (id, _) = self.find_non_default(name)?;
                 self.change(id, |record| {
                     record.mode = *mode;
                     Ok(())
@@ -161,7 +165,11 @@ impl Registry {
             }
             TenantChange::Delete { name, purged_at } => self.delete(name, *purged_at),
             TenantChange::Undelete { name } => self.undelete(name),
-            TenantChange::Reset { id, last_revision } => self.reset(*id, *last_revision),
+            TenantChange::Reset {
+                id,
+                last_revision,
+                revocations,
+            } => self.reset(*id, *last_revision, revocations.clone()),
             TenantChange::Purge { id, now } => self.purge(*id, *now),
         }
     }
@@ -181,6 +189,8 @@ impl Registry {
         }
         let mut record = TenantRecord::clone(self.get(id).ok_or(TenantError::NotFound)?);
         record.check_present()?;
+        // The generation counts registrations. Requiring the current one prevents the replay of an
+        // old proof.
         if registration.generation != record.generation {
             return Err(TenantError::StaleRegistration);
         }
@@ -188,6 +198,7 @@ impl Registry {
             return Err(TenantError::NoClientCa);
         }
         self.check_cas(Some(id), &registration.client_cas)?;
+        // A new CA gets the next sequence number, and a renewed CA keeps its number.
         self.last_sequence = self.last_sequence.saturating_add(1);
         let before = std::mem::replace(&mut record.client_cas, registration.client_cas.clone());
         for ca in &mut record.client_cas {
@@ -217,7 +228,7 @@ impl Registry {
         }
     }
 
-    /// The default limits like those of a tenant.
+    /// The default limits in the form of a tenant's record.
     pub fn default_limits_record(&self) -> TenantRecord {
         TenantRecord {
             name: DEFAULT_LIMITS.to_owned(),
@@ -248,6 +259,7 @@ impl Registry {
             uid,
             limits: limits.clone(),
             accepts_platform_ca,
+            // Accepting the platform's CA counts as the first registration.
             generation: u64::from(accepts_platform_ca),
             ..TenantRecord::default()
         };
@@ -266,7 +278,7 @@ impl Registry {
     }
 
     fn rename(&mut self, name: &str, new_name: &str) -> Result<AppliedChange, TenantError> {
-        let (id, record) = self.find_other(name)?;
+        let (id, record) = self.find_non_default(name)?;
         check_name(new_name)?;
         self.check_name_is_free(new_name)?;
         let mut record = TenantRecord::clone(record);
@@ -279,7 +291,8 @@ impl Registry {
         if id == TenantId::DEFAULT {
             return Err(TenantError::Default);
         }
-        // An abort never ends if the target has opened and then removed the tenant.
+        // A tenant cannot be deleted while it moves away, except during an abort: an abort never
+        // ends if the target has opened and then removed the tenant.
         if record
             .move_phase()
             .is_some_and(|phase| phase.is_sending() && phase != MovePhase::Aborting)
@@ -307,6 +320,7 @@ impl Registry {
         &mut self,
         replaced: TenantId,
         last_revision: u64,
+        revocations: Arc<[Revocation]>,
     ) -> Result<AppliedChange, TenantError> {
         if replaced == TenantId::DEFAULT {
             return Err(TenantError::Default);
@@ -328,6 +342,7 @@ impl Registry {
             TenantEffect::Reset {
                 replaced,
                 last_revision,
+                revocations,
             },
             changes,
         ))
@@ -350,7 +365,7 @@ impl Registry {
         })
     }
 
-    /// A tenant that exists, and is neither deleted nor away.
+    /// Finds a tenant that is neither deleted nor unavailable because of a move.
     fn find(&self, name: &str) -> Result<(TenantId, &Arc<TenantRecord>), TenantError> {
         let (id, record) = self.named(name).ok_or(TenantError::NotFound)?;
         if record.is_deleted() {
@@ -362,7 +377,7 @@ impl Registry {
 
     /// Like [`Registry::find`], for changes that tenant `default` does not allow: its users
     /// administer the platform.
-    fn find_other(&self, name: &str) -> Result<(TenantId, &Arc<TenantRecord>), TenantError> {
+    fn find_non_default(&self, name: &str) -> Result<(TenantId, &Arc<TenantRecord>), TenantError> {
         match self.find(name)? {
             (TenantId::DEFAULT, _) => Err(TenantError::Default),
             found => Ok(found),

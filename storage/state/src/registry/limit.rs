@@ -6,7 +6,8 @@ use std::hash::Hash;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where limits are set for all tenants that have none of their own. No tenant can have this name.
+/// The pseudo tenant name under which the default limits of all tenants are set. No tenant can have
+/// this name.
 pub const DEFAULT_LIMITS: &str = "default-limits";
 
 /// A limit of a tenant.

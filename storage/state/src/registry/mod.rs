@@ -33,7 +33,7 @@ pub const CLIENT_CAS_MAX: usize = 4;
 pub const CLIENT_CA_BYTES_MAX: usize = 8 << 10;
 /// The [`TenantRecord::purged_at`] of data that stays until a further command: the end of 9999.
 pub const KEPT_FOR_EVER: u64 = 253_402_300_799;
-/// Changes that are remembered for those who follow them.
+/// The number of recent changes that [`Registry::changed_since`] can report.
 const RECENT_CHANGES: usize = 1_024;
 
 /// Which requests of a tenant are served.
@@ -54,7 +54,16 @@ pub enum TenantMode {
 pub struct TenantUid(pub u128);
 
 impl TenantUid {
-    /// Reads its only spelling: 32 lower-case hexadecimal digits.
+    /// The length of its text.
+    pub const DIGITS: usize = 32;
+
+    /// Reads it from a part of a host name or of an audience.
+    pub fn parse_any_case(text: &str) -> Option<TenantUid> {
+        let digits = Some(text).filter(|it| it.len() == Self::DIGITS && !it.starts_with('+'))?;
+        u128::from_str_radix(digits, 16).ok().map(TenantUid)
+    }
+
+    /// Reads its canonical spelling: 32 lower-case hexadecimal digits.
     pub fn parse(text: &str) -> Option<TenantUid> {
         let uid = TenantUid(u128::from_str_radix(text, 16).ok()?);
         (uid.to_string() == text).then_some(uid)
@@ -90,7 +99,8 @@ impl ClientCa {
     }
 }
 
-/// Replaces all CAs that a tenant accepts. The member that proposes it has verified the proofs.
+/// Replaces all CAs that a tenant accepts. The proposing member has verified the *proofs*:
+/// signatures which show that the caller has the CAs' private keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registration {
     /// The [`TenantRecord::generation`] that the proofs cover. With any other, the registration is
@@ -250,7 +260,7 @@ impl Registry {
     }
 
     /// The deleted tenants whose data may be removed at `now`, in seconds since the epoch.
-    pub fn purged_by(&self, now: u64) -> Vec<TenantId> {
+    pub fn due_for_purge(&self, now: u64) -> Vec<TenantId> {
         let is_over = |record: &TenantRecord| record.purged_at.is_some_and(|at| at <= now);
         let all = self.records.iter().filter(|(_, record)| is_over(record));
         all.map(|(id, _)| *id).collect()
@@ -269,7 +279,30 @@ impl Registry {
         Some(self.recent.iter().skip(known).copied().collect())
     }
 
-    /// Why records from a foreign source do not fit together, if they do not.
+    /// Updates an outdated backup of the registry to the `present` tenants other than `default`.
+    /// Those that it knows keep their settings, and get their present names.
+    #[must_use]
+    pub fn with_tenants(&self, present: impl Iterator<Item = TenantRecord>) -> Registry {
+        let mut updated = self.clone();
+        for id in self.records.keys().filter(|id| **id != TenantId::DEFAULT) {
+            updated.unlink(*id);
+        }
+        for record in present {
+            match self.with_uid(record.uid) {
+                Some((id, known)) if !known.is_elsewhere() => {
+                    let (name, known) = (record.name, TenantRecord::clone(known));
+                    updated.set(id, TenantRecord { name, ..known });
+                }
+                _ => {
+                    updated.last = TenantId(updated.last.0.saturating_add(1));
+                    updated.set(updated.last, record);
+                }
+            }
+        }
+        updated
+    }
+
+    /// Checks records from outside the cluster. Returns the reason if they contradict each other.
     pub(crate) fn contradiction(&self) -> Option<&'static str> {
         let numbers = TenantId::DEFAULT..=self.last;
         if !self.records.keys().all(|id| numbers.contains(id)) {
@@ -300,7 +333,7 @@ impl Registry {
     }
 
     /// Continues the count of [`Registry::changes`] of the registry that this one replaces.
-    pub(crate) fn replaces(&mut self, before: &Registry) {
+    pub(crate) fn continue_change_count(&mut self, before: &Registry) {
         self.changes = before.changes + 1;
     }
 
@@ -314,6 +347,7 @@ impl Registry {
         self.records.insert(id, Arc::new(record));
     }
 
+    /// Removes a tenant's record, and its entries in the lookup tables.
     fn unlink(&mut self, id: TenantId) {
         let Some(before) = self.records.remove(&id) else {
             return;
@@ -339,6 +373,7 @@ pub(crate) enum TenantEffect {
     Reset {
         replaced: TenantId,
         last_revision: u64,
+        revocations: Arc<[holdfast_auth::Revocation]>,
     },
     /// It serves again although another cluster may have served it, so its revision must rise.
     ForcedOpen,
@@ -402,8 +437,8 @@ pub enum TenantError {
     /// The tenant to be restored is not deleted.
     #[error("etcdserver: the tenant is not deleted")]
     NotDeleted,
-    /// Tenant `default` cannot be renamed, suspended or deleted, has no CAs of its own, and no limit
-    /// that could refuse all requests.
+    /// Tenant `default` cannot be renamed, suspended or deleted, has no CAs of its own, and no
+    /// limit that could refuse all requests.
     #[error("etcdserver: this cannot be changed for tenant default")]
     Default,
     /// The maximum number of tenants is reached.

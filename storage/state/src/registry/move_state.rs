@@ -1,4 +1,7 @@
 //! A move as each side records it (`docs/internals/moves.md`).
+//!
+//! A move takes a tenant from a *source* cluster to a *target* cluster. The source is *fenced* when
+//! it has stopped serving the tenant, and the target *opens* when it begins to serve.
 
 use MovePhase::{Aborted, Aborting, Copying, Fenced, Following, Moved, Received, Receiving};
 
@@ -48,9 +51,10 @@ pub struct Move {
     pub id: u128,
     /// The id of the cluster that began it. A restored copy of that cluster must not continue it.
     pub source_cluster: u64,
-    /// On the source: the id of the only cluster whose answers count, wherever the URLs lead.
+    /// On the source: the id of the only cluster whose responses count, wherever the URLs lead.
     pub target_cluster: u64,
-    /// The id of the move that has brought the tenant here, or 0. Its source may still ask.
+    /// The id of the earlier move that brought the tenant here, or 0. The source of that move may
+    /// still ask about it.
     pub arrived_by: u128,
     /// How far it is.
     pub phase: MovePhase,

@@ -1,4 +1,8 @@
 //! The phases of a tenant's move between clusters, on both sides (`docs/internals/moves.md`).
+//!
+//! Each [`MoveStep`] is a command in the log of the source or of the target. The source stops
+//! serving (the *fence*) before the target begins (it *opens*), so that at most one of them accepts
+//! writes.
 
 use super::{Registry, TenantError, TenantRecord, TenantUid, check_name, record};
 use crate::registry::move_state::{Move, MovePhase};
@@ -52,7 +56,7 @@ pub enum MoveStep {
 
 impl MoveStep {
     /// Whether a platform administrator may request it. All other steps are the leader's.
-    pub(crate) fn is_of_administrator(&self) -> bool {
+    pub(crate) fn is_for_administrator(&self) -> bool {
         matches!(
             self,
             MoveStep::Start(_)
@@ -174,6 +178,8 @@ impl Registry {
         Ok(self.put(id, record, TenantEffect::Receiving { replaced }, changes))
     }
 
+    /// The leftover copy that a new move of this tenant replaces: one that has moved away, or the
+    /// incomplete copy of an older move. Any other tenant with this UID is an error.
     fn replaced_copy(
         &self,
         uid: TenantUid,
@@ -261,10 +267,12 @@ impl Registry {
 
 fn start(record: &mut TenantRecord, id: u128, new: &Move) -> Result<(), TenantError> {
     match record.last_move.as_deref() {
+        // A start with the same reference is a retry, and has no effect.
         Some(last) if !new.reference.is_empty() && last.reference == new.reference => {}
         last => {
             record.check_startable()?;
-            // The clock of another member may have been ahead.
+            // Ids begin with the time and must rise, even if the previous proposer's clock was
+            // ahead.
             let id = id.max(last.map_or(0, |last| last.id.saturating_add(1)));
             record.last_move = Some(Box::new(Move {
                 id,
@@ -277,6 +285,7 @@ fn start(record: &mut TenantRecord, id: u128, new: &Move) -> Result<(), TenantEr
     Ok(())
 }
 
+/// The state machine of a move: applies `step` if it fits the current phase.
 fn advance(record: &mut TenantRecord, step: &MoveStep) {
     let Some(last) = &mut record.last_move else {
         return;

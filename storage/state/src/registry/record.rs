@@ -5,6 +5,7 @@ use super::{
     TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use holdfast_codec::{ByteReader, ByteWriter, FormatError};
 use holdfast_storage::{Change, TenantId};
 
 /// A tenant, with its number.
@@ -15,19 +16,6 @@ pub(crate) const LAST_TENANT: u8 = b'i';
 pub(crate) const LIMITS: u8 = b'q';
 
 const FORMAT: u8 = 2;
-
-/// Why bytes are not a record of the registry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RecordError {
-    #[error("the record has an unknown format")]
-    Format,
-    #[error("the record is truncated")]
-    Truncated,
-    #[error("the record has trailing bytes")]
-    Trailing,
-    #[error("the record has an invalid {0}")]
-    Invalid(&'static str),
-}
 
 pub(super) fn put_tenant(id: TenantId, record: &TenantRecord) -> Change {
     Change::PutMeta(tenant_key(id), record.encode())
@@ -79,36 +67,32 @@ impl Registry {
     }
 
     /// Adds a stored record. Its key has one of the kinds above.
-    pub(crate) fn restore(&mut self, key: &[u8], value: &Bytes) -> Result<(), RecordError> {
+    pub(crate) fn restore(&mut self, key: &[u8], value: &Bytes) -> Result<(), FormatError> {
         let mut value = value.clone();
-        if take(&mut value, Buf::try_get_u8)? != FORMAT {
-            return Err(RecordError::Format);
+        if value.take_u8()? != FORMAT {
+            return Err(FormatError::Invalid("format version"));
         }
         match key {
             [TENANT, id @ ..] => {
-                let id = <[u8; 4]>::try_from(id).map_err(|_| RecordError::Invalid("number"))?;
+                let id = <[u8; 4]>::try_from(id).map_err(|_| FormatError::Invalid("number"))?;
                 let record = TenantRecord::decode(&mut value)?;
                 self.set(TenantId(u32::from_be_bytes(id)), record);
             }
             [LAST_TENANT] => {
-                self.last = TenantId(take(&mut value, Buf::try_get_u32_le)?);
-                self.last_sequence = take(&mut value, Buf::try_get_u64_le)?;
+                self.last = TenantId(value.take_u32_le()?);
+                self.last_sequence = value.take_u64_le()?;
             }
             [LIMITS] => self.default_limits = decode_limits(&mut value)?,
-            _ => return Err(RecordError::Invalid("key")),
+            _ => return Err(FormatError::Invalid("key")),
         }
-        if value.is_empty() {
-            Ok(())
-        } else {
-            Err(RecordError::Trailing)
-        }
+        value.check_end()
     }
 }
 
 impl TenantRecord {
     /// The inverse of [`TenantRecord::encode`]; `None` for any other bytes.
     pub fn from_bytes(mut value: Bytes) -> Option<TenantRecord> {
-        value.try_get_u8().ok().filter(|format| *format == FORMAT)?;
+        value.take_u8().ok().filter(|format| *format == FORMAT)?;
         TenantRecord::decode(&mut value)
             .ok()
             .filter(|_| value.is_empty())
@@ -122,11 +106,10 @@ impl TenantRecord {
         out.put_u128(self.uid.0);
         out.put_u64_le(self.generation);
         out.put_u8(u8::from(self.accepts_platform_ca));
-        // Nothing can be removed at 0, because no member has that time.
+        // 0 means that the tenant is not deleted. No real time of removal is 0.
         out.put_u64_le(self.purged_at.unwrap_or(0));
         // Names, limits and CAs were limited when they arrived, far below 64 Ki.
-        out.put_u16_le(self.name.len() as u16);
-        out.put_slice(self.name.as_bytes());
+        out.put_blob_u16(self.name.as_bytes());
         encode_limits(&self.limits, &mut out);
         out.put_u16_le(self.client_cas.len() as u16);
         for ca in &self.client_cas {
@@ -134,9 +117,9 @@ impl TenantRecord {
             out.put_slice(&ca.subject_sha256);
             out.put_u64_le(ca.not_after);
             out.put_u64_le(ca.sequence);
-            out.put_u16_le(ca.certificate.len() as u16);
-            out.put_slice(&ca.certificate);
+            out.put_blob_u16(&ca.certificate);
         }
+        // The last two fields are optional. A move needs the URL before it, even an empty one.
         if !self.client_url.is_empty() || self.last_move.is_some() {
             put_text(&self.client_url, &mut out);
         }
@@ -147,40 +130,29 @@ impl TenantRecord {
     }
 
     /// Decodes what follows the format.
-    fn decode(value: &mut Bytes) -> Result<TenantRecord, RecordError> {
-        let mode = TenantMode::from_code(take(value, Buf::try_get_u8)?)
-            .ok_or(RecordError::Invalid("mode"))?;
-        let created_at = take(value, Buf::try_get_u64_le)?;
-        let uid = TenantUid(take(value, Buf::try_get_u128)?);
-        let generation = take(value, Buf::try_get_u64_le)?;
-        let accepts_platform_ca = match take(value, Buf::try_get_u8)? {
-            0 => false,
-            1 => true,
-            _ => return Err(RecordError::Invalid("flag")),
-        };
-        let purged_at = Some(take(value, Buf::try_get_u64_le)?).filter(|at| *at > 0);
-        let name = take_bytes(value)?;
-        let name = std::str::from_utf8(&name).map_err(|_| RecordError::Invalid("name"))?;
+    fn decode(value: &mut Bytes) -> Result<TenantRecord, FormatError> {
+        let mode = TenantMode::from_code(value.take_u8()?).ok_or(FormatError::Invalid("mode"))?;
+        let created_at = value.take_u64_le()?;
+        let uid = TenantUid(u128::from_be_bytes(value.take_array()?));
+        let generation = value.take_u64_le()?;
+        let accepts_platform_ca = value.take_bool("flag")?;
+        let purged_at = Some(value.take_u64_le()?).filter(|at| *at > 0);
+        let name = value.take_blob_u16()?;
+        let name = std::str::from_utf8(&name).map_err(|_| FormatError::Invalid("name"))?;
         let limits = decode_limits(value)?;
-        let count = usize::from(take(value, Buf::try_get_u16_le)?);
+        let count = usize::from(value.take_u16_le()?);
         if count > CLIENT_CAS_MAX {
-            return Err(RecordError::Invalid("number of CAs"));
+            return Err(FormatError::Invalid("number of CAs"));
         }
         let mut client_cas = Vec::with_capacity(count);
         for _ in 0..count {
-            let mut hashes = [[0; 32]; 2];
-            for hash in &mut hashes {
-                value
-                    .try_copy_to_slice(hash)
-                    .map_err(|_| RecordError::Truncated)?;
-            }
-            let [key_sha256, subject_sha256] = hashes;
             client_cas.push(ClientCa {
-                key_sha256,
-                subject_sha256,
-                not_after: take(value, Buf::try_get_u64_le)?,
-                sequence: take(value, Buf::try_get_u64_le)?,
-                certificate: take_bytes(value)?,
+                key_sha256: value.take_array()?,
+                subject_sha256: value.take_array()?,
+                not_after: value.take_u64_le()?,
+                sequence: value.take_u64_le()?,
+                // A copy, so that the registry does not keep a whole table of the store in memory.
+                certificate: Bytes::copy_from_slice(&value.take_blob_u16()?),
             });
         }
         let client_url = value
@@ -228,27 +200,25 @@ impl Move {
         }
     }
 
-    pub(crate) fn decode(value: &mut Bytes) -> Result<Move, RecordError> {
+    pub(crate) fn decode(value: &mut Bytes) -> Result<Move, FormatError> {
         let at_most = |value: &mut Bytes, most| {
-            let number = usize::from(take(value, Buf::try_get_u8)?);
+            let number = usize::from(value.take_u8()?);
             (number <= most)
                 .then_some(number)
-                .ok_or(RecordError::Invalid("move"))
+                .ok_or(FormatError::Invalid("move"))
         };
         let flags;
         Ok(Move {
-            id: take(value, Buf::try_get_u128)?,
-            source_cluster: take(value, Buf::try_get_u64_le)?,
-            target_cluster: take(value, Buf::try_get_u64_le)?,
-            arrived_by: take(value, Buf::try_get_u128)?,
+            id: u128::from_be_bytes(value.take_array()?),
+            source_cluster: value.take_u64_le()?,
+            target_cluster: value.take_u64_le()?,
+            arrived_by: u128::from_be_bytes(value.take_array()?),
             phase: MovePhase::ALL[at_most(value, MovePhase::ALL.len() - 1)?],
             hold: {
                 flags = at_most(value, 3)?;
                 flags & 1 != 0
             },
-            accepted_risks: (flags & 2 != 0)
-                .then(|| take(value, Buf::try_get_u32_le))
-                .transpose()?,
+            accepted_risks: (flags & 2 != 0).then(|| value.take_u32_le()).transpose()?,
             target_urls: (0..at_most(value, MOVE_URLS_MAX)?)
                 .map(|_| take_text(value))
                 .collect::<Result<_, _>>()?,
@@ -262,14 +232,13 @@ impl Move {
 /// A longer text than [`MOVE_TEXT_BYTES_MAX`] is cut.
 pub(crate) fn put_text(text: &str, out: &mut Vec<u8>) {
     let text = &text[..text.floor_char_boundary(MOVE_TEXT_BYTES_MAX)];
-    out.put_u16_le(text.len() as u16);
-    out.put_slice(text.as_bytes());
+    out.put_blob_u16(text.as_bytes());
 }
 
-pub(crate) fn take_text(value: &mut Bytes) -> Result<String, RecordError> {
-    let text = String::from_utf8(take_bytes(value)?.into()).ok();
+pub(crate) fn take_text(value: &mut Bytes) -> Result<String, FormatError> {
+    let text = String::from_utf8(value.take_blob_u16()?.to_vec()).ok();
     text.filter(|text| text.len() <= MOVE_TEXT_BYTES_MAX)
-        .ok_or(RecordError::Invalid("text"))
+        .ok_or(FormatError::Invalid("text"))
 }
 
 fn encode_limits(limits: &TenantLimits, out: &mut Vec<u8>) {
@@ -281,34 +250,18 @@ fn encode_limits(limits: &TenantLimits, out: &mut Vec<u8>) {
     }
 }
 
-fn decode_limits(value: &mut Bytes) -> Result<TenantLimits, RecordError> {
+fn decode_limits(value: &mut Bytes) -> Result<TenantLimits, FormatError> {
     let mut limits = TenantLimits::new();
-    for _ in 0..take(value, Buf::try_get_u16_le)? {
-        let limit = TenantLimit::from_code(take(value, Buf::try_get_u16_le)?)
-            .ok_or(RecordError::Invalid("limit"))?;
-        let number = take(value, Buf::try_get_u64_le)?;
+    for _ in 0..value.take_u16_le()? {
+        let limit =
+            TenantLimit::from_code(value.take_u16_le()?).ok_or(FormatError::Invalid("limit"))?;
+        let number = value.take_u64_le()?;
         if !limit.values().contains(&number) {
-            return Err(RecordError::Invalid("value of a limit"));
+            return Err(FormatError::Invalid("value of a limit"));
         }
         limits.insert(limit, number);
     }
     Ok(limits)
-}
-
-fn take<T>(
-    value: &mut Bytes,
-    get: impl FnOnce(&mut Bytes) -> Result<T, bytes::TryGetError>,
-) -> Result<T, RecordError> {
-    get(value).map_err(|_| RecordError::Truncated)
-}
-
-fn take_bytes(value: &mut Bytes) -> Result<Bytes, RecordError> {
-    let length = usize::from(take(value, Buf::try_get_u16_le)?);
-    if length > value.len() {
-        return Err(RecordError::Truncated);
-    }
-    // A copy, so that the registry does not keep the memory of a whole table of the store.
-    Ok(Bytes::copy_from_slice(&value.split_to(length)))
 }
 
 impl TenantMode {

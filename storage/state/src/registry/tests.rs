@@ -49,6 +49,8 @@ struct Stored {
 }
 
 impl Stored {
+    /// Applies a change. Checks that a refused one changes nothing, and that the stored records
+    /// restore the registry.
     fn apply(&mut self, change: &TenantChange) -> Result<TenantId, TenantError> {
         let before = self.registry.clone();
         let applied = match self.registry.apply(change) {
@@ -88,7 +90,7 @@ impl Stored {
 }
 
 #[test]
-fn recent_changes_are_known_by_their_tenants() {
+fn changed_since_names_the_recently_changed_tenants() {
     let mut stored = Stored::default();
     let a = stored.apply(&create("a")).unwrap();
     let seen = stored.registry.changes();
@@ -103,7 +105,7 @@ fn recent_changes_are_known_by_their_tenants() {
     assert_eq!(stored.registry.changed_since(seen), None);
     // Any tenant may differ in a registry that was received.
     let mut received = Registry::default();
-    received.replaces(&stored.registry);
+    received.continue_change_count(&stored.registry);
     assert_eq!(received.changed_since(stored.registry.changes()), None);
 }
 
@@ -126,7 +128,7 @@ fn names_are_dns_labels() {
 }
 
 #[test]
-fn a_number_is_never_used_again() {
+fn a_tenant_id_is_never_reused() {
     let mut stored = Stored::default();
     for id in 2..5 {
         assert_eq!(stored.apply(&create("a")), Ok(TenantId(id)));
@@ -161,6 +163,7 @@ fn a_registration_follows_the_uid_and_is_applied_once() {
     let first = register("a", 0, vec![ca(1)]);
     assert_eq!(stored.apply(&first), Ok(a));
     assert_eq!(stored.apply(&first), Err(TenantError::StaleRegistration));
+    // The new CA gets sequence number 2, and the CA that is registered again keeps 1.
     stored.apply(&register("a", 1, vec![ca(2), ca(1)])).unwrap();
     let cas = stored.record("b").client_cas.iter();
     assert_eq!(cas.map(|ca| ca.sequence).collect::<Vec<_>>(), [2, 1]);
@@ -191,7 +194,7 @@ fn a_deleted_tenant_can_be_restored() {
 }
 
 #[test]
-fn the_default_tenant_stays() {
+fn the_default_tenant_cannot_be_renamed_suspended_or_deleted() {
     let mut stored = Stored::default();
     let name = || DEFAULT_TENANT.to_owned();
     for change in [

@@ -1,7 +1,7 @@
 //! Requests in domain terms. The server converts the wire message once; no later code uses the wire
 //! types.
 
-pub(crate) mod answer;
+pub(crate) mod response;
 pub(crate) mod validate;
 
 use bytes::Bytes;
@@ -42,13 +42,13 @@ pub enum Order {
 /// Limits of revisions, inclusive; 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RevisionFilter {
-    /// Least modification revision.
+    /// Minimum modification revision.
     pub min_mod: i64,
-    /// Greatest modification revision.
+    /// Maximum modification revision.
     pub max_mod: i64,
-    /// Least create revision.
+    /// Minimum create revision.
     pub min_create: i64,
-    /// Greatest create revision.
+    /// Maximum create revision.
     pub max_create: i64,
 }
 
@@ -73,7 +73,7 @@ impl RevisionFilter {
 pub struct Range {
     /// Which keys.
     pub keys: KeyRange,
-    /// Maximum key-values in the answer; 0 means all.
+    /// Maximum key-values in the response; 0 means all.
     pub limit: u64,
     /// The revision to read at; 0 or less is the current one.
     pub revision: i64,

@@ -1,6 +1,6 @@
 //! Checks of requests that do not depend on any state.
 
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::request::{Op, Put, Txn};
 use bytes::Bytes;
 use holdfast_auth::KeyRange;
@@ -45,8 +45,9 @@ struct Changes {
 }
 
 impl Changes {
-    /// Adds a put, unless the key is put or deleted already. `other_arm` has the puts that exclude
-    /// this one.
+    /// Adds a put, unless the key is put or deleted already. `other_arm` has the puts of the
+    /// opposite branch of the same nested transaction. They are no duplicates, because only one
+    /// branch runs.
     fn put(&mut self, key: &Bytes, other_arm: Option<&BTreeSet<Bytes>>) -> Result<(), Refusal> {
         let excluded = other_arm.is_some_and(|puts| puts.contains(key));
         if (self.puts.contains(key) && !excluded) || self.deletes(key) {
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_changes_a_key_once() {
+    fn a_transaction_may_change_a_key_only_once_on_each_path() {
         let duplicate = Err(Refusal::DuplicateKey);
         check(vec![put("a"), put("b")], Ok(()));
         check(vec![put("a"), put("a")], duplicate.clone());
@@ -184,12 +185,15 @@ mod tests {
             duplicate.clone(),
         );
         check(vec![delete("a", "b"), delete("c", "d"), put("b")], Ok(()));
+        // Deletes without an upper bound are ignored, and a reversed range is empty.
         check(vec![delete("b", "\0"), put("z")], Ok(()));
         check(vec![delete("\0", "\0"), put("z")], Ok(()));
         check(vec![delete("c", "a"), put("b")], Ok(()));
+        // Both arms of a nested transaction may put a key, but not the outer transaction as well.
         let nested = Op::Txn(arms(vec![put("a")], vec![put("a")]));
         check(vec![nested.clone()], Ok(()));
         check(vec![put("a"), nested.clone()], duplicate.clone());
+        // Between nested transactions, only a delete before the put is a duplicate.
         let writes = Op::Txn(arms(vec![put("b")], vec![]));
         let removes = Op::Txn(arms(vec![delete("b", "c")], vec![]));
         check(vec![removes.clone(), writes.clone()], duplicate.clone());

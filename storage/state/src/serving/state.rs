@@ -12,16 +12,25 @@
 ///           Elsewhere ─────────> └────────┘ <──> FencedForMigration
 /// ```
 ///
-/// The two halves are independent: the platform can suspend a tenant that imports. A request must
-/// then be permitted in both states. The platform's half changes when an entry is dispatched, and
-/// the tenant's half in the order of its backlog.
+/// A tenant has two independent states, called *halves*: one set by the platform, and one by the
+/// tenant's root. For example, the platform can suspend a tenant that imports. A request must be
+/// permitted in both. The platform's half changes as soon as a member reaches the command in the
+/// log. The tenant's half changes only after the tenant's earlier commands, which may still wait in
+/// its backlog.
 ///
 /// A *fence* stops a source whose keys go to a target, so that only one of them accepts writes.
+///
+/// The diagram omits `AwaitingRollback`. When the platform resets a damaged tenant, it creates a
+/// replacement whose own half begins in that state. The tenant's root leaves it by committing a
+/// rollback: `AwaitingRollback`, then `RollingBack`, then `Active`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServingState {
     /// It serves all requests.
     Active,
     /// The platform has stopped its writes. Leases are renewed, and expire.
+    ///
+    /// As the `Default`, this is only the placeholder in a `PlatformContext` that is not filled in
+    /// yet. A new tenant is `Active`.
     #[default]
     ReadOnly,
     /// The platform has frozen or deleted it. The time of leases stops.

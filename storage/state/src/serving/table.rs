@@ -1,14 +1,15 @@
-//! The table of serving states and kinds of requests.
+//! The table that says which kinds of request a tenant serves in each [`ServingState`].
 //!
-//! Its rows for commands decide their results, so a change of those needs a format level.
+//! Commands are checked against the table when they are applied, so all members must have the same
+//! rows for them. Changing such a row needs a new format level.
 
 use crate::command::Command;
 use crate::registry::TenantError;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::serving::state::ServingState;
 use crate::transfer::import::{ImportError, ImportStep};
 use crate::transfer::rollback::RollbackStep;
-use holdfast_auth::Caller;
+use holdfast_auth::{AuthChange, Caller};
 use holdfast_storage::TenantId;
 
 /// Requests that each [`ServingState`] treats alike.
@@ -30,6 +31,8 @@ pub enum RequestKind {
     Write,
     /// A client changes users, roles or issuers.
     ChangeAccess,
+    /// A client revokes credentials, with which a thief could read even a read-only tenant.
+    Revoke,
     /// A client changes alarms, client CAs or the platform.
     Administer,
     /// A client's step of an import.
@@ -44,8 +47,9 @@ pub enum RequestKind {
     ExpireLeases,
     /// The leader revokes an expired lease, or decides to compact.
     ServerWrite,
-    /// The leader's compaction is applied. Members prune at their own pace, and during a copy
-    /// they would then differ about rows without a history.
+    /// The leader's compaction is applied. It is refused while an import copies the history:
+    /// members prune at their own pace, and would then disagree on whether further imported rows
+    /// are valid.
     ServerCompact,
     /// A member checkpoints leases, or improves the hash of a password.
     ServerUpkeep,
@@ -56,7 +60,7 @@ pub enum RequestKind {
 }
 
 impl RequestKind {
-    /// The states that permit it.
+    /// This kind's row of the table: 1 for each state that permits it.
     #[rustfmt::skip]
     fn row(self) -> [u8; ServingState::ALL.len()] {
         match self {
@@ -78,6 +82,7 @@ impl RequestKind {
             Self::LinearizableRead => [1, 1, 0, 0, 0, 0, 0, 0, 0, 0],
             Self::Write            => [1, 0, 0, 0, 0, 0, 0, 0, 0, 0],
             Self::ChangeAccess     => [1, 0, 0, 0, 0, 1, 1, 1, 0, 1],
+            Self::Revoke           => [1, 1, 0, 0, 0, 1, 1, 1, 0, 1],
             Self::Administer       => [1, 0, 0, 0, 0, 1, 1, 1, 1, 1],
             Self::Import           => [1, 0, 0, 0, 0, 1, 1, 0, 0, 0],
             Self::Fence            => [1, 0, 0, 0, 0, 0, 0, 0, 1, 0],
@@ -105,6 +110,7 @@ impl RequestKind {
             Command::Auth(_) if tenant == TenantId::DEFAULT => {
                 (Self::Administer, Self::ServerUpkeep)
             }
+            Command::Auth(AuthChange::Revoke(_)) => (Self::Revoke, Self::ServerUpkeep),
             Command::Auth(_) => (Self::ChangeAccess, Self::ServerUpkeep),
             Command::RaiseAlarm(_)
             | Command::ClearAlarm(_)

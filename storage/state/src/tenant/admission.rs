@@ -1,10 +1,10 @@
 //! Checks a client's requests against the limits of its tenant, before they enter the log.
 
 use crate::command::Command;
-use crate::kv::read_cost::{Counted, changed_keys, check_visits, keys};
+use crate::kv::read_cost::{CountedKeys, changed_keys, check_visits, keys};
 use crate::leases::reservation::{LeaseReservation, attached_leases};
 use crate::registry::TenantLimit;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::request::{Op, Put, Txn};
 use crate::tenant::Tenant;
 use crate::transfer::import::ImportStep;
@@ -24,7 +24,7 @@ impl Tenant {
     /// The quota of a caller; `None` means no limit. `default` is this member's default of
     /// [`TenantLimit::UserQuotaBytes`].
     pub fn quota_bytes_of(&self, caller: &Caller, default: Option<u64>) -> Option<u64> {
-        if matches!(caller, Caller::Server | Caller::Anonymous) {
+        if matches!(caller.principal(), Caller::Server | Caller::Anonymous) {
             return None;
         }
         let auth = self.auth();
@@ -45,11 +45,12 @@ impl Tenant {
             .is_none_or(|quota| self.size_bytes().saturating_add(cost) < quota)
     }
 
-    /// The keys that a request may delete, and a lease may have. `of_member` bounds the memory.
-    pub fn deleted_keys_max(&self, of_member: Option<NonZeroU64>) -> Option<u64> {
+    /// Maximum keys that a request may delete, and that a lease may have. `member_limit` is this
+    /// member's setting, which bounds its memory.
+    pub fn deleted_keys_max(&self, member_limit: Option<NonZeroU64>) -> Option<u64> {
         let limits = [
             self.limit(TenantLimit::DeletedKeys),
-            of_member.map(NonZeroU64::get),
+            member_limit.map(NonZeroU64::get),
         ];
         limits.into_iter().flatten().min()
     }
@@ -67,7 +68,7 @@ impl Tenant {
             Command::DeleteRange(delete) => keys(self.loaded_index()?.view(), &delete.keys),
             Command::Txn(txn) => {
                 let index = self.loaded_index()?;
-                check_visits(index.view(), txn, Counted::Stored)?;
+                check_visits(index.view(), txn, CountedKeys::Stored)?;
                 changed_keys(index.view(), txn).1
             }
             _ => return Ok(()),
@@ -95,11 +96,12 @@ impl Tenant {
     }
 
     /// Checks the limits of keys, values and operations. Reserves new keys until the command is
-    /// applied. Each member does this for its own clients, so with n members there can be n times as
-    /// many keys. Imported history counts only for the number of keys.
+    /// applied. Each member does this for its own clients, so with n members there can be n times
+    /// as many keys. Imported history counts only for the number of keys.
     ///
     /// # Errors
-    /// [`Refusal::NoSpace`], [`Refusal::KeyTooLong`], [`Refusal::RequestTooLarge`], [`Refusal::TooManyOps`]
+    /// [`Refusal::NoSpace`], [`Refusal::KeyTooLong`], [`Refusal::RequestTooLarge`],
+    /// [`Refusal::TooManyOps`]
     pub fn check_request_limits(
         self: &Arc<Self>,
         command: &Command,
@@ -123,7 +125,9 @@ impl Tenant {
                 })
             }
             Command::Import(ImportStep::Rows { rows, through, .. }) => {
-                // Held puts count as new keys, and deletions make no room: they may be skipped.
+                // A step that completes a transaction also writes the puts that earlier steps have
+                // held back, so those count as new keys. Deletions make no room, because they may
+                // be skipped.
                 let held = if *through == 0 {
                     0
                 } else {
@@ -191,7 +195,8 @@ impl Tenant {
             .reserved_keys
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
             .map_err(|_| Refusal::NoSpace)?;
-        // Held until here: keys that are applied meanwhile would count neither as keys nor as reserved.
+        // The index stays locked until here. Otherwise keys that are applied meanwhile would count
+        // neither as keys nor as reserved.
         drop(mvcc);
         Ok(Some(KeyReservation {
             tenant: self.clone(),

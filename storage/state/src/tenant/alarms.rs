@@ -1,7 +1,7 @@
 //! The raised alarms of a tenant.
 
 use crate::records::alarm_bit;
-use crate::request::answer::{Alarm, AlarmKind};
+use crate::request::response::{Alarm, AlarmKind};
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU8, Ordering};

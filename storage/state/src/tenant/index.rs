@@ -1,13 +1,13 @@
 //! A tenant's index, which is dropped while the tenant is idle and rebuilt on its next use.
 //!
-//! Each member decides this on its own, and no answer depends on it. The store has exactly the rows
-//! of an unloaded index, and they do not change: commands and pruning need a loaded one.
+//! Each member decides this on its own, and no response depends on it. The store has exactly the
+//! rows of an unloaded index, and they do not change: commands and pruning need a loaded one.
 
 use crate::kv::bounds::ROW_OVERHEAD_BYTES;
 use crate::kv::read;
 use crate::kv::row_pins::{RowPin, RowPins};
 use crate::records::error::RestoreError;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::tenant::space::RowBytes;
 use holdfast_auth::KeyRange;
 use holdfast_storage::backend::{RowHeaders, Store};
@@ -27,7 +27,8 @@ const LOADED_BYTES_PER_MICRO: u64 = 512;
 /// A tenant's index, or what is known of it without reading the store.
 pub(crate) enum Index {
     Loaded(Mvcc),
-    /// Another `Arc` each time, by which a loader sees that the state has changed meanwhile.
+    /// Each unload creates a new `Arc`. A loader compares the pointer to detect that the state was
+    /// replaced while it read the store.
     Unloaded(Arc<IndexSummary>),
 }
 
@@ -145,7 +146,8 @@ pub(crate) fn build_index(
     Ok((restore.finish().map_err(rows_fault)?, bytes))
 }
 
-/// Tells leases their keys, which only the rows record.
+/// Attaches the keys in the index to their leases. A lease's record does not list its keys; only
+/// the rows name their lease.
 pub(crate) fn attach_keys(mvcc: &Mvcc, leases: &Mutex<LeaseTable>, is_importing: bool) {
     if leases.lock().is_empty() && !is_importing {
         return;
@@ -164,10 +166,14 @@ pub(crate) fn attach_keys(mvcc: &Mvcc, leases: &Mutex<LeaseTable>, is_importing:
 pub(crate) struct Indexes {
     /// Weak, so that a reference to a tenant does not keep the store's files open.
     pub(super) store: Weak<Store>,
-    /// Locked for writing while the store is a received one, and the indexes are not yet.
+    /// Locked for writing during the installation of a snapshot, while the store is already
+    /// replaced and the indexes are not.
     pub(crate) installing: RwLock<()>,
+    /// The estimated memory of all loaded indexes.
     pub(super) bytes: AtomicU64,
+    /// The number of loaded indexes.
     pub(super) loaded: AtomicU64,
+    /// How often an unloaded index was loaded again.
     pub(super) loads: AtomicU64,
 }
 
@@ -188,6 +194,7 @@ pub struct TenantIndex {
     pub(super) is_used: AtomicBool,
     /// The time of the last such call that found it used.
     pub(super) used_at: AtomicU64,
+    /// The number of [`IndexPin`]s.
     pins: AtomicUsize,
     /// Held while the index is built.
     pub(super) loading: Mutex<()>,
@@ -196,7 +203,8 @@ pub struct TenantIndex {
     pruning: Mutex<()>,
     /// No other lock is taken while this one is held.
     row_pins: Mutex<RowPins>,
-    /// Changes only while `index` is locked for writing.
+    /// How often a snapshot or repair has replaced the index. Changes only while `index` is locked
+    /// for writing.
     replaced: AtomicU64,
     /// `replaced` at the last [`TenantIndex::prune`].
     pruned_after: AtomicU64,
@@ -227,14 +235,16 @@ impl TenantIndex {
         self.index.write()
     }
 
-    /// Needed while a command changes a copy of the index, with which pruned versions would return.
+    /// Blocks pruning while a queued command changes a copy of the index. Publishing that copy
+    /// would bring back the versions that were pruned meanwhile.
     pub(crate) fn pause_pruning(&self) -> MutexGuard<'_, ()> {
         self.pruning.lock()
     }
 
-    /// The index must be locked, or its pruning paused.
-    pub(crate) fn pin_rows(&self, compacted: i64, is_lasting: bool) -> Arc<RowPin> {
-        self.row_pins.lock().pin(compacted, is_lasting)
+    /// Keeps pruning from passing the revision `compacted`. The index must be locked, or its
+    /// pruning paused.
+    pub(crate) fn pin_rows(&self, compacted: i64, is_for_export: bool) -> Arc<RowPin> {
+        self.row_pins.lock().pin(compacted, is_for_export)
     }
 
     pub(crate) fn note_rows_dropped(&self) {
@@ -279,7 +289,7 @@ impl TenantIndex {
     /// Only one thread may do this.
     pub fn prune(&self, max: usize) -> (Vec<Revision>, bool) {
         // The other tenants must not wait for a long command of this one.
-        let Some(_alone) = self.pruning.try_lock() else {
+        let Some(_pruning) = self.pruning.try_lock() else {
             return (Vec::new(), false);
         };
         let mut index = self.write();
@@ -302,7 +312,7 @@ impl TenantIndex {
     /// snapshot has replaced the index since: rows of two indexes must not be dropped together.
     /// Also `None` while a queued command runs.
     pub fn prune_more(&self, max: usize) -> Option<(Vec<Revision>, bool)> {
-        let _alone = self.pruning.try_lock()?;
+        let _pruning = self.pruning.try_lock()?;
         let mut mvcc = self.write();
         if self.pruned_after.load(Ordering::Relaxed) != self.replaced.load(Ordering::Relaxed) {
             return None;
@@ -312,14 +322,14 @@ impl TenantIndex {
         Some((pruned.dropped, pruned.done))
     }
 
-    /// Whether [`TenantIndex::prune`] leaves compacted rows, because a [`DeferredAnswer`] may need
-    /// them.
+    /// Whether [`TenantIndex::prune`] leaves compacted rows, because a [`DeferredResponse`] may
+    /// need them.
     pub fn has_pinned_rows(&self) -> bool {
         let compacted = self.read().summary().compacted;
         self.row_pins.lock().prunable() < compacted
     }
 
-    /// Lets the compaction at this revision be pruned. Answers from before it may then be lost.
+    /// Lets the compaction at this revision be pruned. Responses from before it may then be lost.
     pub fn unpin_rows(&self, compacted: i64) {
         self.row_pins.lock().remove_before(compacted);
     }

@@ -5,7 +5,7 @@
 
 use crate::command::Command;
 use crate::registry::TenantLimit;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::tenant::Tenant;
 use crate::tenant::admission::visit_puts;
 use crate::transfer::import::ImportStep;
@@ -52,6 +52,8 @@ impl Tenant {
         command: &Command,
         limit: u64,
     ) -> Result<Option<KeyBytesReservation>, Refusal> {
+        // An import step with `through: 0` has only a part of a transaction, whose rows are held
+        // back. The step that completes the transaction adds those keys, too.
         let held = match command {
             Command::Put(_)
             | Command::Txn(_)
@@ -82,6 +84,7 @@ impl Tenant {
         self.take_key_bytes(bytes, limit.saturating_sub(index.key_bytes() as u64))
     }
 
+    /// Reserves `bytes`, unless all reservations together would exceed `free`.
     fn take_key_bytes(
         self: &Arc<Self>,
         bytes: u64,

@@ -1,4 +1,5 @@
-//! How far a tenant is behind the log, readable without a lock.
+//! How far a tenant is behind the log: a lock-free summary of its *backlog*, the committed commands
+//! that wait to be applied by another thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -10,7 +11,7 @@ const TENANT_BACKLOG_BYTES_MAX: usize = 1 << 20;
 pub struct Lag {
     pub(crate) has_backlog: AtomicBool,
     pub(crate) bytes: AtomicUsize,
-    /// 0 for none.
+    /// The log index of the first command that is not applied; 0 if there is none.
     pub(crate) oldest_index: AtomicU64,
 }
 

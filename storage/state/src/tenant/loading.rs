@@ -1,6 +1,10 @@
 //! Loads and unloads the index of a tenant, which also yields its size and the keys of its leases.
+//!
+//! With thousands of tenants, not all indexes fit into memory. Above a budget, those of idle
+//! tenants are dropped, the least recently used first, and the next request rebuilds them from the
+//! store.
 
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
@@ -14,24 +18,29 @@ use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// An index must be unused for this time, plus a millisecond for each microsecond that loading it
-/// takes. So no tenant can make a member spend more than a thousandth of its time on loading.
+/// An index is unloaded only after it was unused for `IDLE_MIN + 1,000 × its load time`: 21 s if
+/// loading takes 20 ms. So no tenant can make a member spend more than a thousandth of its time on
+/// loading.
 const IDLE_MIN: Millis = Millis(1_000);
 
 impl Tenant {
-    /// Loads the index for the first time. It stays if all take at most `bytes_max`.
+    /// Loads the index for the first time. Unloads it again if all indexes together would exceed
+    /// `bytes_max`.
     pub(crate) fn preload_index(&self, bytes_max: u64) -> Result<(), Refusal> {
         let bytes = self.loaded_index()?.memory_bytes() as u64;
         let is_over = self.index.shared.bytes.load(Ordering::Relaxed) + bytes > bytes_max;
+        // An index that stays loaded counts against the budget. Queued commands keep it loaded.
         if !is_over || self.lag.oldest_index().is_some() || self.unload_index().is_none() {
             self.index.shared.bytes.fetch_add(bytes, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// No entry may be applying commands of this tenant.
+    /// Unloads the index, unless it is needed. Must not be called while a command of this tenant is
+    /// applied.
     pub(crate) fn unload_index(&self) -> Option<Mvcc> {
-        // Checked under the lock: whoever pins the index looks afterwards whether it is loaded.
+        // Checked under the lock. A thread that pins the index later finds it unloaded, and loads
+        // it again.
         let mut index = self.index.write();
         if self.is_index_needed() {
             return None;
@@ -107,7 +116,7 @@ impl Tenant {
         let headers = store.row_headers(self.id);
         let built = build_index(self.id, summary.revision, summary.compacted, headers);
         // The rows may be of a received store, whose index is about to replace this one.
-        let _settled = self.index.shared.installing.read();
+        let _guard = self.index.shared.installing.read();
         if !matches!(&*self.index.read(), Index::Unloaded(current) if Arc::ptr_eq(current, &summary))
         {
             return Ok(None);
@@ -116,6 +125,7 @@ impl Tenant {
             true => damaged(error.redacted()),
             false => failed(&error.to_string()),
         })?;
+        // The first load also yields the keys of the leases, and the tenant's size.
         if summary.is_unread {
             attach_keys(
                 &mvcc,
@@ -127,6 +137,7 @@ impl Tenant {
             *self.index.write() = Index::Loaded(mvcc);
             return Ok(None);
         }
+        // A later load must give the index that was unloaded.
         if IndexSummary::of(&mvcc) != *summary {
             return Err(damaged(format!(
                 "the store has {} rows and {} keys instead of {} and {}",
@@ -178,6 +189,7 @@ impl Tenants {
                 usage.used_at.store(now.0, Ordering::Relaxed);
             }
             let used_at = Millis(usage.used_at.load(Ordering::Relaxed));
+            // Taking microseconds as milliseconds gives the factor 1,000 of `IDLE_MIN`.
             let is_idle = |micros| now.since(used_at) >= IDLE_MIN.plus(Millis(micros));
             if tenant.id != TenantId::DEFAULT && micros.is_some_and(is_idle) {
                 idle.push((used_at, bytes, tenant));

@@ -15,8 +15,10 @@ pub(crate) mod space;
 
 use crate::leases::TenantLeases;
 use crate::leases::shares::LeaseTotals;
-use crate::registry::{DEFAULT_TENANT, LimitsInUse, TenantLimit, TenantLimits, TenantRecord};
-use crate::request::answer::Alarm;
+use crate::registry::{
+    DEFAULT_TENANT, LimitsInUse, TenantLimit, TenantLimits, TenantRecord, TenantUid,
+};
+use crate::request::response::Alarm;
 use crate::tenant::alarms::Alarms;
 use crate::tenant::index::{Index, Indexes, TenantIndex};
 use crate::tenant::lag::Lag;
@@ -40,6 +42,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub struct Tenant {
     /// Its number.
     pub id: TenantId,
+    /// Its identity.
+    pub uid: TenantUid,
     /// Which requests it serves.
     pub serving: Serving,
     /// How far it is behind the log on this member.
@@ -117,6 +121,12 @@ impl Tenant {
         self.name.read().clone()
     }
 
+    /// Whether a setting means this tenant. A UID matches no name, because a tenant can be named
+    /// like the UID of another.
+    pub fn has_name_or_uid(&self, text: &str) -> bool {
+        TenantUid::parse(text).map_or_else(|| *self.name() == *text, |uid| uid == self.uid)
+    }
+
     /// The name in tokens. A tenant's own name can be given to another tenant, for which the token
     /// must not be valid, so this is the number. No name begins with a digit.
     pub fn token_name(&self) -> String {
@@ -126,8 +136,12 @@ impl Tenant {
         }
     }
 
-    /// The number in audit records, by which they are found after the name has changed. `default`
-    /// always has its name.
+    /// The UID in audit records, by which they are found. `default` has only its name.
+    pub fn audit_uid(&self) -> Option<u128> {
+        (self.id != TenantId::DEFAULT).then_some(self.uid.0)
+    }
+
+    /// The number in audit records, by which 0.1.0 finds them.
     pub fn audit_id(&self) -> Option<u32> {
         (self.id != TenantId::DEFAULT).then_some(self.id.0)
     }
@@ -141,6 +155,7 @@ impl Tenant {
     ) -> Tenant {
         let tenant = Tenant {
             id,
+            uid: record.uid,
             serving: Serving::new(record.serving_state(), state.transfers),
             lag: Lag::default(),
             quarantine: Quarantine::new(id, shared.quarantines.clone()),
@@ -175,7 +190,7 @@ impl Tenant {
         if *self.name() != *record.name {
             *self.name.write() = record.name.as_str().into();
         }
-        self.serving.set_of_platform(record.serving_state());
+        self.serving.set_platform_state(record.serving_state());
         self.limits.set(limits);
     }
 
@@ -188,8 +203,8 @@ impl Tenant {
         self.limits.get(limit)
     }
 
-    /// Replaces the state and returns the previous one, to be dropped where that delays nobody. The
-    /// caller notifies the hub, and calls [`Tenant::publish_revision`].
+    /// Replaces the state. Returns the previous one, so that the caller can free it outside of any
+    /// lock. The caller notifies the hub, and calls [`Tenant::publish_revision`].
     pub(crate) fn replace(&self, mut state: TenantState) -> TenantState {
         state.auth = auth_of(self.id, state.auth);
         // All are locked at once, in the same order as everywhere. Permissions to read must be
@@ -246,7 +261,7 @@ impl Tenant {
         self.auth.read()
     }
 
-    /// The same without the lock, for longer use.
+    /// Like [`Tenant::auth`], but holds no lock, for longer use.
     pub fn auth_copy(&self) -> Arc<AuthState> {
         self.auth.read().clone()
     }

@@ -1,7 +1,12 @@
 //! Closes a tenant on one member while its copy there cannot be used (`docs/internals/damage.md`).
+//!
+//! Damage in one tenant's files must not stop the whole member. So the member puts only that tenant
+//! in *quarantine*: it refuses the tenant's requests, and stores its commands without applying
+//! them, until `machine/repair.rs` replaces the copy. It keeps voting, and serves all other
+//! tenants.
 
 use crate::records::{Records, record_key, with_prefix};
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use bytes::Bytes;
 use holdfast_storage::{Change, RecordKind, TenantId};
 use parking_lot::Mutex;
@@ -74,7 +79,9 @@ pub struct QuarantineReport {
     pub waiting_bytes: u64,
     /// Whether a setting of this process has named the tenant, which must then not be repaired.
     pub is_held: bool,
+    /// Whether a waiting command changes the users of `default`.
     has_waiting_auth_change: bool,
+    /// The cause that was last written to the store.
     recorded: Option<QuarantineCause>,
 }
 
@@ -85,7 +92,8 @@ pub(crate) type Quarantines = Arc<Mutex<BTreeMap<TenantId, QuarantineReport>>>;
 /// half of a command. Its commands are stored as in a backlog, but not applied.
 pub struct Quarantine {
     id: TenantId,
-    /// Counts each begin and end, so it is odd during a quarantine. Changes under the lock of `all`.
+    /// Counts each begin and end, so it is odd during a quarantine. Changes under the lock of
+    /// `all`.
     changes: AtomicU64,
     all: Quarantines,
 }
@@ -117,7 +125,8 @@ impl Quarantine {
         self.check_since(self.changes())
     }
 
-    /// The same for all the time since [`Quarantine::changes`] had this value.
+    /// Checks that the tenant was not in quarantine at any time since [`Quarantine::changes`]
+    /// returned `changes`.
     ///
     /// # Errors
     /// [`Refusal::Quarantined`].
@@ -133,8 +142,8 @@ impl Quarantine {
         self.all.lock().get(&self.id).cloned()
     }
 
-    /// Whether this is `default`, and its users may differ from those on other members. Until
-    /// then, they still decide about the platform's commands.
+    /// Whether this tenant is `default`, and its users may differ from those on other members. As
+    /// long as they do not, they can authorize the platform's commands even during a quarantine.
     pub fn has_outdated_platform_users(&self) -> bool {
         let is_outdated =
             |it: QuarantineReport| it.has_waiting_auth_change || it.cause.needs_other_copy();
@@ -163,6 +172,7 @@ impl Quarantine {
         }
     }
 
+    /// Begins a quarantine that a setting requests, and excludes it from repairs.
     pub(crate) fn hold(&self) {
         let cause = QuarantineCause::Requested;
         self.begin(cause, cause.describe());

@@ -2,6 +2,11 @@
 //!
 //! Each member removes compacted rows at its own pace, so sizes differ between members and must not
 //! decide at apply. A member checks the commands of its own clients before they enter the log.
+//!
+//! Concurrent commands would all see the same free space, so each reserves its bytes until it is
+//! applied. A member cannot see the reservations of its peers. It therefore lets its own commands
+//! use only a *window* of `free / max(8 × other members, 2)`. With three members and 160 MB free,
+//! that is 10 MB on each.
 
 use crate::command::Command;
 use crate::kv::bounds::KEPT_BYTES_MAX;
@@ -12,8 +17,8 @@ use holdfast_auth::Caller;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A member does not see the commands in flight of the other members. Together, these may take one
-/// part in this many of the free space.
+/// The commands in flight on all other members, which this member cannot see, may together take
+/// `free space / UNSEEN_PARTS`.
 const UNSEEN_PARTS: u64 = 8;
 
 /// No value is longer with the default `--max-request-bytes`.
@@ -31,7 +36,8 @@ pub enum SpaceRefusal {
     },
     /// It does not fit into the tenant's quota.
     Tenant,
-    /// It depends on commands in flight. Try again when some of them are applied.
+    /// Whether the command fits depends on commands in flight. Try again when some of those are
+    /// applied.
     InFlight,
 }
 
@@ -70,8 +76,8 @@ impl Tenants {
         cost: u64,
         user_quota: Option<u64>,
     ) -> Result<SpaceReservation, SpaceRefusal> {
-        let others = self.members.read().len().saturating_sub(1) as u64;
-        let window = |free: u64| free / (UNSEEN_PARTS * others).max(2);
+        let other_members = self.members.read().len().saturating_sub(1) as u64;
+        let window = |free: u64| free / (UNSEEN_PARTS * other_members).max(2);
         // A command in flight may replace a value that this one keeps by a much longer one.
         let growth = match command.kept_keys().len() as u64 {
             0 => 0,
@@ -89,27 +95,30 @@ impl Tenants {
             writer: None,
         };
         let free = tenant.free_bytes();
+        // Fast path: far from the tenant's quota, nothing needs to be counted by user.
         if user_quota.is_none() && reserved + bytes < window(free) / 2 {
             return Ok(reservation);
         }
         let writer = caller.writer();
         let mut by_writer = space.reserved_by_writer.lock();
-        let own = by_writer.get(writer);
+        let writer_reserved = by_writer.get(writer);
+        // The user's quota: the command must fit by itself, and with the user's commands in flight.
         if let Some(quota) = user_quota {
             let stored = space.stored.lock().get(writer);
             let free = quota.saturating_sub(stored);
             if cost > free {
                 return Err(SpaceRefusal::User { stored, quota });
             }
-            if own + cost > free || own > window(free) {
+            if writer_reserved + cost > free || writer_reserved > window(free) {
                 return Err(SpaceRefusal::InFlight);
             }
         }
+        // The same for the tenant's quota. The users share half of the window equally.
         if cost >= free {
             return Err(SpaceRefusal::Tenant);
         }
         let writers = by_writer.0.len().max(1) as u64;
-        if reserved + cost >= free || own > window(free) / 2 / writers {
+        if reserved + cost >= free || writer_reserved > window(free) / 2 / writers {
             return Err(SpaceRefusal::InFlight);
         }
         by_writer.add(writer, bytes);

@@ -1,18 +1,19 @@
 //! The present serving state of a tenant.
 
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
 use crate::transfer::transfers::Transfers;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// Both halves of a tenant's [`ServingState`], which requests read without a lock, and its
-/// [`Transfers`]. It is replicated state: what only this member knows is not in it.
+/// A tenant's two [`ServingState`]s, one set by the platform and one by its own root, and its
+/// [`Transfers`]. Requests read the states without a lock. All of this is replicated; a quarantine,
+/// which only this member knows, is not part of it.
 pub struct Serving {
-    of_platform: AtomicU8,
+    platform_state: AtomicU8,
     /// Derived from `transfers`.
-    of_tenant: AtomicU8,
+    tenant_state: AtomicU8,
     /// No other lock is taken while this one is held.
     transfers: Mutex<Transfers>,
 }
@@ -22,10 +23,10 @@ fn load(state: &AtomicU8) -> ServingState {
 }
 
 impl Serving {
-    pub(crate) fn new(of_platform: ServingState, transfers: Transfers) -> Serving {
+    pub(crate) fn new(platform_state: ServingState, transfers: Transfers) -> Serving {
         Serving {
-            of_platform: AtomicU8::new(of_platform as u8),
-            of_tenant: AtomicU8::new(transfers.serving_state() as u8),
+            platform_state: AtomicU8::new(platform_state as u8),
+            tenant_state: AtomicU8::new(transfers.serving_state() as u8),
             transfers: Mutex::new(transfers),
         }
     }
@@ -35,17 +36,18 @@ impl Serving {
     /// # Errors
     /// See [`ServingState::check`].
     pub fn check(&self, kind: RequestKind) -> Result<(), Refusal> {
-        self.check_at(self.of_platform(), kind)
+        self.check_at(self.platform_state(), kind)
     }
 
-    /// The same for a command. `of_platform` is the state at its position in the log.
+    /// Like [`Serving::check`], for a command that is applied. `platform_state` is the platform's
+    /// state at the command's position in the log.
     pub(crate) fn check_at(
         &self,
-        of_platform: ServingState,
+        platform_state: ServingState,
         kind: RequestKind,
     ) -> Result<(), Refusal> {
-        of_platform.check(kind)?;
-        load(&self.of_tenant).check(kind)
+        platform_state.check(kind)?;
+        load(&self.tenant_state).check(kind)
     }
 
     /// Whether [`Serving::check`] succeeds.
@@ -55,15 +57,20 @@ impl Serving {
 
     /// Whether one half has this state, for reports. Requests use [`Serving::check`].
     pub fn is(&self, state: ServingState) -> bool {
-        self.of_platform() == state || load(&self.of_tenant) == state
+        self.platform_state() == state || load(&self.tenant_state) == state
     }
 
-    pub(crate) fn of_platform(&self) -> ServingState {
-        load(&self.of_platform)
+    /// Whether a client's import into the tenant has begun, and is not finished.
+    pub fn has_unfinished_import(&self) -> bool {
+        self.is(ServingState::Copying) || self.is(ServingState::Following)
     }
 
-    pub(crate) fn set_of_platform(&self, state: ServingState) {
-        self.of_platform.store(state as u8, Ordering::Release);
+    pub(crate) fn platform_state(&self) -> ServingState {
+        load(&self.platform_state)
+    }
+
+    pub(crate) fn set_platform_state(&self, state: ServingState) {
+        self.platform_state.store(state as u8, Ordering::Release);
     }
 
     /// A copy of the tenant's import, fence and rollback.
@@ -74,7 +81,7 @@ impl Serving {
     pub(crate) fn change_transfers(&self, change: impl FnOnce(&mut Transfers)) {
         let mut transfers = self.transfers.lock();
         change(&mut transfers);
-        self.of_tenant
+        self.tenant_state
             .store(transfers.serving_state() as u8, Ordering::Release);
     }
 }

@@ -1,4 +1,5 @@
-//! Who has stored how much in a tenant, and what commands in flight may add.
+//! Counts a tenant's stored and reserved bytes for its quotas, in total and by *writer*: the user
+//! who has put a row.
 
 use crate::kv::bounds::row_bytes;
 use holdfast_storage::Row;
@@ -8,9 +9,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Bytes by [`Caller::writer`]. No entry is 0, so each stands for at least one row or command.
 #[derive(Debug, Default)]
-pub(super) struct ByWriter(pub(super) BTreeMap<u64, u64>);
+pub(super) struct BytesByWriter(pub(super) BTreeMap<u64, u64>);
 
-impl ByWriter {
+impl BytesByWriter {
     pub(super) fn get(&self, writer: u64) -> u64 {
         self.0.get(&writer).copied().unwrap_or(0)
     }
@@ -35,7 +36,7 @@ pub struct RowBytes {
     /// Bytes of all rows.
     pub total: u64,
     pub(crate) longest_key: usize,
-    by_writer: ByWriter,
+    by_writer: BytesByWriter,
 }
 
 impl RowBytes {
@@ -72,17 +73,19 @@ pub(crate) struct Space {
     pub(super) reserved_key_bytes: AtomicU64,
     /// The bytes of keys in the parts of the latest rollback that this process has applied.
     pub(super) staged_key_bytes: AtomicU64,
-    /// Rows that are not pruned.
-    pub(super) stored: Mutex<ByWriter>,
-    /// All commands in flight of this member.
+    /// The bytes of the rows that are not pruned, by writer.
+    pub(super) stored: Mutex<BytesByWriter>,
+    /// The bytes that this member's commands in flight have reserved.
     pub(super) reserved: AtomicU64,
-    /// No key of the tenant is longer.
+    /// An upper bound for the length of the tenant's keys.
     pub(crate) longest_key: AtomicUsize,
-    /// Those of them that came near a quota, or from a user with one. Locked before `stored`.
-    pub(super) reserved_by_writer: Mutex<ByWriter>,
+    /// The part of `reserved` that is also counted by writer: commands near the tenant's quota, and
+    /// those of users with a quota. Locked before `stored`.
+    pub(super) reserved_by_writer: Mutex<BytesByWriter>,
 }
 
 impl Space {
+    /// Exchanges the stored sizes with those of a newly read state. Reservations are kept.
     pub(crate) fn swap(&self, stored: &mut RowBytes) {
         stored.total = self.bytes.swap(stored.total, Ordering::Relaxed);
         self.longest_key

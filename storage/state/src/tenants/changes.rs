@@ -1,6 +1,9 @@
 //! Tells the continuous backup when the state records of a tenant have changed.
+//!
+//! The backup uploads a tenant's users, leases and other records only after a change. Comparing a
+//! log index saves it from reading the records of all tenants.
 
-use crate::records::stored_tenant::backed_up_for;
+use crate::records::stored_tenant::tenant_of_backed_up_record;
 use crate::tenants::Tenants;
 use holdfast_storage::{Change, TenantId};
 
@@ -12,8 +15,8 @@ impl Tenants {
         changed.unwrap_or(0).max(indexes.installed)
     }
 
-    /// The index of the last snapshot or repair that this process has begun to install, or 0. It rises
-    /// with each.
+    /// The index of the last snapshot or repair that this process has begun to install, or 0. It
+    /// rises with each.
     pub fn installed_at(&self) -> u64 {
         self.change_indexes.lock().installed
     }
@@ -25,20 +28,24 @@ impl Tenants {
 
     /// Notes whose records the entry at `index` changes.
     pub(crate) fn note_changed_records(&self, changes: &[Change], index: u64) {
-        for id in changes.iter().filter_map(backed_up_for) {
+        for id in changes.iter().filter_map(tenant_of_backed_up_record) {
             self.change_indexes.lock().records.insert(id, index);
         }
     }
 
-    /// Stages the changes of a tenant's queued command. Views of the present position may lack
-    /// them.
+    /// Stages the changes of a queued command, which belong to no entry. A view of the current log
+    /// position may lack them, so they count as changes of the next index.
     pub(crate) fn stage_between_entries(&self, id: TenantId, changes: Vec<Change>) {
-        let changes_records = changes.iter().any(|change| backed_up_for(change).is_some());
+        let changes_records = changes
+            .iter()
+            .any(|change| tenant_of_backed_up_record(change).is_some());
         let note = |index| {
             if changes_records {
                 self.change_indexes.lock().records.insert(id, index);
             }
         };
+        // While the changes are staged, their log position is unknown. `u64::MAX` makes every view
+        // count as outdated until then.
         note(u64::MAX);
         self.store.stage_between_entries(changes);
         note(self.store.staged_position().index + 1);

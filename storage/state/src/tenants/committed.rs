@@ -1,10 +1,10 @@
 //! The rows of applied entries, for readers and the watch hub, even while another entry is being
 //! applied.
 
-use crate::kv::read::{AnswerLimit, Rows};
+use crate::kv::read::{ResponseLimit, Rows};
 use crate::kv::txn;
 use crate::registry::TenantLimit;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use crate::watch::{History, may_watch};
@@ -15,14 +15,14 @@ use std::sync::atomic::Ordering;
 
 /// Maximum rows that are read before they are counted.
 const ROWS_AT_ONCE: usize = 64;
-/// The same in bytes, without the last row.
+/// Maximum bytes that are read before they are counted, not including the last row.
 const BYTES_AT_ONCE: usize = 256 << 10;
 
 /// Rows of applied entries.
 pub(crate) struct CommittedRows<'a> {
     pub(crate) tenants: &'a Tenants,
     pub(crate) tenant: TenantId,
-    pub(crate) limit: AnswerLimit,
+    pub(crate) limit: ResponseLimit,
 }
 
 impl Rows for CommittedRows<'_> {
@@ -43,7 +43,8 @@ impl Rows for CommittedRows<'_> {
 }
 
 impl CommittedRows<'_> {
-    /// Reads the first of the rows, at least one.
+    /// Reads the rows of a prefix of `revisions`: at least one, and about [`BYTES_AT_ONCE`] at
+    /// most.
     fn read(&self, revisions: &[Revision]) -> Result<Vec<Row>, Refusal> {
         let store = &self.tenants.store;
         if let [revision] = revisions {
@@ -53,7 +54,8 @@ impl CommittedRows<'_> {
         }
         let mut found = Vec::new();
         store.get_first(self.tenant, revisions, BYTES_AT_ONCE, &mut found)?;
-        // The reader was too early for these. They are in memory once the entry is applied.
+        // The index has these rows before the store does. They are readable once the current entry
+        // is applied.
         for (row, revision) in found
             .iter_mut()
             .zip(revisions)
@@ -95,7 +97,7 @@ impl History for Tenants {
             // Rows of the current entry reach the store at its end, and `through` may be among
             // them. While a received store replaces this one, the compacted revision that belongs
             // to its rows is not published yet.
-            let _settled = self.applying.read();
+            let _guard = self.applying.read();
             self.check_quarantine(tenant)
                 .map_err(|error| error.to_string())?;
             self.store.scan(tenant, Revision::first(from), through)
@@ -140,7 +142,9 @@ impl History for Tenants {
         if let Some(row) = self.store.get(tenant, revision)? {
             return Ok(Some(row));
         }
-        let _settled = self.applying.read();
+        // The row may belong to the entry that is being applied. Wait for that entry, and look
+        // again.
+        let _guard = self.applying.read();
         // A repair or a snapshot may have removed the row.
         self.check_quarantine(tenant)?;
         Ok(self.store.get(tenant, revision)?)
@@ -153,11 +157,11 @@ impl Tenants {
             .map_or(Ok(()), |tenant| tenant.quarantine.check())
     }
 
-    pub(crate) fn committed_within(&self, tenant: TenantId, most: u64) -> CommittedRows<'_> {
+    pub(crate) fn committed_within(&self, tenant: TenantId, max_bytes: u64) -> CommittedRows<'_> {
         CommittedRows {
             tenants: self,
             tenant,
-            limit: AnswerLimit::new(most),
+            limit: ResponseLimit::new(max_bytes),
         }
     }
 }

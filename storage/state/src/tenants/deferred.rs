@@ -1,75 +1,85 @@
-//! Rows of an answer that are read after their command was applied.
+//! Rows of a response that are read after their command was applied.
 //!
-//! A tenant's writes wait while a command is applied, and reading a row takes a hundred times as long as
-//! finding its revision in the index. So a command reads only its first rows itself. The others are
-//! read by whoever has the client, and are not pruned until then.
+//! A tenant's writes wait while a command is applied, and reading a row takes a hundred times as
+//! long as finding its revision in the index. So a command reads only its first rows, and records
+//! the revisions of the rest. The member that serves the client reads those *deferred* rows
+//! afterwards. A pin keeps them from being pruned until then.
 
 use crate::kv::read::Rows;
-use crate::request::answer::{Answer, DeferredAnswer, Refusal, StepAnswer};
+use crate::request::response::{CommandResponse, DeferredResponse, Refusal, StepResponse};
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use holdfast_storage::Row;
 
 impl Tenants {
-    /// Reads the rows that an answer of this tenant lacks. It may take long, and has yield points.
+    /// Reads the rows that a response of this tenant lacks. It may take long, and has yield points.
     ///
     /// # Errors
-    /// [`Refusal::AnswerTooLarge`] beyond `most` bytes, or [`Refusal::AnswerLost`].
+    /// [`Refusal::ResponseTooLarge`] beyond `max_bytes` bytes, or [`Refusal::ResponseLost`].
     pub fn complete(
         &self,
         tenant: &Tenant,
-        deferred: &DeferredAnswer,
-        most: u64,
-    ) -> Result<Answer, Refusal> {
-        let most = most.saturating_sub(deferred.bytes);
-        let source = self.committed_within(tenant.id, most);
-        let mut answer = deferred.answer.clone();
-        let mut places = Place::all_of(&mut answer);
+        deferred: &DeferredResponse,
+        max_bytes: u64,
+    ) -> Result<CommandResponse, Refusal> {
+        let max_bytes = max_bytes.saturating_sub(deferred.bytes);
+        let source = self.committed_within(tenant.id, max_bytes);
+        let mut response = deferred.response.clone();
+        let mut destinations = RowDestination::all_of(&mut response);
         for rows in &deferred.rows {
             let read = source.fetch(&rows.revisions).map_err(|error| match error {
-                Refusal::AnswerTooLarge { .. } | Refusal::Damaged(_) => error,
-                _ => Refusal::AnswerLost,
+                Refusal::ResponseTooLarge { .. } | Refusal::Damaged(_) => error,
+                _ => Refusal::ResponseLost,
             })?;
-            match places.get_mut(rows.step).ok_or(Refusal::AnswerLost)? {
-                Place::One(row) => **row = read.into_iter().next(),
-                Place::Many(rows) => rows.extend(read),
+            match destinations
+                .get_mut(rows.step)
+                .ok_or(Refusal::ResponseLost)?
+            {
+                RowDestination::One(row) => **row = read.into_iter().next(),
+                RowDestination::Many(rows) => rows.extend(read),
             }
         }
         // In a received state, the same revisions may belong to other keys. Its store is installed
         // before the count changes.
-        let _settled = self.applying.read();
+        let _guard = self.applying.read();
         match tenant.index.replacements() == deferred.replacements {
-            true => Ok(answer),
-            false => Err(Refusal::AnswerLost),
+            true => Ok(response),
+            false => Err(Refusal::ResponseLost),
         }
     }
 }
 
-/// Where the rows of a step belong.
-enum Place<'a> {
+/// The field of a response that receives the rows of one step.
+enum RowDestination<'a> {
     One(&'a mut Option<Row>),
     Many(&'a mut Vec<Row>),
 }
 
-impl<'a> Place<'a> {
-    fn all_of(answer: &'a mut Answer) -> Vec<Place<'a>> {
-        let mut places = Vec::new();
-        match answer {
-            Answer::Put(put) => places.push(Place::One(&mut put.previous)),
-            Answer::Delete(delete) => places.push(Place::Many(&mut delete.previous)),
-            Answer::Txn(txn) => Place::collect(&mut txn.steps, &mut places),
+impl<'a> RowDestination<'a> {
+    fn all_of(response: &'a mut CommandResponse) -> Vec<RowDestination<'a>> {
+        let mut destinations = Vec::new();
+        match response {
+            CommandResponse::Put(put) => destinations.push(RowDestination::One(&mut put.previous)),
+            CommandResponse::Delete(delete) => {
+                destinations.push(RowDestination::Many(&mut delete.previous))
+            }
+            CommandResponse::Txn(txn) => RowDestination::collect(&mut txn.steps, &mut destinations),
             _ => {}
         }
-        places
+        destinations
     }
 
-    fn collect(steps: &'a mut [StepAnswer], places: &mut Vec<Place<'a>>) {
+    fn collect(steps: &'a mut [StepResponse], destinations: &mut Vec<RowDestination<'a>>) {
         for step in steps {
             match step {
-                StepAnswer::Put(put) => places.push(Place::One(&mut put.previous)),
-                StepAnswer::Delete(delete) => places.push(Place::Many(&mut delete.previous)),
-                StepAnswer::Range(range) => places.push(Place::Many(&mut range.rows)),
-                StepAnswer::Txn(txn) => Place::collect(&mut txn.steps, places),
+                StepResponse::Put(put) => destinations.push(RowDestination::One(&mut put.previous)),
+                StepResponse::Delete(delete) => {
+                    destinations.push(RowDestination::Many(&mut delete.previous))
+                }
+                StepResponse::Range(range) => {
+                    destinations.push(RowDestination::Many(&mut range.rows))
+                }
+                StepResponse::Txn(txn) => RowDestination::collect(&mut txn.steps, destinations),
             }
         }
     }

@@ -3,7 +3,7 @@
 //! history has the same hash there.
 
 use crate::kv::etcd_row::encode_as_etcd;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
 use holdfast_storage::mvcc::{KeySpan, View};
@@ -46,13 +46,15 @@ impl Tenants {
             if until > snapshot.revision() {
                 return Err(Refusal::FutureRevision);
             }
-            // Rows of the current entry reach the store at its end, and `until` may be among them.
+            // Wait for the entry that is being applied. Its rows reach the store at its end, and
+            // `until` may be among them.
             drop(self.applying.read());
             // A negative revision has no rows, and the store's keys cannot represent it.
             let rows = self
                 .store()
                 .scan(tenant.id, Revision::first(0), until.max(0));
-            // The scan may be of a received store whose index is not in use yet.
+            // Wait again, because the scan may be of a snapshot's store whose index is not in use
+            // yet.
             drop(self.applying.read());
             tenant.quarantine.check()?;
             // The scan is of one moment. There must be no compaction between that moment and the
@@ -64,12 +66,12 @@ impl Tenants {
         let view = snapshot.view();
         // etcd keeps a row at or below the compacted revision if it is the newest of its key at the
         // hash's revision. If no key exists there, it keeps the rows that the compaction left.
-        let none_lives = view.count_at(KeySpan::ALL, until) == 0;
+        let has_no_keys = view.count_at(KeySpan::ALL, until) == 0;
         let mut hash = holdfast_storage::crc32c(0, TABLE);
         let mut encoded = Vec::new();
         for row in rows {
             let row = row?;
-            if row.revision.main <= view.compacted() && !is_kept(view, &row, until, none_lives) {
+            if row.revision.main <= view.compacted() && !is_kept(view, &row, until, has_no_keys) {
                 continue;
             }
             encoded.clear();
@@ -85,10 +87,11 @@ impl Tenants {
     }
 }
 
-fn is_kept(view: View<'_>, row: &Row, until: i64, none_lives: bool) -> bool {
+/// Whether the hash covers a row at or below the compacted revision.
+fn is_kept(view: View<'_>, row: &Row, until: i64, has_no_keys: bool) -> bool {
     let newest_at = |at: i64| {
         view.get_at(&row.key, at)
             .is_some_and(|version| version.modified == row.revision)
     };
-    newest_at(view.compacted()) && (none_lives || newest_at(until))
+    newest_at(view.compacted()) && (has_no_keys || newest_at(until))
 }

@@ -12,19 +12,20 @@ use crate::command::Command;
 use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
 use crate::registry::Registry;
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::tenant::quarantine::QuarantineCause;
 use crate::tenant::{Shared, Tenant};
 use crate::tenants::verification::{TenantScan, Verification};
 use crate::watch::Inbox;
 use futures::channel::oneshot;
+use holdfast_auth::Caller;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::Store;
 use holdfast_storage::level::FIRST_LEVEL;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// All tenants of one raft group, with the store behind them.
 pub struct Tenants {
@@ -44,6 +45,7 @@ pub struct Tenants {
     /// its row is in the store, so a reader that misses a row waits here. So does a reader that
     /// meets the store of a received snapshot with the old index.
     pub(crate) applying: RwLock<()>,
+    pub(crate) has_timeline: AtomicBool,
     pub(crate) auth_changes: AtomicU64,
     pub(crate) compactions: AtomicU64,
     pub(crate) newly_compacted: Mutex<BTreeSet<TenantId>>,
@@ -51,6 +53,11 @@ pub struct Tenants {
 }
 
 impl Tenants {
+    /// Whether a leader has begun a continuous backup of this cluster. Reads no file.
+    pub fn has_timeline(&self) -> bool {
+        self.has_timeline.load(Ordering::Relaxed)
+    }
+
     /// How often users, roles, or the use of authentication have changed in any tenant.
     pub fn auth_changes(&self) -> u64 {
         self.auth_changes.load(Ordering::Relaxed)
@@ -93,8 +100,8 @@ impl Tenants {
         }
     }
 
-    /// Gives all tenants the default one's rule for leases. It changes at one position in the log,
-    /// and does not depend on when a tenant was created or a member was restarted.
+    /// Applies the lease ownership of the tenant `default` to all tenants. So the rule changes at
+    /// one position in the log, whenever a tenant was created or a member was restarted.
     pub(crate) fn share_lease_ownership(&self) {
         let tenants = self.by_id.read();
         let default = tenants.get(&TenantId::DEFAULT);
@@ -131,6 +138,15 @@ impl Tenants {
             FIRST_LEVEL => Ok(()),
             level if level <= self.members().level() => Ok(()),
             level => Err(Refusal::NotFinalized(level)),
+        }
+    }
+
+    /// The caller in a form that all members can decode. Format level 1 has neither certificates
+    /// nor revocations.
+    pub fn readable_caller<'a>(&self, caller: &'a Caller) -> &'a Caller {
+        match self.members.read().level() {
+            FIRST_LEVEL => caller.principal(),
+            _ => caller,
         }
     }
 
@@ -192,6 +208,8 @@ impl PurgedTenants {
 /// Log indexes of the last changes in this process. Each is set before the store has the change.
 #[derive(Default)]
 pub(crate) struct ChangeIndexes {
+    /// For each tenant, the last entry that changed a state record which the backup copies.
     pub(crate) records: HashMap<TenantId, u64>,
+    /// The last installation of a snapshot or repair, which may have changed any record.
     pub(crate) installed: u64,
 }

@@ -7,6 +7,8 @@ use holdfast_storage::{Change, TenantId};
 /// Data in the store that belongs to no tenant any more.
 pub struct PurgedData {
     pub(crate) tenant: TenantId,
+    /// How many snapshots were installed when the data was found. A further one invalidates
+    /// `changes`.
     pub(crate) installs: u64,
     pub(crate) changes: Vec<Change>,
 }
@@ -25,7 +27,7 @@ impl Tenants {
     pub fn find_purged(&self) -> Result<Option<PurgedData>, ReadError> {
         let (tenant, installs, memory) = {
             // The entry that has removed a tenant may also have queued commands of it.
-            let _settled = self.applying.read();
+            let _guard = self.applying.read();
             let purged = &mut *self.purged.lock();
             let idle = purged
                 .memory
@@ -38,6 +40,7 @@ impl Tenants {
                 memory,
             )
         };
+        // Free the tenants outside the locks, because that takes long for a large index.
         drop(memory);
         let Some(tenant) = tenant else {
             return Ok(None);

@@ -5,7 +5,7 @@ use crate::kv::bounds::KEPT_BYTES_MAX;
 use crate::kv::read;
 use crate::kv::read::Rows;
 use crate::kv::txn;
-use crate::request::answer::{RangeAnswer, Refusal, TxnAnswer};
+use crate::request::response::{RangeResponse, Refusal, TxnResponse};
 use crate::request::{Order, Range, Txn};
 use crate::tenant::Tenant;
 use crate::tenants::Tenants;
@@ -22,37 +22,37 @@ impl Tenants {
     ///
     /// # Errors
     /// [`Refusal`] for a compacted or future revision, or when the store cannot be read.
-    pub fn range(&self, tenant: &Tenant, range: &Range) -> Result<RangeAnswer, Refusal> {
+    pub fn range(&self, tenant: &Tenant, range: &Range) -> Result<RangeResponse, Refusal> {
         self.range_within(tenant, range, u64::MAX)
     }
 
-    /// Like [`Tenants::range`], with an answer of at most `most` bytes.
+    /// Like [`Tenants::range`], with a response of at most `max_bytes` bytes.
     ///
     /// # Errors
-    /// See [`Tenants::range`]; also [`Refusal::AnswerTooLarge`].
+    /// See [`Tenants::range`]; also [`Refusal::ResponseTooLarge`].
     pub fn range_within(
         &self,
         tenant: &Tenant,
         range: &Range,
-        most: u64,
-    ) -> Result<RangeAnswer, Refusal> {
+        max_bytes: u64,
+    ) -> Result<RangeResponse, Refusal> {
         if read::needs_rows(range) || is_long(range) {
-            return of_the_present(range.revision <= 0, || {
-                self.read_in(tenant.id, &self.snapshot(tenant)?, range, most)
+            return retry_if_compacted(range.revision <= 0, || {
+                self.read_in(tenant.id, &self.snapshot(tenant)?, range, max_bytes)
             });
         }
         // Short reads use no snapshot, which would make the next writes copy the nodes that they
         // change.
-        of_the_present(range.revision <= 0, || {
-            let rows = self.committed_within(tenant.id, most);
+        retry_if_compacted(range.revision <= 0, || {
+            let rows = self.committed_within(tenant.id, max_bytes);
             let selection = {
                 let mvcc = tenant.readable_index()?;
                 let at = read::revision_to_read(range, mvcc.view())?;
                 read::select(mvcc.view(), &rows, range, at)?
             };
             let oldest = selection.oldest().unwrap_or(i64::MAX);
-            let answer = selection.fetch(&rows, range.keys_only);
-            self.explain(tenant.id, oldest, answer)
+            let response = selection.fetch(&rows, range.keys_only);
+            self.map_missing_row(tenant.id, oldest, response)
         })
     }
 
@@ -74,13 +74,14 @@ impl Tenants {
         tenant: TenantId,
         snapshot: &Snapshot,
         range: &Range,
-        most: u64,
-    ) -> Result<RangeAnswer, Refusal> {
-        self.read_in(tenant, snapshot, range, most)
+        max_bytes: u64,
+    ) -> Result<RangeResponse, Refusal> {
+        self.read_in(tenant, snapshot, range, max_bytes)
     }
 
     /// Like [`Tenants::range_in`], but the count is the number of returned keys. So the time does
-    /// not depend on the number of keys after them, which are counted one by one at an old revision.
+    /// not depend on the number of keys after them, which are counted one by one at an old
+    /// revision.
     ///
     /// # Errors
     /// See [`Tenants::range`].
@@ -89,12 +90,12 @@ impl Tenants {
         tenant: TenantId,
         snapshot: &Snapshot,
         range: &Range,
-        most: u64,
-    ) -> Result<RangeAnswer, Refusal> {
-        let rows = self.committed_within(tenant, most);
+        max_bytes: u64,
+    ) -> Result<RangeResponse, Refusal> {
+        let rows = self.committed_within(tenant, max_bytes);
         let at = read::revision_to_read(range, snapshot.view())?;
-        let answer = read::page(snapshot.view(), &rows, range, at);
-        self.explain(tenant, at, answer)
+        let response = read::page(snapshot.view(), &rows, range, at);
+        self.map_missing_row(tenant, at, response)
     }
 
     fn read_in(
@@ -102,38 +103,44 @@ impl Tenants {
         tenant: TenantId,
         snapshot: &Snapshot,
         range: &Range,
-        most: u64,
-    ) -> Result<RangeAnswer, Refusal> {
-        let rows = self.committed_within(tenant, most);
+        max_bytes: u64,
+    ) -> Result<RangeResponse, Refusal> {
+        let rows = self.committed_within(tenant, max_bytes);
         let at = read::revision_to_read(range, snapshot.view())?;
-        let answer = read::range(snapshot.view(), &rows, range, at);
-        self.explain(tenant, at, answer)
+        let response = read::range(snapshot.view(), &rows, range, at);
+        self.map_missing_row(tenant, at, response)
     }
 
-    /// Runs a read-only transaction on the current state, with an answer of at most `most` bytes.
+    /// Runs a read-only transaction on the current state, with a response of at most `max_bytes`
+    /// bytes.
     ///
     /// # Errors
     /// See [`Tenants::range_within`].
-    pub fn read_txn(&self, tenant: &Tenant, txn: &Txn, most: u64) -> Result<TxnAnswer, Refusal> {
+    pub fn read_txn(
+        &self,
+        tenant: &Tenant,
+        txn: &Txn,
+        max_bytes: u64,
+    ) -> Result<TxnResponse, Refusal> {
         let compared = self.committed_within(tenant.id, COMPARED_BYTES_MAX);
         let oldest = txn.oldest_revision_read();
-        of_the_present(oldest.is_none(), || {
+        retry_if_compacted(oldest.is_none(), || {
             let snapshot = self.snapshot(tenant)?;
-            let rows = self.committed_within(tenant.id, most);
-            let answer = txn::read_only(snapshot.view(), &compared, &rows, txn);
-            self.explain(tenant.id, oldest.unwrap_or(snapshot.revision()), answer)
+            let rows = self.committed_within(tenant.id, max_bytes);
+            let response = txn::read_only(snapshot.view(), &compared, &rows, txn);
+            self.map_missing_row(tenant.id, oldest.unwrap_or(snapshot.revision()), response)
         })
     }
 
     /// If a row vanished during a read and the compaction mark has passed the revision that was
     /// read, the row was compacted.
-    fn explain<T>(
+    fn map_missing_row<T>(
         &self,
         tenant: TenantId,
         at: i64,
-        answer: Result<T, Refusal>,
+        response: Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        match answer {
+        match response {
             Err(Refusal::Storage(_))
                 if self
                     .get(tenant)
@@ -171,16 +178,16 @@ impl Tenants {
 }
 
 /// How often a read of the current state is tried.
-const PRESENT_ATTEMPTS: usize = 16;
+const CURRENT_READ_ATTEMPTS: usize = 16;
 
 /// Runs a read. The rows that it needs may be overwritten, compacted and removed meanwhile. If it
 /// did not request a certain revision, it is then repeated on the newer state, and does not fail
 /// because of a compaction.
-pub(crate) fn of_the_present<T>(
+pub(crate) fn retry_if_compacted<T>(
     is_present: bool,
     read: impl Fn() -> Result<T, Refusal>,
 ) -> Result<T, Refusal> {
-    for _ in 1..PRESENT_ATTEMPTS {
+    for _ in 1..CURRENT_READ_ATTEMPTS {
         match read() {
             Err(Refusal::Compacted) if is_present => {}
             other => return other,

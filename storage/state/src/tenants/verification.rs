@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// What a row or lease counts for in a step besides its bytes, so that steps take similar times.
 const ROW_COST_BYTES: u64 = 256;
-/// The same for the lookups of a tenant's records.
+/// The bytes that reading one tenant's state records counts for in a step.
 const TENANT_COST_BYTES: u64 = 16 << 10;
 
 /// The hash of each tenant's keys, users, roles and leases, or why they cannot be read. A hash
@@ -40,6 +40,7 @@ struct Progress {
     hashes: TenantHashes,
 }
 
+/// The progress of hashing one tenant.
 pub(crate) struct TenantScan {
     id: TenantId,
     tenant: Arc<Tenant>,
@@ -72,6 +73,7 @@ impl Verification {
     /// Reads about `bytes` more. Returns the hashes when all tenants are read.
     pub fn step(&self, mut bytes: u64) -> Option<TenantHashes> {
         let progress = &mut *self.progress.lock();
+        // Take the scans of the tenants that have reached the entry since the last step.
         progress.later.retain_mut(|later| {
             let scan = later.try_recv().ok().flatten();
             scan.map(|scan| progress.pending.push(scan)).is_none()
@@ -115,7 +117,8 @@ impl TenantScan {
             .is_err()
     }
 
-    /// The store knows of damaged files, but not of invalid contents.
+    /// Handles a failed scan, and returns its reason. The store detects damaged files itself, but
+    /// not invalid contents.
     fn fail(&self, error: &RestoreError) -> String {
         if !matches!(error, RestoreError::Read(_)) {
             self.tenant
@@ -125,6 +128,7 @@ impl TenantScan {
         error.redacted()
     }
 
+    /// Hashes the state records, and builds the index if necessary. Returns where the rows begin.
     fn begin(&mut self, view: &StoreView, budget: &mut u64) -> Result<Revision, RestoreError> {
         let records = TenantRecords::read(view, self.id)?;
         let compacted = records.compacted.unwrap_or(-1);
@@ -145,7 +149,8 @@ impl TenantScan {
             let (mvcc, _) = build_index(self.id, records.revision, compacted, headers)?;
             self.index = Some(mvcc.snapshot());
         } else {
-            // They are in files of their own, which the next start needs.
+            // Read the row headers only to detect damage. They are in files of their own, which the
+            // next start needs.
             view.row_headers(self.id)
                 .try_for_each(|header| header.map(drop))?;
         }

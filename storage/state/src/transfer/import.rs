@@ -1,8 +1,9 @@
 //! The state of a tenant that takes its keys from another etcd, with their revisions.
 //!
-//! An import has two phases. While the history is *copied*, the keys are in no state that the source
-//! ever had, so clients cannot read them. While the source is *followed*, clients can watch, and read
-//! with serializable consistency. Only the import writes in both phases, and leases do not expire.
+//! An import has two phases. While the history is *copied*, the keys are in no state that the
+//! source ever had, so clients cannot read them. While the source is *followed*, clients can watch,
+//! and read with serializable consistency. Only the import writes in both phases, and leases do not
+//! expire.
 //!
 //! A tenant that is the source of an import is *fenced* before the target opens. Its state then
 //! stays as it is until the fence is lifted.
@@ -20,7 +21,8 @@ pub const IMPORT_ITEMS_MAX: usize = 4_096;
 /// Maximum logical size of the rows of an incomplete transaction, which are applied at once.
 pub const HELD_BYTES_MAX: u64 = 256 << 20;
 
-/// One step of an import. A client's steps but `Finish` can be repeated without a further effect.
+/// One step of an import. A client can repeat each of its steps except `Finish` without a further
+/// effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImportStep {
     /// Begin to copy into a tenant that was never written.
@@ -197,7 +199,7 @@ pub struct HeldRows {
     /// Their logical size.
     pub bytes: u64,
     pub(crate) rows: u64,
-    /// Those that are no deletions.
+    /// The number of rows that are not deletions.
     pub(crate) puts: u64,
     /// The total length of their keys.
     pub(crate) put_key_bytes: u64,
@@ -207,7 +209,7 @@ pub struct HeldRows {
 }
 
 impl HeldRows {
-    /// The same with a further record.
+    /// The totals after one more record with `rows` is held.
     pub(crate) fn with(self, rows: &[Row]) -> HeldRows {
         let puts = || rows.iter().filter(|row| !row.tombstone);
         HeldRows {

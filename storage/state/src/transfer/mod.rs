@@ -4,5 +4,6 @@ pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod reset;
 pub(crate) mod rollback;
+pub(crate) mod steps;
 pub(crate) mod transfers;
 pub(crate) mod validator;

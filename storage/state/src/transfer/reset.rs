@@ -12,8 +12,9 @@ use holdfast_auth::{AuthChange, AuthError, AuthState, ROOT, RecordChange};
 use holdfast_storage::mvcc::REVISION_MAX;
 use holdfast_storage::{RecordKind, TenantId};
 
-/// More revisions than other members have served since one stopped applying the tenant: over 100
-/// days of 100,000 writes a second, or a thousand forced aborts of moves.
+/// How far a reset raises the revision, so that no revision that a client has seen is used again.
+/// Other members may have served the tenant after the proposer stopped applying it. This covers
+/// over 100 days of 100,000 writes a second, or a thousand forced aborts of moves.
 const SKIPPED_REVISIONS: i64 = 1_000_000_000_000;
 
 /// The contents of a tenant that awaits a rollback.
@@ -30,7 +31,7 @@ impl ResetTenant {
         is_following: false,
     };
 
-    /// Those that replace a tenant whose highest known revision is `last_revision`.
+    /// The contents that replace a tenant whose highest known revision is `last_revision`.
     ///
     /// # Errors
     /// [`AuthError`] if `root` cannot be created.

@@ -12,11 +12,12 @@ use bytes::Bytes;
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Row, TenantId};
 
-/// Staged parts are rows of the tenant's number with this bit, which no tenant has. As state
-/// records, they would all be in memory at startup.
+/// Staged parts are stored as rows under the tenant's id with this bit set, which no real tenant
+/// has. As state records, they would all be loaded into memory at startup.
 pub(crate) const STAGING_BIT: u32 = TenantId::STAGING_BIT;
 
-/// Maximum parts, because one command discards them all. `holdfastctl` sends 32 GiB in as many.
+/// Maximum parts of a rollback, because a single command discards them all. That is 32 GiB in the
+/// parts that `holdfastctl` sends.
 pub(crate) const PARTS_MAX: u64 = 65_536;
 
 /// The number under which the store has the staged parts of a tenant.
@@ -81,7 +82,8 @@ pub struct RollbackPart {
     pub rows: Vec<Row>,
     /// The tenant's quota at the proposer.
     pub bytes_max: u64,
-    /// Further keys of a lease get none: the proposer's limit of deleted keys.
+    /// Maximum keys of a lease: the proposer's limit of deleted keys. Further keys are written
+    /// without a lease.
     pub lease_keys_max: u64,
 }
 

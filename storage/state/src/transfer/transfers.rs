@@ -9,7 +9,8 @@ use crate::transfer::rollback::{PARTS_MAX, Rollback, RollbackPhase};
 use bytes::{Buf, Bytes};
 use holdfast_storage::{RecordKind, TenantId};
 
-/// The phase in the record of [`ImportSource::Reset`]. Clients may have used any name of a source.
+/// The phase byte that marks the record of an [`ImportSource::Reset`]. A reserved source name would
+/// not do, because clients may have used any name.
 const RESET_PHASE: u8 = 2;
 
 /// The replicated state of what enters or leaves a tenant.
@@ -26,7 +27,8 @@ pub struct Transfers {
 }
 
 impl Transfers {
-    /// The tenant's own half of its serving state.
+    /// The serving state that follows from the transfers. The platform sets a second one, and a
+    /// request must be permitted in both.
     pub fn serving_state(&self) -> ServingState {
         match (&self.import, &self.fence) {
             // The copy may be open in the registry while this member still applies its rows.
@@ -57,7 +59,7 @@ impl Transfers {
         }
     }
 
-    /// Those of a tenant among state records, which are ordered by key.
+    /// Decodes the transfers of `tenant` from state records, which are ordered by key.
     ///
     /// # Errors
     /// [`RestoreError::Record`].
@@ -76,10 +78,12 @@ impl Transfers {
     }
 }
 
+/// The key of the state record with one part of an incomplete imported transaction.
 pub(crate) fn held_key(tenant: TenantId, part: u32) -> Bytes {
     record_key(RecordKind::Import, tenant, &part.to_be_bytes())
 }
 
+/// Encodes an import's record: a byte for the phase, and then the step `Begin` as in the log.
 pub(crate) fn encode_progress(progress: &ImportProgress) -> Bytes {
     let mut record = vec![match progress.source {
         ImportSource::Reset => RESET_PHASE,

@@ -1,13 +1,15 @@
-//! The one validator for all of a tenant that comes from outside the cluster.
+//! Validates tenant data that comes from outside the cluster: from backups, imports and moves.
 //!
-//! Whatever it accepts can be changed, restarted, saved and restored. Decoding has checked the form
-//! already, and the index checks that rows form a history. Bounds are checked here.
+//! Such data is untrusted. A revision near `i64::MAX`, for example, would overflow at a later
+//! write. The rule is that an accepted tenant can still be changed, restarted, saved and restored.
+//! Decoding has already checked the format, and the index checks that the rows form a history. This
+//! module checks bounds and consistency.
 
 use crate::records::contents::CopyPath;
 use crate::records::error::RestoreError;
 use crate::records::tenant_records::TenantRecords;
 use crate::registry::{Registry, TenantRecord, check_name};
-use crate::request::answer::ALARMS_MAX;
+use crate::request::response::ALARMS_MAX;
 use crate::serving::state::ServingState;
 use crate::transfer::import::{HELD_BYTES_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep};
 use crate::transfer::transfers::Transfers;
@@ -41,7 +43,7 @@ impl From<RestoreError> for InvalidContents {
     }
 }
 
-fn at_most(what: &'static str, found: u64, max: u64) -> Result<(), InvalidContents> {
+fn check_max(what: &'static str, found: u64, max: u64) -> Result<(), InvalidContents> {
     (found <= max)
         .then_some(())
         .ok_or(InvalidContents::TooHigh { what, found, max })
@@ -73,7 +75,7 @@ impl Validator {
     }
 
     fn counter(self, what: &'static str, found: u64) -> Result<(), InvalidContents> {
-        at_most(what, found, self.counter_max().unsigned_abs())
+        check_max(what, found, self.counter_max().unsigned_abs())
     }
 
     /// Checks a row.
@@ -107,7 +109,7 @@ impl Validator {
     pub fn auth(self, auth: &AuthState) -> Result<(), InvalidContents> {
         self.counter("auth revision", auth.revision())?;
         // One change may exceed the limit by a tenth.
-        at_most(
+        check_max(
             "size of users and roles",
             auth.size_bytes(),
             2 * STATE_BYTES,
@@ -126,7 +128,7 @@ impl Validator {
             auth,
         } = records;
         self.counter("revision", revision.unsigned_abs())?;
-        at_most("number of alarms", alarms.len() as u64, ALARMS_MAX as u64)?;
+        check_max("number of alarms", alarms.len() as u64, ALARMS_MAX as u64)?;
         self.auth(auth)
     }
 
@@ -182,7 +184,7 @@ impl Validator {
             transfers.serving_state() != ServingState::Copying || records.compacted <= Some(1),
             "it is compacted before its import has the whole history",
         )?;
-        at_most("incomplete transaction", held.bytes, HELD_BYTES_MAX)?;
+        check_max("incomplete transaction", held.bytes, HELD_BYTES_MAX)?;
         self.counter("number of parts of rollbacks", rollback.end)?;
         Ok((records, transfers))
     }
@@ -191,7 +193,7 @@ impl Validator {
     pub fn registry(self, stored: &[(Bytes, Bytes)]) -> Result<Registry, InvalidContents> {
         let registry = Registry::from_records(stored)?;
         for (id, record) in registry.iter() {
-            at_most(
+            check_max(
                 "number of a tenant",
                 id.0.into(),
                 u64::from(TenantId::STAGING_BIT) - 1,
@@ -204,6 +206,7 @@ impl Validator {
     /// Checks a tenant's record in the registry.
     pub fn settings(self, record: &TenantRecord) -> Result<(), InvalidContents> {
         require(check_name(&record.name).is_ok(), "its name is invalid")?;
+        // The upper half of a move's id is its start time.
         let seconds = record
             .last_move
             .as_ref()

@@ -1,6 +1,6 @@
 //! The hub's queue: transactions from the state machine and requests from streams, in one order.
 
-use super::{AuthNotice, Rights, SharedSink, StreamId, Transaction, WatchRequest};
+use super::{AuthNotice, PermissionChange, SharedSink, StreamId, Transaction, WatchRequest};
 use holdfast_auth::Caller;
 use holdfast_storage::TenantId;
 use parking_lot::{Condvar, Mutex};
@@ -16,7 +16,7 @@ pub enum Message {
     /// Users or roles were changed.
     Auth(AuthNotice),
     /// A received snapshot has replaced the state. The store has all earlier events that the hub
-    /// did not receive. A notice with [`Rights::Replaced`] precedes this message.
+    /// did not receive. A notice with [`PermissionChange::Replaced`] precedes this message.
     Installed {
         /// The tenant.
         tenant: TenantId,
@@ -41,11 +41,11 @@ pub enum Message {
         /// The caller, whose permission the hub checks again.
         caller: Caller,
     },
-    /// Tell the stream that a watch is refused, after the answers to its earlier requests.
+    /// Tell the stream that a watch is refused, after the responses to its earlier requests.
     Refuse {
         /// The stream.
         stream: StreamId,
-        /// The revision for the answer's header.
+        /// The revision for the response's header.
         revision: i64,
         /// Why.
         reason: String,
@@ -86,11 +86,11 @@ pub(super) const BACKLOG_MAX: usize = 16_384;
 pub(super) const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Maximum users and roles in the changes that wait for the hub: some ten megabytes. Such a change
 /// must not be dropped; above the limit, all watches that it may affect end.
-pub(super) const RIGHTS_MAX: usize = 100_000;
+pub(super) const AUTH_ITEMS_MAX: usize = 100_000;
 
 /// Maximum bytes of changes that the applying thread delivers itself.
 const INLINE_BYTES_MAX: usize = 32 << 10;
-/// The same for the number of changes.
+/// Maximum number of changes that the applying thread delivers itself.
 const INLINE_EVENTS_MAX: usize = 4;
 
 /// Runs one short turn of the hub on the calling thread, if that is possible now. Returns whether
@@ -99,7 +99,7 @@ pub(super) type InlineTurn = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The hub's queue. Transactions are limited by [`BACKLOG_MAX`] and [`BACKLOG_BYTES_MAX`]. A
 /// stream's requests are read only while its sink has room. Changes of users and roles are never
-/// dropped and keep their position; they are limited by [`RIGHTS_MAX`].
+/// dropped and keep their position; they are limited by [`AUTH_ITEMS_MAX`].
 #[derive(Default)]
 pub struct Inbox {
     queue: Mutex<Queue>,
@@ -127,7 +127,7 @@ struct Queue {
     messages: Vec<Message>,
     transactions: usize,
     bytes: usize,
-    /// See [`RIGHTS_MAX`].
+    /// The size of the queued changes of permissions, which [`AUTH_ITEMS_MAX`] limits.
     rights: usize,
     overflowed: bool,
     /// Whether the hub's thread has nothing to do.
@@ -150,7 +150,7 @@ pub struct HubLoad {
 }
 
 /// What the hub took from its [`Inbox`].
-pub(super) struct Taken {
+pub(super) struct InboxBatch {
     /// In the order in which they were pushed.
     pub(super) messages: Vec<Message>,
     /// Whether transactions were dropped. Those in `messages` are later ones.
@@ -215,12 +215,12 @@ impl Inbox {
     }
 
     /// Takes all messages.
-    pub(super) fn take(&self) -> Taken {
+    pub(super) fn take(&self) -> InboxBatch {
         let mut queue = self.queue.lock();
         queue.transactions = 0;
         queue.bytes = 0;
         queue.rights = 0;
-        Taken {
+        InboxBatch {
             messages: std::mem::take(&mut queue.messages),
             overflowed: std::mem::take(&mut queue.overflowed),
         }
@@ -253,9 +253,9 @@ impl Queue {
             }
             Message::Auth(notice) => {
                 self.rights += notice.weight();
-                if self.rights > RIGHTS_MAX {
+                if self.rights > AUTH_ITEMS_MAX {
                     self.messages.push(message);
-                    self.forget_rights();
+                    self.collapse_auth_notices();
                     return;
                 }
             }
@@ -264,10 +264,11 @@ impl Queue {
         self.messages.push(message);
     }
 
-    /// Keeps only the first notice of the tenant that has the most. It then stands for all of them:
-    /// it ends all watches that exist at that position. Later watches are checked with the state at
-    /// their creation, which has all of these changes.
-    fn forget_rights(&mut self) {
+    /// Frees memory when too many changes of users and roles wait. For the tenant whose notices are
+    /// largest, keeps only the first notice, which then ends all watches that exist at its
+    /// position. Later watches are checked against the state at their creation, which has all of
+    /// these changes.
+    fn collapse_auth_notices(&mut self) {
         let mut weights: BTreeMap<TenantId, usize> = BTreeMap::new();
         for message in &self.messages {
             if let Message::Auth(notice) = message {
@@ -280,11 +281,12 @@ impl Queue {
         let mut is_first = true;
         self.messages.retain_mut(|message| match message {
             Message::Auth(notice) if notice.tenant == tenant => {
-                notice.rights = Rights::Unknown;
+                notice.rights = PermissionChange::Unknown;
                 std::mem::take(&mut is_first)
             }
             _ => true,
         });
+        // The one remaining notice weighs 1.
         self.rights -= weight - 1;
     }
 }

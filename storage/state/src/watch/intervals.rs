@@ -16,7 +16,7 @@ struct Node {
     id: u32,
     priority: u64,
     /// Greatest end in this subtree.
-    reach: Option<Bytes>,
+    max_end: Option<Bytes>,
     left: Link,
     right: Link,
 }
@@ -28,19 +28,19 @@ pub(super) struct Intervals {
     free: Vec<u32>,
     root: Link,
     /// The source of the priorities, which must be unpredictable: a client that chooses keys to
-    /// match them could degenerate the tree into a list. The shape of the tree affects no answer.
-    chance: RandomState,
+    /// match them could degenerate the tree into a list. The shape of the tree affects no response.
+    priority_hasher: RandomState,
 }
 
 impl Intervals {
     pub(super) fn insert(&mut self, keys: &KeyRange, id: u32) {
         let (start, end) = interval(keys);
         let node = Node {
-            reach: end.clone(),
+            max_end: end.clone(),
             start,
             end,
             id,
-            priority: self.chance.hash_one(id),
+            priority: self.priority_hasher.hash_one(id),
             left: None,
             right: None,
         };
@@ -74,7 +74,7 @@ impl Intervals {
         while let Some(link) = pending.pop() {
             let Some(at) = link else { continue };
             let node = &self.nodes[at as usize];
-            if node.reach.as_ref().is_some_and(|reach| reach <= key) {
+            if node.max_end.as_ref().is_some_and(|max_end| max_end <= key) {
                 continue;
             }
             pending.push(node.left);
@@ -88,22 +88,23 @@ impl Intervals {
         ControlFlow::Continue(())
     }
 
+    /// Whether node `a` is ordered before the interval with this start and id.
     fn before(&self, a: u32, start: &Bytes, id: u32) -> bool {
         let node = &self.nodes[a as usize];
         (&node.start, node.id) < (start, id)
     }
 
-    fn refresh(&mut self, at: u32) {
+    fn update_max_end(&mut self, at: u32) {
         let node = &self.nodes[at as usize];
-        let mut reach = node.end.clone();
+        let mut max_end = node.end.clone();
         for child in [node.left, node.right].into_iter().flatten() {
-            let below = &self.nodes[child as usize].reach;
-            reach = match (reach, below) {
+            let below = &self.nodes[child as usize].max_end;
+            max_end = match (max_end, below) {
                 (Some(a), Some(b)) => Some(if a >= *b { a } else { b.clone() }),
                 _ => None,
             };
         }
-        self.nodes[at as usize].reach = reach;
+        self.nodes[at as usize].max_end = max_end;
     }
 
     /// Splits a subtree into the nodes before and those after node `pivot`.
@@ -117,17 +118,18 @@ impl Intervals {
             let right = self.nodes[at as usize].right;
             let (a, b) = self.split(right, pivot);
             self.nodes[at as usize].right = a;
-            self.refresh(at);
+            self.update_max_end(at);
             (Some(at), b)
         } else {
             let left = self.nodes[at as usize].left;
             let (a, b) = self.split(left, pivot);
             self.nodes[at as usize].left = b;
-            self.refresh(at);
+            self.update_max_end(at);
             (a, Some(at))
         }
     }
 
+    /// Merges two subtrees. All nodes of `left` must be ordered before those of `right`.
     fn join(&mut self, left: Link, right: Link) -> Link {
         match (left, right) {
             (None, other) | (other, None) => other,
@@ -136,13 +138,13 @@ impl Intervals {
                     let inner = self.nodes[a as usize].right;
                     let joined = self.join(inner, Some(b));
                     self.nodes[a as usize].right = joined;
-                    self.refresh(a);
+                    self.update_max_end(a);
                     Some(a)
                 } else {
                     let inner = self.nodes[b as usize].left;
                     let joined = self.join(Some(a), inner);
                     self.nodes[b as usize].left = joined;
-                    self.refresh(b);
+                    self.update_max_end(b);
                     Some(b)
                 }
             }
@@ -156,7 +158,7 @@ impl Intervals {
         if node.id == id && node.start == *start {
             let joined = self.join(left, right);
             let node = &mut self.nodes[at as usize];
-            (node.start, node.end, node.reach) = (Bytes::new(), None, None);
+            (node.start, node.end, node.max_end) = (Bytes::new(), None, None);
             self.free.push(at);
             return joined;
         }
@@ -165,7 +167,7 @@ impl Intervals {
         } else {
             self.nodes[at as usize].left = self.remove_below(left, start, id);
         }
-        self.refresh(at);
+        self.update_max_end(at);
         Some(at)
     }
 }
@@ -217,7 +219,7 @@ mod tests {
     /// Clients choose the keys, and ids are assigned in order. A client that can predict a watch's
     /// priority could degenerate the tree into a list, and walking a long list overflows the stack.
     #[test]
-    fn chosen_keys_do_not_line_the_tree_up() {
+    fn adversarial_keys_do_not_degenerate_the_tree() {
         // splitmix64, a likely choice for a fixed mixing function.
         let mix = |id: u64| {
             let mut z = id.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -235,7 +237,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn stabbing_finds_what_a_list_finds(
+        fn a_stabbing_query_matches_a_linear_search(
             ops in proptest::collection::vec((0..12u8, 0..12u8, any::<bool>()), 1..80),
             key in 0..12u8,
         ) {

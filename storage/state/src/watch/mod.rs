@@ -1,10 +1,10 @@
 //! Watches deliver every change, in order, to all clients that requested it, without delaying the
 //! log or growing without limit.
 //!
-//! The state machine puts each transaction's events into the [`Inbox`]. The [`Hub`], mostly on its own
-//! thread, delivers them to streams. A watch is *current* (fed by the inbox) or *behind* (fed from
-//! the store, because it starts in the past or because its stream had no room). Nothing is queued
-//! for a stream without room: the watch falls behind and catches up from the store.
+//! The state machine puts each transaction's events into the [`Inbox`]. The [`Hub`], mostly on its
+//! own thread, delivers them to streams. A watch is *current* (fed by the inbox) or *behind* (fed
+//! from the store, because it starts in the past or because its stream had no room). Nothing is
+//! queued for a stream without room: the watch falls behind and catches up from the store.
 //!
 //! A watch ends at the position in the log where its caller loses the permission. Changes of users
 //! and roles come through the same inbox as the events, in log order. Catch-up reads only up to the
@@ -25,9 +25,9 @@ pub use hub::{Hub, HubLimits, SlowLane};
 pub(crate) use inbox::Deferred;
 pub use inbox::{HubLoad, Inbox, Message};
 pub(crate) use permission::may_watch;
-pub use permission::{AuthNotice, INTERRUPTED, Rights, denial_reason};
+pub use permission::{AuthNotice, CancelReason, PermissionChange, denial_reason};
 
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange};
 use holdfast_shares::Account;
@@ -84,7 +84,7 @@ pub struct WatchRequest {
     pub no_delete: bool,
     /// Include the previous row of each change.
     pub previous: bool,
-    /// Split answers that are larger than [`HubLimits::fragment_bytes`].
+    /// Split responses that are larger than [`HubLimits::fragment_bytes`].
     pub fragment: bool,
 }
 
@@ -113,15 +113,14 @@ pub enum DeliveryKind {
     Canceled {
         /// The compacted revision that ended it, or 0.
         compacted: i64,
-        /// The reason, in the words that clients parse; empty if the client cancelled it, and for a
-        /// compacted revision. See also [`INTERRUPTED`].
-        reason: String,
+        /// Why the watch has ended.
+        reason: CancelReason,
     },
     /// Changes, each an encoded event.
     Events {
         /// The events, in order.
         events: Vec<Bytes>,
-        /// Whether more of the same answer follows.
+        /// Whether more of the same response follows.
         fragment: bool,
     },
     /// There was no event up to the header's revision.
@@ -159,7 +158,8 @@ pub trait WatchSink: Send + Sync {
     /// [`Message::Progress`]) was processed. The stream can use this to limit its pending requests.
     fn handled(&self) {}
 
-    /// Whose stream it is. The streams of a tenant that have no account share one turn.
+    /// The account that is charged for the stream. A tenant's streams without an account are
+    /// scheduled together.
     fn account(&self) -> Option<&Arc<Account>> {
         None
     }

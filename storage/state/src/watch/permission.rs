@@ -14,12 +14,12 @@ pub struct AuthNotice {
     /// ends.
     pub revision: i64,
     /// What has changed.
-    pub rights: Rights,
+    pub rights: PermissionChange,
 }
 
 /// The change in an [`AuthNotice`].
 #[derive(Clone, Debug)]
-pub enum Rights {
+pub enum PermissionChange {
     /// The permissions of some callers have changed.
     Changed {
         /// The affected callers.
@@ -27,8 +27,8 @@ pub enum Rights {
         /// The state directly after the change.
         state: Arc<AuthState>,
     },
-    /// A user with this name was created. Its own roles apply from then on, also to external callers
-    /// with that name.
+    /// A user with this name was created. Its own roles apply from then on, also to external
+    /// callers with that name.
     NewUser(Arc<str>),
     /// The whole state was replaced by a later one. The changes in between are unknown.
     Replaced {
@@ -47,15 +47,15 @@ impl AuthNotice {
     pub(super) fn weight(&self) -> usize {
         let size = |state: &AuthState| state.users().len() + state.roles().len();
         match &self.rights {
-            Rights::Changed { affected, state } => {
+            PermissionChange::Changed { affected, state } => {
                 let affected = match affected {
                     Affected::Some { users, .. } => users.len(),
-                    Affected::Nobody | Affected::NamedLike(_) | Affected::Everyone => 0,
+                    Affected::Nobody | Affected::ExternalCallersNamed(_) | Affected::Everyone => 0,
                 };
                 1 + affected + size(state)
             }
-            Rights::Replaced { before, after } => 1 + size(before) + size(after),
-            Rights::NewUser(_) | Rights::Unknown => 1,
+            PermissionChange::Replaced { before, after } => 1 + size(before) + size(after),
+            PermissionChange::NewUser(_) | PermissionChange::Unknown => 1,
         }
     }
 }
@@ -75,12 +75,14 @@ pub(crate) fn may_watch(state: &AuthState, caller: &Caller, keys: &KeyRange) -> 
 /// withdrawn and granted again in between. Members that applied those changes ended the watch at
 /// the withdrawal, and no later event may reach it.
 ///
-/// This is proven if the auth revision is equal: it counts everything except enabling
-/// authentication, which can then only have led to the permissions of `after`. It is also proven
-/// for users with the role root that were not changed themselves: while authentication is on, their
-/// permissions depend on nothing else. Otherwise the watch may end without need. The client can
-/// create it again where it ended, with a check of its permission. This is rare, since only a
-/// member that is far behind needs a snapshot.
+/// There are two proofs. First, the auth revision is equal: it counts every change except enabling
+/// authentication, which can then only have led to the permissions of `after`. Second, the user has
+/// the role root and was not changed: while authentication is on, its permissions depend on nothing
+/// else, except for a revocation that was taken back.
+///
+/// Without a proof, the watch may end needlessly. The client can create it again where it ended,
+/// with a new check of its permission. This is rare, since only a member that is far behind needs a
+/// snapshot.
 pub(super) fn was_permitted_throughout(
     before: &AuthState,
     after: &AuthState,
@@ -89,7 +91,7 @@ pub(super) fn was_permitted_throughout(
     if before.revision() == after.revision() || *caller == Caller::Server {
         return true;
     }
-    let Caller::User { id, .. } = caller else {
+    let Caller::User { id, .. } = caller.principal() else {
         return false;
     };
     match (before.user_by_id(*id), after.user_by_id(*id)) {
@@ -104,26 +106,38 @@ pub(super) fn was_permitted_throughout(
 /// (docs/internals/etcd-behaviour.md §3.7).
 pub fn denial_reason(denied: Denied) -> String {
     let code = match denied {
-        Denied::NoPolicy | Denied::NotPermitted | Denied::Disagree | Denied::NeedsCertificate => {
-            "PermissionDenied"
-        }
+        Denied::NoPolicy
+        | Denied::NotPermitted
+        | Denied::Disagree
+        | Denied::NeedsCertificate
+        | Denied::Revoked => "PermissionDenied",
         Denied::Unidentified => "InvalidArgument",
         Denied::InvalidToken => "Unauthenticated",
     };
     format!("rpc error: code = {code} desc = {denied}")
 }
 
-/// The prefix of a reason that lies with this member: the caller may continue where the watch was.
-/// Clients do so only if the whole stream ends with this code.
-pub const INTERRUPTED: &str = "rpc error: code = Unavailable desc = ";
+/// Why a watch has ended. `Display` gives the form of etcd's field `cancel_reason`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CancelReason {
+    /// The watch cannot be resumed. The text is in the words that clients parse. It is empty if
+    /// the client cancelled the watch, or if its revision was compacted.
+    #[error("{0}")]
+    Final(String),
+    /// This member cannot continue the watch, but the client may resume it. Clients do so only if
+    /// the whole stream ends with `UNAVAILABLE`.
+    #[error("rpc error: code = Unavailable desc = {0}")]
+    Interrupted(&'static str),
+}
 
 /// The reason if the caller of an ended watch may create it again.
-pub(super) const PERMISSION_UNSURE: &str =
-    "rpc error: code = Unavailable desc = etcdserver: permissions may have changed, watch again";
+pub(super) const PERMISSION_UNSURE: CancelReason =
+    CancelReason::Interrupted("etcdserver: permissions may have changed, watch again");
 
 /// The reason if all watches of a tenant have ended.
-pub(super) const TOO_MANY_CHANGES: &str = "rpc error: code = Unavailable desc = etcdserver: too many changes of users and roles, watch again";
+pub(super) const TOO_MANY_CHANGES: CancelReason =
+    CancelReason::Interrupted("etcdserver: too many changes of users and roles, watch again");
 
 /// The reason if the history of a watch could not be read.
-pub(super) const UNREADABLE: &str =
-    "rpc error: code = Unavailable desc = etcdserver: the history cannot be read, watch again";
+pub(super) const UNREADABLE: CancelReason =
+    CancelReason::Interrupted("etcdserver: the history cannot be read, watch again");

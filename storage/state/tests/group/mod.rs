@@ -37,6 +37,7 @@ pub(crate) fn open(dir: &Path, founding: &[Member]) -> Result<Machine, RestoreEr
 }
 
 impl Group {
+    /// Starts a new cluster with these initial members.
     pub(crate) fn found(founding: &[Member]) -> Group {
         Group::with_store(&[], founding).unwrap()
     }

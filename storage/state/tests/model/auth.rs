@@ -7,7 +7,7 @@ use holdfast_auth::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Every key that a test uses. Permissions can only change at one of these, or directly behind one.
+/// Every key that a test uses. Permissions can only change at one of these, or directly after one.
 const NAMED: [&[u8]; 11] = [
     b"a",
     b"b",
@@ -22,7 +22,8 @@ const NAMED: [&[u8]; 11] = [
     b"b\0",
 ];
 
-/// The keys that represent all keys.
+/// Each named key and its direct successor. Checking these is as good as checking all possible
+/// keys.
 pub(crate) fn all_keys() -> impl Iterator<Item = Bytes> {
     let behind = |key: &[u8]| Bytes::from([key, &[0]].concat());
     NAMED
@@ -33,7 +34,9 @@ pub(crate) fn all_keys() -> impl Iterator<Item = Bytes> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UserModel {
     pub(crate) id: u64,
+    /// The auth revision of the last change of the user's password or roles.
     pub(crate) epoch: u64,
+    /// The auth revision of the last change of the user's password.
     pub(crate) credential: u64,
     pub(crate) roles: BTreeSet<String>,
 }
@@ -49,13 +52,13 @@ pub(crate) struct AuthModel {
 }
 
 /// An authenticated caller.
-pub(crate) struct Who {
+pub(crate) struct ModelCaller {
     pub(crate) admin: bool,
     pub(crate) name: Option<String>,
     permissions: Vec<Permission>,
 }
 
-impl Who {
+impl ModelCaller {
     pub(crate) fn may(&self, verb: Verb, key: &[u8]) -> bool {
         self.admin
             || self.permissions.iter().any(|permission| {
@@ -85,9 +88,10 @@ impl AuthModel {
         }
     }
 
-    /// The identity of the caller; `stream` if it only continues what it began.
-    pub(crate) fn who(&self, caller: &Caller, stream: bool) -> Result<Who, Denied> {
-        let mut who = Who {
+    /// Resolves a caller to its permissions. With `stream`, the caller continues an open stream,
+    /// whose token survives a change of the user's roles.
+    pub(crate) fn who(&self, caller: &Caller, stream: bool) -> Result<ModelCaller, Denied> {
+        let mut who = ModelCaller {
             admin: true,
             name: None,
             permissions: Vec::new(),
@@ -98,6 +102,7 @@ impl AuthModel {
         let roles: BTreeSet<String> = match caller {
             Caller::Server => return Ok(who),
             Caller::Oidc(_) => unreachable!("this model has no issuers"),
+            Caller::Certified(_) => unreachable!("this model has no certificates"),
             Caller::Anonymous => return Err(Denied::Unidentified),
             Caller::User { id, token } => {
                 let found = self.users.iter().find(|(_, user)| user.id == id.0);
@@ -240,6 +245,8 @@ impl AuthModel {
             AuthChange::UserSetLimits { .. }
             | AuthChange::RoleSetLimits { .. }
             | AuthChange::Batch(_)
+            | AuthChange::Revoke(_)
+            | AuthChange::Unrevoke(_)
             | AuthChange::RecordWriters => {
                 unreachable!("limits are not generated: they decide no command")
             }

@@ -1,5 +1,5 @@
 //! A simple model of one etcd: it keeps every row ever written in a list, and searches that list
-//! for every answer.
+//! for every response.
 
 mod auth;
 mod permission;
@@ -13,8 +13,8 @@ use holdfast_state::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, SortTarget, Txn,
 };
 use holdfast_state::{
-    Alarm, AlarmKind, Answer, Command, DeleteAnswer, Outcome, PutAnswer, RangeAnswer, Refusal,
-    StepAnswer, TxnAnswer,
+    Alarm, AlarmKind, Command, CommandResponse, DeleteResponse, Outcome, PutResponse,
+    RangeResponse, Refusal, StepResponse, TxnResponse,
 };
 use holdfast_storage::{Revision, Row};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +27,7 @@ pub(crate) struct Model {
     pub(crate) rows: Vec<Row>,
     /// Every revision that was compacted.
     pub(crate) marks: BTreeSet<i64>,
+    /// The TTL of each lease, by its id.
     pub(crate) leases: BTreeMap<i64, i64>,
     /// The owners of the leases that have one.
     pub(crate) owners: BTreeMap<i64, Bytes>,
@@ -127,17 +128,17 @@ impl Model {
             Command::Put(put) => {
                 self.check_put(put)?;
                 let mut writer = Writer::new(self);
-                Ok(Answer::Put(writer.put(put)))
+                Ok(CommandResponse::Put(writer.put(put)))
             }
             Command::DeleteRange(delete) => {
                 let mut writer = Writer::new(self);
-                Ok(Answer::Delete(writer.delete(delete)))
+                Ok(CommandResponse::Delete(writer.delete(delete)))
             }
             Command::Txn(txn) => {
                 let choice = self.choose(txn);
                 self.check(txn, &choice)?;
                 let mut writer = Writer::new(self);
-                Ok(Answer::Txn(writer.txn(txn, &choice)))
+                Ok(CommandResponse::Txn(writer.txn(txn, &choice)))
             }
             Command::Compact { revision } => {
                 if *revision <= self.compacted {
@@ -148,7 +149,7 @@ impl Model {
                 }
                 self.compacted = *revision;
                 self.marks.insert(*revision);
-                Ok(Answer::Compacted {
+                Ok(CommandResponse::Compacted {
                     revision: self.revision,
                 })
             }
@@ -160,7 +161,7 @@ impl Model {
                 if let Some(owner) = caller.owner() {
                     self.owners.insert(*id, owner);
                 }
-                Ok(Answer::LeaseGranted {
+                Ok(CommandResponse::LeaseGranted {
                     id: *id,
                     ttl: *ttl,
                     revision: self.revision,
@@ -177,29 +178,29 @@ impl Model {
                         previous: false,
                     });
                 }
-                Ok(Answer::LeaseRevoked {
+                Ok(CommandResponse::LeaseRevoked {
                     revision: self.revision,
                 })
             }
             Command::Auth(change) => {
                 self.auth.apply(change)?;
-                Ok(Answer::Done {
+                Ok(CommandResponse::Done {
                     alarms: vec![],
                     revision: self.revision,
                 })
             }
-            Command::LeaseCheckpoint(_) => Ok(Answer::Done {
+            Command::LeaseCheckpoint(_) => Ok(CommandResponse::Done {
                 alarms: vec![],
                 revision: self.revision,
             }),
             Command::RaiseAlarm(alarm) => {
                 self.alarms.insert(*alarm);
-                Ok(Answer::Done {
+                Ok(CommandResponse::Done {
                     alarms: vec![*alarm],
                     revision: self.revision,
                 })
             }
-            Command::ClearAlarm(alarm) => Ok(Answer::Done {
+            Command::ClearAlarm(alarm) => Ok(CommandResponse::Done {
                 alarms: if self.alarms.remove(alarm) {
                     vec![*alarm]
                 } else {
@@ -207,13 +208,13 @@ impl Model {
                 },
                 revision: self.revision,
             }),
-            Command::Verify(_) | Command::PublishTokenKey { .. } => Ok(Answer::Done {
+            Command::Verify(_) | Command::PublishTokenKey { .. } => Ok(CommandResponse::Done {
                 alarms: vec![],
                 revision: 0,
             }),
             Command::EnableLeaseOwnership => {
                 self.lease_ownership = true;
-                Ok(Answer::Done {
+                Ok(CommandResponse::Done {
                     alarms: vec![],
                     revision: self.revision,
                 })
@@ -305,7 +306,7 @@ impl Model {
     }
 
     /// A range outside of a transaction.
-    pub(crate) fn range(&self, range: &Range) -> Result<RangeAnswer, Refusal> {
+    pub(crate) fn range(&self, range: &Range) -> Result<RangeResponse, Refusal> {
         if range.revision > self.revision {
             return Err(Refusal::FutureRevision);
         }
@@ -315,21 +316,21 @@ impl Model {
         Ok(self.read(range))
     }
 
-    pub(crate) fn read_txn(&self, txn: &Txn) -> Result<TxnAnswer, Refusal> {
+    pub(crate) fn read_txn(&self, txn: &Txn) -> Result<TxnResponse, Refusal> {
         let choice = self.choose(txn);
         self.check(txn, &choice)?;
         let steps = choice.arm(txn).iter().map(|op| match op {
-            Op::Range(range) => StepAnswer::Range(self.read(range)),
+            Op::Range(range) => StepResponse::Range(self.read(range)),
             _ => unreachable!("only reads are read"),
         });
-        Ok(TxnAnswer {
+        Ok(TxnResponse {
             revision: self.revision,
             succeeded: choice.success,
             steps: steps.collect(),
         })
     }
 
-    fn read(&self, range: &Range) -> RangeAnswer {
+    fn read(&self, range: &Range) -> RangeResponse {
         let at = if range.revision > 0 {
             range.revision
         } else {
@@ -341,13 +342,13 @@ impl Model {
             .filter(|row| range.keys.contains(&row.key))
             .copied()
             .collect();
-        let mut answer = RangeAnswer {
+        let mut response = RangeResponse {
             revision: self.revision,
             count: all.len() as u64,
-            ..RangeAnswer::default()
+            ..RangeResponse::default()
         };
         if range.count_only {
-            return answer;
+            return response;
         }
         let limit = if range.limit == 0 {
             usize::MAX
@@ -401,7 +402,7 @@ impl Model {
                 by_value = target == SortTarget::Value;
             }
         }
-        answer.more = rows.len() > limit;
+        response.more = rows.len() > limit;
         rows.truncate(limit);
         if range.keys_only {
             for row in &mut rows {
@@ -411,11 +412,12 @@ impl Model {
                 }
             }
         }
-        answer.rows = rows;
-        answer
+        response.rows = rows;
+        response
     }
 }
 
+/// Which branch (arm) of a transaction runs, and the same for its nested transactions.
 struct Choice {
     success: bool,
     /// One per step of the arm.
@@ -462,7 +464,7 @@ impl Writer<'_> {
         self.model.rows.push(row);
     }
 
-    fn put(&mut self, put: &Put) -> PutAnswer {
+    fn put(&mut self, put: &Put) -> PutResponse {
         let state = self.model.now();
         let before: Option<Row> = state.get(put.key.as_ref()).map(|row| (*row).clone());
         let row = Row {
@@ -484,13 +486,13 @@ impl Writer<'_> {
             writer: 0,
         };
         self.push(row);
-        PutAnswer {
+        PutResponse {
             revision: self.model.revision,
             previous: before.filter(|_| put.previous),
         }
     }
 
-    fn delete(&mut self, delete: &DeleteRange) -> DeleteAnswer {
+    fn delete(&mut self, delete: &DeleteRange) -> DeleteResponse {
         let state = self.model.now();
         let gone: Vec<Row> = state
             .values()
@@ -509,26 +511,26 @@ impl Writer<'_> {
                 writer: 0,
             });
         }
-        DeleteAnswer {
+        DeleteResponse {
             revision: self.model.revision,
             deleted: gone.len() as u64,
             previous: if delete.previous { gone } else { vec![] },
         }
     }
 
-    fn txn(&mut self, txn: &Txn, choice: &Choice) -> TxnAnswer {
+    fn txn(&mut self, txn: &Txn, choice: &Choice) -> TxnResponse {
         let steps = choice
             .arm(txn)
             .iter()
             .zip(&choice.nested)
             .map(|(op, nested)| match op {
-                Op::Range(range) => StepAnswer::Range(self.model.read(range)),
-                Op::Put(put) => StepAnswer::Put(self.put(put)),
-                Op::DeleteRange(delete) => StepAnswer::Delete(self.delete(delete)),
-                Op::Txn(inner) => StepAnswer::Txn(self.txn(inner, nested.as_ref().unwrap())),
+                Op::Range(range) => StepResponse::Range(self.model.read(range)),
+                Op::Put(put) => StepResponse::Put(self.put(put)),
+                Op::DeleteRange(delete) => StepResponse::Delete(self.delete(delete)),
+                Op::Txn(inner) => StepResponse::Txn(self.txn(inner, nested.as_ref().unwrap())),
             });
         let steps = steps.collect();
-        TxnAnswer {
+        TxnResponse {
             revision: self.model.revision,
             succeeded: choice.success,
             steps,

@@ -1,7 +1,7 @@
 //! The permissions that a command needs, checked key by key.
 
 use super::Model;
-use super::auth::Who;
+use super::auth::ModelCaller;
 use holdfast_auth::{AuthChange, Caller, Denied, Verb};
 use holdfast_state::request::{Op, Put, Txn};
 use holdfast_state::{Command, LeaseUse};
@@ -53,13 +53,13 @@ impl Model {
         }
     }
 
-    fn may_put(&self, who: &Who, caller: &Caller, put: &Put) -> bool {
+    fn may_put(&self, who: &ModelCaller, caller: &Caller, put: &Put) -> bool {
         who.may(Verb::Write, &put.key)
             && (!put.previous || who.may(Verb::Read, &put.key))
             && (put.lease == 0 || self.may_lease(who, caller, put.lease, LeaseUse::Attach))
     }
 
-    fn may_txn(&self, who: &Who, caller: &Caller, txn: &Txn) -> bool {
+    fn may_txn(&self, who: &ModelCaller, caller: &Caller, txn: &Txn) -> bool {
         txn.compares
             .iter()
             .all(|compare| who.may_all(Verb::Read, &compare.keys))
@@ -74,7 +74,13 @@ impl Model {
             })
     }
 
-    pub(crate) fn may_lease(&self, who: &Who, caller: &Caller, id: i64, usage: LeaseUse) -> bool {
+    pub(crate) fn may_lease(
+        &self,
+        who: &ModelCaller,
+        caller: &Caller,
+        id: i64,
+        usage: LeaseUse,
+    ) -> bool {
         if who.admin || !self.leases.contains_key(&id) {
             return true;
         }
@@ -82,6 +88,8 @@ impl Model {
         let all = |verb| keys.iter().all(|key| who.may(verb, key));
         let owner = caller.owner();
         let owns = owner.is_some() && self.owners.get(&id) == owner.as_ref();
+        // The second value says whether leases belong to their creators. If not, etcd's rules
+        // apply.
         match (usage, self.lease_ownership) {
             (LeaseUse::TimeToLive { keys: false }, false) => true,
             (LeaseUse::TimeToLive { .. }, false) => all(Verb::Read),

@@ -4,7 +4,8 @@ use crate::group::founder;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_state::{
-    Answer, Command, INLINE_COST_MAX, Machine, MachineOptions, Outcome, ROW_OVERHEAD_BYTES, Tenant,
+    Command, CommandResponse, INLINE_COST_MAX, Machine, MachineOptions, Outcome,
+    ROW_OVERHEAD_BYTES, Tenant,
 };
 use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_storage::lease::Millis;
@@ -92,12 +93,13 @@ impl Node {
         }
         let entry = Bytes::from(entry);
         let position = position(self.log.len());
-        // A replay defers no rows, and must give the same answers.
+        // Vary how many rows of a response are read while its command is applied. The replay in
+        // `restart` reads all of them then, and must give the same responses.
         let applied_rows = self.log.len() as u64 % 3;
         self.machine().defer_rows_after(applied_rows);
-        // Nor does it queue these commands.
+        // Also vary which commands are queued in a backlog, which must change no response either.
         let inline_cost = [0, 2, INLINE_COST_MAX, INLINE_COST_MAX][self.log.len() % 4];
-        self.machine().queue_after(inline_cost);
+        self.machine().set_inline_cost_max(inline_cost);
         let mut outcomes = Vec::new();
         self.machine()
             .apply(position, entry.clone(), NOW, &mut outcomes)
@@ -105,7 +107,7 @@ impl Node {
         let tenants = self.machine().tenants().clone();
         let complete = |(outcome, (id, ..)): (Outcome, &(TenantId, Caller, Command))| match outcome
         {
-            Ok(Answer::Deferred(deferred)) => {
+            Ok(CommandResponse::Deferred(deferred)) => {
                 tenants.complete(&self.tenant(*id), &deferred, u64::MAX)
             }
             outcome => outcome,
@@ -115,7 +117,7 @@ impl Node {
         outcomes
     }
 
-    /// The process ends; what was not persisted is replayed from the log, with the same answers.
+    /// The process ends; what was not persisted is replayed from the log, with the same responses.
     pub(crate) fn restart(&mut self) {
         if let Some(machine) = self.machine.take() {
             machine.tenants().store().checkpoint().unwrap();
@@ -148,6 +150,8 @@ impl Node {
         self.machine = Some(machine);
     }
 
+    /// Removes at most `max` compacted versions from the index, and with `drop_rows` from the
+    /// store. Returns whether none are left.
     pub(crate) fn prune(&mut self, id: TenantId, max: usize, drop_rows: bool) -> bool {
         let tenant = self.tenant(id);
         let (dropped, done) = tenant.index.prune(max);

@@ -13,6 +13,7 @@ use std::sync::Arc;
 const USERS: [&str; 5] = ["root", "ann", "bob", "cid", ""];
 const ROLES: [&str; 5] = ["root", "r1", "r2", "r3", ""];
 
+/// Mostly an ordinary user; rarely root, or the invalid empty name.
 fn user() -> impl Strategy<Value = String> {
     (prop_oneof![1 => Just(0usize), 12 => 1..4usize, 1 => Just(4usize)])
         .prop_map(|at| USERS[at].to_owned())
@@ -23,6 +24,7 @@ fn role() -> impl Strategy<Value = String> {
         .prop_map(|at| ROLES[at].to_owned())
 }
 
+/// No password (0), a bcrypt hash (1), or an Argon2 hash.
 pub(crate) fn password(kind: u8) -> Option<PasswordHash> {
     let text = match kind {
         0 => return None,
@@ -98,17 +100,18 @@ pub(crate) fn set_up() -> impl Strategy<Value = Vec<Command>> {
 
 /// A caller that is resolved once the state is known.
 #[derive(Clone, Debug)]
-pub(crate) enum Who {
+pub(crate) enum CallerChoice {
     Server,
     Anonymous,
-    /// By certificate, or with a token that is this many epochs and credentials old.
+    /// An index into `USERS`. The user has a certificate (`None`), or a token whose epoch and
+    /// credential counters are behind the current ones by these amounts.
     User(usize, Option<(u64, u64)>),
     /// A user id that may not exist.
-    Stranger(u64),
+    UnknownUser(u64),
     External(String, Vec<String>),
 }
 
-pub(crate) fn who() -> impl Strategy<Value = Who> {
+pub(crate) fn who() -> impl Strategy<Value = CallerChoice> {
     let token = prop_oneof![
         6 => Just(Some((0, 0))),
         4 => Just(None),
@@ -117,20 +120,20 @@ pub(crate) fn who() -> impl Strategy<Value = Who> {
     let user = prop_oneof![2 => Just(0usize), 9 => 1..4usize];
     let external = prop_oneof![9 => Just("ext".to_owned()), 1 => Just(String::new())];
     prop_oneof![
-        3 => Just(Who::Server),
-        1 => Just(Who::Anonymous),
-        24 => (user, token).prop_map(|(user, token)| Who::User(user, token)),
-        1 => (0..20u64).prop_map(Who::Stranger),
-        6 => (external, vec(role(), 0..3)).prop_map(|(subject, roles)| Who::External(subject, roles)),
+        3 => Just(CallerChoice::Server),
+        1 => Just(CallerChoice::Anonymous),
+        24 => (user, token).prop_map(|(user, token)| CallerChoice::User(user, token)),
+        1 => (0..20u64).prop_map(CallerChoice::UnknownUser),
+        6 => (external, vec(role(), 0..3)).prop_map(|(subject, roles)| CallerChoice::External(subject, roles)),
     ]
 }
 
-impl Who {
+impl CallerChoice {
     pub(crate) fn resolve(&self, auth: &AuthModel) -> Caller {
         match self {
-            Who::Server => Caller::Server,
-            Who::Anonymous => Caller::Anonymous,
-            Who::User(user, token) => {
+            CallerChoice::Server => Caller::Server,
+            CallerChoice::Anonymous => Caller::Anonymous,
+            CallerChoice::User(user, token) => {
                 let Some(user) = auth.users.get(USERS[*user]) else {
                     return Caller::Anonymous;
                 };
@@ -143,11 +146,11 @@ impl Who {
                     }),
                 }
             }
-            Who::Stranger(id) => Caller::User {
+            CallerChoice::UnknownUser(id) => Caller::User {
                 id: UserId(*id),
                 token: None,
             },
-            Who::External(subject, roles) => Caller::External {
+            CallerChoice::External(subject, roles) => Caller::External {
                 subject: subject.as_str().into(),
                 roles: roles.iter().map(|role| Arc::from(role.as_str())).collect(),
             },

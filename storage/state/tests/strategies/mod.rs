@@ -46,7 +46,8 @@ pub(crate) fn revision() -> impl Strategy<Value = i64> {
     ]
 }
 
-/// See [`near`].
+/// The revision of a compaction. `near` in `tests/machine.rs` later makes the small ones relative
+/// to the current revision.
 pub(crate) fn compacted() -> impl Strategy<Value = i64> {
     prop_oneof![
         1 => Just(0i64),

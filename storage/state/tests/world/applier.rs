@@ -1,4 +1,5 @@
-//! Applies entries between the hub's rounds and in the middle of them.
+//! Applies entries between the rounds of the watch hub, and in the middle of them. To simulate a
+//! race on one thread, a planned action runs just before one of the hub's queries to the state.
 
 use crate::replica::{received, replica};
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 pub(crate) type Entry = Vec<(Caller, Command)>;
 
 /// An action that is planned for the machine.
-pub(crate) enum Planned {
+pub(crate) enum PlannedAction {
     Apply(Entry),
     /// See [`Applier::install`].
     Install(Vec<Entry>, bool),
@@ -32,7 +33,7 @@ pub(crate) struct Gap {
     pub(crate) auth_changed: bool,
 }
 
-/// An entry with its answers.
+/// An entry with its responses.
 pub(crate) struct Applied {
     /// A logical time, shared by entries and requests.
     pub(crate) at: u64,
@@ -48,7 +49,7 @@ pub(crate) struct Applier {
     index: AtomicU64,
     time: AtomicU64,
     /// After how many queries which action is carried out.
-    planned: Mutex<Option<(usize, Planned)>>,
+    planned: Mutex<Option<(usize, PlannedAction)>>,
     applied: Mutex<Vec<Applied>>,
     gaps: Mutex<Vec<Gap>>,
 }
@@ -141,17 +142,17 @@ impl Applier {
         });
     }
 
-    fn carry_out(&self, planned: Planned) {
+    fn execute(&self, planned: PlannedAction) {
         match planned {
-            Planned::Apply(entry) => self.apply(&entry),
-            Planned::Install(entries, prune) => self.install(&entries, prune),
+            PlannedAction::Apply(entry) => self.apply(&entry),
+            PlannedAction::Install(entries, prune) => self.install(&entries, prune),
         }
     }
 
-    pub(crate) fn plan(&self, after: usize, what: Planned) {
+    pub(crate) fn plan(&self, after: usize, what: PlannedAction) {
         let before = self.planned.lock().replace((after, what));
         if let Some((_, before)) = before {
-            self.carry_out(before);
+            self.execute(before);
         }
     }
 
@@ -160,7 +161,7 @@ impl Applier {
     pub(crate) fn finish_plan(&self) -> bool {
         let left = self.planned.lock().take();
         if let Some((_, planned)) = left {
-            self.carry_out(planned);
+            self.execute(planned);
         }
         !self.applied.lock().is_empty() || !self.gaps.lock().is_empty()
     }
@@ -173,7 +174,8 @@ impl Applier {
         std::mem::take(&mut self.applied.lock())
     }
 
-    fn asked(&self) {
+    /// Counts one query of the hub, and carries out the planned action if it is due.
+    fn count_query(&self) {
         let due = {
             let mut planned = self.planned.lock();
             match planned.as_mut() {
@@ -185,24 +187,24 @@ impl Applier {
             }
         };
         if let Some((_, planned)) = due {
-            self.carry_out(planned);
+            self.execute(planned);
         }
     }
 }
 
 impl History for Applier {
     fn revision(&self, tenant: TenantId) -> i64 {
-        self.asked();
+        self.count_query();
         self.tenants.revision(tenant)
     }
 
     fn compacted(&self, tenant: TenantId) -> i64 {
-        self.asked();
+        self.count_query();
         self.tenants.compacted(tenant)
     }
 
     fn published(&self, tenant: TenantId) -> i64 {
-        self.asked();
+        self.count_query();
         self.tenants.published(tenant)
     }
 
@@ -213,7 +215,7 @@ impl History for Applier {
         through: i64,
         visit: &mut dyn FnMut(Row) -> bool,
     ) -> Result<(), String> {
-        self.asked();
+        self.count_query();
         self.tenants.scan(tenant, from, through, visit)
     }
 
@@ -223,12 +225,12 @@ impl History for Applier {
         key: &[u8],
         main: i64,
     ) -> Result<Option<Row>, holdfast_state::Refusal> {
-        self.asked();
+        self.count_query();
         self.tenants.before(tenant, key, main)
     }
 
     fn may_watch(&self, tenant: TenantId, caller: &Caller, keys: &KeyRange) -> Result<(), Denied> {
-        self.asked();
+        self.count_query();
         self.tenants.may_watch(tenant, caller, keys)
     }
 
@@ -237,7 +239,7 @@ impl History for Applier {
         tenant: TenantId,
         revision: Revision,
     ) -> Result<Option<Row>, holdfast_state::Refusal> {
-        self.asked();
+        self.count_query();
         self.tenants.row(tenant, revision)
     }
 }

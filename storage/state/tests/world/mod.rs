@@ -1,4 +1,5 @@
-//! The hub over a real machine, with streams whose clients check each delivery as it comes.
+//! A test harness: the watch hub over a real state machine. Simulated clients check each delivery
+//! against a model as it comes.
 
 mod applier;
 mod seen;
@@ -6,7 +7,7 @@ mod sink;
 mod stream;
 
 use crate::model::{AuthModel, Model};
-use applier::{Applier, Entry, Gap, Planned};
+use applier::{Applier, Entry, Gap, PlannedAction};
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
 use holdfast_state::request::{DeleteRange, Put};
@@ -56,16 +57,16 @@ pub(crate) fn main_of(event: &str) -> i64 {
 }
 
 #[derive(Default)]
-pub(crate) struct Bell(AtomicUsize);
+pub(crate) struct WakeCounter(AtomicUsize);
 
-impl Wake for Bell {
+impl Wake for WakeCounter {
     fn wake(&self) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
 }
 
 /// Users and roles after a change.
-pub(crate) struct AuthPoint {
+pub(crate) struct AuthSnapshot {
     /// When it was applied.
     pub(crate) at: u64,
     pub(crate) revision: i64,
@@ -73,9 +74,9 @@ pub(crate) struct AuthPoint {
 }
 
 /// Everything that was applied, to check what clients receive.
-pub(crate) struct Truth {
+pub(crate) struct Oracle {
     pub(crate) model: Model,
-    pub(crate) auth_log: Vec<AuthPoint>,
+    pub(crate) auth_log: Vec<AuthSnapshot>,
     /// When the state was replaced by a received one.
     pub(crate) gaps: Vec<Gap>,
     /// Whether something was applied during the hub's round, which may have seen any state since.
@@ -84,7 +85,7 @@ pub(crate) struct Truth {
     pub(crate) overflowed: bool,
 }
 
-impl std::ops::Deref for Truth {
+impl std::ops::Deref for Oracle {
     type Target = Model;
 
     fn deref(&self) -> &Model {
@@ -92,7 +93,7 @@ impl std::ops::Deref for Truth {
     }
 }
 
-impl std::ops::DerefMut for Truth {
+impl std::ops::DerefMut for Oracle {
     fn deref_mut(&mut self) -> &mut Model {
         &mut self.model
     }
@@ -101,11 +102,12 @@ impl std::ops::DerefMut for Truth {
 pub(crate) struct World {
     applier: Arc<Applier>,
     pub(crate) tenant: Arc<Tenant>,
-    pub(crate) model: Truth,
+    pub(crate) model: Oracle,
     pub(crate) hub: Hub,
-    pub(crate) bell: Arc<Bell>,
+    pub(crate) wake_counter: Arc<WakeCounter>,
     pub(crate) compacted: Arc<AtomicI64>,
     pub(crate) streams: Vec<Stream>,
+    /// The closed streams, which must get no further delivery.
     pub(crate) gone: Vec<Stream>,
     pub(crate) next_stream: u64,
     pub(crate) now: Instant,
@@ -125,7 +127,7 @@ impl World {
         let machine =
             Machine::restore(Arc::new(store), opened.applied, options, Millis(0)).unwrap();
         let tenants = machine.tenants().clone();
-        let bell = Arc::new(Bell::default());
+        let wake_counter = Arc::new(WakeCounter::default());
         let now = Instant::now();
         let limits = HubLimits {
             watches_per_stream: WATCHES_PER_STREAM,
@@ -135,11 +137,18 @@ impl World {
         let inbox = tenants.inbox().clone();
         let compacted = Arc::new(AtomicI64::new(-1));
         let applier = Arc::new(Applier::new(machine, compacted.clone()));
-        let hub = Hub::new(inbox, applier.clone(), bell.clone(), encode, limits, now);
+        let hub = Hub::new(
+            inbox,
+            applier.clone(),
+            wake_counter.clone(),
+            encode,
+            limits,
+            now,
+        );
         let mut world = World {
             tenant: tenants.get(TenantId::DEFAULT).unwrap(),
             applier,
-            model: Truth {
+            model: Oracle {
                 model: Model::new(),
                 auth_log: Vec::new(),
                 gaps: Vec::new(),
@@ -147,7 +156,7 @@ impl World {
                 overflowed: false,
             },
             hub,
-            bell,
+            wake_counter,
             compacted,
             streams: Vec::new(),
             gone: Vec::new(),
@@ -204,6 +213,7 @@ impl World {
         });
     }
 
+    /// Closes the stream at this position, and opens a new one at the end of the list.
     pub(crate) fn close(&mut self, at: usize) {
         self.inbox().push(Message::Close {
             stream: self.streams[at].id,
@@ -224,31 +234,32 @@ impl World {
     /// Applies one entry.
     pub(crate) fn apply_by(&mut self, commands: &[(Caller, Command)]) {
         self.applier.apply(commands);
-        self.absorb();
+        self.replay_on_model();
     }
 
     /// Plans an entry for the middle of the hub's next round: after `after` queries of the
     /// machine's state.
     pub(crate) fn apply_within(&mut self, after: usize, commands: Vec<(Caller, Command)>) {
-        self.applier.plan(after, Planned::Apply(commands));
+        self.applier.plan(after, PlannedAction::Apply(commands));
         // An action that was planned before is carried out now.
-        self.absorb();
+        self.replay_on_model();
     }
 
     /// Replaces the machine's state by that of a member that has applied these entries.
     pub(crate) fn install(&mut self, entries: &[Entry], prune: bool) {
         self.applier.install(entries, prune);
-        self.absorb();
+        self.replay_on_model();
     }
 
     /// Like [`World::install`], in the middle of the hub's next round.
     pub(crate) fn install_within(&mut self, after: usize, entries: Vec<Entry>, prune: bool) {
-        self.applier.plan(after, Planned::Install(entries, prune));
-        self.absorb();
+        self.applier
+            .plan(after, PlannedAction::Install(entries, prune));
+        self.replay_on_model();
     }
 
     /// Repeats on the model what the machine has done.
-    fn absorb(&mut self) {
+    fn replay_on_model(&mut self) {
         let gaps = self.applier.take_gaps();
         self.model.overflowed |= !gaps.is_empty();
         self.model.gaps.extend(gaps);
@@ -257,7 +268,7 @@ impl World {
                 let expected = self.model.apply_by(caller, command);
                 assert_eq!(outcome, expected, "{caller:?}: {command:?}");
                 if matches!(command, Command::Auth(_)) {
-                    let point = AuthPoint {
+                    let point = AuthSnapshot {
                         at: applied.at,
                         revision: self.model.revision,
                         auth: self.model.auth.clone(),
@@ -290,11 +301,11 @@ impl World {
     }
 
     pub(crate) fn create_by(&mut self, at: usize, request: WatchRequest, caller: Caller) {
-        let asked_at = self.applier.next_time();
+        let requested_at = self.applier.next_time();
         let stream = &mut self.streams[at];
         stream
             .requested
-            .push_back((request.clone(), caller.clone(), asked_at));
+            .push_back((request.clone(), caller.clone(), requested_at));
         let message = Message::Create {
             stream: stream.id,
             request,
@@ -303,13 +314,14 @@ impl World {
         self.inbox().push(message);
     }
 
+    /// Runs one round of the hub, and checks its deliveries. Returns whether the hub has more work.
     pub(crate) fn step(&mut self) -> bool {
-        let rings = self.bell.0.load(Ordering::SeqCst);
+        let rings = self.wake_counter.0.load(Ordering::SeqCst);
         let more = self.hub.step(self.now);
         self.model.moved = self.applier.finish_plan();
-        self.absorb();
+        self.replay_on_model();
         assert!(
-            self.bell.0.load(Ordering::SeqCst) > rings,
+            self.wake_counter.0.load(Ordering::SeqCst) > rings,
             "nobody was woken"
         );
         for stream in &mut self.streams {
@@ -330,6 +342,7 @@ impl World {
         }
     }
 
+    /// Gives all streams unlimited room, and runs the hub until it is idle.
     pub(crate) fn settle(&mut self) {
         for stream in &self.streams {
             stream.sink.give_room(usize::MAX);
@@ -342,6 +355,8 @@ impl World {
         panic!("the hub never comes to rest");
     }
 
+    /// Runs the hub until it is idle. Then checks that each watch got exactly its events, and that
+    /// revoked watches have ended.
     pub(crate) fn check_all(&mut self) {
         self.settle();
         for stream in self.streams.iter().chain(&self.gone) {

@@ -1,6 +1,6 @@
 //! A watch from the view of its client, and the events that it must get.
 
-use super::{Gap, Truth, encode, main_of};
+use super::{Gap, Oracle, encode, main_of};
 use crate::model::Model;
 use holdfast_auth::{Caller, Denied};
 use holdfast_state::watch::{WatchRequest, denial_reason};
@@ -10,29 +10,30 @@ const UNSURE: &str =
     "rpc error: code = Unavailable desc = etcdserver: permissions may have changed, watch again";
 
 /// A watch from the view of its client.
-pub(crate) struct Seen {
+pub(crate) struct ObservedWatch {
     pub(crate) request: WatchRequest,
     pub(crate) caller: Caller,
     /// When it was requested.
-    pub(crate) asked_at: u64,
+    pub(crate) requested_at: u64,
     pub(crate) start: i64,
     /// The events, each with the compacted revision at its arrival.
     pub(crate) events: Vec<(String, i64)>,
-    /// The highest revision of the last complete answer.
-    pub(crate) answered: i64,
-    /// The received parts of an incomplete answer.
+    /// The highest revision of the last complete response.
+    pub(crate) last_response_revision: i64,
+    /// The received parts of an incomplete response.
     pub(crate) open_parts: usize,
     pub(crate) created_at: i64,
+    /// Set once the watch has ended: the compacted revision in its cancellation, or 0.
     pub(crate) ended: Option<i64>,
 }
 
-impl Seen {
+impl ObservedWatch {
     /// The first change since the request that withdraws its permission.
-    pub(crate) fn revoked(&self, model: &Truth) -> Option<(i64, Denied)> {
+    pub(crate) fn revoked(&self, model: &Oracle) -> Option<(i64, Denied)> {
         let since = model
             .auth_log
             .iter()
-            .filter(|point| point.at > self.asked_at);
+            .filter(|point| point.at > self.requested_at);
         let mut denials = since.filter_map(|point| {
             let denied = point
                 .auth
@@ -43,12 +44,14 @@ impl Seen {
         denials.next()
     }
 
-    /// The revisions and reasons with which it may have ended, since its caller has lost the
-    /// permission or may have lost it. Changes in a gap are unknown, so only a watch whose caller
-    /// no change can affect continues.
-    pub(crate) fn ends(&self, model: &Truth) -> Vec<(i64, String)> {
+    /// The revisions and reasons with which the hub may have ended this watch for its permission. A
+    /// gap is the part of the log that a snapshot has skipped. If users changed in a gap, the hub
+    /// may end even a watch that is still permitted.
+    pub(crate) fn ends(&self, model: &Oracle) -> Vec<(i64, String)> {
         let mut ends = Vec::new();
         let (caller, keys) = (&self.caller, &self.request.keys);
+        // The changes that the hub has seen: logical time, revision, the denial after the change,
+        // and whether it is a gap.
         let mut points: Vec<(u64, i64, Option<Denied>, bool)> = Vec::new();
         for point in &model.auth_log {
             let seen = |gap: &Gap| gap.from <= point.at && point.at < gap.to;
@@ -66,7 +69,7 @@ impl Seen {
         }
         points.sort_by_key(|(at, ..)| *at);
         for (at, revision, denied, is_gap) in points {
-            if at <= self.asked_at {
+            if at <= self.requested_at {
                 continue;
             }
             if let Some(denied) = denied {
@@ -81,7 +84,7 @@ impl Seen {
     }
 
     /// The events that it must get for everything written up to `until`, with what they replaced.
-    pub(crate) fn expected(&self, model: &Model, until: i64) -> Vec<Expected> {
+    pub(crate) fn expected(&self, model: &Model, until: i64) -> Vec<ExpectedEvent> {
         let rows = model.rows.iter().enumerate();
         rows.filter(|(_, row)| {
             row.revision.main >= self.start
@@ -111,7 +114,7 @@ impl Seen {
                 .iter()
                 .take_while(|other| other.revision.main == row.revision.main)
                 .any(|other| other.key == row.key);
-            Expected {
+            ExpectedEvent {
                 plain,
                 full,
                 may_be_gone: again && model.marks.contains(&row.revision.main),
@@ -120,6 +123,8 @@ impl Seen {
         .collect()
     }
 
+    /// Checks that the received events are the expected ones, in order. The last ones may be
+    /// missing only if the watch has ended, or its stream is no longer `open`.
     pub(crate) fn check(&self, model: &Model, open: bool) {
         let mut events = self.events.iter().peekable();
         for expected in self.expected(model, i64::MAX) {
@@ -169,7 +174,7 @@ impl Seen {
 }
 
 /// An event that a watch must get.
-pub(crate) struct Expected {
+pub(crate) struct ExpectedEvent {
     plain: String,
     /// With the previous row, if that was requested.
     full: Option<String>,

@@ -1,8 +1,8 @@
 //! A stream's client, which checks each delivery as it comes.
 
-use super::seen::Seen;
+use super::seen::ObservedWatch;
 use super::sink::Sink;
-use super::{FRAGMENT_BYTES, Truth, WATCHES_PER_STREAM, main_of};
+use super::{FRAGMENT_BYTES, Oracle, WATCHES_PER_STREAM, main_of};
 use crate::model::AuthModel;
 use bytes::Bytes;
 use holdfast_auth::Caller;
@@ -13,19 +13,22 @@ use std::sync::Arc;
 pub(crate) struct Stream {
     pub(crate) id: StreamId,
     pub(crate) sink: Arc<Sink>,
-    /// Each with its caller, and when it was requested.
+    /// The watch requests without a response yet, each with its caller and its logical time.
     pub(crate) requested: VecDeque<(WatchRequest, Caller, u64)>,
+    /// The position in `watches` of each running watch, by its id.
     pub(crate) active: HashMap<i64, usize>,
+    /// The deliveries that were already checked.
     pub(crate) history: Vec<Delivery>,
+    /// Whether the hub ever found the sink full.
     pub(crate) was_starved: bool,
     /// The number of deliveries at the last tick.
     pub(crate) ticked: usize,
-    pub(crate) watches: Vec<Seen>,
+    pub(crate) watches: Vec<ObservedWatch>,
 }
 
 impl Stream {
     /// Checks the new deliveries.
-    pub(crate) fn observe(&mut self, model: &Truth) {
+    pub(crate) fn observe(&mut self, model: &Oracle) {
         let new: Vec<(Delivery, i64)> = {
             let state = self.sink.state.lock();
             self.was_starved = state.was_starved;
@@ -38,7 +41,7 @@ impl Stream {
     }
 
     #[expect(clippy::too_many_lines, reason = "one case after the other")]
-    pub(crate) fn take(&mut self, delivery: &Delivery, compacted: i64, model: &Truth) {
+    pub(crate) fn take(&mut self, delivery: &Delivery, compacted: i64, model: &Oracle) {
         let id = delivery.watch_id;
         assert!(
             delivery.revision <= model.revision,
@@ -46,7 +49,7 @@ impl Stream {
         );
         match &delivery.kind {
             DeliveryKind::Created => {
-                let (request, caller, asked_at) = self.requested.pop_front().unwrap();
+                let (request, caller, requested_at) = self.requested.pop_front().unwrap();
                 assert_eq!(self.refusal(&request), None, "{request:?}");
                 let permitted = model.auth.may_watch(&caller, &request.keys);
                 assert!(permitted.is_ok() || model.moved, "{caller:?}: {request:?}");
@@ -62,13 +65,13 @@ impl Stream {
                 };
                 let taken = self.active.insert(id, self.watches.len());
                 assert_eq!(taken, None, "watch id {id} was in use");
-                self.watches.push(Seen {
+                self.watches.push(ObservedWatch {
                     request,
                     caller,
-                    asked_at,
+                    requested_at,
                     start,
                     events: Vec::new(),
-                    answered: 0,
+                    last_response_revision: 0,
                     open_parts: 0,
                     created_at: delivery.revision,
                     ended: None,
@@ -76,14 +79,19 @@ impl Stream {
             }
             DeliveryKind::Rejected { reason } => {
                 assert_eq!(id, -1);
-                let (request, caller, asked_at) = self.requested.pop_front().unwrap();
+                let (request, caller, requested_at) = self.requested.pop_front().unwrap();
                 let denial = |auth: &AuthModel| {
                     let denied = auth.may_watch(&caller, &request.keys).err();
                     denied.map(denial_reason)
                 };
                 let now = denial(&model.auth);
+                // A denial must be true now, or at some time since the request if entries were
+                // applied during the hub's round.
                 if reason.starts_with("rpc error") {
-                    let mut since = model.auth_log.iter().filter(|point| point.at > asked_at);
+                    let mut since = model
+                        .auth_log
+                        .iter()
+                        .filter(|point| point.at > requested_at);
                     let denied = now.as_ref() == Some(reason)
                         || model.moved
                             && since.any(|point| denial(&point.auth).as_ref() == Some(reason));
@@ -103,6 +111,7 @@ impl Stream {
                 let watch = &mut self.watches[self.active.remove(&id).unwrap()];
                 watch.ended = Some(*mark);
                 assert_eq!(watch.open_parts, 0);
+                let reason = reason.to_string();
                 if reason.contains("too many changes") {
                     assert!(model.overflowed, "nothing was forgotten");
                 } else if !reason.is_empty() {
@@ -111,11 +120,13 @@ impl Stream {
                     let end = (delivery.revision, reason.clone());
                     assert!(ends.contains(&end), "{end:?} is none of {ends:?}");
                 }
+                // A compaction may end only a watch that was behind, and lacked a compacted
+                // revision.
                 if *mark != 0 {
                     assert_eq!(delivery.revision, 0);
                     assert_eq!(*mark, compacted);
                     assert!(
-                        watch.start.max(watch.answered + 1) < *mark,
+                        watch.start.max(watch.last_response_revision + 1) < *mark,
                         "nothing of it was compacted"
                     );
                     let late = watch.start <= watch.created_at;
@@ -141,7 +152,7 @@ impl Stream {
                 }
                 if watch.open_parts == 0 {
                     assert!(
-                        main_of(&texts[0]) > watch.answered,
+                        main_of(&texts[0]) > watch.last_response_revision,
                         "a transaction was torn, or came twice"
                     );
                 }
@@ -154,7 +165,7 @@ impl Stream {
                 } else {
                     assert!(!fragment);
                 }
-                watch.answered = main_of(texts.last().unwrap());
+                watch.last_response_revision = main_of(texts.last().unwrap());
                 watch.open_parts = if *fragment { watch.open_parts + 1 } else { 0 };
                 watch
                     .events
@@ -186,6 +197,7 @@ impl Stream {
         }
     }
 
+    /// The expected reason for refusing a request, apart from permissions.
     pub(crate) fn refusal(&self, request: &WatchRequest) -> Option<&'static str> {
         if self.active.len() >= WATCHES_PER_STREAM {
             Some("etcdserver: too many watches on the stream")

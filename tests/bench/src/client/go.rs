@@ -70,6 +70,8 @@ impl GoClient {
     pub(crate) fn calls(&self, period: &Range<SystemTime>) -> Result<Calls> {
         let (mut latencies_micros, mut errors) = (Histogram::<u64>::new(3)?, Vec::new());
         for line in self.output.lines() {
+            // The program prints a JSON array for each call: its start since the Unix epoch and its
+            // latency, both in microseconds, and its error.
             let (start, micros, error): (u64, u64, Option<String>) = serde_json::from_str(&line)?;
             if period.contains(&(UNIX_EPOCH + Duration::from_micros(start))) {
                 latencies_micros.record(micros)?;

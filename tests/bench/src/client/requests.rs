@@ -112,7 +112,7 @@ pub(crate) fn login(name: &str, password: &str) -> pb::AuthenticateRequest {
 pub(crate) fn with_timeout<T>(
     request: impl Future<Output = Result<T>>,
 ) -> impl Future<Output = Result<T>> {
-    // The caller's future would otherwise hold several copies of the request's.
+    // Without the box, the caller's future would hold several copies of the request's future.
     let request = Box::pin(request);
     async {
         match tokio::time::timeout(REQUEST_TIMEOUT, request).await {

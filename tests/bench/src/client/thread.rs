@@ -35,6 +35,7 @@ impl<T: Send + 'static> ClientThread<T> {
         let client = Self { stop, thread };
         match readiness.blocking_recv() {
             Ok(()) => Ok(client),
+            // The thread ended before it was ready, so `stop` returns the reason.
             Err(closed) => client.stop().and(Err(closed.into())),
         }
     }

@@ -1,4 +1,4 @@
-//! What root does during an attack.
+//! Administrative operations that must still succeed during an attack.
 
 use super::settings::PASSWORD;
 use crate::{
@@ -29,7 +29,7 @@ pub(super) struct Step {
     pub(super) result: Result<()>,
 }
 
-/// Gives root a password. It logs in once, so that the server knows its address.
+/// Gives root a password, and logs in once, so that the server knows root's address.
 pub(super) fn prepare(root: &Identity, anonymous: &Identity) -> Result<()> {
     let request = pb::AuthUserChangePasswordRequest {
         name: "root".into(),
@@ -45,7 +45,8 @@ fn log_in(anonymous: &Identity) -> Result<()> {
     send_all(anonymous.dialer(), 1, [(AUTHENTICATE, request)])
 }
 
-/// Root logs in, the platform's root looks at the usage, and root of alice's tenant removes her.
+/// Times what administrators do against the attacker alice: root logs in, the platform's root looks
+/// at the usage, and root of alice's tenant limits and then deletes her.
 pub(super) fn intervene(
     deployment: &Deployment,
     anonymous: &Identity,
@@ -64,11 +65,11 @@ pub(super) fn intervene(
 }
 
 fn timed(name: &'static str, step: impl FnOnce() -> Result<()>) -> Step {
-    let begin = Instant::now();
+    let started_at = Instant::now();
     let result = step();
     Step {
         name,
-        duration: begin.elapsed(),
+        duration: started_at.elapsed(),
         result,
     }
 }
@@ -87,11 +88,11 @@ pub(super) async fn change_roles(root: &Identity, duration: Duration) -> Result<
 
 /// The number of role changes in the audit files. Waits for records that are not written yet.
 pub(super) fn audited_role_changes(directory: &Path) -> usize {
-    let begin = Instant::now();
+    let started_at = Instant::now();
     loop {
         let mut found = BTreeSet::new();
         find_role_changes(directory, &mut found);
-        if found.len() == ROLE_CHANGES || begin.elapsed() > REQUEST_TIMEOUT / 2 {
+        if found.len() == ROLE_CHANGES || started_at.elapsed() > REQUEST_TIMEOUT / 2 {
             return found.len();
         }
         thread::sleep(AUDIT_POLL_INTERVAL);

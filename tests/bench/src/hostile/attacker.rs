@@ -1,4 +1,7 @@
-//! The loops of which attacks consist. They go on after every refusal and disconnection.
+//! The request loops from which attacks are built. They continue after refusals and disconnections.
+//!
+//! A *scaled* count is multiplied by `--scale`. The *build-up* is the time in which an attack grows
+//! to its full size.
 
 use super::settings::Scale;
 use crate::{
@@ -56,21 +59,21 @@ pub(super) fn spawn(start: impl FnOnce() + Send + 'static) -> Result<ClientThrea
 
 /// What an attack has achieved so far.
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct AttackCounters {
     pub(super) ok: AtomicU64,
     pub(super) refused: AtomicU64,
     pub(super) first_refusal: OnceLock<String>,
     /// The size at which [`Attacker::flood_largest_txn`] has succeeded.
     pub(super) accepted_operations: OnceLock<usize>,
     /// Whether the attack has reached the server.
-    pub(super) has_begun: AtomicBool,
+    pub(super) has_started: AtomicBool,
     /// Whether the attack has yet to reach its full size.
     pub(super) is_building_up: AtomicBool,
-    /// The connections that it has yet to open.
+    /// The number of connections that the attack has yet to open.
     unopened: AtomicU64,
 }
 
-impl Tally {
+impl AttackCounters {
     pub(super) fn has_full_size(&self) -> bool {
         !self.is_building_up.load(Relaxed) && self.unopened.load(Relaxed) == 0
     }
@@ -81,8 +84,9 @@ impl Tally {
 pub(super) struct Attacker {
     pub(super) scale: Scale,
     dialers: Rc<[Dialer]>,
+    /// The HTTP/2 receive window of each connection, in bytes.
     window: u32,
-    tally: Arc<Tally>,
+    tally: Arc<AttackCounters>,
     sequence: Rc<Cell<usize>>,
     /// Successes and refusals until the build-up ends.
     build_up_left: Rc<Cell<usize>>,
@@ -90,7 +94,7 @@ pub(super) struct Attacker {
 }
 
 impl Attacker {
-    pub(super) fn new(identity: &Identity, scale: Scale, tally: Arc<Tally>) -> Self {
+    pub(super) fn new(identity: &Identity, scale: Scale, tally: Arc<AttackCounters>) -> Self {
         Self {
             scale,
             dialers: identity.dialers.as_slice().into(),
@@ -130,7 +134,7 @@ impl Attacker {
     }
 
     pub(super) fn count_ok(&self) {
-        self.tally.has_begun.store(true, Relaxed);
+        self.tally.has_started.store(true, Relaxed);
         self.count(&self.tally.ok);
     }
 
@@ -189,11 +193,12 @@ impl Attacker {
             let permit = attacker.handshakes.acquire().await;
             let connection = Box::pin(Connection::open_with_window(dialer, attacker.window)).await;
             drop(permit);
-            // A refusal counts, too: some attacks ask for more than they can get.
+            // A refused connection also counts as opened, because some attacks ask for more
+            // connections than the server allows.
             let unopened = &attacker.tally.unopened;
             unopened.store(unopened.load(Relaxed).saturating_sub(1), Relaxed);
             let connection = connection?;
-            attacker.tally.has_begun.store(true, Relaxed);
+            attacker.tally.has_started.store(true, Relaxed);
             let mut loops = JoinSet::new();
             for _ in 0..loops_each {
                 loops.spawn_local(
@@ -202,6 +207,7 @@ impl Attacker {
                         .repeat_until_closed(connection.clone(), step.clone()),
                 );
             }
+            // A loop ends only when the connection is closed. `repeat_dialing` then reconnects.
             loops.join_next().await;
             Ok(())
         });

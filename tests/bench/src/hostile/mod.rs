@@ -1,4 +1,8 @@
 //! `holdfast-bench hostile`: what a well-behaved client B notices while A attacks the server.
+//!
+//! The attacker A is the user `alice`, and the victim B is `bob`. Each attack runs on a new
+//! cluster. B is first measured without the attack (the *calm* period). Then A grows its attack to
+//! full size (the *build-up*), and B is measured again.
 
 mod administration;
 mod attacker;

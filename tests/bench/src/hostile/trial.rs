@@ -1,8 +1,11 @@
 //! One attack on a fresh cluster: setup, calm period, attack, administration.
+//!
+//! A is the attacker (alice), and B is the victim (bob). The *calm period* measures B before the
+//! attack. During the *build-up*, the attack grows to its full size.
 
 use super::{
     administration,
-    attacker::{self, Attacker, Tally},
+    attacker::{self, AttackCounters, Attacker},
     attacks::{Attack, Data, MANY_USERS, Privilege, SHORT_PREFIX, Target},
     settings::{PASSWORD, Placement, Settings},
     verdict::Row,
@@ -41,7 +44,8 @@ const LONG_LIST_KEYS: usize = 5_000;
 struct Clients {
     attacker: Identity,
     victim: Identity,
-    /// The root who logs in and changes roles: the tenant's between users, else the platform's.
+    /// The root who logs in and changes roles. If A and B are users of one tenant, this is that
+    /// tenant's root, and otherwise the platform's.
     administrator: Identity,
     /// A certificate for the administrator's login. It names no existing user.
     anonymous: Identity,
@@ -64,6 +68,7 @@ pub(super) fn run(
     };
     let deployment = Deployment::start(program, &flags)?;
     let clients = create_clients(&deployment, settings, mode, attack)?;
+    // Users share their tenant's quota, so only a quota for each user keeps room for B.
     let mut limited = Ok(());
     if attack.target == Target::Quota && mode == Mode::Users {
         let limit = format!("user-quota-bytes={}", quota_bytes / 2);
@@ -101,10 +106,12 @@ fn create_clients(
     let anonymous = deployment.certificate(administered, "anonymous")?;
     administration::prepare(&administered.root, &anonymous)?;
     let mut victim = deployment.add_user(b, "bob", None)?;
+    // B gets only the last member, and A all other members.
     if settings.placement == Placement::Apart {
         attacker.dialers.pop();
         victim.dialers.drain(..attacker.dialers.len());
     }
+    // The attacker gets one dialer for each new user, spread over A's members.
     if attack.privilege == Privilege::ManyUsers {
         let members = (0..attacker.dialers.len()).cycle();
         attacker.dialers.clear();
@@ -141,9 +148,9 @@ fn measure(
     let calm_begin = Instant::now();
     thread::sleep(settings.calm_duration());
     let attack_begin = Instant::now();
-    let tally = Arc::new(Tally::default());
+    let tally = Arc::new(AttackCounters::default());
     let attacker = start_attacker(settings, attack, clients.attacker, tally.clone())?;
-    wait_until(3 * REQUEST_TIMEOUT, || tally.has_begun.load(Relaxed));
+    wait_until(3 * REQUEST_TIMEOUT, || tally.has_started.load(Relaxed));
     wait_until(settings.duration * MAX_BUILD_UP_FACTOR, || {
         tally.has_full_size()
     });
@@ -169,6 +176,7 @@ fn measure(
     );
     let observations = victim.stop()?;
     attacker.stop()?;
+    // A peak of 0 means that the member has exited, which makes the result `None`.
     let mut peaks = deployment.pids().into_iter().map(peak_rss_bytes);
     let peak_memory_bytes =
         peaks.try_fold(0, |highest, peak| (peak > 0).then_some(peak.max(highest)));
@@ -176,7 +184,7 @@ fn measure(
         calm: calm_begin..attack_begin,
         attacked,
         has_latency_target: attack.has_latency_target,
-        has_begun: tally.has_begun.load(Relaxed),
+        has_started: tally.has_started.load(Relaxed),
         build_up,
         reached_full_size,
         ok,
@@ -197,15 +205,15 @@ fn start_attacker(
     settings: &Settings,
     attack: &'static Attack,
     identity: Identity,
-    tally: Arc<Tally>,
+    tally: Arc<AttackCounters>,
 ) -> Result<ClientThread<()>> {
     let scale = settings.scale;
     attacker::spawn(move || (attack.start)(&Attacker::new(&identity, scale, tally)))
 }
 
 pub(super) fn wait_until(timeout: Duration, holds: impl Fn() -> bool) {
-    let begin = Instant::now();
-    while !holds() && begin.elapsed() < timeout {
+    let started_at = Instant::now();
+    while !holds() && started_at.elapsed() < timeout {
         thread::sleep(POLL_INTERVAL);
     }
 }

@@ -1,4 +1,4 @@
-//! Judges an attack, and formats its figures.
+//! Decides whether the server withstood an attack of A on the victim B, and formats the figures.
 
 use super::{
     administration::{ROLE_CHANGES, Step},
@@ -34,13 +34,15 @@ pub(super) const COLUMNS: [&str; 12] = [
 
 /// The result of one attack.
 pub(super) struct Row {
+    /// The measured periods before and during the attack.
     pub(super) calm: Range<Instant>,
     pub(super) attacked: Range<Instant>,
     pub(super) has_latency_target: bool,
-    pub(super) has_begun: bool,
+    pub(super) has_started: bool,
     /// How long A took to reach its full size.
     pub(super) build_up: Duration,
     pub(super) reached_full_size: bool,
+    /// How many of A's requests succeeded, and how many were refused.
     pub(super) ok: u64,
     pub(super) refused: u64,
     pub(super) first_refusal: Option<String>,
@@ -138,7 +140,7 @@ impl Row {
     fn failures(&self, memory_limit_bytes: u64) -> Vec<&'static str> {
         let steps_succeeded = self.steps.iter().all(|step| step.result.is_ok());
         unmet(&[
-            ("no attack", self.has_begun),
+            ("no attack", self.has_started),
             ("below full size", self.reached_full_size),
             ("errors", self.observations.errors == 0),
             ("election", self.observations.terms.len() <= 1),
@@ -156,6 +158,8 @@ impl Row {
         ])
     }
 
+    /// The names of the latency targets that were missed. They are printed, but do not fail the
+    /// run.
     fn missed_targets(&self) -> Vec<&'static str> {
         let is_fast = |step: &Step| step.duration < MAX_STEP_DURATION;
         unmet(&[
@@ -185,6 +189,7 @@ fn unmet(criteria: &[(&'static str, bool)]) -> Vec<&'static str> {
     unmet.map(|(name, _)| *name).collect()
 }
 
+/// Formats the latencies of a period as `p50/p99`.
 fn pair(samples: &Samples, period: &Range<Instant>) -> String {
     [50, 99]
         .map(|percent| milliseconds(samples.percentile(period, percent)))

@@ -1,4 +1,8 @@
-//! The well-behaved client B. It never retries: each failure is an error.
+//! The well-behaved client B, which is measured while A attacks. B never retries: each failure is
+//! an error.
+//!
+//! Besides its requests, B holds one lock that it renews and must never lose. B also abandons locks
+//! (*ending locks*), which must expire on time.
 
 use crate::{
     client::{
@@ -41,7 +45,7 @@ const REQUESTS_PER_LONG_LIST: usize = 200;
 
 pub(super) const LOCK_TTL: Duration = Duration::from_secs(5);
 
-/// How far the end of a lock may be from its time.
+/// How much earlier or later than its TTL an abandoned lock may expire.
 pub(super) const LOCK_TOLERANCE: Duration = Duration::from_secs(1);
 
 const STORED: &str = "/bob/stored/";
@@ -58,13 +62,16 @@ const VALUE_BYTES: usize = 256;
 pub(super) struct Samples(Vec<(Instant, Duration)>);
 
 impl Samples {
-    fn record_since(&mut self, begin: Instant) {
-        self.0.push((begin, begin.elapsed()));
+    fn record_since(&mut self, started_at: Instant) {
+        self.0.push((started_at, started_at.elapsed()));
     }
 
     /// A percentile of the samples that began in `period`; `None` if there are none.
     pub(super) fn percentile(&self, period: &Range<Instant>, percent: usize) -> Option<Duration> {
-        let within = self.0.iter().filter(|(begin, _)| period.contains(begin));
+        let within = self
+            .0
+            .iter()
+            .filter(|(started_at, _)| period.contains(started_at));
         let mut durations: Vec<_> = within.map(|(_, duration)| *duration).collect();
         durations.sort_unstable();
         let rank = (durations.len() * percent).div_ceil(100);
@@ -154,13 +161,13 @@ impl Victim {
             }
             let connection = connection.clone();
             self.spawn("request", async move |victim| {
-                let begin = Instant::now();
+                let started_at = Instant::now();
                 let result = with_timeout(victim.request(connection, number)).await;
                 victim
                     .observations
                     .borrow_mut()
                     .requests
-                    .record_since(begin);
+                    .record_since(started_at);
                 result
             });
             if number.is_multiple_of(REQUESTS_PER_LOCK) {
@@ -216,6 +223,7 @@ impl Victim {
             ensure!(response.kvs.len() == keys, "keys are missing");
             return Ok(());
         }
+        // The value starts with the request's number, by which `observe` recognizes the event.
         let id = number as u64;
         let mut value = id.to_be_bytes().to_vec();
         value.resize(VALUE_BYTES, 0);
@@ -255,12 +263,12 @@ impl Victim {
 
     async fn long_list(&self) -> Result<()> {
         let mut connection = self.identity.connect().await?;
-        let begin = Instant::now();
+        let started_at = Instant::now();
         connection.execute(RANGE, frame(&list(LONG_LIST))).await?;
         self.observations
             .borrow_mut()
             .long_lists
-            .record_since(begin);
+            .record_since(started_at);
         Ok(())
     }
 

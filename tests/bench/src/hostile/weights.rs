@@ -1,7 +1,7 @@
 //! The shares of throughput that ten users or tenants with different weights get under overload.
 
 use super::{
-    attacker::{self, Attacker, Tally},
+    attacker::{self, AttackCounters, Attacker},
     settings::{Scale, Settings},
     trial::wait_until,
 };
@@ -53,7 +53,7 @@ struct Party {
     name: String,
     weight: u32,
     users: Vec<(String, Identity)>,
-    tally: Arc<Tally>,
+    tally: Arc<AttackCounters>,
 }
 
 /// Prints the table, and returns whether all shares are within the tolerance.
@@ -66,7 +66,8 @@ pub(super) fn run(settings: &Settings, program: &Program, mode: Mode) -> Result<
     let deployment = Deployment::start(&program, &[])?;
     let parties = create_parties(&deployment, mode)?;
     let writers = parties.clone();
-    // One thread competes with dozens. The backlog must be in the server, not in this client.
+    // The client's one thread competes for the CPU with dozens of server threads. Weights take
+    // effect only if requests queue in the server, so the server gets the lower priority.
     for pid in deployment.pids() {
         lower_process(pid).context("cannot lower the priority of a member")?;
     }
@@ -84,13 +85,15 @@ pub(super) fn run(settings: &Settings, program: &Program, mode: Mode) -> Result<
     let is_warm = |party: &Party| party.tally.ok.load(Relaxed) >= WARM_UP_ROUNDS * in_flight as u64;
     wait_until(WARM_UP_MAX, || parties.iter().all(is_warm));
     let take_counts = || -> Vec<_> {
-        let take = |tally: &Tally| (tally.ok.swap(0, Relaxed), tally.refused.swap(0, Relaxed));
+        let take =
+            |tally: &AttackCounters| (tally.ok.swap(0, Relaxed), tally.refused.swap(0, Relaxed));
         parties.iter().map(|party| take(&party.tally)).collect()
     };
+    // Discard the counts of the warm-up.
     take_counts();
-    let begin = Instant::now();
+    let started_at = Instant::now();
     thread::sleep(duration);
-    let passed = print_table(&parties, &take_counts(), begin.elapsed());
+    let passed = print_table(&parties, &take_counts(), started_at.elapsed());
     load.stop()?;
     Ok(passed)
 }

@@ -1,4 +1,5 @@
-//! Runs jobs on one thread, each in a closed or an open loop.
+//! Runs jobs on one thread. In a closed loop, each response triggers the next request. In an open
+//! loop, requests start at a fixed rate.
 
 use super::{
     record::{Period, Record},
@@ -117,10 +118,10 @@ impl Generator {
     }
 
     async fn request(&self, connection: &mut Connection) {
-        let begin = Instant::now();
+        let started_at = Instant::now();
         match with_timeout(self.sender.send(connection)).await {
             Ok(()) => {
-                let time = begin..Instant::now();
+                let time = started_at..Instant::now();
                 let mut record = self.record.borrow_mut();
                 record.count_put_bytes(self.job.workload.put_bytes(), time.end);
                 record.succeed(self.sender.class(), time);

@@ -38,7 +38,7 @@ pub(crate) struct Measurement {
     /// CPU time of all server processes, divided by the length of the period.
     pub(crate) server_cores: f64,
     client_cores: f64,
-    /// Of all server processes, at the end of the period.
+    /// The memory of all server processes at the end of the period.
     pub(crate) server_memory_mib: f64,
 }
 

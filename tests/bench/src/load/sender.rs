@@ -16,7 +16,7 @@ use holdfast_proto::{
     etcdserverpb::{self as pb, compare::CompareResult},
     mvccpb::KeyValue,
 };
-use holdfast_tests::wire::{self, Against, IntoOp};
+use holdfast_tests::wire::{self, CompareOperand, IntoOp};
 use prost::Message;
 use std::{
     cell::{Cell, RefCell},
@@ -216,7 +216,7 @@ impl Sender {
     async fn put_if_all_exist(&self, connection: &mut Connection, key: &str) -> Result<()> {
         let all_exist = pb::Compare {
             range_end: self.all_keys().range_end,
-            ..wire::cmp(&self.prefix, CompareResult::Greater, Against::Mod(0))
+            ..wire::cmp(&self.prefix, CompareResult::Greater, CompareOperand::Mod(0))
         };
         let write = put(key, &self.value()).op();
         commit(connection, &wire::txn(vec![all_exist], vec![write], vec![])).await?;
@@ -274,7 +274,7 @@ impl Sender {
 
 /// Kubernetes' transaction. If the comparison fails, it reads the key, unless it was to be created.
 fn if_unchanged(key: &str, revision: i64, write: impl IntoOp) -> pb::TxnRequest {
-    let is_unchanged = wire::cmp(key, CompareResult::Equal, Against::Mod(revision));
+    let is_unchanged = wire::cmp(key, CompareResult::Equal, CompareOperand::Mod(revision));
     let read = (revision > 0).then(|| get(key).op());
     wire::txn(vec![is_unchanged], vec![write.op()], Vec::from_iter(read))
 }

@@ -112,7 +112,7 @@ impl Workload {
     }
 }
 
-/// A workload with the place where it runs.
+/// A workload with the servers and the key prefix that it uses.
 #[derive(Clone)]
 pub(crate) struct Job {
     pub(super) workload: Workload,

@@ -115,6 +115,8 @@ impl Traffic {
         jobs
     }
 
+    /// The workloads of a tenant with this share of all data and requests, each with the name of
+    /// its Kubernetes resource.
     fn workloads(&self, share: f64) -> Vec<(&'static str, Workload)> {
         let (rate, bytes) = (self.rate * share, self.data_gb * 1e9 * share);
         let mut workloads = Vec::new();

@@ -93,6 +93,7 @@ fn run_once(
         "a healthy majority needs --members of at least 3"
     );
     let mut program = program.clone();
+    // Faults can be injected only if syncs and links are intercepted, so unset delays become zero.
     program.delays.sync.get_or_insert_default();
     program.delays.round_trip.get_or_insert_default();
     let deployment = Deployment::start(&program, &[])?;
@@ -104,9 +105,9 @@ fn run_once(
 
     let period_after = |wait| {
         sleep(wait);
-        let begin = SystemTime::now();
+        let started_at = SystemTime::now();
         sleep(arguments.timing.seconds);
-        begin..SystemTime::now()
+        started_at..SystemTime::now()
     };
     let calm = period_after(arguments.timing.warmup);
     sleep(CALM_MARGIN);

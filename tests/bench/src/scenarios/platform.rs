@@ -101,7 +101,7 @@ struct Sample {
     logical_mib: f64,
     store_mib: f64,
     directory_mib: f64,
-    /// Of the member with the most.
+    /// The highest resident memory of any member.
     resident_mib: f64,
 }
 
@@ -135,7 +135,7 @@ fn written_mib(deployment: &Deployment) -> f64 {
 
 /// Stores the keys of all jobs as fast as possible.
 fn load(deployment: &Deployment, jobs: &[Job]) -> Result<Run> {
-    let (begin, written_before) = (Instant::now(), written_mib(deployment));
+    let (started_at, written_before) = (Instant::now(), written_mib(deployment));
     let next = AtomicUsize::new(0);
     let store = || -> Result<()> {
         while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -151,7 +151,7 @@ fn load(deployment: &Deployment, jobs: &[Job]) -> Result<Run> {
             .into_iter();
         threads.try_for_each(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?)
     })?;
-    let (seconds, sample) = (begin.elapsed().as_secs_f64(), Sample::take(deployment));
+    let (seconds, sample) = (started_at.elapsed().as_secs_f64(), Sample::take(deployment));
     Ok(Run {
         figures: vec![
             ("seconds", seconds),
@@ -256,8 +256,8 @@ fn restart(deployment: &mut Deployment, tenants: &[ControlPlane]) -> Result<Run>
 
 fn replace(deployment: &mut Deployment, jobs: Vec<Job>) -> Result<Run> {
     let (record, (snapshots, duration)) = run_while(jobs, || {
-        let begin = Instant::now();
-        (deployment.replace_last_member(), begin.elapsed())
+        let started_at = Instant::now();
+        (deployment.replace_last_member(), started_at.elapsed())
     })?;
     let mut run = requests(&record);
     run.figures.extend([

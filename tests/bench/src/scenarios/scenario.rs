@@ -45,7 +45,7 @@ pub(super) struct Overrides {
 }
 
 impl Overrides {
-    /// Stores the keys of the changed workload, and returns the jobs of each client.
+    /// Applies the flags to `workload`, stores its keys, and returns the jobs of each client.
     pub(super) fn prepare(
         &self,
         workload: Workload,

@@ -107,7 +107,7 @@ impl Deployment {
         let cluster = Cluster::start(program.members, flags.fold(options, ClusterOptions::flag));
         if let Some(round_trip) = program.delays.round_trip {
             for member in cluster.all() {
-                cluster.network().surround(member, link(round_trip));
+                cluster.network().set_all_links(member, link(round_trip));
             }
         }
         let runtime = runtime()?;

@@ -47,13 +47,13 @@ impl Deployment {
         match fault {
             Fault::SlowSyncs => disks.set_delay(member, SLOW_SYNC)?,
             Fault::HungSyncs => disks.set_delay(member, HUNG_SYNC)?,
-            Fault::SlowLinks => network.surround(member, link(SLOW_ROUND_TRIP)),
+            Fault::SlowLinks => network.set_all_links(member, link(SLOW_ROUND_TRIP)),
             Fault::PacketLoss => {
                 let lossy = Link {
                     loss_percent: LOSS_PERCENT,
                     ..link(self.program.delays.round_trip.unwrap_or_default())
                 };
-                network.surround(member, lossy);
+                network.set_all_links(member, lossy);
             }
             Fault::Deaf => network.deafen(member),
         }

@@ -1,4 +1,9 @@
-//! Restarts and replaces the last member of [`super::Identity::dialers`].
+//! Restarts or replaces one member, to measure its recovery.
+//!
+//! The benchmark lists the members starting with the winner of the first election (see
+//! [`super::Identity::dialers`]). With three members and leader 1, the order is 1, 2, 0. This
+//! module acts on the *last member* of that order, so that clients can keep using the members
+//! before it.
 
 use super::Deployment;
 use crate::{client::requests::with_timeout, disk};
@@ -13,13 +18,14 @@ const READY_LOG_LINE: &str = "ready to serve client requests";
 const SNAPSHOT_LOG_LINE: &str = "receiving a snapshot";
 
 impl Deployment {
+    /// The position of the last member in the harness's cluster (not a Raft index).
     fn last_index(&self) -> usize {
         self.leader
             .checked_sub(1)
             .unwrap_or(self.program.members - 1)
     }
 
-    /// A follower of the first leader, or the only member.
+    /// The last member: a follower when the cluster started, unless it is the only member.
     pub(crate) fn last_member(&self) -> &Member {
         self.cluster.member(self.last_index())
     }
@@ -33,9 +39,9 @@ impl Deployment {
         }
         disk::evict(self.last_member().data_dir())?;
         let directory_bytes = disk::used_bytes(self.last_member().data_dir());
-        let begin = Instant::now();
+        let started_at = Instant::now();
         self.launch(self.last_index())?;
-        Ok((begin.elapsed(), directory_bytes))
+        Ok((started_at.elapsed(), directory_bytes))
     }
 
     /// Removes the member, adds a learner and promotes it. Returns the number of snapshots that
@@ -47,6 +53,7 @@ impl Deployment {
             let id = cluster.id(old).await;
             cluster.remove(old, id).await;
             cluster.wipe(old);
+            // `true` adds the member as a learner.
             cluster.add_unstarted(true).await
         });
         self.launch(new)?;
@@ -63,6 +70,7 @@ impl Deployment {
             .count())
     }
 
+    /// Starts the member's process, and waits until it logs that it is ready.
     fn launch(&mut self, index: usize) -> Result<()> {
         let mark = self.cluster.member(index).log().len();
         self.cluster.launch(index);

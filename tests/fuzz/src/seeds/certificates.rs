@@ -5,6 +5,7 @@ use crate::certificate::{FOR_CLIENTS, certificate};
 use crate::input::Input;
 use crate::targets::tls_chain::issued;
 
+/// DER tags: three string types (`WIDE` is `BMPString`), and three kinds of alternative names.
 const UTF8: u8 = 0x0c;
 const PRINTABLE: u8 = 0x13;
 const WIDE: u8 = 0x1e;
@@ -19,16 +20,21 @@ const ALTERNATIVE: u8 = 1;
 const ALICE: &[u8] = b"alice";
 const ID: &[u8] = b"spiffe://example.org/tenant/blue/user/alice";
 
-/// Encodes the extended key usage, and the position, tag and value of each name.
+/// Encodes the input of [`certificate`]: the extended key usage, and the position, tag and value of
+/// each name. Usage 1 is for clients, 2 for servers, 3 is an empty list, 4 is malformed, and any
+/// other number omits the extension.
 fn pieces(usage: u8, names: &[(u8, u8, &[u8])]) -> Vec<u8> {
     let mut out = vec![usage];
-    for (place, tag, bytes) in names {
-        out.extend([vec![*place, *tag], short(bytes)].concat());
+    for (position, tag, bytes) in names {
+        out.extend([vec![*position, *tag], short(bytes)].concat());
     }
     out
 }
 
+/// The seeds of the target `tls_identity`.
 pub(super) fn names() -> Vec<(&'static str, Vec<u8>)> {
+    // With `made`, the target builds the certificate from the pieces. With `whole`, the input has
+    // the finished DER.
     let made = |domain: u8, pieces: Vec<u8>| [vec![1, domain], pieces].concat();
     let whole = |domain: u8, pieces: Vec<u8>| {
         let der = certificate(&mut Input::new(&pieces), |_| vec![0; 64]);
@@ -104,6 +110,7 @@ pub(super) fn names() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+/// The seeds of the target `tls_chain`. The first byte of each is that target's mode.
 pub(super) fn chains() -> Vec<(&'static str, Vec<u8>)> {
     let by_common_name = pieces(FOR_CLIENTS, &[(SUBJECT, UTF8, ALICE)]);
     let by_uri = pieces(FOR_CLIENTS, &[(ALTERNATIVE, URI, ID)]);

@@ -1,4 +1,4 @@
-//! Seeds: data that is read from disk.
+//! Seeds: data that is read from disk. The module of each target describes its input format.
 
 use super::{long, short};
 use bytes::Bytes;
@@ -147,6 +147,7 @@ fn later_changes() -> Vec<AuthChange> {
     ]
 }
 
+/// Encodes commands as the data of one Raft entry.
 fn entry(commands: impl IntoIterator<Item = Command>, caller: &Caller) -> Vec<u8> {
     let mut out = Vec::new();
     for command in commands {

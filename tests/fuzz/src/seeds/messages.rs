@@ -5,6 +5,7 @@ use holdfast_proto::authpb;
 use holdfast_proto::etcdserverpb as pb;
 use prost::Message;
 
+/// An input of the target `grpc_message`, whose `run` maps `kind` to a message type.
 fn message(kind: u8, message: &impl Message) -> Vec<u8> {
     [vec![kind], message.encode_to_vec()].concat()
 }
@@ -145,6 +146,7 @@ pub(super) fn grpc() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+/// The seeds of the target `framing`: four gRPC messages, split into chunks in different ways.
 pub(super) fn frames() -> Vec<(&'static str, Vec<u8>)> {
     let mut stream = Vec::new();
     for length in [3_u8, 0, 200, 1] {
@@ -183,6 +185,7 @@ pub(super) fn json() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+/// The seeds of the target `headers`. A header's number is its position in that target's `NAMES`.
 pub(super) fn headers() -> Vec<(&'static str, Vec<u8>)> {
     let request = |uri: &str, headers: &[(u8, &str)]| {
         let mut out = short(uri.as_bytes());

@@ -1,4 +1,5 @@
-//! Seeds: valid and invalid messages of a member.
+//! Seeds: valid and invalid messages of a member, in the input format of the target
+//! `peer_messages`.
 
 /// Encoded field values: equal to the receiver's value, the next value, and 0.
 const SAME: u8 = 100;
@@ -9,7 +10,7 @@ const ZERO: u8 = 200;
 const LEADER: u8 = 0;
 const FOLLOWER: u8 = 1 << 4;
 /// Steps other than messages.
-const CARRY: u8 = 15;
+const DELIVER: u8 = 15;
 const TICK: u8 = 13;
 const PROPOSE: u8 = 11;
 const SNAPSHOT: u8 = 10;
@@ -66,14 +67,14 @@ pub(super) fn messages() -> Vec<(&'static str, Vec<u8>)> {
     let forward = [FORWARD, 2 << 5, SAME, 0, 5, 0, 6].to_vec();
     let refused = [FORWARD | FOLLOWER, 1 | 1 << 5, 1].to_vec();
     let bytes = [vec![BYTES], super::long(b"\x01\x02garbage")].concat();
-    let story = [
+    let sequence = [
         vec![0b1000],
         acknowledged.clone(),
-        vec![CARRY, 20],
+        vec![DELIVER, 20],
         forward.clone(),
-        vec![CARRY, 20, PROPOSE, 3],
+        vec![DELIVER, 20, PROPOSE, 3],
         heartbeat.clone(),
-        vec![TICK | FOLLOWER, 25, CARRY, 60],
+        vec![TICK | FOLLOWER, 25, DELIVER, 60],
         vote.clone(),
     ];
     let one = |situation: u8, message: Vec<u8>| [vec![situation], message].concat();
@@ -93,6 +94,6 @@ pub(super) fn messages() -> Vec<(&'static str, Vec<u8>)> {
         ("forward", one(0, forward)),
         ("refused", one(0b1_0000, refused)),
         ("bytes", one(0, bytes)),
-        ("story", story.concat()),
+        ("story", sequence.concat()),
     ]
 }

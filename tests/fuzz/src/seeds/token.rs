@@ -1,5 +1,7 @@
 //! Seeds: tokens and key sets, and the fixed keys that sign them. These keys are public; only the
 //! fuzz targets trust them.
+//!
+//! In the names of seeds, "ours" means issued by Holdfast, and "theirs" by the external issuer.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};

@@ -33,7 +33,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
     if records.is_empty() {
         records = state.records().collect();
     }
-    same(&state, &records);
+    check_matches_records(&state, &records);
     let mut entry = Bytes::copy_from_slice(input.rest());
     for _ in 0..MAX_CHANGES {
         let Ok(Some((_, _, command))) = Command::decode_next(&mut entry) else {
@@ -51,7 +51,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
                         RecordChange::Drop(key) => records.remove(&key),
                     };
                 }
-                same(&state, &records);
+                check_matches_records(&state, &records);
             }
             Err(_) => assert!(state == before, "a refused change changed something"),
         }
@@ -59,8 +59,9 @@ pub(crate) fn run(data: &[u8]) -> bool {
     true
 }
 
-/// The state has exactly these records, can be loaded from them again, and can authorize requests.
-fn same(state: &AuthState, records: &Records) {
+/// Checks that the state has exactly these records, can be loaded from them again, and can
+/// authorize requests.
+fn check_matches_records(state: &AuthState, records: &Records) {
     let own: Records = state.records().collect();
     assert_eq!(own, *records);
     let again = AuthState::restore(state.records());

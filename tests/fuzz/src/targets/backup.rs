@@ -50,6 +50,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
 /// The input of mode 1 for a file with pages of 4 KiB: its root page, then the length of each page
 /// without the zeros at its end, and those bytes. So mutations hit bytes that matter.
 pub(crate) fn pack(file: &[u8]) -> Vec<u8> {
+    // The current one of bbolt's two meta pages has the higher transaction id.
     let transaction = |page: &&[u8]| page[CHECKSUM - 8];
     let meta = file.chunks(PAGE_BYTES).take(2).max_by_key(transaction);
     let mut input = vec![1, meta.expect("a meta page")[ROOT]];
@@ -64,6 +65,7 @@ pub(crate) fn pack(file: &[u8]) -> Vec<u8> {
     input
 }
 
+/// The reverse of [`pack`]: builds a bbolt file with a valid first meta page.
 fn unpack(data: &[u8]) -> Vec<u8> {
     let mut empty = Cursor::new(Vec::new());
     FileWriter::new(&mut empty).finish().expect("memory");

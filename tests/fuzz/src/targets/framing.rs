@@ -5,25 +5,28 @@
 
 use crate::input::Input;
 use bytes::Bytes;
-use holdfast_connections::framing::{Inflater, Messages};
+use holdfast_connections::framing::{Inflater, MessageSplitter};
 use std::cell::Cell;
 
 pub(crate) fn run(data: &[u8]) -> bool {
     let mut input = Input::new(data);
     let mut sizes = input.short().iter().cycle();
     let stream = input.rest();
-    let mut messages = Messages::new(stream.len().max(1 << 16));
+    let mut messages = MessageSplitter::new(stream.len().max(1 << 16));
     let (mut rest, mut piece) = (Bytes::copy_from_slice(stream), Bytes::new());
     let (mut found, reserved) = (Vec::new(), Cell::new(0));
     let reserve = |bytes| {
         reserved.set(bytes);
         Ok(())
     };
+    // `rest` has not arrived yet, and `piece` has arrived but is not consumed. `found` collects the
+    // offset at which each message ends.
     while let Ok(message) = messages.take(&mut piece, reserve) {
         if let Some(message) = message {
             let end = stream.len() - rest.len() - piece.len();
             assert_eq!(message.bytes, stream[end - reserved.get()..end]);
             found.push(end);
+            // A compressed message that inflates must have the length that was announced.
             if let Ok(Some(length)) = messages.inflated_length(&message, true) {
                 let mut inflater = Inflater::new(message, length);
                 let mut steps = std::iter::repeat_with(|| inflater.step());

@@ -70,6 +70,7 @@ fn check_token(parts: &Parts) {
         Ok(Some(token)) => {
             let given = given.expect("no token was given").as_bytes();
             assert!(given.ends_with(token.as_bytes()));
+            // Only the 7 bytes of "Bearer " may have been removed.
             assert!(matches!(given.len() - token.len(), 0 | 7));
             assert!(
                 token
@@ -125,10 +126,13 @@ fn is_listed(host: &[u8]) -> bool {
 }
 
 fn check_origin(origin: Option<&HeaderValue>) {
-    let answer = allowed_origin(&Allowed::Any, origin);
-    assert_eq!(answer.as_ref().map(HeaderValue::as_bytes), Some(&b"*"[..]));
-    if let Some(answer) = allowed_origin(&Allowed::Only(vec![ORIGIN.to_owned()]), origin) {
-        assert_eq!(Some(&answer), origin);
-        assert!(answer.as_bytes().eq_ignore_ascii_case(ORIGIN.as_bytes()));
+    let response = allowed_origin(&Allowed::Any, origin);
+    assert_eq!(
+        response.as_ref().map(HeaderValue::as_bytes),
+        Some(&b"*"[..])
+    );
+    if let Some(response) = allowed_origin(&Allowed::Only(vec![ORIGIN.to_owned()]), origin) {
+        assert_eq!(Some(&response), origin);
+        assert!(response.as_bytes().eq_ignore_ascii_case(ORIGIN.as_bytes()));
     }
 }

@@ -11,7 +11,7 @@ use holdfast_proto::etcdserverpb::TxnRequest;
 use prost::Message;
 use std::fmt::Debug;
 
-/// Their requests have every type of field.
+/// Paths of the gateway whose requests together have every type of field.
 const PATHS: [&str; 8] = [
     "kv/txn",
     "kv/range",
@@ -80,6 +80,7 @@ fn objects(stream: &[u8], sizes: &[u8]) -> Vec<Vec<u8>> {
     found
 }
 
+/// Checks that a message is unchanged after a translation from protobuf to JSON and back.
 fn translate_back<M: Message + Default + PartialEq + Debug>(
     message: &'static MessageType,
     wire: &[u8],

@@ -1,4 +1,4 @@
-//! Key sets (JWKS) of external issuers. Parsing must return, accept only keys with an id, and not
+//! Key sets (JWKS) of external issuers. Parsing must return, accept only public keys, and not
 //! expose key material.
 
 use holdfast_auth::token::jwks;

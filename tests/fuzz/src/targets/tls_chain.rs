@@ -14,7 +14,7 @@ use crate::certificate::{FOR_CLIENTS, authority, certificate};
 use crate::input::Input;
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use holdfast_certs::testing::Judge;
+use holdfast_certs::testing::ClientChainVerifier;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
@@ -24,12 +24,12 @@ const NOW: Duration = Duration::from_secs(1_800_000_000);
 const MAX_CERTIFICATES: usize = 10;
 
 static CA: LazyLock<Ed25519KeyPair> = LazyLock::new(|| pair(&[44; 32]));
-static STRANGER: LazyLock<Ed25519KeyPair> = LazyLock::new(|| pair(&[45; 32]));
-static JUDGE: LazyLock<Judge> = LazyLock::new(|| {
+static UNTRUSTED_CA: LazyLock<Ed25519KeyPair> = LazyLock::new(|| pair(&[45; 32]));
+static VERIFIER: LazyLock<ClientChainVerifier> = LazyLock::new(|| {
     let der = authority(CA.public_key().as_ref(), |content| sign(&CA, content));
     let text = STANDARD.encode(der);
     let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
-    Judge::of(&pem).expect("a CA")
+    ClientChainVerifier::of(&pem).expect("a CA")
 });
 
 fn pair(seed: &[u8; 32]) -> Ed25519KeyPair {
@@ -60,10 +60,10 @@ pub(crate) fn run(data: &[u8]) -> bool {
         }
         1 => vec![issued(pieces)],
         _ => vec![certificate(&mut Input::new(pieces), |content| {
-            sign(&STRANGER, content)
+            sign(&UNTRUSTED_CA, content)
         })],
     };
-    let Ok(identity) = JUDGE.verdict(&chain, SystemTime::UNIX_EPOCH + NOW) else {
+    let Ok(identity) = VERIFIER.verify(&chain, SystemTime::UNIX_EPOCH + NOW) else {
         return false;
     };
     assert_ne!(mode, 2, "signed by a stranger");
@@ -73,7 +73,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
     assert!(identity.uri_sans.len() <= 1, "several URIs");
     assert!(identity.not_after > SystemTime::UNIX_EPOCH + NOW);
     assert!(
-        JUDGE.verdict(&chain, SystemTime::UNIX_EPOCH).is_err(),
+        VERIFIER.verify(&chain, SystemTime::UNIX_EPOCH).is_err(),
         "before its time"
     );
     check_bounds(&identity);

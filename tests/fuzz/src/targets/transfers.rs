@@ -1,5 +1,5 @@
-//! Moves, imports and rollbacks from a hostile sender. Whatever a cluster accepts can then be
-//! changed, restarted, saved and restored.
+//! Moves, imports and rollbacks from a hostile sender. If a cluster accepts the input, it must
+//! still be able to write to the tenant, restart, and save and restore a backup.
 //!
 //! Input: the format level, and steps. Each has a kind and bytes with their length: a tenant's
 //! record, the body of a command of an import, or the state records of a move.
@@ -22,6 +22,8 @@ use holdfast_storage::{Revision, Row, TenantId};
 const MOVED: TenantUid = TenantUid(7);
 const IMPORTED: TenantUid = TenantUid(8);
 
+/// The kinds of steps. The first four are requests of a move's source for the tenant `MOVED`.
+/// `CLIENT_STEP` is a client's import or rollback in the tenant `IMPORTED`.
 const OFFER: u8 = 0;
 const OPEN: u8 = 1;
 const MOVE_STEP: u8 = 2;
@@ -93,6 +95,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
     is_accepted
 }
 
+/// Gives one step to the cluster, and returns whether the cluster accepted it.
 fn feed(cluster: &Cluster, kind: u8, bytes: &[u8]) -> bool {
     let offer = || Offer {
         record: bytes.to_vec().into(),
@@ -148,6 +151,8 @@ fn feed(cluster: &Cluster, kind: u8, bytes: &[u8]) -> bool {
 /// Raises every counter of a tenant: its revisions, and the version of each key.
 fn change(cluster: &Cluster, tenant: &Tenant) {
     let apply = |command| cluster.apply(tenant.id, &Caller::Server, &command);
+    // First end what the input may have left that blocks writes: the tenant's mode, a running
+    // rollback and a fence.
     let resume = TenantChange::SetMode {
         name: tenant.name().to_string(),
         mode: TenantMode::Active,
@@ -177,6 +182,7 @@ fn change(cluster: &Cluster, tenant: &Tenant) {
         ),
         "{added:?}"
     );
+    // During an import, no keys can be written. The import must be able to continue.
     if tenant.serving.transfers().import.is_some() {
         assert!(
             tenant.serving.permits(RequestKind::Import)
@@ -198,6 +204,7 @@ fn change(cluster: &Cluster, tenant: &Tenant) {
     }
 }
 
+/// Checks that both tenants are the same after a restart, and after a backup and restore.
 fn check_copies(cluster: &Cluster) {
     let restarted = cluster.restarted().expect("the cluster starts again");
     let restored =

@@ -1,4 +1,4 @@
-//! What must hold:
+//! The invariants of moves between two clusters. A *side* is one of these clusters, 0 or 1.
 //!
 //! 1. At most one side serves, except after a forced abort that has warned, or a restore from a
 //!    backup that cannot know of a move.
@@ -9,12 +9,13 @@
 //! 6. Without faults the tenant can move, whatever its root has done.
 
 use super::cluster::Cluster;
-use super::world::{Sent, World};
+use super::world::{FencedState, World};
 use holdfast_moves::{MoveProblem, Risk};
 use holdfast_state::{KEPT_FOR_EVER, Move, MovePhase, MoveStep};
 
 impl World {
     pub(super) fn check_one_side_serves(&self) {
+        // Lineages differ only after one of the exceptions of invariant 1.
         let is_excused = self.side(0).lineage != self.side(1).lineage;
         self.require(
             !self.serves(0) || !self.serves(1) || is_excused,
@@ -22,8 +23,9 @@ impl World {
         );
     }
 
-    /// Whether a side was fenced after a backup, for a move that the backup lacks. For the newest
-    /// continuous backup, that is an excuse only if an administrator has accepted it.
+    /// Whether backup `number` of a side legitimately lacks a move for which the side was fenced
+    /// later. A restore from such a backup may create a second writable copy. The newest continuous
+    /// backup may lack the move only if an administrator has accepted that risk.
     pub(super) fn cannot_know_of_a_move(&self, side: usize, number: usize) -> bool {
         let own = self.side(side);
         let saved = &own.backups[number];
@@ -39,7 +41,7 @@ impl World {
             .any(|fence| !must_know || Risk::SourceBackup.is_in(fence.accepted_risks.unwrap_or(0)))
     }
 
-    /// Follows each command. `before` is the phase before it.
+    /// Checks the change of the move's phase after each command. `before` is the previous phase.
     pub(super) fn check_transition(
         &self,
         side: usize,
@@ -52,11 +54,12 @@ impl World {
         let (is_new, sent) = (before != Some(last.phase), &mut *self.sent.borrow_mut());
         match last.phase {
             MovePhase::Fenced => {
-                // A rollback continues behind the fence.
+                // Record what the target must receive. The record is replaced after each command,
+                // because a running rollback still changes a fenced tenant.
                 let lineage = self.side(side).lineage;
                 sent.insert(
                     last.id,
-                    Sent {
+                    FencedState {
                         lineage,
                         contents: cluster.describe(&tenant),
                         is_kept: false,
@@ -86,7 +89,7 @@ impl World {
         self.check_one_side_serves();
     }
 
-    /// A leader is about to remove its copy, because the time has come.
+    /// Checks that a source may remove its copy of a moved tenant, when the removal time has come.
     pub(super) fn check_removal(&self, side: usize) {
         let Some(last) = self
             .last_move(side)
@@ -126,7 +129,8 @@ impl World {
         }
     }
 
-    /// `tenant move --abort --force` wherever a move waits, and on a moved copy if nothing serves.
+    /// Runs `tenant move --abort --force` for each waiting move, and also on a moved copy if
+    /// neither side serves the tenant.
     fn force_all(&self) {
         self.quiesce();
         for side in 0..2 {
@@ -134,12 +138,13 @@ impl World {
                 self.force(side);
             }
         }
-        // Its target has another id now.
+        // Abort the remaining moves: a restored target has another cluster id, so a move to the old
+        // one cannot finish.
         (0..2).for_each(|side| self.order(side, MoveStep::Abort("ordered".to_owned())));
         self.quiesce();
     }
 
-    /// Ends the faults, and does what the documentation says.
+    /// Ends the faults, and checks that the documented recovery steps leave one writable side.
     pub(super) fn settle(&self) {
         self.has_faults.set(false);
         self.is_cut.set(false);
@@ -148,6 +153,7 @@ impl World {
             self.restore(side, newest);
         }
         self.force_all();
+        // Invariant 5: if no side serves, no copy may be left, and a restore must help.
         if !self.serves(0) && !self.serves(1) {
             let has_copy = |side| {
                 self.tenant(side)
@@ -165,14 +171,15 @@ impl World {
             self.restore(0, newest.unwrap_or(0));
             self.force_all();
         }
+        // Invariant 4: two serving copies must be reported on both sides. Then one is deleted.
         if self.serves(0) && self.serves(1) {
             // A cluster that was restored without its move learns it when it tries another one.
             self.start(0, false, false);
-            self.side(1).was_told_of_second_copy = false;
+            self.side(1).knows_of_second_copy = false;
             self.send(0);
             let is_reported = self.follow_up(0) == Some(MoveProblem::SecondCopy);
             self.require(
-                is_reported && self.side(1).was_told_of_second_copy,
+                is_reported && self.side(1).knows_of_second_copy,
                 "a second copy is not reported",
             );
             self.counters.borrow_mut().second_copies += 1;
@@ -187,6 +194,7 @@ impl World {
             self.follow_up(source).is_none(),
             "a second copy is reported, but there is none",
         );
+        // Invariant 6: the tenant can move to the other side.
         if self
             .last_move(1 - source)
             .is_some_and(|last| last.phase == MovePhase::Aborting)

@@ -1,4 +1,6 @@
-//! What the tenant's root does, on whichever side it reaches.
+//! Requests of the tenant's root to either cluster: writes, imports, fences and rollbacks.
+//!
+//! `side` is the number of the cluster, 0 or 1.
 
 use super::cluster::Cluster;
 use super::world::{NAME, UID, World};
@@ -28,6 +30,7 @@ fn row(main: i64) -> Row {
     }
 }
 
+/// The command that sets the fence of a migration, or with `lifts` removes it.
 fn fence(lifts: bool) -> Command {
     Command::Import(ImportStep::Fence {
         target: "elsewhere".to_owned(),
@@ -49,6 +52,7 @@ fn end_of_import() -> Vec<Command> {
 }
 
 impl World {
+    /// Creates the tenant on side 0, sometimes with a running import, and backs up both sides.
     pub(super) fn create_tenant(&self) {
         self.require(
             self.cluster(0)
@@ -86,7 +90,7 @@ impl World {
     fn put(&self, lease: i64) -> Command {
         Command::Put(Put {
             key: self.below(6).to_string().into(),
-            value: self.fresh().to_string().into(),
+            value: self.unique_number().to_string().into(),
             lease,
             previous: false,
             keep_value: false,
@@ -94,11 +98,13 @@ impl World {
         })
     }
 
+    /// Sends random commands as the tenant's root. Many are invalid in the tenant's current state,
+    /// and are refused.
     pub(super) fn client_event(&self, side: usize) {
         let Some((tenant, _)) = self.tenant(side) else {
             return;
         };
-        let (revision, id) = (tenant.revision(), self.fresh());
+        let (revision, id) = (tenant.revision(), self.unique_number());
         let commands = match self.below(24) {
             0 => vec![Command::Compact { revision }],
             1 => vec![Command::LeaseGrant { id: LEASE, ttl: 60 }, self.put(LEASE)],
@@ -171,7 +177,7 @@ impl World {
         })
     }
 
-    /// Whether the root can write, after it has ended all that it has begun.
+    /// Whether the tenant's root can write after it has ended its own fences, imports and alarms.
     pub(super) fn can_write(&self, side: usize) -> bool {
         for command in [Command::ClearAlarm(CORRUPT), fence(true)]
             .iter()

@@ -6,7 +6,7 @@ use holdfast_backup_file::encryption::KeySet;
 use holdfast_backup_file::{Backup, HashCheck, Progress};
 use holdfast_state::{
     Command, Machine, MachineOptions, Member, Outcome, Refusal, Tenant, TenantChange, TenantRecord,
-    TenantUid, Tenants, found_anew, level_record, registry_record_tenant,
+    TenantUid, Tenants, level_record, registry_record_tenant, reset_to_new_cluster,
 };
 use holdfast_storage::backend::{MemoryStore, Store, StoreOptions, StoreView};
 use holdfast_storage::lease::Millis;
@@ -59,7 +59,7 @@ impl Cluster {
             ..StoreOptions::default()
         };
         let (store, _) = Store::in_memory(&MemoryStore::default(), options)?;
-        found_anew(&store, position, &[founder()])?;
+        reset_to_new_cluster(&store, position, &[founder()])?;
         store.stage(position, contents);
         store.persist()?;
         let options = MachineOptions {
@@ -139,12 +139,12 @@ impl Cluster {
             index: machine.position().index + 1,
             term: 1,
         };
-        // Every other command goes through its tenant's backlog.
-        machine.queue_after(position.index % 2 * holdfast_state::INLINE_COST_MAX);
+        // Every second command is forced through its tenant's backlog, to test both paths.
+        machine.set_inline_cost_max(position.index % 2 * holdfast_state::INLINE_COST_MAX);
         if let Err(error) = machine.apply(position, entry.into(), Millis(0), &mut outcomes) {
             panic!("a member stops at {command:?}: {error}");
         }
-        outcomes.pop().unwrap_or(Err(Refusal::AnswerLost))
+        outcomes.pop().unwrap_or(Err(Refusal::ResponseLost))
     }
 
     /// Creates a tenant.
@@ -172,7 +172,8 @@ impl Cluster {
         id.map_or(Caller::Anonymous, |id| Caller::User { id, token: None })
     }
 
-    /// All that a move must preserve, as memory has it. It does not use the move's own checksums.
+    /// Describes everything that a move must preserve, from the in-memory state. The move's own
+    /// checksums are not used, because they are under test.
     pub fn describe(&self, tenant: &Tenant) -> String {
         let (mut leases, transfers) = (tenant.leases.ids(), tenant.serving.transfers());
         leases.sort_unstable();

@@ -1,8 +1,11 @@
-//! What leaders, administrators and disasters do.
+//! Random events: steps of the leaders, commands of administrators, and the loss of a cluster.
+//!
+//! `side` is the number of a cluster, 0 or 1. A side's *lineage* identifies the history of its copy
+//! of the tenant. Two sides with the same lineage must never both accept writes.
 
 use super::cluster::{Cluster, founder};
 use super::member::Member;
-use super::world::{NAME, Saved, UID, World};
+use super::world::{NAME, SavedBackup, UID, World};
 use holdfast_auth::Caller;
 use holdfast_moves::{FollowUp, MoveProblem, Risk, forced_step, inquiry};
 use holdfast_state::{Command, Move, MovePhase, MoveStep, TenantChange};
@@ -12,6 +15,7 @@ use std::error::Error;
 use std::rc::Rc;
 
 impl World {
+    /// Runs one random event. The width of each range below is the event's weight.
     pub(super) fn event(&self) {
         self.counters.borrow_mut().steps += 1;
         let side = self.below(2) as usize;
@@ -25,10 +29,13 @@ impl World {
             121..131 => drop(self.follow_up(side)),
             131..153 => self.save(side),
             153..167 => self.upkeep(side),
+            // About an hour or a day passes.
             167..171 => self
                 .now
                 .set(self.now.get() + [4_000, 90_000][self.below(2) as usize]),
+            // The link between the clusters is cut or repaired.
             171..176 => self.is_cut.set(!self.is_cut.get() && self.below(3) == 0),
+            // A delayed request arrives.
             176..182 => {
                 let delayed = self.side(side).delayed.pop();
                 drop(delayed.map(|request| self.call(side, request)));
@@ -44,6 +51,7 @@ impl World {
                 self.side(side).leader = None;
             }
             190 | 191 if self.serves(0) && self.serves(1) => self.delete(side),
+            // A restore, usually from the newest backup.
             draw if draw == 192 || self.cluster(side).is_none() => {
                 let count = self.side(side).backups.len() as u64;
                 self.restore(
@@ -59,6 +67,7 @@ impl World {
         }
     }
 
+    /// Gives a side a new leader. The old leader's uncommitted proposals are lost.
     fn replace(&self, side: usize, leader: Result<Cluster, Box<dyn Error>>) {
         self.trace(side, || "gets another leader".to_owned());
         let leader = leader.inspect_err(|error| {
@@ -69,6 +78,7 @@ impl World {
         own.uncommitted.clear();
     }
 
+    /// Takes a backup of a side.
     pub(super) fn save(&self, side: usize) {
         let Some(cluster) = self.cluster(side) else {
             return;
@@ -82,7 +92,7 @@ impl World {
         let tenant =
             tenant.map(|(tenant, _)| (tenant.id, self.last_move(side).unwrap_or_default()));
         let own = &mut *self.side(side);
-        own.backups.push(Rc::new(Saved {
+        own.backups.push(Rc::new(SavedBackup {
             view: cluster.tenants.store().view(),
             cluster_id: cluster.id,
             tenant,
@@ -94,12 +104,12 @@ impl World {
     pub(super) fn restore(&self, side: usize, number: usize) {
         let saved = self.side(side).backups[number].clone();
         let is_unaware = self.cannot_know_of_a_move(side, number);
-        self.replace(side, Cluster::restored(self.fresh(), &saved.view));
+        self.replace(side, Cluster::restored(self.unique_number(), &saved.view));
         self.trace(side, || {
             format!("is restored from backup {number}; unaware: {is_unaware}")
         });
         self.side(side).lineage = if is_unaware {
-            self.fresh()
+            self.unique_number()
         } else {
             saved.lineage
         };
@@ -107,6 +117,7 @@ impl World {
         self.check_one_side_serves();
     }
 
+    /// Runs the source's task of the latest move, unless that task is already running.
     pub(super) fn send(&self, side: usize) {
         let Some((cluster, last)) = self.cluster(side).zip(self.last_move(side)) else {
             return;
@@ -118,7 +129,8 @@ impl World {
         }
     }
 
-    /// Asks twice, because the second inquiry tells the target what the first has found.
+    /// Lets a side ask the other about its ended move, and returns the problem found. Asks twice,
+    /// because the second inquiry tells the target what the first has found.
     pub(super) fn follow_up(&self, side: usize) -> Option<MoveProblem> {
         let (cluster, (_, record)) = self.cluster(side).zip(self.tenant(side))?;
         let (member, mut follow_up) = (Member::new(self, side, &cluster), FollowUp::default());
@@ -161,12 +173,14 @@ impl World {
         );
     }
 
+    /// Applies an administrator's command to the latest move of a side.
     pub(super) fn order(&self, side: usize, step: MoveStep) {
         if let Some(last) = self.last_move(side) {
             self.order_for(side, last.id, step);
         }
     }
 
+    /// Raises the format level of a side to 2.
     pub(super) fn finalize(&self, side: usize) {
         drop(self.apply(
             side,
@@ -199,6 +213,8 @@ impl World {
         }
     }
 
+    /// Starts a move to the other side. `skips_backup` accepts the risk that the source's backup
+    /// lacks the move.
     pub(super) fn start(&self, side: usize, hold: bool, skips_backup: bool) {
         let Some((source, target)) = self.cluster(side).zip(self.cluster(1 - side)) else {
             return;
@@ -214,7 +230,7 @@ impl World {
         };
         self.order_for(
             side,
-            u128::from(self.fresh()) << 64,
+            u128::from(self.unique_number()) << 64,
             MoveStep::Start(Box::new(new)),
         );
     }
@@ -229,15 +245,15 @@ impl World {
         else {
             return;
         };
-        let (answer, level) = (
+        let (response, level) = (
             self.call(1 - side, inquiry(UID, &last)).ok(),
             cluster.tenants.members().level(),
         );
-        let Ok((step, warns)) = forced_step(&last, level, answer.as_ref()) else {
+        let Ok((step, warns)) = forced_step(&last, level, response.as_ref()) else {
             return;
         };
         self.require(
-            !answer.is_some_and(|it| it.serves()),
+            !response.is_some_and(|it| it.serves()),
             "a source is forced open although its target answers that it serves",
         );
         self.commit_pending(side);
@@ -245,8 +261,10 @@ impl World {
             return;
         };
         let (revision, lineage) = (tenant.revision(), self.side(side).lineage);
+        // After a warning, both sides may serve, so a new lineage begins. That is undone below if
+        // the side did not open.
         if warns {
-            self.side(side).lineage = self.fresh();
+            self.side(side).lineage = self.unique_number();
         }
         self.order_for(side, last.id, step);
         if !self.serves(side) {

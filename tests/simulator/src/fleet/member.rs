@@ -1,4 +1,4 @@
-//! The surroundings of the code of a move, with their faults.
+//! Implements the traits `Leader` and `Link` that `holdfast_moves` needs, with injected faults.
 
 use super::cluster::Cluster;
 use super::world::World;
@@ -19,7 +19,7 @@ pub fn receive(cluster: &Cluster, request: TransferRequest) -> Result<TransferRe
     holdfast_moves::receive(
         &Member {
             cluster,
-            place: None,
+            simulation: None,
             pauses: Cell::new(0),
         },
         request,
@@ -29,8 +29,8 @@ pub fn receive(cluster: &Cluster, request: TransferRequest) -> Result<TransferRe
 /// One task of a leader.
 pub(super) struct Member<'a> {
     cluster: &'a Cluster,
-    /// The world, and the cluster's side in it.
-    place: Option<(&'a World, usize)>,
+    /// The world and this cluster's index in it. `None` for a target without faults.
+    simulation: Option<(&'a World, usize)>,
     pauses: Cell<u32>,
 }
 
@@ -42,14 +42,14 @@ impl<'a> Member<'a> {
     pub(super) fn new(world: &'a World, side: usize, cluster: &'a Cluster) -> Member<'a> {
         Member {
             cluster,
-            place: Some((world, side)),
+            simulation: Some((world, side)),
             pauses: Cell::new(0),
         }
     }
 
     /// Lets other events happen, and fails unless this member still leads.
     fn wait(&self) -> Result<(), MoveError> {
-        let Some((world, side)) = self.place else {
+        let Some((world, side)) = self.simulation else {
             return Ok(());
         };
         world.interleave();
@@ -70,7 +70,7 @@ impl Leader for Member<'_> {
     }
 
     fn unix_now(&self) -> u64 {
-        self.place.map_or(1, |(world, _)| world.now.get())
+        self.simulation.map_or(1, |(world, _)| world.now.get())
     }
 
     fn elapsed(&self) -> Duration {
@@ -82,7 +82,7 @@ impl Leader for Member<'_> {
     }
 
     fn backup(&self, tenant: TenantId, move_id: u128) -> BackupState {
-        self.place.map_or(BackupState::Off, |(world, side)| {
+        self.simulation.map_or(BackupState::Off, |(world, side)| {
             world
                 .side(side)
                 .backup_state(self.cluster.id, tenant, move_id)
@@ -104,7 +104,7 @@ impl Leader for Member<'_> {
 
     fn commit(&self, tenant: TenantId, command: Command) -> Result<(), MoveError> {
         self.wait()?;
-        let Some((world, side)) = self.place else {
+        let Some((world, side)) = self.simulation else {
             return Ok(self
                 .cluster
                 .apply(tenant, &Caller::Server, &command)
@@ -123,12 +123,12 @@ impl Leader for Member<'_> {
         self.wait()
     }
 
-    fn turn_to_copy(&self) -> Result<Box<dyn Any>, MoveError> {
+    fn acquire_copy_permit(&self) -> Result<Box<dyn Any>, MoveError> {
         Ok(Box::new(()))
     }
 
     fn admit(&self, _: &Offer, _: &TenantRecord, _: Option<&Tenant>) -> Result<(), MoveError> {
-        match self.place.is_some_and(|(world, _)| world.is_faulty(2)) {
+        match self.simulation.is_some_and(|(world, _)| world.is_faulty(2)) {
             true => Err(MoveError::Refused("its disks are full".to_owned())),
             false => Ok(()),
         }
@@ -139,15 +139,15 @@ impl Leader for Member<'_> {
     }
 
     fn notify(&self, _: &Tenant, event: Event<'_>) {
-        if let (Some((world, side)), Event::SecondCopy) = (self.place, event) {
-            world.side(side).was_told_of_second_copy = true;
+        if let (Some((world, side)), Event::SecondCopy) = (self.simulation, event) {
+            world.side(side).knows_of_second_copy = true;
         }
     }
 }
 
 impl Link for Member<'_> {
     fn send(&self, request: TransferRequest) -> PendingResponse {
-        let response = self.place.map_or(lost("the link"), |(world, side)| {
+        let response = self.simulation.map_or(lost("the link"), |(world, side)| {
             world.call(1 - side, request)
         });
         Box::new(|| response)

@@ -1,13 +1,13 @@
 //! Simulates two clusters that move one tenant back and forth, from one seed.
 //!
-//! State machine, store, backup file and the crate `holdfast_moves` are real. The log is ideal,
-//! because the other simulation covers Raft: a proposal is committed, lost, or committed without
-//! an answer, and a deposed leader keeps a stale state. Whenever the code of a move waits for its
-//! cluster or the network, other events run inside that call.
+//! The state machine, store, backup file and the crate `holdfast_moves` are real. The log is
+//! idealised, because the single-cluster simulation covers Raft: a proposal is committed, lost, or
+//! committed without a response, and a deposed leader keeps a stale state. Whenever
+//! `holdfast_moves` waits for its cluster or the network, other events run inside that call.
 //!
 //! Clients write, import, fence and roll back. Administrators start, finish and abort moves, also
-//! by force. Either cluster can be lost, and restored from any of its backups. [`checks`] has what
-//! must hold.
+//! by force. Either cluster (a *side*, 0 or 1) can be lost, and restored from any of its backups.
+//! [`checks`] lists the invariants.
 
 mod checks;
 mod clients;
@@ -22,7 +22,7 @@ pub use member::receive;
 use crate::Report;
 use world::World;
 
-/// An event here does as much as this many of one cluster.
+/// One event of this simulation counts as this many steps of the single-cluster simulation.
 const STEPS_PER_EVENT: u64 = 10;
 
 /// Like [`crate::run`], for two clusters.

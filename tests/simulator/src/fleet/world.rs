@@ -15,36 +15,40 @@ use std::sync::Arc;
 
 pub(super) const NAME: &str = "acme";
 pub(super) const UID: TenantUid = TenantUid(7);
-/// Events inside the calls of other events.
+/// Maximum nesting of events that run inside the calls of other events.
 const DEPTH_MAX: u32 = 2;
 
-/// The state of a cluster at one moment.
-pub(super) struct Saved {
+/// A backup of a cluster.
+pub(super) struct SavedBackup {
     pub(super) view: StoreView,
     pub(super) cluster_id: u64,
     /// The tenant's number and its latest move, if a restore has the tenant.
     pub(super) tenant: Option<(TenantId, Move)>,
     pub(super) lineage: u64,
-    /// The length of [`Side::fences`] then.
+    /// The length of [`Side::fences`] at the time of the backup.
     pub(super) fences: usize,
 }
 
-/// One site, through all its leaders and restores.
+/// One of the two clusters, across all its leader changes and restores.
 #[derive(Default)]
 pub(super) struct Side {
-    /// `None` while it is lost.
+    /// `None` while the cluster is lost.
     pub(super) leader: Option<Rc<Cluster>>,
     pub(super) has_continuous_backup: bool,
     /// Oldest first.
-    pub(super) backups: Vec<Rc<Saved>>,
+    pub(super) backups: Vec<Rc<SavedBackup>>,
+    /// Proposals whose result was lost. They commit before the next command, unless the leader
+    /// changes first.
     pub(super) uncommitted: Vec<(TenantId, Command)>,
     /// Requests to this side that are still in the network.
     pub(super) delayed: Vec<TransferRequest>,
     pub(super) is_sending: bool,
-    pub(super) was_told_of_second_copy: bool,
-    /// Names the history that its copy continues. Only the two documented exceptions begin one.
+    pub(super) knows_of_second_copy: bool,
+    /// Identifies the history that this side's copy of the tenant continues. Two sides with the
+    /// same lineage must never both accept writes. Only a forced abort, or a restore from a backup
+    /// that lacks a move, begins a new lineage.
     pub(super) lineage: u64,
-    /// The moves for which it was ever fenced.
+    /// All moves for which this side was fenced.
     pub(super) fences: Vec<Move>,
 }
 
@@ -62,24 +66,25 @@ impl Side {
     }
 }
 
-/// What a source had when it was fenced.
-pub(super) struct Sent {
+/// The tenant's state on the source at the time of the fence.
+pub(super) struct FencedState {
     pub(super) lineage: u64,
     pub(super) contents: String,
     /// Whether the source has undertaken to keep its copy until the target's backup has one.
     pub(super) is_kept: bool,
 }
 
-/// Events run inside each other, so all of this is shared.
+/// The state of a run. Events run inside each other, so the fields use interior mutability.
 pub(super) struct World {
     sides: [RefCell<Side>; 2],
     random: RefCell<Random>,
     /// Unix time.
     pub(super) now: Cell<u64>,
+    /// Whether the link between the two clusters is down.
     pub(super) is_cut: Cell<bool>,
     pub(super) has_faults: Cell<bool>,
-    /// By the id of the move.
-    pub(super) sent: RefCell<BTreeMap<u128, Sent>>,
+    /// What each source had when it was fenced, by the id of the move.
+    pub(super) sent: RefCell<BTreeMap<u128, FencedState>>,
     pub(super) counters: RefCell<Counters>,
     pub(super) violation: RefCell<Option<String>>,
     depth: Cell<u32>,
@@ -130,7 +135,8 @@ impl World {
         self.tenant(side)?.1.last_move.as_deref().cloned()
     }
 
-    /// Whether the tenant's root can make a side accept writes, by the phase and not by the table.
+    /// Whether the tenant's root can make a side accept writes. This is derived from the phase of
+    /// the move, independently of the server's own rules.
     pub(super) fn serves(&self, side: usize) -> bool {
         use MovePhase::{Aborted, Copying, Following, Received};
         self.tenant(side).is_some_and(|(_, record)| {
@@ -147,7 +153,7 @@ impl World {
     }
 
     /// A number that no other call returns.
-    pub(super) fn fresh(&self) -> u64 {
+    pub(super) fn unique_number(&self) -> u64 {
         self.now.set(self.now.get() + 1);
         self.now.get()
     }
@@ -156,6 +162,7 @@ impl World {
         self.has_faults.get() && self.below(100) < percent
     }
 
+    /// Sometimes runs other events inside the current call, to simulate concurrency.
     pub(super) fn interleave(&self) {
         while self.depth.get() < DEPTH_MAX && self.is_faulty(self.concurrency) {
             self.depth.set(self.depth.get() + 1);

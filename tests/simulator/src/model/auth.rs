@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug)]
 struct ModelUser {
     id: u64,
+    /// The auth revision of the last change of the user's roles or password.
     epoch: u64,
+    /// The auth revision at which the password was set.
     credential: u64,
     roles: BTreeSet<String>,
 }
@@ -52,6 +54,7 @@ impl Rights<'_> {
             .map(|permission| limits(&permission.keys))
             .collect();
         spans.sort();
+        // `from` is the first key that is not yet known to be covered.
         for (start, end) in spans {
             if start > from {
                 return false;

@@ -14,8 +14,8 @@ use holdfast_state::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, Txn,
 };
 use holdfast_state::{
-    Alarm, AlarmKind, Answer, Command, DeleteAnswer, Outcome, PutAnswer, RangeAnswer, Refusal,
-    StepAnswer, TxnAnswer,
+    Alarm, AlarmKind, Command, CommandResponse, DeleteResponse, Outcome, PutResponse,
+    RangeResponse, Refusal, StepResponse, TxnResponse,
 };
 use holdfast_storage::{Revision, Row, TenantId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,11 +55,13 @@ impl Expected {
     pub(crate) fn fits(&self, outcome: &Outcome) -> bool {
         match (self, outcome) {
             (Expected::Outcome(expected), outcome) => expected == outcome,
-            (Expected::Members(expected), Ok(Answer::Members(members))) => {
+            (Expected::Members(expected), Ok(CommandResponse::Members(members))) => {
                 let found = members.iter().map(|member| (member.id, member.is_learner));
                 found.eq(expected.iter().map(|(id, learner)| (*id, *learner)))
             }
-            (Expected::Tenant(expected), Ok(Answer::Tenant(tenant, _))) => expected == tenant,
+            (Expected::Tenant(expected), Ok(CommandResponse::Tenant(tenant, _))) => {
+                expected == tenant
+            }
             _ => false,
         }
     }
@@ -86,16 +88,16 @@ impl Model {
         if let Err(denied) = self.permit(caller, command) {
             return Expected::Outcome(Err(Refusal::Denied(denied)));
         }
-        if let Some(refusal) = self.alarmed(command) {
+        if let Some(refusal) = self.refusal_by_alarm(command) {
             return Expected::Outcome(Err(refusal));
         }
-        if command.is_of_members() {
+        if command.changes_members() {
             return match self.change_members(command) {
                 Ok(()) => Expected::Members(self.members.clone()),
                 Err(refusal) => Expected::Outcome(Err(refusal)),
             };
         }
-        Expected::Outcome(self.carry_out(command))
+        Expected::Outcome(self.execute(command))
     }
 
     fn change_members(&mut self, command: &Command) -> Result<(), Refusal> {
@@ -151,14 +153,14 @@ impl Model {
         Ok(())
     }
 
-    fn carry_out(&mut self, command: &Command) -> Outcome {
+    fn execute(&mut self, command: &Command) -> Outcome {
         match command {
             Command::Put(put) => match self.check_put(put) {
                 Some(refusal) => Err(refusal),
                 None => {
                     let main = self.revision + 1;
                     let previous = self.put(put, main);
-                    Ok(Answer::Put(PutAnswer {
+                    Ok(CommandResponse::Put(PutResponse {
                         revision: main,
                         previous: previous.filter(|_| put.previous),
                     }))
@@ -166,9 +168,9 @@ impl Model {
             },
             Command::DeleteRange(delete) => {
                 let main = self.revision + 1;
-                Ok(Answer::Delete(self.delete(delete, main)))
+                Ok(CommandResponse::Delete(self.delete(delete, main)))
             }
-            Command::Txn(txn) => self.txn(txn).map(Answer::Txn),
+            Command::Txn(txn) => self.txn(txn).map(CommandResponse::Txn),
             Command::Compact { revision } => {
                 if *revision <= self.compacted {
                     Err(Refusal::Compacted)
@@ -176,7 +178,7 @@ impl Model {
                     Err(Refusal::FutureRevision)
                 } else {
                     self.compacted = *revision;
-                    Ok(Answer::Compacted {
+                    Ok(CommandResponse::Compacted {
                         revision: self.revision,
                     })
                 }
@@ -186,7 +188,7 @@ impl Model {
                     Err(Refusal::LeaseExists)
                 } else {
                     self.leases.insert(*id, BTreeSet::new());
-                    Ok(Answer::LeaseGranted {
+                    Ok(CommandResponse::LeaseGranted {
                         id: *id,
                         ttl: *ttl,
                         revision: self.revision,
@@ -200,7 +202,7 @@ impl Model {
                     for key in keys {
                         self.write(key, main, None);
                     }
-                    Ok(Answer::LeaseRevoked {
+                    Ok(CommandResponse::LeaseRevoked {
                         revision: self.revision,
                     })
                 }
@@ -227,14 +229,14 @@ impl Model {
         }
     }
 
-    fn done(&self, alarms: Vec<Alarm>) -> Answer {
-        Answer::Done {
+    fn done(&self, alarms: Vec<Alarm>) -> CommandResponse {
+        CommandResponse::Done {
             alarms,
             revision: self.revision,
         }
     }
 
-    fn alarmed(&self, command: &Command) -> Option<Refusal> {
+    fn refusal_by_alarm(&self, command: &Command) -> Option<Refusal> {
         let raised = |kind| self.alarms.iter().any(|alarm| alarm.kind == kind);
         let grows = match command {
             Command::Put(_) | Command::LeaseGrant { .. } => true,
@@ -251,22 +253,23 @@ impl Model {
 
     /// The current row of `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Row> {
-        let place = *self.keys.get(key)?.last()?;
-        Some(&self.rows[place as usize]).filter(|row| !row.tombstone)
+        let row_index = *self.keys.get(key)?.last()?;
+        Some(&self.rows[row_index as usize]).filter(|row| !row.tombstone)
     }
 
-    fn get_at(&self, places: &[u32], at: i64) -> Option<&Row> {
-        let count = places.partition_point(|place| self.rows[*place as usize].revision.main <= at);
-        let row = &self.rows[*places[..count].last()? as usize];
+    fn get_at(&self, row_indexes: &[u32], at: i64) -> Option<&Row> {
+        let count = row_indexes
+            .partition_point(|row_index| self.rows[*row_index as usize].revision.main <= at);
+        let row = &self.rows[*row_indexes[..count].last()? as usize];
         Some(row).filter(|row| !row.tombstone)
     }
 
     /// The rows of a range at a revision, in key order.
     fn select(&self, keys: &KeyRange, at: i64) -> Vec<&Row> {
         if let KeyRange::Point(key) = keys {
-            let places = self.keys.get(key);
-            return places
-                .and_then(|places| self.get_at(places, at))
+            let row_indexes = self.keys.get(key);
+            return row_indexes
+                .and_then(|row_indexes| self.get_at(row_indexes, at))
                 .into_iter()
                 .collect();
         }
@@ -275,13 +278,13 @@ impl Model {
         }
         self.keys
             .range::<[u8], _>(keys.bounds())
-            .filter_map(|(_, places)| self.get_at(places, at))
+            .filter_map(|(_, row_indexes)| self.get_at(row_indexes, at))
             .collect()
     }
 
     /// The expected response to a range request in key order, when the store is at revision
     /// `current`.
-    pub(crate) fn range(&self, range: &Range, current: i64) -> RangeAnswer {
+    pub(crate) fn range(&self, range: &Range, current: i64) -> RangeResponse {
         debug_assert!(range.order == Order::Natural && !range.filter.is_set());
         let at = if range.revision > 0 {
             range.revision
@@ -289,28 +292,28 @@ impl Model {
             current
         };
         let all = self.select(&range.keys, at);
-        let mut answer = RangeAnswer {
+        let mut response = RangeResponse {
             revision: current,
             count: all.len() as u64,
-            ..RangeAnswer::default()
+            ..RangeResponse::default()
         };
         if range.count_only {
-            return answer;
+            return response;
         }
         let limit = if range.limit == 0 {
             usize::MAX
         } else {
             range.limit as usize
         };
-        answer.more = all.len() > limit;
-        answer.rows = all.into_iter().take(limit).cloned().collect();
+        response.more = all.len() > limit;
+        response.rows = all.into_iter().take(limit).cloned().collect();
         if range.keys_only {
-            for row in &mut answer.rows {
+            for row in &mut response.rows {
                 row.value = Bytes::new();
                 row.lease = 0;
             }
         }
-        answer
+        response
     }
 
     fn check_put(&self, put: &Put) -> Option<Refusal> {
@@ -343,10 +346,10 @@ impl Model {
             Some(before) => (before.create_revision, before.version + 1),
             None => (main, 1),
         };
-        let place = self.rows.len() as u32;
-        let places = self.keys.entry(key.clone()).or_default();
-        self.before.push(places.last().copied());
-        places.push(place);
+        let row_index = self.rows.len() as u32;
+        let row_indexes = self.keys.entry(key.clone()).or_default();
+        self.before.push(row_indexes.last().copied());
+        row_indexes.push(row_index);
         self.revision = main;
         self.rows.push(Row {
             revision: Revision { main, sub },
@@ -374,7 +377,7 @@ impl Model {
         before
     }
 
-    fn delete(&mut self, delete: &DeleteRange, main: i64) -> DeleteAnswer {
+    fn delete(&mut self, delete: &DeleteRange, main: i64) -> DeleteResponse {
         let gone: Vec<Row> = self
             .select(&delete.keys, i64::MAX)
             .into_iter()
@@ -383,14 +386,14 @@ impl Model {
         for row in &gone {
             self.write(row.key.clone(), main, None);
         }
-        DeleteAnswer {
+        DeleteResponse {
             revision: self.revision,
             deleted: gone.len() as u64,
             previous: if delete.previous { gone } else { Vec::new() },
         }
     }
 
-    fn txn(&mut self, txn: &Txn) -> Result<TxnAnswer, Refusal> {
+    fn txn(&mut self, txn: &Txn) -> Result<TxnResponse, Refusal> {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
         let arm = if succeeded {
             &txn.success
@@ -408,21 +411,21 @@ impl Model {
         let mut steps = Vec::new();
         for op in arm {
             steps.push(match op {
-                Op::Range(range) => StepAnswer::Range(self.range(range, self.revision)),
+                Op::Range(range) => StepResponse::Range(self.range(range, self.revision)),
                 Op::Put(put) => {
                     let previous = self.put(put, main).filter(|_| put.previous);
-                    StepAnswer::Put(PutAnswer {
+                    StepResponse::Put(PutResponse {
                         revision: main,
                         previous,
                     })
                 }
-                Op::DeleteRange(delete) => StepAnswer::Delete(self.delete(delete, main)),
+                Op::DeleteRange(delete) => StepResponse::Delete(self.delete(delete, main)),
                 Op::Txn(_) => {
                     return Err(Refusal::Malformed("the simulator nests no transactions"));
                 }
             });
         }
-        Ok(TxnAnswer {
+        Ok(TxnResponse {
             revision: self.revision,
             succeeded,
             steps,

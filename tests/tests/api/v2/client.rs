@@ -25,14 +25,14 @@ pub(super) struct V2 {
 }
 
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct V2Response {
     pub(super) status: u16,
     pub(super) headers: BTreeMap<String, String>,
     /// A string if the body is not JSON.
     pub(super) json: Value,
 }
 
-impl Answer {
+impl V2Response {
     /// The status and the `errorCode`.
     pub(super) fn error(&self) -> (u16, u64) {
         (self.status, self.json["errorCode"].as_u64().unwrap_or(0))
@@ -40,7 +40,7 @@ impl Answer {
 }
 
 /// A connection on which the head of a response has arrived.
-pub(super) struct Open {
+pub(super) struct OpenResponse {
     stream: BufReader<TcpStream>,
     pub(super) status: u16,
     pub(super) headers: BTreeMap<String, String>,
@@ -69,32 +69,32 @@ impl V2 {
         self.with("Authorization", &format!("Basic {encoded}"))
     }
 
-    pub(super) async fn get(&self, key: &str) -> Answer {
+    pub(super) async fn get(&self, key: &str) -> V2Response {
         self.request("GET", &format!("/v2/keys{key}"), "").await
     }
 
-    pub(super) async fn put(&self, key: &str, form: &str) -> Answer {
+    pub(super) async fn put(&self, key: &str, form: &str) -> V2Response {
         self.request("PUT", &format!("/v2/keys{key}"), form).await
     }
 
-    pub(super) async fn delete(&self, key: &str) -> Answer {
+    pub(super) async fn delete(&self, key: &str) -> V2Response {
         self.request("DELETE", &format!("/v2/keys{key}"), "").await
     }
 
-    pub(super) async fn request(&self, method: &str, target: &str, form: &str) -> Answer {
-        self.open(method, target, form).await.answer().await
+    pub(super) async fn request(&self, method: &str, target: &str, form: &str) -> V2Response {
+        self.open(method, target, form).await.response().await
     }
 
-    /// Returns when the server waits for changes.
-    pub(super) async fn wait(&self, key: &str) -> Open {
+    /// Starts a watch, which v2 calls a wait. Returns once the server is waiting for changes.
+    pub(super) async fn wait(&self, key: &str) -> OpenResponse {
         let open = self.open("GET", &format!("/v2/keys{key}"), "").await;
         assert_eq!(open.status, 200, "{key}");
         open
     }
 
-    pub(super) async fn open(&self, method: &str, target: &str, form: &str) -> Open {
+    pub(super) async fn open(&self, method: &str, target: &str, form: &str) -> OpenResponse {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
-        let mut open = Open {
+        let mut open = OpenResponse {
             stream: BufReader::new(stream),
             status: 0,
             headers: BTreeMap::new(),
@@ -104,7 +104,13 @@ impl V2 {
     }
 
     /// Sends a request on a connection whose last response has been read.
-    pub(super) async fn send(&self, open: &mut Open, method: &str, target: &str, form: &str) {
+    pub(super) async fn send(
+        &self,
+        open: &mut OpenResponse,
+        method: &str,
+        target: &str,
+        form: &str,
+    ) {
         let mut request = format!("{method} {target} HTTP/1.1\r\n");
         for (name, value) in &self.headers {
             request += &format!("{name}: {value}\r\n");
@@ -130,7 +136,7 @@ impl V2 {
     }
 }
 
-impl Open {
+impl OpenResponse {
     async fn line(&mut self) -> String {
         let mut line = String::new();
         soon("a line", self.stream.read_line(&mut line))
@@ -147,7 +153,7 @@ impl Open {
         bytes
     }
 
-    /// Empty at the end of the body.
+    /// The next chunk of a chunked body, which is empty at the end of the body.
     async fn chunk(&mut self) -> Vec<u8> {
         let length = usize::from_str_radix(&self.line().await, 16).unwrap();
         let chunk = self.bytes(length).await;
@@ -164,7 +170,7 @@ impl Open {
     }
 
     /// Reads the rest of the response.
-    pub(super) async fn answer(&mut self) -> Answer {
+    pub(super) async fn response(&mut self) -> V2Response {
         let mut body = Vec::new();
         match self.headers.get("content-length") {
             Some(length) => body = self.bytes(length.parse().unwrap()).await,
@@ -176,7 +182,7 @@ impl Open {
             },
         }
         let text = |_| String::from_utf8_lossy(&body).into();
-        Answer {
+        V2Response {
             status: self.status,
             headers: self.headers.clone(),
             json: serde_json::from_slice(&body).unwrap_or_else(text),

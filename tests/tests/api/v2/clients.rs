@@ -1,7 +1,7 @@
 //! Unmodified clients of the v2 API, with a password.
 
 use super::client::options;
-use holdfast_tests::{Guarded, ROOT_PASSWORD, holdfast_only, outcome, require_program};
+use holdfast_tests::{AuthServer, ROOT_PASSWORD, holdfast_only, outcome, require_program};
 use std::process::Command;
 
 #[tokio::test]
@@ -16,10 +16,10 @@ async fn the_v2_commands_of_etcdctl_work() {
     };
     let has_v2 = outcome(etcdctl().arg("--help")).is_ok_and(|usage| usage.contains("mkdir"));
     assert!(has_v2, "this test needs etcdctl 3.4 or 3.5");
-    let guarded = Guarded::start_with(options()).await;
+    let auth_server = AuthServer::start_with(options()).await;
     let run = |line: &str| {
         let mut command = etcdctl();
-        command.arg(format!("--endpoints={}", guarded.server.endpoint()));
+        command.arg(format!("--endpoints={}", auth_server.server.endpoint()));
         command.args(["--timeout=20s", "--total-timeout=20s"]);
         command.arg(format!("--username=root:{ROOT_PASSWORD}"));
         outcome(command.args(line.split(' ')))
@@ -106,8 +106,8 @@ async fn python_etcd_works_and_its_lock_excludes() {
         .into_iter()
         .find(has_library)
         .expect("this test needs python-etcd");
-    let guarded = Guarded::start_with(options()).await;
-    let port = guarded.server.port().to_string();
+    let auth_server = AuthServer::start_with(options()).await;
+    let port = auth_server.server.port().to_string();
     let output = outcome(Command::new(python).args(["-c", PYTHON_PROGRAM, &port, ROOT_PASSWORD]));
     assert_eq!(output.as_deref(), Ok("11\n"));
 }

@@ -2,7 +2,7 @@
 //!
 //! `HOLDFAST_SEED` repeats one program. `HOLDFAST_DIFFERENTIAL_PROGRAMS` sets their number.
 
-use super::client::{Answer, Open, V2, options, start};
+use super::client::{OpenResponse, V2, V2Response, options, start};
 use holdfast_tests::{
     PATIENCE, Server, eventually, holdfast_only, http_get, on_path, outcome, reference_etcd,
 };
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use std::process::Command;
 
 const STEPS: usize = 300;
+/// The names of nodes. A name that begins with `_` is hidden from listings.
 const NAMES: [&str; 4] = ["a", "a-b", "c", "_h"];
 
 /// Two servers with the same nodes and the same index.
@@ -44,6 +45,7 @@ impl Pair {
         })
         .await;
         let clients = [v2, V2::of(&theirs)];
+        // Holdfast's v2 index is its revision, so v3 puts raise it to etcd's index.
         for _ in 1..index(&clients[1].get("/").await) {
             ours.client().await.put("v3", "", None).await.unwrap();
         }
@@ -54,7 +56,7 @@ impl Pair {
         }
     }
 
-    async fn open(&mut self, method: &str, key: &str, form: &str) -> [Open; 2] {
+    async fn open(&mut self, method: &str, key: &str, form: &str) -> [OpenResponse; 2] {
         self.log.push(format!("{method} {key} {form}"));
         let target = format!("/v2/keys{key}");
         let [ours, theirs] = self
@@ -64,8 +66,8 @@ impl Pair {
         tokio::join!(ours, theirs).into()
     }
 
-    async fn compare(&self, what: &str, [mut ours, mut theirs]: [Open; 2]) -> Answer {
-        let (theirs, ours) = (theirs.answer().await, ours.answer().await);
+    async fn compare(&self, what: &str, [mut ours, mut theirs]: [OpenResponse; 2]) -> V2Response {
+        let (theirs, ours) = (theirs.response().await, ours.response().await);
         let (a, b) = (comparable(&ours), comparable(&theirs));
         assert!(
             a == b,
@@ -75,21 +77,21 @@ impl Pair {
         ours
     }
 
-    async fn check(&mut self, method: &str, key: &str, form: &str) -> Answer {
+    async fn check(&mut self, method: &str, key: &str, form: &str) -> V2Response {
         let open = self.open(method, key, form).await;
         self.compare("the last request", open).await
     }
 }
 
-fn index(answer: &Answer) -> u64 {
-    answer.headers["x-etcd-index"].parse().unwrap()
+fn index(response: &V2Response) -> u64 {
+    response.headers["x-etcd-index"].parse().unwrap()
 }
 
-fn comparable(answer: &Answer) -> Value {
-    let mut body = answer.json.clone();
+fn comparable(response: &V2Response) -> Value {
+    let mut body = response.json.clone();
     normalize(&mut body);
-    let headers = ["x-etcd-index", "content-type", "allow"].map(|name| answer.headers.get(name));
-    json!([answer.status, headers, body])
+    let headers = ["x-etcd-index", "content-type", "allow"].map(|name| response.headers.get(name));
+    json!([response.status, headers, body])
 }
 
 /// Removes what depends on the clock, and sorts listings.
@@ -117,7 +119,7 @@ fn random_key(random: &mut StdRng) -> String {
         .collect()
 }
 
-/// Each field with its chance in percent.
+/// A form that has each of `fields` with the given chance in percent.
 fn random_form(random: &mut StdRng, fields: &[(u32, &str)]) -> String {
     let chosen = fields
         .iter()
@@ -173,13 +175,14 @@ async fn random_step(pair: &mut Pair, random: &mut StdRng) {
         (5, "noValueOnSuccess=true"),
     ]);
     let form = random_form(random, &fields);
-    let answer = match method {
+    let response = match method {
         "PUT" | "POST" => pair.check(method, &key, &form).await,
         _ => pair.check(method, &format!("{key}?{form}"), "").await,
     };
+    // Compare the event of a write, too. Refreshes and hidden nodes have none for this wait.
     let is_announced = method != "GET" && !form.contains("refresh") && !key.contains("/_");
-    if is_announced && answer.status < 300 {
-        let past = format!("?wait=true&recursive=true&waitIndex={}", index(&answer));
+    if is_announced && response.status < 300 {
+        let past = format!("?wait=true&recursive=true&waitIndex={}", index(&response));
         pair.check("GET", &past, "").await;
     }
 }
@@ -201,7 +204,7 @@ async fn run_program(pair: &mut Pair, seed: u64) {
     pair.check("GET", "?recursive=true", "").await;
     clear(pair).await;
     for (what, key, open) in waits {
-        // Ends the wait if nothing has.
+        // This write ends the wait, if no earlier one has.
         let key = if key.is_empty() { "/a" } else { &key };
         pair.check("PUT", key, "dir=true").await;
         pair.compare(&what, open).await;
@@ -226,7 +229,7 @@ async fn clear(pair: &mut Pair) {
 
 #[tokio::test]
 #[ignore = "needs etcd 3.4 or 3.5"]
-async fn random_requests_have_etcds_answers_and_events() {
+async fn random_requests_have_etcds_responses_and_events() {
     holdfast_only!();
     let mut pair = Pair::start().await;
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
@@ -241,7 +244,7 @@ async fn random_requests_have_etcds_answers_and_events() {
 
 #[tokio::test]
 #[ignore = "needs etcd 3.4 or 3.5"]
-async fn unusual_requests_have_etcds_answers() {
+async fn unusual_requests_have_etcds_responses() {
     holdfast_only!();
     let mut pair = Pair::start().await;
     let forms = "prevIndex=x prevIndex=-1 prevIndex=%2B1 prevIndex= waitIndex=1.5 recursive=yes \

@@ -1,4 +1,5 @@
-//! The v2 API (`--enable-v2`).
+//! The v2 API (`--enable-v2`). Each v2 node is a v3 key, whose value begins with a line of
+//! metadata. Errors are compared as pairs of the HTTP status and v2's `errorCode`.
 
 #![expect(
     clippy::unwrap_used,
@@ -33,7 +34,7 @@ async fn lease_count(server: &Server) -> usize {
 }
 
 /// The action and the key of an event.
-fn what(event: &Value) -> (&str, &str) {
+fn action_and_key(event: &Value) -> (&str, &str) {
     (
         event["action"].as_str().unwrap(),
         event["node"]["key"].as_str().unwrap(),
@@ -41,7 +42,7 @@ fn what(event: &Value) -> (&str, &str) {
 }
 
 #[tokio::test]
-async fn it_is_served_only_if_enabled_and_only_on_client_listeners() {
+async fn the_v2_api_is_served_only_if_enabled_and_only_on_client_listeners() {
     holdfast_only!();
     assert_eq!(
         http_get(Server::start().port(), "/v2/keys").await.status,
@@ -71,12 +72,12 @@ async fn a_directory_expires_with_its_contents_in_one_event() {
     let mut all = v2.wait("/?wait=true&recursive=true&stream=true").await;
     let mut inner = v2.wait("/d/sub/plain?wait=true").await;
     v2.put("/d", "dir=true&prevExist=true&ttl=2").await;
-    assert_eq!(what(&all.event().await), ("update", "/d"));
+    assert_eq!(action_and_key(&all.event().await), ("update", "/d"));
     let expired = all.event().await;
-    assert_eq!(what(&expired), ("expire", "/d"));
+    assert_eq!(action_and_key(&expired), ("expire", "/d"));
     assert_eq!(inner.event().await, expired);
     v2.put("/next", "value=3").await;
-    assert_eq!(what(&all.event().await), ("set", "/next"));
+    assert_eq!(action_and_key(&all.event().await), ("set", "/next"));
     assert_eq!(
         (stored(&server).await.len(), lease_count(&server).await),
         (1, 0)
@@ -90,14 +91,17 @@ async fn nodes_keep_their_own_ttl_and_indexes_when_that_of_their_directory_chang
     v2.put("/d/plain", "value=1").await;
     let plain = v2.get("/d/plain").await.json;
     v2.put("/d", "dir=true&prevExist=true&ttl=1000").await;
+    // The node would outlive its directory, so it shares the directory's lease.
     v2.put("/d/long", "value=2&ttl=2000").await;
     assert_eq!(lease_count(&server).await, 1);
     let mut all = v2.wait("/d?wait=true&recursive=true").await;
+    // Now the directory lives longer, so the node needs a lease of its own.
     v2.put("/d", "dir=true&prevExist=true&refresh=true&ttl=3000")
         .await;
     assert_eq!(lease_count(&server).await, 2);
     v2.put("/d/long", "refresh=true&ttl=1").await;
-    assert_eq!(what(&all.event().await), ("expire", "/d/long"));
+    assert_eq!(action_and_key(&all.event().await), ("expire", "/d/long"));
+    // An update without a TTL removes the directory's TTL.
     v2.put("/d", "dir=true&prevExist=true").await;
     assert_eq!(v2.get("/d/plain").await.json, plain);
     assert_eq!(lease_count(&server).await, 0);
@@ -155,7 +159,7 @@ async fn listings_span_pages_and_have_a_limit() {
             .collect();
         assert_eq!(found, ["/a", "/a-b", "/z"].map(|key| json!([key, length])));
     }
-    // JSON needs six bytes for each of these.
+    // JSON needs six bytes for each of these control characters.
     fill(&server, files("/z").take(6), &"\u{1}".repeat(1 << 20)).await;
     assert_eq!(v2.get("/?recursive=true").await.error(), (400, 209));
     assert_eq!(v2.get("/").await.status, 200);
@@ -169,7 +173,7 @@ async fn concurrent_writes_are_atomic_and_leave_no_lease() {
     let count = |status| {
         created
             .iter()
-            .filter(|answer| answer.status == status)
+            .filter(|response| response.status == status)
             .count()
     };
     assert_eq!(
@@ -178,13 +182,13 @@ async fn concurrent_writes_are_atomic_and_leave_no_lease() {
     );
 
     let set = join_all((0..16).map(|_| v2.put("/a/b/lock", "value=0&ttl=1000"))).await;
-    assert!(set.iter().all(|answer| answer.status == 200), "{set:?}");
+    assert!(set.iter().all(|response| response.status == 200), "{set:?}");
     let swapped = join_all((0..16).map(|_| v2.put("/a/b/lock", "prevValue=0&value=1&ttl=1000")));
     assert_eq!(
         swapped
             .await
             .iter()
-            .filter(|answer| answer.status == 200)
+            .filter(|response| response.status == 200)
             .count(),
         1
     );
@@ -217,7 +221,7 @@ async fn past_events_survive_a_restart_and_end_at_a_compaction() {
     server.restart();
     let mut past = v2.wait("/a?wait=true&waitIndex=1&stream=true").await;
     for action in ["set", "compareAndDelete", "set"] {
-        assert_eq!(what(&past.event().await), (action, "/a"));
+        assert_eq!(action_and_key(&past.event().await), (action, "/a"));
     }
     server.client().await.compact(3, None).await.unwrap();
     let cleared = v2.get("/a?wait=true&waitIndex=3").await;

@@ -1,28 +1,28 @@
 //! Identities, permissions and limits of the v2 API.
 
+use super::action_and_key;
 use super::client::{V2, options};
-use super::what;
 use holdfast_tests::{
-    Guarded, Kind, ROOT_PASSWORD, Server, ServerOptions, holdfast_only, http_get, password_of,
+    AuthServer, Kind, ROOT_PASSWORD, Server, ServerOptions, holdfast_only, http_get, password_of,
 };
 use serde_json::Value;
 
 const UNAUTHORIZED: (u16, u64) = (401, 110);
 
 /// A server with the user `app`, who may use `/app`. Also returns a client without identity.
-async fn with_user(options: ServerOptions) -> (Guarded, V2, V2) {
-    let guarded = Guarded::start_with(options).await;
+async fn with_user(options: ServerOptions) -> (AuthServer, V2, V2) {
+    let auth_server = AuthServer::start_with(options).await;
     let permission = (Kind::Readwrite, "/v2/keys/app/", "/v2/keys/app0");
-    guarded.add_user("app", &[permission]).await;
-    let anonymous = V2::of(&guarded.server);
+    auth_server.add_user("app", &[permission]).await;
+    let anonymous = V2::of(&auth_server.server);
     let app = anonymous.user("app", &password_of("app"));
-    (guarded, anonymous, app)
+    (auth_server, anonymous, app)
 }
 
 #[tokio::test]
 async fn a_user_reaches_only_the_nodes_of_its_permissions() {
     holdfast_only!();
-    let (guarded, anonymous, app) = with_user(options()).await;
+    let (auth_server, anonymous, app) = with_user(options()).await;
     let root = anonymous.user("root", ROOT_PASSWORD);
     assert_eq!(root.put("/apple", "value=secret").await.status, 201);
     assert_eq!(app.put("/app/a/b", "value=1&ttl=1000").await.status, 201);
@@ -50,18 +50,18 @@ async fn a_user_reaches_only_the_nodes_of_its_permissions() {
             ("POST", "ttl=1000"),
             ("DELETE", "prevValue=guess"),
         ] {
-            let answer = v2
+            let response = v2
                 .request(method, &format!("/v2/keys{key}?{query}"), "")
                 .await;
-            assert_eq!(answer.error(), UNAUTHORIZED, "{method} {key}?{query}");
-            assert_eq!(answer.json["index"], 0);
+            assert_eq!(response.error(), UNAUTHORIZED, "{method} {key}?{query}");
+            assert_eq!(response.json["index"], 0);
         }
     }
     assert_eq!(
         anonymous.request("GET", "/v2/members", "").await.status,
         401
     );
-    let token = guarded
+    let token = auth_server
         .root
         .authenticate("app", &password_of("app"))
         .await
@@ -84,23 +84,27 @@ async fn a_connection_logs_in_once_and_each_request_needs_the_current_password()
     holdfast_only!();
     // In this profile, the metrics need no credentials.
     let options = ServerOptions::etcd().flag("--enable-v2");
-    let (guarded, anonymous, app) = with_user(options).await;
-    let before = logins(&guarded.server).await;
+    let (auth_server, anonymous, app) = with_user(options).await;
+    let before = logins(&auth_server.server).await;
     let mut connection = app.open("PUT", "/v2/keys/app", "value=1").await;
-    connection.answer().await;
+    connection.response().await;
     let mut status = async |v2: &V2| {
         v2.send(&mut connection, "GET", "/v2/keys/app", "").await;
-        connection.answer().await.status
+        connection.response().await.status
     };
     assert_eq!((status(&app).await, status(&app).await), (200, 200));
-    assert_eq!(logins(&guarded.server).await, before + 1);
+    assert_eq!(logins(&auth_server.server).await, before + 1);
     assert_eq!(status(&anonymous).await, 401);
     assert_eq!(status(&anonymous.user("app", "wrong")).await, 401);
     // A new role invalidates the user's tokens, and not its password.
-    guarded.root.role_add("more").await.unwrap();
-    guarded.root.user_grant_role("app", "more").await.unwrap();
+    auth_server.root.role_add("more").await.unwrap();
+    auth_server
+        .root
+        .user_grant_role("app", "more")
+        .await
+        .unwrap();
     assert_eq!(status(&app).await, 200);
-    guarded
+    auth_server
         .root
         .change_password("app", "a new: long password")
         .await
@@ -133,18 +137,18 @@ async fn guessed_passwords_are_delayed() {
 #[tokio::test]
 async fn a_wait_ends_with_its_permission_and_shows_no_directory_above_it() {
     holdfast_only!();
-    let guarded = Guarded::start_with(options()).await;
-    guarded
+    let auth_server = AuthServer::start_with(options()).await;
+    auth_server
         .add_user("app", &[(Kind::Read, "/v2/keys/d/k/", "/v2/keys/d/k0")])
         .await;
-    let root = V2::of(&guarded.server).user("root", ROOT_PASSWORD);
+    let root = V2::of(&auth_server.server).user("root", ROOT_PASSWORD);
     let app = root.user("app", &password_of("app"));
     root.put("/d/k", "value=1").await;
     assert_eq!(app.put("/d/k", "value=2").await.error(), UNAUTHORIZED);
     let mut wait = app.wait("/d/k?wait=true&stream=true").await;
     root.delete("/d?recursive=true").await;
-    assert_eq!(what(&wait.event().await), ("delete", "/d/k"));
-    guarded.root.role_set("app", &[]).await;
+    assert_eq!(action_and_key(&wait.event().await), ("delete", "/d/k"));
+    auth_server.root.role_set("app", &[]).await;
     root.put("/d/k", "value=secret").await;
     assert_eq!(wait.event().await, Value::Null);
 }
@@ -185,6 +189,8 @@ async fn oversized_requests_are_refused() {
     holdfast_only!();
     let server = Server::start_with(options().without_users());
     let v2 = V2::of(&server);
+    // Limits apply to the depth, length and encoding of a path, the fields of a form, the TTL and
+    // the value. A refused request leaves no lease.
     assert_eq!(v2.put(&"/a".repeat(32), "ttl=1000").await.status, 201);
     assert_eq!(v2.put(&"/b".repeat(33), "").await.error(), (400, 209));
     assert_eq!(

@@ -11,19 +11,19 @@ fn cert(dir: &Path, line: &str) -> Command {
 }
 
 #[track_caller]
-fn says(dir: &Path, line: &str) -> String {
-    let said = outcome(&mut cert(dir, line)).unwrap();
-    assert!(said.lines().all(|line| line.len() <= 80), "{said}");
-    said
+fn run_ok(dir: &Path, line: &str) -> String {
+    let output = outcome(&mut cert(dir, line)).unwrap();
+    assert!(output.lines().all(|line| line.len() <= 80), "{output}");
+    output
 }
 
 fn three_members() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let members =
         "n1=127.0.0.1 n2=*.b.example,n2.example n3=fd00::3,n3.long-name-of-a-zone.example";
-    says(dir.path(), "create-ca");
-    says(dir.path(), &format!("create-server {members}"));
-    says(dir.path(), &format!("create-peer {members}"));
+    run_ok(dir.path(), "create-ca");
+    run_ok(dir.path(), &format!("create-server {members}"));
+    run_ok(dir.path(), &format!("create-peer {members}"));
     dir
 }
 
@@ -63,12 +63,12 @@ fn three_commands_give_each_member_its_files_and_no_key_of_a_ca() {
     assert!(settings.ends_with(cluster), "{settings}");
 
     // A later member must not found a second cluster.
-    assert!(says(dir.path(), "create-peer n4=10.0.0.4").contains("member add n4"));
+    assert!(run_ok(dir.path(), "create-peer n4=10.0.0.4").contains("member add n4"));
     assert!(read(dir.path(), "n4/holdfast.env").contains("STATE=existing\n"));
 }
 
 #[test]
-fn files_are_replaced_only_by_a_renewal_and_a_ca_never() {
+fn only_a_renewal_replaces_files_and_a_ca_is_never_replaced() {
     let dir = three_members();
     let dir = dir.path();
     assert_eq!(read(dir, "n2/backup.key"), read(dir, "backup.key"));
@@ -104,11 +104,11 @@ fn files_are_replaced_only_by_a_renewal_and_a_ca_never() {
     assert!(!dir.join("certs/n9").exists() && !dir.join("other").exists());
     assert_eq!(read(dir, "n2/peer.key"), old_key);
 
-    says(dir, "create-peer --renew --validity 72h n2");
+    run_ok(dir, "create-peer --renew --validity 72h n2");
     assert_ne!(read(dir, "n2/peer.key"), old_key);
     assert_eq!(mode(&dir.join("certs/n2/peer.key")), 0o600);
     assert_eq!(kept.map(|name| read(dir, name)), before);
-    let shown = says(dir, "show certs/n2/peer.crt");
+    let shown = run_ok(dir, "show certs/n2/peer.crt");
     assert!(shown.contains(" *.b.example, n2.example\n"), "{shown}");
     assert!(shown.contains("ends in 3 days, on "), "{shown}");
 }
@@ -117,7 +117,7 @@ fn files_are_replaced_only_by_a_renewal_and_a_ca_never() {
 fn show_says_whom_a_certificate_identifies() {
     let dir = three_members();
     let dir = dir.path();
-    says(dir, "create-client alice --no-user");
+    run_ok(dir, "create-client alice --no-user");
     outcome(&mut cert(dir, "create-ca --tenant acme --out acme")).unwrap();
     for (file, text) in [
         ("certs/client-alice.crt", "user alice\n"),
@@ -127,7 +127,7 @@ fn show_says_whom_a_certificate_identifies() {
         ("acme/client.crt", "user root of tenant acme\n"),
         ("acme/client-ca.crt", "the client CA of tenant acme\n"),
     ] {
-        let shown = says(dir, &format!("show {file}"));
+        let shown = run_ok(dir, &format!("show {file}"));
         assert!(shown.contains(&format!("Identifies  {text}")), "{shown}");
     }
     let (code, errors) = failure(&mut cert(dir, "show certs/client-root.key"));
@@ -135,13 +135,13 @@ fn show_says_whom_a_certificate_identifies() {
 }
 
 #[test]
-fn a_member_starts_with_its_folder_and_lets_in_root_but_not_a_member() {
+fn a_member_with_generated_files_accepts_root_but_no_peer_as_a_client() {
     holdfast_only!();
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    says(dir, "create-ca");
-    says(dir, "create-server root=127.0.0.1");
-    says(dir, "create-peer root=127.0.0.1 --install-dir .");
+    run_ok(dir, "create-ca");
+    run_ok(dir, "create-server root=127.0.0.1");
+    run_ok(dir, "create-peer root=127.0.0.1 --install-dir .");
     let (client, peer) = (format!(":{}", free_port()), format!(":{}", free_port()));
     let with_ports = |name| {
         let text = read(dir, name).replace(":2379", "<client>");
@@ -174,14 +174,14 @@ fn a_member_starts_with_its_folder_and_lets_in_root_but_not_a_member() {
 fn the_hints_for_one_machine_are_the_commands_of_the_readme() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    says(dir, "create-ca");
-    let said = says(dir, "create-server n1=127.0.0.2 n2=localhost");
+    run_ok(dir, "create-ca");
+    let output = run_ok(dir, "create-server n1=127.0.0.2 n2=localhost");
     let next = "create-peer --install-dir . n1=127.0.0.2 n2=localhost";
-    assert!(said.ends_with(&format!("{next}\n")), "{said}");
-    assert!(says(dir, next).contains("&& holdfast --data-dir data)\n"));
-    let said = says(dir, "create-server n3=127.0.0.3 n4=10.0.0.4");
+    assert!(output.ends_with(&format!("{next}\n")), "{output}");
+    assert!(run_ok(dir, next).contains("&& holdfast --data-dir data)\n"));
+    let output = run_ok(dir, "create-server n3=127.0.0.3 n4=10.0.0.4");
     assert!(
-        said.ends_with("create-peer n3=127.0.0.3 n4=10.0.0.4\n"),
-        "{said}"
+        output.ends_with("create-peer n3=127.0.0.3 n4=10.0.0.4\n"),
+        "{output}"
     );
 }

@@ -1,4 +1,5 @@
-//! `check perf`. Whether it passes depends on the machine; its own unit test has the limits.
+//! Tests of `holdfastctl check perf`. Its verdict depends on the machine, so both PASS and FAIL are
+//! accepted here. The command's unit test checks the thresholds.
 
 use super::{Ctl, Programs, exit_code, failure, signal, wait_for};
 use holdfast_tests::Server;
@@ -20,7 +21,7 @@ async fn check_rate_and_cleanup(programs: Programs) {
         let ctl = Ctl::ours(&server.endpoint());
         let line = "check perf --duration 1s --auto-compact --auto-defrag";
         let ended = ctl.command(line).output().unwrap();
-        let said = String::from_utf8(ended.stdout).unwrap();
+        let output = String::from_utf8(ended.stdout).unwrap();
         let last = if ended.status.success() {
             "PASS"
         } else {
@@ -33,14 +34,14 @@ async fn check_rate_and_cleanup(programs: Programs) {
             "Slowest",
             "Stddev",
         ];
-        assert!(parts.iter().all(|part| said.contains(part)), "{said}");
+        assert!(parts.iter().all(|part| output.contains(part)), "{output}");
         assert!(
-            said.ends_with(&format!("\n{last}\n")) && !said.contains("ERROR"),
-            "{said}"
+            output.ends_with(&format!("\n{last}\n")) && !output.contains("ERROR"),
+            "{output}"
         );
         let revision = server.raw().await.revision().await;
         assert!((3..=153).contains(&revision), "{revision}");
-        assert_eq!(ctl.says("get / --prefix"), "");
+        assert_eq!(ctl.run_ok("get / --prefix"), "");
     }
 }
 
@@ -51,11 +52,11 @@ async fn an_interrupted_check_cleans_up_and_keys_of_others_stay() {
     let mut check = ctl.start("check perf --prefix p/");
     let count = "get p/ --prefix --keys-only";
     ctl.until(count, |keys| !keys.is_empty()).await;
-    ctl.says("put p/other v");
+    ctl.run_ok("put p/other v");
     signal(&check, Signal::INT);
     wait_for(&check, "Stddev");
     exit_code(&mut check).await;
-    assert_eq!(ctl.says("get p/ --prefix"), "p/other\nv\n");
+    assert_eq!(ctl.run_ok("get p/ --prefix"), "p/other\nv\n");
 
     let (code, errors) = failure(&mut ctl.command("check perf --prefix p/"));
     assert!(code == 3 && errors.contains("has keys"), "{errors}");

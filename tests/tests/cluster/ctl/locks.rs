@@ -1,15 +1,15 @@
-//! `lock` and `elect`.
+//! Tests of `holdfastctl lock` and `holdfastctl elect`.
 
 use super::{Ctl, Programs, exit_code, failure, signal, wait_for};
 use holdfast_tests::{
-    Guarded, Kind, PATIENCE, Running, Server,
+    AuthServer, Kind, PATIENCE, Running, Server,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, password_of,
 };
 use rustix::process::Signal;
 use std::fs;
 
-/// Says when a signal can no longer miss it.
+/// A command that prints `ready` once it can receive signals, and then sleeps.
 const SLEEPER: &str = "sh -c 'echo ready; exec sleep 600'";
 
 async fn wait_for_candidates(ctl: &Ctl, name: &str, count: usize) {
@@ -57,6 +57,7 @@ async fn check_exclusion(programs: Programs) {
         let mut last = run_locked(&ours, "", "echo $ETCD_LOCK_KEY $ETCD_LOCK_REV; exit 7");
         wait_for_candidates(&ours, "a", 4).await;
 
+        // An interrupted waiter leaves the queue. The other waiters get the lock in order.
         signal(&impatient, Signal::INT);
         assert_eq!(exit_code(&mut impatient).await, Some(1));
         assert!(second.output.is_empty());
@@ -68,7 +69,7 @@ async fn check_exclusion(programs: Programs) {
         // Four keys were written and three deleted, after revision 1.
         assert!(wait_for(&last, "a/").ends_with(" 8"));
         assert_eq!(exit_code(&mut last).await, Some(7));
-        assert_eq!(ours.says("get a/ --prefix"), "");
+        assert_eq!(ours.run_ok("get a/ --prefix"), "");
     }
 }
 
@@ -89,7 +90,7 @@ async fn check_lost_lock(programs: Programs) {
         let ctl = Ctl::ours(&server.endpoint());
         let mut holder = run_locked(&ctl, "", script);
         let (key, pid) = (wait_for(&holder, "a/"), wait_for(&holder, "pid "));
-        ctl.says(&format!("lease revoke {}", &key[2..]));
+        ctl.run_ok(&format!("lease revoke {}", &key[2..]));
         assert_eq!(exit_code(&mut holder).await, Some(1));
         wait_until_dead(&pid).await;
         assert!(
@@ -148,16 +149,16 @@ async fn after_a_signal_the_lock_is_kept_until_the_children_have_ended() {
     signal(&holder, Signal::TERM);
     wait_for(&holder, "a/");
     assert_eq!(exit_code(&mut holder).await, Some(255));
-    assert_eq!(ctl.says("get a/ --prefix"), "");
+    assert_eq!(ctl.run_ok("get a/ --prefix"), "");
 }
 
 #[tokio::test]
 async fn a_signal_reaches_the_command_which_keeps_the_lock_until_it_ends() {
-    let guarded = Guarded::start().await;
-    guarded
+    let auth_server = AuthServer::start().await;
+    auth_server
         .add_user("alice", &[(Kind::Readwrite, "a/", "a0")])
         .await;
-    let ctl = Ctl::ours(&guarded.server.endpoint()).logged_in("alice", &password_of("alice"));
+    let ctl = Ctl::ours(&auth_server.server.endpoint()).logged_in("alice", &password_of("alice"));
     let (program, get) = (ctl.program.display(), "get a/ --prefix --keys-only");
     let script = format!("trap '{program} {get}; exit 0' TERM; {SLEEPER} & wait");
     let mut holder = run_locked(&ctl, "", &script);
@@ -165,11 +166,11 @@ async fn a_signal_reaches_the_command_which_keeps_the_lock_until_it_ends() {
     signal(&holder, Signal::TERM);
     wait_for(&holder, "a/");
     assert_eq!(exit_code(&mut holder).await, Some(0));
-    assert_eq!(ctl.says(get), "");
+    assert_eq!(ctl.run_ok(get), "");
 
-    let (code, said) = failure(&mut ctl.command("lock b"));
+    let (code, output) = failure(&mut ctl.command("lock b"));
     let denied = (1, Some("Error: etcdserver: permission denied"));
-    assert_eq!((code, said.lines().next()), denied);
+    assert_eq!((code, output.lines().next()), denied);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -189,16 +190,17 @@ async fn a_lock_is_renewed_through_another_member_when_its_own_is_killed() {
         Ctl::ours(&endpoints[1]),
         format!("lease timetolive {} {tls}", &key[2..]),
     );
-    let remaining = |said: &str| {
-        let (_, seconds) = said.trim_end().split_once("remaining(").unwrap();
+    let remaining = |output: &str| {
+        let (_, seconds) = output.trim_end().split_once("remaining(").unwrap();
         seconds.trim_end_matches("s)").parse::<i64>().unwrap()
     };
+    // Only a renewal makes the remaining TTL rise.
     let lowest = std::cell::Cell::new(i64::MAX);
-    let has_risen = |said: &str| remaining(said) > lowest.replace(remaining(said));
+    let has_risen = |output: &str| remaining(output) > lowest.replace(remaining(output));
     ctl.until(&line, has_risen).await;
     signal(&holder, Signal::TERM);
     assert_eq!(exit_code(&mut holder).await, Some(0));
-    assert_eq!(ctl.says(&format!("get a/ --prefix {tls}")), "");
+    assert_eq!(ctl.run_ok(&format!("get a/ --prefix {tls}")), "");
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
-//! `member`, `move-leader` and `defrag --cluster`.
+//! Tests of `holdfastctl member`, `move-leader` and `defrag --cluster`.
 
 use super::{Ctl, Programs, failure};
 use holdfast_tests::{
-    Guarded, ROOT_PASSWORD, Server,
+    AuthServer, ROOT_PASSWORD, Server,
     cluster::{Cluster, ClusterOptions},
     outcome,
 };
@@ -30,7 +30,7 @@ async fn check_member_changes(programs: Programs) {
     for program in programs.binaries() {
         let (cluster, ours) = cluster_of_one(program).await;
         let (first, theirs) = (cluster.member(0), programs.second_client(&ours.endpoints));
-        let added = ours.says("member add new --learner --peer-urls http://127.0.0.1:1");
+        let added = ours.run_ok("member add new --learner --peer-urls http://127.0.0.1:1");
         let words: Vec<&str> = added.split_whitespace().collect();
         let (id, cluster_id) = (words[1], words[7]);
         let old = format!("{}={}", first.name(), first.peer_url());
@@ -47,22 +47,22 @@ async fn check_member_changes(programs: Programs) {
         assert!(orders.map(expected).contains(&added), "{added}");
 
         let update = |port| format!("member update {id} --peer-urls http://127.0.0.1:{port}");
-        assert_eq!(theirs.says(&update(2)), ours.says(&update(3)));
-        let listed = theirs.says("member list");
+        assert_eq!(theirs.run_ok(&update(2)), ours.run_ok(&update(3)));
+        let listed = theirs.run_ok("member list");
         assert!(
             listed.contains("unstarted, , http://127.0.0.1:3,"),
             "{listed}"
         );
-        assert_eq!(listed, ours.says("member list"));
+        assert_eq!(listed, ours.run_ok("member list"));
         let json = format!("{} -w json", update(3));
-        let mut printed = ours.says(&json);
+        let mut printed = ours.run_ok(&json);
         // The etcdctl of 3.7 does not know this last field of the header.
         if matches!(programs, Programs::WithEtcd)
             && let Some(start) = printed.find(",\"leader_id\"")
         {
             printed.replace_range(start..printed.find('}').unwrap(), "");
         }
-        assert_eq!(theirs.says(&json), printed);
+        assert_eq!(theirs.run_ok(&json), printed);
 
         // The new member has no name yet, and an empty argument must not select it.
         let (code, errors) = failure(ours.command("member remove").arg(""));
@@ -103,12 +103,12 @@ async fn check_promotion(programs: Programs) {
         let (from, to) = (cluster.id(leader).await, cluster.id(follower).await);
         let ctl = Ctl::ours(&cluster.member(follower).endpoint());
         assert_eq!(
-            ctl.says(&format!("move-leader {to:x}")),
+            ctl.run_ok(&format!("move-leader {to:x}")),
             format!("Leadership transferred from {from:x} to {to:x}\n")
         );
         assert_eq!(cluster.leader().await, follower);
 
-        let defragmented = ctl.says("defrag --cluster");
+        let defragmented = ctl.run_ok("defrag --cluster");
         for index in cluster.all() {
             let endpoint = cluster.member(index).endpoint();
             let line = format!("Finished defragmenting etcd member[{endpoint}]");
@@ -136,14 +136,14 @@ async fn check_login(programs: Programs) {
         let id = cluster.id(follower).await;
         let ctl = Ctl::ours(&cluster.member(follower).endpoint());
         outcome(ctl.command("user add").arg(format!("root:{ROOT_PASSWORD}"))).unwrap();
-        ctl.says("user grant-role root root");
-        ctl.says("auth enable");
+        ctl.run_ok("user grant-role root root");
+        ctl.run_ok("auth enable");
         let ctl = ctl.logged_in("root", ROOT_PASSWORD);
         for line in ["endpoint health", "endpoint hashkv", "defrag"] {
-            let said = ctl.says(&format!("{line} --cluster"));
-            assert_eq!(said.lines().count(), 2, "{said}");
+            let output = ctl.run_ok(&format!("{line} --cluster"));
+            assert_eq!(output.lines().count(), 2, "{output}");
         }
-        ctl.says(&format!("move-leader {id:x}"));
+        ctl.run_ok(&format!("move-leader {id:x}"));
     }
 }
 
@@ -166,9 +166,9 @@ async fn a_shell_runs_nothing_in_the_settings_of_a_new_member() {
 
 #[tokio::test]
 async fn a_login_moves_on_from_the_proxy_of_a_member_that_is_down() {
-    let (mut down, up) = (Server::start(), Guarded::start().await);
+    let (mut down, up) = (Server::start(), AuthServer::start().await);
     down.kill();
     let endpoints = format!("{},{}", down.endpoint(), up.server.endpoint());
     let ctl = Ctl::ours(&endpoints).logged_in("root", ROOT_PASSWORD);
-    assert!(ctl.says("member list").contains("default"));
+    assert!(ctl.run_ok("member list").contains("default"));
 }

@@ -1,8 +1,8 @@
-//! `make-mirror`.
+//! Tests of `holdfastctl make-mirror`, which copies keys and their changes to another cluster.
 
 use super::{Ctl, Programs, exit_code, failure};
 use holdfast_tests::{
-    Guarded, Kind, PATIENCE, Running, Server, ServerOptions, password_of,
+    AuthServer, Kind, PATIENCE, Running, Server, ServerOptions, password_of,
     wire::{self, IntoOp, put},
 };
 
@@ -29,7 +29,7 @@ async fn check_copies(programs: Programs) {
             let puts = keys.map(|key| put(&key, &key).op());
             raw.txn(wire::always(puts.collect())).await.unwrap();
         }
-        source.says(&format!("put {name}0 outside"));
+        source.run_ok(&format!("put {name}0 outside"));
         let line = |copy: &str| {
             let to = to.endpoint();
             format!("make-mirror --prefix {name}/ --dest-prefix {copy}/{name}/ {to}")
@@ -43,8 +43,8 @@ async fn check_copies(programs: Programs) {
             "del NAME/1 --prefix",
             "put NAME/new v",
         ] {
-            source.says(&change.replace("NAME", name));
-            let expected = source.says(&format!("get {name}/ --prefix"));
+            source.run_ok(&change.replace("NAME", name));
+            let expected = source.run_ok(&format!("get {name}/ --prefix"));
             for copy in ["ours/", "theirs/"] {
                 let get = format!("get {copy}{name} --prefix");
                 let is_equal = |got: &str| got.replace(copy, "") == expected;
@@ -57,15 +57,15 @@ async fn check_copies(programs: Programs) {
 #[tokio::test]
 async fn a_mirror_logs_in_starts_at_a_revision_and_continues_after_restarts() {
     // Behind a proxy, a write to a stopped server has an unknown outcome, which ends the mirror.
-    let (mut from, mut to) = (Server::start(), Guarded::etcd().await);
+    let (mut from, mut to) = (Server::start(), AuthServer::etcd().await);
     to.add_user("bob", &[(Kind::Readwrite, "k", "l")]).await;
     let (source, destination) = (
         Ctl::ours(&from.endpoint()),
         Ctl::ours(&to.server.endpoint()),
     );
     let destination = destination.logged_in("bob", &password_of("bob"));
-    source.says("put p/k1 old");
-    source.says("put p/k2 new");
+    source.run_ok("put p/k1 old");
+    source.run_ok("put p/k2 new");
     let command = || {
         let flags = "--prefix p/ --no-dest-prefix --rev 3 --dest-user bob --dest-password";
         let mut command = source.command(&format!("make-mirror {flags}"));
@@ -76,22 +76,24 @@ async fn a_mirror_logs_in_starts_at_a_revision_and_continues_after_restarts() {
     let get = "get k --prefix";
     destination.until(get, |got| got == "k2\nnew\n").await;
 
+    // The mirror continues after a restart of the source, and of the destination.
     from.terminate();
     from.restart();
-    source.says("put p/k3 later");
+    source.run_ok("put p/k3 later");
     let all = "k2\nnew\nk3\nlater\n";
     destination.until(get, |got| got == all).await;
     to.server.terminate();
-    source.says("del p/k2");
+    source.run_ok("del p/k2");
     to.server.restart();
     destination.until(get, |got| got == "k3\nlater\n").await;
 
-    source.says("put p/forbidden v");
+    // A denied write ends the mirror, and so does a start at a compacted revision.
+    source.run_ok("put p/forbidden v");
     assert_eq!(exit_code(&mut mirror).await, Some(1));
     let error =
         "\"forbidden\" to the destination: etcdserver: permission denied; continue with --rev 6";
     assert!(mirror.errors.wait_after(0, error, PATIENCE).is_some());
-    source.says("compaction 5");
+    source.run_ok("compaction 5");
     let (code, errors) = failure(&mut command());
     assert!(
         code == 1 && errors.contains("has been compacted"),
@@ -114,7 +116,7 @@ async fn check_same_cluster(programs: Programs) {
     for server in programs.servers() {
         let ctl = Ctl::ours(&server.endpoint());
         let line = |flags: &str| format!("make-mirror {flags} {}", ctl.endpoints);
-        ctl.says("put s/k v");
+        ctl.run_ok("put s/k v");
         for flags in [
             "",
             "--prefix s/ --dest-prefix s/t/",
@@ -139,7 +141,7 @@ async fn a_mirror_skips_an_empty_key_and_copies_the_largest_value() {
     let start = || Server::start_with(ServerOptions::new().flag("--max-request-bytes=4096"));
     let (from, to) = (start(), start());
     let (source, destination) = (Ctl::ours(&from.endpoint()), Ctl::ours(&to.endpoint()));
-    source.says("put p no-key");
+    source.run_ok("put p no-key");
     let line = format!("make-mirror --prefix p --no-dest-prefix {}", to.endpoint());
     let mirror = source.start(&line);
     let warning = mirror.errors.wait_after(0, "skipping key \"p\"", PATIENCE);

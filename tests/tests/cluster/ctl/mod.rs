@@ -62,7 +62,7 @@ impl Ctl {
     }
 
     #[track_caller]
-    fn says(&self, line: &str) -> String {
+    fn run_ok(&self, line: &str) -> String {
         outcome(&mut self.command(line)).unwrap()
     }
 

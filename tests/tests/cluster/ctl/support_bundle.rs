@@ -1,9 +1,9 @@
-//! `support-bundle`.
+//! Tests of `holdfastctl support-bundle`, whose archive must have diagnostics but no secrets.
 
 use super::{Ctl, Programs, failure, mode};
 use holdfast_certs::ClientCa;
 use holdfast_tests::{
-    Guarded, ROOT_PASSWORD, Running, Server, ServerOptions,
+    AuthServer, ROOT_PASSWORD, Running, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions, Tenant},
     holdfast_only, outcome, password_of, require_program, require_root, server_binary,
     wire::put,
@@ -46,10 +46,10 @@ async fn a_bundle_has_diagnostics_and_no_secret() {
         .flag("--max-txn-ops=4321")
         .env("AWS_SECRET_ACCESS_KEY", s3_secret)
         .env("AWS_ACCESS_KEY_ID", s3_id);
-    let guarded = Guarded::start_with(options).await;
-    guarded.add_user("alice", &[]).await;
-    guarded.root.put(put("key", value)).await.unwrap();
-    let anonymous = guarded.anonymous();
+    let auth_server = AuthServer::start_with(options).await;
+    auth_server.add_user("alice", &[]).await;
+    auth_server.root.put(put("key", value)).await.unwrap();
+    let anonymous = auth_server.anonymous();
     let password = password_of("alice");
     let token = anonymous.authenticate("alice", &password).await.unwrap();
     let key = ClientCa::create("a").unwrap().1.key_pem;
@@ -62,14 +62,17 @@ async fn a_bundle_has_diagnostics_and_no_secret() {
     let log = format!(
         "{}\nlogin with {ROOT_PASSWORD}, {in_file}, {s3_id} and {s3_secret}\n\
          {{\"password\":\"{password}\"}}\ncurl -H 'Authorization: {token}'\n{token}\n{key}the end\n",
-        guarded.server.log().lines().join("\n")
+        auth_server.server.log().lines().join("\n")
     );
     fs::write(dir.join("log"), log).unwrap();
 
-    let (ctl, pid) = (Ctl::ours(&guarded.server.endpoint()), guarded.server.pid());
+    let (ctl, pid) = (
+        Ctl::ours(&auth_server.server.endpoint()),
+        auth_server.server.pid(),
+    );
     let flags = format!("--pid {pid} --env-file env --log-file log,lost");
     let ctl = ctl.logged_in("root", ROOT_PASSWORD);
-    let said = bundle(&ctl, dir, &flags);
+    let output = bundle(&ctl, dir, &flags);
     assert_eq!(mode(&dir.join("b.tar.gz")), 0o600);
     for (name, text) in [
         ("versions.txt", "holdfastctl "),
@@ -85,8 +88,8 @@ async fn a_bundle_has_diagnostics_and_no_secret() {
     ] {
         assert!(extract(dir, name).contains(text), "{name} lacks {text}");
     }
-    assert!(said.contains("logs/2-lost: cannot read lost"), "{said}");
-    let everything = extract(dir, "") + &said;
+    assert!(output.contains("logs/2-lost: cannot read lost"), "{output}");
+    let everything = extract(dir, "") + &output;
     let secrets = [
         ROOT_PASSWORD,
         &password,
@@ -110,11 +113,13 @@ fn neither_a_known_secret_nor_a_forged_key_mark_hides_other_text() {
     let server = Server::start();
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path();
+    // These secrets equal the patterns by which other secrets are recognised.
     fs::write(
         dir.join("env"),
         "A_TOKEN=PASSWORD\nB_TOKEN=eyJh\nC_TOKEN=s3://\n",
     )
     .unwrap();
+    // A client can put the marks of a private key into the log, to have the lines between removed.
     let marks = ["END", "BEGIN", "END", "BEGIN"]
         .map(|mark| {
             format!("{{\"user\":\"-----{mark} PRIVATE KEY-----\"}}\n{{\"msg\":\"disk failed\"}}\n")
@@ -142,6 +147,8 @@ fn a_process_with_the_name_of_a_server_neither_removes_text_nor_gains_rights() {
     check_impostor(true);
 }
 
+/// Runs `cat` under the name `holdfast`. Its environment declares a log line to be a secret, and
+/// names a private file as its configuration. Neither may affect the bundle.
 fn check_impostor(is_other_user: bool) {
     holdfast_only!();
     const NOBODY: u32 = 65534;
@@ -177,14 +184,14 @@ fn check_impostor(is_other_user: bool) {
         )
         .unwrap();
         fs::remove_file(dir.join("b.tar.gz")).unwrap();
-        let said = bundle(
+        let output = bundle(
             &ctl,
             dir,
             &format!("--log-file log --holdfast server --pid {pid}"),
         );
         assert!(
-            said.contains("private") && said.contains("Permission denied"),
-            "{said}"
+            output.contains("private") && output.contains("Permission denied"),
+            "{output}"
         );
         assert!(!extract(dir, "").contains("only-for-root"));
     }
@@ -203,10 +210,10 @@ async fn one_endpoint_leads_to_all_members_and_a_dead_one_is_listed() {
         .certificates()
         .client_flags(Tenant::Default, "root")
         .join(" ");
-    let said = bundle(&ctl, dir.path(), &format!("--pid 0 --log-file none {tls}"));
+    let output = bundle(&ctl, dir.path(), &format!("--pid 0 --log-file none {tls}"));
     assert_eq!(extract(dir.path(), "status.json").lines().count(), 2);
     let port = cluster.member(dead).port();
-    assert!(said.contains(&format!("-127.0.0.1_{port}: ")), "{said}");
+    assert!(output.contains(&format!("-127.0.0.1_{port}: ")), "{output}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! HTTP/1.1, with the boundaries of chunks preserved.
 
 use super::{Client, Receiver, Sender, Stream, target, text_of};
-use holdfast_tests::{HttpAnswer, security::dial::Io};
+use holdfast_tests::{HttpResponse, security::dial::Io};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, ReadHalf, WriteHalf};
 
 /// What is left of the body of a response.
@@ -15,7 +15,7 @@ enum Body {
 /// Reads responses from a connection.
 pub(crate) struct Reader {
     io: BufReader<ReadHalf<Io>>,
-    head: Option<HttpAnswer>,
+    head: Option<HttpResponse>,
     body: Body,
 }
 
@@ -38,13 +38,14 @@ impl Reader {
         whole.ok_or_else(|| format!("the connection ended after {line:?}"))
     }
 
-    pub(crate) async fn head(&mut self) -> Result<HttpAnswer, String> {
+    /// The status and headers of the current response. Only the first call reads them.
+    pub(crate) async fn head(&mut self) -> Result<HttpResponse, String> {
         if let Some(head) = &self.head {
             return Ok(head.clone());
         }
         let first = self.line().await?;
         let status = first.split(' ').nth(1).and_then(|code| code.parse().ok());
-        let mut head = HttpAnswer {
+        let mut head = HttpResponse {
             status: status.ok_or_else(|| format!("no status line: {first:?}"))?,
             headers: Vec::new(),
             body: String::new(),
@@ -118,14 +119,15 @@ pub(crate) async fn connection(client: &Client) -> Stream {
 }
 
 /// Reads the next of several responses on a connection.
-pub(crate) async fn next_answer(receiver: &mut Receiver) -> HttpAnswer {
+pub(crate) async fn next_response(receiver: &mut Receiver) -> HttpResponse {
     if let Receiver::Http1(reader) = receiver {
         reader.advance();
     }
-    let answer = holdfast_tests::soon("a response", receiver.answer());
-    answer.await.unwrap()
+    let response = holdfast_tests::soon("a response", receiver.response());
+    response.await.unwrap()
 }
 
+/// Connects and sends the head of a request. Without a length, the body is chunked.
 pub(super) async fn begin(
     client: &Client,
     method: &str,

@@ -3,7 +3,7 @@
 use super::{Client, Receiver, Sender, Stream, target, text_of};
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
-use holdfast_tests::HttpAnswer;
+use holdfast_tests::HttpResponse;
 
 /// A connection for any number of requests. It closes after the last of them.
 #[derive(Clone)]
@@ -22,6 +22,7 @@ impl Connection {
         Ok(Self { requests, client })
     }
 
+    /// Sends the headers of a request, and leaves its body open.
     pub(crate) async fn begin(&self, method: &str, path: &str) -> Result<Stream, String> {
         let scheme = if self.client.is_tls { "https" } else { "http" };
         let uri = format!("{scheme}://{}{}", self.client.host, target(path));
@@ -34,17 +35,17 @@ impl Connection {
         let (response, stream) = sent.map_err(text_of)?;
         let reader = Reader {
             response,
-            begun: None,
+            received: None,
         };
         Ok(Stream::new(Sender::Http2(stream), Receiver::Http2(reader)))
     }
 
-    pub(crate) async fn post(&self, path: &str, body: &str) -> HttpAnswer {
+    pub(crate) async fn post(&self, path: &str, body: &str) -> HttpResponse {
         let mut stream = self.begin("POST", path).await.unwrap();
-        // The answer shows whether the server has refused the request before its body.
+        // The response shows whether the server has refused the request before its body.
         let _ = stream.sender.send_all(body.as_bytes()).await;
-        let answer = holdfast_tests::soon(path, stream.receiver.answer());
-        answer.await.unwrap()
+        let response = holdfast_tests::soon(path, stream.receiver.response());
+        response.await.unwrap()
     }
 }
 
@@ -70,17 +71,17 @@ pub(super) async fn send(
 /// Reads one response.
 pub(crate) struct Reader {
     response: ResponseFuture,
-    begun: Option<http::Response<h2::RecvStream>>,
+    received: Option<http::Response<h2::RecvStream>>,
 }
 
 impl Reader {
-    pub(super) async fn head(&mut self) -> Result<HttpAnswer, String> {
-        if self.begun.is_none() {
-            self.begun = Some((&mut self.response).await.map_err(text_of)?);
+    pub(super) async fn head(&mut self) -> Result<HttpResponse, String> {
+        if self.received.is_none() {
+            self.received = Some((&mut self.response).await.map_err(text_of)?);
         }
-        let response = self.begun.as_ref().unwrap();
+        let response = self.received.as_ref().unwrap();
         let headers = response.headers().iter();
-        Ok(HttpAnswer {
+        Ok(HttpResponse {
             status: response.status().as_u16(),
             headers: headers
                 .map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned()))
@@ -89,8 +90,9 @@ impl Reader {
         })
     }
 
+    /// The next DATA frame; `None` at the end. [`Self::head`] must be called first.
     pub(super) async fn data(&mut self) -> Result<Option<Vec<u8>>, String> {
-        let body = self.begun.as_mut().unwrap().body_mut();
+        let body = self.received.as_mut().unwrap().body_mut();
         let data = match body.data().await {
             None => return Ok(None),
             // RFC 9113, 8.1: a server that has answered stops the rest of the request like this.

@@ -9,7 +9,7 @@ pub(crate) use stream::{Receiver, Sender, Stream, outcome};
 
 use holdfast_certs::Issued;
 use holdfast_tests::{
-    HttpAnswer, is_reference,
+    HttpResponse, is_reference,
     security::{Dial, Site},
     soon,
 };
@@ -49,6 +49,7 @@ impl Client {
         }
     }
 
+    /// A client that trusts the site's CA, and presents the certificate `shown`.
     pub(crate) fn tls(site: &Site, port: u16, shown: &Issued) -> Self {
         Self::tls_with(site, port, Some(shown))
     }
@@ -62,6 +63,7 @@ impl Client {
         }
     }
 
+    /// A copy of this client with one change.
     fn changed(&self, change: impl FnOnce(&mut Self)) -> Self {
         let mut client = self.clone();
         change(&mut client);
@@ -153,15 +155,15 @@ impl Client {
 
     /// Opens a stream whose requests are sent one by one.
     pub(crate) async fn duplex(&self, path: &str) -> Stream {
-        let begun = soon(path, self.begin("POST", path, None)).await;
-        begun.unwrap()
+        let opened = soon(path, self.begin("POST", path, None)).await;
+        opened.unwrap()
     }
 
-    /// Sends a whole request, and returns the stream of its answers.
+    /// Sends a whole request, and returns the stream of its responses.
     pub(crate) async fn open(&self, path: &str, body: &str) -> Stream {
-        let begun = soon(path, self.begin("POST", path, Some(body.len()))).await;
-        let mut stream = begun.unwrap();
-        // The answer shows whether the server has refused the request before its body.
+        let opened = soon(path, self.begin("POST", path, Some(body.len()))).await;
+        let mut stream = opened.unwrap();
+        // The response shows whether the server has refused the request before its body.
         let _ = stream.sender.send_all(body.as_bytes()).await;
         stream
     }
@@ -173,7 +175,7 @@ impl Client {
         stream
     }
 
-    /// The first message of the answer, or its error, on any transport.
+    /// The first message of the response, or its error, on any transport.
     pub(crate) async fn call(&self, path: &str, body: &str) -> Result<Value, Status> {
         let mut stream = self.open(path, body).await;
         let first = stream.outcome().await;
@@ -185,8 +187,8 @@ impl Client {
 
     /// Like [`Self::call`], for a request that must succeed.
     pub(crate) async fn ok(&self, path: &str, body: &str) -> Value {
-        let answer = self.call(path, body).await;
-        answer.unwrap_or_else(|status| panic!("{:?} {path}: {status:?}", self.transport))
+        let response = self.call(path, body).await;
+        response.unwrap_or_else(|status| panic!("{:?} {path}: {status:?}", self.transport))
     }
 
     /// The whole HTTP response, or the error of the connection.
@@ -195,33 +197,33 @@ impl Client {
         method: &str,
         path: &str,
         body: &[u8],
-    ) -> Result<HttpAnswer, String> {
+    ) -> Result<HttpResponse, String> {
         soon(path, async {
             let mut stream = self.begin(method, path, Some(body.len())).await?;
-            // The server may answer before it has read the body.
+            // The server may respond before it has read the body.
             let send = async {
                 let _ = stream.sender.send_all(body).await;
                 std::future::pending().await
             };
             tokio::select! {
-                answer = stream.receiver.answer() => answer,
+                response = stream.receiver.response() => response,
                 never = send => never,
             }
         })
         .await
     }
 
-    pub(crate) async fn request(&self, method: &str, path: &str, body: &str) -> HttpAnswer {
-        let answer = self.try_request(method, path, body.as_bytes()).await;
-        answer.unwrap_or_else(|error| panic!("{:?} {method} {path}: {error}", self.transport))
+    pub(crate) async fn request(&self, method: &str, path: &str, body: &str) -> HttpResponse {
+        let response = self.try_request(method, path, body.as_bytes()).await;
+        response.unwrap_or_else(|error| panic!("{:?} {method} {path}: {error}", self.transport))
     }
 
-    pub(crate) async fn post(&self, path: &str, body: &str) -> HttpAnswer {
+    pub(crate) async fn post(&self, path: &str, body: &str) -> HttpResponse {
         self.request("POST", path, body).await
     }
 
     /// The status and the headers of the response; for a WebSocket, those of its handshake.
-    pub(crate) async fn head(&self, path: &str, body: &str) -> HttpAnswer {
+    pub(crate) async fn head(&self, path: &str, body: &str) -> HttpResponse {
         self.open(path, body).await.head().await
     }
 }

@@ -1,8 +1,8 @@
-//! One request with its answers, on any transport.
+//! One request with its responses, on any transport.
 
 use super::{http1, http2, json_of, text_of, websocket};
 use bytes::Bytes;
-use holdfast_tests::{HttpAnswer, is_reference, reason, security::dial::Io, soon};
+use holdfast_tests::{HttpResponse, is_reference, reason, security::dial::Io, soon};
 use serde_json::Value;
 use tokio::io::{AsyncWriteExt, WriteHalf};
 use tonic::{Code, Status};
@@ -66,7 +66,7 @@ pub(crate) enum Receiver {
 }
 
 impl Receiver {
-    pub(crate) async fn head(&mut self) -> Result<HttpAnswer, String> {
+    pub(crate) async fn head(&mut self) -> Result<HttpResponse, String> {
         match self {
             Self::Http1(reader) | Self::WebSocket(reader) => reader.head().await,
             Self::Http2(reader) => reader.head().await,
@@ -84,14 +84,14 @@ impl Receiver {
     }
 
     /// Reads the whole response.
-    pub(crate) async fn answer(&mut self) -> Result<HttpAnswer, String> {
+    pub(crate) async fn response(&mut self) -> Result<HttpResponse, String> {
         let head = self.head().await?;
         let mut body = Vec::new();
         while let Some(piece) = self.piece().await? {
             body.extend(piece);
         }
         let body = String::from_utf8(body).unwrap();
-        Ok(HttpAnswer { body, ..head })
+        Ok(HttpResponse { body, ..head })
     }
 }
 
@@ -117,7 +117,7 @@ impl Stream {
         sent.unwrap();
     }
 
-    pub(crate) async fn head(&mut self) -> HttpAnswer {
+    pub(crate) async fn head(&mut self) -> HttpResponse {
         soon("a response", self.receiver.head()).await.unwrap()
     }
 
@@ -132,7 +132,7 @@ impl Stream {
             searched = self.rest.len();
             match self.receiver.piece().await? {
                 None if self.rest.is_empty() => return Ok(None),
-                // The answer of a unary call ends without a newline.
+                // The response of a unary call ends without a newline.
                 None => self.rest.push(b'\n'),
                 Some(piece) => {
                     if matches!(self.receiver, Receiver::WebSocket(_)) {
@@ -195,9 +195,11 @@ const CANCEL_REASON: &str = "cancel-reason";
 
 /// The content of a message, or its error. A watch that is canceled with a status is an error, too.
 ///
-/// Holdfast's errors must have the members of etcd 3.5 and those of 3.6.
+/// Also checks that Holdfast's errors have the JSON fields of both etcd 3.5 and 3.6.
 #[track_caller]
 pub(crate) fn outcome(mut message: Value) -> Result<Value, Status> {
+    // A stream wraps each message in `result` or `error`. A unary response has no such envelope,
+    // and is an error if it has a `code`.
     if message["result"].is_object() {
         let text = message["result"]["cancel_reason"].as_str();
         let Some(text) = text.filter(|text| text.starts_with("rpc error")) else {

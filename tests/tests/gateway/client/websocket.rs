@@ -16,7 +16,7 @@ const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
 const ACCEPT: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
 
-/// Sends the handshake and waits for its answer, which may be a refusal.
+/// Sends the handshake and waits for its response, which may be a refusal.
 pub(super) async fn begin(client: &Client, path: &str) -> Result<Stream, String> {
     let (io, mut reader) = http1::connect(client).await?;
     let upgrade = format!(
@@ -36,6 +36,8 @@ pub(super) async fn begin(client: &Client, path: &str) -> Result<Stream, String>
 /// The header of a client's frame. `first` has the opcode and [`FIN`].
 pub(crate) fn frame_header(first: u8, length: u64) -> Vec<u8> {
     let mut header = vec![first];
+    // The top bit says that the frame is masked. The lengths 126 and 127 announce a real length of
+    // 2 and 8 bytes.
     match length {
         ..126 => header.push(0x80 | length as u8),
         126..65_536 => header.extend([0xfe, (length >> 8) as u8, length as u8]),

@@ -1,12 +1,14 @@
-//! Compares what each of the eight paths copies with `docs/reference/tenant-contents.md`.
+//! There are eight ways (*paths*) to copy a tenant, such as a snapshot, a migration and a move.
+//! `docs/reference/tenant-contents.md` has a table of the parts that each one copies. These tests
+//! send sample tenants along each path, and compare what arrives with that table.
 
 mod sample;
 
 use super::{
     archive::Archive,
-    side::{Side, fails_with, succeeds},
+    side::{Side, fails_with, pair_with, succeeds},
 };
-use crate::cluster::catchup::{cut, got_a_snapshot};
+use crate::cluster::catchup::{assert_got_snapshot, cut};
 use holdfast_certs::testing::TestCa;
 use holdfast_tests::{Running, cluster::ClusterOptions, holdfast_only};
 use sample::{ISSUER, Location, Observation, Sample, create_tenant};
@@ -17,21 +19,21 @@ const PAGE: &str = include_str!("../../../../docs/reference/tenant-contents.md")
 const INVISIBLE_ROWS: [&str; 4] = [
     // Profile `strict`, which tenants need, has this rule without a record.
     "rule that leases have owners",
-    // Reads wait until it is applied.
+    // Reads wait until the backlog is applied.
     "backlog",
     "log index of the last change of access",
     // Only a raft snapshot takes such a tenant. The tests `damage::` cover that and the backups.
     "quarantine",
 ];
-/// This "yes" is for a committed rollback, whose end no client can delay. The sample has a staged
-/// one, which must not arrive.
+/// The row and path of a cell whose "yes" holds only for a committed rollback, which ends too soon
+/// to be observed. The sample's rollback is not committed, and must not arrive.
 const ONLY_IF_COMMITTED: (&str, &str) = ("unfinished rollback", "platform file");
 /// The member of the source that misses the creation of the samples.
 const LAGGING: usize = 2;
 
 /// The documented table.
 struct Table {
-    /// By row and path.
+    /// The cells ("yes", "no" or "partly") that no test has compared yet, by row and path.
     unchecked: BTreeMap<(&'static str, &'static str), &'static str>,
     differences: Vec<String>,
 }
@@ -59,6 +61,7 @@ impl Table {
         }
     }
 
+    /// Compares what `path` has brought from `original` to `copy` with the table's cells.
     async fn check(&mut self, path: &'static str, original: &Original, copy: &Location<'_>) {
         eprintln!("{path}: {}", original.sample.name());
         let arrived = Box::pin(original.sample.observe(copy)).await;
@@ -84,6 +87,7 @@ impl Table {
     }
 }
 
+/// The cell that the table should have: whether all, some or none of the values have arrived.
 fn verdict(sent: &[String], arrived: &[String]) -> &'static str {
     match sent.iter().zip(arrived).filter(|(a, b)| a == b).count() {
         0 => "no",
@@ -105,7 +109,7 @@ impl Original {
         let at = Location::new(source, Some(&ca));
         Box::pin(sample.fill(&at)).await;
         let observed = Box::pin(sample.observe(&at)).await;
-        // What an unused tenant has, too, would arrive by any path.
+        // Each value must differ from that of an unused tenant, or it would always seem to arrive.
         let unused = Box::pin(sample.observe(&Location::new(source, None))).await;
         for ((row, used), (_, unused)) in observed.iter().zip(unused) {
             assert_eq!(verdict(used, &unused), "no", "{row}: {used:?}, {unused:?}");
@@ -138,7 +142,7 @@ async fn copy_by_file(
         }
         return;
     }
-    restored.restore(&format!("snapshot restore {file}"));
+    restored.restore(&format!("snapshot restore {file} --ignore-other-restores"));
     table
         .check("etcd file", original, &Location::new(restored, None))
         .await;
@@ -184,7 +188,8 @@ async fn migrate(table: &mut Table, original: &Original, [source, target]: [&Sid
             fails_with(command, "being imported").await;
         }
         Sample::Full | Sample::Fenced | Sample::Staging => {
-            Running::start(&mut copy.client("root").ctl(&start)).wait_says("Following the source");
+            Running::start(&mut copy.client("root").ctl(&start))
+                .wait_for_line("Following the source");
             // A fence would change the original, which the other paths still need.
             copy.run("migrate finish --no-fence --quiet-period=10ms --observe=0s")
                 .unwrap();
@@ -203,7 +208,10 @@ async fn copy_platform(
     let file = source.path("all.db").display().to_string();
     let platform = Location::new(source, None);
     platform.run(&format!("snapshot save {file}")).unwrap();
-    restored.restore(&format!("snapshot restore {file} {}", archive.key()));
+    restored.restore(&format!(
+        "snapshot restore {file} {} --ignore-other-restores",
+        archive.key()
+    ));
     for original in originals {
         table
             .check("platform file", original, &original.on(restored))
@@ -224,6 +232,47 @@ async fn copy_platform(
             table.check_refused("archive", original);
         } else {
             table.check("archive", original, &copy).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn the_restore_of_a_lost_site_copies_what_both_the_archive_and_a_move_copy_without_history() {
+    holdfast_only!();
+    let (table, archive) = (Table::parse(), Archive::default());
+    let origins = format!("--oidc-allowed-origins={ISSUER}");
+    let (mut source, target) = Box::pin(pair_with(
+        1,
+        archive.options().flag(&origins),
+        ClusterOptions::new().flag(origins),
+    ))
+    .await;
+    let mut originals = Vec::new();
+    for sample in Sample::ALL {
+        originals.push(Original::create(&source, sample).await);
+    }
+    archive.wait_current(&source).await;
+    source.cluster.kill(0);
+    let names = Sample::ALL.map(Sample::name).join(",");
+    let restore = format!(
+        "{} --accept=backup --tenant={names}",
+        archive.restore_into(&target)
+    );
+    let error = Location::new(&target, None).run(&restore).unwrap_err();
+    assert!(error.contains("not restored: importing."), "{error}");
+    for original in originals.iter().filter(|it| it.sample != Sample::Importing) {
+        let arrived = Box::pin(original.sample.observe(&original.on(&target))).await;
+        for ((row, sent), (_, arrived)) in original.observed.iter().zip(arrived) {
+            let is_copied = !row.contains("revision")
+                && ["archive", "move"]
+                    .iter()
+                    .all(|path| table.unchecked[&(*row, *path)] == "yes");
+            assert_eq!(
+                *sent == arrived,
+                is_copied,
+                "{row}: {sent:?} became {arrived:?}"
+            );
         }
     }
 }
@@ -259,9 +308,10 @@ async fn each_path_copies_exactly_the_parts_of_a_tenant_that_the_reference_lists
 
     copy_platform(&mut table, &originals, (&source, &archive), &mut restored).await;
 
+    // The leader cuts its log, so the lagging member gets the samples by a raft snapshot.
     cut(&source.cluster, 0).await;
     source.cluster.restart(LAGGING);
-    got_a_snapshot(&source.cluster, LAGGING);
+    assert_got_snapshot(&source.cluster, LAGGING);
     source.serves().await;
     for original in &originals {
         let copy = Location {

@@ -13,20 +13,24 @@ use holdfast_proto::{
 };
 use holdfast_tests::{
     Kind, Raw,
-    access::{merging, role, trusting, user},
+    access::{merging, role, serial, trusting, user},
     cluster::Tenant,
     outcome, register_ca,
     wire::{del, everything, keys, put, put_leased, revision, values},
 };
 
 pub(super) const ISSUER: &str = "https://issuer.test";
+/// The public key of RFC 8037, A.2.
+const ISSUER_KEYS: &str =
+    r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
 const PASSWORD: &str = "long-enough-password";
 /// Above the revisions that a rollback gives to a new tenant.
 const COMPACTED: i64 = 20;
 
-/// Rows of the table, each with one text for each thing that it names.
+/// Names of rows of the table, each with the observed value of every item that the row lists.
 pub(super) type Observation = Vec<(&'static str, Vec<String>)>;
 
+// One entry of an `Observation`.
 macro_rules! part {
     ($name:literal, $($value:expr),+) => {
         ($name, vec![$(format!("{:?}", $value)),+])
@@ -86,7 +90,8 @@ pub(super) async fn create_tenant(side: &Side, name: &str) -> TestCa {
     ca
 }
 
-/// One tenant has every feature, except for the states that would hide the others.
+/// The sample tenants. `Full` uses every feature, except for three states that would hide other
+/// features: an unfinished import, a fence, and a rollback that is not committed (`Staging`).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sample {
     Full,
@@ -132,7 +137,8 @@ impl Sample {
     }
 }
 
-/// Stages a part of a rollback, which needs the earlier parts.
+/// Whether the tenant accepts this part of a rollback, which it does only if it has all earlier
+/// parts.
 async fn accepts_part(root: &Raw, part: u64) -> bool {
     let request = pb::ImportStageRequest {
         id: 1,
@@ -147,10 +153,15 @@ async fn fill_full(at: &Location<'_>, root: &Raw) {
     root.user_add("alice", PASSWORD).await.unwrap();
     let mut access = trusting("corp", ISSUER);
     access
+        .issuers
+        .extend(trusting("pods", "https://kubernetes.default.svc").issuers);
+    access.issuers[1].keys = ISSUER_KEYS.to_owned();
+    access
         .roles
         .push(role("writer", &[(Kind::Readwrite, "a/", "a0")]));
     access.users.push(user("alice", &["writer"]));
     root.access_apply(merging(access)).await.unwrap();
+    root.revoke_credentials(vec![serial("bad")]).await.unwrap();
     at.run("user limit alice quota-bytes=90000").unwrap();
     at.run("role limit writer weight=3").unwrap();
     for round in 0..COMPACTED / 2 {
@@ -177,7 +188,7 @@ async fn fill_full(at: &Location<'_>, root: &Raw) {
 async fn observe_full(at: &Location<'_>, root: &Raw, compacted: i64) -> Observation {
     let now = root.range(everything()).await.unwrap();
     let mut history = Vec::new();
-    for revision in COMPACTED..=revision(&now.header) {
+    for revision in COMPACTED.max(compacted)..=revision(&now.header) {
         let earlier = root.range(RangeRequest {
             revision,
             ..everything()
@@ -200,9 +211,12 @@ async fn observe_full(at: &Location<'_>, root: &Raw, compacted: i64) -> Observat
     let limits = limits.into_iter().flat_map(|all| all.into_inner().limits);
     let used: i64 = limits.filter_map(|limit| limit.used).sum();
     let mut tenants = TenantsClient::new(root.carrier.clone());
-    let own = tenants.tenant_get_own(pb::TenantGetOwnRequest {}).await;
+    let own = tenants
+        .tenant_get_own(pb::TenantGetOwnRequest::default())
+        .await;
     let own = own.unwrap().into_inner().tenant.unwrap();
     let alarms = root.alarm(AlarmRequest::default()).await.unwrap().alarms;
+    let revocations = root.revocations().await;
     let (access, _) = root.access_export().await;
     vec![
         part!("keys and values", keys(&now), values(&now)),
@@ -223,7 +237,8 @@ async fn observe_full(at: &Location<'_>, root: &Raw, compacted: i64) -> Observat
         part!("leases", lease.granted_ttl, lease.keys),
         part!("alarms", Vec::from_iter(alarms.iter().map(|it| it.alarm))),
         part!(
-            "users, roles, issuers",
+            "users, roles, issuers, revocations",
+            revocations,
             access.users,
             has_password,
             access.roles,

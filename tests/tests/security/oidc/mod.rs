@@ -1,27 +1,33 @@
 //! OpenID Connect for each tenant, with correct and with hostile issuers.
+//!
+//! `trusting` builds an access configuration that accepts an issuer, and binds its group
+//! `developers` to the role `app`, which may read and write the key `a`.
 
 pub(crate) mod provider;
+mod real_issuers;
 mod vault;
 
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_proto::{
     DENIED_HEADER, FIELD_HEADER,
-    admin::{AccessSpec, TenantCreateRequest, tenants_client::TenantsClient},
+    admin::{AccessSpec, RevocationTarget, TenantCreateRequest, tenants_client::TenantsClient},
+    etcdserverpb::LeaseGrantRequest,
 };
 use holdfast_tests::{
     CTL_TIMEOUTS, PATIENCE, Raw, RawWatch,
-    access::{binding, merging, trusting, user},
+    access::{binding, merging, pruning, trusting, user},
     cluster::{Cluster, ClusterOptions, Tenant},
     denied, eventually, fails, holdfast_only, outcome, register_ca,
-    security::{Secured, Site, holdfastctl, jwt::with},
+    security::{Site, TlsServer, holdfastctl, jwt::with},
     watch_key,
-    wire::{get, put},
+    wire::{get, put, put_leased},
 };
 use provider::{CLOSE, DISCOVERY, KEYS, Provider, claims, discovery, ok};
 use serde_json::json;
 use std::{fs, io::ErrorKind, net::TcpListener, path::Path, process::Command};
 use tonic::{Code, Status};
 
+/// The flags with which a member may fetch keys from `origin`.
 fn flags(origin: &str, ca_file: &Path) -> [String; 2] {
     [
         format!("--oidc-allowed-origins={origin}"),
@@ -34,6 +40,7 @@ fn start(size: usize, [origins, ca]: [String; 2]) -> Cluster {
     Cluster::start(size, options.flag(origins).flag(ca))
 }
 
+/// Merges `spec` into the tenant's access configuration.
 async fn apply(cluster: &Cluster, tenant: Tenant, spec: AccessSpec) {
     let root = cluster.client(tenant, 0, "root");
     root.access_apply(merging(spec)).await.unwrap();
@@ -76,6 +83,7 @@ async fn no_connection_reaches_an_origin_that_the_platform_does_not_allow() {
     holdfast_only!();
     let provider = Provider::start().await;
     let cluster = start(1, provider.flags());
+    // A listener at a forbidden origin, which must never get a connection.
     let trap = TcpListener::bind("127.0.0.1:0").unwrap();
     let (allowed, address) = (&provider.origin, trap.local_addr().unwrap());
     let good = provider.add("good");
@@ -87,6 +95,7 @@ async fn no_connection_reaches_an_origin_that_the_platform_does_not_allow() {
         good.replace("127.0.0.1", "localhost"),
     ];
     for (index, target) in forbidden.iter().enumerate() {
+        // The forbidden URL as the issuer, in the configuration and in a token.
         let request = merging(trusting("hostile", target));
         let status = fails(
             cluster.raw(0).access_apply(request).await,
@@ -100,10 +109,12 @@ async fn no_connection_reaches_an_origin_that_the_platform_does_not_allow() {
             Code::Unauthenticated,
         );
 
+        // An allowed issuer whose discovery document names the forbidden URL for its keys.
         let url = provider.add(&format!("pointing-{index}"));
         let response = ok(&discovery(&url, &format!("{target}/{KEYS}")));
         check_unusable(&cluster, &provider, &url, DISCOVERY, &response).await;
     }
+    // An allowed issuer that redirects to the forbidden origin.
     let redirect = format!("HTTP/1.1 302 Found\r\n{CLOSE}Location: https://{address}/\r\n\r\n");
     for (name, page) in [("moved", DISCOVERY), ("moved-keys", KEYS)] {
         check_unusable(&cluster, &provider, &provider.add(name), page, &redirect).await;
@@ -160,6 +171,7 @@ async fn a_hanging_issuer_affects_no_known_key_other_issuer_or_other_tenant() {
     // On a busy machine, the fetch may time out before the other calls are served.
     for attempt in 0..5 {
         let up = provider.add(&format!("up-{attempt}"));
+        // A token with an unknown key id causes a fetch, whose response never ends.
         provider.set(
             &down,
             KEYS,
@@ -198,11 +210,13 @@ async fn a_watch_ends_when_its_last_binding_is_removed() {
     let (mut watch, _) = RawWatch::on(&alice, watch_key("a")).await;
     assert_eq!(alice.who_am_i().await.unwrap().groups, ["developers"]);
 
+    // Alice has the role both by her group and by her subject. One binding is enough.
     spec.issuers[0].groups.clear();
     apply(&cluster, Tenant::Inside, spec.clone()).await;
     alice.put(put("a", "1")).await.unwrap();
     watch.events(1).await;
 
+    // Remove her last binding.
     spec.issuers[0].subjects = vec![binding("bob", "app")];
     apply(&cluster, Tenant::Inside, spec).await;
     cluster.raw(0).put(put("a", "2")).await.unwrap();
@@ -211,14 +225,67 @@ async fn a_watch_ends_when_its_last_binding_is_removed() {
     assert!(status.metadata().contains_key(DENIED_HEADER));
 }
 
-async fn client_of(server: &Secured<'_>, ca: &TestCa, name: &str) -> Raw {
+#[tokio::test]
+async fn the_locks_of_a_pruned_issuers_callers_are_released() {
+    holdfast_only!();
+    let provider = Provider::start().await;
+    let cluster = start(1, provider.flags());
+    let mut clients = Vec::new();
+    for (id, name) in [(1, "kept"), (2, "pruned")] {
+        let url = provider.add(name);
+        apply(&cluster, Tenant::Inside, trusting(name, &url)).await;
+        let client = bearer(&cluster, Tenant::Inside, &provider.token(&url, "known"));
+        client
+            .grant(LeaseGrantRequest { id, ttl: 3_600 })
+            .await
+            .unwrap();
+        client.put(put_leased("a", name, id)).await.unwrap();
+        clients.push(client);
+    }
+    // Remove the second issuer. The key is attached to its caller's lease, so the key must vanish.
+    let root = cluster.client(Tenant::Inside, 0, "root");
+    let (mut spec, _) = root.access_export().await;
+    spec.issuers.pop();
+    root.access_apply(pruning(spec)).await.unwrap();
+    let is_released = async || (root.range(get("a")).await.unwrap().count == 0).then_some(());
+    eventually(PATIENCE, "the end of the lease", is_released).await;
+    assert_eq!(clients[0].keep_alive(1).await.unwrap(), 3_600);
+}
+
+#[tokio::test]
+async fn a_revoked_subject_loses_its_access_and_its_locks_despite_its_groups() {
+    holdfast_only!();
+    let provider = Provider::start().await;
+    let (cluster, url) = (start(1, provider.flags()), provider.add("corp"));
+    apply(&cluster, Tenant::Inside, trusting("corp", &url)).await;
+    let client = bearer(&cluster, Tenant::Inside, &provider.token(&url, "known"));
+    client
+        .grant(LeaseGrantRequest { id: 1, ttl: 3_600 })
+        .await
+        .unwrap();
+    client.put(put_leased("a", "held", 1)).await.unwrap();
+    let (mut watch, _) = RawWatch::on(&client, watch_key("a")).await;
+    let root = cluster.client(Tenant::Inside, 0, "root");
+    let target = RevocationTarget {
+        issuer: "corp".to_owned(),
+        subject: "alice".to_owned(),
+        ..Default::default()
+    };
+    root.revoke_credentials(vec![target]).await.unwrap();
+    denied(client.range(get("a")).await);
+    watch.loses_access().await;
+    let is_released = async || (root.range(get("a")).await.unwrap().count == 0).then_some(());
+    eventually(PATIENCE, "the end of the lease", is_released).await;
+}
+
+async fn client_of(server: &TlsServer<'_>, ca: &TestCa, name: &str) -> Raw {
     server
         .raw(&ca.issue(&TestLeaf::client(name)).unwrap())
         .await
 }
 
 /// Checks that the tenant of `ca` has this state, and that the token and the user `job` work.
-async fn check_restored(server: &Secured<'_>, ca: &TestCa, state: &AccessSpec, token: &str) {
+async fn check_restored(server: &TlsServer<'_>, ca: &TestCa, state: &AccessSpec, token: &str) {
     let alice = client_of(server, ca, "").await.with_token(token);
     assert_eq!(alice.access_export().await.0, *state);
     alice.put(put("a", "1")).await.unwrap();
@@ -245,16 +312,21 @@ async fn issuers_and_built_in_roles_survive_every_kind_of_restore() {
         tenants.tenant_create(request).await.unwrap();
         register_ca(&admin, name, ca).await.unwrap();
     }
+    // Give `acme` an issuer with fetched keys, one with configured keys, and two built-in roles.
     let url = provider.add("company");
     let token = provider.token(&url, "known");
     let mut spec = trusting("company", &url);
     spec.issuers[0].subjects = vec![binding("alice", "holdfast:auditor")];
+    spec.issuers
+        .extend(trusting("pods", "https://kubernetes.default.svc").issuers);
+    spec.issuers[1].keys = provider.keys().to_string();
     spec.users = vec![user("job", &["holdfast:backup"])];
     let root = client_of(&server, &acme, "root").await;
     root.access_apply(merging(spec)).await.unwrap();
     let (state, _) = root.access_export().await;
 
     let endpoint = format!("--endpoints=127.0.0.1:{}", server.port);
+    // Runs `holdfastctl snapshot` as the user `name` in the tenant of `ca`.
     let snapshot = |ca: &TestCa, name: &str, arguments: &str| {
         let certificate = ca.issue(&TestLeaf::client(name)).unwrap();
         certificate.write(&site.path(""), "ctl").unwrap();
@@ -266,6 +338,7 @@ async fn issuers_and_built_in_roles_survive_every_kind_of_restore() {
     };
     snapshot(&acme, "job", "save acme.db");
     snapshot(&site.ca, "root", "save all.db");
+    // Online, into another tenant.
     snapshot(&copy, "root", "restore acme.db --to-tenant=copy");
     check_restored(&server, &copy, &state, &token).await;
     // Offline, the snapshot of one tenant becomes the tenant `default`.

@@ -22,6 +22,7 @@ pub(super) const CLOSE: &str = "Connection: close\r\n";
 /// For each path, the response and the number of requests that got it.
 type Pages = Arc<Mutex<HashMap<String, (String, usize)>>>;
 
+/// The server. Each issuer is a path below `origin`, and all issuers sign with `key`.
 pub(crate) struct Provider {
     pub(super) origin: String,
     pub(crate) key: TokenKey,
@@ -85,7 +86,7 @@ impl Provider {
     }
 
     /// A token with [`claims`].
-    pub(super) fn token(&self, url: &str, key_id: &str) -> String {
+    pub(crate) fn token(&self, url: &str, key_id: &str) -> String {
         let header = json!({ "alg": "EdDSA", "kid": key_id });
         self.key.sign(&header, &claims(url))
     }
@@ -117,6 +118,7 @@ pub(super) fn ok(body: &Value) -> String {
     )
 }
 
+/// Responds to one request with the page that was set for its path.
 async fn serve(tls: Arc<ServerTls>, tcp: TcpStream, pages: Pages) -> Option<()> {
     let (mut io, _) = accept(&tls, tcp).await.ok()?;
     let mut head = String::new();
@@ -132,6 +134,7 @@ async fn serve(tls: Arc<ServerTls>, tcp: TcpStream, pages: Pages) -> Option<()> 
     io.write_all(response.as_bytes()).await.ok()?;
     io.flush().await.ok()?;
     if !response.contains(CLOSE) {
+        // Hang until the client closes the connection.
         io.read_u8().await.ok()?;
     }
     io.shutdown().await.ok()

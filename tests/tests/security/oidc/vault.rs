@@ -7,7 +7,7 @@ use holdfast_tests::{
     bad_token,
     cluster::{Cluster, Tenant},
     denied, free_port, holdfast_only,
-    security::{Vault, jwt::take_apart},
+    security::{Vault, jwt::decode_parts},
     watch_key,
     wire::{get, put},
 };
@@ -67,8 +67,9 @@ impl Issuer {
     }
 }
 
+/// Checks that every member accepts the token in both headers, with exactly the role `app`.
 async fn check_on_all_members(cluster: &Cluster, token: &str) {
-    let (_, claims) = take_apart(token);
+    let (_, claims) = decode_parts(token);
     for client in cluster.clients(Tenant::Inside, "") {
         for header in ["token", "authorization"] {
             let client = client.with_metadata(&[(header, token)]);
@@ -102,11 +103,12 @@ async fn tokens_work_across_restarts_and_rotations_until_their_key_is_withdrawn(
     for _ in 0..2 {
         vault.run("write -f identity/oidc/key/first/rotate");
         let new = vault.token();
-        assert_ne!(take_apart(&new).0["kid"], take_apart(&old).0["kid"]);
+        assert_ne!(decode_parts(&new).0["kid"], decode_parts(&old).0["kid"]);
         check_on_all_members(&cluster, &new).await;
         check_on_all_members(&cluster, &old).await;
     }
 
+    // Switch to another signing key, and delete the first while watches use its token.
     vault.run("write identity/oidc/key/second allowed_client_ids=* algorithm=ES256");
     vault.run("write identity/oidc/role/app key=second");
     let mut watches = Vec::new();

@@ -14,6 +14,7 @@ const OVERHEAD_BYTES: usize = 512 << 10;
 /// The name of the attack whose request is valid.
 pub(super) const UNREAD: &str = "unread";
 
+/// The protocol by which a call reaches the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Front {
     Grpc,
@@ -79,10 +80,12 @@ pub(super) fn on(endpoint: &str, api: &Api, openapi: &Value, bytes: usize) -> Ve
         all.extend([
             unread.clone(),
             unread.with_long_token(),
+            // The length prefix announces a long message, of which only a few bytes arrive.
             call.with("announced", long[..16].to_vec(), false),
             call.with("unfinished", long[..long.len() - 1].to_vec(), false),
         ]);
         if call.front == Front::Grpc {
+            // A short message that decompresses to about the longest permitted size.
             let bomb = compressed(&api.padded(request, bytes + OVERHEAD_BYTES).protobuf);
             all.extend([
                 call.with_gzip("compressed, unfinished", bomb.clone(), false),
@@ -154,6 +157,7 @@ impl Attack {
     }
 }
 
+/// A gRPC message with its prefix: the `flag` for compression, and the length.
 fn prefixed(flag: u8, message: &[u8]) -> Vec<u8> {
     [&[flag][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }

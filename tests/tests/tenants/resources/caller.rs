@@ -30,6 +30,7 @@ pub(super) struct Calls {
     io: BufStream<Io>,
     /// The connection's send window. That of a stream suffices for any request.
     window: usize,
+    /// Whether a successful response has begun.
     has_success: bool,
 }
 
@@ -103,6 +104,7 @@ impl Calls {
 
     async fn exchange_settings(&mut self) -> io::Result<()> {
         self.io.write_all(PREFACE).await?;
+        // With a window of zero, the server must keep the body of every response.
         self.io.write_all(&setting(INITIAL_WINDOW_SIZE, 0)).await?;
         self.read_until(SETTINGS).await?;
         self.io.write_all(&frame(SETTINGS, ACK, 0, &[])).await
@@ -126,6 +128,7 @@ impl Calls {
             }
             unless_stalled(self.io.write_all(&frames)).await?;
         }
+        // The response to a ping shows that the server has read all earlier frames.
         unless_stalled(self.io.write_all(&frame(PING, 0, 0, &[0; 8]))).await?;
         soon("the server reads the calls", self.read_until(PING)).await
     }

@@ -1,8 +1,9 @@
 //! No RPC or page lets a client hold memory, descriptors or threads without a bound.
 //!
-//! The attacks are generated from the API's descriptors, the gateway's description and the table of
-//! pages. There are thousands, so each begins with a few calls. Their number doubles for as long as
-//! the server keeps something for them. It has to stop doing so before it exceeds a bound.
+//! The attacks are generated from the API's descriptors, the gateway's OpenAPI document and the
+//! table of HTTP pages. There are thousands, so each starts with a few calls. The number of calls
+//! doubles as long as the server's resource usage grows with it. That growth must stop before the
+//! usage exceeds a bound.
 //!
 //! `HOLDFAST_ENDPOINT=Range` attacks only the paths with this text.
 
@@ -32,7 +33,7 @@ const BUDGET_BYTES: u64 = 16 * MIB;
 const MEMORY_BYTES_MAX: u64 = BUDGET_BYTES + 256 * MIB;
 /// What the store, its caches and the new tenants may keep after all attacks.
 const KEPT_BYTES_MAX: u64 = 128 * MIB;
-/// The same in files of the log and the store.
+/// How many more files the log and the store may keep open after all attacks.
 const KEPT_FILES_MAX: u64 = 32;
 /// The server's `ulimit -n`, and how many of these descriptors must stay free.
 const DESCRIPTORS: u64 = 1_024;
@@ -42,7 +43,7 @@ const THREADS_MAX: u64 = 64;
 /// An attack is not doubled if its connections and calls have taken less memory than this each.
 const CONNECTION_BYTES: u64 = 96 << 10;
 const CALL_BYTES: u64 = 16 << 10;
-/// The calls of all attacks that are made at once, for what takes less.
+/// The number of calls when all attacks run at once, which exposes smaller costs for each call.
 const CROWD_CALLS: u32 = 60_000;
 const CALLS_PER_CONNECTION: u32 = 128;
 
@@ -52,6 +53,7 @@ struct Target {
     port: u16,
     admin: Raw,
     neighbour: Raw,
+    /// The server's usage before any attack.
     idle: Usage,
 }
 
@@ -108,7 +110,8 @@ impl Target {
         Caller { name, http2, http1 }
     }
 
-    /// Creates a tenant with what the requests name. Returns nobody, a user and its root.
+    /// Creates a tenant with the keys, lease, user and role that the requests name. Returns three
+    /// callers: one without a user, an ordinary user, and root.
     async fn new_tenant(&self, name: &str) -> [Caller; 3] {
         let owner = create(&self.admin, name).await;
         let callers = ["", "user", "root"].map(|name| self.caller(name, &owner.client(name)));
@@ -128,7 +131,7 @@ impl Target {
         })
         .await
         .unwrap();
-        // A streamed range needs two messages for them.
+        // A streamed range needs two messages for these keys.
         for key in 10..22 {
             let request = put_leased(&format!("k/{key}"), &"v".repeat(8 << 10), LEASE);
             user.put(request).await.unwrap();
@@ -136,7 +139,7 @@ impl Target {
         callers
     }
 
-    /// Checks the bounds.
+    /// Returns the server's usage, after asserting that it is within the bounds.
     async fn measure(&self, what: &str) -> Usage {
         let usage = Usage::when_idle(self.server.pid()).await;
         let peak = peak_rss_bytes(self.server.pid());
@@ -147,7 +150,8 @@ impl Target {
         usage
     }
 
-    /// Both the request and the response need more memory than every connection has.
+    /// Checks that another tenant is served, even with a request and a response that exceed the
+    /// memory which every connection is guaranteed.
     async fn serves_neighbour(&self, what: &str) {
         self.neighbour.put(put("k", "v")).await.expect(what);
         let mut request = get("long");
@@ -168,8 +172,8 @@ impl Target {
         eventually(PATIENCE, &format!("the release after {what}"), is_released).await
     }
 
-    /// Doubles the calls until the server keeps little for the new ones. Returns the usage after
-    /// their end.
+    /// Doubles the number of calls until the new calls add little to the server's usage. Then
+    /// closes them all, and returns the remaining usage.
     async fn withstands(&self, caller: &Caller, attack: &Attack, mut before: Usage) -> Usage {
         let Attack {
             name, front, path, ..
@@ -198,7 +202,9 @@ impl Target {
             }
             (before, count) = (after, 2 * count);
         }
-        // A response can be counted without taking memory, and each connection may have some.
+        // An unread response can count against the budget without taking memory, and each
+        // connection has an allowance. So long responses are also tried on as many connections as
+        // possible.
         let is_long = open.len() > 1 && *front != Front::WebSocket || *front == Front::Page;
         if name == attacks::UNREAD && is_long && (caller.name == "root" || full_size()) {
             open.extend(caller.call_on_all_connections(attack).await);
@@ -270,7 +276,8 @@ async fn no_rpc_or_page_holds_resources_without_a_bound() {
         let (mut usage, mut attacks) =
             (target.released("a new tenant").await, attacks_on(endpoint));
         for (turn, caller) in callers.iter().enumerate() {
-            // These take longest, and no handler accepts them. So the callers take turns.
+            // These two attacks take longest, and reach no handler. So only one caller runs them
+            // for each endpoint.
             let is_skipped = |name: &str| {
                 matches!(name, "unfinished" | "a long token") && turn != number % 3 && !full_size()
             };

@@ -53,7 +53,7 @@ impl Api {
         self.with(message, &Field::default(), None)
     }
 
-    /// The same with a field that the server does not know.
+    /// Like [`Self::plausible`], with an unknown field of `bytes` bytes.
     pub(super) fn padded(&self, message: &str, bytes: usize) -> Encoded {
         let unknown = Field {
             name: Some("padding".to_owned()),
@@ -128,6 +128,7 @@ impl Api {
         object(&fields.chain(replacement).collect::<Vec<_>>())
     }
 
+    /// A plausible value for a field, or `None` if the field is left out.
     fn value(&self, of: &Field) -> Option<Encoded> {
         let text = |text: &str, json: &str| Encoded {
             protobuf: text.into(),
@@ -149,10 +150,12 @@ impl Api {
     }
 }
 
+/// Whether two fields exclude each other: they are the same field, or in the same `oneof`.
 fn are_alternatives(a: &Field, b: &Field) -> bool {
     a.number == b.number || (a.oneof_index.is_some() && a.oneof_index == b.oneof_index)
 }
 
+/// Whether the field `of` is in no `oneof`, or is the first field of its `oneof`.
 fn is_first_choice(all: &[Field], of: &Field) -> bool {
     all.iter().find(|other| are_alternatives(other, of)) == Some(of)
 }

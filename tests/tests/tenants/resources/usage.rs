@@ -27,8 +27,8 @@ impl Usage {
         let runs = |thread: DirEntry| {
             fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(") R "))
         };
-        let begun = Instant::now();
-        while entries(pid, "task").any(runs) && begun.elapsed() < BUSY_MAX {
+        let started_at = Instant::now();
+        while entries(pid, "task").any(runs) && started_at.elapsed() < BUSY_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let targets = entries(pid, "fd").filter_map(|entry| fs::read_link(entry.path()).ok());

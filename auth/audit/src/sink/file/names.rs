@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{shares::Class, sink::private_file::folder};
+use crate::{shares::ProtectedClass, sink::private_file::folder};
 
 /// Digits of the largest `u64`.
 const DIGITS: usize = 20;
@@ -36,14 +36,14 @@ pub(crate) fn rotated(current: &Path, first_seq: u64) -> io::Result<PathBuf> {
 }
 
 /// The temporary name under which the next file is created.
-pub(crate) fn unfinished(current: &Path) -> PathBuf {
+pub(crate) fn temporary(current: &Path) -> PathBuf {
     let mut name = current.as_os_str().to_owned();
     name.push(".new");
     PathBuf::from(name)
 }
 
 /// The current file of a log's retained log for a class: `audit.log.retained/denied.log`.
-pub(crate) fn retained(current: &Path, class: Class) -> PathBuf {
+pub(crate) fn retained(current: &Path, class: ProtectedClass) -> PathBuf {
     let mut name = current.as_os_str().to_owned();
     name.push(format!(".retained/{}.log", class.name()));
     PathBuf::from(name)
@@ -54,30 +54,30 @@ pub(crate) fn all_rotated(current: &Path) -> io::Result<Vec<PathBuf>> {
     let mut prefix = current.file_name().map(OsString::from).unwrap_or_default();
     prefix.push(".");
     let prefix = prefix.as_encoded_bytes();
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     for entry in fs::read_dir(folder(current))? {
         let entry = entry?;
         let name = entry.file_name();
         let Some(rest) = name.as_encoded_bytes().strip_prefix(prefix) else {
             continue;
         };
-        if is_number(rest) {
-            found.push(entry.path());
+        if is_rotation_suffix(rest) {
+            paths.push(entry.path());
         }
-        if found.len() > MAX_FILES {
+        if paths.len() > MAX_FILES {
             return Err(io::Error::other("too many files"));
         }
     }
-    found.sort();
-    Ok(found)
+    paths.sort();
+    Ok(paths)
 }
 
 /// Lists the rotated files, the oldest first, and the current one if it exists.
 pub(crate) fn all(current: &Path) -> io::Result<Vec<PathBuf>> {
     // Check this first: a file that is rotated afterwards is listed under its new name.
-    let is_there = current.try_exists()?;
+    let current_exists = current.try_exists()?;
     let mut files = all_rotated(current)?;
-    if is_there {
+    if current_exists {
         files.push(current.to_owned());
     }
     Ok(files)
@@ -87,10 +87,10 @@ pub(crate) fn all(current: &Path) -> io::Result<Vec<PathBuf>> {
 pub(crate) fn is_rotated(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();
     let mut parts = name.rsplitn(2, |byte| *byte == b'.');
-    parts.next().is_some_and(is_number) && parts.next().is_some()
+    parts.next().is_some_and(is_rotation_suffix) && parts.next().is_some()
 }
 
-fn is_number(rest: &[u8]) -> bool {
+fn is_rotation_suffix(rest: &[u8]) -> bool {
     let Some((digits, suffix)) = rest.split_at_checked(DIGITS) else {
         return false;
     };

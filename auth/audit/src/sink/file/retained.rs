@@ -1,9 +1,12 @@
-//! Copies protected records into retained logs: one for each class, with its own chain and
-//! rotation.
+//! Retained logs, which keep copies of protected records for longer than the main log.
 //!
-//! A retained log grows by at most one file in a period, and each account gets a share of that. So
-//! no flood shortens the time for which records are kept. The main log has all records, also those
-//! beyond a share.
+//! The main log is rotated by size, so a client could erase the record of an action by flooding the
+//! log. Therefore each class of protected records (see the module `shares`) is also copied into a
+//! log of its own, with its own hash chain and rotation.
+//!
+//! A retained log grows by at most one file in each retention period, and each account gets a fair
+//! share of that size. With ten rotated files, a copy therefore lasts about ten periods, whatever
+//! other clients do. Records beyond an account's share are only in the main log.
 
 use std::{
     io,
@@ -13,37 +16,37 @@ use std::{
 use super::{FileSink, FileSinkConfig, last_line, names};
 use crate::{
     FileConfig, Notice, SinkConfig, SyncPolicy,
-    block::Block,
-    line::Copied,
-    shares::{Class, Shares},
-    sink::{Refused, Sink},
+    block::{Block, ProtectedRecord},
+    line::CopiedLine,
+    shares::{FairShares, ProtectedClass},
+    sink::{Sink, SinkWriteError},
 };
 
-/// The most that the lines around a block's records take: `lost`, `copied` and the seal. Each
-/// record is charged for them, because a client can send its requests one by one.
+/// The maximum size of the lines around a block's records: `lost`, `copied` and the seal. Each
+/// record is charged for them, because a client can make each record a block of its own.
 const BLOCK_OVERHEAD_BYTES: usize = 320;
 
 /// A file sink with its retained logs.
 pub(crate) struct RetainingSink {
     main: FileSink,
-    retained: [Retained; Class::ALL.len()],
+    retained: [RetainedLog; ProtectedClass::ALL.len()],
     period: Duration,
-    period_began: Instant,
+    period_started_at: Instant,
 }
 
-struct Retained {
-    class: Class,
+struct RetainedLog {
+    class: ProtectedClass,
     config: FileSinkConfig,
     /// None until the class has a record.
     sink: Option<FileSink>,
-    shares: Shares,
+    shares: FairShares,
     /// Records that were not copied, and that no `lost` line counts yet.
     omitted: u64,
     /// When the last write failed; none if it succeeded.
     failed_at: Option<Instant>,
 }
 
-fn file_config(main: &FileConfig, class: Class) -> FileConfig {
+fn file_config(main: &FileConfig, class: ProtectedClass) -> FileConfig {
     FileConfig {
         path: names::retained(&main.path, class),
         // Requests wait for one sync only, that of the original.
@@ -58,29 +61,29 @@ fn file_config(main: &FileConfig, class: Class) -> FileConfig {
 impl RetainingSink {
     /// Continues the retained logs that exist, which seals what a crash has left in them.
     pub(crate) fn open(main: FileSink, period: Duration) -> io::Result<Self> {
-        let mut retained = Class::ALL.map(|class| Retained {
+        let mut retained = ProtectedClass::ALL.map(|class| RetainedLog {
             class,
             config: FileSinkConfig {
                 file: file_config(&main.config.file, class),
                 ..main.config.clone()
             },
             sink: None,
-            shares: Shares::default(),
+            shares: FairShares::default(),
             omitted: 0,
             failed_at: None,
         });
         for log in &mut retained {
             let path = &log.config.file.path;
             if path.exists() {
-                let named = |error| io::Error::other(format!("{}: {error}", path.display()));
-                log.sink = Some(FileSink::open(log.config.clone()).map_err(named)?);
+                let add_path = |error| io::Error::other(format!("{}: {error}", path.display()));
+                log.sink = Some(FileSink::open(log.config.clone()).map_err(add_path)?);
             }
         }
         Ok(Self {
             main,
             retained,
             period,
-            period_began: Instant::now(),
+            period_started_at: Instant::now(),
         })
     }
 
@@ -90,10 +93,10 @@ impl RetainingSink {
     }
 }
 
-impl Retained {
+impl RetainedLog {
     /// Copies the records of this class from block `seq` of the main log.
-    fn copy(&mut self, from: &Block, seq: u64, is_last: bool) {
-        let is_resting = self
+    fn copy(&mut self, from: &Block, seq: u64, is_final_block: bool) {
+        let is_backing_off = self
             .failed_at
             .is_some_and(|at| at.elapsed() < self.config.retry_after);
         let capacity = self.config.file.max_bytes;
@@ -104,16 +107,22 @@ impl Retained {
             .filter(|record| record.class == self.class)
         {
             let bytes = record.line.len() + BLOCK_OVERHEAD_BYTES;
-            if is_resting || !self.shares.admit(record.account, bytes, capacity) {
+            if is_backing_off || !self.shares.admit(record.account, bytes, capacity) {
                 self.omitted += 1;
                 continue;
             }
             if block.is_empty() {
-                block.lines = Copied::line(self.class.name(), seq);
+                block.lines = CopiedLine::line(self.class.name(), seq);
             }
-            block.copy_record(from, record);
+            // Requests wait only for the original.
+            let copy = ProtectedRecord {
+                waiter: None,
+                ..record.clone()
+            };
+            block.copy_record(from, &copy);
         }
-        if is_last && self.sink.is_some() {
+        // Copy the `stop` line too, so that the next start does not report a crash for this log.
+        if is_final_block && self.sink.is_some() {
             block.lines.extend_from_slice(last_line(&from.lines));
             block.lines.push(b'\n');
         }
@@ -129,6 +138,7 @@ impl Retained {
         } else {
             self.omitted + block.records
         };
+        // Tell the operator only when the log begins to fail, or recovers.
         if result.is_err() != had_failed {
             let sink = format!("file:{}", self.config.file.path.display());
             self.config.notices.push(match result {
@@ -151,35 +161,38 @@ impl Retained {
 }
 
 impl Sink for RetainingSink {
-    fn take(&mut self, block: &Block, lost: u64) -> Result<(), Refused> {
-        self.main.take(block, lost)?;
-        if self.period_began.elapsed() >= self.period {
-            self.period_began = Instant::now();
+    fn write_block(&mut self, block: &Block, lost: u64) -> Result<(), SinkWriteError> {
+        self.main.write_block(block, lost)?;
+        if self.period_started_at.elapsed() >= self.period {
+            self.period_started_at = Instant::now();
             for log in &mut self.retained {
-                log.shares = Shares::default();
+                log.shares = FairShares::default();
             }
         }
-        let seq = self.main.known.map_or(0, |known| known.position.seq);
-        let is_last = self.main.is_ended && !block.lines.is_empty();
+        let seq = self
+            .main
+            .last_seal
+            .map_or(0, |last_seal| last_seal.position.seq);
+        let is_final_block = self.main.has_stop_line && !block.lines.is_empty();
         for log in &mut self.retained {
-            log.copy(block, seq, is_last);
+            log.copy(block, seq, is_final_block);
         }
         Ok(())
     }
 
-    fn due(&self) -> Option<Instant> {
+    fn next_tick_at(&self) -> Option<Instant> {
         let retained = self
             .retained
             .iter()
-            .filter_map(|log| log.sink.as_ref()?.due());
-        retained.chain(self.main.due()).min()
+            .filter_map(|log| log.sink.as_ref()?.next_tick_at());
+        retained.chain(self.main.next_tick_at()).min()
     }
 
     fn tick(&mut self) -> io::Result<()> {
         let now = Instant::now();
         let due = self
             .sinks()
-            .find(|sink| sink.due().is_some_and(|due| due <= now));
+            .find(|sink| sink.next_tick_at().is_some_and(|due| due <= now));
         due.map_or(Ok(()), Sink::tick)
     }
 

@@ -1,7 +1,7 @@
 //! The resolver with DNS servers on loopback.
 
 use super::*;
-use crate::discovery::tests::responder::{Answer, Responder, Zone, name, resolver};
+use crate::discovery::tests::responder::{Responder, Zone, ZoneEntry, name, resolver};
 use simple_dns::{Packet, RCODE, TYPE};
 use tokio::net::UdpSocket;
 
@@ -43,6 +43,7 @@ async fn forged_datagrams_are_ignored() {
         ] {
             socket.send_to(&datagram, from).await.expect("sent");
         }
+        // Only this response matches the query. Its error code shows that the resolver has used it.
         let genuine = forged(&|packet| *packet.rcode_mut() = RCODE::Refused);
         socket.send_to(&genuine, from).await.expect("sent");
     };
@@ -52,13 +53,16 @@ async fn forged_datagrams_are_ignored() {
 }
 
 #[tokio::test]
-async fn the_next_server_answers_if_one_fails() {
+async fn the_next_server_is_queried_if_one_fails() {
     let good = Responder::start(zone()).await;
-    let failing = |answer| Zone::default().with(SERVICE, TYPE::SRV, answer);
-    let silent = Responder::start(failing(Answer::Silence)).await;
-    let refusing = Responder::start(failing(Answer::Code(RCODE::Refused))).await;
-    let invalid = Responder::start(failing(Answer::Bytes(1, vec![0xff; 9]))).await;
-    let closed = Responder::start(zone()).await.address;
+    let failing = |response| Zone::default().with(SERVICE, TYPE::SRV, response);
+    let silent = Responder::start(failing(ZoneEntry::Silence)).await;
+    let refusing = Responder::start(failing(ZoneEntry::Code(RCODE::Refused))).await;
+    let invalid = Responder::start(failing(ZoneEntry::Bytes(1, vec![0xff; 9]))).await;
+    // A connected socket refuses other senders like a closed port, but no other test gets its port.
+    let reserved = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+    let closed = reserved.local_addr().expect("an address");
+    reserved.connect(closed).await.expect("connected");
     let servers = [
         refusing.address,
         invalid.address,
@@ -71,7 +75,7 @@ async fn the_next_server_answers_if_one_fails() {
 }
 
 #[tokio::test]
-async fn a_fallback_server_is_not_asked_while_the_first_one_answers() {
+async fn a_fallback_server_is_not_queried_while_the_first_one_responds() {
     const TLS_SERVICE: &str = "_etcd-server-ssl._tcp.example";
     let first = Responder::start(zone()).await;
     let fallback = Responder::start(zone().srv(TLS_SERVICE, &[("foreign.example", 1)])).await;
@@ -80,13 +84,14 @@ async fn a_fallback_server_is_not_asked_while_the_first_one_answers() {
     assert_eq!(found.expect("found"), [srv("a.example", 2380)]);
     let found = resolver.srv(TLS_SERVICE).await;
     assert!(found.is_err_and(|error| error.is_nx_domain()));
-    assert!(fallback.asked().is_empty());
+    assert!(fallback.queried_names().is_empty());
 }
 
 #[tokio::test]
 #[ignore = "slow: waits for two timeouts of 1 s"]
 async fn a_silent_server_times_out() {
-    let silent = Responder::start(Zone::default().with(SERVICE, TYPE::SRV, Answer::Silence)).await;
+    let silent =
+        Responder::start(Zone::default().with(SERVICE, TYPE::SRV, ZoneEntry::Silence)).await;
     let resolver = silent.resolver("options timeout:1 attempts:2");
     let found = resolver.srv(SERVICE).await;
     assert!(matches!(found, Err(NetError::Timeout)));
@@ -104,34 +109,35 @@ async fn short_names_are_completed_with_the_search_domains() {
         (2, ["", "cluster.local.", "svc.cluster.local."].as_slice()),
         (3, &["cluster.local.", "svc.cluster.local."]),
     ] {
-        let before = responder.asked().len();
+        let before = responder.queried_names().len();
         let settings = format!("search cluster.local svc.cluster.local\noptions ndots:{ndots}");
         let found = responder.resolver(&settings).srv(SERVICE).await;
         assert_eq!(found.expect("found"), [srv("a.example", 1)]);
-        assert_eq!(responder.asked()[before..], names(expected));
+        assert_eq!(responder.queried_names()[before..], names(expected));
     }
     let found = responder.resolver("search other").srv(SERVICE).await;
     assert!(found.is_err_and(|error| error.is_nx_domain()));
 
     // The name itself is looked up even if the server of a search domain is silent.
     let silent = format!("{SERVICE}.silent");
-    let zone = zone().with(&silent, TYPE::SRV, Answer::Silence);
+    let zone = zone().with(&silent, TYPE::SRV, ZoneEntry::Silence);
     let settings = "search silent other\noptions ndots:5 timeout:1 attempts:1";
     let responder = Responder::start(zone).await;
     let found = responder.resolver(settings).srv(SERVICE).await;
     assert_eq!(found.expect("found"), [srv("a.example", 2380)]);
-    assert_eq!(responder.asked(), names(&["silent.", "other.", ""]));
+    assert_eq!(responder.queried_names(), names(&["silent.", "other.", ""]));
 }
 
 #[tokio::test]
 async fn options_choose_the_transport() {
     let targets: Vec<String> = (0..20).map(|n| format!("member-{n}.example")).collect();
     let targets: Vec<(&str, u16)> = targets.iter().map(|name| (name.as_str(), 1)).collect();
+    // Without EDNS, the 20 records do not fit into a datagram, so the query is repeated over TCP.
     for (settings, over_udp, over_tcp) in [("", 1, 1), ("options edns0", 1, 0)] {
         let responder = Responder::start(Zone::default().srv(SERVICE, &targets)).await;
         let found = responder.resolver(settings).srv(SERVICE).await;
         assert_eq!(found.expect("found").len(), 20);
-        assert_eq!(responder.asked().len(), over_udp, "{settings}");
+        assert_eq!(responder.queried_names().len(), over_udp, "{settings}");
         assert_eq!(responder.queries_over_tcp(), over_tcp, "{settings}");
     }
 }

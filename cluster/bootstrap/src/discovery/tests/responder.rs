@@ -21,7 +21,7 @@ const UDP_MAX: usize = 512;
 /// The ID and the name of each query over UDP.
 type Queries = Arc<Mutex<Vec<(u16, String)>>>;
 
-pub(in crate::discovery) enum Answer {
+pub(in crate::discovery) enum ZoneEntry {
     Data(Vec<RData<'static>>),
     /// A CNAME. With `whole`, the response also has the target's records, as from a recursive
     /// server.
@@ -33,17 +33,17 @@ pub(in crate::discovery) enum Answer {
     /// The query is never answered.
     Silence,
     /// A response with these raw bytes after the question. The header has the query's ID and this
-    /// number of answers.
+    /// number of answer records.
     Bytes(u16, Vec<u8>),
 }
 
 #[derive(Clone, Default)]
-pub(in crate::discovery) struct Zone(Arc<HashMap<(Name<'static>, TYPE), Answer>>);
+pub(in crate::discovery) struct Zone(Arc<HashMap<(Name<'static>, TYPE), ZoneEntry>>);
 
 impl Zone {
-    pub(in crate::discovery) fn with(mut self, owner: &str, kind: TYPE, answer: Answer) -> Self {
+    pub(in crate::discovery) fn with(mut self, owner: &str, kind: TYPE, entry: ZoneEntry) -> Self {
         let records = Arc::get_mut(&mut self.0).expect("is not served yet");
-        records.insert((name(owner), kind), answer);
+        records.insert((name(owner), kind), entry);
         self
     }
 
@@ -52,43 +52,43 @@ impl Zone {
         let targets = targets
             .iter()
             .map(|(target, port)| srv(name(target), *port));
-        let answer = Answer::Data(targets.collect());
-        self.with(owner, TYPE::SRV, answer)
+        let entry = ZoneEntry::Data(targets.collect());
+        self.with(owner, TYPE::SRV, entry)
     }
 
     pub(in crate::discovery) fn address(self, owner: &str, address: [u8; 4]) -> Self {
         let address = RData::A(A::from(Ipv4Addr::from(address)));
-        self.with(owner, TYPE::A, Answer::Data(vec![address]))
+        self.with(owner, TYPE::A, ZoneEntry::Data(vec![address]))
     }
 
     pub(in crate::discovery) fn alias(self, owner: &str, of: &str, whole: bool) -> Self {
         let of = name(of);
-        self.with(owner, TYPE::SRV, Answer::Alias { of, whole })
+        self.with(owner, TYPE::SRV, ZoneEntry::Alias { of, whole })
     }
 
-    fn answer(&self, query: &Packet<'_>) -> Option<Vec<u8>> {
+    fn respond_to(&self, query: &Packet<'_>) -> Option<Vec<u8>> {
         let mut message = response(query);
-        let asked = message.questions[0].qname.clone();
+        let qname = message.questions[0].qname.clone();
         let add = |message: &mut Packet<'_>, owner: &Name<'static>, data: &[RData<'static>]| {
             let records = data
                 .iter()
                 .map(|data| ResourceRecord::new(owner.clone(), CLASS::IN, 60, data.clone()));
             message.answers.extend(records);
         };
-        match self.0.get(&(asked.clone(), TYPE::SRV)) {
+        match self.0.get(&(qname.clone(), TYPE::SRV)) {
             None => *message.rcode_mut() = RCODE::NameError,
-            Some(Answer::Code(code)) => *message.rcode_mut() = *code,
-            Some(Answer::Silence) => return None,
-            Some(Answer::Data(data)) => add(&mut message, &asked, data),
-            Some(Answer::Alias { of, whole }) => {
-                add(&mut message, &asked, &[RData::CNAME(CNAME(of.clone()))]);
-                if let Some(Answer::Data(data)) = self.0.get(&(of.clone(), TYPE::SRV))
+            Some(ZoneEntry::Code(code)) => *message.rcode_mut() = *code,
+            Some(ZoneEntry::Silence) => return None,
+            Some(ZoneEntry::Data(data)) => add(&mut message, &qname, data),
+            Some(ZoneEntry::Alias { of, whole }) => {
+                add(&mut message, &qname, &[RData::CNAME(CNAME(of.clone()))]);
+                if let Some(ZoneEntry::Data(data)) = self.0.get(&(of.clone(), TYPE::SRV))
                     && *whole
                 {
                     add(&mut message, of, data);
                 }
             }
-            Some(Answer::Bytes(count, bytes)) => {
+            Some(ZoneEntry::Bytes(count, bytes)) => {
                 let mut text = message.build_bytes_vec().expect("encodes");
                 text[6..8].copy_from_slice(&count.to_be_bytes());
                 text.extend(bytes);
@@ -101,14 +101,14 @@ impl Zone {
     /// Replaces the system's resolver for addresses.
     async fn look_up_host(self, host: String) -> io::Result<Vec<IpAddr>> {
         match self.0.get(&(name(&host), TYPE::A)) {
-            Some(Answer::Data(data)) => Ok(data
+            Some(ZoneEntry::Data(data)) => Ok(data
                 .iter()
                 .filter_map(|data| match data {
                     RData::A(address) => Some(Ipv4Addr::from(address.address).into()),
                     _ => None,
                 })
                 .collect()),
-            Some(Answer::Silence) => std::future::pending().await,
+            Some(ZoneEntry::Silence) => std::future::pending().await,
             _ => Err(io::Error::other("Name or service not known")),
         }
     }
@@ -154,14 +154,14 @@ pub(in crate::discovery) struct Responder {
     zone: Zone,
     /// Number of queries over TCP.
     over_tcp: Arc<AtomicUsize>,
-    asked: Queries,
+    queried_names: Queries,
     tasks: [JoinHandle<()>; 2],
 }
 
 impl Responder {
     pub(in crate::discovery) async fn start(zone: Zone) -> Self {
         let over_tcp = Arc::new(AtomicUsize::new(0));
-        let asked = Arc::new(Mutex::new(Vec::new()));
+        let queried_names = Arc::new(Mutex::new(Vec::new()));
         let (tcp, udp) = loop {
             let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let address = tcp.local_addr().expect("an address");
@@ -172,15 +172,15 @@ impl Responder {
         };
         let address = udp.local_addr().expect("an address");
         let by_udp = {
-            let (zone, asked) = (zone.clone(), asked.clone());
-            tokio::spawn(serve_udp(udp, zone, asked))
+            let (zone, queried_names) = (zone.clone(), queried_names.clone());
+            tokio::spawn(serve_udp(udp, zone, queried_names))
         };
         let by_tcp = tokio::spawn(serve_tcp(tcp, zone.clone(), over_tcp.clone()));
         Self {
             address,
             zone,
             over_tcp,
-            asked,
+            queried_names,
             tasks: [by_udp, by_tcp],
         }
     }
@@ -191,12 +191,12 @@ impl Responder {
     }
 
     /// Discovery that uses only this server and the addresses in its zone.
-    pub(in crate::discovery) fn dns(&self, answer_max: Duration) -> Dns {
+    pub(in crate::discovery) fn dns(&self, lookup_timeout: Duration) -> Dns {
         let zone = self.zone.clone();
         Dns {
             resolver: self.resolver("search ."),
             host_lookup: Box::new(move |host| Box::pin(zone.clone().look_up_host(host))),
-            answer_max,
+            lookup_timeout,
         }
     }
 
@@ -205,9 +205,9 @@ impl Responder {
     }
 
     /// The queried names in order, without retransmissions.
-    pub(in crate::discovery) fn asked(&self) -> Vec<String> {
-        let asked = self.asked.lock().expect("not poisoned");
-        asked.iter().map(|(_, name)| name.clone()).collect()
+    pub(in crate::discovery) fn queried_names(&self) -> Vec<String> {
+        let queried_names = self.queried_names.lock().expect("not poisoned");
+        queried_names.iter().map(|(_, name)| name.clone()).collect()
     }
 }
 
@@ -219,28 +219,28 @@ impl Drop for Responder {
     }
 }
 
-async fn serve_udp(socket: UdpSocket, zone: Zone, asked: Queries) {
+async fn serve_udp(socket: UdpSocket, zone: Zone, queried_names: Queries) {
     let mut query = [0; UDP_MAX];
     loop {
         let (length, from) = socket.recv_from(&mut query).await.expect("a query");
         let query = Packet::parse(&query[..length]).expect("a query");
         {
-            let mut asked = asked.lock().expect("not poisoned");
+            let mut queried_names = queried_names.lock().expect("not poisoned");
             let entry = (query.id(), format!("{}.", query.questions[0].qname));
-            if !asked.contains(&entry) {
-                asked.push(entry);
+            if !queried_names.contains(&entry) {
+                queried_names.push(entry);
             }
         }
-        let Some(mut answer) = zone.answer(&query) else {
+        let Some(mut encoded) = zone.respond_to(&query) else {
             continue;
         };
         let announced = query.opt().map(|opt| usize::from(opt.udp_packet_size));
-        if answer.len() > announced.unwrap_or(UDP_MAX) {
+        if encoded.len() > announced.unwrap_or(UDP_MAX) {
             let mut truncated = response(&query);
             truncated.set_flags(PacketFlag::TRUNCATION);
-            answer = truncated.build_bytes_vec().expect("encodes");
+            encoded = truncated.build_bytes_vec().expect("encodes");
         }
-        socket.send_to(&answer, from).await.expect("sent");
+        socket.send_to(&encoded, from).await.expect("sent");
     }
 }
 
@@ -258,13 +258,13 @@ async fn serve_stream(mut stream: TcpStream, zone: Zone, queries: Arc<AtomicUsiz
             return;
         }
         queries.fetch_add(1, Ordering::Relaxed);
-        let Some(mut answer) = zone.answer(&Packet::parse(&query).expect("a query")) else {
+        let Some(mut encoded) = zone.respond_to(&Packet::parse(&query).expect("a query")) else {
             continue;
         };
         // The maximum length of a DNS message.
-        answer.truncate(usize::from(u16::MAX));
-        let length = u16::try_from(answer.len()).expect("was cut");
-        if stream.write_u16(length).await.is_err() || stream.write_all(&answer).await.is_err() {
+        encoded.truncate(usize::from(u16::MAX));
+        let length = u16::try_from(encoded.len()).expect("was cut");
+        if stream.write_u16(length).await.is_err() || stream.write_all(&encoded).await.is_err() {
             return;
         }
     }

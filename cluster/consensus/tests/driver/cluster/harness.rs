@@ -1,6 +1,6 @@
 //! Members in one thread. The tests deliver their messages and ticks.
 
-use crate::machine::{self, Counter, State, core_options};
+use crate::machine::{self, LogCounter, State, core_options};
 use bytes::Bytes;
 use holdfast_consensus::{
     Completed, Core, CoreError, CoreOptions, Done, Io, LogAllowance, MemberChange, Outgoing,
@@ -30,7 +30,9 @@ pub(crate) enum Packet {
 #[derive(Default)]
 pub(crate) struct Cluster {
     pub(crate) members: BTreeMap<u64, Member>,
+    /// The packets in flight, by sender and receiver.
     pub(crate) links: BTreeMap<(u64, u64), VecDeque<Packet>>,
+    /// Members that are cut off from the network.
     pub(crate) cut: BTreeSet<u64>,
     /// Members whose logs are not written.
     pub(crate) hung: BTreeSet<u64>,
@@ -40,7 +42,7 @@ pub(crate) struct Cluster {
     /// Bytes of all delivered messages.
     pub(crate) sent_bytes: usize,
     /// Bytes of log for members that were sent no snapshot.
-    pub(crate) kept_for_those_behind: u64,
+    pub(crate) lagging_log_bytes: u64,
 }
 
 pub(crate) const SEGMENT_BYTES: u64 = 16 * 1024;
@@ -63,7 +65,7 @@ pub(crate) fn open(
     let options = CoreOptions {
         member: id,
         incarnation,
-        patience_ticks: 200,
+        request_timeout_ticks: 200,
         keep_entries: 5,
         keep_bytes: 1 << 20,
         seed: 3,
@@ -75,7 +77,7 @@ pub(crate) fn open(
         applied,
         false,
         options,
-        Arc::new(Counter::default()),
+        Arc::new(LogCounter::default()),
     )
 }
 
@@ -115,7 +117,7 @@ impl Cluster {
         self.members.insert(id, Member { core, ..member });
     }
 
-    pub(crate) fn work(&mut self, id: u64) {
+    pub(crate) fn advance_member(&mut self, id: u64) {
         let member = self.members.get_mut(&id).unwrap();
         let links = &mut self.links;
         let cut = &self.cut;
@@ -146,7 +148,7 @@ impl Cluster {
     }
 
     /// Carries one packet over each link.
-    pub(crate) fn carry(&mut self) -> bool {
+    pub(crate) fn deliver_packets(&mut self) -> bool {
         let mut carried = false;
         let links: Vec<(u64, u64)> = self.links.keys().copied().collect();
         for (from, to) in links {
@@ -165,17 +167,17 @@ impl Cluster {
                 Packet::Message(bytes) => {
                     self.sent_bytes += bytes.len();
                     member.core.receive(from, bytes, &mut member.done).unwrap();
-                    self.work(to);
+                    self.advance_member(to);
                 }
                 Packet::Snapshot(..) if self.drops_snapshots => {}
                 Packet::Snapshot(message, view) => {
                     self.snapshots += 1;
-                    assert!(member.core.wants(from, message.clone()).unwrap());
+                    assert!(member.core.needs_snapshot(from, message.clone()).unwrap());
                     assert!(member.core.receive_snapshot(from, message, view).unwrap());
-                    self.work(to);
+                    self.advance_member(to);
                     if let Some(sender) = self.members.get_mut(&from) {
                         sender.core.snapshot_sent(to, true);
-                        self.work(from);
+                        self.advance_member(from);
                     }
                 }
             }
@@ -186,16 +188,17 @@ impl Cluster {
     /// Disconnects a follower. Returns the leader and that follower.
     pub(crate) fn lose_a_follower(&mut self) -> (u64, u64) {
         let leader = self.leader();
-        let away = if leader == 3 { 2 } else { 3 };
-        self.cut.insert(away);
-        (leader, away)
+        let offline = if leader == 3 { 2 } else { 3 };
+        self.cut.insert(offline);
+        (leader, offline)
     }
 
+    /// Lets all members work, and delivers packets until none is left. No time passes.
     pub(crate) fn settle(&mut self) {
         for id in self.ids() {
-            self.work(id);
+            self.advance_member(id);
         }
-        while self.carry() {}
+        while self.deliver_packets() {}
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {
@@ -210,6 +213,7 @@ impl Cluster {
         self.settle();
     }
 
+    /// Ticks until a connected member leads, and returns its id.
     pub(crate) fn leader(&mut self) -> u64 {
         for _ in 0..200 {
             self.tick();
@@ -233,6 +237,8 @@ impl Cluster {
             .propose(data, vec![ticket(number)], &mut member.done);
     }
 
+    /// Commits a membership change. `number` is the command that makes the same change in the
+    /// state.
     pub(crate) fn change(&mut self, change: MemberChange, number: u32) {
         let leader = self.leader();
         self.take(leader);
@@ -255,17 +261,19 @@ impl Cluster {
         let member = self.members.get_mut(&id).unwrap();
         let position = member.state.lock().position();
         let allowance = LogAllowance {
-            behind: self.kept_for_those_behind,
+            behind: self.lagging_log_bytes,
             ..LogAllowance::AFTER_SNAPSHOTS_ONLY
         };
         member.core.cut_log(position, allowance);
         member.core.write_now(&mut Vec::new()).unwrap();
     }
 
+    /// Takes the results that a member has completed since the last call.
     pub(crate) fn take(&mut self, id: u64) -> Completed<Machine> {
         std::mem::take(&mut self.members.get_mut(&id).unwrap().done)
     }
 
+    /// The commands that a member has applied, in order.
     pub(crate) fn numbers(&mut self, id: u64) -> Vec<u32> {
         let member = self.members.get_mut(&id).unwrap();
         member.core.machine().state.lock().numbers()

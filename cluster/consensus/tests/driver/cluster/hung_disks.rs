@@ -4,10 +4,10 @@ use super::harness::{Cluster, ticket};
 use holdfast_consensus::{Done, Failure};
 
 /// A cluster, its leader and its followers.
-fn three() -> (Cluster, u64, [u64; 2]) {
+fn three_members() -> (Cluster, u64, [u64; 2]) {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let leader = cluster.leader();
-    // The leader is not new any more.
+    // Wait for over 60 election timeouts, because a new leader tolerates longer hangs.
     (0..700).for_each(|_| cluster.tick());
     (cluster, leader, [leader % 3 + 1, (leader + 1) % 3 + 1])
 }
@@ -19,12 +19,12 @@ fn read(cluster: &mut Cluster, at: u64, number: u32) {
         .unwrap()
         .core
         .read(vec![ticket(number)]);
-    cluster.work(at);
+    cluster.advance_member(at);
 }
 
 #[test]
 fn reads_do_not_wait_for_the_sync_of_a_write() {
-    let (mut cluster, leader, [follower, _]) = three();
+    let (mut cluster, leader, [follower, _]) = three_members();
     cluster.hung.extend([1, 2, 3]);
     cluster.propose(leader, 1);
     cluster.settle();
@@ -37,7 +37,7 @@ fn reads_do_not_wait_for_the_sync_of_a_write() {
 
 #[test]
 fn a_read_begins_its_own_round_while_another_is_in_flight() {
-    let (mut cluster, leader, [follower, _]) = three();
+    let (mut cluster, leader, [follower, _]) = three_members();
     read(&mut cluster, leader, 1);
     read(&mut cluster, leader, 2);
     assert_eq!(cluster.links[&(leader, follower)].len(), 2);
@@ -47,7 +47,7 @@ fn a_read_begins_its_own_round_while_another_is_in_flight() {
 
 #[test]
 fn a_write_is_committed_when_a_majority_has_synced_it() {
-    let (mut cluster, leader, [first, second]) = three();
+    let (mut cluster, leader, [first, second]) = three_members();
     cluster.hung.extend([leader, first]);
     cluster.propose(second, 1);
     cluster.tick();
@@ -64,7 +64,7 @@ fn a_write_is_committed_when_a_majority_has_synced_it() {
 
 #[test]
 fn a_leader_whose_sync_hangs_is_replaced() {
-    let (mut cluster, leader, [follower, _]) = three();
+    let (mut cluster, leader, [follower, _]) = three_members();
     cluster.hung.insert(leader);
     cluster.propose(follower, 1);
     (0..20).for_each(|_| cluster.tick());
@@ -77,7 +77,7 @@ fn a_leader_whose_sync_hangs_is_replaced() {
 
 #[test]
 fn a_leader_stays_if_all_syncs_hang() {
-    let (mut cluster, leader, _) = three();
+    let (mut cluster, leader, _) = three_members();
     let term = cluster.members[&leader].core.status().term();
     cluster.hung.extend([1, 2, 3]);
     cluster.propose(leader, 1);
@@ -93,7 +93,7 @@ fn a_leader_stays_if_all_syncs_hang() {
 
 #[test]
 fn unsynced_entries_are_bounded() {
-    let (mut cluster, leader, followers) = three();
+    let (mut cluster, leader, followers) = three_members();
     cluster.hung.insert(leader);
     cluster.cut.extend(followers);
     for number in 0..70 {
@@ -101,7 +101,7 @@ fn unsynced_entries_are_bounded() {
         member
             .core
             .propose(vec![0; 1 << 20], vec![ticket(number)], &mut member.done);
-        cluster.work(leader);
+        cluster.advance_member(leader);
     }
     assert_eq!(
         cluster.take(leader).last(),
@@ -111,7 +111,7 @@ fn unsynced_entries_are_bounded() {
 
 #[test]
 fn short_hangs_of_each_leader_move_the_leadership_once() {
-    let (mut cluster, first, _) = three();
+    let (mut cluster, first, _) = three_members();
     let term = cluster.members[&first].core.status().term();
     for number in 0..9 {
         let leader = cluster.leader();
@@ -125,14 +125,16 @@ fn short_hangs_of_each_leader_move_the_leadership_once() {
 }
 
 #[test]
-fn a_member_that_a_long_hang_has_suspended_returns_with_its_disk() {
-    let (mut cluster, leader, [follower, other]) = three();
+fn a_member_suspended_by_a_hung_disk_resumes_when_the_sync_ends() {
+    let (mut cluster, leader, [follower, other]) = three_members();
     cluster.cut.insert(other);
     cluster.hung.insert(follower);
     cluster.propose(leader, 1);
     cluster.settle();
     let core = &mut cluster.members.get_mut(&follower).unwrap().core;
     let mut job = core.begin_write().unwrap().unwrap();
+    // Each read adds an unsynced round on the follower, until it suspends itself and the read gets
+    // no quorum.
     loop {
         read(&mut cluster, leader, 2);
         cluster.settle();
@@ -145,9 +147,10 @@ fn a_member_that_a_long_hang_has_suspended_returns_with_its_disk() {
         .get_mut(&follower)
         .unwrap()
         .core
-        .gone(leader);
-    cluster.work(follower);
+        .report_process_ended(leader);
+    cluster.advance_member(follower);
     cluster.restart(leader);
+    // The sync ends. The election below succeeds only if the follower takes part again.
     job.run();
     let member = cluster.members.get_mut(&follower).unwrap();
     member.core.finish_write(job, &mut member.done).unwrap();

@@ -5,9 +5,9 @@ use crate::machine::{LEARNER, LONG, REMOVE};
 use holdfast_consensus::{Condition, Done, Io, LogAllowance, MemberChange};
 use holdfast_storage::disk::Disk;
 #[test]
-fn a_member_that_the_log_does_not_reach_gets_a_snapshot_and_goes_on() {
+fn a_follower_that_needs_compacted_entries_catches_up_by_snapshot() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
-    let (leader, away) = cluster.lose_a_follower();
+    let (leader, offline) = cluster.lose_a_follower();
     for number in 0..40 {
         cluster.propose(leader, number);
         cluster.settle();
@@ -18,25 +18,25 @@ fn a_member_that_the_log_does_not_reach_gets_a_snapshot_and_goes_on() {
         cluster.tick();
     }
     assert_eq!(cluster.snapshots, 1);
-    assert_eq!(cluster.numbers(away), (0..40).collect::<Vec<_>>());
-    cluster.propose(away, 40);
+    assert_eq!(cluster.numbers(offline), (0..40).collect::<Vec<_>>());
+    cluster.propose(offline, 40);
     cluster.settle();
     cluster.tick();
-    assert_eq!(cluster.take(away), [(ticket(40), Ok(Done::Applied(40)))]);
-    cluster.restart(away);
+    assert_eq!(cluster.take(offline), [(ticket(40), Ok(Done::Applied(40)))]);
+    cluster.restart(offline);
     cluster.propose(leader, 41);
     for _ in 0..10 {
         cluster.tick();
     }
-    assert_eq!(cluster.numbers(away), (0..42).collect::<Vec<_>>());
+    assert_eq!(cluster.numbers(offline), (0..42).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_member_that_was_away_gets_what_it_missed_as_long_as_that_is_kept() {
+fn a_returning_follower_catches_up_from_the_log_within_the_allowance() {
     for (kept, snapshots) in [(u64::MAX, 0), (1, 1)] {
         let mut cluster = Cluster::of(&[1, 2, 3]);
-        cluster.kept_for_those_behind = kept;
-        let (leader, away) = cluster.lose_a_follower();
+        cluster.lagging_log_bytes = kept;
+        let (leader, offline) = cluster.lose_a_follower();
         // Several segments.
         for number in 0..2000 {
             cluster.propose(leader, number);
@@ -50,7 +50,7 @@ fn a_member_that_was_away_gets_what_it_missed_as_long_as_that_is_kept() {
             cluster.tick();
         }
         assert_eq!(cluster.snapshots, snapshots);
-        assert_eq!(cluster.numbers(away), (0..2000).collect::<Vec<_>>());
+        assert_eq!(cluster.numbers(offline), (0..2000).collect::<Vec<_>>());
         cluster.checkpoint(leader);
         let member = cluster.members.get(&leader).unwrap();
         let log_bytes = member.core.status().log_bytes();
@@ -62,7 +62,7 @@ fn a_member_that_was_away_gets_what_it_missed_as_long_as_that_is_kept() {
 fn the_log_stays_until_a_member_has_caught_up_after_its_snapshot() {
     for dies in [false, true] {
         let mut cluster = Cluster::of(&[1, 2, 3]);
-        let (leader, away) = cluster.lose_a_follower();
+        let (leader, offline) = cluster.lose_a_follower();
         for number in 0..40 {
             cluster.propose(leader, number);
             cluster.settle();
@@ -72,11 +72,12 @@ fn the_log_stays_until_a_member_has_caught_up_after_its_snapshot() {
         while cluster.snapshots == 0 {
             let member = cluster.members.get_mut(&leader).unwrap();
             member.core.tick(&mut member.done);
-            cluster.work(leader);
-            cluster.carry();
+            cluster.advance_member(leader);
+            cluster.deliver_packets();
         }
-        // The member has its snapshot, but none of the entries behind it.
-        cluster.cut.insert(away);
+        // The member has its snapshot, but none of the entries after it.
+        cluster.cut.insert(offline);
+        // After ten election timeouts of silence, the leader keeps no log for the member any more.
         if dies {
             cluster.links.clear();
             for _ in 0..150 {
@@ -93,7 +94,7 @@ fn the_log_stays_until_a_member_has_caught_up_after_its_snapshot() {
             cluster.tick();
         }
         assert_eq!(cluster.snapshots, 1 + usize::from(dies));
-        assert_eq!(cluster.numbers(away), (0..80).collect::<Vec<_>>());
+        assert_eq!(cluster.numbers(offline), (0..80).collect::<Vec<_>>());
     }
 }
 
@@ -155,7 +156,7 @@ fn no_entry_is_noted_as_committed_before_it_is_in_the_log() {
             let member = cluster.members.get_mut(&id).unwrap();
             member.core.tick(&mut member.done);
             if id != late {
-                cluster.work(id);
+                cluster.advance_member(id);
             }
         }
         for packet in cluster.links.remove(&(leader, late)).unwrap_or_default() {
@@ -168,7 +169,7 @@ fn no_entry_is_noted_as_committed_before_it_is_in_the_log() {
             let received = member.core.receive(leader, bytes, &mut member.done);
             received.unwrap();
             if !heard {
-                cluster.work(late);
+                cluster.advance_member(late);
             }
         }
         for (from, to) in [(late, leader), (leader, 5 - late), (5 - late, leader)] {
@@ -204,7 +205,7 @@ fn no_entry_is_noted_as_committed_before_it_is_in_the_log() {
 /// The log fills up while the member learns that earlier entries are committed. They are applied,
 /// but raft does not know that yet.
 #[test]
-fn a_member_whose_log_is_full_goes_on_when_its_store_has_everything() {
+fn a_member_with_a_full_log_resumes_after_a_checkpoint() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let leader = cluster.leader();
     let full = if leader == 3 { 2 } else { 3 };
@@ -219,8 +220,8 @@ fn a_member_whose_log_is_full_goes_on_when_its_store_has_everything() {
             cluster.propose(leader, number);
             // Not everything is delivered, so that an entry arrives together with the commit of the
             // one before.
-            cluster.work(leader);
-            cluster.carry();
+            cluster.advance_member(leader);
+            cluster.deliver_packets();
             number += 1;
         }
         cluster.settle();
@@ -235,8 +236,8 @@ fn a_member_whose_log_is_full_goes_on_when_its_store_has_everything() {
 }
 
 /// Makes a follower need a snapshot, and delivers it. The follower is disconnected afterwards.
-fn send_a_snapshot(cluster: &mut Cluster, leader: u64, away: u64) {
-    cluster.cut.insert(away);
+fn send_a_snapshot(cluster: &mut Cluster, leader: u64, offline: u64) {
+    cluster.cut.insert(offline);
     for number in 0..150 {
         cluster.propose(leader, number);
         cluster.tick();
@@ -248,7 +249,7 @@ fn send_a_snapshot(cluster: &mut Cluster, leader: u64, away: u64) {
         cluster.tick();
     }
     assert_eq!(cluster.snapshots, before + 1);
-    cluster.cut.insert(away);
+    cluster.cut.insert(offline);
 }
 
 /// Writes for some ticks, with a rate limit whenever the leader asks for one. Returns the number of
@@ -272,27 +273,28 @@ fn limited_ticks(cluster: &mut Cluster, leader: u64, ticks: u32) -> u32 {
 #[test]
 fn a_member_that_needs_snapshots_again_and_again_slows_writers_for_a_bounded_time() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
-    let (leader, away) = cluster.lose_a_follower();
+    let (leader, offline) = cluster.lose_a_follower();
     let mut limited = 0;
     for _ in 0..40 {
-        send_a_snapshot(&mut cluster, leader, away);
+        send_a_snapshot(&mut cluster, leader, offline);
         limited += limited_ticks(&mut cluster, leader, 50);
     }
+    // The budget is 30 election timeouts of 10 ticks.
     assert!((290..=310).contains(&limited), "{limited} ticks");
 
     // After a long time without snapshots, a member is waited for again.
     for _ in 0..6_200 {
         cluster.tick();
     }
-    send_a_snapshot(&mut cluster, leader, away);
+    send_a_snapshot(&mut cluster, leader, offline);
     assert!(limited_ticks(&mut cluster, leader, 50) > 0);
 }
 
 #[test]
 fn a_member_that_has_caught_up_stops_slowing_writers_at_once() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
-    let (leader, away) = cluster.lose_a_follower();
-    send_a_snapshot(&mut cluster, leader, away);
+    let (leader, offline) = cluster.lose_a_follower();
+    send_a_snapshot(&mut cluster, leader, offline);
     cluster.cut.clear();
     assert_eq!(limited_ticks(&mut cluster, leader, 50), 0);
 }

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
 #[test]
-fn commands_are_taken_at_every_member_and_answered_there() {
+fn any_member_accepts_a_command_and_completes_its_ticket() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     cluster.leader();
     for id in [1, 2, 3] {
@@ -36,7 +36,7 @@ fn commands_are_taken_at_every_member_and_answered_there() {
 }
 
 #[test]
-fn what_is_asked_for_before_there_is_a_leader_waits_for_one() {
+fn requests_before_the_first_election_wait_for_a_leader() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     for id in [1, 2, 3] {
         cluster.propose(id, id as u32);
@@ -61,7 +61,7 @@ fn what_is_asked_for_before_there_is_a_leader_waits_for_one() {
 }
 
 #[test]
-fn patience_ends() {
+fn requests_time_out_without_a_leader() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     cluster.cut.extend([1, 2, 3]);
     cluster.propose(1, 1);
@@ -85,13 +85,13 @@ fn patience_ends() {
 }
 
 #[test]
-fn what_nobody_waits_for_is_left_out() {
+fn a_parked_command_is_dropped_if_its_client_no_longer_waits() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let asked = cluster.members.get_mut(&1).unwrap();
     let given_up = [ticket(1), ticket(3)];
     asked
         .core
-        .ask_who_waits(move |ticket| !given_up.contains(&ticket));
+        .set_is_awaited(move |ticket| !given_up.contains(&ticket));
     // There is no leader yet.
     let data = [1u32, 2].map(u32::to_le_bytes).concat();
     let tickets = vec![ticket(1), ticket(2)];
@@ -115,16 +115,16 @@ fn what_nobody_waits_for_is_left_out() {
 }
 
 #[test]
-fn what_comes_late_is_sent_again_only_if_somebody_waits() {
+fn a_late_forwarded_proposal_is_resent_only_if_its_client_waits() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let leader = cluster.leader();
     let follower = if leader == 3 { 2 } else { 3 };
     let given_up = ticket(1);
     let asked = cluster.members.get_mut(&follower).unwrap();
-    asked.core.ask_who_waits(move |ticket| ticket != given_up);
+    asked.core.set_is_awaited(move |ticket| ticket != given_up);
     for number in [1, 2] {
         cluster.propose(follower, number);
-        cluster.work(follower);
+        cluster.advance_member(follower);
         let Some(Packet::Message(late)) = cluster
             .links
             .get_mut(&(follower, leader))
@@ -141,7 +141,7 @@ fn what_comes_late_is_sent_again_only_if_somebody_waits() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_answers_no_reads_and_steps_down() {
+fn a_partitioned_leader_serves_no_reads_and_steps_down() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let old = cluster.leader();
     cluster.cut.insert(old);
@@ -177,13 +177,14 @@ fn a_leader_that_is_cut_off_answers_no_reads_and_steps_down() {
 }
 
 #[test]
-fn members_know_how_the_others_are() {
+fn members_derive_their_write_limits_from_the_conditions_of_their_peers() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let leader = cluster.leader();
     let condition = |tenant_bytes_max, write_rate| Condition {
         tenant_bytes_max,
         write_rate,
     };
+    // Sets each member's report, and checks the tenant size and write rate that all members derive.
     let mut expect = |conditions: [Condition; 3], bytes, rate| {
         for (id, condition) in (1..).zip(conditions) {
             let status = cluster.members[&id].core.status();
@@ -201,11 +202,13 @@ fn members_know_how_the_others_are() {
     };
     let rate = |id| if id == leader { 70 } else { 5 };
     let (room, none) = (Condition::default(), condition(0, 0));
+    // Only the leader's write rate counts.
     expect(
         [1, 2, 3].map(|id| condition(u64::MAX, rate(id))),
         u64::MAX,
         70,
     );
+    // The size limit is the highest one for which two of the three members have room.
     expect([none, room, room], u64::MAX, 0);
     expect([none, room, none], 0, 0);
     expect([30, 10, 20].map(|bytes| condition(bytes, 0)), 20, 0);
@@ -228,7 +231,7 @@ fn members_know_how_the_others_are() {
 }
 
 #[test]
-fn members_come_learn_vote_and_go() {
+fn a_member_can_be_added_as_a_learner_promoted_and_removed() {
     let mut cluster = Cluster::of(&[1]);
     cluster.propose(1, 7);
     cluster.tick();
@@ -275,7 +278,7 @@ fn members_come_learn_vote_and_go() {
 /// The only voter becomes the leader in the round in which its term begins. After a power failure
 /// it would use the same term again.
 #[test]
-fn a_learner_hears_of_no_term_that_the_only_voter_may_forget() {
+fn a_sole_voter_syncs_its_term_before_it_sends_to_a_learner() {
     let mut cluster = Cluster::of(&[1]);
     cluster.add(2, &[]);
     cluster.change(MemberChange::Learner(2), LEARNER | 2);
@@ -299,7 +302,7 @@ fn a_learner_hears_of_no_term_that_the_only_voter_may_forget() {
 }
 
 #[test]
-fn a_change_is_proposed_for_the_members_for_whom_it_was_judged() {
+fn a_membership_change_fails_if_the_members_changed_since_its_validation() {
     let mut cluster = Cluster::of(&[1, 2, 3, 4]);
     let leader = cluster.leader();
     let others: Vec<u32> = (1..=4).filter(|id| u64::from(*id) != leader).collect();
@@ -327,7 +330,7 @@ fn a_change_is_proposed_for_the_members_for_whom_it_was_judged() {
 }
 
 #[test]
-fn a_member_that_cannot_store_takes_no_more_until_it_can() {
+fn a_member_accepts_no_entries_while_its_store_is_behind() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let leader = cluster.leader();
     let behind = if leader == 3 { 2 } else { 3 };
@@ -364,12 +367,17 @@ fn a_member_that_cannot_store_takes_no_more_until_it_can() {
 }
 
 #[test]
-fn when_the_leaders_process_is_gone_the_others_do_not_wait_long() {
+fn followers_elect_early_when_the_leaders_process_has_ended() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let leader = cluster.leader();
     cluster.members.remove(&leader);
     for id in cluster.ids() {
-        cluster.members.get_mut(&id).unwrap().core.gone(leader);
+        cluster
+            .members
+            .get_mut(&id)
+            .unwrap()
+            .core
+            .report_process_ended(leader);
     }
     let mut ticks = 0;
     while !cluster.members.values().any(|m| m.core.status().leads()) {
@@ -380,7 +388,7 @@ fn when_the_leaders_process_is_gone_the_others_do_not_wait_long() {
 }
 
 #[test]
-fn nonsense_of_another_member_is_refused_and_counted() {
+fn invalid_peer_messages_are_refused_and_counted() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     let leader = cluster.leader();
     let other = if leader == 1 { 2 } else { 1 };
@@ -413,6 +421,7 @@ fn a_forwarded_proposal_that_is_too_long_for_followers_is_refused() {
     let member = cluster.members.get_mut(&leader).unwrap();
     let term = member.core.status().term();
     let mut forward = |length: usize| {
+        // A forwarded proposal, encoded by hand: see `message.rs`.
         let mut message = vec![1, 2];
         for number in [9, term] {
             message.extend(number.to_le_bytes());

@@ -14,6 +14,7 @@ impl Cluster {
         }
     }
 
+    /// Restarts a member with its log, but with an empty state machine.
     fn lose_state(&mut self, id: u64) {
         *self.members[&id].state.lock() = State::default();
         self.restart(id);
@@ -62,6 +63,7 @@ fn a_member_without_state_votes_and_acknowledges_but_neither_leads_nor_reads() {
     cluster.write(third, 20..21);
     assert_eq!(cluster.take(third), [(ticket(20), Ok(Done::Applied(20)))]);
 
+    // The member without state serves no read, and does not take the leadership.
     let core = &mut cluster.members.get_mut(&lost).unwrap().core;
     core.read(vec![ticket(0)]);
     let core = &mut cluster.members.get_mut(&third).unwrap().core;
@@ -71,6 +73,7 @@ fn a_member_without_state_votes_and_acknowledges_but_neither_leads_nor_reads() {
     assert!(cluster.take(lost).iter().all(|(_, done)| done.is_err()));
     assert_eq!(cluster.numbers(lost), [0; 0]);
 
+    // It recovers as soon as snapshots arrive.
     cluster.restart(lost);
     cluster.drops_snapshots = false;
     cluster.run();
@@ -145,8 +148,8 @@ fn a_stalled_leader_or_follower_skips_the_entry_with_a_snapshot() {
 #[test]
 fn a_leader_sends_a_snapshot_in_place_of_damaged_applied_entries() {
     const MARKED: u32 = 0x0123_4567;
-    let (mut cluster, [first, second, away]) = started();
-    cluster.cut.insert(away);
+    let (mut cluster, [first, second, offline]) = started();
+    cluster.cut.insert(offline);
     cluster.write(first, MARKED - 2..MARKED + 3);
     for id in [first, second] {
         // This empties the cache of the log.
@@ -164,5 +167,5 @@ fn a_leader_sends_a_snapshot_in_place_of_damaged_applied_entries() {
     cluster.cut.clear();
     cluster.run();
     assert_eq!(cluster.snapshots, 1);
-    assert_eq!(cluster.numbers(away), cluster.numbers(leader));
+    assert_eq!(cluster.numbers(offline), cluster.numbers(leader));
 }

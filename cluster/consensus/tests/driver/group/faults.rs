@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Instant;
 
 #[test]
-fn a_fault_ends_the_group_and_fails_what_waits() {
+fn a_disk_fault_stops_the_group_and_fails_pending_commands() {
     for inline in [true, false] {
         let disk = MemDisk::new();
         let collector = Arc::new(Collector::default());

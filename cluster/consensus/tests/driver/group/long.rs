@@ -45,6 +45,7 @@ fn the_log_goes_on_while_an_entry_waits_and_a_stop_applies_what_it_can() {
         thread::yield_now();
     }
     assert_eq!(collector.wait_for(1).len(), 1, "nothing overtakes it");
+    // The state machine now accepts the waiting entry, so the shutdown applies all entries.
     group.with_machine(|machine| machine.takes_long = true);
     group.stop();
     let done = collector.wait_for(7);

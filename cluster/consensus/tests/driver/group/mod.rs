@@ -3,7 +3,7 @@
 mod faults;
 mod long;
 
-use crate::machine::{Counter, Machine, State, core_options};
+use crate::machine::{LogCounter, Machine, State, core_options};
 use holdfast_consensus::{
     Completions, Core, CoreError, Done, Failure, Group, GroupOptions, Io, Outgoing, Peers,
     Submission, Ticket,
@@ -24,9 +24,9 @@ const DEADLINE: Duration = Duration::from_secs(30);
 type Echo = Machine<(u32, ThreadId)>;
 
 /// A group of one member has no peers.
-struct Nobody;
+struct NoPeers;
 
-impl Peers<State> for Nobody {
+impl Peers<State> for NoPeers {
     fn send(&self, outgoing: &mut Vec<Outgoing<State>>) {
         assert!(outgoing.is_empty());
     }
@@ -112,10 +112,10 @@ fn group_of(
         LogPosition::default(),
         false,
         core_options(),
-        Arc::new(Counter::default()),
+        Arc::new(LogCounter::default()),
     )
     .unwrap();
-    Arc::new(Group::new(core, completions, Arc::new(Nobody), options))
+    Arc::new(Group::new(core, completions, Arc::new(NoPeers), options))
 }
 
 fn spawn(group: &Arc<TestGroup>) -> thread::JoinHandle<Result<(), CoreError>> {
@@ -243,7 +243,7 @@ fn a_stop_leaves_no_ticket_open() {
 }
 
 #[test]
-fn what_was_completed_is_there_after_a_restart() {
+fn completed_commands_survive_a_restart() {
     let disk = MemDisk::new();
     let collector = Arc::new(Collector::default());
     let first = group(&disk, collector.clone(), options());
@@ -271,7 +271,7 @@ fn what_was_completed_is_there_after_a_restart() {
         LogPosition::default(),
         false,
         core_options(),
-        Arc::new(Counter::default()),
+        Arc::new(LogCounter::default()),
     )
     .unwrap();
     core.advance_and_write(&mut Io {
@@ -298,7 +298,7 @@ fn hold(group: &Arc<TestGroup>) -> (mpsc::Sender<()>, thread::JoinHandle<()>) {
 }
 
 #[test]
-fn the_queue_is_bounded_and_what_was_taken_is_still_served() {
+fn a_full_queue_refuses_new_commands_and_completes_accepted_ones() {
     let collector = Arc::new(Collector::default());
     let options = GroupOptions {
         queue_bytes: 40,
@@ -345,7 +345,7 @@ fn a_submitter_never_waits_for_the_disk() {
 }
 
 /// Submits one more command for each that is completed, as clients on other threads do.
-struct Refill {
+struct Resubmitter {
     group: OnceLock<Arc<TestGroup>>,
     submitter: ThreadId,
     /// Outcomes that the submitting thread produced.
@@ -354,7 +354,7 @@ struct Refill {
     enough: AtomicBool,
 }
 
-impl Completions<(u32, ThreadId)> for Refill {
+impl Completions<(u32, ThreadId)> for Resubmitter {
     fn complete(&self, done: &mut Vec<(Ticket, Result<Done<(u32, ThreadId)>, Failure>)>) {
         for (_, outcome) in done.drain(..) {
             let (number, thread) = plain(outcome).unwrap();
@@ -379,7 +379,7 @@ impl Completions<(u32, ThreadId)> for Refill {
 /// not delay it.
 #[test]
 fn a_submitter_is_not_kept_busy_with_the_commands_of_others() {
-    let refill = Arc::new(Refill {
+    let refill = Arc::new(Resubmitter {
         group: OnceLock::new(),
         submitter: thread::current().id(),
         by_submitter: AtomicUsize::new(0),
@@ -407,7 +407,7 @@ fn a_submitter_is_not_kept_busy_with_the_commands_of_others() {
 /// Other threads get the core even under constant load.
 #[test]
 fn the_machine_is_reachable_under_constant_load() {
-    let refill = Arc::new(Refill {
+    let refill = Arc::new(Resubmitter {
         group: OnceLock::new(),
         submitter: thread::current().id(),
         by_submitter: AtomicUsize::new(0),

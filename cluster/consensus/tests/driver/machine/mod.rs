@@ -14,7 +14,8 @@ pub(crate) const VOTER: u32 = CHANGE | 1 << 30;
 pub(crate) const LEARNER: u32 = CHANGE | 1 << 29;
 pub(crate) const REMOVE: u32 = CHANGE | 1 << 28;
 
-/// An entry with this number in it waits for [`Machine::takes_long`], and takes long to apply.
+/// An entry with this number is not applied until a test sets [`Machine::takes_long`]. It then
+/// costs [`Machine::long_cost`].
 pub(crate) const LONG: u32 = 1 << 27;
 
 const CHANGE: u32 = 1 << 31;
@@ -83,7 +84,9 @@ pub(crate) struct Machine<O> {
     pub(crate) state: Arc<Mutex<State>>,
     /// How often this member became the leader.
     pub(crate) led: usize,
+    /// Whether the machine accepts entries with [`LONG`] now.
     pub(crate) takes_long: bool,
+    /// The cost that the machine reports for each [`LONG`].
     pub(crate) long_cost: u64,
     /// The result of the admission check's `is_behind`.
     pub(crate) is_behind: Arc<AtomicBool>,
@@ -105,9 +108,9 @@ impl<O> Machine<O> {
 }
 
 /// See [`Machine::is_behind`].
-pub(crate) struct Guard(Arc<AtomicBool>);
+pub(crate) struct TestAdmission(Arc<AtomicBool>);
 
-impl Admission for Guard {
+impl Admission for TestAdmission {
     fn check(&self, _from: u64, data: &Bytes) -> Result<(), String> {
         if data.len().is_multiple_of(4) {
             Ok(())
@@ -125,10 +128,10 @@ impl<O: Send + 'static> StateMachine for Machine<O> {
     type Outcome = O;
     type View = State;
     type Incoming = State;
-    type Admission = Guard;
+    type Admission = TestAdmission;
 
-    fn admission(&self) -> Guard {
-        Guard(self.is_behind.clone())
+    fn admission(&self) -> TestAdmission {
+        TestAdmission(self.is_behind.clone())
     }
 
     fn command_lengths(data: &Bytes) -> Vec<usize> {
@@ -177,7 +180,7 @@ impl<O: Send + 'static> StateMachine for Machine<O> {
         Ok(())
     }
 
-    fn recorded(&mut self) -> Result<(), String> {
+    fn mark_snapshot_recorded(&mut self) -> Result<(), String> {
         Ok(())
     }
 
@@ -190,12 +193,12 @@ impl<O: Send + 'static> StateMachine for Machine<O> {
 
 /// Counts the syncs and bytes of the log.
 #[derive(Default)]
-pub(crate) struct Counter {
+pub(crate) struct LogCounter {
     pub(crate) syncs: AtomicUsize,
     pub(crate) bytes: AtomicUsize,
 }
 
-impl Observer for Counter {
+impl Observer for LogCounter {
     fn synced(&self, _: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
     }
@@ -214,7 +217,7 @@ pub(crate) fn core_options() -> CoreOptions {
         heartbeat_ticks: 1,
         pre_vote: true,
         advance_first_election: false,
-        patience_ticks: 70,
+        request_timeout_ticks: 70,
         keep_entries: 0,
         keep_bytes: 0,
         seed: 1,

@@ -1,24 +1,25 @@
 use super::super::backoff::{
-    BUDGET, FORGIVEN_IN, KNOWN_FOR, LONGEST_WAIT, MOST_ENTRIES, MOST_KNOWN, PAIR, SOURCE,
+    ENTRIES_MAX, FAILURE_EXPIRY_INTERVAL, KNOWN_SOURCE_TTL, KNOWN_SOURCES_MAX, PAIR_RULE,
+    SOURCE_RULE, USER_FAILURE_BUDGET, WAIT_MAX,
 };
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A back-off with a simulated clock.
-struct World {
+struct Fixture {
     backoff: Backoff,
     now: Instant,
 }
 
-impl World {
-    fn new() -> World {
-        World::with_entries(MOST_ENTRIES)
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture::with_entries(ENTRIES_MAX)
     }
 
-    fn with_entries(most: usize) -> World {
-        World {
-            backoff: Backoff::new(most),
+    fn with_entries(max: usize) -> Fixture {
+        Fixture {
+            backoff: Backoff::new(max),
             now: Instant::now(),
         }
     }
@@ -29,32 +30,33 @@ impl World {
     }
 
     /// Makes one complete login attempt.
-    fn offer(&mut self, user: &str, source: u32, right: bool) -> Verdict {
+    fn try_password(&mut self, user: &str, source: u32, right: bool) -> BackoffDecision {
         let attempt = self.attempt(user, source);
-        let verdict = self.backoff.begin(&attempt, self.now);
-        match verdict {
-            Verdict::Go if right => self.backoff.succeeded(&attempt, self.now),
-            Verdict::Go => self.backoff.failed(&attempt, self.now),
-            Verdict::Later | Verdict::Blocked(_) => {}
+        let decision = self.backoff.begin(&attempt, self.now);
+        match decision {
+            BackoffDecision::Allowed if right => self.backoff.record_success(&attempt, self.now),
+            BackoffDecision::Allowed => self.backoff.record_failure(&attempt, self.now),
+            BackoffDecision::Later | BackoffDecision::Blocked(_) => {}
         }
-        verdict
+        decision
     }
 
-    fn guess(&mut self, user: &str, source: u32) -> Verdict {
-        self.offer(user, source, false)
+    fn guess(&mut self, user: &str, source: u32) -> BackoffDecision {
+        self.try_password(user, source, false)
     }
 
-    fn log_in(&mut self, user: &str, source: u32) -> Verdict {
-        self.offer(user, source, true)
+    fn log_in(&mut self, user: &str, source: u32) -> BackoffDecision {
+        self.try_password(user, source, true)
     }
 
-    /// Tries wrong passwords every second for `time`. Returns how many were hashed.
+    /// Tries a wrong password every second for `time`, with the user and source that `which`
+    /// returns for that second. Returns how many were hashed.
     fn guess_for(&mut self, time: Duration, mut which: impl FnMut(u64) -> (String, u32)) -> u32 {
         let mut hashed = 0;
         for second in 0..time.as_secs() {
             self.now += SECOND;
             let (user, source) = which(second);
-            hashed += u32::from(self.guess(&user, source) == Verdict::Go);
+            hashed += u32::from(self.guess(&user, source) == BackoffDecision::Allowed);
         }
         hashed
     }
@@ -62,204 +64,265 @@ impl World {
 
 #[test]
 fn waits_double_after_some_free_failures() {
-    let mut world = World::new();
-    for _ in 0..PAIR.free {
-        assert_eq!(world.guess("ann", 1), Verdict::Go);
+    let mut fixture = Fixture::new();
+    for _ in 0..PAIR_RULE.free_failures {
+        assert_eq!(fixture.guess("ann", 1), BackoffDecision::Allowed);
     }
     // 32 appears twice: after a minute, one failure has expired.
     for wait in [1, 2, 4, 8, 16, 32, 32, 60, 60, 60].map(Duration::from_secs) {
-        world.now += wait - Duration::from_millis(1);
+        fixture.now += wait - Duration::from_millis(1);
         assert_eq!(
-            world.guess("ann", 1),
-            Verdict::Blocked(BlockedBy::User),
+            fixture.guess("ann", 1),
+            BackoffDecision::Blocked(BlockedBy::User),
             "{wait:?}"
         );
-        world.now += Duration::from_millis(1);
-        assert_eq!(world.guess("ann", 1), Verdict::Go, "{wait:?}");
+        fixture.now += Duration::from_millis(1);
+        assert_eq!(
+            fixture.guess("ann", 1),
+            BackoffDecision::Allowed,
+            "{wait:?}"
+        );
     }
 }
 
 #[test]
 fn a_source_waits_whatever_users_it_names() {
-    let mut world = World::new();
-    for number in 0..SOURCE.free {
-        assert_eq!(world.guess(&format!("user-{number}"), 1), Verdict::Go);
+    let mut fixture = Fixture::new();
+    for number in 0..SOURCE_RULE.free_failures {
+        assert_eq!(
+            fixture.guess(&format!("user-{number}"), 1),
+            BackoffDecision::Allowed
+        );
     }
-    assert_eq!(world.guess("ann", 1), Verdict::Blocked(BlockedBy::Source));
-    assert_eq!(world.guess("ann", 2), Verdict::Go);
+    assert_eq!(
+        fixture.guess("ann", 1),
+        BackoffDecision::Blocked(BlockedBy::Source)
+    );
+    assert_eq!(fixture.guess("ann", 2), BackoffDecision::Allowed);
 }
 
 #[test]
-fn patience_is_no_way_to_more_guesses() {
+fn waiting_for_failures_to_expire_permits_no_more_guesses() {
     let day = Duration::from_secs(86_400);
-    let most = |free: u32| free + 7 + (day.as_secs() / LONGEST_WAIT.as_secs()) as u32;
-    let mut world = World::new();
-    let hashed = world.guess_for(day, |_| ("ann".into(), 1));
-    assert!(hashed <= most(PAIR.free), "{hashed} of one pair");
-    let hashed = world.guess_for(day, |second| (format!("user-{second}"), 1));
-    assert!(hashed <= most(SOURCE.free), "{hashed} of one source");
-    let hashed = world.guess_for(day, |second| ("bob".into(), second as u32));
-    let most = BUDGET + (day.as_secs() / 6) as u32;
-    assert!(hashed <= most, "{hashed} for one user");
+    // The free failures, at most 7 while the wait doubles, and then one for each longest wait.
+    let max = |free_failures: u32| free_failures + 7 + (day.as_secs() / WAIT_MAX.as_secs()) as u32;
+    let mut fixture = Fixture::new();
+    let hashed = fixture.guess_for(day, |_| ("ann".into(), 1));
+    assert!(
+        hashed <= max(PAIR_RULE.free_failures),
+        "{hashed} of one pair"
+    );
+    let hashed = fixture.guess_for(day, |second| (format!("user-{second}"), 1));
+    assert!(
+        hashed <= max(SOURCE_RULE.free_failures),
+        "{hashed} of one source"
+    );
+    let hashed = fixture.guess_for(day, |second| ("bob".into(), second as u32));
+    let max = USER_FAILURE_BUDGET + (day.as_secs() / 6) as u32;
+    assert!(hashed <= max, "{hashed} for one user");
 }
 
 #[test]
 fn guessing_does_not_lock_the_owner_out_elsewhere() {
-    let mut world = World::new();
-    assert_eq!(world.log_in("ann", 1), Verdict::Go);
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.log_in("ann", 1), BackoffDecision::Allowed);
     // Guesses from one source.
-    let hashed = (0..1_000).filter(|_| world.guess("ann", 2) == Verdict::Go);
-    assert_eq!(hashed.count(), PAIR.free as usize);
-    assert_eq!(world.log_in("ann", 1), Verdict::Go, "where she was before");
-    assert_eq!(world.log_in("ann", 3), Verdict::Go, "at a new place");
+    let hashed = (0..1_000).filter(|_| fixture.guess("ann", 2) == BackoffDecision::Allowed);
+    assert_eq!(hashed.count(), PAIR_RULE.free_failures as usize);
+    assert_eq!(
+        fixture.log_in("ann", 1),
+        BackoffDecision::Allowed,
+        "where she was before"
+    );
+    assert_eq!(
+        fixture.log_in("ann", 3),
+        BackoffDecision::Allowed,
+        "at a new place"
+    );
     // Guesses from a thousand sources.
-    let hashed = (1_000..2_000).filter(|source| world.guess("ann", *source) == Verdict::Go);
-    assert!(hashed.count() <= BUDGET as usize);
-    let blocked = Verdict::Blocked(BlockedBy::User);
-    assert_eq!(world.guess("ann", 5_000), blocked);
-    assert_eq!(world.log_in("ann", 1), Verdict::Go, "where she was before");
-    assert_eq!(world.log_in("bob", 5_000), Verdict::Go, "another user");
+    let hashed =
+        (1_000..2_000).filter(|source| fixture.guess("ann", *source) == BackoffDecision::Allowed);
+    assert!(hashed.count() <= USER_FAILURE_BUDGET as usize);
+    let blocked = BackoffDecision::Blocked(BlockedBy::User);
+    assert_eq!(fixture.guess("ann", 5_000), blocked);
+    assert_eq!(
+        fixture.log_in("ann", 1),
+        BackoffDecision::Allowed,
+        "where she was before"
+    );
+    assert_eq!(
+        fixture.log_in("bob", 5_000),
+        BackoffDecision::Allowed,
+        "another user"
+    );
     // Known sources expire.
-    world.now += KNOWN_FOR;
-    for source in 10_000..10_000 + BUDGET {
-        world.guess("ann", source);
+    fixture.now += KNOWN_SOURCE_TTL;
+    for source in 10_000..10_000 + USER_FAILURE_BUDGET {
+        fixture.guess("ann", source);
     }
-    assert_eq!(world.log_in("ann", 1), blocked);
+    assert_eq!(fixture.log_in("ann", 1), blocked);
 }
 
 #[test]
 fn a_known_user_does_not_wait_for_its_source() {
-    let mut world = World::new();
-    assert_eq!(world.log_in("ann", 1), Verdict::Go);
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.log_in("ann", 1), BackoffDecision::Allowed);
     for number in 0..100 {
-        world.guess(&format!("user-{number}"), 1);
+        fixture.guess(&format!("user-{number}"), 1);
     }
-    let blocked = Verdict::Blocked(BlockedBy::Source);
-    assert_eq!(world.guess("bob", 1), blocked);
-    assert_eq!(world.log_in("ann", 1), Verdict::Go);
+    let blocked = BackoffDecision::Blocked(BlockedBy::Source);
+    assert_eq!(fixture.guess("bob", 1), blocked);
+    assert_eq!(fixture.log_in("ann", 1), BackoffDecision::Allowed);
     assert_eq!(
-        world.guess("bob", 1),
+        fixture.guess("bob", 1),
         blocked,
         "one account must not clear the way to others"
     );
     // The number of guesses from a known source is limited, too.
-    let hashed = (0..1_000).filter(|_| world.guess("ann", 1) == Verdict::Go);
-    assert_eq!(hashed.count(), PAIR.free as usize);
+    let hashed = (0..1_000).filter(|_| fixture.guess("ann", 1) == BackoffDecision::Allowed);
+    assert_eq!(hashed.count(), PAIR_RULE.free_failures as usize);
 }
 
 #[test]
 fn one_old_password_does_not_block_a_shared_address() {
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     for _ in 0..86_400 {
-        world.now += SECOND;
-        world.guess("stale", 1);
+        fixture.now += SECOND;
+        fixture.guess("stale", 1);
     }
-    assert_eq!(world.log_in("ann", 1), Verdict::Go);
+    assert_eq!(fixture.log_in("ann", 1), BackoffDecision::Allowed);
 }
 
 #[test]
-fn failures_are_forgiven() {
-    let mut world = World::new();
-    for _ in 0..PAIR.free - 1 {
-        world.guess("ann", 1);
+fn failures_expire_over_time() {
+    let mut fixture = Fixture::new();
+    for _ in 0..PAIR_RULE.free_failures - 1 {
+        fixture.guess("ann", 1);
     }
-    assert_eq!(world.log_in("ann", 1), Verdict::Go);
-    for _ in 0..PAIR.free {
-        assert_eq!(world.guess("ann", 1), Verdict::Go, "success clears");
+    assert_eq!(fixture.log_in("ann", 1), BackoffDecision::Allowed);
+    for _ in 0..PAIR_RULE.free_failures {
+        assert_eq!(
+            fixture.guess("ann", 1),
+            BackoffDecision::Allowed,
+            "success clears"
+        );
     }
-    assert_ne!(world.guess("ann", 1), Verdict::Go);
-    world.now += FORGIVEN_IN * (PAIR.free + 6);
-    for _ in 0..PAIR.free {
-        assert_eq!(world.guess("ann", 1), Verdict::Go, "time clears");
+    assert_ne!(fixture.guess("ann", 1), BackoffDecision::Allowed);
+    fixture.now += FAILURE_EXPIRY_INTERVAL * (PAIR_RULE.free_failures + 6);
+    for _ in 0..PAIR_RULE.free_failures {
+        assert_eq!(
+            fixture.guess("ann", 1),
+            BackoffDecision::Allowed,
+            "time clears"
+        );
     }
-    assert_ne!(world.guess("ann", 1), Verdict::Go);
+    assert_ne!(fixture.guess("ann", 1), BackoffDecision::Allowed);
 }
 
 #[test]
-fn no_source_is_in_debt_for_long() {
-    let mut world = World::new();
+fn the_failure_count_of_a_source_is_capped() {
+    let mut fixture = Fixture::new();
     // For known users the limit of the source does not apply.
     let users: Vec<_> = (0..50).map(|number| format!("user-{number}")).collect();
     for user in &users {
-        world.log_in(user, 1);
+        fixture.log_in(user, 1);
     }
     for second in 0..3_600 {
-        world.now += SECOND;
-        world.guess(&users[second % users.len()], 1);
+        fixture.now += SECOND;
+        fixture.guess(&users[second % users.len()], 1);
     }
-    let blocked = Verdict::Blocked(BlockedBy::Source);
-    assert_eq!(world.guess("new", 1), blocked);
-    world.now += FORGIVEN_IN * (SOURCE.free + 6);
-    for number in 0..SOURCE.free {
-        assert_eq!(world.guess(&format!("new-{number}"), 1), Verdict::Go);
+    let blocked = BackoffDecision::Blocked(BlockedBy::Source);
+    assert_eq!(fixture.guess("new", 1), blocked);
+    fixture.now += FAILURE_EXPIRY_INTERVAL * (SOURCE_RULE.free_failures + 6);
+    for number in 0..SOURCE_RULE.free_failures {
+        assert_eq!(
+            fixture.guess(&format!("new-{number}"), 1),
+            BackoffDecision::Allowed
+        );
     }
 }
 
 #[test]
-fn guesses_at_once_are_no_more_than_guesses_in_turn() {
-    let mut world = World::new();
-    let attempt = world.attempt("ann", 1);
-    let now = world.now;
-    for _ in 0..PAIR.free {
-        assert_eq!(world.backoff.begin(&attempt, now), Verdict::Go);
+fn concurrent_guesses_have_the_same_limit_as_sequential_ones() {
+    let mut fixture = Fixture::new();
+    let attempt = fixture.attempt("ann", 1);
+    let now = fixture.now;
+    for _ in 0..PAIR_RULE.free_failures {
+        assert_eq!(
+            fixture.backoff.begin(&attempt, now),
+            BackoffDecision::Allowed
+        );
     }
-    assert_eq!(world.backoff.begin(&attempt, now), Verdict::Later);
-    world.backoff.succeeded(&attempt, now);
-    assert_eq!(world.backoff.begin(&attempt, now), Verdict::Go);
-    for _ in 0..PAIR.free {
-        world.backoff.failed(&attempt, now);
-    }
-    let blocked = Verdict::Blocked(BlockedBy::User);
-    assert_eq!(world.backoff.begin(&attempt, now), blocked);
-}
-
-#[test]
-fn tables_are_bounded_and_forget_the_least() {
-    const MOST: usize = 64;
-    let mut world = World::with_entries(MOST);
-    assert_eq!(world.log_in("known", 1), Verdict::Go);
-    for _ in 0..1_000 {
-        world.guess("ann", 2);
-    }
-    let running = world.attempt("ann", 3);
-    for _ in 0..PAIR.free {
-        assert_eq!(world.backoff.begin(&running, world.now), Verdict::Go);
-    }
-    for number in 0..10_000 {
-        world.guess(&format!("user-{number}"), 100 + number);
-        assert!(world.backoff.entries() <= MOST);
-    }
-    let blocked = Verdict::Blocked(BlockedBy::User);
-    assert_eq!(world.guess("ann", 2), blocked, "a block survives");
-    for source in 20_000..20_000 + BUDGET {
-        world.guess("known", source);
-    }
-    assert_eq!(world.guess("known", 5), blocked);
+    assert_eq!(fixture.backoff.begin(&attempt, now), BackoffDecision::Later);
+    fixture.backoff.record_success(&attempt, now);
     assert_eq!(
-        world.log_in("known", 1),
-        Verdict::Go,
+        fixture.backoff.begin(&attempt, now),
+        BackoffDecision::Allowed
+    );
+    for _ in 0..PAIR_RULE.free_failures {
+        fixture.backoff.record_failure(&attempt, now);
+    }
+    let blocked = BackoffDecision::Blocked(BlockedBy::User);
+    assert_eq!(fixture.backoff.begin(&attempt, now), blocked);
+}
+
+#[test]
+fn a_full_table_evicts_the_entries_that_expire_first() {
+    const TABLE_SIZE: usize = 64;
+    let mut fixture = Fixture::with_entries(TABLE_SIZE);
+    // Create three entries that must survive: a known source, a blocked pair, and a pair with
+    // attempts in progress.
+    assert_eq!(fixture.log_in("known", 1), BackoffDecision::Allowed);
+    for _ in 0..1_000 {
+        fixture.guess("ann", 2);
+    }
+    let running = fixture.attempt("ann", 3);
+    for _ in 0..PAIR_RULE.free_failures {
+        assert_eq!(
+            fixture.backoff.begin(&running, fixture.now),
+            BackoffDecision::Allowed
+        );
+    }
+    // Overflow the tables with entries of one failure each.
+    for number in 0..10_000 {
+        fixture.guess(&format!("user-{number}"), 100 + number);
+        assert!(fixture.backoff.entries() <= TABLE_SIZE);
+    }
+    let blocked = BackoffDecision::Blocked(BlockedBy::User);
+    assert_eq!(fixture.guess("ann", 2), blocked, "a block survives");
+    for source in 20_000..20_000 + USER_FAILURE_BUDGET {
+        fixture.guess("known", source);
+    }
+    assert_eq!(fixture.guess("known", 5), blocked);
+    assert_eq!(
+        fixture.log_in("known", 1),
+        BackoffDecision::Allowed,
         "a known source survives"
     );
-    let verdict = world.backoff.begin(&running, world.now);
-    assert_eq!(verdict, Verdict::Later, "what runs is still counted");
+    let decision = fixture.backoff.begin(&running, fixture.now);
+    assert_eq!(
+        decision,
+        BackoffDecision::Later,
+        "what runs is still counted"
+    );
 }
 
 #[test]
 fn known_sources_are_bounded() {
-    let mut world = World::new();
-    let sources = 0..10 * MOST_KNOWN as u32;
+    let mut fixture = Fixture::new();
+    let sources = 0..10 * KNOWN_SOURCES_MAX as u32;
     for source in sources.clone() {
-        world.log_in("ann", source);
+        fixture.log_in("ann", source);
     }
-    for source in 10_000..10_000 + BUDGET {
-        world.guess("ann", source);
+    for source in 10_000..10_000 + USER_FAILURE_BUDGET {
+        fixture.guess("ann", source);
     }
-    let known = sources.filter(|source| world.log_in("ann", *source) == Verdict::Go);
-    assert_eq!(known.count(), MOST_KNOWN);
+    let known = sources.filter(|source| fixture.log_in("ann", *source) == BackoffDecision::Allowed);
+    assert_eq!(known.count(), KNOWN_SOURCES_MAX);
 }
 
 #[test]
-fn sources_are_what_one_party_holds() {
+fn a_source_is_an_ipv4_address_or_an_ipv6_prefix() {
     let of = |text: &str| Source::of(Some(text.parse().unwrap()));
     assert_eq!(of("10.0.0.1:1"), of("10.0.0.1:2"));
     assert_eq!(of("10.0.0.1:1"), of("[::ffff:10.0.0.1]:1"));
@@ -272,28 +335,38 @@ fn sources_are_what_one_party_holds() {
 /// Clients of several tenants may share an address, such as that of a load balancer.
 #[test]
 fn wrong_passwords_of_one_tenant_block_no_other() {
-    let mut world = World::new();
-    world.guess_for(60 * SECOND, |second| (format!("u{second}"), 1));
-    assert!(matches!(world.guess("u", 1), Verdict::Blocked(_)));
+    let mut fixture = Fixture::new();
+    fixture.guess_for(60 * SECOND, |second| (format!("u{second}"), 1));
+    assert!(matches!(fixture.guess("u", 1), BackoffDecision::Blocked(_)));
     let source = Source::of(Some(address(1)));
-    let other = world.backoff.attempt(TenantId(2), "u", source);
-    assert_eq!(world.backoff.verdict(&other, world.now), Verdict::Go);
+    let other = fixture.backoff.attempt(TenantId(2), "u", source);
+    assert_eq!(
+        fixture.backoff.decision(&other, fixture.now),
+        BackoffDecision::Allowed
+    );
 }
 
 #[test]
 fn a_tenant_that_fills_the_tables_evicts_its_own_entries() {
-    let mut world = World::with_entries(64);
-    world.log_in("ann", 1);
-    for source in 0..BUDGET {
-        world.guess("bob", source);
+    let mut fixture = Fixture::with_entries(64);
+    fixture.log_in("ann", 1);
+    for source in 0..USER_FAILURE_BUDGET {
+        fixture.guess("bob", source);
     }
-    world.now += SECOND;
+    fixture.now += SECOND;
     for user in 0..1_000 {
-        let attempt = world
+        let attempt = fixture
             .backoff
             .attempt(TenantId(2), &user.to_string(), Source::Local);
-        world.backoff.succeeded(&attempt, world.now);
+        fixture.backoff.record_success(&attempt, fixture.now);
     }
-    assert!(world.backoff.is_known(&world.attempt("ann", 1), world.now));
-    assert_eq!(world.guess("bob", 500), Verdict::Blocked(BlockedBy::User));
+    assert!(
+        fixture
+            .backoff
+            .is_known(&fixture.attempt("ann", 1), fixture.now)
+    );
+    assert_eq!(
+        fixture.guess("bob", 500),
+        BackoffDecision::Blocked(BlockedBy::User)
+    );
 }

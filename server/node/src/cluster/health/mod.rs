@@ -1,10 +1,17 @@
-//! Measures this member for the rule in `holdfast-health`, and acts on the result.
+//! Measures this member's health, and acts on the result (docs/internals/health.md).
+//!
+//! A member with a slow disk or network still answers heartbeats, so Raft does not replace it. In
+//! each *round*, this module samples the latency of disks, reads and peer connections.
+//! `holdfast-health` turns the samples into a *verdict*: healthy, degraded or unavailable. The last
+//! two are called *sick*. A sick member transfers its leadership and drains its clients.
 
 mod probes;
 
 use crate::Node;
 use holdfast_config::Profile;
-use holdfast_health::{Judge, Leadership, Peer, Round, Stopwatch, TransferReason, Verdict};
+use holdfast_health::{
+    HealthEvaluator, Peer, Round, Stopwatch, TransferPolicy, TransferReason, Verdict,
+};
 use parking_lot::Mutex;
 use probes::{probe_disk, probe_reads};
 use std::io;
@@ -14,9 +21,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// A round takes half an election timeout, but at least this long.
-const ROUND_MIN: Duration = Duration::from_millis(500);
-/// Delays up to the heartbeat interval, or up to this, are no reason for a verdict.
-const FLOOR_MIN: Duration = Duration::from_millis(100);
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// Delays up to the heartbeat interval, but at least up to this, never make a member sick.
+const TOLERATED_DELAY_MIN: Duration = Duration::from_millis(100);
 
 impl Node {
     /// This member's verdict about itself.
@@ -24,8 +31,8 @@ impl Node {
         *self.cluster.verdict.borrow()
     }
 
-    /// The verdict, as far as it sends clients elsewhere. etcd keeps its clients, and some of them
-    /// never resume a watch.
+    /// The verdict that decides whether clients are drained. In profile `etcd` it is always
+    /// healthy: etcd keeps its clients, and some of them never resume a watch.
     pub fn verdict_for_clients(&self) -> Verdict {
         match self.identity.profile {
             Profile::Strict => self.verdict(),
@@ -39,7 +46,8 @@ impl Node {
         verdict.is_unavailable() || (verdict.is_sick() && self.config.refuse_clients_when_degraded)
     }
 
-    /// Whether a sync hangs. That is no verdict if the others have no majority without this member.
+    /// Whether a disk sync hangs. The verdict does not show this if the other members have no
+    /// quorum without this one.
     pub fn has_hung_disk(&self) -> bool {
         self.cluster.has_hung_disk.load(Ordering::Relaxed)
     }
@@ -69,28 +77,28 @@ impl Node {
     }
 }
 
-/// Judges this member from the time at which the cluster has another.
+/// Monitors this member's health, beginning when the cluster has a second member.
 ///
 /// # Errors
 /// A thread cannot be started. Otherwise this runs until it is dropped.
 pub async fn watch_health(node: &Arc<Node>) -> io::Result<()> {
     let mut members = node.cluster.member_changes.clone();
-    // The node holds the sender.
+    // This cannot fail, because the node holds the sender.
     let _ = members.wait_for(|members| members.len() > 1).await;
-    let interval = ROUND_MIN.max(node.config.election_timeout / 2);
-    let monitor = Arc::new(Monitor {
+    let interval = ROUND_INTERVAL_MIN.max(node.config.election_timeout / 2);
+    let monitor = Arc::new(HealthMonitor {
         node: node.clone(),
         log_disk: probe_disk("hf-probe-log", &node.store.disks.log, interval)?,
         store_disk: probe_disk("hf-probe-store", &node.store.disks.store, interval)?,
         read: Stopwatch::default(),
-        leadership: Mutex::new(Leadership::new(node.config.leader_priority)),
+        leadership: Mutex::new(TransferPolicy::new(node.config.leader_priority)),
         voters: watch::Sender::default(),
     });
-    let judge = Judge::new(FLOOR_MIN.max(node.config.heartbeat_interval));
+    let judge = HealthEvaluator::new(TOLERATED_DELAY_MIN.max(node.config.heartbeat_interval));
     let shared = Arc::downgrade(&monitor);
     std::thread::Builder::new()
         .name("hf-health".to_owned())
-        .spawn(move || judge_rounds(&shared, judge, interval))?;
+        .spawn(move || run_rounds(&shared, judge, interval))?;
     tokio::join!(
         probe_reads(node, &monitor.read, interval),
         monitor.transfer_when_due()
@@ -98,15 +106,16 @@ pub async fn watch_health(node: &Arc<Node>) -> io::Result<()> {
     Ok(())
 }
 
-/// This thread uses neither a disk nor raft's core, so that it cannot hang with them.
-fn judge_rounds(monitor: &Weak<Monitor>, mut judge: Judge, interval: Duration) {
+/// Computes a verdict in each round, until the monitor is dropped. This thread uses neither a disk
+/// nor raft's core, so that it cannot hang with them.
+fn run_rounds(monitor: &Weak<HealthMonitor>, mut judge: HealthEvaluator, interval: Duration) {
     loop {
         std::thread::sleep(interval);
         let Some(monitor) = monitor.upgrade() else {
             return;
         };
         let (node, round) = (&monitor.node, monitor.measure());
-        let (verdict, mut report) = judge.judge(&round);
+        let (verdict, mut report) = judge.evaluate(&round);
         monitor
             .leadership
             .lock()
@@ -121,17 +130,17 @@ fn judge_rounds(monitor: &Weak<Monitor>, mut judge: Judge, interval: Duration) {
     }
 }
 
-struct Monitor {
+struct HealthMonitor {
     node: Arc<Node>,
     log_disk: Arc<Stopwatch>,
     store_disk: Arc<Stopwatch>,
     read: Stopwatch,
-    leadership: Mutex<Leadership>,
+    leadership: Mutex<TransferPolicy>,
     /// The other voters in the last round.
     voters: watch::Sender<Vec<Peer>>,
 }
 
-impl Monitor {
+impl HealthMonitor {
     fn measure(&self) -> Round {
         let node = &self.node;
         let ids = node.cluster.member_changes.borrow().voters();
@@ -151,20 +160,21 @@ impl Monitor {
         }
     }
 
-    /// Never returns.
+    /// After each round, transfers the leadership if health or priorities call for it. Never
+    /// returns.
     async fn transfer_when_due(&self) {
         let mut rounds = self.voters.subscribe();
         while rounds.changed().await.is_ok() {
             let voters = rounds.borrow().clone();
-            if let Some((next, reason)) = self.due_transfer(&voters) {
-                self.leadership.lock().attempted(reason);
+            if let Some((successor, reason)) = self.due_transfer(&voters) {
+                self.leadership.lock().record_attempt(reason);
                 let why = match reason {
                     TransferReason::Health => format!("this member is {}", self.node.verdict()),
                     TransferReason::Priority => "another member has a higher priority".to_owned(),
                 };
-                if self.node.raft.group.transfer_leader(next).is_ok() {
+                if self.node.raft.group.transfer_leader(successor).is_ok() {
                     tracing::info!(
-                        to = format!("{next:x}"),
+                        to = format!("{successor:x}"),
                         "transferring leadership because {why}"
                     );
                 }
@@ -172,18 +182,23 @@ impl Monitor {
         }
     }
 
+    /// The member that should take over the leadership now, and the reason.
     fn due_transfer(&self, voters: &[Peer]) -> Option<(u64, TransferReason)> {
-        let reason = |next: &Peer| {
+        let reason = |successor: &Peer| {
             self.leadership
                 .lock()
-                .reason(self.node.verdict(), voters, next.report?)
+                .reason(self.node.verdict(), voters, successor.report?)
         };
-        // The choice of the successor must wait for the core, so first see whether any would do.
+        // Choosing the successor waits for raft's core, so first check whether any voter would
+        // justify a transfer.
         voters.iter().find_map(reason)?;
-        let next = self.node.successor()?;
-        let reason = reason(voters.iter().find(|peer| peer.id == next.id)?)?;
-        let is_fit = !next.is_disk_low
-            && self.node.quarantine_count(next.id) <= self.node.cluster.quarantined.borrow().len();
-        (reason == TransferReason::Health || is_fit).then_some((next.id, reason))
+        let successor = self.node.successor()?;
+        let reason = reason(voters.iter().find(|peer| peer.id == successor.id)?)?;
+        // A sick leader hands over in any case. For a mere priority, the successor needs disk
+        // space, and no more quarantines than this member.
+        let is_fit = !successor.is_disk_low
+            && self.node.quarantine_count(successor.id)
+                <= self.node.cluster.quarantined.borrow().len();
+        (reason == TransferReason::Health || is_fit).then_some((successor.id, reason))
     }
 }

@@ -1,4 +1,5 @@
-//! Syncs and reads of the member's own, so that an idle member is measured, too.
+//! Probes that time disk syncs and linearizable reads, so that the health of a member is measured
+//! even without clients.
 
 use crate::Node;
 use holdfast_health::Stopwatch;
@@ -16,7 +17,7 @@ const PROBE_BYTES: usize = 4096;
 /// Syncs a file in `folder` once per `interval`, until the result is dropped. The thread is never
 /// joined, because it may hang.
 pub(super) fn probe_disk(
-    thread: &str,
+    thread_name: &str,
     folder: &Path,
     interval: Duration,
 ) -> io::Result<Arc<Stopwatch>> {
@@ -24,13 +25,13 @@ pub(super) fn probe_disk(
     let (shared, path) = (Arc::downgrade(&stopwatch), folder.join(PROBE_FILE));
     let mut file = None;
     std::thread::Builder::new()
-        .name(thread.to_owned())
+        .name(thread_name.to_owned())
         .spawn(move || {
             while let Some(stopwatch) = shared.upgrade() {
                 let started_at = Instant::now();
                 stopwatch.start(started_at);
                 // The log and the store handle full and failing disks. Only the time counts here.
-                if let Err(error) = sync(&path, &mut file) {
+                if let Err(error) = write_and_sync(&path, &mut file) {
                     tracing::debug!(%error, path = %path.display(), "cannot probe a disk");
                 }
                 stopwatch.stop();
@@ -40,8 +41,8 @@ pub(super) fn probe_disk(
     Ok(stopwatch)
 }
 
-fn sync(path: &Path, open: &mut Option<File>) -> io::Result<()> {
-    let file = match open {
+fn write_and_sync(path: &Path, open_file: &mut Option<File>) -> io::Result<()> {
+    let file = match open_file {
         Some(file) => file,
         None => {
             let file = File::options()
@@ -50,16 +51,17 @@ fn sync(path: &Path, open: &mut Option<File>) -> io::Result<()> {
                 .truncate(true)
                 .mode(0o600)
                 .open(path)?;
-            // Without a name, the file is no part of the data directory's format.
+            // Unlink the open file, so that it is no part of the data directory's format.
             fs::remove_file(path)?;
-            open.insert(file)
+            open_file.insert(file)
         }
     };
     file.write_all_at(&[1; PROBE_BYTES], 0)?;
     file.sync_data()
 }
 
-/// Times a linearizable read once per `interval`. A failed one has not ended. Never returns.
+/// Times a linearizable read once per `interval`. After a failed read, the stopwatch keeps running.
+/// Never returns.
 pub(super) async fn probe_reads(node: &Node, stopwatch: &Stopwatch, interval: Duration) {
     loop {
         stopwatch.start(Instant::now());

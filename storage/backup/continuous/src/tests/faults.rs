@@ -20,9 +20,9 @@ async fn nothing_is_written_or_deleted_through_a_link() {
     std::os::unix::fs::symlink(outside.path(), world.folder.path().join("link")).unwrap();
     let sibling = format!("../{}", outside.path().file_name().unwrap().display());
     for directory in ["link", "link/below", &sibling] {
-        let place = world.folder.path().join(directory);
-        fs::write(place.join(OBJECT), "").unwrap();
-        let before = place.read_dir().unwrap().count();
+        let link_target = world.folder.path().join(directory);
+        fs::write(link_target.join(OBJECT), "").unwrap();
+        let before = link_target.read_dir().unwrap().count();
         assert!(
             archive
                 .delete(&format!("{directory}/{OBJECT}"))
@@ -36,7 +36,7 @@ async fn nothing_is_written_or_deleted_through_a_link() {
                 .await
                 .is_err()
         );
-        assert_eq!(place.read_dir().unwrap().count(), before);
+        assert_eq!(link_target.read_dir().unwrap().count(), before);
     }
 }
 
@@ -112,7 +112,7 @@ async fn a_new_leader_finds_a_damaged_chain_and_does_not_count_it() {
     fs::remove_dir_all(&chains).unwrap();
     world.elect();
     world.round().await;
-    // This prevents the repair.
+    // A file in place of the tenant's directory makes the new full backup fail.
     fs::write(&chains, "").unwrap();
     assert!(!world.round_within(u64::MAX).await);
     assert_eq!(world.health(), (Some(1_000), true));
@@ -138,10 +138,12 @@ async fn only_a_late_minority_joins_a_restore_whose_cluster_has_started() {
         assert_eq!(has_joined, member == "b");
         recovery.finish_restore(&restore, member).await.unwrap();
     }
-    world.found(Vec::new(), 1);
+    // The restored cluster starts a timeline. The third member can still join the restore.
+    world.start_on_disks(Vec::new(), 1);
     world.round().await;
     let (first, has_joined) = begin("c").await;
     assert!(has_joined);
+    // With one receipt lost, joining could bootstrap that cluster twice, so a new restore begins.
     let receipt = format!("restores/{:016x}-{}", first.id, hex::encode("a"));
     world.archive().delete(&receipt).await.unwrap();
     let (second, _) = begin("a").await;

@@ -3,7 +3,9 @@
 mod faults;
 mod model;
 mod quarantine;
+mod upkeep;
 mod world;
+mod year;
 
 use crate::{ArchiveError, Recovery, Target};
 use holdfast_auth::AuthChange;
@@ -65,6 +67,7 @@ fn disks(world: &World) -> (Vec<Change>, u64) {
 #[tokio::test]
 async fn the_seconds_of_an_outage_survive_a_leader_change_and_are_refused_after_restarts() {
     let mut world = backed_up().await;
+    // The follower has recorded the revision of each second too, and uploads these marks as leader.
     let (second, revision) = write(&world).await;
     assert!(!world.round_within(0).await);
     world.elect();
@@ -72,6 +75,7 @@ async fn the_seconds_of_an_outage_survive_a_leader_change_and_are_refused_after_
     world.round().await;
     assert_eq!(revision_at(&world, second).await, Ok(revision));
 
+    // A restart loses the marks, which are only in memory. The revision can still be restored.
     let (second, revision) = write(&world).await;
     world.restart();
     write(&world).await;
@@ -93,6 +97,7 @@ async fn only_the_seconds_that_a_clock_repeats_are_ambiguous() {
     const YEAR_MS: u64 = 365 * 24 * 3_600_000;
     let mut world = backed_up().await;
     let (before, repeated) = (write(&world).await, write(&world).await);
+    // The clock jumps a year ahead, and then back to shortly before the second `repeated`.
     world.group.lock().time_ms += YEAR_MS;
     write(&world).await;
     world.round().await;
@@ -127,7 +132,7 @@ async fn a_write_that_the_store_gets_late_is_uploaded() {
 }
 
 #[tokio::test]
-async fn an_earlier_second_needs_the_earlier_key() {
+async fn a_restore_to_before_a_key_rotation_needs_the_earlier_key() {
     let mut world = backed_up().await;
     let ((second, revision), old) = (write(&world).await, world.archive().key_id());
     world.round().await;
@@ -236,7 +241,7 @@ async fn a_cluster_on_old_disks_begins_another_timeline() {
     let ((contents, index), first) = (disks(&world), world.timeline().id);
     let (_, revision) = write(&world).await;
     world.round().await;
-    world.found(contents, index);
+    world.start_on_disks(contents, index);
     world.round().await;
     world.assert_current().await;
     assert_eq!(world.timeline().parent, first);
@@ -279,7 +284,7 @@ async fn a_timeline_is_the_default_until_it_has_a_sibling() {
     write(&world).await;
     world.round().await;
     for has_sibling in [false, true] {
-        world.found(contents.clone(), index);
+        world.start_on_disks(contents.clone(), index);
         world.round().await;
         let opened = Recovery::open(world.archive(), None, world.folder.path().to_owned()).await;
         let own = crate::manifest::timeline_name(world.timeline().id);
@@ -297,7 +302,7 @@ async fn a_second_before_a_restore_is_found_in_the_parent_timeline() {
     let before = (write(&world).await.0, world.timeline().id);
     world.round().await;
     write(&world).await;
-    world.found(contents, index);
+    world.start_on_disks(contents, index);
     world.round().await;
     let after = (write(&world).await.0, world.timeline().id);
     world.round().await;

@@ -1,4 +1,5 @@
-//! Draws histories and damage, and compares every restore with the states that the tenants had.
+//! Generates random histories and damage, and compares every restore with the states that the
+//! tenants really had.
 
 use super::world::{State, World, rows_of};
 use crate::{ArchiveError, Recovered, Target};
@@ -25,7 +26,7 @@ const BUMP: i64 = 1_000;
 
 /// The life of one cluster.
 #[derive(Default)]
-struct Life {
+struct ClusterHistory {
     timelines: Vec<u128>,
     /// The states of its tenants after each change and tick, with the time.
     states: Vec<(u64, BTreeMap<u128, State>)>,
@@ -36,7 +37,9 @@ struct Life {
 struct Model {
     world: World,
     random: StdRng,
-    lives: Vec<Life>,
+    /// One history for each cluster that has used the archive. The last cluster is running.
+    lives: Vec<ClusterHistory>,
+    /// The times of the ticks since the current leader's last complete round.
     unreported: Vec<u64>,
     /// The names of damaged objects, and old contents that can be replayed.
     damaged: Vec<String>,
@@ -46,10 +49,11 @@ struct Model {
 }
 
 impl Model {
-    fn life(&mut self) -> &mut Life {
+    fn life(&mut self) -> &mut ClusterHistory {
         self.lives.last_mut().unwrap()
     }
 
+    /// Records the tenants' present states, with which restores are compared.
     fn observe(&mut self) {
         let (now, timeline) = (
             (self.world.time_ms(), self.world.states()),
@@ -114,6 +118,7 @@ impl Model {
         is_complete
     }
 
+    /// Runs a few writes and then one random event, such as a round, a fault or a check.
     async fn step(&mut self) {
         for _ in 0..self.random.random_range(0..4) {
             self.write();
@@ -134,8 +139,8 @@ impl Model {
                 self.world.restart();
             }
             54 => {
-                self.lives.push(Life::default());
-                self.world.found(Vec::new(), 1);
+                self.lives.push(ClusterHistory::default());
+                self.world.start_on_disks(Vec::new(), 1);
             }
             55..57 => {
                 if let Err(error) = self.restore().await {
@@ -203,8 +208,8 @@ impl Model {
                 .into_iter()
                 .map(|(key, value)| Change::PutMeta(key, value)),
         );
-        self.lives.push(Life::default());
-        self.world.found(rows, 1);
+        self.lives.push(ClusterHistory::default());
+        self.world.start_on_disks(rows, 1);
         Ok(())
     }
 
@@ -221,7 +226,7 @@ impl Model {
             .iter()
             .filter(|object| object.location.as_ref().starts_with(&own));
         let victim = of_cluster.choose(&mut self.random).unwrap();
-        // The size must not give a swap away.
+        // Choose the object of the most similar size, so that a size check cannot detect a swap.
         let others = all.iter().filter(|other| {
             other.location != victim.location && !other.location.as_ref().starts_with("restores")
         });
@@ -241,6 +246,7 @@ impl Model {
             );
         }
         self.recorded.push(contents[1].clone());
+        // Delete the object, truncate it, replay old contents, or swap it with the other object.
         let replacement = match self.random.random_range(0..4) {
             0 => None,
             1 => {
@@ -266,11 +272,12 @@ impl Model {
             self.life().reported.clear();
         }
         self.check().await;
-        self.world.leader.as_mut().unwrap().check_at_ms = 0;
+        self.world.leader.as_mut().unwrap().verifier = Default::default();
         assert!(self.round(u64::MAX).await && self.round(u64::MAX).await);
         self.world.assert_current().await;
     }
 
+    /// Panics unless the backup does not exist, or the injected damage explains the error.
     fn assert_explained(&self, error: &ArchiveError) {
         let is_rolled_back = self.damaged.iter().any(|name| name.contains("manifest"));
         match error {
@@ -320,7 +327,8 @@ impl Model {
     }
 }
 
-impl Life {
+impl ClusterHistory {
+    /// Asserts that the tenant really had the recovered state, and that the state matches `target`.
     fn assert_had(&self, uid: u128, target: Target, recovered: &Recovered) {
         let found = State::of(recovered);
         let at = |time: Option<u64>| {
@@ -368,7 +376,7 @@ async fn run(histories: u64, store: impl Fn(u64) -> Option<Arc<dyn ObjectStore>>
         let mut model = Model {
             world: World::new(store(seed), "5a".repeat(32 * (seed as usize % 2))),
             random: StdRng::seed_from_u64(seed),
-            lives: vec![Life::default()],
+            lives: vec![ClusterHistory::default()],
             unreported: Vec::new(),
             damaged: Vec::new(),
             recorded: Vec::new(),

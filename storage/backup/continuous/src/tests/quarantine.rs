@@ -68,7 +68,8 @@ async fn a_reset_tenant_keeps_its_last_backup() {
     let mut world = backed_up().await;
     assert!(world.change(TenantChange::Reset {
         id: ACME,
-        last_revision: 2
+        last_revision: 2,
+        revocations: [].into()
     }));
     assert_only_others_are_backed_up(&mut world).await;
 }

@@ -64,6 +64,7 @@ pub(super) fn rows_of(recovered: &Recovered) -> Vec<Row> {
     rows
 }
 
+/// What the two members share: the state machine, the clocks and the counters.
 pub(super) struct Group {
     pub(super) machine: Machine,
     /// Member `term % 2` leads.
@@ -90,6 +91,7 @@ impl Group {
     }
 }
 
+/// The shared state, and the member's number: 0 or 1.
 struct TestMember(Arc<Mutex<Group>>, u64);
 
 impl Member for TestMember {
@@ -110,10 +112,10 @@ impl Member for TestMember {
     fn monotonic_ms(&self) -> u64 {
         self.0.lock().monotonic_ms
     }
-    fn uploaded(&self, _: bool, bytes: u64) {
+    fn record_upload(&self, _: bool, bytes: u64) {
         self.0.lock().uploaded_bytes += bytes;
     }
-    fn failed(&self) {
+    fn record_failure(&self) {
         self.0.lock().failures += 1;
     }
     fn report(&self, _: Option<BackupHealth>) {}
@@ -142,6 +144,10 @@ pub(super) struct World {
     pub(super) keys: String,
     members: Vec<Arc<Uploader>>,
     pub(super) leader: Option<Leader>,
+    /// For the next restart.
+    pub(super) options: UploaderOptions,
+    /// The renewals and verifications that may follow a round.
+    pub(super) upkeep_steps: usize,
 }
 
 impl World {
@@ -162,6 +168,16 @@ impl World {
             store.unwrap_or(Arc::new(local)),
             Arc::new(Mutex::new(group)),
         );
+        let options = UploaderOptions {
+            cluster_id: 7,
+            directory: folder.path().to_owned(),
+            interval: Duration::from_secs(1),
+            full_interval: Duration::from_secs(8),
+            retention: Retention {
+                age: Duration::from_secs(10),
+                count: 1,
+            },
+        };
         let mut world = World {
             store,
             folder,
@@ -170,6 +186,8 @@ impl World {
             keys,
             members: Vec::new(),
             leader: None,
+            options,
+            upkeep_steps: usize::MAX,
         };
         world.restart();
         world
@@ -180,6 +198,7 @@ impl World {
             store: Box::new(self.store.clone()),
             key: KeySet::parse(&self.keys),
             path: self.is_directory.then(|| self.folder.path().to_owned()),
+            retry_timeout: Default::default(),
             requests_left: u64::MAX.into(),
         }
     }
@@ -193,28 +212,18 @@ impl World {
     }
 
     /// Starts all members on other disks.
-    pub(super) fn found(&mut self, contents: Vec<Change>, index: u64) {
+    pub(super) fn start_on_disks(&mut self, contents: Vec<Change>, index: u64) {
         self.group.lock().machine = machine(contents, index);
         self.restart();
     }
 
     pub(super) fn restart(&mut self) {
-        let options = UploaderOptions {
-            cluster_id: 7,
-            directory: self.folder.path().to_owned(),
-            interval: Duration::from_secs(1),
-            full_interval: Duration::from_secs(8),
-            retention: Retention {
-                age: Duration::from_secs(10),
-                count: 1,
-            },
-        };
         let start = |n| {
             Uploader::new(
                 self.archive(),
                 self.tenants(),
                 Box::new(TestMember(self.group.clone(), n)),
-                options.clone(),
+                self.options.clone(),
             )
         };
         self.members = (0..2).map(start).collect();
@@ -248,7 +257,7 @@ impl World {
             .round(&mut self.leader, term, Duration::from_secs(3_600))
             .await;
         if let Some(leader) = &mut self.leader {
-            leader.checks.join_next().await.transpose().unwrap();
+            leader.finish_upkeep(self.upkeep_steps).await;
         }
         result.unwrap_or(false)
     }
@@ -259,11 +268,15 @@ impl World {
 
     /// Lets half a second pass.
     pub(super) fn advance(&self) {
-        self.group.lock().time_ms += 500;
-        self.group.lock().monotonic_ms += 500;
+        self.advance_by(500);
     }
 
-    /// The same, and then all members read the revisions.
+    pub(super) fn advance_by(&self, time_ms: u64) {
+        self.group.lock().time_ms += time_ms;
+        self.group.lock().monotonic_ms += time_ms;
+    }
+
+    /// Lets half a second pass, and then all members read the revisions.
     pub(super) async fn tick(&self) {
         self.advance();
         for member in &self.members {

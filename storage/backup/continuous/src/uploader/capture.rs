@@ -1,11 +1,12 @@
-//! Writes the next file of a chain. All that the manifest says about it comes from the same view
-//! of the store.
+//! Writes a tenant's next full backup or increment to a temporary file. The file and its
+//! description for the manifest come from one view of the store, so they always agree.
 
-use super::leader::Shared;
+use super::leader::LeaderContext;
 use super::spool::{Spool, copy_rows};
-use crate::clock::Mark;
-use crate::file::{Item, Writer};
+use crate::clock::RevisionMark;
+use crate::file::{PartItem, PartWriter};
 use crate::{ArchiveError, Part};
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use holdfast_backup_file::TemporaryFile;
 use holdfast_state::{StoredTenant, TenantRecord, TenantUid, registry_record_tenant};
@@ -13,80 +14,88 @@ use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
 use parking_lot::Mutex;
 use prost::Message;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// The hashes of a tenant's state records at a log index, by their keys.
 #[derive(Clone)]
-pub(super) struct Records {
+pub(super) struct RecordHashes {
     pub(super) index: u64,
     hashes: Arc<BTreeMap<Vec<u8>, u64>>,
-    /// Of the registry: the tenants that a restore includes, with the id of their latest move.
+    /// Only for the registry: the tenants that a restore includes, each with the id of its latest
+    /// move.
     pub(super) moves: Arc<Vec<(TenantId, TenantUid, u128)>>,
 }
 
 /// A file that waits for its upload.
-pub(super) struct Captured {
+pub(super) struct CapturedPart {
     /// `None` if nothing has changed.
     pub(super) file: Option<TemporaryFile>,
     pub(super) part: Part,
-    pub(super) records: Records,
+    pub(super) records: RecordHashes,
+    /// Keeps the spool's disk space reserved until the file is dropped.
     _units: Vec<OwnedSemaphorePermit>,
 }
 
 /// What is backed up: a tenant, or without a UID the registry.
 #[derive(Clone)]
-pub(super) struct Source {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct BackupSource {
+    pub(super) shared: Arc<LeaderContext>,
     pub(super) id: TenantId,
     pub(super) uid: Option<TenantUid>,
     pub(super) spool: Arc<Mutex<Spool>>,
-    /// Those of the last part, once this leader has compared it with its store.
-    pub(super) records: Option<Records>,
+    /// The state records of the last part. `None` until this leader has compared that part with its
+    /// store.
+    pub(super) records: Option<RecordHashes>,
 }
 
-impl Source {
+impl BackupSource {
     /// Writes the file that follows `last`. `None` if an increment cannot follow it.
     pub(super) fn capture(
         &self,
         last: &Part,
         is_full: bool,
-    ) -> Result<Option<Captured>, ArchiveError> {
+    ) -> Result<Option<CapturedPart>, ArchiveError> {
         let uploader = &self.shared.uploader;
+        // The spool has the rows that compactions have dropped since `last`. Its lock is held while
+        // the view is taken, so that each row is in the spool or in the view.
         let mut spool = self.spool.lock();
         let view = uploader.tenants.store().view();
         let mut part = self.describe(&view, last)?;
         let saved = spool.restart(Some(part.revision));
         drop(spool);
+        // A full backup copies all rows. An increment appends the remaining ones to the spool's
+        // file.
         let (after, writer) = match saved.continues_after() {
             _ if is_full => (0, None),
             Some(after) if self.continues(&view, last, &part)? => (after, saved.writer),
             _ => return Ok(None),
         };
-        let mut writer = writer.map_or_else(|| Writer::create(&uploader.options.directory), Ok)?;
-        let add = |row: &Item| writer.add(row).map(|()| true);
+        let mut writer =
+            writer.map_or_else(|| PartWriter::create(&uploader.options.directory), Ok)?;
+        let add = |row: &PartItem| writer.add(row).map(|()| true);
         if !copy_rows(&view, self.id, (after, part.revision), add)? && !is_full {
             return Ok(None);
         }
         let records = self.write_records(&view, &mut part, is_full, &mut writer)?;
         let state = |part: &Part| (part.revision, part.compacted, part.records_hash);
         let has_changed = is_full || state(&part) != state(last);
+        // Add the marks since `last`, which tell a restore the revision of each second.
         let mut marks = uploader.clock.lock().marks(self.shared.alignment, self.id);
         marks.retain(|mark| {
             mark.to > last.until && (last.revision..=part.revision).contains(&mark.revision)
         });
-        marks.push(Mark {
+        marks.push(RevisionMark {
             from: part.time,
             to: part.time,
             revision: part.revision,
         });
         for mark in marks {
-            writer.add(&Item::of_mark(mark))?;
+            writer.add(&PartItem::of_mark(mark))?;
         }
         let file = has_changed.then(|| writer.finish()).transpose()?;
-        Ok(Some(Captured {
+        Ok(Some(CapturedPart {
             file,
             part,
             records,
@@ -94,6 +103,7 @@ impl Source {
         }))
     }
 
+    /// Describes the tenant's state in `view`, as the part that follows `last`.
     fn describe(&self, view: &StoreView, last: &Part) -> Result<Part, ArchiveError> {
         let time = self.shared.now().max(last.until);
         if view.is_quarantined(self.id) {
@@ -105,6 +115,8 @@ impl Source {
         if stored.uid != self.uid || self.shared.is_outdated() {
             return Err(ArchiveError::Conflict("the tenant was removed or replaced"));
         }
+        // A tenant in an import is backed up as empty. But if its last backup has data, as in a
+        // rollback, that backup stays the newest until the import ends.
         if stored.is_importing {
             if last.revision > 1 {
                 let replaced = self.uid.map(|uid| (uid.to_string(), time));
@@ -131,7 +143,8 @@ impl Source {
         if last.is_importing != next.is_importing || (last.revision == 1 && next.compacted > 1) {
             return Ok(false);
         }
-        // All members may have been started on old copies of their disks.
+        // A new leader compares the last row, because all members may have been started on old
+        // copies of their disks, and have written other rows under the same revisions.
         Ok(
             self.records.is_some()
                 || self.last_row_hash(view, last.revision)? == last.last_row_hash,
@@ -143,7 +156,7 @@ impl Source {
             .scan(self.id, Revision::first(revision), revision)
             .last()
             .transpose()?;
-        Ok(last.map_or(0, |row| hash(&Item::of_row(row))))
+        Ok(last.map_or(0, |row| hash(&PartItem::of_row(row))))
     }
 
     /// Writes the state records that the chain lacks.
@@ -152,8 +165,8 @@ impl Source {
         view: &StoreView,
         part: &mut Part,
         is_full: bool,
-        writer: &mut Writer,
-    ) -> Result<Records, ArchiveError> {
+        writer: &mut PartWriter,
+    ) -> Result<RecordHashes, ArchiveError> {
         let known = self.records.as_ref().filter(|_| !is_full);
         let changed_at = self.shared.uploader.tenants.records_changed_at(self.id);
         if let Some(known) = known.filter(|known| known.index >= changed_at) {
@@ -166,9 +179,9 @@ impl Source {
             Some((id, record.uid, record.last_move?.id))
         });
         let moves = Arc::new(moves.collect());
-        let all: Vec<Item> = all
+        let all: Vec<PartItem> = all
             .into_iter()
-            .map(|(key, value)| Item::of_record(key, Some(value)))
+            .map(|(key, value)| PartItem::of_record(key, Some(value)))
             .collect();
         let hashes: BTreeMap<_, _> = all
             .iter()
@@ -179,6 +192,8 @@ impl Source {
             .flat_map(|hash| hash.to_be_bytes())
             .collect();
         let before = std::mem::replace(&mut part.records_hash, hash(&joined));
+        // Write the changed records, and a deletion for each removed one. Without known hashes, all
+        // records count as changed.
         if is_full || before != part.records_hash {
             part.has_all_records = known.is_none();
             let old = known.map(|known| known.hashes.clone()).unwrap_or_default();
@@ -189,10 +204,10 @@ impl Source {
                 writer.add(item)?;
             }
             for key in old.keys().filter(|key| !hashes.contains_key(*key)) {
-                writer.add(&Item::of_record(Bytes::copy_from_slice(key), None))?;
+                writer.add(&PartItem::of_record(Bytes::copy_from_slice(key), None))?;
             }
         }
-        Ok(Records {
+        Ok(RecordHashes {
             index: view.position().index,
             hashes: Arc::new(hashes),
             moves,
@@ -200,8 +215,9 @@ impl Source {
     }
 }
 
-pub(super) fn hash(message: &impl Message) -> u64 {
-    let first = Sha256::digest(message.encode_to_vec())
+fn hash(message: &impl Message) -> u64 {
+    let first = digest(&SHA256, &message.encode_to_vec())
+        .as_ref()
         .first_chunk()
         .copied();
     u64::from_be_bytes(first.unwrap_or_default())

@@ -1,54 +1,60 @@
-//! The rounds of one leader: upload what has changed, then write the next manifest.
+//! The backup work of one leader in one term.
+//!
+//! In each *round*, the leader uploads the changes of all tenants, and then writes the next
+//! manifest. A manifest is created only if its number is unused, so a former leader cannot
+//! overwrite its successor's. Between rounds, it does the *upkeep*: it renews old chains by full
+//! backups, and verifies chains by reading them back.
 
-use super::Uploader;
-use super::capture::hash;
 use super::tenant::TenantBackup;
-use crate::clock::{Alignment, READING_INTERVAL_MS, Stamp, unix_ms};
-use crate::manifest::{NUMBER_MAX, REGISTRY, manifests_of, numbered_name, timeline_name};
+use super::verification::Verifier;
+use super::{UpkeepStatus, Uploader};
+use crate::clock::{ClockAlignment, READING_INTERVAL_MS, Stamp, unix_ms};
+use crate::manifest::{
+    MANIFESTS_KEPT, NUMBER_MAX, REGISTRY, manifest_directory, numbered_name, timeline_name,
+};
 use crate::{ArchiveError, Chain, Manifest};
 use holdfast_state::{REGISTRY_ID, ServingState, Tenant, TenantUid, Timeline, stored_level};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// The manifests before the newest one stay for readers, and in case it is damaged.
-const MANIFESTS_KEPT: usize = 3;
-/// Deletions of older ones in a round, so that a backlog does not delay the next round.
+/// Deletions of old manifests in a round, so that a backlog does not delay the next round.
 const DELETIONS_MAX: usize = 8;
-/// How often old chains are deleted and the newest ones checked, unless full backups are more frequent.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// How often old chains are deleted, unless full backups are more frequent.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3_600);
 const SUPERSEDED: ArchiveError = ArchiveError::Conflict("another leader has written the manifest");
 
+/// Whether this member's copy of the tenant is damaged or was reset, and must not be backed up.
 fn lacks_good_copy(tenant: &Tenant) -> bool {
     tenant.quarantine.is_active() || tenant.serving.is(ServingState::AwaitingRollback)
 }
 
 /// What the tasks of a leader share.
-pub(super) struct Shared {
+pub(super) struct LeaderContext {
     pub(super) uploader: Arc<Uploader>,
     pub(super) timeline: String,
     pub(super) term: u64,
-    pub(super) alignment: Alignment,
+    pub(super) alignment: ClockAlignment,
     /// The next manifest. All its objects are uploaded.
     pub(super) manifest: Mutex<Manifest>,
     /// By UID: when a tenant was last found in a rollback, which discards its earlier changes.
     pub(super) replaced_at: Mutex<HashMap<String, Stamp>>,
+    /// `Tenants::installed_at` when this leader began; see [`Self::is_outdated`].
     installed_at: u64,
     /// The log index of the previous leader's last manifest.
     inherited_index: u64,
-    /// Hashes of the names and ETags of the objects that the last check found intact.
-    checked: Mutex<HashSet<u64>>,
 }
 
-impl Shared {
+impl LeaderContext {
     /// The time of the applied state. A former leader may be cut off, and lack later writes.
     pub(super) fn now(&self) -> Stamp {
         let mut now = self.uploader.tick();
         if self.uploader.member.leading_term() != Some(self.term) {
-            now = now.min(self.uploader.clock.lock().marked + READING_INTERVAL_MS);
+            now = now.min(self.uploader.clock.lock().last_marked_at + READING_INTERVAL_MS);
         }
         self.alignment.convert(now)
     }
@@ -58,15 +64,12 @@ impl Shared {
         self.uploader.tenants.installed_at() != self.installed_at
     }
 
-    /// Takes the age of the backup from a written manifest.
-    fn note_complete(&self, written: &Manifest) {
+    /// Records up to which time a written manifest has the changes of all tenants. The reported age
+    /// of the backup counts from there.
+    fn record_complete_time(&self, written: &Manifest) {
         let member = &self.uploader.member;
         let (time_ms, now) = (member.time_ms(), member.monotonic_ms() as i64);
-        let present = written
-            .histories
-            .iter()
-            .filter(|(_, history)| history.removed.is_none());
-        let times = present.map(|(uid, history)| {
+        let times = written.present().map(|(uid, history)| {
             let intact = history.chains.iter().rfind(|chain| !chain.is_damaged);
             let replaced_at = self.replaced_at.lock().get(uid).copied();
             let until = intact.map(|chain| chain.last.until).max(replaced_at);
@@ -76,6 +79,11 @@ impl Shared {
         });
         let oldest = times.min().flatten();
         *self.uploader.complete_at_ms.lock() = oldest.map(|at| (self.term, at));
+        let backup_times = written.present().filter_map(|(uid, history)| {
+            let intact = history.chains.iter().rfind(|chain| !chain.is_damaged)?;
+            Some((uid.to_owned(), unix_ms(intact.last.until)))
+        });
+        member.report_backup_times(backup_times.collect());
     }
 
     /// See [`Chain::is_interrupted`].
@@ -88,7 +96,7 @@ impl Shared {
     /// Marks all newest chains as damaged. An archive that has lost a manifest may be empty.
     fn abandon_chains(&self, missing: &str) {
         let error = ArchiveError::object(missing, "it is missing, so all tenants get full backups");
-        self.uploader.failed("all", &error);
+        self.uploader.record_failure("all", &error);
         for history in self.manifest.lock().histories.values_mut() {
             if let Some(chain) = history.chains.last_mut() {
                 chain.is_damaged = true;
@@ -96,77 +104,43 @@ impl Shared {
         }
     }
 
-    /// Marks the newest chains that are damaged, so that they are replaced, and deletes old ones.
-    async fn check(&self, written: Manifest) {
-        let (uploader, mut intact) = (&self.uploader, HashSet::new());
-        for (uid, history) in &written.histories {
-            let Some(chain) = history.chains.last().filter(|chain| !chain.is_damaged) else {
-                continue;
-            };
-            let Err(error) = self.check_chain(chain, &mut intact).await else {
-                continue;
-            };
-            uploader.failed(&history.name, &error);
-            let mut manifest = self.manifest.lock();
-            if let Some(listed) = manifest
-                .newest_chain(uid)
-                .filter(|listed| listed.directory == chain.directory)
-            {
-                listed.is_damaged |= matches!(error, ArchiveError::Object { .. });
-            }
+    /// Deletes what the written manifest with this number no longer needs.
+    async fn clean_up(&self, written: Manifest, number: u64) {
+        let (archive, retention) = (&self.uploader.archive, self.uploader.options.retention);
+        let chains = archive
+            .delete_unlisted(&self.timeline, &written, retention)
+            .await;
+        let manifests = archive.delete_old_manifests(&self.timeline, number).await;
+        if let Err(error) = chains.and(manifests) {
+            self.uploader.record_failure("all", &error);
         }
-        *self.checked.lock() = intact;
-        let deleted =
-            uploader
-                .archive
-                .delete_unlisted(&self.timeline, &written, uploader.options.retention);
-        if let Err(error) = deleted.await {
-            uploader.failed("all", &error);
-        }
-    }
-
-    /// Reads each object once, and again when its ETag has changed.
-    async fn check_chain(
-        &self,
-        chain: &Chain,
-        intact: &mut HashSet<u64>,
-    ) -> Result<(), ArchiveError> {
-        let archive = &self.uploader.archive;
-        let files = archive.list(&chain.directory).await?.files;
-        for part in archive.parts_of(chain).await? {
-            let name = format!("{:016x}", part.object.id);
-            let tag = files.get(&name).and_then(|file| file.e_tag.as_ref());
-            let version = tag.map(|tag| hash(&(name + tag)));
-            if version.is_none_or(|version| !self.checked.lock().contains(&version)) {
-                archive
-                    .download(&chain.directory, &part.object, std::io::sink())
-                    .await?;
-            }
-            intact.extend(version);
-        }
-        Ok(())
     }
 }
 
 /// The state of a leader that has read the manifest.
 pub(crate) struct Leader {
-    shared: Arc<Shared>,
-    /// That of the newest manifest.
+    shared: Arc<LeaderContext>,
+    /// The number of the newest manifest.
     number: u64,
     /// Whether the last attempt to write a manifest failed.
     has_failed: bool,
-    /// Whether it has found its last manifest missing, and has not begun new chains yet.
+    /// Whether this leader has found its last manifest missing, and has not begun new chains yet.
     has_lost_manifest: bool,
-    /// By UID; `None` while a task has it.
+    /// The backup state of each tenant, by UID. `None` while an upload task owns it.
     backups: HashMap<String, Option<TenantBackup>>,
     /// The UIDs of the tenants that the last round has left out, for lack of a good copy.
     skipped: HashSet<String>,
     /// How often the state of each tenant had been replaced when this leader began.
     replacements: HashMap<TenantId, u64>,
     uploads: JoinSet<TenantBackup>,
-    /// At most one.
-    pub(crate) checks: JoinSet<()>,
-    pub(crate) check_at_ms: u64,
+    /// The UIDs whose chains are due for renewal, the oldest last.
+    renewals: Vec<String>,
+    /// The UID whose renewal is among `uploads`.
+    renewing: Option<String>,
+    pub(crate) verifier: Verifier,
+    /// The task that deletes expired objects. At most one runs.
+    cleanups: JoinSet<()>,
+    cleanup_at_ms: u64,
 }
 
 impl Uploader {
@@ -179,10 +153,10 @@ impl Uploader {
         for (number, bytes) in listed.iter().rev().take(MANIFESTS_KEPT + DELETIONS_MAX) {
             match self
                 .archive
-                .message(&numbered_name(directory, *number), *bytes)
+                .read_message(&numbered_name(directory, *number), *bytes)
                 .await
             {
-                Err(error @ ArchiveError::Object { .. }) => self.failed("all", &error),
+                Err(error @ ArchiveError::Object { .. }) => self.record_failure("all", &error),
                 other => return other.map(Some),
             }
         }
@@ -191,27 +165,29 @@ impl Uploader {
 
     /// The manifest that this member continues, with its number. `None` if it cannot read or extend
     /// the timeline, or if that has a history that this cluster lacks.
-    async fn continued(
+    async fn continued_manifest(
         &self,
         timeline: Timeline,
         term: u64,
     ) -> Result<Option<(u64, Manifest)>, ArchiveError> {
-        let directory = manifests_of(&timeline_name(timeline.id));
-        let listed = self.archive.numbered(&directory).await?;
+        let directory = manifest_directory(&timeline_name(timeline.id));
+        let listed = self.archive.list_numbered(&directory).await?;
         let Some((number, _)) = listed.last() else {
             return Ok((timeline.id != 0).then(Default::default));
         };
         let manifest = self.intact_manifest(&directory, &listed).await?;
         // The previous leader may have applied an entry before this member.
-        let confirmed = self.confirm().await;
+        let confirmed = self.confirm_quorum().await;
         let index = self.tenants.store().staged_position().index;
+        // A manifest that is ahead of this member's log or term belongs to another history, for
+        // example after all members were started on old disks.
         let is_own = |found: &Manifest| {
             found.index <= index && (found.term < term || found.writer == self.writer)
         };
         match manifest.filter(is_own) {
             Some(_) if *number == NUMBER_MAX => {
                 let name = numbered_name(&directory, *number);
-                self.failed(
+                self.record_failure(
                     "all",
                     &ArchiveError::object(&name, "no manifest can follow this number"),
                 );
@@ -222,8 +198,8 @@ impl Uploader {
         }
     }
 
-    fn check_interval_ms(&self) -> u64 {
-        CHECK_INTERVAL.min(self.options.full_interval).as_millis() as u64
+    fn cleanup_interval_ms(&self) -> u64 {
+        CLEANUP_INTERVAL.min(self.options.full_interval).as_millis() as u64
     }
 }
 
@@ -231,8 +207,8 @@ impl Leader {
     /// Continues the cluster's timeline, or else begins a new one.
     pub(super) async fn new(uploader: &Arc<Uploader>, term: u64) -> Result<Leader, ArchiveError> {
         let mut timeline = Timeline::read(&uploader.tenants.store().view())?;
-        let continued = uploader.continued(timeline, term).await?;
-        if continued.is_none() {
+        let continued_manifest = uploader.continued_manifest(timeline, term).await?;
+        if continued_manifest.is_none() {
             if uploader.member.leading_term() != Some(term) {
                 return Err(SUPERSEDED);
             }
@@ -240,14 +216,14 @@ impl Leader {
                 id: rand::random(),
                 ..timeline.child()
             };
-            let begun = uploader.member.begin_timeline(term, timeline).await;
-            begun.map_err(ArchiveError::Cluster)?;
+            let committed = uploader.member.begin_timeline(term, timeline).await;
+            committed.map_err(ArchiveError::Cluster)?;
             tracing::info!(
                 timeline = timeline_name(timeline.id),
                 "began a new timeline of backups"
             );
         }
-        let (number, mut manifest) = continued.unwrap_or_default();
+        let (number, mut manifest) = continued_manifest.unwrap_or_default();
         uploader.tick();
         let alignment = uploader
             .clock
@@ -258,7 +234,7 @@ impl Leader {
         if timeline.parent != 0 {
             manifest.parent = timeline_name(timeline.parent);
         }
-        let shared = Shared {
+        let shared = LeaderContext {
             uploader: uploader.clone(),
             timeline: timeline_name(timeline.id),
             term,
@@ -267,7 +243,6 @@ impl Leader {
             manifest: Mutex::new(manifest),
             installed_at: uploader.tenants.installed_at(),
             replaced_at: Mutex::default(),
-            checked: Mutex::default(),
         };
         let tenants = uploader.tenants.all().into_iter();
         Ok(Leader {
@@ -279,15 +254,19 @@ impl Leader {
             has_lost_manifest: false,
             backups: HashMap::new(),
             uploads: JoinSet::new(),
-            checks: JoinSet::new(),
-            // Leaders may change more often than the interval.
-            check_at_ms: 0,
+            renewals: Vec::new(),
+            renewing: None,
+            verifier: Verifier::default(),
+            cleanups: JoinSet::new(),
+            // The first cleanup is due at once, because leaders may change more often than the
+            // interval.
+            cleanup_at_ms: 0,
         })
     }
 
-    /// Uploads that take longer than `patience` continue, and get into a later manifest. Returns
-    /// whether the manifest has all changes from before the call that this member can read.
-    pub(super) async fn round(&mut self, patience: Duration) -> Result<bool, ArchiveError> {
+    /// Uploads that take longer than `upload_timeout` continue, and get into a later manifest.
+    /// Returns whether the manifest has all changes from before the call that this member can read.
+    pub(super) async fn round(&mut self, upload_timeout: Duration) -> Result<bool, ArchiveError> {
         let shared = self.shared.clone();
         shared.uploader.archive.create_directory(&shared.timeline)?;
         if shared.is_outdated() {
@@ -297,13 +276,14 @@ impl Leader {
             ));
         }
         if self.has_failed {
-            // This is cheaper than files of all tenants that are written in vain.
-            self.commit().await?;
+            // First test whether the archive works again. That is cheaper than writing the files of
+            // all tenants in vain.
+            self.write_manifest().await?;
         }
         let now = shared.now();
-        let mut written = self.upload(now, patience).await?;
+        let mut written = self.upload(now, upload_timeout).await?;
         if self.has_lost_manifest {
-            written = self.upload(now, patience).await?;
+            written = self.upload(now, upload_timeout).await?;
         }
         let mut present = written
             .histories
@@ -315,14 +295,109 @@ impl Leader {
                 .last()
                 .is_some_and(|chain| !chain.is_damaged && chain.last.until >= now)
         });
-        self.checks.try_join_next();
+        self.plan_upkeep(&written);
+        self.cleanups.try_join_next();
         let now_ms = shared.uploader.member.monotonic_ms();
-        if self.checks.is_empty() && now_ms >= self.check_at_ms {
-            self.check_at_ms = now_ms + shared.uploader.check_interval_ms();
-            self.checks
-                .spawn(async move { shared.check(written).await });
+        if self.cleanups.is_empty() && now_ms >= self.cleanup_at_ms {
+            self.cleanup_at_ms = now_ms + shared.uploader.cleanup_interval_ms();
+            let number = self.number;
+            self.cleanups
+                .spawn(async move { shared.clean_up(written, number).await });
         }
         Ok(is_complete)
+    }
+
+    fn needs_renewal(&self, uid: &str, chain: &Chain) -> bool {
+        let uploader = &self.shared.uploader;
+        let is_due = chain.is_due(
+            uid,
+            uploader.options.full_interval,
+            uploader.member.time_ms(),
+        );
+        (is_due || self.verifier.is_oversized(uid, chain)) && !self.skipped.contains(uid)
+    }
+
+    /// Queues the renewals and verifications that are due, and publishes what they have achieved.
+    fn plan_upkeep(&mut self, written: &Manifest) {
+        let newest = written
+            .present()
+            .filter_map(|(uid, it)| Some((uid, it.chains.last()?)));
+        let mut chains = Vec::from_iter(newest);
+        let uploader = &self.shared.uploader;
+        *uploader.upkeep.lock() = Some(UpkeepStatus {
+            term: self.shared.term,
+            oldest_chain_ms: chains.iter().map(|(_, it)| unix_ms(it.first_time)).min(),
+            verified: self.verifier.plan(uploader, written),
+        });
+        chains.retain(|(uid, chain)| self.needs_renewal(uid, chain));
+        chains.sort_by_key(|(_, chain)| Reverse(chain.first_time));
+        self.renewals = chains.into_iter().map(|(uid, _)| uid.clone()).collect();
+    }
+
+    /// Between rounds: starts the next renewal and verification. Returns whether either is running.
+    /// Only one renewal runs at a time, which leaves a permit for tenants that need a full backup
+    /// at once.
+    pub(super) fn poll_upkeep(&mut self) -> bool {
+        if self.has_failed || self.shared.is_outdated() {
+            return false;
+        }
+        while let Some(Ok(backup)) = self.uploads.try_join_next() {
+            self.finish_upload(backup);
+        }
+        // Renew the oldest due chain whose tenant has no running upload.
+        while self.renewing.is_none()
+            && let Some(at) = self
+                .renewals
+                .iter()
+                .rposition(|uid| !matches!(self.backups.get(uid), Some(None)))
+        {
+            let uid = self.renewals.remove(at);
+            let chain = self.shared.manifest.lock().newest_chain(&uid).cloned();
+            let tenants = &self.shared.uploader.tenants;
+            let has_good_copy = |backup: &mut TenantBackup| {
+                tenants
+                    .get(backup.source.id)
+                    .is_none_or(|tenant| !lacks_good_copy(&tenant))
+            };
+            if chain.is_some_and(|chain| self.needs_renewal(&uid, &chain))
+                && let Some(backup) = self
+                    .backups
+                    .get_mut(&uid)
+                    .and_then(|it| it.take_if(has_good_copy))
+            {
+                self.spawn(backup, true);
+                self.renewing = Some(uid);
+            }
+        }
+        self.verifier.poll(&self.shared) || self.renewing.is_some()
+    }
+
+    /// Waits for the cleanup, and for up to `steps` renewals and verifications.
+    #[cfg(test)]
+    pub(crate) async fn finish_upkeep(&mut self, steps: usize) {
+        self.cleanups.join_next().await.transpose().unwrap();
+        for _ in 0..steps {
+            if !self.poll_upkeep() {
+                break;
+            }
+            self.verifier.join().await;
+            while let Some(backup) = self.uploads.join_next().await {
+                self.finish_upload(backup.unwrap());
+            }
+        }
+    }
+
+    fn spawn(&mut self, mut backup: TenantBackup, renews: bool) {
+        self.uploads.spawn(async move {
+            backup.run(renews).await;
+            backup
+        });
+    }
+
+    /// Takes the result of a task in `uploads`.
+    fn finish_upload(&mut self, backup: TenantBackup) {
+        self.renewing.take_if(|uid| *uid == backup.uid);
+        self.backups.insert(backup.uid.clone(), Some(backup));
     }
 
     /// Ends the chains of repaired tenants, whose quarantine may have been shorter than a round.
@@ -342,16 +417,20 @@ impl Leader {
                 shared.interrupt_chain(&uid.to_string());
             }
         }
-        self.commit().await.map(drop)
+        self.write_manifest().await.map(drop)
     }
 
     /// Uploads the changes before `now`, and returns the manifest that it has written.
-    async fn upload(&mut self, now: Stamp, patience: Duration) -> Result<Manifest, ArchiveError> {
+    async fn upload(
+        &mut self,
+        now: Stamp,
+        upload_timeout: Duration,
+    ) -> Result<Manifest, ArchiveError> {
         self.has_lost_manifest = false;
         self.skipped.clear();
         let mut started = HashSet::new();
         while let Some(Ok(backup)) = self.uploads.try_join_next() {
-            self.backups.insert(backup.uid.clone(), Some(backup));
+            self.finish_upload(backup);
         }
         // The registry comes first, so that each of its tenants gets a backup in this round.
         self.shared
@@ -360,18 +439,20 @@ impl Leader {
             .histories
             .entry(REGISTRY.to_owned())
             .or_default();
-        started.extend(self.start(REGISTRY_ID, None, now));
-        self.wait(&mut started, patience).await;
+        started.extend(self.renewing.clone().filter(|uid| uid == REGISTRY));
+        self.wait_for_uploads(&mut started, upload_timeout).await;
+        started.extend(self.start_upload(REGISTRY_ID, None, now));
+        self.wait_for_uploads(&mut started, upload_timeout).await;
         for (id, uid) in self.update_tenants(now) {
-            started.extend(self.start(id, Some(uid), now));
+            started.extend(self.start_upload(id, Some(uid), now));
         }
-        self.wait(&mut started, patience).await;
-        self.commit().await
+        self.wait_for_uploads(&mut started, upload_timeout).await;
+        self.write_manifest().await
     }
 
-    /// Notes new, renamed and removed tenants, and returns the present ones.
+    /// Records new, renamed and removed tenants, and returns the present ones.
     fn update_tenants(&mut self, now: Stamp) -> Vec<(TenantId, TenantUid)> {
-        let Shared {
+        let LeaderContext {
             uploader, manifest, ..
         } = &*self.shared;
         let all: Vec<_> = uploader
@@ -382,6 +463,7 @@ impl Leader {
             .map(|(id, record)| (id, record.clone()))
             .collect();
         let histories = &mut manifest.lock().histories;
+        // Mark all tenants as removed, and then clear that mark for those in the registry.
         for (_, history) in histories.iter_mut().filter(|(uid, _)| *uid != REGISTRY) {
             history.removed.get_or_insert(now);
         }
@@ -403,7 +485,7 @@ impl Leader {
     }
 
     /// Starts an upload if a tenant has changed, and returns its key in the manifest then.
-    fn start(&mut self, id: TenantId, uid: Option<TenantUid>, now: Stamp) -> Option<String> {
+    fn start_upload(&mut self, id: TenantId, uid: Option<TenantUid>, now: Stamp) -> Option<String> {
         let (shared, key) = (
             &self.shared,
             uid.map_or(REGISTRY.to_owned(), |uid| uid.to_string()),
@@ -416,7 +498,7 @@ impl Leader {
         {
             shared
                 .uploader
-                .failed(&name, &ArchiveError::NoGoodCopy(name.to_string()));
+                .record_failure(&name, &ArchiveError::NoGoodCopy(name.to_string()));
             shared.interrupt_chain(&key);
             self.skipped.insert(key);
             return None;
@@ -426,36 +508,30 @@ impl Leader {
             return None;
         }
         let new = || Some(TenantBackup::new(shared.clone(), id, uid));
-        let place = self.backups.entry(key.clone()).or_insert_with(new);
-        if place.as_ref()?.source.id != id {
-            *place = new();
+        let slot = self.backups.entry(key.clone()).or_insert_with(new);
+        // The same UID has another tenant number now, so its backup state starts afresh.
+        if slot.as_ref()?.source.id != id {
+            *slot = new();
         }
-        let mut backup = place.take_if(|backup| !backup.confirm(now))?;
-        let renew_before = shared
-            .manifest
-            .lock()
-            .before(shared.uploader.options.full_interval);
-        self.uploads.spawn(async move {
-            backup.run(renew_before).await;
-            backup
-        });
+        let backup = slot.take_if(|backup| !backup.extend_if_unchanged(now))?;
+        self.spawn(backup, false);
         Some(key)
     }
 
-    async fn wait(&mut self, started: &mut HashSet<String>, patience: Duration) {
-        let deadline = tokio::time::Instant::now() + patience;
+    async fn wait_for_uploads(&mut self, started: &mut HashSet<String>, upload_timeout: Duration) {
+        let deadline = tokio::time::Instant::now() + upload_timeout;
         while !started.is_empty()
             && let Ok(Some(Ok(backup))) =
                 tokio::time::timeout_at(deadline, self.uploads.join_next()).await
         {
             started.remove(&backup.uid);
-            self.backups.insert(backup.uid.clone(), Some(backup));
+            self.finish_upload(backup);
         }
     }
 
-    /// Notes the moves that a written manifest has. No task has the registry's backup since before
-    /// that was written, so its records are those of the manifest.
-    fn note_moves(&self, written: &Manifest) {
+    /// Records which moves a written manifest includes. It does so only if no task owns the
+    /// registry's backup, because only then are that backup's records those of the manifest.
+    fn record_archived_moves(&self, written: &Manifest) {
         let Some(Some(registry)) = self.backups.get(REGISTRY) else {
             return;
         };
@@ -494,12 +570,19 @@ impl Leader {
     }
 
     /// Writes the next manifest, unless another process has written one.
-    async fn commit(&mut self) -> Result<Manifest, ArchiveError> {
+    async fn write_manifest(&mut self) -> Result<Manifest, ArchiveError> {
         self.has_failed = true;
         let (shared, uploader) = (&self.shared, &self.shared.uploader);
-        let directory = manifests_of(&shared.timeline);
-        let listed = uploader.archive.numbered(&directory).await?;
-        // A request that timed out may have written one of these.
+        let directory = manifest_directory(&shared.timeline);
+        let after = self
+            .number
+            .saturating_sub((MANIFESTS_KEPT + DELETIONS_MAX) as u64);
+        let listed = uploader
+            .archive
+            .list_numbered_after(&directory, after)
+            .await?;
+        // Later manifests need not be another leader's: an own request that timed out may have
+        // succeeded.
         let later = &listed[listed.partition_point(|(number, _)| *number <= self.number)..];
         let found = uploader.intact_manifest(&directory, later).await?;
         let timeline = timeline_name(Timeline::read(&uploader.tenants.store().view())?.id);
@@ -516,7 +599,7 @@ impl Leader {
             let (mut periods, checked_at) = (manifest.periods.clone(), manifest.time());
             uploader.clock.lock().extend(shared.alignment, &mut periods);
             // The level is read after the clock, so it covers every state in this manifest.
-            manifest.note_level(stored_level(&uploader.tenants.store().view())?, checked_at);
+            manifest.record_level(stored_level(&uploader.tenants.store().view())?, checked_at);
             manifest.periods = periods;
             manifest.index = uploader.tenants.store().staged_position().index;
             uploader.options.retention.expire(&mut manifest);
@@ -540,8 +623,8 @@ impl Leader {
             return Err(SUPERSEDED);
         }
         (self.number, self.has_failed) = (number, false);
-        shared.note_complete(&manifest);
-        self.note_moves(&manifest);
+        shared.record_complete_time(&manifest);
+        self.record_archived_moves(&manifest);
         let old = listed.len().saturating_sub(MANIFESTS_KEPT - 1);
         for (number, _) in &listed[..old.min(DELETIONS_MAX)] {
             if let Err(error) = uploader
@@ -549,7 +632,8 @@ impl Leader {
                 .delete(&numbered_name(&directory, *number))
                 .await
             {
-                uploader.failed("all", &error);
+                // A bucket may lock new objects. The cleanup tries again.
+                tracing::debug!(%error, "cannot delete an old manifest");
                 break;
             }
         }

@@ -1,18 +1,21 @@
 //! Uploads the changes of all tenants, on the leader.
 //!
-//! No write waits for it. It reads rows from the store, where they are ordered by revision, and a new
-//! leader finds its place in the manifest.
+//! No client write waits for the uploader. It reads rows from the store, where they are ordered by
+//! revision. A new leader reads the manifest to find out where to continue.
 
 mod capture;
 mod leader;
 mod spool;
 mod tenant;
+mod verification;
 
-use crate::clock::{Clock, READING_INTERVAL_MS, Stamp};
+use crate::clock::{ArchiveClock, READING_INTERVAL_MS, Stamp};
 use crate::manifest::timeline_name;
+use crate::renewal::CHAIN_AGE_MAX_INTERVALS;
 use crate::{Archive, ArchiveError, Retention};
 use futures::future::BoxFuture;
 use holdfast_backup_file::encryption::KeySet;
+use holdfast_diagnostics::LogLimiter;
 use holdfast_state::{Tenant, Tenants, Timeline};
 use holdfast_storage::TenantId;
 pub(crate) use leader::Leader;
@@ -28,12 +31,14 @@ use tokio::time::{sleep, timeout};
 
 /// Tenants whose increments are uploaded at the same time. Each takes at most 6 MiB of memory.
 const UPLOADS_MAX: usize = 4;
-/// The same for full backups. With two, a large tenant does not block the first backup of others.
+/// Tenants whose full backups are uploaded at the same time. With two, a large tenant does not
+/// block the first backup of others.
 const FULL_BACKUPS_MAX: usize = 2;
-/// How often a member looks whether it is the leader, or is stopping.
+/// How often a member looks whether it is the leader, or is stopping. A leader starts at most one
+/// renewal and one verification in this time.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a round waits for a quorum, and a manifest for the uploads of its round.
-const ROUND_PATIENCE: Duration = Duration::from_secs(2);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member tries to upload the last changes when it stops leading.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Revisions are read this long before each second, so that a mark has no later writes.
@@ -55,12 +60,15 @@ pub trait Member: Send + Sync {
     fn time_ms(&self) -> u64;
     /// Milliseconds since any fixed moment, by a clock that cannot be set.
     fn monotonic_ms(&self) -> u64;
-    /// A file was uploaded.
-    fn uploaded(&self, is_full: bool, bytes: u64);
-    /// A backup failed or was found damaged, or old ones could not be deleted.
-    fn failed(&self);
+    /// Counts an uploaded file.
+    fn record_upload(&self, is_full: bool, bytes: u64);
+    /// Counts a failure: a backup failed or was found damaged, or old ones could not be deleted.
+    fn record_failure(&self);
     /// Called twice a second, with `None` unless this member is the leader.
     fn report(&self, health: Option<BackupHealth>);
+    /// Called after each written manifest with the time up to which the archive has each tenant's
+    /// changes, in Unix milliseconds by UID.
+    fn report_backup_times(&self, _times: HashMap<String, u64>) {}
 }
 
 /// What a leader knows about the archive.
@@ -71,6 +79,27 @@ pub struct BackupHealth {
     pub age: Option<Duration>,
     /// The last error, until all tenants have a later backup.
     pub failure: Option<String>,
+    /// Each tenant's backup was verified within this time. `None` if one never was.
+    pub verified_age: Option<Duration>,
+    /// Why the last verification of a tenant has failed, until one succeeds.
+    pub verification_failure: Option<String>,
+    /// Whether the newest backup needs objects that are older than the documented bound.
+    pub is_renewal_overdue: bool,
+}
+
+/// The results of verifications.
+struct VerificationStatus {
+    /// The oldest of the tenants' last successes, in milliseconds since the epoch.
+    at_ms: Option<u64>,
+    failure: Option<String>,
+}
+
+/// The state of renewals and verifications, as of a leader's last manifest.
+struct UpkeepStatus {
+    term: u64,
+    /// When the oldest of the tenants' newest chains began, in milliseconds since the epoch.
+    oldest_chain_ms: Option<u64>,
+    verified: VerificationStatus,
 }
 
 /// The settings of an [`Uploader`].
@@ -78,11 +107,11 @@ pub struct BackupHealth {
 pub struct UploaderOptions {
     /// The cluster.
     pub cluster_id: u64,
-    /// For unlinked files that wait for their upload.
+    /// For files that wait for their upload or their verification.
     pub directory: PathBuf,
     /// The time between two rounds.
     pub interval: Duration,
-    /// The time between two full backups of a tenant that changes.
+    /// The time between two full backups of a tenant.
     pub full_interval: Duration,
     /// What is kept.
     pub retention: Retention,
@@ -96,11 +125,15 @@ pub struct Uploader {
     options: UploaderOptions,
     /// Identifies the manifests of this process.
     writer: u64,
-    clock: Mutex<Clock>,
+    clock: Mutex<ArchiveClock>,
+    /// For each tenant, the rows that compactions have dropped before their upload.
     spools: Mutex<HashMap<TenantId, Weak<Mutex<Spool>>>>,
+    /// The disk space that all spools share.
     spool_units: Arc<Semaphore>,
     uploads: Semaphore,
     full_backups: Semaphore,
+    verifications: Arc<Semaphore>,
+    upkeep: Mutex<Option<UpkeepStatus>>,
     /// A term, and the monotonic time up to which its last manifest has all changes.
     complete_at_ms: Mutex<Option<(u64, i64)>>,
     /// A term, and [`Uploader::archived_move`] as of its last manifest.
@@ -109,7 +142,7 @@ pub struct Uploader {
     failure: Mutex<Option<(i64, String)>>,
     is_stopping: AtomicBool,
     stopped: Notify,
-    logged_at: Mutex<Option<Instant>>,
+    failure_lines: LogLimiter,
 }
 
 impl Uploader {
@@ -131,12 +164,14 @@ impl Uploader {
             spool_units: Arc::new(Semaphore::new(spool::UNITS_MAX)),
             uploads: Semaphore::new(UPLOADS_MAX),
             full_backups: Semaphore::new(FULL_BACKUPS_MAX),
+            verifications: Arc::new(Semaphore::new(1)),
+            upkeep: Mutex::default(),
             complete_at_ms: Mutex::default(),
             failure: Mutex::default(),
             moves: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             stopped: Notify::new(),
-            logged_at: Mutex::default(),
+            failure_lines: LogLimiter::new(1, LOG_INTERVAL),
         })
     }
 
@@ -150,6 +185,7 @@ impl Uploader {
             .filter(|_| self.member.leading_term() == Some(*term))
     }
 
+    /// Advances the archive's clock, and returns the present stamp.
     fn tick(&self) -> Stamp {
         let (index, mut clock) = (
             self.tenants.store().staged_position().index,
@@ -158,15 +194,16 @@ impl Uploader {
         clock.tick(self.member.time_ms(), self.member.monotonic_ms(), index)
     }
 
-    async fn confirm(&self) -> Result<(), ArchiveError> {
-        let confirmed = timeout(ROUND_PATIENCE, self.member.linearize()).await;
+    async fn confirm_quorum(&self) -> Result<(), ArchiveError> {
+        let confirmed = timeout(ROUND_TIMEOUT, self.member.linearize()).await;
         confirmed
             .unwrap_or_else(|_| Err("no quorum answers".to_owned()))
             .map_err(ArchiveError::Cluster)
     }
 
-    /// Notes the revisions of each second, and reports the age of the backup, until the member stops.
-    /// Needs a thread of its own with normal priority: a second that it misses cannot be restored.
+    /// Records the revisions of each second, and reports the age of the backup, until the member
+    /// stops. Needs a thread of its own with normal priority: a second that it misses cannot be
+    /// restored.
     pub async fn record_marks(&self) {
         while !self.is_stopping.load(Relaxed) {
             self.mark().await;
@@ -176,8 +213,10 @@ impl Uploader {
         }
     }
 
+    /// Records the present revision of each tenant, unless the linearizable read takes too long. A
+    /// tenant in an import counts as empty, as in its backups.
     pub(crate) async fn mark(&self) {
-        let (begun, limit) = (self.tick(), Duration::from_millis(READING_INTERVAL_MS));
+        let (started_at, limit) = (self.tick(), Duration::from_millis(READING_INTERVAL_MS));
         if let Ok(Ok(())) = timeout(limit, self.member.linearize()).await {
             let read = |tenant: &Arc<Tenant>| {
                 (
@@ -193,7 +232,7 @@ impl Uploader {
             let mut tenants = self.tenants.all();
             tenants.retain(|tenant| !tenant.quarantine.is_active());
             let (revisions, now) = (tenants.iter().map(read).collect(), self.tick());
-            if now - begun <= READING_INTERVAL_MS {
+            if now - started_at <= READING_INTERVAL_MS {
                 self.clock.lock().mark(now, revisions);
             }
         }
@@ -208,15 +247,25 @@ impl Uploader {
         let complete_at = complete.and_then(|(of_term, at)| (of_term == term).then_some(at));
         let (now, mut failure) = (self.member.monotonic_ms() as i64, self.failure.lock());
         failure.take_if(|(at, _)| Some(*at) < complete_at);
+        let upkeep = self.upkeep.lock();
+        let upkeep = upkeep.as_ref().filter(|upkeep| upkeep.term == term);
+        let age_of = |at_ms: u64| Duration::from_millis(self.member.time_ms().abs_diff(at_ms));
+        let chain_age = upkeep.and_then(|it| it.oldest_chain_ms).map(age_of);
         Some(BackupHealth {
             age: complete_at.map(|at| Duration::from_millis(now.abs_diff(at))),
             failure: failure.as_ref().map(|(_, error)| error.clone()),
+            verified_age: upkeep.and_then(|it| it.verified.at_ms).map(age_of),
+            verification_failure: upkeep.and_then(|it| it.verified.failure.clone()),
+            is_renewal_overdue: chain_age
+                > Some(self.options.full_interval * CHAIN_AGE_MAX_INTERVALS),
         })
     }
 
-    /// Uploads while this member is the leader, until [`Uploader::stop`]. Needs a runtime of its own,
-    /// because it reads files and encrypts them.
+    /// Uploads while this member is the leader, until [`Uploader::stop`]. Needs a runtime of its
+    /// own, because it reads files and encrypts them.
     pub async fn run(self: Arc<Self>) {
+        // A crash may have left downloads, whose keys ended with its process.
+        let _ = std::fs::remove_dir_all(self.download_directory());
         let mut fetched_at = Instant::now();
         loop {
             let was_stopping = self.is_stopping.load(Relaxed);
@@ -235,7 +284,8 @@ impl Uploader {
         }
     }
 
-    /// Caches the key of the manifest, so that this member can take over while the key service is down.
+    /// Caches the key of the manifest, so that this member can take over while the key service is
+    /// down.
     async fn fetch_leaders_key(&self) {
         if !self.archive.key.as_ref().is_some_and(KeySet::is_wrapping) {
             return;
@@ -245,7 +295,7 @@ impl Uploader {
         };
         // The leader reports the errors of the archive.
         let _ = timeout(
-            ROUND_PATIENCE,
+            ROUND_TIMEOUT,
             self.archive.manifest(&timeline_name(timeline.id)),
         )
         .await;
@@ -262,18 +312,24 @@ impl Uploader {
         }
     }
 
-    /// Returns whether the member is stopping.
+    /// Runs rounds while this member leads in `term`, and then a last one. Returns whether the
+    /// member is stopping.
     async fn lead(self: &Arc<Self>, term: u64) -> bool {
-        let (mut leader, mut due) = (None, Instant::now());
+        let (mut leader, mut next_round_at) = (None, Instant::now());
         while self.member.leading_term() == Some(term) && !self.is_stopping.load(Relaxed) {
-            if Instant::now() >= due && self.confirm().await.is_ok() {
-                let begun = Instant::now();
-                match self.round(&mut leader, term, ROUND_PATIENCE).await {
-                    Err(ArchiveError::Conflict(_)) => due = Instant::now() + LEADER_POLL_INTERVAL,
-                    _ => due = begun + self.options.interval,
+            if Instant::now() >= next_round_at && self.confirm_quorum().await.is_ok() {
+                let started_at = Instant::now();
+                match self.round(&mut leader, term, ROUND_TIMEOUT).await {
+                    Err(ArchiveError::Conflict(_)) => {
+                        next_round_at = Instant::now() + LEADER_POLL_INTERVAL
+                    }
+                    _ => next_round_at = started_at + self.options.interval,
                 }
             }
-            let left = due.checked_duration_since(Instant::now());
+            if let Some(leader) = &mut leader {
+                leader.poll_upkeep();
+            }
+            let left = next_round_at.checked_duration_since(Instant::now());
             sleep(
                 left.unwrap_or(self.options.interval)
                     .min(LEADER_POLL_INTERVAL),
@@ -285,7 +341,7 @@ impl Uploader {
         let last_round = async {
             self.mark().await;
             loop {
-                match self.round(&mut leader, term, ROUND_PATIENCE).await {
+                match self.round(&mut leader, term, ROUND_TIMEOUT).await {
                     Ok(true) => return true,
                     // The next leader has taken over.
                     Err(ArchiveError::Conflict(_)) if self.member.leading_term() != Some(term) => {
@@ -309,15 +365,15 @@ impl Uploader {
         self: &Arc<Self>,
         leader: &mut Option<Leader>,
         term: u64,
-        patience: Duration,
+        upload_timeout: Duration,
     ) -> Result<bool, ArchiveError> {
         let round = async {
             self.archive.key.as_ref().map(KeySet::id).transpose()?;
             match &mut *leader {
-                Some(leader) => leader.round(patience).await,
+                Some(leader) => leader.round(upload_timeout).await,
                 none => {
                     none.insert(Leader::new(self, term).await?)
-                        .round(patience)
+                        .round(upload_timeout)
                         .await
                 }
             }
@@ -326,20 +382,18 @@ impl Uploader {
         if let Err(ArchiveError::Conflict(_)) = result {
             *leader = None;
         }
-        result.inspect_err(|error| self.failed("all", error))
+        result.inspect_err(|error| self.record_failure("all", error))
     }
 
-    fn failed(&self, tenant: &str, error: &ArchiveError) {
-        // These are normal at a leader change. If they last, the age of the backup shows it.
+    fn record_failure(&self, tenant: &str, error: &ArchiveError) {
+        // Conflicts are normal at a leader change. If they persist, the age of the backup shows it.
         if matches!(error, ArchiveError::Conflict(_)) {
             return tracing::debug!(tenant, %error, "repeating a backup");
         }
-        self.member.failed();
+        self.member.record_failure();
         let now = self.member.monotonic_ms() as i64;
         *self.failure.lock() = Some((now, error.to_string()));
-        let mut logged_at = self.logged_at.lock();
-        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            *logged_at = Some(Instant::now());
+        if self.failure_lines.admit(Instant::now()).is_some() {
             tracing::error!(tenant, %error, "cannot update the backups at --backup-url; trying again");
         }
     }

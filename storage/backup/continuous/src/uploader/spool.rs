@@ -1,8 +1,12 @@
 //! Saves the rows that a compaction would remove before they are uploaded.
+//!
+//! The uploader reads rows from the store, and a compaction does not wait for it. So rows that are
+//! not uploaded yet are first copied to the tenant's *spool*, a temporary file that becomes the
+//! start of its next increment. If they do not fit, the tenant needs a full backup.
 
 use super::Uploader;
 use crate::ArchiveError;
-use crate::file::{Item, Writer};
+use crate::file::{PartItem, PartWriter};
 use holdfast_state::Tenant;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
@@ -12,10 +16,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Disk space is reserved in these units, so that they also limit the open files.
 const UNIT_BYTES: u64 = 4 << 20;
-/// The units of all tenants. A tenant has at most two files.
+/// The units that all tenants share: 1 GiB. A tenant has at most two files.
 pub(super) const UNITS_MAX: usize = 256;
-/// A file grows only while more than this many units are free for each of its own. With this dynamic
-/// threshold, each large file leaves most of the free units to later ones.
+/// A file may take another unit while `4 × held < free`. For example, the first large file stops at
+/// 52 of the 256 units, and the second at 41. So each leaves most of the free units to later ones.
 const FREE_PER_HELD_UNIT: usize = 4;
 
 /// Adds a unit to those of a file, if the threshold permits it.
@@ -35,7 +39,7 @@ pub(super) struct Spool {
     through: Option<i64>,
     /// The store has all rows after this revision.
     pub(super) dropped_through: i64,
-    pub(super) writer: Option<Writer>,
+    pub(super) writer: Option<PartWriter>,
     pub(super) units: Vec<OwnedSemaphorePermit>,
 }
 
@@ -57,13 +61,14 @@ impl Spool {
     }
 }
 
-/// Passes on the rows after a revision while `each` returns `true`. Returns whether each revision
-/// had a row. Otherwise the history was compacted, imported or replaced, which no increment expresses.
+/// Calls `each` for the rows in `(after, through]` while it returns `true`. Returns whether all
+/// were accepted, and every revision had a row. A gap means that the history was compacted,
+/// imported or replaced, which an increment cannot express.
 pub(super) fn copy_rows(
     view: &StoreView,
     tenant: TenantId,
     (after, through): (i64, i64),
-    mut each: impl FnMut(&Item) -> std::io::Result<bool>,
+    mut each: impl FnMut(&PartItem) -> std::io::Result<bool>,
 ) -> Result<bool, ArchiveError> {
     let (mut last, mut is_contiguous, mut yielder) = (after, true, CpuYielder::default());
     if after >= through {
@@ -73,7 +78,7 @@ pub(super) fn copy_rows(
         let row = row?;
         is_contiguous &= row.revision.main <= last + 1;
         last = row.revision.main;
-        if !each(&Item::of_row(row))? {
+        if !each(&PartItem::of_row(row))? {
             return Ok(false);
         }
         yielder.tick();
@@ -96,7 +101,7 @@ impl Uploader {
         let mut spool = spool.lock();
         if let Some(after) = spool.continues_after().filter(|after| *after < newest) {
             let saved = self.save(tenant.id, (after, newest), &mut spool);
-            match saved.inspect_err(|error| self.failed(&tenant.name(), error)) {
+            match saved.inspect_err(|error| self.record_failure(&tenant.name(), error)) {
                 Ok(true) => spool.through = Some(newest),
                 _ => drop(spool.restart(None)),
             }
@@ -104,6 +109,8 @@ impl Uploader {
         spool.dropped_through = spool.dropped_through.max(newest);
     }
 
+    /// Appends the rows in `revisions` to the spool. Returns `false` if they have a gap or do not
+    /// fit.
     fn save(
         &self,
         tenant: TenantId,
@@ -112,7 +119,7 @@ impl Uploader {
     ) -> Result<bool, ArchiveError> {
         let writer = match &mut spool.writer {
             Some(writer) => writer,
-            none => none.insert(Writer::create(&self.options.directory)?),
+            none => none.insert(PartWriter::create(&self.options.directory)?),
         };
         copy_rows(&self.tenants.store().view(), tenant, revisions, |row| {
             writer.add(row)?;
@@ -131,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn four_tenants_leave_units_for_others() {
+    fn four_large_spools_leave_disk_space_for_other_tenants() {
         let free = Arc::new(Semaphore::new(UNITS_MAX));
         let mut files: [Vec<_>; 9] = Default::default();
         for held in &mut files {

@@ -1,7 +1,7 @@
 //! Uploads the next files of one tenant, and adds them to the leader's manifest.
 
-use super::capture::{Captured, Source};
-use super::leader::Shared;
+use super::capture::{BackupSource, CapturedPart};
+use super::leader::LeaderContext;
 use super::spool::Spool;
 use crate::clock::Stamp;
 use crate::manifest::{LISTED_PARTS_MAX, REGISTRY};
@@ -23,19 +23,24 @@ const PAUSE_MAX_MS: u64 = 300_000;
 pub(super) struct TenantBackup {
     /// Its key in the manifest.
     pub(super) uid: String,
-    pub(super) source: Source,
+    pub(super) source: BackupSource,
     /// An increment whose upload failed, with rows that the store no longer has.
-    pending: Option<Captured>,
-    /// These three are monotonic milliseconds.
-    pause: u64,
-    retry_at: u64,
-    next_full_at: u64,
+    pending: Option<CapturedPart>,
+    /// The length of the next pause. The two times below are on the monotonic clock.
+    pause_ms: u64,
+    retry_at_ms: u64,
+    next_full_at_ms: u64,
 }
 
 impl TenantBackup {
-    pub(super) fn new(shared: Arc<Shared>, id: TenantId, uid: Option<TenantUid>) -> TenantBackup {
+    pub(super) fn new(
+        shared: Arc<LeaderContext>,
+        id: TenantId,
+        uid: Option<TenantUid>,
+    ) -> TenantBackup {
         let spool = Arc::new(Mutex::new(Spool::default()));
-        // No compaction can report its rows between the reading and the insertion.
+        // The lock keeps a compaction from reporting rows between the read of the compacted
+        // revision and the insertion of the spool.
         let mut spools = shared.uploader.spools.lock();
         let tenant = shared.uploader.tenants.get(id);
         spool.lock().dropped_through = tenant.map_or(0, |tenant| tenant.compacted());
@@ -43,7 +48,7 @@ impl TenantBackup {
         drop(spools);
         let backup = TenantBackup {
             uid: uid.map_or(REGISTRY.to_owned(), |uid| uid.to_string()),
-            source: Source {
+            source: BackupSource {
                 shared,
                 id,
                 uid,
@@ -51,9 +56,9 @@ impl TenantBackup {
                 records: None,
             },
             pending: None,
-            pause: 0,
-            retry_at: 0,
-            next_full_at: 0,
+            pause_ms: 0,
+            retry_at_ms: 0,
+            next_full_at_ms: 0,
         };
         backup.rewind();
         backup
@@ -68,6 +73,8 @@ impl TenantBackup {
             .cloned()
     }
 
+    /// Whether an increment may follow: the chain is intact, and has the present key and tenant
+    /// number.
     fn can_extend(&self, chain: &Chain) -> bool {
         let key_id = self.source.shared.uploader.archive.key_id();
         !chain.is_damaged
@@ -75,21 +82,24 @@ impl TenantBackup {
             && (chain.key_id, chain.tenant_id) == (key_id, self.source.id.0)
     }
 
-    /// Makes the next increment follow the manifest.
+    /// Restarts the spool, so that the next increment follows the last part in the manifest.
     fn rewind(&self) {
         let revision = self.newest_chain().map(|chain| chain.last.revision);
         self.source.spool.lock().restart(revision);
     }
 
-    /// If the manifest has the present state, notes that it was still valid at `time`.
-    pub(super) fn confirm(&self, time: Stamp) -> bool {
-        let Source {
+    /// Returns whether the manifest has the tenant's present state. If so, it extends the validity
+    /// of the last part to `time`.
+    pub(super) fn extend_if_unchanged(&self, time: Stamp) -> bool {
+        let BackupSource {
             shared,
             id,
             records,
             ..
         } = &self.source;
         let tenants = &shared.uploader.tenants;
+        // Revision, compacted revision and `is_importing`, as a part would record them. The
+        // registry and a tenant in an import have no rows.
         let present = match tenants.get(*id) {
             Some(tenant) if tenant.serving.transfers().import.is_none() => {
                 (tenant.revision(), tenant.compacted().max(0), false)
@@ -116,16 +126,18 @@ impl TenantBackup {
         is_current
     }
 
-    /// Begins a new chain if the present one is older than `renew_before`.
-    pub(super) async fn run(&mut self, renew_before: Stamp) {
+    /// Uploads an increment. Begins a new chain if no increment is possible, or if `renews` is set.
+    pub(super) async fn run(&mut self, renews: bool) {
         let uploader = self.source.shared.uploader.clone();
-        if uploader.member.monotonic_ms() < self.retry_at {
+        if uploader.member.monotonic_ms() < self.retry_at_ms {
             return;
         }
-        if let Err(error) = self.upload(renew_before).await {
+        if let Err(error) = self.upload(renews).await {
             let tenant = uploader.tenants.get(self.source.id);
-            uploader.failed(&tenant.map_or("all".into(), |tenant| tenant.name()), &error);
-            self.retry_at = uploader.member.monotonic_ms() + self.pause;
+            uploader.record_failure(&tenant.map_or("all".into(), |tenant| tenant.name()), &error);
+            self.retry_at_ms = uploader.member.monotonic_ms() + self.pause_ms;
+            // Keep the captured file for the retry only if the store may have dropped some of its
+            // rows.
             let uploaded = self.newest_chain().map_or(0, |chain| chain.last.revision);
             if self.pending.is_none() || self.source.spool.lock().dropped_through <= uploaded {
                 self.pending = None;
@@ -134,57 +146,60 @@ impl TenantBackup {
         }
     }
 
-    async fn upload(&mut self, renew_before: Stamp) -> Result<(), ArchiveError> {
+    async fn upload(&mut self, renews: bool) -> Result<(), ArchiveError> {
         let uploader = self.source.shared.uploader.clone();
-        let turn = uploader.uploads.acquire().await;
+        let permit = uploader.uploads.acquire().await;
         self.upload_pending().await?;
+        // An increment comes first even for a renewal, so that no revision is missing between the
+        // chains.
         let mut is_continued = false;
-        if let Some(chain) = self.newest_chain().filter(|chain| self.can_extend(chain)) {
+        if self
+            .newest_chain()
+            .is_some_and(|chain| self.can_extend(&chain))
+        {
             self.pending = self.capture(false).await?;
             is_continued = self.pending.is_some();
-            let has_changed = self
-                .pending
-                .as_ref()
-                .is_some_and(|next| next.file.is_some());
             self.upload_pending().await?;
             if !is_continued {
                 self.source.spool.lock().restart(None);
-            } else if !has_changed || chain.first_time >= renew_before {
+            } else if !renews {
                 return Ok(());
             }
         }
-        drop(turn);
+        drop(permit);
         // While another tenant's full backup takes long, this one's increments must continue.
-        let _turn = match uploader.full_backups.try_acquire() {
-            _ if uploader.member.monotonic_ms() < self.next_full_at => return Ok(()),
-            Ok(turn) => Ok(turn),
+        let _permit = match uploader.full_backups.try_acquire() {
+            _ if uploader.member.monotonic_ms() < self.next_full_at_ms => return Ok(()),
+            Ok(permit) => Ok(permit),
             Err(_) if is_continued => return Ok(()),
             Err(_) => uploader.full_backups.acquire().await,
         };
         self.upload_full().await?;
-        self.next_full_at = uploader.member.monotonic_ms() + self.pause;
+        self.next_full_at_ms = uploader.member.monotonic_ms() + self.pause_ms;
         Ok(())
     }
 
-    async fn capture(&mut self, is_full: bool) -> Result<Option<Captured>, ArchiveError> {
+    async fn capture(&mut self, is_full: bool) -> Result<Option<CapturedPart>, ArchiveError> {
         let member = &self.source.shared.uploader.member;
-        let (source, begun) = (self.source.clone(), member.monotonic_ms());
+        let (source, started_at_ms) = (self.source.clone(), member.monotonic_ms());
         let last = self.newest_chain().unwrap_or_default().last;
         let captured = tokio::task::spawn_blocking(move || source.capture(&last, is_full)).await;
-        self.pause = ((member.monotonic_ms() - begun) * PAUSE_FACTOR).min(PAUSE_MAX_MS);
+        self.pause_ms = ((member.monotonic_ms() - started_at_ms) * PAUSE_FACTOR).min(PAUSE_MAX_MS);
         captured.map_err(io::Error::other)?
     }
 
+    /// Uploads the captured increment, if there is one, and appends it to the newest chain.
     async fn upload_pending(&mut self) -> Result<(), ArchiveError> {
         let (Some(next), Some(mut chain)) = (&self.pending, self.newest_chain()) else {
             return Ok(());
         };
-        let Shared {
+        let LeaderContext {
             uploader, manifest, ..
         } = &*self.source.shared;
         if let Some(file) = &next.file {
             let object = uploader.archive.upload(&chain.directory, file).await?;
-            uploader.member.uploaded(false, object.bytes);
+            uploader.member.record_upload(false, object.bytes);
+            // If the manifest's list of parts is full, it moves to an index object.
             if chain.earlier.len() < LISTED_PARTS_MAX {
                 chain.earlier.push(chain.last);
             } else {
@@ -200,6 +215,7 @@ impl TenantBackup {
         }
         chain.last.until = next.part.until;
         if let Some(listed) = manifest.lock().newest_chain(&self.uid) {
+            // These flags may have been set during the upload.
             chain.is_damaged = listed.is_damaged;
             chain.is_interrupted = listed.is_interrupted;
             *listed = chain;
@@ -208,8 +224,9 @@ impl TenantBackup {
         Ok(())
     }
 
+    /// Captures and uploads a full backup, which begins a new chain.
     async fn upload_full(&mut self) -> Result<(), ArchiveError> {
-        let Some(Captured {
+        let Some(CapturedPart {
             file: Some(file),
             part,
             records,
@@ -225,7 +242,7 @@ impl TenantBackup {
         let key_id = archive.key_id();
         let object = archive.upload(&directory, &file).await?;
         let (revision, bytes) = (part.revision, object.bytes);
-        shared.uploader.member.uploaded(true, bytes);
+        shared.uploader.member.record_upload(true, bytes);
         if let Some(history) = shared.manifest.lock().histories.get_mut(uid) {
             tracing::info!(
                 tenant = history.name,
@@ -234,7 +251,7 @@ impl TenantBackup {
                 bytes,
                 "uploaded a full backup"
             );
-            history.chains.push(Chain {
+            history.add_chain(Chain {
                 directory,
                 tenant_id: self.source.id.0,
                 key_id,

@@ -20,14 +20,14 @@ const META: u16 = 4;
 /// The flag of a leaf's element whose value is a bucket.
 pub(super) const IS_BUCKET: u32 = 1;
 
-/// The two pages before it are meta pages.
+/// The first page with data. The two pages before it are meta pages.
 pub(super) const FIRST_PAGE: u64 = 2;
 pub(super) const KEY_BYTES_MAX: usize = 32_768;
 pub(super) const VALUE_BYTES_MAX: usize = i32::MAX as usize - 1;
 
 pub(super) const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// bbolt then regards all unreachable pages as free.
+/// Marks a file without a free list. bbolt then regards all unreachable pages as free.
 const NO_FREELIST: u64 = u64::MAX;
 
 pub(super) struct Header {

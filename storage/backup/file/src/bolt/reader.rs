@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 48;
 /// A leaf has a few values at most, and a branch a few keys, if it is longer than a page.
 const LEAF_BYTES_MAX: u64 = 1 << 30;
 const BRANCH_BYTES_MAX: u64 = 16 << 20;
-/// etcd has about a dozen.
+/// The maximum number of buckets. etcd has about a dozen.
 const BUCKETS_MAX: usize = 1_024;
 
 /// A source of bytes with random access.
@@ -27,13 +27,13 @@ pub trait ReadAt: Send + Sync {
     /// The length in bytes.
     ///
     /// # Errors
-    /// Those of the source.
+    /// The errors of the source.
     fn length(&self) -> io::Result<u64>;
 
     /// Fills `buffer` with the bytes from `offset` on.
     ///
     /// # Errors
-    /// Those of the source, or `UnexpectedEof`.
+    /// The errors of the source, or `UnexpectedEof`.
     fn fill(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 }
 
@@ -241,6 +241,7 @@ fn newest_meta(source: &dyn ReadAt) -> Result<Meta, BoltError> {
         return Err(BoltError::BigEndian);
     }
     let first = Meta::decode(&page);
+    // The offset of the second meta page is the page size. If the first is damaged, try all sizes.
     for size in PAGE_SHIFTS.map(|shift| 1 << shift) {
         let has_size = |meta: &Meta| meta.page_bytes == size;
         if first.as_ref().is_none_or(has_size) {
@@ -320,7 +321,9 @@ pub struct Cursor<'a> {
     database: &'a Database<'a>,
     /// The bucket, until its root is read.
     start: Option<Bucket>,
+    /// The nodes from the root down to the current one.
     path: Vec<Node>,
+    /// The flags that each element of a leaf must have.
     element_flags: u32,
     /// The last key of a leaf or branch, and whether it was of a leaf. In this order of reading,
     /// the keys of a valid tree never decrease, and only a branch's key can be repeated.

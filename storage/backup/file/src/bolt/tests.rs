@@ -1,4 +1,4 @@
-//! What the writer writes the reader reads, and damage is an error.
+//! Round trips through writer and reader, and errors for damaged files.
 
 use super::page::{BRANCH, Header, LEAF};
 use super::*;
@@ -59,8 +59,8 @@ fn no_leaf_is_empty_and_no_branch_has_one_child() {
             let contents = numbered(count, key_bytes, 20_000);
             let file = write(&contents);
             for (_, header) in nodes(&file) {
-                let least = if header.flags == BRANCH { 2 } else { 1 };
-                assert!(header.elements >= least, "{count} keys");
+                let min_elements = if header.flags == BRANCH { 2 } else { 1 };
+                assert!(header.elements >= min_elements, "{count} keys");
             }
             assert!(read(&file).unwrap() == contents, "{count} keys");
         }
@@ -72,6 +72,7 @@ fn damage_is_reported_with_its_page() {
     let file = write(&numbered(2_000, 10, 100));
     let first = |flags| nodes(&file).into_iter().find(|(_, h)| h.flags == flags);
     let ((leaf, _), (branch, header)) = (first(LEAF).unwrap(), first(BRANCH).unwrap());
+    // Each case has an offset, the bytes that overwrite it, and the expected error.
     let cases: [(usize, &[u8], &str); 9] = [
         (
             leaf,

@@ -41,7 +41,7 @@ impl<W: Write + Seek> FileWriter<W> {
     /// Adds a complete bucket.
     ///
     /// # Errors
-    /// Those of the file.
+    /// The errors of the file.
     pub fn add(&mut self, name: &'static str, bucket: BucketWriter) -> io::Result<()> {
         let is_empty = bucket.last_key.is_empty();
         let mut value = Vec::new();
@@ -75,7 +75,7 @@ impl<W: Write + Seek> FileWriter<W> {
     /// Completes the file, and returns its length in bytes.
     ///
     /// # Errors
-    /// Those of the file.
+    /// The errors of the file.
     pub fn finish(mut self) -> io::Result<u64> {
         let mut root = BucketWriter::default();
         root.leaf.element_flags = IS_BUCKET;
@@ -143,7 +143,7 @@ impl BucketWriter {
     /// Adds a key, which must be greater than the previous one.
     ///
     /// # Errors
-    /// Those of the file, or `InvalidInput` for the order or a length that the format forbids.
+    /// The errors of the file, or `InvalidInput` for the order or a length that the format forbids.
     pub fn put<W: Write + Seek>(
         &mut self,
         file: &mut FileWriter<W>,
@@ -158,7 +158,7 @@ impl BucketWriter {
         let bytes = self.leaf.bytes() + ELEMENT_BYTES + key.len() + value.len();
         if bytes > NODE_BYTES && !self.leaf.elements.is_empty() {
             let child = file.write(&mut self.leaf)?;
-            self.adopt(file, 0, child)?;
+            self.add_child(file, 0, child)?;
         }
         self.leaf.elements.push((key.len(), value.len() as u64));
         self.leaf.data.extend_from_slice(key);
@@ -167,7 +167,7 @@ impl BucketWriter {
     }
 
     /// Adds a written node to its level. A full branch is written once enough children follow it.
-    fn adopt<W: Write + Seek>(
+    fn add_child<W: Write + Seek>(
         &mut self,
         file: &mut FileWriter<W>,
         level: usize,
@@ -184,7 +184,7 @@ impl BucketWriter {
             return Ok(());
         }
         let branch = file.write(&mut Node::branch(children.drain(..count)))?;
-        self.adopt(file, level + 1, branch)
+        self.add_child(file, level + 1, branch)
     }
 
     /// Writes the remaining nodes, and returns the page of the root.

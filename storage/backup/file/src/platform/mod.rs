@@ -1,7 +1,8 @@
-//! The snapshot of `default` is the platform's: further buckets have all other tenants.
+//! The platform snapshot: a snapshot of the tenant `default` with additional buckets, which hold
+//! all other tenants of the cluster.
 //!
-//! The registry is in plaintext, as administrators of the platform may list it. The records and rows
-//! of the other tenants are one encrypted stream. Its key depends on the registry, so a tenant
+//! The registry is in plaintext, as administrators of the platform may list it. The records and
+//! rows of the other tenants are one encrypted stream. Its key depends on the registry, so a tenant
 //! cannot be removed, exchanged or given another CA without the backup key.
 
 mod read;
@@ -14,17 +15,18 @@ pub(crate) use write::write;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
-/// Has [`REGISTRY_HASH`], and with a backup key [`STREAM_HEADER`].
-const HEAD: &str = "holdfastPlatform";
+/// The bucket with [`REGISTRY_HASH`], and with [`STREAM_HEADER`] if there is a backup key.
+const HEAD_BUCKET: &str = "holdfastPlatform";
 const REGISTRY_HASH: &str = "registry";
 const STREAM_HEADER: &str = "header";
-/// Also in [`HEAD`], if `default` is fenced. Like its keys, this is not authenticated.
+/// Also in [`HEAD_BUCKET`], if `default` is fenced. Like its keys, this is not authenticated.
 const FENCE: &str = "fence";
 /// The state records of the registry.
-const REGISTRY: &str = "holdfastTenants";
+const REGISTRY_BUCKET: &str = "holdfastTenants";
 /// Each value is an encrypted [`Chunk`], by its number.
-const STREAM: &str = "holdfastTenantData";
+const STREAM_BUCKET: &str = "holdfastTenantData";
 
+/// The unit in which the stream is encrypted.
 #[derive(prost::Message)]
 struct Chunk {
     /// In the order of the tenants' numbers.

@@ -1,18 +1,20 @@
 //! Decrypts and verifies the other tenants of a snapshot, one at a time and only in memory.
 
 use super::{
-    Chunk, FENCE, HEAD, Item, REGISTRY, REGISTRY_HASH, STREAM, STREAM_HEADER, registry_hash,
-    stream_name,
+    Chunk, FENCE, HEAD_BUCKET, Item, REGISTRY_BUCKET, REGISTRY_HASH, STREAM_BUCKET, STREAM_HEADER,
+    registry_hash, stream_name,
 };
 use crate::bolt::{Cursor, Database, FileWriter};
-use crate::contents::{EachRow, RowCheck, invalid};
-use crate::elements::small_bucket;
+use crate::buckets::{self, HOLDFAST};
+use crate::contents::{RowCallback, RowCheck, invalid};
+use crate::elements::{number, small_bucket};
 use crate::encryption::{Cipher, Header, KeySet};
 use crate::error::PlatformError;
 use crate::export::write_database;
 use crate::{Backup, BackupError, Contents, Format, Origin, Progress};
 use bytes::Bytes;
 use holdfast_state::{CopyPath, Registry, ServingState, Validator, staging_id};
+use holdfast_storage::level::LevelError;
 use holdfast_storage::{Revision, Row, TenantId};
 use prost::Message;
 use std::collections::VecDeque;
@@ -42,48 +44,76 @@ pub struct OtherTenant {
     pub contents: Contents,
     /// The state records that `contents` lacks.
     pub other_records: Vec<(Bytes, Bytes)>,
-    /// The tenant's own half of its serving state.
+    /// The tenant's serving state according to its own records, without what the registry adds.
     pub serving: ServingState,
 }
 
 impl Backup {
-    /// `None` for the snapshot of a single tenant, and for that of an etcd.
+    /// `None` for the snapshot of a single tenant, and for that of an etcd. An etcd that was
+    /// restored from the platform's snapshot keeps the other tenants, so its files have them.
     ///
     /// # Errors
     /// [`BackupError`].
     pub fn platform(&self) -> Result<Option<Platform<'_>>, BackupError> {
-        if self.contents.format != Format::Holdfast {
-            return Ok(None);
-        }
         let database = Database::open(&*self.source)?;
         let has = |name: &str| database.buckets().contains_key(name.as_bytes());
-        if ![HEAD, REGISTRY, STREAM].into_iter().any(has) {
+        if ![HEAD_BUCKET, REGISTRY_BUCKET, STREAM_BUCKET]
+            .into_iter()
+            .any(has)
+        {
             return Ok(None);
         }
-        let mut head = small_bucket(&database, HEAD)?;
+        let mut head = small_bucket(&database, HEAD_BUCKET)?;
         let mut take = |key: &str| head.remove(key.as_bytes()).map(|element| element.value);
         let records = database
-            .cursor(REGISTRY)
+            .cursor(REGISTRY_BUCKET)
             .map(|e| e.map(|e| (e.key, e.value)));
         let records = records.collect::<Result<Vec<_>, _>>()?;
         let hash = registry_hash(&records);
-        if take(REGISTRY_HASH).ok_or(PlatformError::Changed(HEAD))? != hash {
-            return Err(PlatformError::Changed(REGISTRY).into());
+        if take(REGISTRY_HASH).ok_or(PlatformError::Changed(HEAD_BUCKET))? != hash {
+            return Err(PlatformError::Changed(REGISTRY_BUCKET).into());
         }
         let stream_header = take(STREAM_HEADER).unwrap_or_default();
-        if Header::parse(&stream_header).is_some() != has(STREAM) {
-            return Err(PlatformError::Changed(STREAM).into());
+        if Header::parse(&stream_header).is_some() != has(STREAM_BUCKET) {
+            return Err(PlatformError::Changed(STREAM_BUCKET).into());
         }
-        let origin = self.contents.origin;
-        Ok(Some(Platform {
+        // If an etcd has used the file since, its revision may no longer be the one from which the
+        // stream's key was derived, and the fence no longer applies.
+        let is_from_holdfast = self.contents.format == Format::Holdfast;
+        let (origin, revision) = match is_from_holdfast {
+            true => (self.contents.origin, self.contents.records.revision),
+            false => origin_before_etcd(&database)?,
+        };
+        let fence = take(FENCE).filter(|_| is_from_holdfast);
+        let platform = Platform {
             registry: VALIDATOR.registry(&records).map_err(invalid)?,
-            fence: take(FENCE).map(|target| String::from_utf8_lossy(&target).into_owned()),
+            fence: fence.map(|target| String::from_utf8_lossy(&target).into_owned()),
             database,
             origin,
-            stream_name: stream_name(origin.cluster_id, self.contents.records.revision, &hash),
+            stream_name: stream_name(origin.cluster_id, revision, &hash),
             stream_header,
-        }))
+        };
+        Ok(
+            Some(platform)
+                .filter(|platform| is_from_holdfast || platform.others().next().is_some()),
+        )
     }
+}
+
+/// The origin and the revision with which Holdfast saved a file that an etcd has changed since.
+fn origin_before_etcd(database: &Database<'_>) -> Result<(Origin, i64), BackupError> {
+    let own = small_bucket(database, HOLDFAST)?;
+    let read = |key| number(HOLDFAST, &own, key).map(Option::unwrap_or_default);
+    let release = own.get(buckets::RELEASE.as_bytes());
+    let release = release.map_or(&[][..], |element| &element.value);
+    let origin = Origin {
+        cluster_id: read(buckets::CLUSTER_ID)?,
+        level: LevelError::check_backup(read(buckets::FORMAT)?, release)?,
+    };
+    Ok((
+        origin,
+        read(buckets::REVISION)?.try_into().map_err(invalid)?,
+    ))
 }
 
 impl Platform<'_> {
@@ -105,7 +135,7 @@ impl Platform<'_> {
     /// unless the result is `Ok`. The stream can be read once.
     ///
     /// # Errors
-    /// Those of `each`, and [`BackupError`].
+    /// The errors of `each`, and [`BackupError`].
     pub fn read(
         &self,
         keys: &KeySet,
@@ -120,8 +150,10 @@ impl Platform<'_> {
                 BackupError::Contents(_) => PlatformError::Tenant(name, error.into()).into(),
                 error => error,
             })?);
+            // The rows of a running rollback follow, under the tenant's staging id.
             stream.rows(staging_id(id), &mut |row| each(staging_id(id), row))?;
         }
+        // Decrypt the remaining chunks too, which proves that the stream is complete.
         while stream.next_if(|_| true)?.is_some() {}
         Ok(found)
     }
@@ -156,11 +188,11 @@ impl Platform<'_> {
         &'a self,
         keys: &KeySet,
         progress: &'a Progress,
-    ) -> Result<Stream<'a>, PlatformError> {
+    ) -> Result<TenantStreamReader<'a>, PlatformError> {
         progress.begin(self.database.bytes());
-        Ok(Stream {
+        Ok(TenantStreamReader {
             cipher: keys.open(&self.stream_name, &self.stream_header)?,
-            chunks: self.database.cursor(STREAM).peekable(),
+            chunks: self.database.cursor(STREAM_BUCKET).peekable(),
             items: VecDeque::new(),
             has_ended: false,
             progress,
@@ -168,7 +200,7 @@ impl Platform<'_> {
     }
 }
 
-struct Stream<'a> {
+struct TenantStreamReader<'a> {
     cipher: Cipher,
     chunks: Peekable<Cursor<'a>>,
     items: VecDeque<Item>,
@@ -176,9 +208,10 @@ struct Stream<'a> {
     progress: &'a Progress,
 }
 
-impl Stream<'_> {
+impl TenantStreamReader<'_> {
+    /// Takes the next item if it is wanted, and decrypts further chunks as needed.
     fn next_if(&mut self, is_wanted: impl Fn(&Item) -> bool) -> Result<Option<Item>, BackupError> {
-        let changed = || PlatformError::Changed(STREAM);
+        let changed = || PlatformError::Changed(STREAM_BUCKET);
         while self.items.is_empty() && !self.has_ended {
             let mut chunk = self.chunks.next().ok_or_else(changed)??.value.to_vec();
             self.progress.add(chunk.len());
@@ -205,13 +238,13 @@ impl Stream<'_> {
         Ok(records)
     }
 
-    fn rows(&mut self, id: TenantId, each: EachRow<'_>) -> Result<(), BackupError> {
+    fn rows(&mut self, id: TenantId, each: RowCallback<'_>) -> Result<(), BackupError> {
         let owner = |item: &Item| match item.is_staged {
             true => staging_id(TenantId(item.tenant)),
             false => TenantId(item.tenant),
         };
         while let Some(item) = self.next_if(|item| owner(item) == id)? {
-            let main = item.revision.ok_or(PlatformError::Changed(STREAM))?;
+            let main = item.revision.ok_or(PlatformError::Changed(STREAM_BUCKET))?;
             let sub = item.sub_revision;
             each(Row {
                 revision: Revision { main, sub },
@@ -231,7 +264,7 @@ impl Stream<'_> {
         &mut self,
         id: TenantId,
         origin: Origin,
-        each: EachRow<'_>,
+        each: RowCallback<'_>,
     ) -> Result<OtherTenant, BackupError> {
         let (mut stored, mut check) = (self.records(id)?, RowCheck::new());
         let (records, transfers) = VALIDATOR.stored_records(id, &stored).map_err(invalid)?;

@@ -1,8 +1,8 @@
 //! Writes the platform's snapshot. It keeps one chunk and one tenant's records in memory.
 
 use super::{
-    Chunk, FENCE, HEAD, Item, REGISTRY, REGISTRY_HASH, STREAM, STREAM_HEADER, registry_hash,
-    stream_name,
+    Chunk, FENCE, HEAD_BUCKET, Item, REGISTRY_BUCKET, REGISTRY_HASH, STREAM_BUCKET, STREAM_HEADER,
+    registry_hash, stream_name,
 };
 use crate::ExportError;
 use crate::bolt::{BucketWriter, FileWriter};
@@ -29,7 +29,7 @@ pub(crate) fn write<W: Write + Seek>(
     let mut records = registry.to_records();
     records.sort_unstable();
     let hash = registry_hash(&records);
-    file.add_all(REGISTRY, records)?;
+    file.add_all(REGISTRY_BUCKET, records)?;
     let name = stream_name(cluster_id, stored_revision(view, TenantId::DEFAULT)?, &hash);
     let mut head = vec![(REGISTRY_HASH, hash.into_bytes())];
     let fence = view
@@ -39,7 +39,7 @@ pub(crate) fn write<W: Write + Seek>(
     if let Some(keys) = keys {
         let (header, cipher) = keys.seal(&name)?;
         head.push((STREAM_HEADER, header));
-        let mut stream = Stream {
+        let mut stream = TenantStreamWriter {
             file,
             cipher,
             bucket: BucketWriter::default(),
@@ -58,12 +58,12 @@ pub(crate) fn write<W: Write + Seek>(
             }
         }
         stream.end_chunk(true)?;
-        stream.file.add(STREAM, stream.bucket)?;
+        stream.file.add(STREAM_BUCKET, stream.bucket)?;
     }
-    Ok(file.add_all(HEAD, head)?)
+    Ok(file.add_all(HEAD_BUCKET, head)?)
 }
 
-struct Stream<'a, W> {
+struct TenantStreamWriter<'a, W> {
     file: &'a mut FileWriter<W>,
     cipher: Cipher,
     bucket: BucketWriter,
@@ -73,8 +73,9 @@ struct Stream<'a, W> {
     yielder: CpuYielder,
 }
 
-impl<W: Write + Seek> Stream<'_, W> {
-    /// A restored cluster keeps this tenant closed, instead of forgetting it or serving it empty.
+impl<W: Write + Seek> TenantStreamWriter<'_, W> {
+    /// Writes an excluded tenant as if it had been reset. A restored cluster then keeps it closed,
+    /// instead of forgetting it or serving it empty.
     fn add_reset_tenant(&mut self, view: &StoreView, id: TenantId) -> Result<(), ExportError> {
         let reset = ResetTenant::after(stored_revision(view, id)?.unsigned_abs());
         for (key, value) in reset.map_err(io::Error::other)?.records(id) {
@@ -92,6 +93,8 @@ impl<W: Write + Seek> Stream<'_, W> {
         if view.is_quarantined(id) {
             return Err(ExportError::Quarantined(id));
         }
+        // A running rollback is saved too, so that a restored cluster can finish it. Its rows are
+        // stored under a separate id, the tenant's staging id.
         let rollback = Rollback::running_in(view, id)?;
         let owners = [Some(id), rollback.is_some().then(|| staging_id(id))];
         for (key, value) in TenantRecords::stored(view, id)?.into_iter().chain(rollback) {

@@ -1,17 +1,23 @@
-//! What waits for one tenant or shard, in the order of the inbox.
+//! The hub's queue of work for one tenant, or for one shard (the watches of one account).
+//!
+//! The queue keeps the order of the inbox, and is bounded, so that a slow shard cannot use up the
+//! memory. On overflow, its transactions are replaced by one [`Work::Gap`], and the watches read
+//! those events from the store. Changes of permissions cannot be read again, so too many of them
+//! end the watches.
 
-use crate::watch::inbox::{BACKLOG_BYTES_MAX, BACKLOG_MAX, RIGHTS_MAX};
-use crate::watch::{AuthNotice, Message, Rights, StreamId, Transaction};
+use crate::watch::inbox::{AUTH_ITEMS_MAX, BACKLOG_BYTES_MAX, BACKLOG_MAX};
+use crate::watch::{AuthNotice, Message, PermissionChange, StreamId, Transaction};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Bytes of transactions that a backlog may have, however long the others are.
-const OWN_BYTES: usize = 256 << 10;
+/// A backlog may use half of what the other backlogs leave of [`BACKLOG_BYTES_MAX`], and at least
+/// this many bytes. For example, if the others hold 24 of 64 MiB, it may hold 20 MiB.
+const GUARANTEED_BYTES: usize = 256 << 10;
 
 /// How far the events of a tenant have come.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Position {
-    /// Everything up to here was fanned out.
+pub(super) struct EventPosition {
+    /// All events up to this revision were delivered to the watches that are up to date.
     pub(super) fanned_out: i64,
     /// The highest revision that catch-up may read: the one published before the inbox was taken.
     /// Everything that ends watches up to there has been handled. So no watch gets events from the
@@ -28,19 +34,20 @@ pub(super) enum Work {
     Gap(i64),
     /// A message about one stream.
     OfStream(StreamId, Box<Message>),
-    /// One catch-up round, and answers to progress requests.
+    /// One catch-up round, and responses to progress requests.
     Upkeep,
     /// The periodic progress notifications.
     Tick,
 }
 
-/// It has the same limits as the inbox, with the same effects for the shard's own watches.
+/// A bounded queue of work. An overflow affects only the watches that this backlog feeds.
 #[derive(Default)]
 pub(super) struct Backlog {
     /// Each with the position that is reached when everything before it is done.
-    queue: VecDeque<(Position, Work)>,
+    queue: VecDeque<(EventPosition, Work)>,
     transactions: usize,
     bytes: usize,
+    /// The size of the queued changes of permissions, counted in users and roles.
     rights: usize,
     has_upkeep: bool,
     has_tick: bool,
@@ -55,12 +62,13 @@ impl Backlog {
         self.bytes
     }
 
-    /// `of_others` are the bytes in all other backlogs.
-    pub(super) fn push(&mut self, position: Position, work: Work, of_others: usize) {
+    /// Queues work, and enforces the limits. `other_backlog_bytes` is the size of all other
+    /// backlogs.
+    pub(super) fn push(&mut self, position: EventPosition, work: Work, other_backlog_bytes: usize) {
         match &work {
             Work::Applied(_, bytes) => {
-                let most = BACKLOG_BYTES_MAX.saturating_sub(of_others) / 2;
-                if self.transactions > BACKLOG_MAX || self.bytes > most.max(OWN_BYTES) {
+                let max_bytes = BACKLOG_BYTES_MAX.saturating_sub(other_backlog_bytes) / 2;
+                if self.transactions > BACKLOG_MAX || self.bytes > max_bytes.max(GUARANTEED_BYTES) {
                     self.drop_transactions(position.fanned_out);
                 }
                 self.transactions += 1;
@@ -74,12 +82,12 @@ impl Backlog {
             Work::Gap(_) | Work::OfStream(..) => {}
         }
         self.queue.push_back((position, work));
-        if self.rights > RIGHTS_MAX {
-            self.forget_rights();
+        if self.rights > AUTH_ITEMS_MAX {
+            self.collapse_auth_notices();
         }
     }
 
-    pub(super) fn pop(&mut self) -> Option<(Position, Work)> {
+    pub(super) fn pop(&mut self) -> Option<(EventPosition, Work)> {
         let (position, work) = self.queue.pop_front()?;
         match &work {
             Work::Applied(_, bytes) => {
@@ -94,7 +102,8 @@ impl Backlog {
         Some((position, work))
     }
 
-    /// The gap comes first, because later positions are beyond the dropped transactions.
+    /// Replaces all queued transactions by one gap up to `through`. The gap goes to the front,
+    /// because the positions of the remaining work are beyond the dropped transactions.
     fn drop_transactions(&mut self, mut through: i64) {
         let first = self.queue.front().map(|(position, _)| *position);
         self.queue.retain(|(_, work)| {
@@ -109,14 +118,14 @@ impl Backlog {
     }
 
     /// Keeps only the first notice, which then ends all watches that exist at its position.
-    fn forget_rights(&mut self) {
+    fn collapse_auth_notices(&mut self) {
         let mut is_first = true;
         self.queue.retain_mut(|(_, work)| {
             let Work::Auth(notice) = work else {
                 return true;
             };
             *notice = Arc::new(AuthNotice {
-                rights: Rights::Unknown,
+                rights: PermissionChange::Unknown,
                 ..**notice
             });
             self.rights = notice.weight();

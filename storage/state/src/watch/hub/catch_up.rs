@@ -1,17 +1,22 @@
 //! Catch-up: feeds watches that are behind from the store.
+//!
+//! A watch is behind if it starts in the past, if its stream was full, or if its events were
+//! dropped from a queue. Each *round* reads a bounded part of the history once, for all watches
+//! that need it. When a watch has reached the events in the inbox, fan-out serves it again.
 
-use super::fan_out::{deliver, length, replaced_by, wants};
-use super::shard::{CHANGE_NANOS, ROW_NANOS, Shard, State, VISIT_NANOS, Watch};
-use crate::request::answer::Refusal;
+use super::fan_out::{deliver, encoded_bytes, passes_filters, previous_row};
+use super::shard::{CHANGE_NANOS, ROW_NANOS, Shard, VISIT_NANOS, Watch, WatchState};
+use crate::request::response::Refusal;
 use crate::watch::permission::UNREADABLE;
-use crate::watch::{EncodeEvent, History};
+use crate::watch::{CancelReason, EncodeEvent, History};
 use bytes::Bytes;
 use holdfast_storage::{Row, TenantId};
 use std::collections::hash_map::{Entry, HashMap};
 
-/// Maximum distinct revisions in one catch-up answer (etcd's limit).
+/// Maximum distinct revisions in one catch-up response (etcd's limit).
 const CATCH_UP_REVISIONS: usize = 1000;
-/// Maximum bytes of rows read in one catch-up round: limits its memory and the size of its answers.
+/// Maximum bytes of rows read in one catch-up round: limits its memory and the size of its
+/// responses.
 const CATCH_UP_BYTES: usize = 2 << 20;
 /// Maximum bytes of events encoded in one catch-up round, for all its watches: with previous rows,
 /// events are longer than their own rows.
@@ -26,7 +31,7 @@ impl Shard {
     /// the history.
     pub(super) fn catch_up(&mut self) {
         let (tenant, readable) = (self.tenant, self.readable);
-        let (from, chosen) = self.choose();
+        let (from, chosen) = self.choose_watches();
         let read = read_history(&*self.history, tenant, from, readable);
         let compacted = self.history.compacted(tenant);
         let (rows, through) = match read {
@@ -35,15 +40,16 @@ impl Shard {
                 // Clients reconnect and miss no events.
                 tracing::error!(%error, "cannot read history for watches");
                 for index in chosen {
-                    self.end(index, 0, 0, UNREADABLE.to_owned());
+                    self.end(index, 0, 0, UNREADABLE);
                 }
                 return;
             }
         };
-        let fed_after = self.fanned_out.max(self.unfed);
+        // Events after this revision come from the inbox, so a watch that passes it has caught up.
+        let fed_after = self.fanned_out.max(self.gap_end);
         self.rows_read += rows.len() as u64;
         self.cost += rows.len() as u64 * ROW_NANOS;
-        let mut round = Round {
+        let mut round = CatchUpRound {
             rows: &rows,
             tenant,
             encoded: HashMap::new(),
@@ -56,11 +62,11 @@ impl Shard {
                 continue;
             };
             if watch.next < compacted {
-                self.end(index, 0, compacted, String::new());
+                self.end(index, 0, compacted, CancelReason::Final(String::new()));
                 continue;
             }
             if !watch.sink.has_room() {
-                watch.state = State::Stalled;
+                watch.state = WatchState::Stalled;
                 continue;
             }
             let is_beyond = through < watch.next && watch.next <= fed_after;
@@ -71,34 +77,35 @@ impl Shard {
                 self.turns.insert((watch.turn, index));
                 continue;
             }
-            if watch.waits_for > 0 && !watch.sink.has_room_for(watch.waits_for) {
-                watch.state = State::Stalled;
+            // Do not encode a response again for which the stream still has no room.
+            if watch.blocked_bytes > 0 && !watch.sink.has_room_for(watch.blocked_bytes) {
+                watch.state = WatchState::Stalled;
                 continue;
             }
             let Ok((events, through)) = round.events(watch, through, &*self.history, self.encode)
             else {
-                self.end(index, 0, 0, UNREADABLE.to_owned());
+                self.end(index, 0, 0, UNREADABLE);
                 continue;
             };
             self.cost += CHANGE_NANOS + events.len() as u64 * VISIT_NANOS;
-            let bytes = length(&events);
+            let bytes = encoded_bytes(&events);
             if bytes > round.delivery_bytes_max {
                 self.end_too_long(index, through);
                 continue;
             }
             if !watch.sink.has_room_for(bytes) {
-                watch.state = State::Stalled;
-                watch.waits_for = bytes;
+                watch.state = WatchState::Stalled;
+                watch.blocked_bytes = bytes;
                 continue;
             }
-            watch.waits_for = 0;
+            watch.blocked_bytes = 0;
             watch.next = watch.next.max(through + 1);
             if !events.is_empty() {
                 deliver(watch, events, readable, self.limits.fragment_bytes);
             }
             // Later events are still in the inbox.
             if watch.next > fed_after {
-                watch.state = State::Current;
+                watch.state = WatchState::Current;
             } else {
                 let next = watch.next;
                 self.fall_behind(index, next);
@@ -108,7 +115,7 @@ impl Shard {
     }
 
     /// Takes the watches for a round out of the queue. Also returns the first revision they need.
-    fn choose(&mut self) -> (i64, Vec<u32>) {
+    fn choose_watches(&mut self) -> (i64, Vec<u32>) {
         let Some((_, first)) = self.turns.first() else {
             return (i64::MAX, Vec::new());
         };
@@ -136,7 +143,7 @@ impl Shard {
 }
 
 /// The rows that one round has read, and their encoded events.
-struct Round<'a> {
+struct CatchUpRound<'a> {
     rows: &'a [Row],
     tenant: TenantId,
     /// By the row's position, and whether with the previous row.
@@ -146,9 +153,9 @@ struct Round<'a> {
     delivery_bytes_max: usize,
 }
 
-impl Round<'_> {
+impl CatchUpRound<'_> {
     /// The events that a watch lacks, and the last revision up to which they are complete. That is
-    /// at most `through`, and lower if previous rows make the answer long.
+    /// at most `through`, and lower if previous rows make the response long.
     fn events(
         &mut self,
         watch: &Watch,
@@ -156,12 +163,12 @@ impl Round<'_> {
         history: &dyn History,
         encode: EncodeEvent,
     ) -> Result<(Vec<Bytes>, i64), Refusal> {
-        let (previous, most) = (watch.request.previous, self.delivery_bytes_max);
+        let (previous, max_bytes) = (watch.request.previous, self.delivery_bytes_max);
         let first = self
             .rows
             .partition_point(|row| row.revision.main < watch.next);
         let mut events = Vec::new();
-        // `earlier` of the events are of revisions before `last`.
+        // `earlier` counts the events whose revision is below `last`.
         let (mut bytes, mut last, mut earlier) = (0, watch.next, 0);
         for (at, row) in self.rows.iter().enumerate().skip(first) {
             self.visits += 1;
@@ -171,13 +178,13 @@ impl Round<'_> {
                 }
                 (last, earlier) = (row.revision.main, events.len());
             }
-            if !watch.request.keys.contains(&row.key) || !wants(&watch.request, row) {
+            if !watch.request.keys.contains(&row.key) || !passes_filters(&watch.request, row) {
                 continue;
             }
             let event = match self.encoded.entry((at, previous)) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(unknown) => {
-                    let replaced = previous.then(|| replaced_by(history, self.tenant, row));
+                    let replaced = previous.then(|| previous_row(history, self.tenant, row));
                     let event = encode(row, replaced.transpose()?.flatten().as_ref());
                     self.bytes += event.len();
                     unknown.insert(event)
@@ -185,10 +192,12 @@ impl Round<'_> {
             };
             bytes += event.len();
             events.push(event.clone());
-            if bytes > most && earlier > 0 {
+            // The response is too long. Leave the last revision for the next round. If it is the
+            // only one, the caller ends the watch.
+            if bytes > max_bytes && earlier > 0 {
                 events.truncate(earlier);
                 return Ok((events, last - 1));
-            } else if bytes > most {
+            } else if bytes > max_bytes {
                 return Ok((events, last));
             }
         }
@@ -216,7 +225,7 @@ fn read_history(
     }
 }
 
-/// The same as [`read_history`], without regard to the time that this takes.
+/// Like [`read_history`], but scans the whole range of revisions, however long that takes.
 fn scan(
     history: &dyn History,
     tenant: TenantId,

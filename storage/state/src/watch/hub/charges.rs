@@ -1,19 +1,20 @@
-//! What the watches of a shard cost their account.
+//! Memory accounting for watches: charges their number and their keys to the account of their user.
 
 use crate::kv::read::key_bytes;
 use holdfast_auth::KeyRange;
 use holdfast_shares::{Account, Charge, OverShare, Resource};
 use std::sync::Arc;
 
-/// The memory of a watch that stays in the shard's tables when it ends, until another watch takes
-/// its place, or the shard has none.
-const PLACE_BYTES: u64 = 384;
+/// The memory of a watch's slot in the shard's tables. It stays allocated, and charged, after the
+/// watch has ended, until another watch reuses the slot or the shard has no watches.
+const SLOT_BYTES: u64 = 384;
 
+/// What the watches of one shard have charged to their account.
 pub(super) struct WatchCharges {
     watches: Charge,
-    /// For keys, which may be as long as a request, and for unused places.
+    /// The charge for the watched keys, which may be as long as a request, and for unused slots.
     bytes: Charge,
-    unused_places: u64,
+    unused_slots: u64,
 }
 
 impl WatchCharges {
@@ -21,35 +22,36 @@ impl WatchCharges {
         WatchCharges {
             watches: account.empty(Resource::Watches),
             bytes: account.empty(Resource::WatchKeys),
-            unused_places: 0,
+            unused_slots: 0,
         }
     }
 
+    /// The length of the longest response for which the account can ever have memory.
     pub(super) fn delivery_bytes_max(&self) -> usize {
-        let most = self.watches.account().ceiling(Resource::LongEvents);
-        usize::try_from(most).unwrap_or(usize::MAX)
+        let max_bytes = self.watches.account().ceiling(Resource::LongEvents);
+        usize::try_from(max_bytes).unwrap_or(usize::MAX)
     }
 
     pub(super) fn add(&mut self, keys: &KeyRange) -> Result<(), OverShare> {
-        let (count, reused) = (self.watches.amount(), self.unused_places.min(1));
+        let (count, reused) = (self.watches.amount(), self.unused_slots.min(1));
         self.watches.resize(count + 1)?;
-        let bytes = self.bytes.amount() + key_bytes(keys) as u64 - reused * PLACE_BYTES;
+        let bytes = self.bytes.amount() + key_bytes(keys) as u64 - reused * SLOT_BYTES;
         self.bytes
             .resize(bytes)
             .inspect_err(|_| self.watches.set(count))?;
-        self.unused_places -= reused;
+        self.unused_slots -= reused;
         Ok(())
     }
 
     pub(super) fn remove(&mut self, keys: &KeyRange) {
         self.watches.set(self.watches.amount() - 1);
         if self.watches.amount() == 0 {
-            self.unused_places = 0;
+            self.unused_slots = 0;
             self.bytes.set(0);
         } else {
-            self.unused_places += 1;
+            self.unused_slots += 1;
             self.bytes
-                .set(self.bytes.amount() + PLACE_BYTES - key_bytes(keys) as u64);
+                .set(self.bytes.amount() + SLOT_BYTES - key_bytes(keys) as u64);
         }
     }
 }

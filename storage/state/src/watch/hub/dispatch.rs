@@ -1,8 +1,13 @@
 //! Distributes the messages of the inbox to the backlogs of the shards.
+//!
+//! A *shard* has the watches of one account. Its *hull* is the smallest range that contains all
+//! keys that it has watched. A transaction goes only to the shards whose hull it touches. In a
+//! tenant with many shards, the distribution itself is queued and charged to the tenant, so that it
+//! cannot delay other tenants.
 
-use super::backlog::{Backlog, Position, Work};
+use super::backlog::{Backlog, EventPosition, Work};
 use super::shard::{CHANGE_NANOS, Shard};
-use super::{Hub, Slot, TenantShards, Turn};
+use super::{Hub, ShardSlot, TenantShards, Turn};
 use crate::watch::intervals::hull;
 use crate::watch::{Message, SharedSink, StreamId, Transaction};
 use holdfast_auth::KeyRange;
@@ -20,7 +25,7 @@ const FEW_SHARDS: usize = 4;
 
 impl TenantShards {
     /// The shards that may have a watch for a transaction.
-    fn concerned(&self, transaction: &Transaction) -> Vec<u32> {
+    fn affected_shards(&self, transaction: &Transaction) -> Vec<u32> {
         if self.shards.len() == 1 || transaction.events.len() > SEARCHED_EVENTS_MAX {
             return self.shards.values().copied().collect();
         }
@@ -49,7 +54,7 @@ impl Hub {
             Message::Auth(notice) => self.queue(notice.tenant, Work::Auth(Arc::new(notice))),
             Message::Installed { .. } if is_planted(Defect::InstallNotToldToHub) => {}
             Message::Installed { tenant, revision } => self.queue(tenant, Work::Gap(revision)),
-            Message::Continue => self.take_back(),
+            Message::Continue => self.receive_from_slow_lane(),
             Message::Stop => self.stopped = true,
             Message::Open {
                 stream,
@@ -72,8 +77,10 @@ impl Hub {
         }
     }
 
+    /// Queues catch-up and progress responses for the tenants that need them. With `is_tick`, also
+    /// queues the periodic progress notifications of all tenants.
     pub(super) fn queue_upkeep(&mut self, is_tick: bool) {
-        while let Some(tenant) = self.unsettled.pop_first() {
+        while let Some(tenant) = self.pending_upkeep.pop_first() {
             self.queue(tenant, Work::Upkeep);
         }
         if is_tick {
@@ -130,11 +137,11 @@ impl Hub {
         }
     }
 
-    /// Distributes a tenant's backlog until the cost reaches `most`, and returns the cost.
-    pub(super) fn tenant_turn(&mut self, tenant: TenantId, flow: Flow, most: u64) -> u64 {
+    /// Distributes a tenant's backlog until the cost reaches `max_cost`, and returns the cost.
+    pub(super) fn tenant_turn(&mut self, tenant: TenantId, flow: Flow, max_cost: u64) -> u64 {
         let mut cost = 0;
         while let Some(shards) = self.tenants.get_mut(&tenant) {
-            if cost >= most {
+            if cost >= max_cost {
                 self.ready.push(flow, Turn::Tenant(tenant));
                 break;
             }
@@ -151,24 +158,27 @@ impl Hub {
     }
 
     /// Passes work to the shards that it concerns, and returns their number.
-    fn distribute(&mut self, tenant: TenantId, position: Position, work: Work) -> usize {
+    fn distribute(&mut self, tenant: TenantId, position: EventPosition, work: Work) -> usize {
         let Some(shards) = self.tenants.get_mut(&tenant) else {
             return 0;
         };
         let all = || shards.shards.values().copied().collect();
         let ids: Vec<u32> = match &work {
-            Work::Applied(transaction, _) => shards.concerned(transaction),
+            Work::Applied(transaction, _) => shards.affected_shards(transaction),
             Work::Auth(_) | Work::Gap(_) | Work::Tick => all(),
-            Work::Upkeep => std::mem::take(&mut shards.unsettled).into_iter().collect(),
+            Work::Upkeep => std::mem::take(&mut shards.pending_upkeep)
+                .into_iter()
+                .collect(),
             Work::OfStream(stream, _) => self.streams.get(stream).copied().into_iter().collect(),
         };
+        // A gap or a stream's request may leave a watch behind, or a progress request waiting.
         if matches!(work, Work::Gap(_) | Work::OfStream(..)) {
-            shards.unsettled.extend(&ids);
-            self.unsettled.insert(tenant);
+            shards.pending_upkeep.extend(&ids);
+            self.pending_upkeep.insert(tenant);
         }
         if let (Work::OfStream(stream, message), &[id]) = (&work, &ids[..]) {
             match &**message {
-                Message::Create { request, .. } => self.widen(id, &request.keys),
+                Message::Create { request, .. } => self.widen_hull(id, &request.keys),
                 Message::Close { .. } => {
                     self.streams.remove(stream);
                     if let Some(slot) = self.slots.get_mut(id) {
@@ -192,6 +202,7 @@ impl Hub {
         ids.len()
     }
 
+    /// Assigns a new stream to the shard of its account, and creates that shard if necessary.
     fn open(&mut self, stream: StreamId, tenant: TenantId, sink: &SharedSink) {
         self.active.insert(tenant);
         let shards = self.tenants.entry(tenant).or_default();
@@ -200,7 +211,7 @@ impl Hub {
         let id = *shards.shards.entry(user).or_insert_with(|| {
             let (history, watches) = (self.history.clone(), shards.watches.clone());
             let shard = Shard::new(tenant, history, self.encode, self.limits, watches, account);
-            self.slots.insert(Slot {
+            self.slots.insert(ShardSlot {
                 tenant,
                 account: account.cloned(),
                 shard: Some(Box::new(shard)),
@@ -218,7 +229,7 @@ impl Hub {
     }
 
     /// From now on, the shard gets all changes of these keys.
-    fn widen(&mut self, id: u32, keys: &KeyRange) {
+    fn widen_hull(&mut self, id: u32, keys: &KeyRange) {
         let Some(slot) = self.slots.get_mut(id) else {
             return;
         };
@@ -245,7 +256,7 @@ impl Hub {
         if let Some(hull) = &slot.hull {
             shards.hulls.remove(hull, id);
         }
-        shards.unsettled.remove(&id);
+        shards.pending_upkeep.remove(&id);
         if shards.shards.is_empty() {
             self.backlog_bytes -= shards.backlog.bytes();
             self.tenants.remove(&slot.tenant);

@@ -1,9 +1,13 @@
 //! Fan-out: delivers a transaction to the watches that are up to date.
+//!
+//! Fan-out is a job that serves one watch at a time, so that the hub can switch to another account
+//! in between. A transaction that is expensive even for one watch goes to the *slow lane*, a second
+//! thread. Each event is encoded once for all watches of the shard.
 
 use super::shard::{
-    CHANGE_NANOS, FanOut, Job, ROW_NANOS, Shard, State, Targets, VISIT_NANOS, Watch,
+    CHANGE_NANOS, FanOut, FanOutTargets, Job, ROW_NANOS, Shard, VISIT_NANOS, Watch, WatchState,
 };
-use crate::request::answer::Refusal;
+use crate::request::response::Refusal;
 use crate::watch::permission::UNREADABLE;
 use crate::watch::{
     Delivery, DeliveryKind, EncodeEvent, Event, History, Transaction, WatchRequest,
@@ -32,23 +36,24 @@ impl Shard {
             self.points.contains_key(key) || self.ranges.stab(key, stop).is_break()
         };
         let targets = match events.len() {
-            ..=QUICK_EVENTS_MAX => self.targets(events),
-            // Others' large transactions must not make this shard wait for the slow lane.
+            ..=QUICK_EVENTS_MAX => self.find_targets(events),
+            // A large transaction that no watch of this shard matches must not make the shard wait
+            // for the slow lane.
             count if !events.iter().any(is_concerned) => {
                 self.cost += count as u64 * VISIT_NANOS;
                 return;
             }
-            _ => Targets::Unknown,
+            _ => FanOutTargets::Unknown,
         };
         let reads_row = |(index, _): &(u32, u32)| {
             let watch = self.watches.get(*index);
             watch.is_some_and(|watch| watch.request.previous)
         };
         let is_slow = match &targets {
-            Targets::Matches(matches, _) if matches.is_empty() => return,
+            FanOutTargets::Matches(matches, _) if matches.is_empty() => return,
             _ if events.len() <= QUICK_ROWS_MAX => false,
-            Targets::Matches(matches, _) => matches.iter().any(reads_row),
-            Targets::Unknown | Targets::All(..) => true,
+            FanOutTargets::Matches(matches, _) => matches.iter().any(reads_row),
+            FanOutTargets::Unknown | FanOutTargets::All(..) => true,
         };
         self.jobs.push_back(Job::FanOut(FanOut {
             encoded: vec![[None, None]; events.len()],
@@ -58,7 +63,9 @@ impl Shard {
         }));
     }
 
-    fn targets(&mut self, events: &[Event]) -> Targets {
+    /// Finds the watches that match each event. With more than [`MATCHES_MAX`] pairs, sorts the
+    /// events by key instead, so that each watch can search them.
+    fn find_targets(&mut self, events: &[Event]) -> FanOutTargets {
         let mut matches = Vec::new();
         let found = (0..).zip(events).try_for_each(|(at, event)| {
             let mut matched = |index: u32| {
@@ -75,30 +82,31 @@ impl Shard {
         });
         self.cost += (2 * events.len() + matches.len()) as u64 * VISIT_NANOS;
         if found.is_continue() {
-            // Ranges are found in random order, which must not decide who gets a stream's last room.
+            // Ranges are found in random order, which must not decide who gets a stream's last
+            // room.
             matches.sort_unstable();
-            return Targets::Matches(matches, 0);
+            return FanOutTargets::Matches(matches, 0);
         }
         let mut by_key: Vec<u32> = (0..events.len() as u32).collect();
         by_key.sort_unstable_by_key(|at| &events[*at as usize].row.key);
-        Targets::All(0, by_key)
+        FanOutTargets::All(0, by_key)
     }
 
     /// Serves the next watch. `None` after the last.
     pub(super) fn fan_out(&mut self, job: &mut FanOut) -> Option<()> {
         let transaction = &job.transaction;
         match &mut job.targets {
-            Targets::Unknown => job.targets = self.targets(&transaction.events),
-            Targets::Matches(matches, done) => {
+            FanOutTargets::Unknown => job.targets = self.find_targets(&transaction.events),
+            FanOutTargets::Matches(matches, done) => {
                 let own = matches[*done..].chunk_by(|a, b| a.0 == b.0).next()?;
                 *done += own.len();
                 let events = own.iter().map(|(_, at)| *at);
                 self.feed(own[0].0, events, transaction, &mut job.encoded);
             }
-            Targets::All(next, by_key) => {
+            FanOutTargets::All(next, by_key) => {
                 let index = self.next_watch(next)?;
                 let watch = self.watches.get(index);
-                let Some(watch) = watch.filter(|watch| watch.state == State::Current) else {
+                let Some(watch) = watch.filter(|watch| watch.state == WatchState::Current) else {
                     return Some(());
                 };
                 let key = |at: &u32| &transaction.events[*at as usize].row.key[..];
@@ -126,27 +134,28 @@ impl Shard {
         encoded: &mut [[Option<Bytes>; 2]],
     ) {
         let (main, count) = (transaction.main, positions.len());
-        let most = self.delivery_bytes_max();
+        let max_bytes = self.delivery_bytes_max();
         self.cost += count as u64 * VISIT_NANOS;
         let Some(watch) = self.watches.get_mut(index) else {
             return;
         };
         let mut wanted = positions
             .map(|at| (at as usize, &transaction.events[at as usize]))
-            .filter(|(_, event)| wants(&watch.request, &event.row))
+            .filter(|(_, event)| passes_filters(&watch.request, &event.row))
             .peekable();
-        if watch.state != State::Current || watch.next > main || wanted.peek().is_none() {
+        if watch.state != WatchState::Current || watch.next > main || wanted.peek().is_none() {
             return;
         }
         self.cost += CHANGE_NANOS;
+        // Nothing is queued for a full stream. The watch later reads this revision from the store.
         if !watch.sink.has_room() {
             watch.next = main + i64::from(is_planted(Defect::EventWithoutRoomLost));
-            watch.state = State::Stalled;
+            watch.state = WatchState::Stalled;
             return;
         }
         let previous = watch.request.previous;
         let (mut events, mut bytes) = (Vec::with_capacity(count), 0);
-        while bytes <= most
+        while bytes <= max_bytes
             && let Some((at, event)) = wanted.next()
         {
             let event = match &mut encoded[at][usize::from(previous)] {
@@ -156,7 +165,7 @@ impl Shard {
                         encode_applied(&*self.history, self.encode, self.tenant, event, previous)
                     else {
                         drop(wanted);
-                        return self.end(index, 0, 0, UNREADABLE.to_owned());
+                        return self.end(index, 0, 0, UNREADABLE);
                     };
                     self.cost += new.len() as u64 / 4 + if previous { ROW_NANOS } else { 0 };
                     unknown.insert(new)
@@ -165,20 +174,20 @@ impl Shard {
             bytes += event.len();
             events.push(event.clone());
         }
-        if bytes > most {
+        if bytes > max_bytes {
             self.end_too_long(index, main);
         } else if watch.sink.has_room_for(bytes) {
             watch.next = main + 1;
             deliver(watch, events, main, self.limits.fragment_bytes);
         } else {
             watch.next = main;
-            watch.state = State::Stalled;
-            watch.waits_for = bytes;
+            watch.state = WatchState::Stalled;
+            watch.blocked_bytes = bytes;
         }
     }
 }
 
-pub(super) fn wants(request: &WatchRequest, row: &Row) -> bool {
+pub(super) fn passes_filters(request: &WatchRequest, row: &Row) -> bool {
     if row.tombstone {
         !request.no_delete
     } else {
@@ -196,18 +205,19 @@ fn encode_applied(
     let row = &event.row;
     let replaced = match event.replaced.filter(|_| previous) {
         // The transaction has a put, and a delete without an upper bound, of the same key.
-        Some(revision) if revision.main == row.revision.main => replaced_by(history, tenant, row)?,
+        Some(revision) if revision.main == row.revision.main => previous_row(history, tenant, row)?,
         Some(revision) => history.row(tenant, revision)?,
         None => None,
     };
     Ok(encode(row, replaced.as_ref()))
 }
 
-/// The length of events in an answer, in bytes.
-pub(super) fn length(events: &[Bytes]) -> usize {
+/// The length of events in a response, in bytes.
+pub(super) fn encoded_bytes(events: &[Bytes]) -> usize {
     events.iter().map(Bytes::len).sum()
 }
 
+/// Sends events to a watch's stream, in fragments if the watch has requested that.
 pub(super) fn deliver(watch: &mut Watch, events: Vec<Bytes>, revision: i64, fragment_bytes: usize) {
     watch.active = true;
     let id = watch.request.id;
@@ -218,7 +228,7 @@ pub(super) fn deliver(watch: &mut Watch, events: Vec<Bytes>, revision: i64, frag
             kind: DeliveryKind::Events { events, fragment },
         });
     };
-    if !watch.request.fragment || length(&events) < fragment_bytes {
+    if !watch.request.fragment || encoded_bytes(&events) < fragment_bytes {
         push(events, false);
         return;
     }
@@ -237,7 +247,7 @@ pub(super) fn deliver(watch: &mut Watch, events: Vec<Bytes>, revision: i64, frag
 
 /// The row of a key before the transaction of `row`; `None` for a creation
 /// (docs/internals/etcd-behaviour.md §3.7).
-pub(super) fn replaced_by(
+pub(super) fn previous_row(
     history: &dyn History,
     tenant: TenantId,
     row: &Row,

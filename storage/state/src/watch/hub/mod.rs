@@ -1,9 +1,11 @@
 //! The watch hub: delivers transactions to watches, and feeds watches that are behind from the
 //! store.
 //!
-//! The watches of each account are a shard, with a backlog of its own. The hub distributes the
-//! inbox to the backlogs of tenants, and from there to those of their shards. All work in turn. So a
-//! user with many watches, or a tenant with many users, delays only its own events.
+//! One user can create so many watches that a single write takes long to deliver. To isolate users,
+//! the watches of each account form a *shard*, with its own queue of work, the *backlog*. The hub
+//! distributes the inbox to the backlogs of tenants, and from there to those of their shards.
+//! Tenants and shards then get short *turns* from a fair queue. So a user with many watches, or a
+//! tenant with many users, delays only its own events.
 
 mod backlog;
 mod catch_up;
@@ -20,7 +22,7 @@ pub use shard::HubLimits;
 
 use super::intervals::Intervals;
 use super::{EncodeEvent, History, Inbox, Message, StreamId, Wake};
-use backlog::{Backlog, Position};
+use backlog::{Backlog, EventPosition};
 use holdfast_auth::KeyRange;
 use holdfast_shares::{Account, FairQueue, Flow};
 use holdfast_storage::TenantId;
@@ -32,35 +34,38 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-/// Estimated nanoseconds of work after which the hub wakes the streams and looks at the inbox again.
+/// Estimated nanoseconds of work after which the hub wakes the streams and looks at the inbox
+/// again.
 const TURN_NANOS: u64 = 100_000;
-/// The same if only one account has watch streams.
-const LONE_TURN_NANOS: u64 = 4_000_000;
+/// The length of a turn if only one account has watch streams.
+const SINGLE_SHARD_TURN_NANOS: u64 = 4_000_000;
 
 /// Minimum time between two turns on the thread that applies entries. At higher rates the hub's
 /// thread runs in parallel, and a wake-up serves many transactions.
 const INLINE_INTERVAL: Duration = Duration::from_micros(500);
 
-/// The tenant of some shards.
+/// The shards of one tenant, and the work that is not yet distributed to them.
 #[derive(Default)]
 struct TenantShards {
-    /// By the number of their account.
+    /// The keys in [`Hub::slots`], by the number of the shard's account.
     shards: BTreeMap<u64, u32>,
-    /// The [`Slot::hull`] of each, so that a change costs nothing for users with other keys.
+    /// The [`ShardSlot::hull`] of each shard, so that a change costs nothing for users who watch
+    /// other keys.
     hulls: Intervals,
     /// How far the inbox has come.
-    position: Position,
+    position: EventPosition,
     /// What was not distributed to the shards yet.
     backlog: Backlog,
     /// Whether it is in [`Hub::ready`].
     is_ready: bool,
     /// The shards that need [`backlog::Work::Upkeep`].
-    unsettled: BTreeSet<u32>,
+    pending_upkeep: BTreeSet<u32>,
+    /// The number of watches in all these shards.
     watches: Arc<AtomicUsize>,
 }
 
-/// A shard, and what waits for it.
-struct Slot {
+/// A shard with its backlog and its scheduling state.
+struct ShardSlot {
     tenant: TenantId,
     account: Option<Arc<Account>>,
     /// `None` while it waits for the [`SlowLane`], or is there.
@@ -75,7 +80,7 @@ struct Slot {
     load: (usize, usize),
 }
 
-impl Slot {
+impl ShardSlot {
     fn flow(&self) -> Flow {
         match &self.account {
             Some(account) => account.flow(),
@@ -84,19 +89,19 @@ impl Slot {
     }
 }
 
-/// Who has work.
+/// An item of the fair queue: a tenant or a shard that has work.
 enum Turn {
     Tenant(TenantId),
     Shard(u32),
 }
 
 /// A shard and its number, on the way between two threads.
-type Lent = (u32, Box<Shard>);
+type NumberedShard = (u32, Box<Shard>);
 
 /// Does the work that reads much from the store, and so cannot be divided into short turns.
 pub struct SlowLane {
-    work: mpsc::Receiver<Lent>,
-    done: mpsc::Sender<Lent>,
+    work: mpsc::Receiver<NumberedShard>,
+    done: mpsc::Sender<NumberedShard>,
     inbox: Arc<Inbox>,
 }
 
@@ -121,24 +126,24 @@ pub struct Hub {
     wake: Arc<dyn Wake>,
     encode: EncodeEvent,
     limits: HubLimits,
-    slots: Slab<Slot>,
+    slots: Slab<ShardSlot>,
     /// The slots of the open streams.
     streams: HashMap<StreamId, u32>,
     /// The tenants that have a shard.
     tenants: HashMap<TenantId, TenantShards>,
-    /// Those whose published revision may have changed since it was read, or that have watches
-    /// behind. There may be thousands of tenants, and most of them are idle.
+    /// The tenants whose published revision may have changed since it was read, or that have
+    /// watches behind. Only these are polled, because most of thousands of tenants are idle.
     active: BTreeSet<TenantId>,
     ready: FairQueue<Turn>,
     /// The tenants that need [`backlog::Work::Upkeep`] in this round or the next.
-    unsettled: BTreeSet<TenantId>,
+    pending_upkeep: BTreeSet<TenantId>,
     /// Bytes of the transactions in all backlogs.
     backlog_bytes: usize,
     /// All watches, and those that are behind.
     load: (usize, usize),
-    slow_lane: Option<(mpsc::Sender<Lent>, mpsc::Receiver<Lent>)>,
+    slow_lane: Option<(mpsc::Sender<NumberedShard>, mpsc::Receiver<NumberedShard>)>,
     /// The shards that wait for the slow lane, and whether it has one.
-    slow: FairQueue<Lent>,
+    slow: FairQueue<NumberedShard>,
     is_lane_busy: bool,
     next_tick: Instant,
     next_inline_turn: Instant,
@@ -146,7 +151,7 @@ pub struct Hub {
 }
 
 /// What a tenant had published before the inbox was taken.
-struct Published {
+struct PublishedRevision {
     tenant: TenantId,
     /// Events up to here are in the inbox, or were.
     through: i64,
@@ -175,7 +180,7 @@ impl Hub {
             tenants: HashMap::new(),
             active: BTreeSet::new(),
             ready: FairQueue::default(),
-            unsettled: BTreeSet::new(),
+            pending_upkeep: BTreeSet::new(),
             backlog_bytes: 0,
             load: (0, 0),
             slow_lane: None,
@@ -187,10 +192,11 @@ impl Hub {
         }
     }
 
-    /// Separates the slow work, which another thread must then run. Otherwise the hub does it itself.
+    /// Separates the slow work, which another thread must then run. Otherwise the hub does it
+    /// itself.
     pub fn slow_lane(&mut self) -> SlowLane {
-        let ((lend, work), (done, returned)) = (mpsc::channel(), mpsc::channel());
-        self.slow_lane = Some((lend, returned));
+        let ((sender, work), (done, returned)) = (mpsc::channel(), mpsc::channel());
+        self.slow_lane = Some((sender, returned));
         let inbox = self.inbox.clone();
         SlowLane { work, done, inbox }
     }
@@ -200,6 +206,8 @@ impl Hub {
         let inbox = self.inbox.clone();
         let shared = Arc::new(Mutex::new(self));
         let weak = Arc::downgrade(&shared);
+        // Lets the thread that applies entries deliver small changes itself, if the hub is not
+        // busy.
         let inline_turn = move || {
             let shared = weak.upgrade();
             let hub = shared.as_ref().and_then(|shared| shared.try_lock());
@@ -241,9 +249,9 @@ impl Hub {
 
     fn turn(&mut self, now: Instant, is_own_thread: bool) -> bool {
         // Read before the inbox is taken, which then has everything published by now.
-        let published: Vec<Published> = std::mem::take(&mut self.active)
+        let published: Vec<PublishedRevision> = std::mem::take(&mut self.active)
             .into_iter()
-            .map(|tenant| Published {
+            .map(|tenant| PublishedRevision {
                 tenant,
                 through: self.history.published(tenant),
                 revision: self.history.revision(tenant),
@@ -256,6 +264,7 @@ impl Hub {
         for message in taken.messages {
             self.dispatch(message);
         }
+        // All events up to the published revisions are now queued, so catch-up may read that far.
         for published in published {
             if let Some(TenantShards { position, .. }) = self.tenants.get_mut(&published.tenant) {
                 position.fanned_out = position.fanned_out.max(published.through);
@@ -271,28 +280,30 @@ impl Hub {
         }
         self.queue_upkeep(is_tick);
         self.work(is_own_thread && self.slots.len() == 1);
-        self.lend();
+        self.send_to_slow_lane();
         if self.load != load {
             self.inbox.report(self.load);
         }
         self.wake.wake();
-        !self.ready.is_empty() || !self.unsettled.is_empty()
+        !self.ready.is_empty() || !self.pending_upkeep.is_empty()
     }
 
-    /// `is_alone`: nobody else waits for this thread.
+    /// Serves the fair queue for one turn. `is_alone` means that no other work waits for this
+    /// thread, so the turn may be long.
     fn work(&mut self, is_alone: bool) {
-        let mut left = if is_alone {
-            LONE_TURN_NANOS
+        let mut nanos_left = if is_alone {
+            SINGLE_SHARD_TURN_NANOS
         } else {
             TURN_NANOS
         };
-        while left > 0
+        while nanos_left > 0
             && let Some((flow, turn)) = self.ready.pop()
         {
             let id = match turn {
                 Turn::Shard(id) => id,
                 Turn::Tenant(tenant) => {
-                    left = left.saturating_sub(self.tenant_turn(tenant, flow, left));
+                    nanos_left =
+                        nanos_left.saturating_sub(self.tenant_turn(tenant, flow, nanos_left));
                     continue;
                 }
             };
@@ -303,11 +314,11 @@ impl Hub {
             let Some(mut shard) = slot.shard.take() else {
                 continue;
             };
-            let leaves_slow = self.slow_lane.is_some() && !is_alone;
+            let stops_at_slow_job = self.slow_lane.is_some() && !is_alone;
             self.backlog_bytes -= slot.backlog.bytes();
-            let is_slow = shard.work(&mut slot.backlog, left, leaves_slow);
+            let is_slow = shard.work(&mut slot.backlog, nanos_left, stops_at_slow_job);
             self.backlog_bytes += slot.backlog.bytes();
-            left = left.saturating_sub(shard.cost.max(1));
+            nanos_left = nanos_left.saturating_sub(shard.cost.max(1));
             match is_slow {
                 true => self.slow.push(flow, (id, shard)),
                 false => self.end_turn((id, shard)),
@@ -316,18 +327,18 @@ impl Hub {
     }
 
     /// Gives the slow lane its next shard.
-    fn lend(&mut self) {
+    fn send_to_slow_lane(&mut self) {
         if !self.is_lane_busy
-            && let Some((lend, _)) = &self.slow_lane
-            && let Some((_, lent)) = self.slow.pop()
+            && let Some((sender, _)) = &self.slow_lane
+            && let Some((_, shard)) = self.slow.pop()
         {
-            // It ends only after the hub.
-            self.is_lane_busy = lend.send(lent).is_ok();
+            // The send cannot fail while the hub exists.
+            self.is_lane_busy = sender.send(shard).is_ok();
         }
     }
 
     /// Takes back the shard that the slow lane had.
-    fn take_back(&mut self) {
+    fn receive_from_slow_lane(&mut self) {
         if let Some((_, returned)) = &self.slow_lane
             && let Ok((id, shard)) = returned.try_recv()
         {
@@ -340,7 +351,7 @@ impl Hub {
     }
 
     /// Charges a shard for its work, and queues it again if it has more.
-    fn end_turn(&mut self, (id, mut shard): Lent) {
+    fn end_turn(&mut self, (id, mut shard): NumberedShard) {
         let Some(slot) = self.slots.get_mut(id) else {
             return;
         };
@@ -358,8 +369,8 @@ impl Hub {
         if shard.needs_upkeep()
             && let Some(shards) = self.tenants.get_mut(&slot.tenant)
         {
-            shards.unsettled.insert(id);
-            self.unsettled.insert(slot.tenant);
+            shards.pending_upkeep.insert(id);
+            self.pending_upkeep.insert(slot.tenant);
             self.active.insert(slot.tenant);
         }
         let has_work = !shard.jobs.is_empty() || !slot.backlog.is_empty();

@@ -1,23 +1,26 @@
 //! Progress notifications, on request and periodically.
+//!
+//! A notification tells the client that it has all events up to a revision, and the client resumes
+//! from there after a reconnect. So it is sent only for watches that are up to date.
 
-use super::shard::{CHANGE_NANOS, Job, Shard, State};
+use super::shard::{CHANGE_NANOS, Job, Shard, WatchState};
 use crate::watch::{Delivery, DeliveryKind, StreamId};
 
 impl Shard {
-    pub(super) fn ask_progress(&mut self, id: StreamId) {
+    pub(super) fn request_progress(&mut self, id: StreamId) {
         if let Some(stream) = self.streams.get_mut(&id)
             && !stream.watches.is_empty()
         {
             let revision = self.history.revision(self.tenant);
             if stream.progress_at.replace(revision).is_none() {
-                self.asking.push(id);
+                self.progress_streams.push(id);
             }
         }
     }
 
-    /// Begins to answer the progress requests whose revision was fanned out.
+    /// Starts a job for each progress request whose revision was fanned out.
     pub(super) fn begin_progress(&mut self) {
-        self.asking.retain(|id| {
+        self.progress_streams.retain(|id| {
             // A stream may have ended since it asked.
             let Some(stream) = self.streams.get_mut(id) else {
                 return false;
@@ -32,11 +35,12 @@ impl Shard {
         });
     }
 
-    /// Checks that the stream's next watch is up to date, and answers after the last one.
+    /// Checks that the stream's next watch is up to date. After the last watch, sends the
+    /// notification.
     pub(super) fn check_progress(&mut self, id: StreamId, last: &mut i64) -> Option<()> {
         if let Some(index) = self.next_of_stream(id, last) {
             let watch = self.watches.get(index)?;
-            let is_synced = watch.state == State::Current && watch.next <= self.fanned_out + 1;
+            let is_synced = watch.state == WatchState::Current && watch.next <= self.fanned_out + 1;
             return is_synced.then_some(());
         }
         let stream = self.streams.get(&id)?;
@@ -50,6 +54,8 @@ impl Shard {
         None
     }
 
+    /// Sends the periodic notification to a watch that has requested it, is up to date, and had no
+    /// event since the last tick.
     pub(super) fn tick(&mut self, index: u32) {
         let Some(watch) = self.watches.get_mut(index) else {
             return;
@@ -57,7 +63,7 @@ impl Shard {
         let idle = !std::mem::take(&mut watch.active);
         if watch.request.progress
             && idle
-            && watch.state == State::Current
+            && watch.state == WatchState::Current
             && watch.next <= self.fanned_out + 1
             && watch.sink.has_room()
         {

@@ -1,7 +1,7 @@
 //! Creates, ends and finds watches.
 
-use super::shard::{Holder, ROW_NANOS, Shard, State, Watch};
-use crate::watch::{Delivery, DeliveryKind, StreamId, WatchRequest, denial_reason};
+use super::shard::{ROW_NANOS, Shard, Watch, WatchOwner, WatchState};
+use crate::watch::{CancelReason, Delivery, DeliveryKind, StreamId, WatchRequest, denial_reason};
 use holdfast_auth::{Caller, KeyRange};
 use std::sync::atomic::Ordering;
 
@@ -13,7 +13,7 @@ impl Shard {
         caller: Caller,
     ) {
         let has_max_watches =
-            self.of_tenant.load(Ordering::Relaxed) >= self.history.max_watches(self.tenant);
+            self.tenant_watches.load(Ordering::Relaxed) >= self.history.max_watches(self.tenant);
         let Some(stream) = self.streams.get_mut(&stream_id) else {
             return;
         };
@@ -43,6 +43,7 @@ impl Shard {
         if let Some(reason) = refusal {
             return self.refuse(stream_id, current, reason);
         }
+        // The client has left the id to the server.
         if request.id == 0 {
             while stream.watches.contains_key(&stream.next_id) {
                 stream.next_id += 1;
@@ -64,30 +65,34 @@ impl Shard {
         let index = self.insert(Watch {
             stream: stream_id,
             next,
-            state: State::Current,
-            waits_for: 0,
+            state: WatchState::Current,
+            blocked_bytes: 0,
             active: false,
             sink,
             turn: 0,
-            place: 0,
+            position_in_key: 0,
             request,
             caller,
         });
+        // The watch starts in the past, so its first events come from the store.
         if next <= current {
-            self.unfed = self.unfed.max(current);
+            self.gap_end = self.gap_end.max(current);
             self.fall_behind(index, next);
         }
     }
 
     fn insert(&mut self, mut watch: Watch) -> u32 {
-        self.of_tenant.fetch_add(1, Ordering::Relaxed);
-        *self.holders.entry(Holder::of(&watch.caller)).or_default() += 1;
+        self.tenant_watches.fetch_add(1, Ordering::Relaxed);
+        *self
+            .owners
+            .entry(WatchOwner::of(&watch.caller))
+            .or_default() += 1;
         let (stream, id) = (watch.stream, watch.request.id);
         let index;
         match watch.request.keys.clone() {
             KeyRange::Point(key) => {
                 let list = self.points.entry(key).or_default();
-                watch.place = list.len() as u32;
+                watch.position_in_key = list.len() as u32;
                 index = self.watches.insert(watch);
                 list.push(index);
             }
@@ -122,7 +127,7 @@ impl Shard {
                 revision: self.history.revision(self.tenant),
                 kind: DeliveryKind::Canceled {
                     compacted: 0,
-                    reason: String::new(),
+                    reason: CancelReason::Final(String::new()),
                 },
             });
             self.remove(index);
@@ -135,21 +140,21 @@ impl Shard {
             return;
         };
         self.cost += ROW_NANOS;
-        self.of_tenant.fetch_sub(1, Ordering::Relaxed);
+        self.tenant_watches.fetch_sub(1, Ordering::Relaxed);
         if let Some(charges) = &mut self.charges {
             charges.remove(&watch.request.keys);
         }
         match &watch.request.keys {
             KeyRange::Point(key) => {
                 if let Some(list) = self.points.get_mut(key)
-                    && (watch.place as usize) < list.len()
+                    && (watch.position_in_key as usize) < list.len()
                 {
                     // Thousands of watches may have the same key, and end together.
-                    list.swap_remove(watch.place as usize);
-                    match list.get(watch.place as usize) {
+                    list.swap_remove(watch.position_in_key as usize);
+                    match list.get(watch.position_in_key as usize) {
                         Some(moved) => {
                             if let Some(moved) = self.watches.get_mut(*moved) {
-                                moved.place = watch.place;
+                                moved.position_in_key = watch.position_in_key;
                             }
                         }
                         None if list.is_empty() => {
@@ -161,28 +166,33 @@ impl Shard {
             }
             keys => self.ranges.remove(keys, index),
         }
-        let holder = Holder::of(&watch.caller);
-        match self.holders.get_mut(&holder) {
+        let owner = WatchOwner::of(&watch.caller);
+        match self.owners.get_mut(&owner) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.holders.remove(&holder)),
+            _ => drop(self.owners.remove(&owner)),
         }
         self.behind.remove(&(watch.next, index));
         self.turns.remove(&(watch.turn, index));
         if self.watches.len() == 0 {
-            // Releases the memory of unused places.
+            // Release the memory of the tables' unused slots.
             (self.watches, self.points, self.ranges) = Default::default();
         }
     }
 
-    /// Ends a watch whose events of one revision do not fit into memory. Clients react to a compacted
-    /// revision by reading the current state, which is the only way to continue.
+    /// Ends a watch whose events of one revision do not fit into memory. Clients react to a
+    /// compacted revision by reading the current state, which is the only way to continue.
     pub(super) fn end_too_long(&mut self, index: u32, revision: i64) {
         let reason = "etcdserver: the events of one revision exceed the server's memory budget";
-        self.end(index, 0, revision + 1, reason.to_owned());
+        self.end(
+            index,
+            0,
+            revision + 1,
+            CancelReason::Final(reason.to_owned()),
+        );
     }
 
     /// Ends a watch without a request of its client.
-    pub(super) fn end(&mut self, index: u32, revision: i64, compacted: i64, reason: String) {
+    pub(super) fn end(&mut self, index: u32, revision: i64, compacted: i64, reason: CancelReason) {
         let Some(watch) = self.watches.get(index) else {
             return;
         };

@@ -1,4 +1,8 @@
-//! The watches of one account. Work that visits many of them is a job, which can be interrupted.
+//! A *shard*: the watches of one account, and the unit that the hub schedules fairly.
+//!
+//! Work that visits many watches is a [`Job`], which advances one watch at a time and adds its
+//! estimated time to [`Shard::cost`]. When the shard's turn is used up, the job pauses until the
+//! next one.
 
 use super::backlog::{Backlog, Work};
 use super::charges::WatchCharges;
@@ -19,9 +23,9 @@ use std::time::Duration;
 /// Estimated nanoseconds to look at a watch or an event. The hub has no clock, so that the same
 /// messages always lead to the same deliveries.
 pub(super) const VISIT_NANOS: u64 = 30;
-/// The same for a delivery, or for a change of a watch's state.
+/// Estimated nanoseconds for a delivery, or for a change of a watch's state.
 pub(super) const CHANGE_NANOS: u64 = 300;
-/// The same for a row from the store, and for a request of a stream.
+/// Estimated nanoseconds to read a row from the store, or to handle a request of a stream.
 pub(super) const ROW_NANOS: u64 = 1_500;
 
 /// The hub's limits.
@@ -29,7 +33,7 @@ pub(super) const ROW_NANOS: u64 = 1_500;
 pub struct HubLimits {
     /// Maximum watches on one stream.
     pub watches_per_stream: usize,
-    /// Larger answers are split for watches that request it. etcd: `max-request-bytes` + 512 KiB.
+    /// Larger responses are split for watches that request it. etcd: `max-request-bytes` + 512 KiB.
     pub fragment_bytes: usize,
     /// How often idle watches that request it receive the current revision.
     pub progress_interval: Duration,
@@ -40,12 +44,14 @@ pub(super) struct FanOut {
     pub(super) transaction: Arc<Transaction>,
     /// Whether the work for one watch may take long.
     pub(super) is_slow: bool,
-    pub(super) targets: Targets,
+    pub(super) targets: FanOutTargets,
     /// Each event without and with the previous row.
     pub(super) encoded: Vec<[Option<Bytes>; 2]>,
 }
 
-pub(super) enum Targets {
+/// The watches that a fan-out has to visit.
+pub(super) enum FanOutTargets {
+    /// The watches are not looked up yet, because the transaction is large.
     Unknown,
     /// Pairs of watch and event in ascending order, and how many are done.
     Matches(Vec<(u32, u32)>, usize),
@@ -53,28 +59,29 @@ pub(super) enum Targets {
     All(u32, Vec<u32>),
 }
 
-/// The holder by which watches are found when users or roles change.
+/// The owner of a watch, by which the affected watches are found when users or roles change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Holder {
+pub(super) enum WatchOwner {
     /// A caller without an identity.
-    Nobody,
+    Anonymous,
     /// A caller that another issuer authenticates.
     External,
     User(UserId),
 }
 
-impl Holder {
-    pub(super) fn of(caller: &Caller) -> Holder {
+impl WatchOwner {
+    pub(super) fn of(caller: &Caller) -> WatchOwner {
         match caller {
-            Caller::Server | Caller::Anonymous => Holder::Nobody,
-            Caller::External { .. } | Caller::Oidc(_) => Holder::External,
-            Caller::User { id, .. } => Holder::User(*id),
+            Caller::Server | Caller::Anonymous => WatchOwner::Anonymous,
+            Caller::External { .. } | Caller::Oidc(_) => WatchOwner::External,
+            Caller::User { id, .. } => WatchOwner::User(*id),
+            Caller::Certified(_) => WatchOwner::of(caller.principal()),
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum WatchState {
     /// Fed by the inbox.
     Current,
     /// Waits for a catch-up round.
@@ -90,22 +97,22 @@ pub(super) struct Watch {
     /// The next revision to deliver: everything before it was delivered, or does not match the
     /// watch.
     pub(super) next: i64,
-    pub(super) state: State,
-    /// The length of an answer for which the sink had no memory; 0 if there is none. Avoids
+    pub(super) state: WatchState,
+    /// The length of a response for which the sink had no memory; 0 if there is none. Avoids
     /// encoding it again and again.
-    pub(super) waits_for: usize,
+    pub(super) blocked_bytes: usize,
     /// Whether something was delivered since the last progress tick.
     pub(super) active: bool,
     pub(super) sink: SharedSink,
     /// See [`Shard::turns`].
     pub(super) turn: u64,
     /// Its position among the watches of its key, if it watches a single one.
-    pub(super) place: u32,
+    pub(super) position_in_key: u32,
 }
 
 pub(super) struct Stream {
     pub(super) sink: SharedSink,
-    /// Ordered by id, so that the same requests lead to the same answers in the same order.
+    /// Ordered by id, so that the same requests lead to the same responses in the same order.
     pub(super) watches: BTreeMap<i64, u32>,
     pub(super) next_id: i64,
     /// A progress request that waits until everything up to this revision was fanned out.
@@ -116,11 +123,15 @@ pub(super) struct Stream {
 pub(super) enum Job {
     FanOut(FanOut),
     CatchUp,
-    /// With the holders that it concerns; `None` for all.
-    Revoke(Arc<AuthNotice>, Option<BTreeSet<Holder>>, u32),
+    /// Ends the watches that have lost their permission. Has the affected owners; `None` for all.
+    Revoke(Arc<AuthNotice>, Option<BTreeSet<WatchOwner>>, u32),
+    /// Queues the watches for catch-up whose events were dropped.
     FallBehind(u32),
+    /// Sends the periodic progress notifications.
     Tick(u32),
+    /// Resumes the stalled watches of a stream that has room again.
     Unstall(StreamId, i64),
+    /// Responds to a progress request if all watches of the stream are up to date.
     Progress(StreamId, i64),
     Close(StreamId),
 }
@@ -131,30 +142,32 @@ pub(super) struct Shard {
     pub(super) encode: EncodeEvent,
     pub(super) limits: HubLimits,
     /// The number of watches in all shards of the tenant.
-    pub(super) of_tenant: Arc<AtomicUsize>,
+    pub(super) tenant_watches: Arc<AtomicUsize>,
     /// `None` without an account.
     pub(super) charges: Option<WatchCharges>,
     pub(super) watches: Slab<Watch>,
     pub(super) streams: HashMap<StreamId, Stream>,
-    /// A tree, because a hash table would stop the hub for tens of milliseconds when it grows.
+    /// The watches of single keys, by key. A tree, because a hash table would stop the hub for tens
+    /// of milliseconds when it grows.
     pub(super) points: BTreeMap<Bytes, Vec<u32>>,
     pub(super) ranges: Intervals,
-    /// The number of watches of each holder.
-    pub(super) holders: BTreeMap<Holder, usize>,
-    /// See [`super::backlog::Position`].
+    /// The number of watches of each owner.
+    pub(super) owners: BTreeMap<WatchOwner, usize>,
+    /// See [`super::backlog::EventPosition`].
     pub(super) fanned_out: i64,
     pub(super) readable: i64,
     /// Up to this revision, only the store may have the events: they were dropped, or not collected
     /// because there were no watches.
-    pub(super) unfed: i64,
+    pub(super) gap_end: i64,
+    /// The watches that wait for catch-up, by the next revision that each needs.
     pub(super) behind: BTreeSet<(i64, u32)>,
-    /// The same watches by the turn that each got when it was last served, so that a watch that is
-    /// far behind cannot block the others.
+    /// The watches in `behind`, in round-robin order, so that a watch that is far behind cannot
+    /// block the others.
     pub(super) turns: BTreeSet<(u64, u32)>,
     next_turn: u64,
     /// Streams with a waiting progress request.
-    pub(super) asking: Vec<StreamId>,
-    /// All are finished before the next work of the backlog begins.
+    pub(super) progress_streams: Vec<StreamId>,
+    /// The jobs in progress. All are finished before the next work of the backlog begins.
     pub(super) jobs: VecDeque<Job>,
     /// Estimated nanoseconds of work in this turn.
     pub(super) cost: u64,
@@ -168,7 +181,7 @@ impl Shard {
         history: Arc<dyn History>,
         encode: EncodeEvent,
         limits: HubLimits,
-        of_tenant: Arc<AtomicUsize>,
+        tenant_watches: Arc<AtomicUsize>,
         account: Option<&Arc<Account>>,
     ) -> Shard {
         Shard {
@@ -176,20 +189,20 @@ impl Shard {
             history,
             encode,
             limits,
-            of_tenant,
+            tenant_watches,
             charges: account.map(WatchCharges::new),
             watches: Slab::default(),
             streams: HashMap::new(),
             points: BTreeMap::new(),
             ranges: Intervals::default(),
-            holders: BTreeMap::new(),
+            owners: BTreeMap::new(),
             fanned_out: 0,
             readable: 0,
-            unfed: 0,
+            gap_end: 0,
             behind: BTreeSet::new(),
             turns: BTreeSet::new(),
             next_turn: 0,
-            asking: Vec::new(),
+            progress_streams: Vec::new(),
             jobs: VecDeque::new(),
             cost: 0,
             rows_read: 0,
@@ -201,24 +214,29 @@ impl Shard {
         (self.watches.len(), self.behind.len())
     }
 
-    /// The most bytes that a stream can ever have room for.
+    /// The maximum bytes that a stream can ever have room for.
     pub(super) fn delivery_bytes_max(&self) -> usize {
         let charges = self.charges.as_ref();
         charges.map_or(usize::MAX, WatchCharges::delivery_bytes_max)
     }
 
     pub(super) fn needs_upkeep(&self) -> bool {
-        !self.behind.is_empty() || !self.asking.is_empty()
+        !self.behind.is_empty() || !self.progress_streams.is_empty()
     }
 
-    /// Works until the cost reaches `most`. With `leaves_slow`, it stops before a job that may take
-    /// long, and returns `true`.
-    pub(super) fn work(&mut self, backlog: &mut Backlog, most: u64, leaves_slow: bool) -> bool {
-        while self.cost < most {
+    /// Works until the cost reaches `max_cost`. With `stops_at_slow_job`, it stops before a job
+    /// that may take long, and returns `true`.
+    pub(super) fn work(
+        &mut self,
+        backlog: &mut Backlog,
+        max_cost: u64,
+        stops_at_slow_job: bool,
+    ) -> bool {
+        while self.cost < max_cost {
             match self.jobs.front() {
-                Some(Job::CatchUp) if leaves_slow => return true,
-                Some(Job::FanOut(fan_out)) if leaves_slow && fan_out.is_slow => return true,
-                Some(_) => self.continue_job(most),
+                Some(Job::CatchUp) if stops_at_slow_job => return true,
+                Some(Job::FanOut(fan_out)) if stops_at_slow_job && fan_out.is_slow => return true,
+                Some(_) => self.continue_job(max_cost),
                 None => {
                     let Some((position, work)) = backlog.pop() else {
                         break;
@@ -238,7 +256,7 @@ impl Shard {
             Work::Applied(transaction, _) => self.begin_fan_out(transaction),
             Work::Auth(notice) => self.begin_revoke(notice),
             Work::Gap(revision) => {
-                self.unfed = self.unfed.max(revision);
+                self.gap_end = self.gap_end.max(revision);
                 self.jobs.push_back(Job::FallBehind(0));
             }
             Work::OfStream(_, message) => self.handle(*message),
@@ -252,14 +270,14 @@ impl Shard {
         }
     }
 
-    /// Continues the first job until it is done, or the cost reaches `most`.
-    pub(super) fn continue_job(&mut self, most: u64) {
+    /// Continues the first job until it is done, or the cost reaches `max_cost`.
+    pub(super) fn continue_job(&mut self, max_cost: u64) {
         let Some(mut job) = self.jobs.pop_front() else {
             return;
         };
         while self.advance(&mut job).is_some() {
             self.cost += VISIT_NANOS;
-            if self.cost >= most {
+            if self.cost >= max_cost {
                 return self.jobs.push_front(job);
             }
         }
@@ -273,15 +291,15 @@ impl Shard {
                 self.catch_up();
                 return None;
             }
-            Job::Revoke(notice, holders, next) => {
-                self.revoke(self.next_watch(next)?, notice, holders.as_ref());
+            Job::Revoke(notice, owners, next) => {
+                self.revoke(self.next_watch(next)?, notice, owners.as_ref());
             }
-            Job::FallBehind(next) => self.fall_behind_if_unfed(self.next_watch(next)?),
+            Job::FallBehind(next) => self.fall_behind_if_in_gap(self.next_watch(next)?),
             Job::Tick(next) => self.tick(self.next_watch(next)?),
             Job::Unstall(stream, last) => {
                 let index = self.next_of_stream(*stream, last)?;
-                if self.watches.get(index)?.state == State::Stalled {
-                    self.wait(index);
+                if self.watches.get(index)?.state == WatchState::Stalled {
+                    self.queue_for_catch_up(index);
                 }
             }
             Job::Progress(stream, last) => self.check_progress(*stream, last)?,
@@ -342,7 +360,7 @@ impl Shard {
                 stream
             }
             Message::Progress { stream } => {
-                self.ask_progress(stream);
+                self.request_progress(stream);
                 stream
             }
             Message::Room { stream } => return self.jobs.push_back(Job::Unstall(stream, -1)),
@@ -360,12 +378,12 @@ impl Shard {
     }
 
     /// Queues a watch for the catch-up rounds.
-    fn wait(&mut self, index: u32) {
+    fn queue_for_catch_up(&mut self, index: u32) {
         let Some(watch) = self.watches.get_mut(index) else {
             return;
         };
         self.cost += CHANGE_NANOS;
-        watch.state = State::Behind;
+        watch.state = WatchState::Behind;
         watch.turn = self.next_turn;
         self.next_turn += 1;
         self.behind.insert((watch.next, index));
@@ -378,18 +396,18 @@ impl Shard {
         };
         watch.next = next;
         match watch.sink.has_room() {
-            true => self.wait(index),
-            false => watch.state = State::Stalled,
+            true => self.queue_for_catch_up(index),
+            false => watch.state = WatchState::Stalled,
         }
     }
 
     /// Handles a watch that is current, but lacks events that only the store has.
-    fn fall_behind_if_unfed(&mut self, index: u32) {
+    fn fall_behind_if_in_gap(&mut self, index: u32) {
         if let Some(watch) = self.watches.get(index)
-            && watch.state == State::Current
+            && watch.state == WatchState::Current
         {
             let next = watch.next.max(self.fanned_out + 1);
-            if next <= self.unfed {
+            if next <= self.gap_end {
                 self.fall_behind(index, next);
             }
         }

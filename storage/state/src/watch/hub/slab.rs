@@ -1,7 +1,7 @@
-//! Values with small numbers.
+//! A slab: stores values under small integer keys, which are reused after a removal.
 
 /// Values in one allocation. Growing a single one to a million watches would stop the hub for long.
-const CHUNK: usize = 1_024;
+const CHUNK_LEN: usize = 1_024;
 
 /// Values that keep their number until they are removed.
 pub(super) struct Slab<T> {
@@ -33,33 +33,33 @@ impl<T> Slab<T> {
     pub(super) fn insert(&mut self, value: T) -> u32 {
         let index = self.free.pop().map_or(self.len, |index| index as usize);
         self.len += 1;
-        if index / CHUNK == self.chunks.len() {
+        if index / CHUNK_LEN == self.chunks.len() {
             self.chunks.push(Vec::new());
         }
-        let chunk = &mut self.chunks[index / CHUNK];
-        match chunk.get_mut(index % CHUNK) {
-            Some(place) => *place = Some(value),
+        let chunk = &mut self.chunks[index / CHUNK_LEN];
+        match chunk.get_mut(index % CHUNK_LEN) {
+            Some(slot) => *slot = Some(value),
             None => chunk.push(Some(value)),
         }
         index as u32
     }
 
     pub(super) fn get(&self, index: u32) -> Option<&T> {
-        let chunk = self.chunks.get(index as usize / CHUNK)?;
-        chunk.get(index as usize % CHUNK)?.as_ref()
+        let chunk = self.chunks.get(index as usize / CHUNK_LEN)?;
+        chunk.get(index as usize % CHUNK_LEN)?.as_ref()
     }
 
-    fn place(&mut self, index: u32) -> Option<&mut Option<T>> {
-        let chunk = self.chunks.get_mut(index as usize / CHUNK)?;
-        chunk.get_mut(index as usize % CHUNK)
+    fn slot_mut(&mut self, index: u32) -> Option<&mut Option<T>> {
+        let chunk = self.chunks.get_mut(index as usize / CHUNK_LEN)?;
+        chunk.get_mut(index as usize % CHUNK_LEN)
     }
 
     pub(super) fn get_mut(&mut self, index: u32) -> Option<&mut T> {
-        self.place(index)?.as_mut()
+        self.slot_mut(index)?.as_mut()
     }
 
     pub(super) fn remove(&mut self, index: u32) -> Option<T> {
-        let value = self.place(index)?.take()?;
+        let value = self.slot_mut(index)?.take()?;
         self.free.push(index);
         self.len -= 1;
         Some(value)

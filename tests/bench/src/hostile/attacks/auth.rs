@@ -6,7 +6,8 @@ use crate::{
 };
 use holdfast_proto::etcdserverpb as pb;
 
-/// Right passwords cause no delay of further logins, and new names avoid the delay by user.
+/// Floods the server with logins that avoid its back-off: correct passwords cause none, and the
+/// back-off for each user does not apply to new names.
 pub(super) fn logins(attacker: &Attacker) {
     attacker.flood(16, 300, AUTHENTICATE, &login("alice", PASSWORD));
     attacker.flood(8, 100, AUTHENTICATE, &login("root", "a wrong password"));

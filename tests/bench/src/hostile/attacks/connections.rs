@@ -26,7 +26,7 @@ const PINGS_PER_WRITE: usize = 500;
 
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Fails when the server has closed the connection.
+/// Keeps the connection open, and returns an error when the server has closed it.
 async fn hold(connection: &mut Connection) -> Result<()> {
     while connection.is_open().await {
         sleep(CLOSE_POLL_INTERVAL).await;
@@ -63,6 +63,7 @@ pub(super) fn open_range_streams(attacker: &Attacker) {
     leave_unread(attacker, 200, 2_000, RANGE_STREAM, &list(STORED));
 }
 
+/// Sends large puts without their last byte, so that the requests never become complete.
 pub(super) fn half_sent(attacker: &Attacker, connections: usize) {
     let mut request = frame(&put(HOT_KEY, &random_value(BIG_VALUE_BYTES)));
     request.truncate(request.len() - 1);
@@ -105,6 +106,7 @@ pub(super) fn pings(attacker: &Attacker) {
     });
 }
 
+/// Connects, reads a key and disconnects, in many loops at once.
 pub(super) fn storm(attacker: &Attacker) {
     attacker.repeat_dialing(500, async |attacker, dialer| {
         let mut connection = Connection::open(dialer).await?;

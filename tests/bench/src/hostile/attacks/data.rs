@@ -1,4 +1,4 @@
-//! The keys of the attacks, and the data that A stores before them.
+//! The keys of the attacks, and the data that the attacker (A) stores before an attack.
 
 use crate::{
     client::{
@@ -18,7 +18,8 @@ pub(super) const STORED: &str = "/alice/stored/";
 /// Prefix of the keys that A writes during an attack.
 pub(super) const WRITTEN: &str = "/alice/written/";
 
-/// With a longer prefix, 96,000 ranges would exceed `--max-request-bytes`.
+/// The prefix for the attack `nested-ranges`. With a longer prefix, its 96,000 ranges would exceed
+/// `--max-request-bytes`.
 pub(crate) const SHORT_PREFIX: &str = "a";
 
 pub(super) const HOT_KEY: &str = "/alice/hot";

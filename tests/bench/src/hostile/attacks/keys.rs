@@ -40,7 +40,7 @@ pub(super) fn many_busy_users(attacker: &Attacker) {
     puts(attacker, MANY_USERS, 5_000, 256);
 }
 
-/// The build-up lasts until the first refusal.
+/// Writes new keys until the quota is used up. The attack has its full size at the first refusal.
 pub(super) fn fill_quota(attacker: &Attacker) {
     attacker.set_building_up(true);
     let value = random_value(100_000);
@@ -51,7 +51,8 @@ pub(super) fn fill_quota(attacker: &Attacker) {
     });
 }
 
-/// The mean size of all values says nothing about the size of these responses.
+/// Reads a few large values that lie among many small ones, so that an estimate from the mean value
+/// size is far too low.
 pub(super) fn huge_reads(attacker: &Attacker) {
     attacker.flood(4, 4, RANGE, &list(&big_values_prefix(attacker.scale)));
 }
@@ -77,7 +78,8 @@ fn nest(mut operations: Vec<Request>) -> Vec<Request> {
     operations
 }
 
-/// The put sends the transaction through the log, so every member applies it.
+/// Sends a transaction with a put and many nested counts. The put sends the transaction through the
+/// log, so every member applies it.
 pub(super) fn nested_ranges(attacker: &Attacker) {
     attacker.flood_largest_txn(1, 1, 96_000, |count| {
         let range = pb::RangeRequest {
@@ -136,6 +138,8 @@ pub(super) fn mass_deletes(attacker: &Attacker) {
         is_deleted.set(true);
         Ok(())
     });
+    // Each round writes new keys with one lease. Even rounds delete them with a range delete, odd
+    // rounds by revoking the lease.
     let value = random_value(8);
     attacker.repeat(4, 4, async move |attacker, connection| {
         let round = attacker.next_number();

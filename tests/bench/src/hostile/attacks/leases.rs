@@ -1,4 +1,5 @@
-//! Attacks with leases.
+//! Attacks with leases. A is the attacker. The *build-up* is the time in which an attack grows to
+//! its full size.
 
 use super::data::{LONG_TTL_SECONDS, WRITTEN};
 use crate::{
@@ -17,13 +18,15 @@ const RENEWALS_IN_FLIGHT: usize = 500;
 
 const LARGE_LEASES: usize = 8;
 
-/// The time in which A fills its leases. At small scales, it must still exceed the margin.
+/// The time in which A grants leases and attaches keys. At small scales, this time must still
+/// exceed [`EXPIRY_MARGIN`].
 const FILLING_TIME: Duration = Duration::from_secs(8);
 const MIN_FILLING_TIME: Duration = Duration::from_secs(2);
 
 /// The build-up ends this long before the first lease ends.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
 
+/// Grants leases without pause, and after the build-up also lists them.
 pub(super) fn hoard(attacker: &Attacker) {
     attacker.build_up(578_000);
     attacker.flood(4, 2_000, GRANT, &grant(LONG_TTL_SECONDS));
@@ -50,7 +53,8 @@ fn build_up_until_expiry(attacker: &Attacker) -> Instant {
     end
 }
 
-/// TTLs are whole seconds, so the leases end within one second.
+/// Grants many leases that expire together. TTLs are whole seconds, so the expiries spread over one
+/// second.
 pub(super) fn expire_together(attacker: &Attacker) {
     let end = build_up_until_expiry(attacker);
     attacker.repeat(4, 2_000, async move |attacker, connection| {
@@ -64,7 +68,8 @@ pub(super) fn expire_together(attacker: &Attacker) {
     });
 }
 
-/// A lease has fewer keys if A cannot write them all in time.
+/// Lets a few leases with many keys expire together. A lease has fewer keys if A cannot write them
+/// all in time.
 pub(super) fn expire_large(attacker: &Attacker) {
     let end = build_up_until_expiry(attacker);
     let value = random_value(8);

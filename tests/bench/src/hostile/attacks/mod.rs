@@ -1,4 +1,4 @@
-//! The table of attacks.
+//! The table of attacks. A is the attacker, and B is the well-behaved client that is measured.
 
 mod auth;
 mod connections;
@@ -282,11 +282,13 @@ const fn attack(name: &'static str, about: &'static str, start: fn(&Attacker)) -
 }
 
 impl Attack {
-    /// Among hundreds of users of its own tenant, B would only be due the share of one.
+    /// Whether the attack is meaningful in this mode. Attacks by many users run only between
+    /// tenants: in the same tenant, B's fair share would be that of one user among hundreds.
     pub(super) fn applies_to(&self, mode: Mode) -> bool {
         self.privilege != Privilege::ManyUsers || mode == Mode::Tenants
     }
 
+    /// Sets the data that is stored before the attack.
     const fn after(self, data: Data) -> Self {
         Self { data, ..self }
     }

@@ -24,6 +24,7 @@ const BATCH: usize = 500;
 /// Few enough that small scales still have several streams.
 const WATCHES_PER_STREAM: usize = 10 * BATCH;
 
+/// Creates a very large number of watches on keys that are never written.
 pub(super) fn hoard(attacker: &Attacker) {
     create(attacker, 1_100_000, || {
         let prefix = numbered(WRITTEN, rand::random_range(0..10_000_000));
@@ -32,6 +33,7 @@ pub(super) fn hoard(attacker: &Attacker) {
     });
 }
 
+/// Creates many watches of one key, and then writes that key 20 times a second.
 pub(super) fn fan_out(attacker: &Attacker) {
     create(attacker, 400_000, || {
         frame(&watch(get(HOT_KEY))).repeat(BATCH).into()
@@ -70,19 +72,20 @@ fn create(attacker: &Attacker, count: usize, batch: fn() -> Bytes) {
 
 /// Counts the responses to [`BATCH`] creations.
 async fn await_batch(attacker: &Attacker, inbound: &mut Inbound) -> Result<()> {
-    let mut answered = 0;
-    while answered < BATCH {
+    let mut completed = 0;
+    while completed < BATCH {
         let response: pb::WatchResponse = inbound.message().await?;
         match (response.created, response.canceled) {
             (false, _) => continue,
             (true, false) => attacker.count_ok(),
             (true, true) => attacker.count_refusal(&response.cancel_reason),
         }
-        answered += 1;
+        completed += 1;
     }
     Ok(())
 }
 
+/// Creates and cancels watches without pause.
 pub(super) fn churn(attacker: &Attacker) {
     let mut batch = Vec::new();
     for watch_id in 1..=BATCH as i64 {
@@ -119,6 +122,7 @@ pub(super) fn leave_unread(attacker: &Attacker) {
     keys::puts(attacker, 1, 1, 100_000);
 }
 
+/// Reads and watches from the first revision of a long history.
 pub(super) fn replay_history(attacker: &Attacker) {
     let oldest = pb::RangeRequest {
         revision: 2,

@@ -21,7 +21,7 @@ use holdfast_proto::etcdserverpb as pb;
 use holdfast_state::Command;
 use holdfast_storage::TenantId;
 use prost::Message;
-use rights::{Rights, Wish};
+use rights::{NeededAccess, Rights};
 use std::sync::{Arc, LazyLock};
 
 const KV: &str = "/etcdserverpb.KV/";
@@ -38,42 +38,42 @@ pub(crate) fn run(data: &[u8]) -> bool {
         2 => delete(message),
         3 => txn(message),
         4 => watch(message),
-        5 => with(message, |wire: pb::CompactionRequest| {
-            for_administrators(
+        5 => with_decoded(message, |wire: pb::CompactionRequest| {
+            check_admin_only(
                 "/etcdserverpb.KV/Compact",
                 Command::Compact {
                     revision: wire.revision,
                 },
             );
         }),
-        6 => with(message, |wire: pb::LeaseGrantRequest| {
+        6 => with_decoded(message, |wire: pb::LeaseGrantRequest| {
             let command = Command::LeaseGrant {
                 id: wire.id,
                 ttl: wire.ttl,
             };
-            comes_back(&command);
+            check_round_trip(&command);
         }),
-        7 => with(message, |wire: pb::LeaseRevokeRequest| {
-            comes_back(&Command::LeaseRevoke { id: wire.id });
+        7 => with_decoded(message, |wire: pb::LeaseRevokeRequest| {
+            check_round_trip(&Command::LeaseRevoke { id: wire.id });
         }),
         8..=16 => auth_change(kind, message),
-        17 => with(message, |_: pb::AuthenticateRequest| {}),
-        18 => with(message, |_: pb::AlarmRequest| {}),
-        19 => with(message, |_: pb::LeaseKeepAliveRequest| {}),
-        20 => with(message, |_: pb::LeaseTimeToLiveRequest| {}),
-        21 => with(message, |_: pb::HashKvRequest| {}),
-        22 => with(message, |_: pb::DowngradeRequest| {}),
-        23 => with(message, |_: pb::MemberListRequest| {}),
-        24 => with(message, |_: pb::MoveLeaderRequest| {}),
-        25 => with(message, |_: pb::AuthUserGetRequest| {}),
-        26 => with(message, |_: pb::AuthRoleGetRequest| {}),
+        17 => with_decoded(message, |_: pb::AuthenticateRequest| {}),
+        18 => with_decoded(message, |_: pb::AlarmRequest| {}),
+        19 => with_decoded(message, |_: pb::LeaseKeepAliveRequest| {}),
+        20 => with_decoded(message, |_: pb::LeaseTimeToLiveRequest| {}),
+        21 => with_decoded(message, |_: pb::HashKvRequest| {}),
+        22 => with_decoded(message, |_: pb::DowngradeRequest| {}),
+        23 => with_decoded(message, |_: pb::MemberListRequest| {}),
+        24 => with_decoded(message, |_: pb::MoveLeaderRequest| {}),
+        25 => with_decoded(message, |_: pb::AuthUserGetRequest| {}),
+        26 => with_decoded(message, |_: pb::AuthRoleGetRequest| {}),
         _ => false,
     }
 }
 
 /// Decodes a message, checks that encoding and decoding does not change it, and passes it to
 /// `then`.
-fn with<M: Message + Default + PartialEq>(message: Bytes, then: impl FnOnce(M)) -> bool {
+fn with_decoded<M: Message + Default + PartialEq>(message: Bytes, then: impl FnOnce(M)) -> bool {
     let Ok(wire) = M::decode(message) else {
         return false;
     };
@@ -84,47 +84,47 @@ fn with<M: Message + Default + PartialEq>(message: Bytes, then: impl FnOnce(M)) 
 }
 
 fn range(message: Bytes) -> bool {
-    with(message, |wire: pb::RangeRequest| {
-        let mut wishes = Vec::new();
-        rights::of_range(&wire, &mut wishes);
+    with_decoded(message, |wire: pb::RangeRequest| {
+        let mut needs = Vec::new();
+        rights::of_range(&wire, &mut needs);
         if let Ok(range) = from_wire::range(wire) {
-            decided("Range", &range, &wishes);
+            check_authorization("Range", &range, &needs);
         }
     })
 }
 
 fn put(message: Bytes) -> bool {
-    with(message, |wire: pb::PutRequest| {
-        let mut wishes = Vec::new();
-        rights::of_put(&wire, &mut wishes);
+    with_decoded(message, |wire: pb::PutRequest| {
+        let mut needs = Vec::new();
+        rights::of_put(&wire, &mut needs);
         let command = Command::Put(from_wire::put(wire));
-        decided("Put", &command, &wishes);
-        comes_back(&command);
+        check_authorization("Put", &command, &needs);
+        check_round_trip(&command);
     })
 }
 
 fn delete(message: Bytes) -> bool {
-    with(message, |wire: pb::DeleteRangeRequest| {
-        let mut wishes = Vec::new();
-        rights::of_delete(&wire, &mut wishes);
+    with_decoded(message, |wire: pb::DeleteRangeRequest| {
+        let mut needs = Vec::new();
+        rights::of_delete(&wire, &mut needs);
         if let Ok(delete) = from_wire::delete(wire) {
             let command = Command::DeleteRange(delete);
-            decided("DeleteRange", &command, &wishes);
-            comes_back(&command);
+            check_authorization("DeleteRange", &command, &needs);
+            check_round_trip(&command);
         }
     })
 }
 
 fn txn(message: Bytes) -> bool {
-    with(message, |wire: pb::TxnRequest| {
-        let mut wishes = Vec::new();
-        rights::of_txn(&wire, &mut wishes);
+    with_decoded(message, |wire: pb::TxnRequest| {
+        let mut needs = Vec::new();
+        rights::of_txn(&wire, &mut needs);
         let has_put = from_wire::has_put(&wire);
         if let Ok(txn) = from_wire::txn(wire, MAX_TXN_OPS) {
             assert_eq!(txn.has_put(), has_put);
             let command = Command::Txn(txn);
-            decided("Txn", &command, &wishes);
-            comes_back(&command);
+            check_authorization("Txn", &command, &needs);
+            check_round_trip(&command);
         }
     })
 }
@@ -138,13 +138,13 @@ impl RequiredAccess for Watched {
 }
 
 fn watch(message: Bytes) -> bool {
-    with(message, |wire: pb::WatchRequest| {
+    with_decoded(message, |wire: pb::WatchRequest| {
         let Some(pb::watch_request::RequestUnion::CreateRequest(wire)) = wire.request_union else {
             return;
         };
-        let wish = Wish::of_watch(&wire);
+        let need = NeededAccess::of_watch(&wire);
         let request = from_wire::watch(wire);
-        decided_by("/etcdserverpb.Watch/Watch", &Watched(request.keys), &[wish]);
+        check_authorization_at("/etcdserverpb.Watch/Watch", &Watched(request.keys), &[need]);
     })
 }
 
@@ -207,6 +207,7 @@ fn auth_change(kind: u8, message: Bytes) -> bool {
         }),
     };
     let Some(change) = change else { return false };
+    // Users may change their own password, and make no other change.
     if let AuthChange::UserChangePassword { name, .. } = &change {
         let path = format!("{AUTH}UserChangePassword");
         for caller in &USERS.callers {
@@ -214,7 +215,7 @@ fn auth_change(kind: u8, message: Bytes) -> bool {
             assert_eq!(USERS.grants(caller, &path, &change), own);
         }
     } else {
-        for_administrators(&format!("{AUTH}UserAdd"), Command::Auth(change.clone()));
+        check_admin_only(&format!("{AUTH}UserAdd"), Command::Auth(change.clone()));
         assert!(
             !USERS.callers.iter().any(|caller| USERS.grants(
                 caller,
@@ -229,7 +230,7 @@ fn auth_change(kind: u8, message: Bytes) -> bool {
     if state.apply(&change).is_err() {
         assert!(state == before, "a refused change changed something");
     }
-    comes_back(&Command::Auth(change));
+    check_round_trip(&Command::Auth(change));
     true
 }
 
@@ -238,20 +239,20 @@ fn decode<M: Message + Default + PartialEq>(
     lower: impl FnOnce(M) -> AuthChange,
 ) -> Option<AuthChange> {
     let mut change = None;
-    with(message, |wire| change = Some(lower(wire)));
+    with_decoded(message, |wire| change = Some(lower(wire)));
     change
 }
 
-fn for_administrators(path: &str, command: Command) {
+fn check_admin_only(path: &str, command: Command) {
     for caller in &USERS.callers {
         assert!(!USERS.grants(caller, path, &command), "{command:?}");
     }
     assert!(USERS.grants(&USERS.root, path, &command));
-    comes_back(&command);
+    check_round_trip(&command);
 }
 
 /// An encoded command must be readable, because a member that cannot read a log entry stops.
-fn comes_back(command: &Command) {
+fn check_round_trip(command: &Command) {
     let mut entry = Vec::new();
     let caller = &USERS.callers[0].caller;
     command.encode(TenantId(1), caller, &mut entry);
@@ -266,16 +267,16 @@ fn comes_back(command: &Command) {
     assert!(entry.is_empty());
 }
 
-fn decided(rpc: &str, request: &impl RequiredAccess, wishes: &[Wish]) {
-    decided_by(&format!("{KV}{rpc}"), request, wishes);
+fn check_authorization(rpc: &str, request: &impl RequiredAccess, needs: &[NeededAccess]) {
+    check_authorization_at(&format!("{KV}{rpc}"), request, needs);
 }
 
 /// Checks that the authorization of every user matches the keys in the wire message.
-fn decided_by(path: &str, request: &impl RequiredAccess, wishes: &[Wish]) {
+fn check_authorization_at(path: &str, request: &impl RequiredAccess, needs: &[NeededAccess]) {
     for caller in &USERS.callers {
         let granted = USERS.grants(caller, path, request);
-        let covered = wishes.iter().all(|wish| caller.rights.cover(wish));
-        assert_eq!(granted, covered, "{:?}: {wishes:?}", caller.caller);
+        let covered = needs.iter().all(|need| caller.rights.cover(need));
+        assert_eq!(granted, covered, "{:?}: {needs:?}", caller.caller);
     }
     assert!(USERS.grants(&USERS.root, path, request));
     let nobody = USERS.decide(&Caller::Anonymous, path, request);
@@ -289,15 +290,15 @@ fn decided_by(path: &str, request: &impl RequiredAccess, wishes: &[Wish]) {
 }
 
 /// A caller and its permissions.
-struct Known {
+struct KnownCaller {
     caller: Caller,
     rights: Rights,
 }
 
 struct Users {
     state: AuthState,
-    callers: Vec<Known>,
-    root: Known,
+    callers: Vec<KnownCaller>,
+    root: KnownCaller,
 }
 
 impl Users {
@@ -311,7 +312,12 @@ impl Users {
         self.state.access(caller)?.permits(policy, request)
     }
 
-    fn grants(&self, caller: &Known, path: &str, request: &(impl RequiredAccess + ?Sized)) -> bool {
+    fn grants(
+        &self,
+        caller: &KnownCaller,
+        path: &str,
+        request: &(impl RequiredAccess + ?Sized),
+    ) -> bool {
         self.decide(&caller.caller, path, request).is_ok()
     }
 
@@ -347,6 +353,7 @@ static USERS: LazyLock<Users> = LazyLock::new(|| {
         ("tail", "narrow"),
         ("tail", "tail"),
     ] {
+        // `tail` is listed twice, and must be added only once.
         if !(user == "tail" && role == "tail") {
             apply(AuthChange::UserAdd {
                 name: text(user),
@@ -359,7 +366,7 @@ static USERS: LazyLock<Users> = LazyLock::new(|| {
         });
     }
     apply(AuthChange::Enable);
-    let user = |name: &str, roles: &[&str]| Known {
+    let user = |name: &str, roles: &[&str]| KnownCaller {
         caller: Caller::User {
             id: state.user(name).expect("a user").id,
             token: None,
@@ -367,7 +374,7 @@ static USERS: LazyLock<Users> = LazyLock::new(|| {
         rights: Rights::of(roles),
     };
     let claimed = ["narrow", "tail", "root", "missing"].map(Arc::from);
-    let external = Known {
+    let external = KnownCaller {
         caller: Caller::External {
             subject: "somebody".into(),
             roles: Arc::new(claimed),

@@ -23,26 +23,26 @@ type Interval = (Vec<u8>, Option<Vec<u8>>);
 
 /// The access to one range that a message needs.
 #[derive(Debug)]
-pub(super) struct Wish {
+pub(super) struct NeededAccess {
     verb: Verb,
     keys: Interval,
 }
 
-impl Wish {
-    fn new(verb: Verb, key: &[u8], end: &[u8]) -> Wish {
-        Wish {
+impl NeededAccess {
+    fn new(verb: Verb, key: &[u8], end: &[u8]) -> NeededAccess {
+        NeededAccess {
             verb,
             keys: interval(key, end),
         }
     }
 
-    pub(super) fn of_watch(wire: &pb::WatchCreateRequest) -> Wish {
+    pub(super) fn of_watch(wire: &pb::WatchCreateRequest) -> NeededAccess {
         let key: &[u8] = if wire.key.is_empty() {
             b"\0"
         } else {
             &wire.key
         };
-        Wish::new(Verb::Read, key, &wire.range_end)
+        NeededAccess::new(Verb::Read, key, &wire.range_end)
     }
 }
 
@@ -57,35 +57,39 @@ fn interval(key: &[u8], end: &[u8]) -> Interval {
     }
 }
 
-pub(super) fn of_range(wire: &pb::RangeRequest, wishes: &mut Vec<Wish>) {
-    wishes.push(Wish::new(Verb::Read, &wire.key, &wire.range_end));
+pub(super) fn of_range(wire: &pb::RangeRequest, needs: &mut Vec<NeededAccess>) {
+    needs.push(NeededAccess::new(Verb::Read, &wire.key, &wire.range_end));
 }
 
-pub(super) fn of_put(wire: &pb::PutRequest, wishes: &mut Vec<Wish>) {
-    wishes.push(Wish::new(Verb::Write, &wire.key, b""));
+pub(super) fn of_put(wire: &pb::PutRequest, needs: &mut Vec<NeededAccess>) {
+    needs.push(NeededAccess::new(Verb::Write, &wire.key, b""));
     if wire.prev_kv {
-        wishes.push(Wish::new(Verb::Read, &wire.key, b""));
+        needs.push(NeededAccess::new(Verb::Read, &wire.key, b""));
     }
 }
 
-pub(super) fn of_delete(wire: &pb::DeleteRangeRequest, wishes: &mut Vec<Wish>) {
-    wishes.push(Wish::new(Verb::Write, &wire.key, &wire.range_end));
+pub(super) fn of_delete(wire: &pb::DeleteRangeRequest, needs: &mut Vec<NeededAccess>) {
+    needs.push(NeededAccess::new(Verb::Write, &wire.key, &wire.range_end));
     if wire.prev_kv {
-        wishes.push(Wish::new(Verb::Read, &wire.key, &wire.range_end));
+        needs.push(NeededAccess::new(Verb::Read, &wire.key, &wire.range_end));
     }
 }
 
-pub(super) fn of_txn(wire: &pb::TxnRequest, wishes: &mut Vec<Wish>) {
+pub(super) fn of_txn(wire: &pb::TxnRequest, needs: &mut Vec<NeededAccess>) {
     use pb::request_op::Request;
     for compare in &wire.compare {
-        wishes.push(Wish::new(Verb::Read, &compare.key, &compare.range_end));
+        needs.push(NeededAccess::new(
+            Verb::Read,
+            &compare.key,
+            &compare.range_end,
+        ));
     }
     for op in wire.success.iter().chain(&wire.failure) {
         match &op.request {
-            Some(Request::RequestRange(wire)) => of_range(wire, wishes),
-            Some(Request::RequestPut(wire)) => of_put(wire, wishes),
-            Some(Request::RequestDeleteRange(wire)) => of_delete(wire, wishes),
-            Some(Request::RequestTxn(wire)) => of_txn(wire, wishes),
+            Some(Request::RequestRange(wire)) => of_range(wire, needs),
+            Some(Request::RequestPut(wire)) => of_put(wire, needs),
+            Some(Request::RequestDeleteRange(wire)) => of_delete(wire, needs),
+            Some(Request::RequestTxn(wire)) => of_txn(wire, needs),
             None => {}
         }
     }
@@ -99,6 +103,7 @@ pub(super) struct Rights {
 
 impl Rights {
     pub(super) fn of(roles: &[&str]) -> Rights {
+        // Collects the grants of all kinds except `other`. So `ReadWrite` counts for both verbs.
         let intervals = |other: PermissionKind| {
             GRANTS
                 .iter()
@@ -114,12 +119,12 @@ impl Rights {
 
     /// Whether every requested key is granted. In ascending order, coverage can only end where a
     /// granted range ends. So it is enough to check the first key and these ends.
-    pub(super) fn cover(&self, wish: &Wish) -> bool {
-        let granted = match wish.verb {
+    pub(super) fn cover(&self, need: &NeededAccess) -> bool {
+        let granted = match need.verb {
             Verb::Read => &self.read,
             Verb::Write => &self.write,
         };
-        let (first, end) = &wish.keys;
+        let (first, end) = &need.keys;
         let asked = |key: &[u8]| first[..] <= *key && end.as_ref().is_none_or(|end| *key < end[..]);
         if !asked(first) {
             // The range is empty.

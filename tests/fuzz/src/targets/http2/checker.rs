@@ -1,5 +1,7 @@
 //! Follows both directions of a connection as a strict client would, and checks the server's
 //! frames.
+//!
+//! *The caller* is the application on the server's side, which passes responses to the connection.
 
 use super::client::body;
 use super::wire::{self, Decoder, Field, Frame, number};
@@ -10,9 +12,9 @@ const INITIAL_WINDOW: i64 = 65_535;
 
 #[derive(Default)]
 pub(super) struct Stream {
-    /// The client's window updates less the server's data.
+    /// The client's window updates minus the data that the server has sent.
     credit: i64,
-    /// The server's window updates less the client's data.
+    /// The server's window updates minus the data that the client has sent.
     pub(super) client_credit: i64,
     /// The header blocks that the caller has passed, and that have not arrived.
     pub(super) expected_blocks: VecDeque<Vec<Field>>,
@@ -33,9 +35,12 @@ pub(super) struct Stream {
 pub(super) struct Checker {
     limits: Limits,
     pub(super) streams: BTreeMap<u32, Stream>,
+    /// The highest stream id that the client has opened.
     last_stream: u32,
     /// Streams that the client has reset. Earlier frames for them may be in the unchecked output.
     resets: Vec<u32>,
+    /// The connection's flow-control windows: what the server may send, and what the client may
+    /// send.
     pub(super) window: i64,
     pub(super) client_window: i64,
     initial_window: i64,
@@ -117,8 +122,11 @@ impl Checker {
         while !rest.is_empty() {
             let offset = output.len() - rest.len();
             let frame = take(&mut rest);
+            // The server's own `SETTINGS` must be its first frame, and must not occur again.
             let is_first = !std::mem::replace(&mut self.has_settings, true);
             assert_eq!(is_first, frame.kind == wire::SETTINGS && frame.flags == 0);
+            // The server must add no data once its output buffer is full. Acknowledgements may fill
+            // the buffer up to four times that limit.
             let step_offset = head_offset.take().unwrap_or(offset);
             if frame.kind == wire::DATA && !frame.payload.is_empty() {
                 assert!(step_offset < self.limits.output_bytes, "too much output");
@@ -152,6 +160,7 @@ impl Checker {
                 let settings = self.unacknowledged_settings.pop_front();
                 for (name, value) in settings.expect("settings to acknowledge") {
                     let table = &mut self.decoder.capacity_max;
+                    // 1 is `SETTINGS_HEADER_TABLE_SIZE`, and 4 is `SETTINGS_INITIAL_WINDOW_SIZE`.
                     match name {
                         1 => *table = (*table).min(value as usize),
                         4 => self.initial_window = value.into(),
@@ -164,6 +173,7 @@ impl Checker {
                 assert_eq!(ping.as_deref(), Some(frame.payload));
             }
             (wire::GOAWAY, 0, 8..) => {
+                // The last stream id must never rise, and must cover all accepted requests.
                 let last = number(frame.payload);
                 assert!(last <= self.go_away.unwrap_or(wire::U31_MAX));
                 let mut later = self.streams.range(last + 1..);
@@ -181,7 +191,7 @@ impl Checker {
         let is_closed = stream.is_reset;
         match (frame.kind, frame.flags, length) {
             (wire::RST_STREAM, 0, 4) => {
-                // RFC 9113, section 5.1: only an answer to DATA is permitted on a closed stream.
+                // RFC 9113, section 5.1: only a response to DATA is permitted on a closed stream.
                 if is_closed {
                     assert_eq!(number(frame.payload), 5, "a second reset");
                     let left = stream.resets_permitted.checked_sub(1);
@@ -221,12 +231,15 @@ impl Checker {
         decoded.expect("a valid header block");
         let stream = self.stream(first.stream);
         assert!(!stream.is_reset && !stream.has_ended, "{first:?}");
+        // The connection itself responds only to headers that are too large. All other header
+        // blocks must be those of the caller, in order.
         if !stream.is_accepted {
             assert_eq!(fields, [(b":status".into(), b"431".into())]);
             stream.is_ending = true;
         } else {
             assert!(Some(fields) == stream.expected_blocks.pop_front());
         }
+        // A second header block has the trailers, which must end the stream.
         assert!(!stream.has_head || first.has(wire::END_STREAM));
         stream.has_head = true;
         stream.end_if(first);

@@ -5,7 +5,8 @@ use super::wire::{self, frame, put_integer};
 use crate::input::Input;
 use std::sync::LazyLock;
 
-/// The first byte of each step, modulo [`op::COUNT`]. The targets define the other steps.
+/// The opcodes: the first byte of each step, modulo [`op::COUNT`]. The comment of an opcode lists
+/// the operands that follow it in the input. The targets define the remaining opcodes.
 pub(crate) mod op {
     /// Flags, fields.
     pub(crate) const REQUEST: u8 = 0;
@@ -35,6 +36,7 @@ pub(crate) const CONTINUED: u8 = 0x40;
 const STEPS_MAX: usize = 700;
 const SENT_BYTES_MAX: usize = 400 << 10;
 
+/// Names and values of header fields that a server treats specially, separated by `|`.
 const WORDS: &str = ":method|:scheme|:path|:authority|:status|:protocol|te|content-length|\
     connection|proxy-connection|keep-alive|upgrade|host|cookie|x|GET|HEAD|CONNECT|OPTIONS|*|/|\
     /a?b|http|trailers|example.com:1|a,b/c|0|1|5|18446744073709551615|18446744073709551616|";
@@ -56,6 +58,7 @@ pub(crate) fn size(input: &mut Input<'_>) -> usize {
     }
 }
 
+/// Reads a 32-bit number, with extra weight on the values around the largest window.
 fn number(input: &mut Input<'_>) -> u32 {
     match input.u8() {
         0xff => wire::number(input.take(4)),
@@ -86,7 +89,7 @@ impl Client {
     pub(crate) fn run(&mut self, input: &mut Input<'_>, target: &mut impl Steps) -> bool {
         while !input.is_empty() {
             self.steps += 1;
-            let goes_on = match input.u8() % op::COUNT {
+            let continues = match input.u8() % op::COUNT {
                 _ if self.steps > STEPS_MAX || self.sent_bytes > SENT_BYTES_MAX => false,
                 op::REPEAT => {
                     let (count, steps) = (input.u8(), input.short());
@@ -101,13 +104,14 @@ impl Client {
                 }
                 which => target.call(which - op::REPEAT - 1, input),
             };
-            if !goes_on {
+            if !continues {
                 return false;
             }
         }
         true
     }
 
+    /// Reads the operands of the opcode `which`, and returns the bytes that the client sends.
     fn bytes(&mut self, which: u8, input: &mut Input<'_>) -> Vec<u8> {
         if which == op::BYTES {
             return input.short().to_vec();
@@ -121,6 +125,7 @@ impl Client {
         match which {
             op::REQUEST | op::HEADERS => {
                 self.last_stream = self.last_stream.max(id & wire::U31_MAX);
+                // In HPACK, these bytes are `:method: POST`, `:scheme: http` and `:path: /`.
                 let start: &[u8] = match which {
                     op::REQUEST => b"\x83\x86\x84",
                     _ => b"",
@@ -168,6 +173,7 @@ fn padded(flags: u8, content: &[u8], input: &mut Input<'_>) -> Vec<u8> {
     [&[padding], content, &vec![0; padding.into()]].concat()
 }
 
+/// Splits a header block into a `HEADERS` frame and any `CONTINUATION` frames.
 fn headers(id: u32, flags: u8, mut block: &[u8], input: &mut Input<'_>) -> Vec<u8> {
     let mut take = |input: &mut Input<'_>, may_cut: bool| {
         let length = match may_cut && flags & CONTINUED != 0 {
@@ -215,9 +221,13 @@ fn block(input: &mut Input<'_>) -> Vec<u8> {
         match input.u8() {
             // Entries of the static and the dynamic table.
             indexed @ 0x80.. => block.push(indexed),
+            // Raw bytes.
             0x70.. => block.extend(input.short()),
+            // An update of the table's size.
             0x68.. => put_integer(0x20, 5, size(input), &mut block),
+            // Many references to the newest entry of the dynamic table.
             0x60.. => block.extend([0xbe].repeat(input.u8().into())),
+            // A literal field: indexed, not indexed or never indexed (RFC 7541, section 6.2).
             literal => {
                 let (first, bits) = [(0x40, 6), (0, 4), (0x10, 4), (0x40, 6)][literal as usize % 4];
                 let index = if literal & 4 == 0 { 0 } else { input.u8() % 80 };
@@ -232,6 +242,8 @@ fn block(input: &mut Input<'_>) -> Vec<u8> {
     block
 }
 
+/// Appends an HPACK string: one of [`WORDS`], bytes of the input (plain, or marked as Huffman
+/// code), or a long run of one letter.
 fn string(input: &mut Input<'_>, block: &mut Vec<u8>) {
     let (huffman, text) = match input.u8() {
         word @ ..0x80 => {

@@ -1,4 +1,4 @@
-//! Checks that a connection does the same, wherever its input is cut.
+//! Checks that a connection behaves the same, however its input is split into reads.
 
 use super::client::body;
 use bytes::Bytes;
@@ -42,6 +42,7 @@ fn transcript(limits: Limits, bytes: &[u8], cut_bytes: usize) -> Vec<u8> {
                 log.extend(code.0.to_be_bytes());
                 (stream, false)
             }
+            // The connection applies backpressure. Take its output, and let time pass.
             Ok(None) if !connection.wants_input() => {
                 log.extend_from_slice(connection.output());
                 connection.advance_output(usize::MAX);

@@ -27,6 +27,9 @@ use std::time::Duration;
 pub(crate) fn run(data: &[u8]) -> bool {
     let mut input = Input::new(data);
     let (limits, options) = (limits(input.u16()), input.u8());
+    // The lowest bit of `options` says whether each step is checked. The other bits choose the size
+    // of the reads in `cuts::check`; their two highest values also omit all or part of the client's
+    // preface.
     let mut server = Server::new(limits, options & 1 == 0);
     let start = [PREFACE, &wire::frame(wire::SETTINGS, 0, 0, &[])].concat();
     let start = match options >> 1 {
@@ -42,6 +45,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
     is_served
 }
 
+/// Each pair of bits chooses one of four values for a limit.
 fn limits(mut bits: u16) -> Limits {
     let mut choose = |values: [u32; 4]| {
         let value = values[usize::from(bits % 4)];

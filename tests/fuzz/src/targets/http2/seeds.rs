@@ -1,4 +1,5 @@
-//! Valid inputs of the two HTTP/2 targets.
+//! Valid inputs of the two HTTP/2 targets. Each is a sequence of opcodes with their operands, which
+//! the modules `op` (frames of the client) and `call` (calls of the server) describe.
 
 use super::client::{CONTINUED, op};
 use super::server::call;
@@ -11,9 +12,11 @@ const KIB_100: u8 = 0xe2;
 const CONNECTION: u8 = 0x80;
 const NEW: u8 = 0xe0;
 
+/// Steps that send a request: `OPEN` leaves its body open, and `GET` has no body.
 const OPEN: &[u8] = &[op::REQUEST, 0, 0];
 const GET: &[u8] = &[op::REQUEST, END_STREAM, 0];
 
+/// The opcode of a call on the server's side.
 const fn step(call: u8) -> u8 {
     op::REPEAT + 1 + call
 }

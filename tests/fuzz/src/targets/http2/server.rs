@@ -1,4 +1,5 @@
-//! The caller of a connection: makes the calls that the input chooses, and checks their effects.
+//! The server application on top of a connection (*the caller*). It makes the calls that the input
+//! chooses, and checks their effects.
 
 use super::checker::Checker;
 use super::client::{Steps, body, size};
@@ -12,7 +13,8 @@ use holdfast_http2::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The calls. Those from `HEAD` on are followed by a byte that chooses the stream.
+/// The opcodes of the calls. The comment of an opcode lists its operands in the input. Opcodes from
+/// `HEAD` on are first followed by a byte that chooses the stream.
 pub(super) mod call {
     /// Size.
     pub(crate) const WRITE: u8 = 0;
@@ -41,16 +43,17 @@ const PASSED_BYTES_MAX: usize = 1 << 20;
 struct Request {
     key: StreamKey,
     is_complete: bool,
-    has_begun: bool,
+    has_started: bool,
     /// Whether the caller has ended the response, or knows of a reset.
     is_over: bool,
     is_reset: bool,
     /// Whether the caller waits for `next_writable`.
     is_blocked: bool,
+    /// Bytes of the request body that were received, and not yet released to the window.
     unreleased: usize,
 }
 
-/// Response data that counts how many of its kind exist.
+/// Response data with a reference count, which shows how many chunks the connection still holds.
 struct Chunk {
     bytes: &'static [u8],
     _counted: Arc<()>,
@@ -72,11 +75,12 @@ pub(super) struct Server {
     checks_each_step: bool,
     requests: Vec<Request>,
     pub(super) client_bytes: Vec<u8>,
-    /// How many of these the connection has taken, and how many it may see.
+    /// How many of `client_bytes` the connection has consumed, and how many it may see so far.
     taken: usize,
     arrived_max: usize,
     /// Bytes of the output that are checked and not written.
     checked: usize,
+    /// Bytes of all response bodies that the caller has passed to the connection.
     passed: usize,
     chunks: Arc<()>,
     now: Duration,
@@ -150,6 +154,8 @@ impl Server {
         true
     }
 
+    /// Feeds the arrived bytes to the connection, and shows the checker each frame that was
+    /// consumed.
     fn receive(&mut self) {
         let bytes = std::mem::take(&mut self.client_bytes);
         let mut input = &bytes[self.taken..bytes.len().min(self.arrived_max)];
@@ -171,6 +177,7 @@ impl Server {
             match received {
                 Ok(Some(event)) => self.on_event(&event, last.expect("a frame for an event")),
                 Ok(None) => {
+                    // A complete frame may stay unread only under backpressure.
                     let is_left = self.taken > 0 && Frame::take(&mut input).is_some();
                     assert!(!is_left || !self.connection.wants_input());
                     break assert_eq!(self.failure, None);
@@ -216,6 +223,7 @@ impl Server {
         assert!(key.index() < streams_max && self.connection.open_streams() <= streams_max);
         assert!(self.head.size() <= self.limits.header_list_bytes as usize);
         assert!(key.id() <= self.checker.go_away.unwrap_or(u32::MAX));
+        // Stream ids must rise, and two open requests must not share a slot.
         for known in &self.requests {
             assert!(known.key.id() < key.id());
             assert!(known.is_over || known.key.index() != key.index());
@@ -224,7 +232,7 @@ impl Server {
         self.requests.push(Request {
             key,
             is_complete,
-            has_begun: false,
+            has_started: false,
             is_over: false,
             is_reset: false,
             is_blocked: false,
@@ -257,10 +265,12 @@ impl Server {
         self.checked -= bytes;
     }
 
+    /// Makes the call `which` for the request at `position`, and tells the checker what the client
+    /// must then receive.
     fn call_for(&mut self, position: usize, which: u8, input: &mut Input<'_>) {
         let (request, connection) = (&mut self.requests[position], &mut self.connection);
         let (key, sent) = (request.key, self.checker.stream(request.key.id()));
-        let may_begin = !request.has_begun && !request.is_over;
+        let may_begin = !request.has_started && !request.is_over;
         match which {
             call::HEAD | call::ONLY_HEAD => {
                 let (block, fields) = header_block(true, input);
@@ -270,13 +280,13 @@ impl Server {
                 }
                 if may_begin {
                     sent.expected_blocks.push_back(fields);
-                    (request.has_begun, sent.is_ending) = (true, which == call::ONLY_HEAD);
+                    (request.has_started, sent.is_ending) = (true, which == call::ONLY_HEAD);
                 }
             }
             call::TRAILERS => {
                 let (block, fields) = header_block(false, input);
                 connection.send_trailers(key, block);
-                if request.has_begun && !request.is_over {
+                if request.has_started && !request.is_over {
                     sent.expected_blocks.push_back(fields);
                     sent.is_ending = true;
                 }
@@ -300,7 +310,7 @@ impl Server {
                     _ => connection.send_last_data(key, chunk),
                 }
                 if is_writable {
-                    assert!(request.has_begun && !request.is_over);
+                    assert!(request.has_started && !request.is_over);
                     (sent.passed, self.passed) = (sent.passed + length, self.passed + length);
                     sent.is_ending = which == call::LAST_DATA;
                     request.is_blocked = !connection.is_writable(key);
@@ -334,16 +344,19 @@ impl Server {
             let request = self.requests.iter_mut().rfind(|known| known.key == key);
             request.expect("a known stream").is_blocked = false;
         }
+        // A failed connection must end with `GOAWAY`, and must have dropped all chunks.
         if self.failure.is_some() {
             assert_eq!(self.checker.last_frame_kind, wire::GOAWAY);
             return assert_eq!(Arc::strong_count(&self.chunks), 1);
         }
         assert!(self.checker.has_acknowledged_all());
+        // A connection that refuses input must have output or a deadline, or it would hang.
         let may_wait = self.checked > 0 || self.connection.deadline().is_some();
         assert!(self.connection.wants_input() || may_wait);
         self.check_streams();
     }
 
+    /// Checks that the caller's and the client's views of each stream agree.
     fn check_streams(&mut self) {
         let (checker, limits) = (&self.checker, &self.limits);
         let has_room = checker.window > 0 && self.checked < limits.output_bytes;
@@ -359,13 +372,18 @@ impl Server {
             assert!(!request.is_reset, "the client does not know of a reset");
             unanswered += 1;
             unreleased += request.unreleased;
+            // Data may wait only for a window or for room in the output. Without waiting data, all
+            // headers must have been sent, and a started response must be writable.
             if sent.arrived < sent.passed {
                 chunks += 1;
                 assert!(!has_room || checker.window_of(sent) <= 0, "data waits");
             } else {
                 assert!(!sent.is_ending && sent.expected_blocks.is_empty());
                 assert!(!request.is_blocked, "a writable stream is not reported");
-                assert_eq!(self.connection.is_writable(request.key), request.has_begun);
+                assert_eq!(
+                    self.connection.is_writable(request.key),
+                    request.has_started
+                );
             }
             if !sent.has_request_ended {
                 check_window(limits.stream_window, window, request.unreleased);
@@ -374,6 +392,8 @@ impl Server {
         check_window(limits.connection_window, checker.client_window, unreleased);
         assert_eq!(Arc::strong_count(&self.chunks), 1 + chunks);
         assert!((unanswered..=unanswered + 16).contains(&self.connection.open_streams()));
+        // A shutdown sends a `GOAWAY` with the highest possible stream id, and then the final one.
+        // After the final one, the connection is done exactly when nothing is left to send.
         let is_done = unanswered == 0 && self.checked == 0;
         match checker.go_away {
             None => assert!(!self.connection.is_done()),

@@ -129,6 +129,8 @@ impl Decoder {
     /// Appends the fields up to the first error, and returns `None` if there is one.
     pub(crate) fn decode(&mut self, mut block: &[u8], fields: &mut Vec<Field>) -> Option<()> {
         while let Some(&first) = block.first() {
+            // The first byte selects a table size update, an indexed field, or a literal field (RFC
+            // 7541, section 6). A size update is valid only before the first field.
             if first & 0xe0 == 0x20 {
                 self.capacity = integer(&mut block, 5)?;
                 (fields.is_empty() && self.capacity <= self.capacity_max).then_some(())?;

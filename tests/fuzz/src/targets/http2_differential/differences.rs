@@ -1,4 +1,5 @@
-//! The permitted differences between the two servers. `tests/fuzz/README.md` lists them by name.
+//! The permitted differences between Holdfast's HTTP/2 server ("we", `ours`) and that of the crate
+//! `h2` (`theirs`). `tests/fuzz/README.md` lists them by name.
 //!
 //! Sections are those of RFC 9113. "Left out" refers to the documentation of `holdfast-http2`.
 
@@ -52,7 +53,7 @@ pub(super) struct Case<'a> {
 /// Whether the servers can be compared further.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Next {
-    GoOn,
+    Continue,
     Stop,
 }
 
@@ -66,13 +67,13 @@ const RULES: &[(Rule, Next)] = &[
     (target_is_not_parsed, Next::Stop),
     (target_is_required, Next::Stop),
     (trailers_are_checked, Next::Stop),
-    (reset_after_431, Next::GoOn),
+    (reset_after_431, Next::Continue),
     (far_too_large, Next::Stop),
     (two_faults, Next::Stop),
-    (late_data, Next::GoOn),
+    (late_data, Next::Continue),
     (window_update_timing, Next::Stop),
     (late_headers, Next::Stop),
-    (headers_after_the_end, Next::GoOn),
+    (headers_after_the_end, Next::Continue),
     (content_length_syntax, Next::Stop),
     (malformed_block_is_decoded, Next::Stop),
     (fault_before_continuation, Next::Stop),
@@ -83,12 +84,13 @@ const RULES: &[(Rule, Next)] = &[
 ];
 
 /// Panics if the servers differ, and no rule permits that.
-pub(super) fn judge(case: &Case<'_>) -> Next {
+pub(super) fn check_difference(case: &Case<'_>) -> Next {
+    // In these cases the servers' states may diverge, even if their outcomes are equal.
     if self_dependency(case) || empty_name(case) || client_go_away(case) {
         return Next::Stop;
     }
     if case.ours == case.theirs {
-        return Next::GoOn;
+        return Next::Continue;
     }
     match RULES.iter().find(|(permits, _)| permits(case)) {
         Some((_, next)) => *next,
@@ -97,7 +99,7 @@ pub(super) fn judge(case: &Case<'_>) -> Next {
 }
 
 impl Case<'_> {
-    /// The request according to the third decoder.
+    /// The request according to the fuzz target's own HPACK decoder.
     pub(super) fn request(&self) -> Request {
         let text = |name| self.field(name).unwrap_or_default().to_vec();
         let authority = self.field(":authority");

@@ -1,4 +1,5 @@
-//! The two servers behind one interface. Neither needs a runtime.
+//! Holdfast's HTTP/2 server and that of the crate `h2`, behind one interface. Neither needs a
+//! runtime.
 
 use crate::targets::http2::wire::{self, Field, Frame, number};
 use bytes::Bytes;
@@ -48,6 +49,7 @@ pub(super) struct Outcome {
 pub(super) type Updates = BTreeMap<u32, u64>;
 
 impl Outcome {
+    /// Adds what the server's output frames show. Window updates are summed in `updates` instead.
     fn with_output(mut self, mut output: &[u8], updates: &mut Updates) -> Outcome {
         while let Some(frame) = Frame::take(&mut output) {
             let (id, payload) = (frame.stream, frame.payload);
@@ -84,6 +86,7 @@ pub(super) enum Step<'a> {
 
 pub(super) struct Holdfast {
     connection: Connection,
+    /// Whether received body bytes are released to the flow-control window at once.
     releases: bool,
     pub(super) streams: BTreeMap<u32, StreamKey>,
     pub(super) updates: Updates,
@@ -258,6 +261,7 @@ impl H2 {
         let mut outcome = Outcome::default();
         self.accept(&mut outcome);
         self.read(id, &mut outcome);
+        // Polling the connection again sends the frames that the read has caused.
         self.accept(&mut outcome);
         let output = std::mem::take(&mut self.socket.0.borrow_mut().1);
         outcome.with_output(&output, &mut self.updates)

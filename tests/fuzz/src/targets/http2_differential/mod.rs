@@ -48,6 +48,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
     is_whole && pair.has_request
 }
 
+/// Both servers, and the state of the connection as the client sees it.
 struct Pair {
     ours: Holdfast,
     theirs: H2,
@@ -90,7 +91,8 @@ impl Steps for Pair {
 }
 
 impl Pair {
-    /// Returns whether the two servers are still in the same state.
+    /// Gives one frame or header block to both servers, and compares their outcomes. Returns
+    /// whether the servers are still in the same state.
     fn compare(&mut self, bytes: &[u8], frames: &[Frame<'_>]) -> bool {
         let (frame, step) = (frames[0], Step::Receive(bytes));
         let id = frame.stream;
@@ -121,9 +123,9 @@ impl Pair {
         if let Some((_, request)) = &ours.request {
             assert_eq!(*request, case.request());
         }
-        let next = differences::judge(&case);
+        let next = differences::check_difference(&case);
         self.note(id, &ours);
-        next == Next::GoOn && ours.failure.is_none()
+        next == Next::Continue && ours.failure.is_none()
     }
 
     fn open_streams(&self) -> usize {
@@ -145,6 +147,7 @@ impl Pair {
         (fields, is_decoded)
     }
 
+    /// Updates the state of stream `id` from the outcome of Holdfast's server.
     fn note(&mut self, id: u32, ours: &Outcome) {
         self.has_request |= ours.request.is_some();
         self.resets.extend(ours.reset.map(|(id, _)| id));

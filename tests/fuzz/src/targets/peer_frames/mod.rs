@@ -23,7 +23,7 @@ use holdfast_peer::bounds::{
 };
 use holdfast_peer::frames::{self, FrameError, Frames};
 use holdfast_peer::{ChangeMembers, Description, HashAt, KeepAlive, TimeToLive, snapshot_message};
-use holdfast_peer::{Me, PeerVersion, Refusal};
+use holdfast_peer::{LocalMember, PeerVersion, Refusal};
 use holdfast_proto::peer as pb;
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -31,8 +31,8 @@ use prost::Message;
 use std::io;
 
 /// The receiving member.
-fn me() -> Me {
-    Me {
+fn me() -> LocalMember {
+    LocalMember {
         begins_strict: None,
         cluster: 0xc1,
         member: 1,
@@ -46,7 +46,7 @@ fn me() -> Me {
 pub(crate) fn run(data: &[u8]) -> bool {
     let mut input = Input::new(data);
     let kind = input.u8() % 10;
-    let most = match kind {
+    let max_bytes = match kind {
         0 => HELLO_BYTES_MAX,
         1 => SNAPSHOT_MESSAGE_BYTES_MAX + HELLO_BYTES_MAX,
         2 => FRAME_BYTES_MAX,
@@ -54,26 +54,26 @@ pub(crate) fn run(data: &[u8]) -> bool {
     };
     let sizes = input.short();
     let stream = input.rest();
-    let (whole, end) = read(&[], stream, most);
-    let (pieces, same_end) = read(sizes, stream, most);
+    let (whole, end) = read(&[], stream, max_bytes);
+    let (pieces, same_end) = read(sizes, stream, max_bytes);
     assert_eq!(whole, pieces, "cut otherwise, read otherwise");
     assert_eq!(end, same_end);
     let bytes: usize = whole.iter().map(|message| message.len() + 5).sum();
-    assert!(bytes <= stream.len() && whole.iter().all(|message| message.len() <= most));
-    let mut taken = false;
-    for (place, message) in whole.into_iter().enumerate() {
-        taken |= match kind {
-            0 => messages(place, message),
-            1 => snapshot(place, message),
+    assert!(bytes <= stream.len() && whole.iter().all(|message| message.len() <= max_bytes));
+    let mut is_accepted = false;
+    for (position, message) in whole.into_iter().enumerate() {
+        is_accepted |= match kind {
+            0 => messages(position, message),
+            1 => snapshot(position, message),
             2 => batch(message),
             _ => request(kind, message),
         };
     }
-    taken
+    is_accepted
 }
 
 /// The messages in a stream, and the error that ended it, if any.
-fn read(sizes: &[u8], mut stream: &[u8], most: usize) -> (Vec<Bytes>, Option<String>) {
+fn read(sizes: &[u8], mut stream: &[u8], max_bytes: usize) -> (Vec<Bytes>, Option<String>) {
     let mut pieces: Vec<Result<Frame<Bytes>, io::Error>> = Vec::new();
     let mut sizes = sizes.iter().cycle();
     while !stream.is_empty() {
@@ -89,7 +89,7 @@ fn read(sizes: &[u8], mut stream: &[u8], most: usize) -> (Vec<Bytes>, Option<Str
         stream = rest;
         pieces.push(Ok(Frame::data(Bytes::copy_from_slice(piece))));
     }
-    let mut frames = Frames::new(StreamBody::new(futures::stream::iter(pieces)), most);
+    let mut frames = Frames::new(StreamBody::new(futures::stream::iter(pieces)), max_bytes);
     let mut messages = Vec::new();
     loop {
         let next = frames.next().now_or_never();
@@ -105,10 +105,10 @@ fn read(sizes: &[u8], mut stream: &[u8], most: usize) -> (Vec<Bytes>, Option<Str
     }
 }
 
-/// The start of a message stream.
-fn messages(place: usize, bytes: Bytes) -> bool {
+/// Checks the batch at `position` of a message stream. Only the first batch may have a Hello.
+fn messages(position: usize, bytes: Bytes) -> bool {
     match frames::batch(bytes) {
-        Ok(batch) if place == 0 => introduced(batch.hello),
+        Ok(batch) if position == 0 => check_hello(batch.hello),
         Ok(batch) => batch.hello.is_none(),
         Err(_) => false,
     }
@@ -131,7 +131,8 @@ fn batch(bytes: Bytes) -> bool {
     true
 }
 
-fn introduced(hello: Option<pb::Hello>) -> bool {
+/// Checks a Hello, by which the sender introduces itself. Returns whether it was accepted.
+fn check_hello(hello: Option<pb::Hello>) -> bool {
     let me = me();
     match me.read(hello) {
         Ok(hello) => {
@@ -152,17 +153,17 @@ fn introduced(hello: Option<pb::Hello>) -> bool {
     }
 }
 
-fn snapshot(place: usize, bytes: Bytes) -> bool {
+fn snapshot(position: usize, bytes: Bytes) -> bool {
     let Ok(piece) = pb::SnapshotPiece::decode(bytes) else {
         return false;
     };
-    if place > 0 {
+    if position > 0 {
         return piece.hello.is_none() && piece.message.is_empty();
     }
     if snapshot_message(&piece.message).is_ok() {
         assert!((1..=SNAPSHOT_MESSAGE_BYTES_MAX).contains(&piece.message.len()));
     }
-    introduced(piece.hello)
+    check_hello(piece.hello)
 }
 
 fn request(kind: u8, bytes: Bytes) -> bool {
@@ -185,7 +186,7 @@ fn request(kind: u8, bytes: Bytes) -> bool {
             })
         }),
         6 => pb::HashRequest::decode(bytes).is_ok_and(|wire| HashAt::from_wire(&wire).is_ok()),
-        7 => pb::MessageBatch::decode(bytes).is_ok_and(|batch| introduced(batch.hello)),
+        7 => pb::MessageBatch::decode(bytes).is_ok_and(|batch| check_hello(batch.hello)),
         8 => pb::DescribeResponse::decode(bytes).is_ok_and(description),
         _ => pb::Proof::decode(bytes).is_ok_and(proof),
     }
@@ -197,10 +198,10 @@ fn proof(wire: pb::Proof) -> bool {
     match me().read_proof(wire, ChannelBinding::PLAINTEXT, true) {
         Ok((_, proven)) => {
             assert_eq!(proven, key[..]);
-            introduced(hello)
+            check_hello(hello)
         }
         Err((Refusal::Key, _)) => false,
-        Err(_) => introduced(hello),
+        Err(_) => check_hello(hello),
     }
 }
 

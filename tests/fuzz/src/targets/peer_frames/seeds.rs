@@ -4,11 +4,11 @@ use super::me;
 use crate::seeds::short;
 use holdfast_certs::ChannelBinding;
 use holdfast_peer::frames::{frame, frame_batch};
-use holdfast_peer::{Me, PeerVersion};
+use holdfast_peer::{LocalMember, PeerVersion};
 use holdfast_proto::peer as pb;
 
 pub(crate) fn frames() -> Vec<(&'static str, Vec<u8>)> {
-    let other = Me {
+    let other = LocalMember {
         member: 2,
         name: "m2".to_owned(),
         instance: 22,
@@ -91,6 +91,8 @@ pub(crate) fn frames() -> Vec<(&'static str, Vec<u8>)> {
         members: vec![member],
         ..pb::DescribeResponse::default()
     };
+    // `kind` is the type of the stream, as the target's `run` and `request` number them. `sizes`
+    // are the chunk sizes.
     let seed = |kind: u8, sizes: &[u8], stream: &[u8]| {
         [vec![kind], short(sizes), stream.to_vec()].concat()
     };

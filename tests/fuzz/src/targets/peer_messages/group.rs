@@ -10,7 +10,7 @@ use holdfast_consensus::{
 use holdfast_storage::LogPosition;
 use holdfast_storage::disk::MemDisk;
 use holdfast_storage::log::{LogOptions, RaftLog};
-use holdfast_tests::raft_message::Near;
+use holdfast_tests::raft_message::ReceiverState;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +43,7 @@ struct Machine {
     state: Contents,
 }
 
+/// Admits a forwarded proposal only if all its commands add numbers.
 struct Numbers;
 
 impl Admission for Numbers {
@@ -127,7 +128,7 @@ impl StateMachine for Machine {
         Ok(())
     }
 
-    fn recorded(&mut self) -> Result<(), String> {
+    fn mark_snapshot_recorded(&mut self) -> Result<(), String> {
         Ok(())
     }
 
@@ -136,9 +137,9 @@ impl StateMachine for Machine {
     fn follow(&mut self) {}
 }
 
-struct Quiet;
+struct NoopObserver;
 
-impl Observer for Quiet {
+impl Observer for NoopObserver {
     fn synced(&self, _: Duration) {}
     fn appended(&self, _: usize) {}
 }
@@ -188,13 +189,20 @@ fn open(id: u64) -> Member {
         heartbeat_ticks: 1,
         pre_vote: true,
         advance_first_election: false,
-        patience_ticks: 100,
+        request_timeout_ticks: 100,
         keep_entries: 1,
         keep_bytes: 1 << 20,
         seed: 3,
     };
     let applied = LogPosition::default();
-    let core = Core::new(log, machine, applied, false, options, Arc::new(Quiet));
+    let core = Core::new(
+        log,
+        machine,
+        applied,
+        false,
+        options,
+        Arc::new(NoopObserver),
+    );
     Member {
         core: core.expect("a new member"),
         done: Vec::new(),
@@ -215,14 +223,14 @@ impl Group {
         // Long enough that member 1 starts an election.
         group.tick(1, 25);
         group.work(1);
-        group.carry(u8::MAX);
+        group.deliver(u8::MAX);
         assert!(group.members[&1].core.status().leads(), "no leader");
         for number in 0..4 {
             group.propose(1, number);
             group.work(1);
-            group.carry(u8::MAX);
+            group.deliver(u8::MAX);
         }
-        let bit = |place: u8| situation >> place & 1 == 1;
+        let bit = |offset: u8| situation >> offset & 1 == 1;
         if bit(1) {
             for member in group.members.values_mut() {
                 let position = member.core.machine().state.position;
@@ -236,7 +244,7 @@ impl Group {
             }
         }
         if bit(2) {
-            group.member(2).core.gone(1);
+            group.member(2).core.report_process_ended(1);
         }
         if bit(3) {
             group.read(1);
@@ -279,9 +287,9 @@ impl Group {
         }
     }
 
-    pub(super) fn near(&self, id: u64) -> Near {
+    pub(super) fn receiver_state(&self, id: u64) -> ReceiverState {
         let status = self.members[&id].core.status();
-        Near {
+        ReceiverState {
             id,
             term: status.term(),
             committed: status.committed(),
@@ -292,13 +300,17 @@ impl Group {
     pub(super) fn receive(&mut self, to: u64, from: u64, message: Vec<u8>) -> bool {
         let member = self.member(to);
         let refused = member.core.status().refused_messages();
-        let taken = member
+        let is_accepted = member
             .core
             .receive(from, message.into(), &mut member.done)
             .is_ok();
         let counted = member.core.status().refused_messages() - refused;
-        assert_eq!(counted, u64::from(!taken), "what is refused is counted");
-        taken
+        assert_eq!(
+            counted,
+            u64::from(!is_accepted),
+            "what is refused is counted"
+        );
+        is_accepted
     }
 
     pub(super) fn receive_snapshot(
@@ -310,7 +322,7 @@ impl Group {
     ) -> bool {
         let message = Bytes::from(message);
         let core = &mut self.member(to).core;
-        if !core.wants(from, message.clone()).unwrap_or(false) {
+        if !core.needs_snapshot(from, message.clone()).unwrap_or(false) {
             return false;
         }
         core.receive_snapshot(from, message, contents).is_ok()
@@ -336,9 +348,9 @@ impl Group {
     }
 
     /// Reports a lost connection between two members.
-    pub(super) fn lose(&mut self, id: u64, other: u64) {
+    pub(super) fn disconnect(&mut self, id: u64, other: u64) {
         let member = self.member(id);
-        member.core.unreachable(other);
+        member.core.report_unreachable(other);
     }
 
     /// Lets a member process its pending work. Returns `false` if it has stopped with an error.
@@ -377,9 +389,9 @@ impl Group {
         !member.ended
     }
 
-    /// Delivers up to `most` messages.
-    pub(super) fn carry(&mut self, most: u8) {
-        for _ in 0..most {
+    /// Delivers up to `max_messages` messages.
+    pub(super) fn deliver(&mut self, max_messages: u8) {
+        for _ in 0..max_messages {
             let waiting = self.links.iter_mut().find_map(|(link, packets)| {
                 let packet = packets.pop_front()?;
                 Some((*link, packet))
@@ -396,13 +408,16 @@ impl Group {
                     let _ = member.core.receive(from, message, &mut member.done);
                 }
                 Packet::Snapshot(message, contents) => {
-                    let wanted = member.core.wants(from, message.clone()).unwrap_or(false);
-                    let taken = wanted
+                    let wanted = member
+                        .core
+                        .needs_snapshot(from, message.clone())
+                        .unwrap_or(false);
+                    let is_accepted = wanted
                         && member
                             .core
                             .receive_snapshot(from, message, contents)
                             .is_ok();
-                    self.member(from).core.snapshot_sent(to, taken);
+                    self.member(from).core.snapshot_sent(to, is_accepted);
                     self.work(from);
                 }
             }
@@ -421,7 +436,7 @@ impl Group {
                 }
                 self.work(id);
             }
-            self.carry(60);
+            self.deliver(60);
         }
     }
 }

@@ -15,7 +15,7 @@ mod group;
 
 use crate::input::Input;
 use group::{Contents, Group};
-use holdfast_tests::raft_message::{self, Entry, Near, Raft};
+use holdfast_tests::raft_message::{self, Entry, Raft, ReceiverState};
 
 /// The malicious member.
 const ROGUE: u64 = 3;
@@ -27,65 +27,72 @@ const TERM_MAX: u64 = 1 << 48;
 pub(crate) fn run(data: &[u8]) -> bool {
     let mut input = Input::new(data);
     let mut group = Group::begin(input.u8());
-    let mut taken = false;
+    let mut is_accepted = false;
     for _ in 0..STEPS_MAX {
         if input.is_empty() {
             break;
         }
+        // The low four bits choose the step, and the next bit chooses the member: 1 or 2.
         let what = input.u8();
         let victim = 1 + u64::from(what >> 4) % 2;
         match what & 15 {
             0..=6 => {
-                let message = raft(&mut input, &group.near(victim)).encode();
-                taken |= group.receive(victim, ROGUE, message);
+                let message = raft(&mut input, &group.receiver_state(victim)).encode();
+                is_accepted |= group.receive(victim, ROGUE, message);
             }
             7 | 8 => {
-                let message = forward(&mut input, &group.near(victim));
-                taken |= group.receive(victim, ROGUE, message);
+                let message = forward(&mut input, &group.receiver_state(victim));
+                is_accepted |= group.receive(victim, ROGUE, message);
             }
             9 => {
                 let message = input.long().to_vec();
-                taken |= group.receive(victim, ROGUE, message);
+                is_accepted |= group.receive(victim, ROGUE, message);
             }
             10 => {
-                let near = group.near(victim);
-                let message = raft(&mut input, &near);
+                let receiver = group.receiver_state(victim);
+                let message = raft(&mut input, &receiver);
                 let contents = contents(&mut input, &message);
-                taken |= group.receive_snapshot(victim, ROGUE, message.encode(), contents);
+                is_accepted |= group.receive_snapshot(victim, ROGUE, message.encode(), contents);
             }
             11 => group.propose(victim, u32::from(input.u8())),
             12 => group.read(victim),
             13 => group.tick(victim, input.u8()),
-            14 => group.lose(victim, ROGUE),
-            _ => group.carry(input.u8()),
+            14 => group.disconnect(victim, ROGUE),
+            _ => group.deliver(input.u8()),
         }
         if !group.work(victim) {
-            return taken;
+            return is_accepted;
         }
         assert!(
-            group.near(victim).term < TERM_MAX,
+            group.receiver_state(victim).term < TERM_MAX,
             "a message took the member far into the future"
         );
     }
     group.settle();
-    taken
+    is_accepted
 }
 
 /// A Raft message whose fields are mostly close to what the receiver expects.
-fn raft(input: &mut Input<'_>, near: &Near) -> Raft {
+fn raft(input: &mut Input<'_>, receiver: &ReceiverState) -> Raft {
     let kind = input.u8();
+    // The low five bits mean: reject, any receiver, any sender, with a context, with a snapshot.
+    // The high three bits are the number of entries.
     let flags = input.u8();
     let mut message = Raft {
         kind,
         reject: flags & 1,
-        to: if flags & 2 == 0 { near.id } else { input.u64() },
+        to: if flags & 2 == 0 {
+            receiver.id
+        } else {
+            input.u64()
+        },
         from: if flags & 4 == 0 { ROGUE } else { input.u64() },
-        term: near.term_at(input.u8()),
-        log_term: near.term_at(input.u8()),
-        index: near.index_at(input.u8()),
-        commit: near.index_at(input.u8()),
-        commit_term: near.term_at(input.u8()),
-        reject_hint: near.index_at(input.u8()),
+        term: receiver.term_at(input.u8()),
+        log_term: receiver.term_at(input.u8()),
+        index: receiver.index_at(input.u8()),
+        commit: receiver.index_at(input.u8()),
+        commit_term: receiver.term_at(input.u8()),
+        reject_hint: receiver.index_at(input.u8()),
         ..Raft::default()
     };
     if flags & 8 != 0 {
@@ -95,34 +102,38 @@ fn raft(input: &mut Input<'_>, near: &Near) -> Raft {
         };
     }
     if flags & 16 != 0 {
-        let index = near.index_at(input.u8());
-        let term = near.term_at(input.u8());
+        let index = receiver.index_at(input.u8());
+        let term = receiver.term_at(input.u8());
         message.snapshot = Some((index, term, configuration(input)));
     }
-    for place in 0..u64::from(flags >> 5) {
-        message.entries.push(entry(input, near, &message, place));
+    for position in 0..u64::from(flags >> 5) {
+        message
+            .entries
+            .push(entry(input, receiver, &message, position));
     }
     message
 }
 
 /// An entry for a message.
-fn entry(input: &mut Input<'_>, near: &Near, message: &Raft, place: u64) -> Entry {
+fn entry(input: &mut Input<'_>, receiver: &ReceiverState, message: &Raft, position: u64) -> Entry {
+    // The low two bits are the entry's type. The other bits choose between plausible and arbitrary
+    // values for index, term, context and data.
     let what = input.u8();
     let index = if what & 4 == 0 {
-        message.index.wrapping_add(place + 1)
+        message.index.wrapping_add(position + 1)
     } else {
-        near.index_at(input.u8())
+        receiver.index_at(input.u8())
     };
     let term = if what & 8 == 0 {
         message.term
     } else {
-        near.term_at(input.u8())
+        receiver.term_at(input.u8())
     };
     let context = match what >> 4 & 3 {
         0 => Vec::new(),
-        1 => raft_message::origin(ROGUE, 9, place),
+        1 => raft_message::origin(ROGUE, 9, position),
         2 => [
-            raft_message::origin(u64::from(what >> 6), 1, place),
+            raft_message::origin(u64::from(what >> 6), 1, position),
             command(input),
         ]
         .concat(),
@@ -166,14 +177,15 @@ fn configuration(input: &mut Input<'_>) -> Vec<u8> {
     }
 }
 
-fn forward(input: &mut Input<'_>, near: &Near) -> Vec<u8> {
+/// Encodes forwarded proposals, or, if the first byte is odd, a refusal of such proposals.
+fn forward(input: &mut Input<'_>, receiver: &ReceiverState) -> Vec<u8> {
     let kind = input.u8();
     let incarnation = if kind & 2 == 0 { 9 } else { input.u64() };
     let count = u64::from(kind >> 5);
     if kind & 1 == 0 {
-        let term = near.term_at(input.u8());
-        let proposals = (0..count).map(|place| {
-            let sequence = if kind & 4 == 0 { place } else { input.u64() };
+        let term = receiver.term_at(input.u8());
+        let proposals = (0..count).map(|position| {
+            let sequence = if kind & 4 == 0 { position } else { input.u64() };
             let data = match kind >> 3 & 3 {
                 0 | 1 => command(input),
                 _ => input.short().to_vec(),

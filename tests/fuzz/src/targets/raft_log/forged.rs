@@ -12,6 +12,7 @@ const BATCH_HEADER_BYTES: usize = 40;
 const END_OF_BATCH: u8 = 0;
 const END_OF_SEGMENT: u8 = 255;
 
+/// The flags of a segment. Each `OTHER_*` takes that header field from the input.
 const OTHER_SEQUENCE: u8 = 1;
 const OTHER_FIRST_INDEX: u8 = 2;
 const OTHER_PREVIOUS_END: u8 = 4;
@@ -71,7 +72,9 @@ struct Header {
 struct Segment {
     bytes: Vec<u8>,
     seed: u64,
+    /// The checksum of the last frame or header, which the next frame or batch refers to.
     chain: u32,
+    /// Whether each batch claims that all earlier bytes were synced, and not only the header.
     synced_ahead: bool,
     /// The index after the last entry, if there is an entry.
     next_index: Option<u64>,

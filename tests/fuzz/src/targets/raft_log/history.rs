@@ -1,7 +1,7 @@
 //! Runs a sequence of log operations with known valid results after each restart. At the end,
 //! changes up to three bytes of the files. The log must detect this, unless the bytes were unused.
 
-use super::{View, goes_on, open};
+use super::{View, check_usable, open};
 use crate::input::Input;
 use bytes::Bytes;
 use holdfast_storage::LogPosition;
@@ -35,7 +35,7 @@ pub(super) fn run(input: &mut Input<'_>) -> bool {
     match open(&disk) {
         Ok((log, recovered)) => {
             assert_eq!(View::of(&log), view, "damage was read as something else");
-            goes_on(&disk, log, &recovered);
+            check_usable(&disk, log, &recovered);
             true
         }
         Err(LogError::Damaged { .. } | LogError::Newer { .. } | LogError::Key { .. }) => false,
@@ -79,6 +79,7 @@ impl History {
         }
     }
 
+    /// The state that the log must have if no write is lost.
     fn now(&self) -> View {
         self.allowed.last().cloned().unwrap_or_default()
     }
@@ -104,6 +105,8 @@ impl History {
 
     fn append(&mut self, input: &mut Input<'_>) {
         let (shape, bytes) = (input.u8(), usize::from(input.u8()) * 8);
+        // The append overwrites up to `back` entries, as a new leader would, and has `count`
+        // entries.
         let (back, count) = (u64::from(shape & 7), u64::from(shape >> 3 & 3));
         let mut view = self.now();
         self.term += u64::from(back > 0);
@@ -140,6 +143,7 @@ impl History {
         self.allowed.push(view);
     }
 
+    /// Compacts the oldest `share` / 256 of the entries.
     fn compact(&mut self, share: u8) {
         let mut view = self.now();
         let drop = (view.entries.len() * usize::from(share)).div_ceil(256);

@@ -23,7 +23,7 @@ use holdfast_storage::log::{Entry, HardState, LogBatch, LogError, LogOptions, Ra
 pub(crate) fn run(data: &[u8]) -> bool {
     let mut input = Input::new(data);
     let disk = match input.u8() % 3 {
-        0 => own_files(&mut input),
+        0 => arbitrary_files(&mut input),
         1 => forged::files(&mut input),
         _ => {
             return history::run(&mut input);
@@ -32,7 +32,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
     let Ok((log, recovered)) = open(&disk) else {
         return false;
     };
-    goes_on(&disk, log, &recovered);
+    check_usable(&disk, log, &recovered);
     true
 }
 
@@ -52,7 +52,7 @@ fn open(disk: &MemDisk) -> Result<(RaftLog<MemDisk>, Recovered), LogError> {
 
 /// Input: for each file its name (one byte), whether it is padded with zeros to a full page, and
 /// its contents.
-fn own_files(input: &mut Input<'_>) -> MemDisk {
+fn arbitrary_files(input: &mut Input<'_>) -> MemDisk {
     let disk = MemDisk::new();
     for _ in 0..4 {
         if input.is_empty() {
@@ -78,6 +78,7 @@ fn own_files(input: &mut Input<'_>) -> MemDisk {
 /// The complete observable state of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct View {
+    /// The position before the first entry, from the last compaction or snapshot.
     mark: LogPosition,
     conf_state: Bytes,
     hard_state: HardState,
@@ -93,11 +94,14 @@ impl View {
         assert_eq!(log.first_index(), mark.index + 1);
         assert_eq!(log.last_index(), mark.index + entries.len() as u64);
         let mut term = mark.term;
-        for (place, entry) in (log.first_index()..).zip(&entries) {
-            assert_eq!(entry.index, place);
+        for (expected_index, entry) in (log.first_index()..).zip(&entries) {
+            assert_eq!(entry.index, expected_index);
             assert!(entry.term >= term, "terms do not fall");
             term = entry.term;
-            assert_eq!(log.term(place).expect("an entry has a term"), Some(term));
+            assert_eq!(
+                log.term(expected_index).expect("an entry has a term"),
+                Some(term)
+            );
         }
         View {
             mark,
@@ -119,7 +123,7 @@ impl View {
 }
 
 /// Checks that an opened log can be read, appended to, closed and read again.
-fn goes_on(disk: &MemDisk, mut log: RaftLog<MemDisk>, recovered: &Recovered) {
+fn check_usable(disk: &MemDisk, mut log: RaftLog<MemDisk>, recovered: &Recovered) {
     let mut view = View::of(&log);
     assert_eq!(recovered.entries, view.entries.len() as u64);
     let read: usize = view

@@ -1,0 +1,63 @@
+//! How a revocation names a certificate.
+
+use crate::provider::sha256;
+use x509_parser::prelude::X509Certificate;
+
+/// Identifies a certificate (RFC 5280, section 4.1.2.2).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IssuerAndSerial {
+    /// The serial number in lower-case hexadecimal without leading zeros.
+    pub hex: String,
+    /// SHA-256 of the issuer's name in DER.
+    pub issuer_sha256: [u8; 32],
+}
+
+impl IssuerAndSerial {
+    pub(crate) fn new(issuer_sha256: [u8; 32], serial: &[u8]) -> Self {
+        let hex = without_leading_zeros(&hex::encode(serial));
+        Self { hex, issuer_sha256 }
+    }
+
+    pub(crate) fn of(cert: &X509Certificate<'_>) -> Self {
+        let mut issuer = [0; 32];
+        issuer.copy_from_slice(sha256(cert.issuer().as_raw()).as_ref());
+        Self::new(issuer, cert.raw_serial())
+    }
+
+    /// `None` for a root CA.
+    pub(crate) fn of_subordinate(ca: &X509Certificate<'_>) -> Option<Self> {
+        (ca.subject().as_raw() != ca.issuer().as_raw()).then(|| Self::of(ca))
+    }
+}
+
+/// Converts a serial number that a user has typed to the form of [`IssuerAndSerial::hex`]. OpenSSL
+/// prints upper case, leading zeros and sometimes colons. `None` if it is not hexadecimal.
+pub fn normalize_serial(text: &str) -> Option<String> {
+    let digits = text.replace(':', "").to_ascii_lowercase();
+    let is_hex = !digits.is_empty() && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    is_hex.then(|| without_leading_zeros(&digits))
+}
+
+fn without_leading_zeros(digits: &str) -> String {
+    match digits.trim_start_matches('0') {
+        "" => "0".to_owned(),
+        significant => significant.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_serial_in_the_forms_of_openssl_is_normalized_and_other_text_is_refused() {
+        for (text, expected) in [
+            ("00:0A:F0", Some("af0")),
+            ("00", Some("0")),
+            (":", None),
+            ("0x1", None),
+        ] {
+            assert_eq!(normalize_serial(text).as_deref(), expected, "{text}");
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! The call with which a member collects the usage of tenants from the others.
+
+use super::dial::CallError;
+use super::net::PeerNet;
+use holdfast_proto::peer as pb;
+use std::time::Duration;
+
+/// Members keep their connections open, so one without a connection is most likely down.
+const CONNECTION_TIMEOUT: Duration = Duration::from_millis(250);
+/// Below the 5 s for which `holdfastctl` waits by default.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl PeerNet {
+    /// Asks a member what these tenants use there.
+    ///
+    /// # Errors
+    /// No connection or no response in time, or an error response.
+    pub async fn usage(&self, to: u64, tenants: Vec<u32>) -> Result<pb::UsageResponse, CallError> {
+        let hello = Some(self.shared.me.hello(to));
+        let request = pb::UsageRequest { hello, tenants };
+        let no_connection = tokio::time::sleep(CONNECTION_TIMEOUT);
+        self.call_unless(no_connection, to, "Usage", &request, RESPONSE_TIMEOUT)
+            .await
+    }
+}

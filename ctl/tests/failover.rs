@@ -1,0 +1,48 @@
+//! Tests which requests are sent to a second endpoint after the first has failed.
+
+use std::{io, process::Command, sync::mpsc};
+
+use tonic::{Code, Status};
+
+use crate::grpc;
+
+/// Runs a command against two members that fail each KV request with `error`, or else reset its
+/// stream. Returns the number of these requests.
+fn count_attempts(line: &str, error: Option<(Code, &'static str)>) -> usize {
+    let (sender, attempts) = mpsc::channel();
+    let endpoints = [sender.clone(), sender].map(|sender| {
+        grpc::start(None, move |request| {
+            let mut error = error;
+            match request.uri().path().starts_with("/etcdserverpb.KV/") {
+                true => sender.send(()).expect("the test waits"),
+                false => error = Some((Code::Unimplemented, "")),
+            }
+            let response = error.map(|(code, text)| Status::new(code, text).into_http());
+            std::future::ready(response.ok_or_else(|| io::Error::other("reset")))
+        })
+    });
+    let output = Command::new(env!("CARGO_BIN_EXE_holdfastctl"))
+        .args(["--endpoints", &endpoints.join(",")])
+        .args(line.split(' '))
+        .env_clear()
+        .envs(crate::LONG_TIMEOUTS)
+        .output()
+        .expect("the binary runs");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    attempts.try_iter().count()
+}
+
+#[test]
+fn a_write_fails_over_only_if_it_was_certainly_not_executed() {
+    let put = |text| count_attempts("put k v", Some((Code::Unavailable, text)));
+    assert_eq!(put("etcdserver: not ready: starting"), 2);
+    assert_eq!(put("etcdserver: request timed out"), 1);
+    assert_eq!(count_attempts("put k v", None), 1);
+}
+
+#[test]
+fn a_read_fails_over_after_a_broken_stream_but_not_after_a_rate_limit() {
+    assert_eq!(count_attempts("get k", None), 2);
+    let limited = (Code::ResourceExhausted, "etcdserver: too many requests");
+    assert_eq!(count_attempts("get k", Some(limited)), 1);
+}

@@ -1,0 +1,575 @@
+//! `holdfast backup restore-into`: sends tenants from an archive to the fleet port of a running
+//! cluster (`docs/operations/lost-site.md`).
+//!
+//! Only this process reads the archive, with the caller's key, and it writes nothing there.
+
+use super::downloads::Downloads;
+use super::recover::BackupSelection;
+use crate::moves::{Client, new_move_id};
+use crate::security::tls::load_fleet_tls;
+use bytes::Bytes;
+use holdfast_auth::AuthChange;
+use holdfast_backup_file::{BackupError, LOST_REVOCATIONS_WARNING, Progress};
+use holdfast_certs::{CaCertificate, PeerTls};
+use holdfast_continuous_backup::{Recovered, Recovery, Target, time_text, unix_ms};
+use holdfast_moves::{ArchivedTenant, MoveError, Risk, SiteRestore};
+use holdfast_offline::{ArchiveArgs, RestoreIntoArgs};
+use holdfast_proto::fleet::{TransferRequest, TransferResponse};
+use holdfast_state::{MovePhase, Registry, TenantRecord, TenantUid, renumbered_key};
+use holdfast_storage::TenantId;
+use parking_lot::Mutex;
+use std::error::Error;
+use std::io::Write;
+use std::path::Path;
+use std::slice;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc;
+
+/// Tenants that are restored at once. Each waits for one step at a time.
+const WORKERS: usize = 4;
+/// The source counts as stopped if it has not written to the archive for at least this time, which
+/// is a little more than the default `--backup-interval`.
+const QUIET_PERIOD_MIN: Duration = Duration::from_secs(12);
+/// How long one step is repeated.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Covers a forced abort of a move after the backup.
+const REVISION_MARGIN: i64 = 1_000_000_000;
+
+const UNCONFIRMED_MESSAGE: &str = "if the source still runs or returns, both clusters accept writes: make sure that it cannot, and state that with --source-is-gone";
+const SOURCE_RUNS_MESSAGE: &str = "the source is not gone: it still writes to the archive. Stop it, or use `holdfastctl tenant move`";
+const DEFAULT_STAYS_MESSAGE: &str = "the target keeps its own tenant default; `holdfastctl backup restore --tenant default --output FILE` saves that of the source";
+const MOVING_MESSAGE: &str = "it was moving, or has left the source later: if no other cluster serves it, name it in --tenant, and add --force";
+
+/// Each failure only ends up as a sentence for the administrator.
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// The flags that only this command has.
+struct Options {
+    urls: Vec<String>,
+    tls: Arc<PeerTls>,
+    source_ca_keys: Vec<Bytes>,
+    accepted_risks: u32,
+    new_name: Option<String>,
+    is_forced: bool,
+}
+
+fn split(list: Option<&str>) -> Vec<String> {
+    list.iter()
+        .flat_map(|list| list.split(','))
+        .map(str::to_owned)
+        .collect()
+}
+
+impl Options {
+    fn new(args: &RestoreIntoArgs) -> Result<Options, Failure> {
+        if !args.source_is_gone {
+            return Err(UNCONFIRMED_MESSAGE.into());
+        }
+        let cert = args
+            .fleet_cert_file
+            .as_ref()
+            .ok_or("give --fleet-cert-file")?;
+        let key = args
+            .fleet_key_file
+            .as_ref()
+            .ok_or("give --fleet-key-file")?;
+        let ca = args
+            .fleet_trusted_ca_file
+            .as_ref()
+            .ok_or("give --fleet-trusted-ca-file")?;
+        let source_ca_keys = match &args.source_ca_file {
+            Some(path) => ca_keys(path).map_err(|error| format!("{path}: {error}"))?,
+            None => Vec::new(),
+        };
+        Ok(Options {
+            urls: split(Some(&args.urls)),
+            tls: load_fleet_tls(cert.as_ref(), key.as_ref(), ca.as_ref())?,
+            source_ca_keys,
+            accepted_risks: Risk::parse_all(&args.accept)?,
+            new_name: args.new_name.clone(),
+            is_forced: args.force,
+        })
+    }
+
+    fn client(&self) -> Client {
+        Client::new(Some(self.tls.clone()), &self.urls)
+    }
+}
+
+fn ca_keys(path: &str) -> Result<Vec<Bytes>, Failure> {
+    let all = CaCertificate::parse_all(
+        &crate::settings::read_file(path.as_ref())?,
+        SystemTime::now(),
+    )?;
+    Ok(all.iter().map(|ca| ca.key_sha256.to_vec().into()).collect())
+}
+
+/// Prints a line at once, because the first tenants serve long before the command ends.
+fn report(text: &str) {
+    let text = holdfast_terminal::escape_controls(text.trim_end().as_bytes());
+    let _ = writeln!(std::io::stdout(), "{text}");
+}
+
+/// The revision of a restored tenant whose highest one was `highest` at `backup_time`.
+///
+/// A read-only archive cannot record restores. So the revision grows with the clock, by one each
+/// microsecond, which is faster than any cluster writes. It then exceeds those of a source whose
+/// backup had stopped, of other timelines, and of each earlier restore. Times are since the epoch.
+///
+/// The result is `max(highest + REVISION_MARGIN, backup_time) + (now - backup_time)`, in
+/// microseconds. Usually `backup_time` is the larger term, and the result is `now`.
+fn restored_revision(highest: i64, backup_time: Duration, now: Duration) -> i64 {
+    let micros = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
+    highest
+        .saturating_add(REVISION_MARGIN)
+        .max(micros(backup_time))
+        .saturating_add(micros(now.saturating_sub(backup_time)))
+}
+
+/// One run of the command.
+struct RestoreRun<'a> {
+    selection: &'a BackupSelection,
+    options: Options,
+    runtime: Runtime,
+    recovery: Recovery,
+    /// The target's response to the first request, which describes that cluster.
+    target: TransferResponse,
+    /// The tenants that another cluster may serve.
+    departed: Vec<TenantUid>,
+}
+
+/// Runs the command. It fails unless the target has all selected tenants afterwards.
+pub(crate) fn run(
+    program: &Path,
+    archive: &ArchiveArgs,
+    args: &RestoreIntoArgs,
+) -> Result<String, Failure> {
+    let selection = &mut BackupSelection::new(archive, &args.point)?;
+    selection.read_named_files(program, archive.settings.settings())?;
+    let options = Options::new(args)?;
+    let downloads = Downloads::new_in(&std::env::temp_dir())?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let mut run = RestoreRun {
+        departed: Vec::new(),
+        recovery: runtime.block_on(selection.open(downloads.path()))?,
+        target: runtime
+            .block_on(options.client().call(&SiteRestore::first_request()))
+            .map_err(|error| {
+                format!("{error}. Give its fleet URLs, and a certificate of its fleet CA")
+            })?,
+        selection,
+        options,
+        runtime,
+    };
+    let (tenants, mut missing) = run.select()?;
+    let timelines = run.timelines_with(&tenants, downloads.path())?;
+    run.departed = run.find_departed(&tenants, &timelines);
+    run.check_source_stopped(&timelines, QUIET_PERIOD_MIN)?;
+
+    let restored = run.restore_all(&tenants)?;
+    if !restored.is_empty() {
+        report(LOST_REVOCATIONS_WARNING);
+        report(super::LATER_MOVES_WARNING);
+    }
+    // Check again, because the source may have returned during the restore.
+    run.check_source_stopped(&timelines, Duration::ZERO)?;
+    let failed = tenants
+        .iter()
+        .filter(|record| !restored.contains(&record.uid));
+    missing.extend(failed.map(|record| record.name.clone()));
+    match missing.is_empty() {
+        true => Ok("The target has all selected tenants.\n".to_owned()),
+        false => Err(format!(
+            "not restored: {}. The command can be repeated",
+            missing.join(", ")
+        )
+        .into()),
+    }
+}
+
+impl RestoreRun<'_> {
+    fn backup_time(&self) -> Duration {
+        Duration::from_millis(unix_ms(self.recovery.manifest.time()))
+    }
+
+    /// The readable timelines in which a cluster other than the target has one of these tenants,
+    /// the newest last. The selected state may be in a timeline that its cluster has left.
+    fn timelines_with(
+        &self,
+        tenants: &[TenantRecord],
+        directory: &Path,
+    ) -> Result<Vec<Recovery>, Failure> {
+        let mut all = Vec::new();
+        for id in self
+            .runtime
+            .block_on(self.selection.archive()?.timelines())?
+        {
+            let open = Recovery::open(self.selection.archive()?, Some(&id), directory.to_owned());
+            match self.runtime.block_on(open) {
+                Ok(timeline) => all.push(timeline),
+                Err(error) if id == self.recovery.timeline => return Err(error.into()),
+                Err(error) => report(&format!("Note: timeline {id} cannot be checked: {error}.")),
+            }
+        }
+        all.retain(|it| {
+            let has = |record: &TenantRecord| !it.name_of(record.uid).is_empty();
+            it.timeline == self.recovery.timeline
+                || (it.manifest.cluster_id != self.target.cluster_id && tenants.iter().any(has))
+        });
+        all.sort_by_key(|it| unix_ms(it.manifest.time()));
+        Ok(all)
+    }
+
+    /// The tenants that are moving or gone in the newest state, whichever state is restored.
+    fn find_departed(&self, tenants: &[TenantRecord], timelines: &[Recovery]) -> Vec<TenantUid> {
+        let newest = timelines.last().unwrap_or(&self.recovery);
+        let registry = self.runtime.block_on(newest.registry(Target::Newest));
+        let is_moving = |record: &TenantRecord| {
+            record.is_elsewhere() || record.move_phase().is_some_and(MovePhase::is_sending)
+        };
+        let has_departed = |record: &&TenantRecord| match &registry {
+            Ok((registry, _)) => registry
+                .with_uid(record.uid)
+                .is_none_or(|(_, it)| is_moving(it)),
+            // Without the newest registry, assume the worst for a restore of an earlier state.
+            Err(_) => is_moving(record) || self.selection.target != Target::Newest,
+        };
+        tenants
+            .iter()
+            .filter(has_departed)
+            .map(|record| record.uid)
+            .collect()
+    }
+
+    /// Watches timelines until their manifests have the age `silence`. Fails if one is replaced.
+    fn check_source_stopped(
+        &self,
+        timelines: &[Recovery],
+        silence: Duration,
+    ) -> Result<(), Failure> {
+        let archive = self.selection.archive()?;
+        for Recovery {
+            timeline, manifest, ..
+        } in timelines.iter().rev()
+        {
+            let age = UNIX_EPOCH
+                .elapsed()?
+                .saturating_sub(Duration::from_millis(unix_ms(manifest.time())));
+            let deadline = Instant::now() + silence.saturating_sub(age);
+            loop {
+                if self.runtime.block_on(archive.manifest(timeline))?.time() != manifest.time() {
+                    return Err(SOURCE_RUNS_MESSAGE.into());
+                } else if Instant::now() >= deadline {
+                    break;
+                }
+                std::thread::sleep(RETRY_DELAY);
+            }
+        }
+        Ok(())
+    }
+
+    /// The highest revision of a tenant, and the size of its newest backups.
+    fn revision_and_bytes(&self, uid: TenantUid) -> (i64, u64) {
+        let uid = uid.to_string();
+        let own = self
+            .recovery
+            .manifest
+            .tenants()
+            .filter(|(other, _)| **other == uid);
+        own.flat_map(|(_, history)| &history.chains)
+            .fold((0, 0), |(highest, _), chain| {
+                (highest.max(chain.last.revision), chain.bytes)
+            })
+    }
+
+    /// The tenants to restore, in order, and the names of selected ones that cannot be restored.
+    fn select(&self) -> Result<(Vec<TenantRecord>, Vec<String>), Failure> {
+        let (selection, recovery) = (self.selection, &self.recovery);
+        let named = split(selection.tenant.as_deref());
+        let needs_single_tenant =
+            self.options.new_name.is_some() || matches!(selection.target, Target::Revision(_));
+        if needs_single_tenant && named.len() != 1 {
+            return Err("--new-name and --revision need a single --tenant".into());
+        } else if self.options.is_forced && named.is_empty() {
+            return Err("--force needs --tenant".into());
+        }
+        let mut warning = String::new();
+        let (registry, created) = self
+            .runtime
+            .block_on(selection.registry(recovery, &mut warning))?;
+        report(&format!(
+            "{warning}Timeline {} until {}",
+            recovery.timeline,
+            time_text(recovery.manifest.time())
+        ));
+        let find_all = |names: &[String]| -> Result<Vec<TenantUid>, Failure> {
+            let find = |name: &String| match registry
+                .named(name)
+                .filter(|_| TenantUid::parse(name).is_none())
+            {
+                Some((_, record)) => Ok(record.uid),
+                None => Ok(recovery.find(name)?),
+            };
+            names.iter().map(find).collect()
+        };
+        let selected = match named.is_empty() {
+            true => [self.all(&registry), created].concat(),
+            false => find_all(&named)?,
+        };
+        let (mut skipped, mut tenants, mut missing) =
+            (find_all(&selection.excluded)?, Vec::new(), Vec::new());
+        for uid in selected {
+            match registry.with_uid(uid) {
+                _ if skipped.contains(&uid) => continue,
+                Some((TenantId::DEFAULT, _)) => return Err(DEFAULT_STAYS_MESSAGE.into()),
+                // The rebuilt record has no registered CA (generation 0). The target's
+                // administrators could register their own, and read the keys.
+                Some((_, record)) if selection.rebuilds_registry && record.generation == 0 => {
+                    let name = &record.name;
+                    report(&format!(
+                        "Tenant {name}: NOT RESTORED: its CAs are lost: save it with `backup restore --tenant {name} --output FILE`."
+                    ));
+                    missing.push(name.clone());
+                }
+                Some((_, record)) if !record.is_elsewhere() => tenants.push(TenantRecord {
+                    name: self
+                        .options
+                        .new_name
+                        .as_ref()
+                        .unwrap_or(&record.name)
+                        .clone(),
+                    ..TenantRecord::clone(record)
+                }),
+                _ => {
+                    let name = recovery.name_of(uid);
+                    report(&format!(
+                        "Tenant {name}: NOT RESTORED: it was removed, had moved, or had no backup yet: try another --at."
+                    ));
+                    missing.push(name.to_owned());
+                }
+            }
+            // A tenant that is named twice is restored once.
+            skipped.push(uid);
+        }
+        if tenants.is_empty() && missing.is_empty() {
+            return Err("there is no tenant to restore".into());
+        }
+        Ok((tenants, missing))
+    }
+
+    /// The tenants that the source served. The smallest is first, so that most serve early.
+    fn all(&self, registry: &Registry) -> Vec<TenantUid> {
+        report(&format!(
+            "Note: {DEFAULT_STAYS_MESSAGE}.\n{}",
+            super::moved_copies(registry)
+        ));
+        let mut all = Vec::new();
+        for (_, record) in registry
+            .iter()
+            .filter(|(id, record)| *id != TenantId::DEFAULT && !record.is_elsewhere())
+        {
+            match record.is_deleted() {
+                true => report(&format!(
+                    "Tenant {}: deleted; to restore it, name it in --tenant.",
+                    record.name
+                )),
+                false => all.push(record.uid),
+            }
+        }
+        all.sort_by_cached_key(|uid| self.revision_and_bytes(*uid).1);
+        all
+    }
+
+    /// Restores the tenants concurrently, and returns those that the target has afterwards.
+    fn restore_all(&self, tenants: &[TenantRecord]) -> std::io::Result<Vec<TenantUid>> {
+        let (queue, (done, mut results)) = (&Mutex::new(tenants.iter()), mpsc::unbounded_channel());
+        std::thread::scope(|scope| {
+            let start = |done| {
+                std::thread::Builder::new()
+                    .spawn_scoped(scope, move || self.run_worker(queue, &done))
+                    .map(drop)
+            };
+            let started = std::iter::repeat_n(done, WORKERS).try_for_each(start);
+            // This thread runs the connections of all workers, also while those compute.
+            let mut restored = Vec::new();
+            self.runtime.block_on(async {
+                while let Some(uid) = results.recv().await {
+                    restored.push(uid);
+                }
+            });
+            started.map(|()| restored)
+        })
+    }
+
+    /// Restores tenants until none is left, or the target no longer answers.
+    fn run_worker(
+        &self,
+        queue: &Mutex<slice::Iter<'_, TenantRecord>>,
+        done: &mpsc::UnboundedSender<TenantUid>,
+    ) {
+        let client = Mutex::new(self.options.client());
+        let call_once =
+            |request: &TransferRequest| self.runtime.handle().block_on(client.lock().call(request));
+        let call = |request: &TransferRequest| {
+            let deadline = Instant::now() + RETRY_TIMEOUT;
+            loop {
+                match call_once(request) {
+                    Err(MoveError::Unavailable(_)) if Instant::now() < deadline => {
+                        std::thread::sleep(RETRY_DELAY)
+                    }
+                    result => return result,
+                }
+            }
+        };
+        let restore = SiteRestore {
+            call: &call,
+            target: &self.target,
+            move_id: new_move_id(),
+            source_cluster: self.recovery.manifest.cluster_id,
+            source_ca_keys: &self.options.source_ca_keys,
+            is_encrypted: self.selection.keys.is_some(),
+            accepted_risks: self.options.accepted_risks,
+        };
+        for record in std::iter::from_fn(|| queue.lock().next()) {
+            match self.restore(&restore, record) {
+                Ok(text) => {
+                    report(&format!("Tenant {}: {text}", record.name));
+                    let _ = done.send(record.uid);
+                }
+                Err(error) => {
+                    report(&format!("Tenant {}: NOT RESTORED: {error}.", record.name));
+                    // This worker gives up if the target no longer responds at all.
+                    if call_once(&SiteRestore::first_request()).is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// An earlier state is often chosen because a certificate has leaked. It must stay revoked.
+    fn add_later_revocations(
+        &self,
+        uid: TenantUid,
+        earlier: &mut Recovered,
+    ) -> Result<(), Failure> {
+        let newest = self
+            .runtime
+            .handle()
+            .block_on(self.recovery.recover(uid, Target::Newest))?;
+        let (from, to) = (&newest.backup.contents, &mut earlier.backup.contents);
+        for revocation in from.records.auth.revocations_for_copy() {
+            to.origin.level = from.origin.level;
+            to.records
+                .auth
+                .apply(&AuthChange::Revoke([revocation.clone()].into()))?;
+        }
+        Ok(())
+    }
+
+    /// Restores one tenant, and describes the result.
+    fn restore(&self, restore: &SiteRestore<'_>, record: &TenantRecord) -> Result<String, Failure> {
+        if restore.is_present(record.uid)? {
+            return Ok("the target has it already, and keeps it unchanged.".to_owned());
+        }
+        if self.departed.contains(&record.uid) && !self.options.is_forced {
+            return Err(MOVING_MESSAGE.into());
+        }
+        let mut recovered = self
+            .runtime
+            .handle()
+            .block_on(self.recovery.recover(record.uid, self.selection.target))?;
+        if recovered.is_importing {
+            return Err("it has no backup of its unfinished import".into());
+        }
+        // The following records are not sent to the target.
+        recovered.backup.contents.records.alarms.clear();
+        let record = TenantRecord {
+            purged_at: None,
+            last_move: None,
+            ..record.clone()
+        };
+        let mut state = super::recover::describe(&recovered, Some(&record));
+
+        if self.selection.target != Target::Newest
+            && let Err(error) = self.add_later_revocations(record.uid, &mut recovered)
+        {
+            state += &format!("Warning: it lacks later revocations: {error}.");
+        }
+        let (highest, _) = self.revision_and_bytes(record.uid);
+        let revision = restored_revision(highest, self.backup_time(), UNIX_EPOCH.elapsed()?);
+        let contents = &mut recovered.backup.contents;
+        contents.bump_revision(revision - contents.records.revision, true)?;
+        recovered.backup.leave_out_compacted_rows()?;
+        send(restore, &record, &recovered)?;
+        Ok(format!("restored as revision {revision}, from {state}"))
+    }
+}
+
+/// Lets a [`MoveError`] pass through the reader of a backup.
+struct SendError(MoveError);
+
+impl From<BackupError> for SendError {
+    fn from(error: BackupError) -> SendError {
+        SendError(MoveError::Refused(format!(
+            "cannot read a temporary file: {error}"
+        )))
+    }
+}
+
+fn send(
+    restore: &SiteRestore<'_>,
+    record: &TenantRecord,
+    recovered: &Recovered,
+) -> Result<(), Failure> {
+    let (backup, progress) = (&recovered.backup, Progress::default());
+    let renumbered = |(key, value): &(Bytes, Bytes)| {
+        Some((renumbered_key(key, TenantId::DEFAULT)?, value.clone()))
+    };
+    Ok(restore.send(&ArchivedTenant {
+        record,
+        records: &backup.contents.records,
+        other_records: recovered
+            .other_records
+            .iter()
+            .filter_map(renumbered)
+            .collect(),
+        read_rows: &|each| {
+            backup
+                .read_rows(&progress, |row| each(row).map_err(SendError))
+                .map_err(|error| error.0)
+        },
+        // The tenant is compacted at its new revision, so these are all of its rows.
+        bytes: backup.kept_row_bytes(),
+        level: backup.contents.origin.level,
+        time_ms: recovered.time_ms.unwrap_or(recovered.records_time_ms),
+    })?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restored_revision_exceeds_all_that_the_source_or_an_earlier_restore_has_written() {
+        let day = |number: u64| Duration::from_secs((21_000 + number) * 86_400);
+        // A later restore of a snapshot takes the time, and must not fall behind.
+        assert_eq!(
+            restored_revision(9, day(0), day(1)) as u128,
+            day(1).as_micros()
+        );
+        let daily_writes = 86_400 * 500_000;
+        for highest in [1, 1 << 40, 1 << 58] {
+            let first = restored_revision(highest, day(0), day(1));
+            assert!(first > highest + daily_writes);
+            assert!(restored_revision(highest, day(0), day(2)) > first + daily_writes);
+            assert!(restored_revision(first, day(1), day(2)) > first + daily_writes);
+            assert!(restored_revision(highest, day(1), day(0)) > highest);
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! The settings of the member whose backup a command reads or restores.
+
+use super::error::{CommandError, failed_at};
+use crate::settings;
+use holdfast_backup_file::encryption::KeySet;
+use holdfast_config::{Config, Outcome, UNIT_DATA_DIR};
+use std::path::Path;
+
+/// Whether a flag names a file of settings.
+fn names_settings_file(flag: &str) -> bool {
+    flag.starts_with("--env-file=") || flag.starts_with("--config-file=")
+}
+
+/// Whether these flags name no member, or name the data directory of the systemd unit.
+fn selects_systemd_unit(flags: &[String]) -> bool {
+    let data_dir = flags
+        .iter()
+        .rev()
+        .find_map(|flag| flag.strip_prefix("--data-dir="));
+    !flags.iter().any(|flag| names_settings_file(flag))
+        && data_dir.map_or(flags.is_empty(), |path| {
+            Path::new(path) == Path::new(UNIT_DATA_DIR)
+        })
+}
+
+/// Merges the member's settings file and `flags`.
+pub(super) fn load(program: &Path, mut flags: Vec<String>) -> Result<Box<Config>, CommandError> {
+    if selects_systemd_unit(&flags) {
+        flags.extend(settings::unit_flag());
+    }
+    // A restore does not discover its members, so the flag must be able to replace a discovery.
+    if flags
+        .iter()
+        .any(|flag| flag.starts_with("--initial-cluster="))
+    {
+        flags.extend(["srv", "token", "endpoints"].map(|name| format!("--discovery-{name}=")));
+    }
+    // Ignore environment variables: they may configure another server on this machine.
+    let Outcome::Serve(config) = holdfast_config::load(program, flags, [], settings::read_file)?
+    else {
+        return Err(CommandError::Usage);
+    };
+    settings::adopt_service_variables(&config).map_err(|error| failed_at(program, error))?;
+    Ok(config)
+}
+
+/// The settings of the member to restore, which must have no data yet.
+pub(super) fn load_for_restore(
+    program: &Path,
+    flags: Vec<String>,
+) -> Result<Box<Config>, CommandError> {
+    let has_only_files = !flags.is_empty() && flags.iter().all(|flag| names_settings_file(flag));
+    let config = load(program, flags)?;
+    // A client's settings file, for example, would restore a single member without encryption.
+    if has_only_files && config.name == "default" && config.data_dir == Path::new(UNIT_DATA_DIR) {
+        return Err(CommandError::Flag(
+            "that file of settings names no member: give the member's own file, or add --name",
+        ));
+    }
+    let is_expected =
+        std::env::var_os("HOLDFAST_ENCRYPTION_KEY").is_some_and(|key| !key.is_empty());
+    if is_expected && config.encryption.keys.is_empty() {
+        return Err(CommandError::Flag(
+            "a restore ignores HOLDFAST_ENCRYPTION_KEY: give --env-file or --encryption-key, or unset the variable to write plaintext",
+        ));
+    }
+    super::directory::check_target(&config)?;
+    Ok(config)
+}
+
+/// The member's backup keys.
+pub(super) fn backup_keys(config: &Config) -> Result<Option<KeySet>, CommandError> {
+    Ok(KeySet::new(&config.backup_keys, None)?)
+}

@@ -1,0 +1,206 @@
+//! Chooses the exit code for a fatal error (`docs/reference/exit-codes.md`).
+//!
+//! Every code but `Other` names a cause that a supervisor may treat as permanent, so an error gets
+//! one only if it is listed here. A needless restart costs little, but a member that stays down by
+//! mistake needs an administrator.
+
+use crate::boot::errors::BootError;
+use crate::boot::keyring::UnlockError;
+use crate::security::tls::TlsSetupError;
+use holdfast_audit::StartError;
+use holdfast_backup_file::encryption::{self as backup_key, KeyError};
+use holdfast_bootstrap::{BootstrapError, ServiceError};
+use holdfast_certs::TlsError;
+use holdfast_config::ConfigError;
+use holdfast_connections::listen::ListenError;
+use holdfast_consensus::CoreError;
+use holdfast_continuous_backup::ArchiveError;
+use holdfast_login::TokensError;
+use holdfast_login::seed_file::SeedFileError;
+use holdfast_node::cluster::{CorruptionError, PublishError};
+use holdfast_node::lifecycle::FatalError;
+use holdfast_node::traces::ExporterError;
+use holdfast_proto::ServerExit::{
+    self, BackupKey, CannotJoin, Data, Discovery, Emptied, Other, Release, Removed, RootKey,
+    Settings, Wiped,
+};
+use holdfast_state::RestoreError;
+use holdfast_storage::backend::OpenError;
+use holdfast_storage::datadir::{DataDirError, IdentityError};
+use holdfast_storage::keyring::KeyringError;
+use holdfast_storage::log::LogError;
+use std::error::Error;
+
+/// The exit code for an error of any type.
+pub(crate) fn of(error: &(dyn Error + 'static)) -> ServerExit {
+    let known = [
+        error.downcast_ref().map(|fatal: &FatalError| fatal.exit),
+        error.downcast_ref().map(of_archive),
+        error.downcast_ref().map(of_backup_key),
+        error.downcast_ref().map(of_backup_key_service),
+        error.downcast_ref().map(of_boot),
+        error.downcast_ref().map(of_config),
+        error.downcast_ref().map(of_data_dir),
+        error.downcast_ref().map(of_publication),
+        error.downcast_ref().map(of_core),
+        error.downcast_ref().map(of_tls),
+        error.downcast_ref().map(of_unlock),
+        matches!(
+            error.downcast_ref(),
+            Some(CorruptionError::DiffersFromMajority { .. })
+        )
+        .then_some(Data),
+        matches!(
+            error.downcast_ref(),
+            Some(ListenError::HostName { .. } | ListenError::NotASocket { .. })
+        )
+        .then_some(Settings),
+    ];
+    known.into_iter().flatten().next().unwrap_or(Other)
+}
+
+/// This member's id, if the start has found that its directory has no data.
+pub(super) fn lost_member(error: &(dyn Error + 'static)) -> Option<u64> {
+    match error.downcast_ref()? {
+        BootError::Bootstrap(
+            BootstrapError::Wiped { member } | BootstrapError::Emptied { member },
+        ) => Some(*member),
+        _ => None,
+    }
+}
+
+fn of_boot(error: &BootError) -> ServerExit {
+    match error {
+        BootError::Bootstrap(error) => of_bootstrap(error),
+        BootError::Config(error) => of_config(error),
+        BootError::Core(error) => of_core(error),
+        BootError::DataDir(error) => of_data_dir(error),
+        BootError::Log(error) => of_log(error),
+        BootError::PeerTls(error) => of_tls(error),
+        BootError::Unlock(error) => of_unlock(error),
+        BootError::Audit(StartError::StrictWithoutSink | StartError::DuplicateSink(_))
+        | BootError::Force(_)
+        | BootError::Profile { .. }
+        | BootError::Restore(RestoreError::Founding(_))
+        | BootError::Tokens(TokensError::Flag(_))
+        | BootError::Traces(ExporterError::Address(_)) => Settings,
+        BootError::Restore(RestoreError::Level(_))
+        | BootError::Store(OpenError::NewerFormat { .. }) => Release,
+        BootError::Identity(IdentityError::Damaged { .. })
+        | BootError::LogDamaged(_)
+        | BootError::NoIdentity { .. }
+        | BootError::Restoring { .. }
+        | BootError::SeedFile(SeedFileError::NotAKey { .. } | SeedFileError::Cipher { .. })
+        | BootError::Store(OpenError::Key { .. })
+        | BootError::StoreDamaged { .. }
+        | BootError::StoreLost { .. } => Data,
+        _ => Other,
+    }
+}
+
+fn of_bootstrap(error: &BootstrapError) -> ServerExit {
+    match error {
+        BootstrapError::Config(_)
+        | BootstrapError::DifferentClusters(..)
+        | BootstrapError::OtherProfile { .. }
+        | BootstrapError::Service(ServiceError::Config(_) | ServiceError::Settings(_)) => Settings,
+        // DNS records may be incomplete while machines are created.
+        BootstrapError::Discovery(_)
+        | BootstrapError::Identity(_)
+        | BootstrapError::Service(ServiceError::Runtime(_) | ServiceError::Tls(_)) => Other,
+        BootstrapError::Service(_) => Discovery,
+        BootstrapError::Unreachable(_) | BootstrapError::NotAdded { .. } => CannotJoin,
+        BootstrapError::Wiped { .. } => Wiped,
+        BootstrapError::Emptied { .. } => Emptied,
+    }
+}
+
+fn of_config(error: &ConfigError) -> ServerExit {
+    match error {
+        ConfigError::ReadFile { .. } | ConfigError::ReadEnvFile { .. } => Other,
+        _ => Settings,
+    }
+}
+
+/// Invalid TLS files are not permanent, because an agent may be in the middle of replacing them.
+fn of_tls(error: &TlsSetupError) -> ServerExit {
+    match error {
+        TlsSetupError::Load(TlsError::Settings(_))
+        | TlsSetupError::MissingCertificate
+        | TlsSetupError::MissingPeerCa => Settings,
+        _ => Other,
+    }
+}
+
+fn of_unlock(error: &UnlockError) -> ServerExit {
+    match error {
+        UnlockError::DataDir(error) => of_data_dir(error),
+        UnlockError::NoSetting { .. } | UnlockError::KeyInside { .. } => Settings,
+        UnlockError::Unwrap(error) | UnlockError::Wrap(error) | UnlockError::RecoveryKey(error)
+            if error.is_permanent() =>
+        {
+            RootKey
+        }
+        UnlockError::Lost(_) | UnlockError::Keyring(KeyringError::Damaged(_)) => Data,
+        _ => Other,
+    }
+}
+
+fn of_archive(error: &ArchiveError) -> ServerExit {
+    match error {
+        ArchiveError::Url | ArchiveError::Variables { .. } => Settings,
+        ArchiveError::Key(error) => of_backup_key(error),
+        _ => Other,
+    }
+}
+
+fn of_backup_key(error: &KeyError) -> ServerExit {
+    match error {
+        KeyError::Required | KeyError::Source(_) => Settings,
+        _ => Other,
+    }
+}
+
+fn of_backup_key_service(error: &backup_key::ServiceError) -> ServerExit {
+    if error.is_permanent { BackupKey } else { Other }
+}
+
+fn of_data_dir(error: &DataDirError) -> ServerExit {
+    match error {
+        DataDirError::Etcd { .. }
+        | DataDirError::Foreign { .. }
+        | DataDirError::LogDirChanged { .. }
+        | DataDirError::NotADirectory { .. }
+        | DataDirError::Shared { .. } => Settings,
+        DataDirError::NewerFormat { .. } | DataDirError::OlderFormat { .. } => Release,
+        DataDirError::BadFormat { .. } | DataDirError::MissingFormat { .. } => Data,
+        _ => Other,
+    }
+}
+
+fn of_log(error: &LogError) -> ServerExit {
+    match error {
+        LogError::Damaged { .. } | LogError::Key { .. } => Data,
+        LogError::Newer { .. } => Release,
+        _ => Other,
+    }
+}
+
+/// Other errors are not permanent: the next start may repair damage that a running member finds in
+/// its log or store.
+fn of_core(error: &CoreError) -> ServerExit {
+    match error {
+        CoreError::Ahead { .. }
+        | CoreError::Diverged { .. }
+        | CoreError::HistoryReplaced { .. }
+        | CoreError::LostData { .. } => Data,
+        _ => Other,
+    }
+}
+
+fn of_publication(error: &PublishError) -> ServerExit {
+    match error {
+        PublishError::Removed => Removed,
+        PublishError::Wiped => Wiped,
+    }
+}

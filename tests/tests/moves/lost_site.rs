@@ -1,0 +1,292 @@
+//! `backup restore-into` brings the tenants of a lost cluster into one that runs.
+
+use super::{
+    archive::{Archive, backed_up_pair},
+    backups::next_second,
+    client::Client,
+    gate::{Rule, record},
+    revocations::{assert_revoked, create_acme, root_of, run},
+    side::{Side, succeeds},
+};
+use holdfast_certs::testing::TestCa;
+use holdfast_proto::etcdserverpb::WatchCreateRequest;
+use holdfast_tests::{
+    Raw, RawWatch, Running,
+    access::serial,
+    cluster::{ClusterOptions, Tenant},
+    holdfast_only, watch_prefix,
+    wire::{get, put, revision},
+};
+use std::fs;
+
+/// Expects a failure, with `text` in either output.
+#[track_caller]
+fn assert_refused(target: &Side, arguments: &str, text: &str) {
+    let ended = target.ctl(Tenant::Default, arguments).output().unwrap();
+    let output = String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap();
+    assert!(!ended.status.success() && output.contains(text), "{output}");
+}
+
+/// Asserts that a watch which resumes after revision `seen` is cancelled as compacted.
+async fn assert_must_list_again(root: &Raw, seen: i64) {
+    let resumed = WatchCreateRequest {
+        start_revision: seen + 1,
+        ..watch_prefix("k")
+    };
+    let ended = RawWatch::on(root, resumed).await.0.next().await;
+    assert!(ended.canceled && ended.compact_revision > seen, "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn old_certificates_work_and_watchers_list_again_after_an_interrupted_restore() {
+    holdfast_only!();
+    let [archive, own] = <[Archive; 2]>::default();
+    let (fleet, ca) = (TestCa::new("fleet").unwrap(), TestCa::new("acme").unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let mut target = Box::pin(Side::start(3, own.options(), &[&fleet])).await;
+    create_acme(&source, &ca).await;
+    let (owner, leaked, value) = (root_of(&ca), root_of(&ca), "v".repeat(300_000));
+    let root = Client::new(&source, 0, &owner).wait_accepted().await;
+    root.revoke_credentials(vec![serial(&leaked.serial_hex)])
+        .await
+        .unwrap();
+    for number in 0..12 {
+        root.put(put(&format!("k{}", number % 8), &value))
+            .await
+            .unwrap();
+    }
+    archive.wait_current(&source).await;
+    let seen = revision(&root.put(put("late", "")).await.unwrap().header);
+    source.cluster.kill(0);
+    let (files, restore) = (
+        archive.files(),
+        archive.restore_into(&target) + " --tenant=acme",
+    );
+
+    let stall = async |target: &Side| {
+        target.gate.set(Rule::CloseAfterBytes(1 << 20)).await;
+        let command = Running::start(&mut target.ctl(Tenant::Default, &restore));
+        target.gate.wait_closed().await;
+        command
+    };
+    // The first run is interrupted, and the second loses the target's leader.
+    let mut first = stall(&target).await;
+    rustix::process::kill_process(
+        rustix::process::Pid::from_child(&first.process),
+        rustix::process::Signal::TERM,
+    )
+    .unwrap();
+    assert!(!first.process.wait().unwrap().success());
+    Box::pin(target.cluster.lead(0)).await;
+    let second = stall(&target).await;
+    target.cluster.kill(0);
+    target.gate.set(Rule::Open).await;
+    succeeds(second).await;
+    target.cluster.restart(0);
+    target.serves().await;
+
+    for member in 0..3 {
+        let root = Client::new(&target, member, &owner).wait_accepted().await;
+        assert_eq!(root.range(get("k3")).await.unwrap().kvs[0].value, value);
+        assert_must_list_again(&root, seen).await;
+        let thief = Client::new(&target, member, &leaked)
+            .connect()
+            .await
+            .unwrap();
+        assert_revoked(thief.range(get("k3")).await);
+    }
+    // A repeated restore does not overwrite later writes.
+    let client = Client::new(&target, 1, &owner);
+    run(&client, "put k3 changed");
+    assert!(
+        target
+            .run(Tenant::Default, &restore)
+            .contains("has it already")
+    );
+    assert!(run(&client, "get k3").contains("changed"));
+    let records = client.ctl("tenant audit -w json").output().unwrap().stdout;
+    assert!(
+        String::from_utf8(records)
+            .unwrap()
+            .contains("was restored from the backup")
+    );
+    assert!(archive.files() == files, "the archive has changed");
+    own.wait_current(&target).await;
+    target.run(Tenant::Default, &own.command("verify --tenant=acme"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn a_platform_administrator_without_the_keys_gets_no_tenant() {
+    holdfast_only!();
+    // The target has the same backup key, and must not use it for the caller.
+    let (archive, fleet) = (Archive::default(), TestCa::new("fleet").unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    source.run(Tenant::Default, "tenant create trusting");
+    archive.wait_current(&source).await;
+    source.cluster.kill(0);
+    let options = ClusterOptions::new().flag(archive.key());
+    let target = Box::pin(Side::start(1, options, &[&fleet])).await;
+    target.remove_tenant().await;
+    let restore = archive.restore_into(&target) + " --accept=backup";
+
+    // The caller needs the backup key.
+    fs::write(target.path("guessed.key"), "1a".repeat(32)).unwrap();
+    fs::set_permissions(
+        target.path("guessed.key"),
+        std::os::unix::fs::PermissionsExt::from_mode(0o600),
+    )
+    .unwrap();
+    for key in ["", " --backup-key-file=guessed.key"] {
+        assert_refused(
+            &target,
+            &restore.replace(&format!(" {}", archive.key()), key),
+            "encrypted",
+        );
+    }
+    // The caller also needs a fleet certificate. Otherwise a forged backup could take the place of
+    // a tenant, and get its clients' writes.
+    let [_, cert, key] = target
+        .cluster
+        .certificates()
+        .client_flags(Tenant::Default, "root");
+    let as_administrator = restore
+        .replace("=fleet.crt", &cert["--cert".len()..])
+        .replace("=fleet.key", &key["--key".len()..]);
+    assert_refused(&target, &as_administrator, "certificate");
+    assert!(record(&target.admin()).await.is_none());
+
+    // The consent to one platform's CA does not pass to another.
+    TestCa::new("lost platform")
+        .unwrap()
+        .write_cert(&target.path(""), "lost")
+        .unwrap();
+    let trusting = format!("{restore} --tenant=trusting");
+    assert_refused(&target, &trusting, "lock-out");
+    assert_refused(
+        &target,
+        &format!("{trusting} --source-ca-file=lost.crt"),
+        "lock-out",
+    );
+    let same = target.cluster.certificates().clients().files().ca_cert;
+    target.run(
+        Tenant::Default,
+        &format!("{trusting} --source-ca-file={}", same.display()),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn a_running_source_stops_the_restore_but_a_damaged_or_moving_tenant_fails_alone() {
+    holdfast_only!();
+    let archives = <[Archive; 2]>::default();
+    let ((mut source, target), archive) = (backed_up_pair(&archives).await, &archives[0]);
+    for name in ["damaged", "sound", "taken"] {
+        source.run(
+            Tenant::Default,
+            &format!("tenant create {name} --out={name}"),
+        );
+    }
+    target.run(Tenant::Default, "tenant create taken");
+    source.hold_for(&target).await;
+    archive.wait_current(&source).await;
+    let ca = source.cluster.certificates().clients().files().ca_cert;
+    let restore = format!(
+        "{} --source-ca-file={}",
+        archive.restore_into(&target),
+        ca.display()
+    );
+    assert_refused(
+        &target,
+        &restore.replace(" --source-is-gone", ""),
+        "state that",
+    );
+    assert_refused(&target, &restore, "the source is not gone");
+    let described = source.run(Tenant::Default, "tenant get damaged");
+    source.cluster.kill(0);
+    let is_uid =
+        |part: &std::ffi::OsStr| part.len() >= 32 && described.contains(part.to_str().unwrap());
+    for path in archive
+        .files()
+        .keys()
+        .filter(|path| path.iter().any(is_uid))
+    {
+        fs::write(path, "damaged").unwrap();
+    }
+
+    // Only `sound` arrives: `inside` was moving, and the target has another tenant named `taken`.
+    let all = format!("{restore} --tenant=damaged,inside,taken,sound");
+    assert_refused(&target, &all, "not restored: damaged, inside, taken.");
+    target.run(Tenant::Default, "tenant get sound");
+    target.run(
+        Tenant::Default,
+        &format!("{restore} --tenant=taken --new-name=free"),
+    );
+    // A second restore from the same archive repeats no revision of the first.
+    let mut seen = 1;
+    for _ in 0..2 {
+        target.run(
+            Tenant::Default,
+            &format!("{restore} --tenant=inside --force"),
+        );
+        target.serves().await;
+        let root = Box::new(target.root());
+        assert_must_list_again(&root, seen).await;
+        seen = revision(&root.put(put("k", "")).await.unwrap().header);
+        target.remove_tenant().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn an_earlier_state_or_a_repetition_revives_no_certificate_and_no_moved_tenant() {
+    holdfast_only!();
+    let (archive, fleet, ca) = (
+        Archive::default(),
+        TestCa::new("fleet").unwrap(),
+        TestCa::new("acme").unwrap(),
+    );
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    let third = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    create_acme(&source, &ca).await;
+    source.run(Tenant::Default, "tenant create left --out=left");
+    let (owner, leaked) = (root_of(&ca), root_of(&ca));
+    let client = Client::new(&source, 0, &owner);
+    let root = client.wait_accepted().await;
+    run(&client, "lease grant 9000");
+    run(&client, "lease grant 9000");
+    source.run(Tenant::Default, "tenant update acme --limit=leases=1");
+    archive.wait_current(&source).await;
+    let restore = format!(
+        "{} --accept=backup --at={}",
+        archive.restore_into(&target),
+        next_second()
+    );
+    archive.wait_current(&source).await;
+    // The revocation and the move happen after the restored time, but must stay in effect.
+    root.revoke_credentials(vec![serial(&leaked.serial_hex)])
+        .await
+        .unwrap();
+    succeeds(source.order_for("left", &format!("{} --accept=backup", third.to()))).await;
+    archive.wait_current(&source).await;
+    source.cluster.kill(0);
+
+    assert_refused(
+        &target,
+        &format!("{restore} --tenant=acme,left"),
+        "not restored: left.",
+    );
+    Client::new(&target, 0, &owner).wait_accepted().await;
+    let thief = Client::new(&target, 0, &leaked).connect().await.unwrap();
+    assert_revoked(thief.range(get("k")).await);
+    // After `acme` has moved on, a repeated restore must not create a second copy.
+    target.run(Tenant::Default, "tenant update acme --limit=leases=2");
+    succeeds(target.order_for("acme", &third.to())).await;
+    assert_refused(
+        &target,
+        &format!("{restore} --tenant=acme"),
+        "has moved from here",
+    );
+}
