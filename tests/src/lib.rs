@@ -11,6 +11,8 @@
 //!   three tenants: `default`, whose root administers the platform; `inside`, which the test uses;
 //!   and `neighbour`, which the harness keeps changing to expose missing isolation.
 //!
+//! * [`SharedServer`] gives a test its own tenant on a server that concurrent tests share.
+//!
 //! * [`Raw`] has the gRPC clients of one connection, and [`wire`] builds requests for it.
 //!
 //! * [`AuthServer`] is a server with password authentication.
@@ -44,6 +46,7 @@ mod raw;
 mod running;
 mod screen;
 mod server;
+mod shared_server;
 mod tenancy;
 mod unread;
 mod users;
@@ -83,6 +86,7 @@ pub use raw::{Metadata, MetadataChannel, Raw};
 pub use running::{Running, on_path, outcome, require_program};
 pub use screen::{SCREEN_WIDTHS, Screen};
 pub use server::Server;
+pub use shared_server::SharedServer;
 pub use tenancy::register_ca;
 pub use unread::unread_response;
 pub use users::{AuthServer, Kind, Permission, ROOT_PASSWORD, password_of};

@@ -23,7 +23,7 @@ pub struct Server {
     client_port: u16,
     peer_port: u16,
     /// `None` with profile `etcd`.
-    tenancy: Option<Tenancy>,
+    pub(crate) tenancy: Option<Tenancy>,
 }
 
 impl Server {

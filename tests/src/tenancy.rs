@@ -137,6 +137,30 @@ impl Tenancy {
         is_listening.recv().unwrap();
     }
 
+    /// Creates another tenant, and returns the port of a proxy that leads into it. The proxy ends
+    /// with the caller's runtime.
+    pub(crate) async fn add_tenant(&self, name: &str) -> u16 {
+        let (admin, ca) = (self.admin().await, TestCa::new(name).unwrap());
+        let request = TenantCreateRequest {
+            name: name.to_owned(),
+            client_ca_pem: ca.cert_pem().to_owned(),
+            ..TenantCreateRequest::default()
+        };
+        let mut tenants = TenantsClient::new(admin.carrier.clone());
+        tenants.tenant_create(request).await.unwrap();
+        register_ca(&admin, name, &ca).await.unwrap();
+        let host = format!("{name}.tenants.test");
+        let dials = ["h2", "http/1.1"].map(|alpn| self.dial(&ca, "root", alpn).to(&host));
+        eventually(PATIENCE, "the tenant", async || {
+            dials[0].raw().await.ok()?.auth_status().await.ok()
+        })
+        .await;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(forward(listener, Arc::new(dials)));
+        port
+    }
+
     /// Creates the tenants, unless the data directory has them.
     async fn create(&self) {
         if !create_tenants(&self.admin().await).await.unwrap() {

@@ -12,7 +12,7 @@ use holdfast_proto::{
     mvccpb::KeyValue,
 };
 use holdfast_tests::{
-    Raw, Server, refused,
+    Raw, SharedServer, refused,
     wire::{b, del_range, everything, keys, put, revision, values},
 };
 use tonic::Code;
@@ -36,7 +36,7 @@ async fn fill(raw: &Raw, pairs: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn a_range_returns_the_keys_from_key_to_range_end() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for key in ["a", "aa", "ab", "b", "c"] {
         raw.put(put(key, "v")).await.unwrap();
@@ -97,7 +97,7 @@ async fn a_range_returns_the_keys_from_key_to_range_end() {
 
 #[tokio::test]
 async fn past_revisions_are_readable_and_future_ones_are_not() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     fill(&raw, &[("a", "1"), ("a", "2"), ("b", "1")]).await;
     let at = |revision: i64| pb::RangeRequest {
@@ -124,7 +124,7 @@ async fn past_revisions_are_readable_and_future_ones_are_not() {
 
 #[tokio::test]
 async fn limit_cuts_the_rows_but_not_the_count() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     for key in ["a", "b", "c", "d"] {
         client.put(key, "v", None).await.unwrap();
@@ -166,7 +166,7 @@ async fn limit_cuts_the_rows_but_not_the_count() {
 
 #[tokio::test]
 async fn filters_are_inclusive_and_leave_the_count_alone() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     // Create and mod revisions: a: 2, 6; b: 3, 3; c: 4, 7; d: 5, 5.
     fill(
@@ -229,7 +229,7 @@ async fn filters_are_inclusive_and_leave_the_count_alone() {
 
 #[tokio::test]
 async fn ranges_are_sorted_by_every_target_in_every_order() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     // All attributes differ between the keys, so that every order is unambiguous.
     for (key, value, puts) in [
@@ -287,7 +287,7 @@ async fn ranges_are_sorted_by_every_target_in_every_order() {
 
 #[tokio::test]
 async fn a_target_without_an_order_sorts_only_what_the_limit_left() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     // d, the last key, has the smallest mod revision.
     fill(&raw, &[("d", "1"), ("c", "1"), ("b", "1"), ("a", "1")]).await;
@@ -314,7 +314,7 @@ async fn a_target_without_an_order_sorts_only_what_the_limit_left() {
 
 #[tokio::test]
 async fn keys_only_leaves_out_values() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     let lease = client.lease_grant(600, None).await.unwrap().id();
     let leased = PutOptions::new().with_lease(lease);
@@ -340,7 +340,7 @@ async fn keys_only_leaves_out_values() {
 
 #[tokio::test]
 async fn count_only_returns_the_count_without_keys() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     for key in ["a", "b", "c"] {
         client.put(key, "v", None).await.unwrap();
@@ -365,7 +365,7 @@ async fn count_only_returns_the_count_without_keys() {
 
 #[tokio::test]
 async fn rows_with_equal_sort_values_stay_in_key_order() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     fill(&raw, &[("b", "1"), ("a", "1"), ("c", "1"), ("c", "1")]).await;
     use order::{SortOrder as Order, SortTarget as Target};

@@ -10,7 +10,7 @@
 use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp, TxnOpResponse};
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
-    Raw, RawWatch, Server, event_text, refused, watch_prefix,
+    Raw, RawWatch, SharedServer, event_text, refused, watch_prefix,
     wire::{
         CompareOperand, IntoOp, always, b, cmp, del, del_range, deleted, everything, exists, get,
         keys, nested, put, put_leased, put_response, range, range_response, revision, txn, values,
@@ -44,7 +44,7 @@ fn expected<T: Ord>(result: CompareResult, left: &T, right: &T) -> bool {
 
 #[tokio::test]
 async fn the_compare_selects_the_success_or_failure_branch() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     let create = || {
         Txn::new()
@@ -87,7 +87,7 @@ async fn the_compare_selects_the_success_or_failure_branch() {
 
 #[tokio::test]
 async fn every_compare_operator_works_on_every_target() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let lease = raw
         .grant(pb::LeaseGrantRequest { ttl: 600, id: 50 })
@@ -130,7 +130,7 @@ async fn every_compare_operator_works_on_every_target() {
 
 #[tokio::test]
 async fn a_missing_key_compares_as_zero_and_fails_every_value_compare() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("gone", "v")).await.unwrap();
     raw.delete(del("gone")).await.unwrap();
@@ -166,7 +166,7 @@ async fn a_missing_key_compares_as_zero_and_fails_every_value_compare() {
 
 #[tokio::test]
 async fn a_compare_without_a_value_compares_with_zero() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "")).await.unwrap();
     let bare = |key: &str, target: pb::compare::CompareTarget| pb::Compare {
@@ -188,7 +188,7 @@ async fn a_compare_without_a_value_compares_with_zero() {
 
 #[tokio::test]
 async fn a_compare_of_a_range_must_hold_for_every_key() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for key in ["p1", "p2", "p3"] {
         raw.put(put(key, "v")).await.unwrap();
@@ -263,7 +263,7 @@ async fn a_compare_of_a_range_must_hold_for_every_key() {
 
 #[tokio::test]
 async fn all_compares_must_hold() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     let missing = || cmp("b", CompareResult::Equal, CompareOperand::Create(0));
@@ -274,7 +274,7 @@ async fn all_compares_must_hold() {
 
 #[tokio::test]
 async fn reads_inside_a_txn_see_its_earlier_writes() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "old")).await.unwrap();
     let result = raw
@@ -335,7 +335,7 @@ async fn reads_inside_a_txn_see_its_earlier_writes() {
 
 #[tokio::test]
 async fn nested_compares_are_all_evaluated_before_anything_is_applied() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let inner = txn(
         vec![exists("a")],
@@ -368,7 +368,7 @@ async fn nested_compares_are_all_evaluated_before_anything_is_applied() {
 
 #[tokio::test]
 async fn events_of_a_txn_keep_the_order_of_its_operations() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("k/x", "0")).await.unwrap();
     raw.put(put("k/y", "0")).await.unwrap();
@@ -390,7 +390,7 @@ async fn events_of_a_txn_keep_the_order_of_its_operations() {
 
 #[tokio::test]
 async fn a_txn_that_writes_can_read_past_revisions_but_no_future_one() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     raw.put(put("a", "2")).await.unwrap();
@@ -417,7 +417,7 @@ async fn a_txn_that_writes_can_read_past_revisions_but_no_future_one() {
 
 #[tokio::test]
 async fn txn_without_writes_is_a_read() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     let local = pb::RangeRequest {
@@ -450,7 +450,7 @@ async fn txn_without_writes_is_a_read() {
 
 #[tokio::test]
 async fn the_conditional_txns_of_kubernetes_work() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     // Kubernetes' compaction key: put if the version is as expected, otherwise read.
     let guard = |version: i64, value: &str| {
