@@ -26,11 +26,14 @@ pub enum ServerExit {
     Wiped = 86,
     /// The member has its identity, but neither its log nor its store.
     Emptied = 87,
+    /// The raft log has damage that the member cannot repair. Unlike after [`Self::Data`], the
+    /// directory is not expected to have writes that a quorum lacks, so the member can be replaced.
+    LogDamaged = 88,
 }
 
 impl ServerExit {
     /// In the order of their codes.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Other,
         Self::CannotJoin,
         Self::Settings,
@@ -42,6 +45,7 @@ impl ServerExit {
         Self::Removed,
         Self::Wiped,
         Self::Emptied,
+        Self::LogDamaged,
     ];
 
     /// The exit code of the process.

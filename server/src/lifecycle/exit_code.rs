@@ -21,8 +21,8 @@ use holdfast_node::cluster::{CorruptionError, PublishError};
 use holdfast_node::lifecycle::FatalError;
 use holdfast_node::traces::ExporterError;
 use holdfast_proto::ServerExit::{
-    self, BackupKey, CannotJoin, Data, Discovery, Emptied, Other, Release, Removed, RootKey,
-    Settings, Wiped,
+    self, BackupKey, CannotJoin, Data, Discovery, Emptied, LogDamaged, Other, Release, Removed,
+    RootKey, Settings, Wiped,
 };
 use holdfast_state::RestoreError;
 use holdfast_storage::backend::OpenError;
@@ -76,6 +76,7 @@ fn of_boot(error: &BootError) -> ServerExit {
         BootError::Core(error) => of_core(error),
         BootError::DataDir(error) => of_data_dir(error),
         BootError::Log(error) => of_log(error),
+        BootError::LogDamaged(_) => LogDamaged,
         BootError::PeerTls(error) => of_tls(error),
         BootError::Unlock(error) => of_unlock(error),
         BootError::Audit(StartError::StrictWithoutSink | StartError::DuplicateSink(_))
@@ -87,7 +88,6 @@ fn of_boot(error: &BootError) -> ServerExit {
         BootError::Restore(RestoreError::Level(_))
         | BootError::Store(OpenError::NewerFormat { .. }) => Release,
         BootError::Identity(IdentityError::Damaged { .. })
-        | BootError::LogDamaged(_)
         | BootError::NoIdentity { .. }
         | BootError::Restoring { .. }
         | BootError::SeedFile(SeedFileError::NotAKey { .. } | SeedFileError::Cipher { .. })

@@ -246,6 +246,7 @@ async fn early_log_damage_and_invalid_records_are_repaired_but_late_log_damage_i
     fs::rename(data.join("copy"), data.join("store")).unwrap();
     damage_log_entry(&data, "Xv5%Jk7&");
     let exit = cluster.try_restart(0).unwrap_err();
+    assert_eq!(exit.code(), Some(88), "{exit:#?}");
     assert!(
         exit.logged("damaged at offset") && exit.logged("add it again as a new one"),
         "{exit:#?}"
