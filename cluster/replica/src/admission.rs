@@ -162,9 +162,8 @@ pub fn security_change(command: &Command) -> Option<String> {
         Command::Tenant(change) => match change {
             TenantChange::Create { name, .. } => format!("create tenant {name:?}"),
             TenantChange::Register { uid, .. } => format!("register client CAs of tenant {uid}"),
-            TenantChange::Limit { name, .. } => format!("change the limits of tenant {name:?}"),
-            TenantChange::SetClientUrl { name, .. } => {
-                format!("change the address of tenant {name:?}")
+            TenantChange::Update(update) => {
+                format!("change the settings of tenant {:?}", update.name)
             }
             TenantChange::Move { uid, .. } => {
                 format!("start, finish or abort the move of tenant {uid}")

@@ -1,9 +1,9 @@
 //! The typed calls. Each knows whether its RPC may be repeated. The files in `proto/proto/`
 //! describe the fields, and the permissions that each RPC needs.
 
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
-use crate::{client::Client, error::Error, http, link::Link, retry::Retry};
+use crate::{client::Client, error::Error, error_kind::ErrorKind, http, link::Link, retry::Retry};
 
 /// The messages of Holdfast's own API and of etcd's.
 mod pb {
@@ -31,7 +31,7 @@ impl Client {
         Safe tenants.tenant_list(TenantListRequest) -> TenantListResponse;
         /// Returns the caller's own tenant.
         Safe tenants.tenant_get_own(TenantGetOwnRequest) -> TenantGetOwnResponse;
-        /// Changes the limits or the client URL of a tenant.
+        /// Changes the limits, the client URL or the owner of a tenant.
         Unsafe tenants.tenant_update(TenantUpdateRequest) -> TenantUpdateResponse;
         /// Gives a tenant another name.
         Unsafe tenants.tenant_rename(TenantRenameRequest) -> TenantRenameResponse;
@@ -138,6 +138,33 @@ impl Client {
         Safe lease.lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse;
         /// Lists the leases.
         Safe lease.lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse;
+    }
+
+    /// Replaces the owner of a tenant. An empty `owner` removes it. Below format level 2, the error
+    /// is [`ErrorKind::NotFinalized`], also from a member of 0.1.0, which ignores the owner.
+    pub async fn tenant_set_owner(
+        &self,
+        name: &str,
+        owner: pb::TenantOwner,
+    ) -> Result<pb::Tenant, Error> {
+        let expects_owner = owner != pb::TenantOwner::default();
+        let request = pb::TenantUpdateRequest {
+            name: name.to_owned(),
+            owner: Some(owner),
+            ..Default::default()
+        };
+        let tenant = self
+            .tenant_update(&request)
+            .await?
+            .tenant
+            .unwrap_or_default();
+        if expects_owner && tenant.owner.is_none() {
+            let text = "the member has ignored the owner: upgrade all members, and run \
+                        `holdfastctl upgrade finalize`";
+            let status = ErrorKind::NotFinalized.status(Code::FailedPrecondition, text.to_owned());
+            return Err(status.into());
+        }
+        Ok(tenant)
     }
 
     /// Creates, replaces or deletes users, roles and issuers of the caller's tenant, all or none.

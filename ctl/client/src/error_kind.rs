@@ -55,6 +55,8 @@ pub enum ErrorKind {
     NotImporting,
     /// The member writes no audit files that could be searched.
     NoAuditFiles,
+    /// The request needs a higher format level than the cluster has.
+    NotFinalized,
     /// Any other error with the prefix `etcdserver: `, which only a member sends.
     OtherOfMember,
     /// Any other error. It may come from a proxy, or from a broken connection.
@@ -91,6 +93,7 @@ impl ErrorKind {
             _ if message.starts_with("too many requests") => Self::TooManyRequests,
             _ if message.starts_with("request is too large") => Self::RequestTooLarge,
             _ if message.starts_with("no space left") => Self::DiskFull,
+            _ if message.starts_with("this needs format level") => Self::NotFinalized,
             _ => Self::OtherOfMember,
         }
     }

@@ -87,6 +87,7 @@ async fn create(context: &Context<'_>, args: &TenantCreateArgs) -> Result<(), Fa
             None => String::new(),
         },
         name: args.name.clone(),
+        owner: None,
     };
     ClientCas::new(&args.consent, request.client_ca_pem.clone()).check_keys()?;
     let name = request.name.clone();
@@ -236,6 +237,7 @@ async fn update(context: &Context<'_>, args: &TenantUpdateArgs) -> Result<(), Fa
         client_url: args.client_url.clone(),
         reset_limits: items(&args.reset_limit).map(str::to_owned).collect(),
         name: args.name.clone(),
+        owner: None,
     };
     if request.limits.is_empty() && request.reset_limits.is_empty() && request.client_url.is_none()
     {

@@ -317,6 +317,9 @@ impl FieldWriter<'_> {
         if !tenant.client_url.is_empty() {
             self.text("ClientURL", &tenant.client_url)?;
         }
+        if let Some(owner) = &tenant.owner {
+            self.text("Owner", &owner.name)?;
+        }
         if let Some(last) = &tenant.last_move {
             self.text("MovePhase", &tenant::phase(last))?;
             self.text("MoveMessage", &last.message)?;

@@ -87,10 +87,8 @@ pub(super) fn of(
                 backup.version.clone(),
             ]],
         ),
-        CommandOutput::Tenant { tenant, .. } => (tenant::COLUMNS, vec![tenant::row(tenant)]),
-        CommandOutput::Tenants(tenants) => {
-            (tenant::COLUMNS, tenants.iter().map(tenant::row).collect())
-        }
+        CommandOutput::Tenant { tenant, .. } => tenant::rows(std::slice::from_ref(tenant)),
+        CommandOutput::Tenants(tenants) => tenant::rows(tenants),
         CommandOutput::TenantUsage(tenants) => (
             tenant::CLUSTER_USAGE_COLUMNS,
             tenants.iter().map(tenant::cluster_usage_row).collect(),

@@ -10,7 +10,7 @@ use holdfast_proto::admin::{Move, MovePhase, Tenant, TenantMode, TenantUsage};
 use super::{go_json::Object, printable, table, utc};
 use crate::go_syntax::human_size;
 
-pub(super) const COLUMNS: &[&str] = &[
+const COLUMNS: &[&str] = &[
     "name",
     "ID",
     "state",
@@ -18,6 +18,7 @@ pub(super) const COLUMNS: &[&str] = &[
     "data removed",
     "limits",
     "client CAs",
+    "owner",
 ];
 
 pub(super) const CLUSTER_USAGE_COLUMNS: &[&str] = &[
@@ -107,7 +108,29 @@ pub(super) fn limits(tenant: &Tenant) -> Vec<(&str, i64)> {
     limits
 }
 
-pub(super) fn row(tenant: &Tenant) -> Vec<String> {
+/// The tenants in the format `table`.
+pub(super) fn rows(tenants: &[Tenant]) -> (&'static [&'static str], Vec<Vec<String>>) {
+    with_owners(COLUMNS, tenants, row)
+}
+
+/// Appends the owner's name to the `cells` of each tenant. If no tenant has an owner, the last of
+/// `columns` is left out instead.
+fn with_owners(
+    columns: &'static [&'static str],
+    tenants: &[Tenant],
+    cells: fn(&Tenant) -> Vec<String>,
+) -> (&'static [&'static str], Vec<Vec<String>>) {
+    let mut rows = Vec::from_iter(tenants.iter().map(cells));
+    if tenants.iter().all(|tenant| tenant.owner.is_none()) {
+        return (&columns[..columns.len() - 1], rows);
+    }
+    for (row, tenant) in rows.iter_mut().zip(tenants) {
+        row.push(tenant.owner.as_ref().map_or("-", |it| &it.name).to_owned());
+    }
+    (columns, rows)
+}
+
+fn row(tenant: &Tenant) -> Vec<String> {
     vec![
         tenant.name.clone(),
         tenant.id.to_string(),
@@ -178,8 +201,8 @@ fn usage_row(tenant: &Tenant) -> Vec<String> {
 /// Prints a list of tenants in the format `simple`.
 pub(super) fn print_states(tenants: &[Tenant], out: &mut Vec<u8>) -> io::Result<()> {
     let cells = |tenant: &Tenant| vec![tenant.name.clone(), state(tenant).into_owned()];
-    let rows: Vec<_> = tenants.iter().map(cells).collect();
-    table::print_plain(&["name", "state"], &rows, out)
+    let (columns, rows) = with_owners(&["name", "state", "owner"], tenants, cells);
+    table::print_plain(columns, &rows, out)
 }
 
 /// Prints one tenant in the format `simple`: a line for each column of both tables, and its
@@ -205,7 +228,8 @@ pub(super) fn print(tenant: &Tenant, out: &mut Vec<u8>) -> io::Result<()> {
     }
     location.retain(|(_, value)| !value.is_empty());
     let usage = USAGE_COLUMNS.iter().copied().zip(usage_row(tenant)).skip(1);
-    let general = COLUMNS.iter().copied().zip(row(tenant));
+    let (columns, cells) = rows(std::slice::from_ref(tenant));
+    let general = columns.iter().copied().zip(cells.concat());
     for (column, value) in general.chain(identity).chain(location).chain(usage) {
         writeln!(out, "{column}: {}", printable(&value))?;
     }
@@ -235,6 +259,9 @@ pub(super) fn json(tenant: &Tenant, o: &mut Object<'_>) {
     o.text_unless_empty("challenge", &tenant.challenge);
     o.text_unless_empty("host_name", &tenant.host_name);
     o.text_unless_empty("client_url", &tenant.client_url);
+    if let Some(owner) = &tenant.owner {
+        o.object("owner", |o| o.text("name", &owner.name));
+    }
     if let Some(last) = &tenant.last_move {
         o.object("last_move", |o| {
             o.text("phase", &phase(last));

@@ -44,11 +44,13 @@ fn every_change_sends_its_request() {
         limits: [("bytes".to_owned(), 5), ("keys".to_owned(), 6)].into(),
         reset_limits: vec!["leases".to_owned(), "users".to_owned()],
         client_url: None,
+        owner: None,
     };
     let create = TenantCreateRequest {
         name: name(),
         limits: [("bytes".to_owned(), 5)].into(),
         client_ca_pem: String::new(),
+        owner: None,
     };
     let rename = TenantRenameRequest {
         name: name(),

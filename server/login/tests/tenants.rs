@@ -105,6 +105,7 @@ fn a_token_is_refused_by_another_tenant() {
         uid: TenantUid(1),
         accepts_platform_ca: true,
         now: 1,
+        owner: None,
     }));
     apply(&mut machine, 2, &commands);
     let acme = tenants.registry().named("acme").unwrap().0;

@@ -68,10 +68,11 @@ pub use records::stored_tenant::StoredTenant;
 pub use records::tenant_records::{TenantRecords, stored_revision};
 pub use records::timeline::Timeline;
 pub use registry::{
-    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, KEPT_FOR_EVER,
-    MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, REGISTRY_ID, Registration,
-    Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError, TenantLimit,
-    TenantLimits, TenantMode, TenantRecord, TenantUid, registry_record_tenant,
+    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, InvalidOwner,
+    KEPT_FOR_EVER, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, REGISTRY_ID,
+    Registration, Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError,
+    TenantLimit, TenantLimits, TenantMode, TenantOwner, TenantRecord, TenantUid, TenantUpdate,
+    registry_record_tenant,
 };
 pub use request::response::{
     ALARMS_MAX, Alarm, AlarmKind, CommandResponse, DeferredResponse, DeleteResponse, PutResponse,

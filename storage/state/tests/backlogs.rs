@@ -7,7 +7,7 @@ use holdfast_auth::{AuthChange, Caller, KeyRange};
 use holdfast_state::request::{Compare, DeleteRange, Operand, Relation, Txn};
 use holdfast_state::{
     Alarm, AlarmKind, Command, Dispatched, InstallFault, Machine, TenantChange, TenantLimit,
-    TenantMode,
+    TenantMode, TenantUpdate,
 };
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
@@ -67,11 +67,12 @@ fn stored_commands_see_the_platform_as_of_their_place_in_the_log() {
         kind: AlarmKind::NoSpace,
     });
     let name = || "a".to_owned();
-    let limit = TenantChange::Limit {
+    let limit = TenantChange::from(TenantUpdate {
         name: name(),
         set: [(TenantLimit::Users, 1)].into(),
         reset: Vec::new(),
-    };
+        ..TenantUpdate::default()
+    });
     let freeze = TenantChange::SetMode {
         name: name(),
         mode: TenantMode::Frozen,

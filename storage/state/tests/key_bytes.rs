@@ -7,6 +7,7 @@ use holdfast_auth::KeyRange;
 use holdfast_state::request::DeleteRange;
 use holdfast_state::{
     Command, ImportStep, Refusal, RollbackStep, TenantChange, TenantLimit, TenantLimits,
+    TenantUpdate,
 };
 use holdfast_storage::{Revision, TenantId};
 
@@ -92,7 +93,12 @@ fn no_command_names_the_limit_before_the_finalization() {
         }
         let update = |set, reset| {
             let name = "a".to_owned();
-            Command::Tenant(TenantChange::Limit { name, set, reset })
+            Command::Tenant(TenantChange::from(TenantUpdate {
+                name,
+                set,
+                reset,
+                ..TenantUpdate::default()
+            }))
         };
         let set = update([(limit, 1)].into(), Vec::new());
         for command in [create, set, update(TenantLimits::new(), vec![limit])] {

@@ -28,6 +28,7 @@ mod membership;
 mod model;
 mod moves;
 mod node;
+mod owners;
 mod quarantine;
 mod reference;
 mod replica;

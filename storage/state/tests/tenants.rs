@@ -7,7 +7,7 @@ use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
 use holdfast_state::request::{Order, Put, Range, RevisionFilter};
 use holdfast_state::{
     Command, CommandResponse, Refusal, Registration, ServingState, TenantChange, TenantError,
-    TenantLimit, TenantLimits, TenantMode, TenantUid,
+    TenantLimit, TenantLimits, TenantMode, TenantUid, TenantUpdate,
 };
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
@@ -22,6 +22,7 @@ pub(crate) fn create(name: &str) -> Command {
         ),
         accepts_platform_ca: true,
         now: 1,
+        owner: None,
     })
 }
 
@@ -199,11 +200,12 @@ fn each_tenant_has_its_own_quota() {
         create_tenant(&mut group, "b"),
     );
     let limit = |set, reset| {
-        Command::Tenant(TenantChange::Limit {
+        Command::Tenant(TenantChange::from(TenantUpdate {
             name: "a".to_owned(),
             set,
             reset,
-        })
+            ..TenantUpdate::default()
+        }))
     };
     let set = [(TenantLimit::Bytes, 1_000)].into();
     group.apply(&limit(set, Vec::new())).unwrap();

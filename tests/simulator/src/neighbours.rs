@@ -168,6 +168,7 @@ impl World {
                 uid: TenantUid(u128::from(newest.0) + 1),
                 accepts_platform_ca: true,
                 now: 1,
+                owner: None,
             },
             5 | 6 => TenantChange::Delete { name, purged_at: 1 },
             7 => TenantChange::Undelete { name },

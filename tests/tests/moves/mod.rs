@@ -17,6 +17,7 @@ mod lost_site;
 mod lost_source;
 mod lost_target;
 mod old_disk;
+mod owners;
 mod pinning;
 mod protections;
 mod refusals;

@@ -23,6 +23,7 @@ mod long_keys;
 mod long_responses;
 mod metrics;
 mod model;
+pub(crate) mod owners;
 mod reflection;
 mod resources;
 mod scale;

@@ -11,6 +11,7 @@ mod catalog;
 mod finalization;
 mod health;
 mod moves;
+mod owners;
 mod under_load;
 
 use holdfast_proto::admin::{UpgradeStatusRequest, admin_client::AdminClient};

@@ -159,8 +159,11 @@ async fn search(context: &Context, defaults: &DefaultLimits) -> Result<SearchPag
         all_members: true,
         ..Default::default()
     };
-    for _ in 0..MAX_TENANTS.div_ceil(TENANTS_PER_REQUEST) {
+    let mut listed = 0;
+    while listed < MAX_TENANTS {
         let list = read!(context.cluster(), tenants.tenant_list, request.clone()).await?;
+        listed += list.tenants.len();
+        let is_last_page = !list.more || list.tenants.is_empty();
         for tenant in list.tenants.into_iter().take(TENANTS_PER_REQUEST) {
             request.after.clone_from(&tenant.name);
             if !tenant.name.contains(&filter) {
@@ -179,7 +182,7 @@ async fn search(context: &Context, defaults: &DefaultLimits) -> Result<SearchPag
                 found.has_next_page = true;
             }
         }
-        if !list.more {
+        if is_last_page {
             break;
         }
     }

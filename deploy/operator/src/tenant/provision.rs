@@ -33,6 +33,7 @@ pub(super) async fn ensure_tenant(fleet: &Fleet, stored: &mut StoredBinding) -> 
                 name: binding.tenant_name.clone(),
                 limits: Limits::new(),
                 client_ca_pem: ca.cert_pem().to_owned(),
+                owner: None,
             };
             require_tenant(client.tenant_create(&request).await?.tenant)?
         }
@@ -93,6 +94,7 @@ pub(super) async fn configure(
             limits,
             reset_limits,
             client_url: Some(url),
+            owner: None,
         };
         let cluster = &stored.binding.cluster;
         let client = fleet.context.cluster_client(cluster).await?;

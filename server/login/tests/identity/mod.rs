@@ -97,6 +97,7 @@ impl Platform {
             uid: TenantUid(rand::random()),
             accepts_platform_ca,
             now: 1,
+            owner: None,
         })
     }
 

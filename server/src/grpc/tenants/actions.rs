@@ -2,7 +2,10 @@
 
 use holdfast_moves::Risk;
 use holdfast_proto::admin as pb;
-use holdfast_state::{ClientCa, Move, Registration, TenantLimit, TenantLimits, TenantRecord};
+use holdfast_state::{
+    ClientCa, DEFAULT_LIMITS, Move, Registration, TenantLimit, TenantLimits, TenantRecord,
+    TenantUpdate,
+};
 
 /// Describes changed limits, for example as `update, keys=100, bytes=default`.
 pub(super) fn describe_limits(verb: &str, set: &TenantLimits, reset: &[TenantLimit]) -> String {
@@ -62,4 +65,22 @@ pub(super) fn describe_move(
         tenant_move.target_urls.join(","),
     );
     format!("{verb} the move to cluster {cluster:x}{risks}, at {urls}")
+}
+
+/// The tenant's administrators read this text, so it has neither name nor data of the owner.
+pub(super) fn describe_update(update: &TenantUpdate) -> String {
+    let verb = match update.name.as_str() {
+        DEFAULT_LIMITS => "update the default limits",
+        _ => "update",
+    };
+    let mut action = describe_limits(verb, &update.set, &update.reset);
+    if let Some(url) = &update.client_url {
+        action += &format!(", client-url={url:?}");
+    }
+    action
+        + match update.owner {
+            None => "",
+            Some(None) => ", -owner",
+            Some(Some(_)) => ", +owner",
+        }
 }

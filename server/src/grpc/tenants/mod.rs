@@ -5,6 +5,7 @@ pub(crate) mod audit;
 mod certificates;
 mod moves;
 mod reset;
+mod settings;
 mod usage;
 
 use super::requirements::PolicyOnly;
@@ -13,6 +14,7 @@ use crate::calls::connection::Connection;
 use crate::calls::errors::unexpected_result;
 use crate::calls::writer::TenantWriter;
 use crate::monitoring::health_report;
+use holdfast_auth::{Caller, Policy};
 use holdfast_bootstrap::Identity;
 use holdfast_config::Config;
 use holdfast_connections::response_body::EncodedResponse;
@@ -26,16 +28,19 @@ use holdfast_node::state::State;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
     Command, CommandResponse, DEFAULT_LIMITS, ServingState, Tenant, TenantChange, TenantError,
-    TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid,
+    TenantMode, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
-use std::collections::{BTreeSet, HashMap};
+use prost::Message;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tonic::{Request, Status};
 
 /// How long a list waits for the usage of tenants that are still loading after a start.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// gRPC clients accept 4 MiB by default. The rest is for the usage that other members report.
+const PAGE_BYTES_MAX: usize = 3 << 20;
 /// How long a deleted tenant can be restored by default: a day.
 const DEFAULT_GRACE_SECS: u64 = 86_400;
 /// The longest grace period: ten years. A longer one is probably a wrong unit.
@@ -79,11 +84,15 @@ impl<'a> TenantsService<'a> {
             // The caller never chooses the UID: reusing an old one would make old proofs and
             // certificate URIs valid again.
             let uid = TenantUid(rand::random());
-            let limits = limits(&wire.limits)?;
+            let limits = settings::limits(&wire.limits)?;
+            let owner = settings::owner(&wire.owner.unwrap_or_default())?;
             let mut action =
                 actions::describe_limits(&format!("create as {:?}", wire.name), &limits, &[]);
             if accepts_platform_ca {
                 action.push_str(", +platform CA");
+            }
+            if owner.is_some() {
+                action.push_str(", +owner");
             }
             call.audit().set_platform_action(Some(uid), action);
             let change = TenantChange::Create {
@@ -92,6 +101,7 @@ impl<'a> TenantsService<'a> {
                 uid,
                 accepts_platform_ca,
                 now: unix_now(),
+                owner,
             };
             let tenant = Some(self.change_tenant(&call, Command::Tenant(change)).await?);
             let mut warning = String::new();
@@ -113,7 +123,7 @@ impl<'a> TenantsService<'a> {
         call.audit().set_object(&wire.name);
         call.run(async {
             self.connection.linearizable().await?;
-            call.authorize(PolicyOnly).await?;
+            let authorized = call.authorize(PolicyOnly).await?;
             let mut found: Vec<(TenantId, Arc<TenantRecord>)> = Vec::new();
             let mut more = false;
             {
@@ -151,53 +161,16 @@ impl<'a> TenantsService<'a> {
                 .iter()
                 .map(|(id, record)| self.tenant_to_wire(*id, record));
             let mut tenants = Vec::from_iter(tenants);
+            if !self.is_platform_admin(authorized.caller()) {
+                let owners = tenants.iter_mut().filter_map(|it| it.owner.as_mut());
+                owners.for_each(|owner| owner.data.clear());
+            }
+            truncate_page(&mut tenants);
+            more |= tenants.len() < found.len();
             if wire.all_members && wire.name != DEFAULT_LIMITS {
                 usage::collect(self.connection, &mut tenants).await?;
             }
             Ok(pb::TenantListResponse { tenants, more })
-        })
-        .await
-        .map(EncodedResponse::new)
-    }
-
-    pub(crate) async fn tenant_update(
-        &self,
-        request: Request<pb::TenantUpdateRequest>,
-    ) -> Result<EncodedResponse<pb::TenantUpdateResponse>, Status> {
-        let (call, wire) = Call::begin(self.connection, Rpc::TenantUpdate, request).await;
-        call.audit().set_object(&wire.name);
-        call.run(async {
-            call.check_policy().await?;
-            let reset = wire.reset_limits.iter().map(|name| limit(name));
-            let set = limits(&wire.limits)?;
-            let reset: Vec<_> = reset.collect::<Result<_, Status>>()?;
-            let verb = match wire.name.as_str() {
-                DEFAULT_LIMITS => "update the default limits",
-                _ => "update",
-            };
-            let mut action = actions::describe_limits(verb, &set, &reset);
-            let change = TenantChange::Limit {
-                name: wire.name.clone(),
-                set,
-                reset,
-            };
-            if let Some(url) = wire.client_url {
-                if !url.is_empty() {
-                    moves::check_url(&url)?;
-                }
-                action += &format!(", client-url={url:?}");
-                let change = TenantChange::SetClientUrl {
-                    name: wire.name.clone(),
-                    url,
-                };
-                self.change_named(&call, &wire.name, change, &action)
-                    .await?;
-            }
-            let tenant = Some(
-                self.change_named(&call, &wire.name, change, &action)
-                    .await?,
-            );
-            Ok(pb::TenantUpdateResponse { tenant })
         })
         .await
         .map(EncodedResponse::new)
@@ -366,7 +339,7 @@ impl<'a> TenantsService<'a> {
             self.state.wait_for_listeners().await;
             call.authorize(PolicyOnly).await?;
             let record = self.own_record()?;
-            let mut tenant = Some(for_owner(self.tenant_to_wire(self.tenant.id, &record)));
+            let mut tenant = Some(for_own_users(self.tenant_to_wire(self.tenant.id, &record)));
             if wire.all_members {
                 usage::collect(self.connection, tenant.as_mut_slice()).await?;
             }
@@ -408,7 +381,7 @@ impl<'a> TenantsService<'a> {
             call.audit()
                 .set_long_object(&actions::describe_registration(&record, &registration));
             let command = Command::SetClientCas(registration, authorized_at);
-            let tenant = Some(for_owner(self.change_tenant(&call, command).await?));
+            let tenant = Some(for_own_users(self.change_tenant(&call, command).await?));
             Ok(pb::TenantSetClientCasResponse { tenant })
         })
         .await
@@ -429,7 +402,7 @@ impl<'a> TenantsService<'a> {
         call.check_policy().await?;
         let current = self.connection.node().raft.linearizable().await;
         current.map_err(|error| self.connection.propose_error_status(error))?;
-        if name == DEFAULT_LIMITS && matches!(change, TenantChange::Limit { .. }) {
+        if name == DEFAULT_LIMITS && matches!(change, TenantChange::Update(_)) {
             audit_for(None);
         } else if let Ok((_, record)) = self.record_named(name) {
             audit_for(Some(record.uid));
@@ -475,6 +448,12 @@ impl<'a> TenantsService<'a> {
             0 => Ok(()),
             _ => Err(refused(TenantError::NotEmpty)),
         }
+    }
+
+    fn is_platform_admin(&self, caller: &Caller) -> bool {
+        let auth = self.tenant.auth();
+        auth.authorize(caller, Some(Policy::PlatformAdmin), PolicyOnly)
+            .is_ok()
     }
 
     fn own_record(&self) -> Result<Arc<TenantRecord>, Status> {
@@ -563,8 +542,21 @@ impl<'a> TenantsService<'a> {
             client_url: record.client_url.clone(),
             host_name: uid_host_name(self.config, record.uid).unwrap_or_default(),
             last_move: record.last_move.as_deref().map(moves::move_to_wire),
+            owner: record.owner.as_ref().map(|owner| pb::TenantOwner {
+                name: owner.name().to_owned(),
+                data: owner.data().clone(),
+            }),
         }
     }
+}
+
+/// Keeps the first tenants that fit in [`PAGE_BYTES_MAX`]. A single tenant is far smaller.
+fn truncate_page(tenants: &mut Vec<pb::Tenant>) {
+    let mut bytes = 0;
+    tenants.retain(|tenant| {
+        bytes += tenant.encoded_len();
+        bytes <= PAGE_BYTES_MAX
+    });
 }
 
 /// Refuses a name that has the form of a UID. In a host name it would mean a UID, and never reach
@@ -588,11 +580,12 @@ fn check_keys_known(tenant: &Tenant) -> Result<(), Status> {
     Ok(())
 }
 
-/// Hides the last move from the tenant's own users. It names the platform's addresses, and its
-/// messages may concern other tenants.
-fn for_owner(tenant: pb::Tenant) -> pb::Tenant {
+/// Hides the owner and the last move from the tenant's own users. A move names the platform's
+/// addresses, and its messages may concern other tenants.
+fn for_own_users(tenant: pb::Tenant) -> pb::Tenant {
     pb::Tenant {
         last_move: None,
+        owner: None,
         ..tenant
     }
 }
@@ -603,31 +596,4 @@ fn refused(error: impl Into<RegistrationError>) -> Status {
         error @ RegistrationError::Ca(_) => Status::invalid_argument(error.to_string()),
         error => Status::failed_precondition(error.to_string()),
     }
-}
-
-fn limit(name: &str) -> Result<TenantLimit, Status> {
-    TenantLimit::from_name(name).ok_or_else(|| {
-        let known: Vec<&str> = TenantLimit::ALL.iter().map(|limit| limit.name()).collect();
-        Status::invalid_argument(format!(
-            "etcdserver: unknown limit {name:?}: the limits are {}",
-            known.join(", ")
-        ))
-    })
-}
-
-fn limits(wire: &HashMap<String, i64>) -> Result<TenantLimits, Status> {
-    let checked = wire.iter().map(|(name, value)| {
-        let value = u64::try_from(*value).map_err(|_| {
-            Status::invalid_argument(format!("etcdserver: limit {name:?} must not be negative"))
-        })?;
-        let limit = limit(name)?;
-        if !limit.values().contains(&value) {
-            let (min, max) = limit.values().into_inner();
-            return Err(Status::invalid_argument(format!(
-                "etcdserver: limit {name:?} must be between {min} and {max}"
-            )));
-        }
-        Ok((limit, value))
-    });
-    checked.collect()
 }

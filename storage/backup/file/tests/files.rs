@@ -255,6 +255,7 @@ fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
         uid: tenant::TenantUid(1),
         accepts_platform_ca: true,
         now: 1,
+        owner: None,
     };
     let part = tenant::RollbackPart {
         id: 1,

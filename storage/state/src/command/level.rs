@@ -2,7 +2,7 @@
 //! upgrade, a command must not be proposed before all members can decode it.
 
 use super::Command;
-use crate::registry::{Move, MoveStep, TenantChange, TenantLimit};
+use crate::registry::{Move, MoveStep, TenantChange, TenantLimit, TenantUpdate};
 use crate::transfer::import::ImportStep;
 use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::AuthChange;
@@ -18,10 +18,13 @@ impl Command {
             Command::Auth(AuthChange::Revoke(_) | AuthChange::Unrevoke(_)) => SECOND_LEVEL,
             Command::Tenant(TenantChange::Reset { .. }) => SECOND_LEVEL,
             Command::Tenant(TenantChange::Move { step, .. }) => step.level(),
+            Command::Tenant(TenantChange::Create {
+                limits,
+                owner: Some(_),
+                ..
+            }) => level_of_limits(limits.keys()).max(SECOND_LEVEL),
             Command::Tenant(TenantChange::Create { limits, .. }) => level_of_limits(limits.keys()),
-            Command::Tenant(TenantChange::Limit { set, reset, .. }) => {
-                level_of_limits(set.keys().chain(reset))
-            }
+            Command::Tenant(TenantChange::Update(update)) => update.level(),
             // Stands for a new command in the test of upgrades.
             Command::Auth(AuthChange::RoleAdd { name })
                 if name == "next-level" && newest_level() == TEST_LEVEL =>
@@ -73,6 +76,16 @@ fn level_of_limits<'a>(limits: impl Iterator<Item = &'a TenantLimit>) -> u32 {
     levels.fold(FIRST_LEVEL, u32::max)
 }
 
+impl TenantUpdate {
+    fn level(&self) -> u32 {
+        let level = level_of_limits(self.set.keys().chain(&self.reset));
+        match self.has_only_limits() || self.only_client_url().is_some() {
+            true => level,
+            false => level.max(SECOND_LEVEL),
+        }
+    }
+}
+
 impl MoveStep {
     fn level(&self) -> u32 {
         let of_move = |last: &Move| last.accepted_risks.map_or(FIRST_LEVEL, |_| SECOND_LEVEL);
@@ -81,7 +94,8 @@ impl MoveStep {
             MoveStep::Start(new) => of_move(new),
             MoveStep::Receive(sent) | MoveStep::Open(sent) => {
                 let level = sent.last_move.as_deref().map_or(FIRST_LEVEL, of_move);
-                level.max(level_of_limits(sent.limits.keys()))
+                let of_owner = sent.owner.as_ref().map_or(FIRST_LEVEL, |_| SECOND_LEVEL);
+                level.max(of_owner).max(level_of_limits(sent.limits.keys()))
             }
             MoveStep::Restart
             | MoveStep::Report(_)

@@ -6,7 +6,7 @@ use super::codec::take_list;
 use crate::records::timeline::Timeline;
 use crate::registry::{
     ClientCa, Move, MovePhase, MoveStep, Registration, TenantChange, TenantLimit, TenantLimits,
-    TenantMode, TenantRecord, TenantUid, record,
+    TenantMode, TenantOwner, TenantRecord, TenantUid, TenantUpdate, record,
 };
 use bytes::{BufMut, Bytes};
 use holdfast_codec::{ByteReader, ByteWriter};
@@ -23,7 +23,13 @@ const REGISTER: u8 = 8;
 const SET_CLIENT_URL: u8 = 9;
 const MOVE: u8 = 10;
 const RESET: u8 = 11;
+const CREATE_WITH_OWNER: u8 = 12;
+const UPDATE: u8 = 13;
 const BEGIN_TIMELINE: u8 = 19;
+
+const KEEP_OWNER: u8 = 0;
+const REMOVE_OWNER: u8 = 1;
+const SET_OWNER: u8 = 2;
 
 pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
     match change {
@@ -33,33 +39,24 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
             uid,
             accepts_platform_ca,
             now,
+            owner,
         } => {
-            out.put_u8(CREATE);
+            out.put_u8(owner.as_ref().map_or(CREATE, |_| CREATE_WITH_OWNER));
             out.put_blob(name.as_bytes());
             encode_limits(limits, out);
             out.put_u128(uid.0);
             out.put_u8(u8::from(*accepts_platform_ca));
             out.put_varint(*now);
+            if let Some(owner) = owner {
+                owner.encode(out);
+            }
         }
         TenantChange::Register { uid, registration } => {
             out.put_u8(REGISTER);
             out.put_u128(uid.0);
             encode_registration(registration, out);
         }
-        TenantChange::Limit { name, set, reset } => {
-            out.put_u8(LIMIT);
-            out.put_blob(name.as_bytes());
-            encode_limits(set, out);
-            out.put_varint(reset.len() as u64);
-            for limit in reset {
-                out.put_varint(u64::from(limit.code()));
-            }
-        }
-        TenantChange::SetClientUrl { name, url } => {
-            out.put_u8(SET_CLIENT_URL);
-            out.put_blob(name.as_bytes());
-            record::put_text(url, out);
-        }
+        TenantChange::Update(update) => encode_update(update, out),
         TenantChange::Move { uid, id, step } => {
             out.put_u8(MOVE);
             out.put_u128(uid.0);
@@ -110,26 +107,27 @@ pub(super) fn encode_tenant(change: &TenantChange, out: &mut Vec<u8>) {
 
 pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeError> {
     Ok(match body.take_u8()? {
-        CREATE => TenantChange::Create {
+        kind @ (CREATE | CREATE_WITH_OWNER) => TenantChange::Create {
             name: take_text(body)?,
             limits: decode_limits(body)?,
             uid: take_uid(body)?,
             accepts_platform_ca: body.take_bool("flag")?,
             now: body.take_varint()?,
+            owner: (kind == CREATE_WITH_OWNER)
+                .then(|| TenantOwner::decode(body))
+                .transpose()?,
         },
         REGISTER => TenantChange::Register {
             uid: take_uid(body)?,
             registration: decode_registration(body)?,
         },
-        LIMIT => TenantChange::Limit {
+        LIMIT => decode_limits_update(body)?.into(),
+        SET_CLIENT_URL => TenantChange::from(TenantUpdate {
             name: take_text(body)?,
-            set: decode_limits(body)?,
-            reset: take_list(body, take_limit)?,
-        },
-        SET_CLIENT_URL => TenantChange::SetClientUrl {
-            name: take_text(body)?,
-            url: record::take_text(body).map_err(|_| DecodeError::Unknown("URL"))?,
-        },
+            client_url: Some(record::take_text(body)?),
+            ..TenantUpdate::default()
+        }),
+        UPDATE => decode_update(body)?.into(),
         MOVE => TenantChange::Move {
             uid: take_uid(body)?,
             id: take_uid(body)?.0,
@@ -165,6 +163,66 @@ pub(super) fn decode_tenant(body: &mut Bytes) -> Result<TenantChange, DecodeErro
         },
         _ => return Err(DecodeError::Unknown("change of a tenant")),
     })
+}
+
+/// Uses a command of format level 1 if one can express the update.
+fn encode_update(update: &TenantUpdate, out: &mut Vec<u8>) {
+    if let Some(url) = update.only_client_url() {
+        out.put_u8(SET_CLIENT_URL);
+        out.put_blob(update.name.as_bytes());
+        record::put_text(url, out);
+        return;
+    }
+    let has_only_limits = update.has_only_limits();
+    out.put_u8(if has_only_limits { LIMIT } else { UPDATE });
+    out.put_blob(update.name.as_bytes());
+    encode_limits(&update.set, out);
+    out.put_varint(update.reset.len() as u64);
+    for limit in &update.reset {
+        out.put_varint(u64::from(limit.code()));
+    }
+    if has_only_limits {
+        return;
+    }
+    out.put_u8(u8::from(update.client_url.is_some()));
+    if let Some(url) = &update.client_url {
+        record::put_text(url, out);
+    }
+    match &update.owner {
+        None => out.put_u8(KEEP_OWNER),
+        Some(None) => out.put_u8(REMOVE_OWNER),
+        Some(Some(owner)) => {
+            out.put_u8(SET_OWNER);
+            owner.encode(out);
+        }
+    }
+}
+
+fn decode_limits_update(body: &mut Bytes) -> Result<TenantUpdate, DecodeError> {
+    Ok(TenantUpdate {
+        name: take_text(body)?,
+        set: decode_limits(body)?,
+        reset: take_list(body, take_limit)?,
+        ..TenantUpdate::default()
+    })
+}
+
+fn decode_update(body: &mut Bytes) -> Result<TenantUpdate, DecodeError> {
+    let mut update = decode_limits_update(body)?;
+    if body.take_bool("flag")? {
+        update.client_url = Some(record::take_text(body)?);
+    }
+    update.owner = match body.take_u8()? {
+        KEEP_OWNER => None,
+        REMOVE_OWNER => Some(None),
+        SET_OWNER => Some(Some(TenantOwner::decode(body)?)),
+        _ => return Err(DecodeError::Unknown("change of an owner")),
+    };
+    // The level of a command follows from its contents, so each has only one encoding.
+    if update.has_only_limits() || update.only_client_url().is_some() {
+        return Err(DecodeError::Unknown("update of a tenant"));
+    }
+    Ok(update)
 }
 
 fn encode_move_step(step: &MoveStep, out: &mut Vec<u8>) {

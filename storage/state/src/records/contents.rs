@@ -126,7 +126,7 @@ impl Content {
                 "Users get new ids in an import, so their leases follow the rule for leases without an owner.",
             ),
             Content::Settings => (
-                "UID, name, mode, limits, address, client CAs",
+                "UID, name, mode, limits, address, client CAs, owner",
                 [Copied, LeftOut, Copied, Copied, LeftOut, LeftOut, LeftOut, Copied],
                 "The other paths keep those of the tenant that they fill.",
             ),

@@ -1,9 +1,9 @@
 //! Changes of the registry, the replicated list of tenants. Every member gets the same result.
 
 use super::{
-    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, MovePhase,
-    MoveStep, Registration, Registry, TENANTS_MAX, TenantError, TenantLimit, TenantLimits,
-    TenantMode, TenantRecord, TenantUid, check_name, record,
+    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, MovePhase, MoveStep,
+    Registration, Registry, TENANTS_MAX, TenantError, TenantLimit, TenantLimits, TenantMode,
+    TenantOwner, TenantRecord, TenantUid, check_name, record,
 };
 use crate::records::timeline::Timeline;
 use crate::registry::{AppliedChange, TenantEffect};
@@ -27,6 +27,8 @@ pub enum TenantChange {
         accepts_platform_ca: bool,
         /// The current time, in seconds since the epoch.
         now: u64,
+        /// See [`TenantRecord::owner`].
+        owner: Option<Arc<TenantOwner>>,
     },
     /// Register the first CAs of a tenant, or renew expired ones.
     Register {
@@ -35,22 +37,8 @@ pub enum TenantChange {
         /// The CAs.
         registration: Registration,
     },
-    /// Change limits.
-    Limit {
-        /// The tenant, or [`DEFAULT_LIMITS`].
-        name: String,
-        /// Limits to set.
-        set: TenantLimits,
-        /// Limits that have their defaults again.
-        reset: Vec<TenantLimit>,
-    },
-    /// Set [`TenantRecord::client_url`].
-    SetClientUrl {
-        /// The tenant.
-        name: String,
-        /// The address.
-        url: String,
-    },
+    /// Change limits, address and owner: all or none.
+    Update(Box<TenantUpdate>),
     /// A step of a move from or to this cluster.
     Move {
         /// The tenant.
@@ -109,6 +97,39 @@ pub enum TenantChange {
     },
 }
 
+/// New settings of a tenant. Format level 1 can change either limits or the address, and no owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TenantUpdate {
+    /// The tenant, or [`DEFAULT_LIMITS`].
+    pub name: String,
+    /// Limits to set.
+    pub set: TenantLimits,
+    /// Limits that have their defaults again.
+    pub reset: Vec<TenantLimit>,
+    /// Replaces [`TenantRecord::client_url`].
+    pub client_url: Option<String>,
+    /// Replaces [`TenantRecord::owner`].
+    pub owner: Option<Option<Arc<TenantOwner>>>,
+}
+
+impl TenantUpdate {
+    pub(crate) fn has_only_limits(&self) -> bool {
+        self.client_url.is_none() && self.owner.is_none()
+    }
+
+    /// The new address, if nothing else changes.
+    pub(crate) fn only_client_url(&self) -> Option<&str> {
+        let is_alone = self.set.is_empty() && self.reset.is_empty() && self.owner.is_none();
+        self.client_url.as_deref().filter(|_| is_alone)
+    }
+}
+
+impl From<TenantUpdate> for TenantChange {
+    fn from(update: TenantUpdate) -> TenantChange {
+        TenantChange::Update(Box::new(update))
+    }
+}
+
 impl Registry {
     /// Applies a change.
     ///
@@ -122,32 +143,23 @@ impl Registry {
                 uid,
                 accepts_platform_ca,
                 now,
-            } => self.create(name, limits, *uid, *accepts_platform_ca, *now),
+                owner,
+            } => self.create(TenantRecord {
+                name: name.clone(),
+                created_at: *now,
+                uid: *uid,
+                limits: limits.clone(),
+                accepts_platform_ca: *accepts_platform_ca,
+                // Accepting the platform's CA counts as the first registration.
+                generation: u64::from(*accepts_platform_ca),
+                owner: owner.clone(),
+                ..TenantRecord::default()
+            }),
             TenantChange::Register { uid, registration } => {
                 let (id, _) = self.with_uid(*uid).ok_or(TenantError::NotFound)?;
                 self.set_client_cas(id, registration)
             }
-            TenantChange::Limit { name, set, reset } if name == DEFAULT_LIMITS => {
-                Ok(self.change_default_limits(set, reset))
-            }
-            TenantChange::Limit { name, set, .. }
-                if name == DEFAULT_TENANT && set.keys().any(|limit| limit.stops_requests()) =>
-            {
-                // Such a limit on `default` could refuse even the request that removes it.
-                Err(TenantError::Default)
-            }
-            TenantChange::Limit { name, set, reset } => self.update(name, |record| {
-                record.limits.retain(|limit, _| !reset.contains(limit));
-                record.limits.extend(set);
-                Ok(())
-            }),
-            TenantChange::SetClientUrl { name, url } => {
-                let (id, _) = self.find_non_default(name)?;
-                self.change(id, |record| {
-                    record.client_url.clone_from(url);
-                    Ok(())
-                })
-            }
+            TenantChange::Update(update) => self.update(update),
             TenantChange::Move { uid, id, step } => self.step_move(*uid, *id, step),
             TenantChange::BeginTimeline(timeline) => Ok(AppliedChange {
                 id: crate::REGISTRY_ID,
@@ -237,32 +249,15 @@ impl Registry {
         }
     }
 
-    fn create(
-        &mut self,
-        name: &str,
-        limits: &TenantLimits,
-        uid: TenantUid,
-        accepts_platform_ca: bool,
-        now: u64,
-    ) -> Result<AppliedChange, TenantError> {
-        check_name(name)?;
-        self.check_name_is_free(name)?;
-        if self.by_uid.contains_key(&uid) {
+    fn create(&mut self, record: TenantRecord) -> Result<AppliedChange, TenantError> {
+        check_name(&record.name)?;
+        self.check_name_is_free(&record.name)?;
+        if self.by_uid.contains_key(&record.uid) {
             return Err(TenantError::Exists);
         }
         let id = self.next_id()?;
         self.last = id;
         let changes = vec![record::put_last(id, self.last_sequence)];
-        let record = TenantRecord {
-            name: name.to_owned(),
-            created_at: now,
-            uid,
-            limits: limits.clone(),
-            accepts_platform_ca,
-            // Accepting the platform's CA counts as the first registration.
-            generation: u64::from(accepts_platform_ca),
-            ..TenantRecord::default()
-        };
         Ok(self.put(id, record, TenantEffect::Created, changes))
     }
 
@@ -384,13 +379,34 @@ impl Registry {
         }
     }
 
-    fn update(
-        &mut self,
-        name: &str,
-        change: impl FnOnce(&mut TenantRecord) -> Result<(), TenantError>,
-    ) -> Result<AppliedChange, TenantError> {
-        let (id, _) = self.find(name)?;
-        self.change(id, change)
+    fn update(&mut self, update: &TenantUpdate) -> Result<AppliedChange, TenantError> {
+        let TenantUpdate {
+            name,
+            set,
+            reset,
+            client_url,
+            owner,
+        } = update;
+        if name == DEFAULT_LIMITS && update.has_only_limits() {
+            return Ok(self.change_default_limits(set, reset));
+        }
+        // Such a limit on `default` could refuse even the request that removes it.
+        let stops_requests = set.keys().any(|limit| limit.stops_requests());
+        let (id, _) = match stops_requests || client_url.is_some() {
+            true => self.find_non_default(name)?,
+            false => self.find(name)?,
+        };
+        self.change(id, |record| {
+            record.limits.retain(|limit, _| !reset.contains(limit));
+            record.limits.extend(set);
+            if let Some(url) = client_url {
+                record.client_url.clone_from(url);
+            }
+            if let Some(owner) = owner {
+                record.owner.clone_from(owner);
+            }
+            Ok(())
+        })
     }
 
     pub(super) fn change(

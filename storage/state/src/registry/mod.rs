@@ -5,14 +5,16 @@ mod change;
 mod limit;
 mod move_state;
 mod moves;
+mod owner;
 pub(crate) mod record;
 
-pub use change::TenantChange;
+pub use change::{TenantChange, TenantUpdate};
 
 pub(crate) use limit::LimitsInUse;
 pub use limit::{DEFAULT_LIMITS, TenantLimit, TenantLimits};
 pub use move_state::{MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase};
 pub use moves::MoveStep;
+pub use owner::{InvalidOwner, TenantOwner};
 pub use record::registry_record_tenant;
 pub(crate) use record::{LAST_TENANT, LIMITS, TENANT};
 
@@ -139,6 +141,8 @@ pub struct TenantRecord {
     pub client_url: String,
     /// Its current or latest move from or to this cluster.
     pub last_move: Option<Box<Move>>,
+    /// For whom the platform has created it. It needs format level 2.
+    pub owner: Option<Arc<TenantOwner>>,
 }
 
 impl TenantRecord {

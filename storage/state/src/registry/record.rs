@@ -2,7 +2,7 @@
 
 use super::{
     CLIENT_CAS_MAX, ClientCa, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, Registry,
-    TenantLimit, TenantLimits, TenantMode, TenantRecord, TenantUid,
+    TenantLimit, TenantLimits, TenantMode, TenantOwner, TenantRecord, TenantUid,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_codec::{ByteReader, ByteWriter, FormatError};
@@ -16,6 +16,8 @@ pub(crate) const LAST_TENANT: u8 = b'i';
 pub(crate) const LIMITS: u8 = b'q';
 
 const FORMAT: u8 = 2;
+/// A tenant's record that has its owner before the fields of [`FORMAT`]. It needs format level 2.
+const FORMAT_WITH_OWNER: u8 = 3;
 
 pub(super) fn put_tenant(id: TenantId, record: &TenantRecord) -> Change {
     Change::PutMeta(tenant_key(id), record.encode())
@@ -69,15 +71,13 @@ impl Registry {
     /// Adds a stored record. Its key has one of the kinds above.
     pub(crate) fn restore(&mut self, key: &[u8], value: &Bytes) -> Result<(), FormatError> {
         let mut value = value.clone();
-        if value.take_u8()? != FORMAT {
-            return Err(FormatError::Invalid("format version"));
-        }
         match key {
             [TENANT, id @ ..] => {
                 let id = <[u8; 4]>::try_from(id).map_err(|_| FormatError::Invalid("number"))?;
                 let record = TenantRecord::decode(&mut value)?;
                 self.set(TenantId(u32::from_be_bytes(id)), record);
             }
+            _ if value.take_u8()? != FORMAT => return Err(FormatError::Invalid("format version")),
             [LAST_TENANT] => {
                 self.last = TenantId(value.take_u32_le()?);
                 self.last_sequence = value.take_u64_le()?;
@@ -92,7 +92,6 @@ impl Registry {
 impl TenantRecord {
     /// The inverse of [`TenantRecord::encode`]; `None` for any other bytes.
     pub fn from_bytes(mut value: Bytes) -> Option<TenantRecord> {
-        value.take_u8().ok().filter(|format| *format == FORMAT)?;
         TenantRecord::decode(&mut value)
             .ok()
             .filter(|_| value.is_empty())
@@ -100,7 +99,14 @@ impl TenantRecord {
 
     /// The value of its state record.
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![FORMAT];
+        let mut out = Vec::new();
+        match &self.owner {
+            None => out.put_u8(FORMAT),
+            Some(owner) => {
+                out.put_u8(FORMAT_WITH_OWNER);
+                owner.encode(&mut out);
+            }
+        }
         out.put_u8(self.mode.code());
         out.put_u64_le(self.created_at);
         out.put_u128(self.uid.0);
@@ -129,8 +135,12 @@ impl TenantRecord {
         out.into()
     }
 
-    /// Decodes what follows the format.
     fn decode(value: &mut Bytes) -> Result<TenantRecord, FormatError> {
+        let owner = match value.take_u8()? {
+            FORMAT => None,
+            FORMAT_WITH_OWNER => Some(TenantOwner::decode(value)?),
+            _ => return Err(FormatError::Invalid("format version")),
+        };
         let mode = TenantMode::from_code(value.take_u8()?).ok_or(FormatError::Invalid("mode"))?;
         let created_at = value.take_u64_le()?;
         let uid = TenantUid(u128::from_be_bytes(value.take_array()?));
@@ -175,6 +185,7 @@ impl TenantRecord {
             purged_at,
             limits,
             client_cas,
+            owner,
         })
     }
 }

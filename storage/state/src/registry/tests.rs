@@ -10,6 +10,7 @@ fn create(name: &str) -> TenantChange {
         uid: uid(name),
         accepts_platform_ca: false,
         now: NOW,
+        owner: None,
     }
 }
 
@@ -213,11 +214,12 @@ fn the_default_tenant_cannot_be_renamed_suspended_or_deleted() {
     ] {
         assert_eq!(stored.apply(&change), Err(TenantError::Default));
     }
-    let limit = TenantChange::Limit {
+    let limit = TenantChange::from(TenantUpdate {
         name: name(),
         set: [(TenantLimit::Bytes, 5)].into(),
         reset: Vec::new(),
-    };
+        ..TenantUpdate::default()
+    });
     stored.apply(&limit).unwrap();
     assert_eq!(stored.record(DEFAULT_TENANT).limits[&TenantLimit::Bytes], 5);
     let refused = stored
@@ -255,6 +257,7 @@ fn damaged_records_are_refused() {
         uid: uid("a"),
         accepts_platform_ca: false,
         now: NOW,
+        owner: None,
     };
     stored.apply(&change).unwrap();
     stored.apply(&register("a", 0, vec![ca(1)])).unwrap();
@@ -303,5 +306,86 @@ fn records_of_a_backup_that_contradict_each_other_are_refused() {
         };
         let records = [&records[..], &[(key.clone(), value.clone())]].concat();
         assert!(Registry::from_records(&records).is_err(), "{change:?}");
+    }
+}
+
+fn set_owner(name: &str) -> TenantUpdate {
+    TenantUpdate {
+        name: name.to_owned(),
+        owner: Some(Some(TenantOwner::new("team/a", b"data").unwrap())),
+        ..TenantUpdate::default()
+    }
+}
+
+#[test]
+fn an_owner_survives_other_changes_and_leaves_the_old_format_when_it_is_removed() {
+    let mut stored = Stored::default();
+    let id = stored.apply(&create("a")).unwrap();
+    let name = || "b".to_owned();
+    for change in [
+        set_owner("a").into(),
+        TenantChange::Rename {
+            name: "a".to_owned(),
+            new_name: name(),
+        },
+        TenantUpdate {
+            owner: None,
+            ..set_owner("b")
+        }
+        .into(),
+        TenantChange::Delete {
+            name: name(),
+            purged_at: NOW,
+        },
+        TenantChange::Undelete { name: name() },
+        TenantChange::Reset {
+            id,
+            last_revision: 1,
+            revocations: [].into(),
+        },
+    ] {
+        stored.apply(&change).unwrap();
+    }
+    assert_eq!(Some(stored.record("b").owner.clone()), set_owner("b").owner);
+    assert_eq!(stored.record("b").encode()[0], 3);
+    let remove = TenantUpdate {
+        owner: Some(None),
+        ..set_owner("b")
+    };
+    stored.apply(&remove.into()).unwrap();
+    assert_eq!(stored.record("b").encode()[0], 2);
+}
+
+#[test]
+fn default_can_have_an_owner_and_an_update_with_a_refused_part_changes_nothing() {
+    let mut stored = Stored::default();
+    let with_address = TenantUpdate {
+        client_url: Some("https://a".to_owned()),
+        ..set_owner(DEFAULT_TENANT)
+    };
+    assert_eq!(
+        stored.apply(&with_address.into()),
+        Err(TenantError::Default)
+    );
+    assert_eq!(
+        stored.apply(&set_owner(DEFAULT_LIMITS).into()),
+        Err(TenantError::NotFound)
+    );
+    stored.apply(&set_owner(DEFAULT_TENANT).into()).unwrap();
+    assert!(stored.record(DEFAULT_TENANT).owner.is_some());
+}
+
+#[test]
+fn the_owner_can_change_until_the_fence_of_a_move() {
+    let mut stored = Stored::default();
+    let id = stored.apply(&create("a")).unwrap();
+    for (step, expected) in [
+        (MoveStep::Start(Box::default()), Ok(id)),
+        (MoveStep::Follow, Ok(id)),
+        (MoveStep::Fence, Err(TenantError::Away)),
+    ] {
+        let (uid, id) = (uid("a"), 1);
+        stored.apply(&TenantChange::Move { uid, id, step }).unwrap();
+        assert_eq!(stored.apply(&set_owner("a").into()), expected);
     }
 }

@@ -155,6 +155,7 @@ impl Cluster {
             uid,
             accepts_platform_ca: true,
             now: 1,
+            owner: None,
         };
         self.apply(TenantId::DEFAULT, &Caller::Server, &Command::Tenant(change))
     }

@@ -4,6 +4,7 @@ use crate::moves::{
     client::{Client, fence, import_revision, import_status, importer, raise_alarm, row},
     side::Side,
 };
+use crate::tenants::owners::{owner, owner_of, set_owner};
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_proto::{
     admin::{self as pb, admin_client::AdminClient, tenants_client::TenantsClient},
@@ -177,6 +178,9 @@ async fn fill_full(at: &Location<'_>, root: &Raw) {
         .unwrap();
     alice.put(put_leased("a/leased", "value", 7)).await.unwrap();
     raise_alarm(root, AlarmType::Nospace).await;
+    set_owner(&at.side.admin(), "full", owner("team/full"))
+        .await
+        .unwrap();
     for command in [
         "tenant update full --limit=keys=999 --client-url=https://full.test:2379",
         "tenant suspend full --mode=read-only",
@@ -215,6 +219,11 @@ async fn observe_full(at: &Location<'_>, root: &Raw, compacted: i64) -> Observat
         .tenant_get_own(pb::TenantGetOwnRequest::default())
         .await;
     let own = own.unwrap().into_inner().tenant.unwrap();
+    let admin = Location { ca: None, ..*at }
+        .client("root")
+        .wait_accepted()
+        .await;
+    let owner = owner_of(&admin, &own.name).await;
     let alarms = root.alarm(AlarmRequest::default()).await.unwrap().alarms;
     let revocations = root.revocations().await;
     let (access, _) = root.access_export().await;
@@ -224,13 +233,14 @@ async fn observe_full(at: &Location<'_>, root: &Raw, compacted: i64) -> Observat
         part!("users' used quota", used),
         part!("owners of leases", is_owner),
         part!(
-            "UID, name, mode, limits, address, client CAs",
+            "UID, name, mode, limits, address, client CAs, owner",
             own.uid,
             own.name,
             own.mode,
             own.limits,
             own.client_url,
-            own.client_ca_pem
+            own.client_ca_pem,
+            owner
         ),
         part!("revision", revision(&now.header)),
         part!("compacted revision", compacted),

@@ -303,6 +303,7 @@ impl World {
             uid,
             accepts_platform_ca: true,
             now: self.time_ms() / 1_000,
+            owner: None,
         });
     }
 

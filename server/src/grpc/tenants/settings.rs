@@ -1,0 +1,92 @@
+//! TenantUpdate, and the validation of the settings that TenantCreate also takes.
+
+use super::{TenantsService, actions, moves};
+use crate::calls::call::Call;
+use holdfast_connections::response_body::EncodedResponse;
+use holdfast_proto::{Rpc, admin as pb};
+use holdfast_state::{TenantLimit, TenantLimits, TenantOwner, TenantUpdate};
+use holdfast_storage::level::FIRST_LEVEL;
+use std::collections::HashMap;
+use std::sync::Arc;
+use tonic::{Request, Status};
+
+impl TenantsService<'_> {
+    pub(crate) async fn tenant_update(
+        &self,
+        request: Request<pb::TenantUpdateRequest>,
+    ) -> Result<EncodedResponse<pb::TenantUpdateResponse>, Status> {
+        let (call, wire) = Call::begin(self.connection, Rpc::TenantUpdate, request).await;
+        call.audit().set_object(&wire.name);
+        call.run(async {
+            call.check_policy().await?;
+            let mut update = checked_update(&wire)?;
+            let action = actions::describe_update(&update);
+            // Format level 1 needs one command for the address and one for the limits. It refuses
+            // an update with an owner, which must then change nothing.
+            let level = self.state.tenants.members().level();
+            if level == FIRST_LEVEL && update.client_url.is_some() && update.owner.is_none() {
+                let address = TenantUpdate {
+                    name: wire.name.clone(),
+                    client_url: update.client_url.take(),
+                    ..TenantUpdate::default()
+                };
+                self.change_named(&call, &wire.name, address.into(), &action)
+                    .await?;
+            }
+            let changed = self.change_named(&call, &wire.name, update.into(), &action);
+            let tenant = Some(changed.await?);
+            Ok(pb::TenantUpdateResponse { tenant })
+        })
+        .await
+        .map(EncodedResponse::new)
+    }
+}
+
+fn checked_update(wire: &pb::TenantUpdateRequest) -> Result<TenantUpdate, Status> {
+    if let Some(url) = wire.client_url.as_ref().filter(|url| !url.is_empty()) {
+        moves::check_url(url)?;
+    }
+    let reset = wire.reset_limits.iter().map(|name| limit(name));
+    Ok(TenantUpdate {
+        name: wire.name.clone(),
+        set: limits(&wire.limits)?,
+        reset: reset.collect::<Result<_, Status>>()?,
+        client_url: wire.client_url.clone(),
+        owner: wire.owner.as_ref().map(owner).transpose()?,
+    })
+}
+
+/// An empty message means no owner.
+pub(super) fn owner(wire: &pb::TenantOwner) -> Result<Option<Arc<TenantOwner>>, Status> {
+    (*wire != pb::TenantOwner::default())
+        .then(|| TenantOwner::new(&wire.name, &wire.data))
+        .transpose()
+        .map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+fn limit(name: &str) -> Result<TenantLimit, Status> {
+    TenantLimit::from_name(name).ok_or_else(|| {
+        let known: Vec<&str> = TenantLimit::ALL.iter().map(|limit| limit.name()).collect();
+        Status::invalid_argument(format!(
+            "etcdserver: unknown limit {name:?}: the limits are {}",
+            known.join(", ")
+        ))
+    })
+}
+
+pub(super) fn limits(wire: &HashMap<String, i64>) -> Result<TenantLimits, Status> {
+    let checked = wire.iter().map(|(name, value)| {
+        let value = u64::try_from(*value).map_err(|_| {
+            Status::invalid_argument(format!("etcdserver: limit {name:?} must not be negative"))
+        })?;
+        let limit = limit(name)?;
+        if !limit.values().contains(&value) {
+            let (min, max) = limit.values().into_inner();
+            return Err(Status::invalid_argument(format!(
+                "etcdserver: limit {name:?} must be between {min} and {max}"
+            )));
+        }
+        Ok((limit, value))
+    });
+    checked.collect()
+}
