@@ -85,11 +85,10 @@ fn a_key_may_follow_its_parameters_but_must_not_be_encrypted() {
     );
 }
 
-#[tokio::test]
-async fn a_failed_creation_says_how_to_continue() {
+#[test]
+fn a_failed_creation_says_how_to_continue() {
     let (site, _) = site();
     let server = site.strict(&[]);
-    let admin = server.root().await;
     let ctl = |arguments| run_as(&site, &server, "root", arguments);
     fails(
         &ctl("create t --client-ca=a.crt --ca-key=b.key"),
@@ -108,10 +107,6 @@ async fn a_failed_creation_says_how_to_continue() {
     succeeds(&ctl("delete t"));
     fails(&ctl(create), "a deleted tenant");
     succeeds(&ctl("delete t --grace=0s"));
-    eventually(PATIENCE, "the removal", async || {
-        get_tenant(&admin, "t").await.err()
-    })
-    .await;
     succeeds(&ctl(create));
 }
 

@@ -77,6 +77,7 @@ impl<'a> TenantsService<'a> {
         call.run(async {
             call.check_policy().await?;
             check_not_uid(&wire.name)?;
+            self.wait_for_due_purge(&wire.name).await?;
             let accepts_platform_ca = wire.client_ca_pem.is_empty();
             if !accepts_platform_ca {
                 self.check_future_cas(&wire).await?;
@@ -428,6 +429,21 @@ impl<'a> TenantsService<'a> {
     async fn wait_until_applied(&self, tenant: &Tenant) -> Result<(), Status> {
         let applied = self.connection.node().wait_until_applied(tenant).await;
         applied.map_err(|error| self.connection.propose_error_status(error))
+    }
+
+    /// Waits while a deleted tenant whose grace period is over still has this name. Only the leader
+    /// removes it, periodically, which is too late for a creation right after the deletion.
+    async fn wait_for_due_purge(&self, name: &str) -> Result<(), Status> {
+        const TIMEOUT: Duration = Duration::from_secs(10);
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
+        let current = self.connection.node().raft.linearizable().await;
+        current.map_err(|error| self.connection.propose_error_status(error))?;
+        let purged_at = || self.record_named(name).ok()?.1.purged_at;
+        let started_at = tokio::time::Instant::now();
+        while purged_at().is_some_and(|at| at <= unix_now()) && started_at.elapsed() < TIMEOUT {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Refuses to delete a tenant with keys. This is checked before the proposal, because applying
