@@ -207,7 +207,7 @@ fn add_store(sampler: &mut Sampler<Node>) {
     sampler.gauge(
         "etcd_disk_defrag_inflight",
         "1 while a defragmentation is running.",
-        |_| false,
+        |node| node.store.defragmentations.is_running(),
     );
     sampler.gauge(
         "holdfast_staged_bytes",

@@ -8,7 +8,7 @@ use holdfast_node::Node;
 use holdfast_node::store::defragmentation::DefragmentResponder;
 use holdfast_storage::TenantId;
 use holdfast_storage::backend::{Defragmentation, PersistError, Reclaimed, Store};
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 /// Freeing one byte may require copying three. So reclaiming keeps up if it may run three times as
@@ -25,8 +25,6 @@ pub(super) struct Reclaimer {
     accepted: Vec<(TenantId, DefragmentResponder)>,
     /// The defragmentations in progress, which get one step each in turn.
     running: VecDeque<(Defragmentation, DefragmentResponder)>,
-    /// The tenants in `accepted` or `running`.
-    tenants: HashSet<TenantId>,
     /// The earliest time for the next step of a defragmentation.
     defragment_at: Instant,
     /// The earliest time for the next early checkpoint.
@@ -46,7 +44,6 @@ impl Reclaimer {
         Reclaimer {
             accepted: Vec::new(),
             running: VecDeque::new(),
-            tenants: HashSet::new(),
             defragment_at: Instant::now(),
             checkpoint_at: Instant::now(),
             has_waited: false,
@@ -61,12 +58,7 @@ impl Reclaimer {
 
     /// Takes new requests, before the staged changes are persisted.
     pub(super) fn accept(&mut self, node: &Node) {
-        let new = node
-            .store
-            .defragmentations
-            .take(|id| !self.tenants.contains(&id));
-        self.tenants.extend(new.iter().map(|(id, _)| id));
-        self.accepted.extend(new);
+        self.accepted.extend(node.store.defragmentations.take());
     }
 
     /// Reclaims space, and runs one step of a defragmentation. `persisted_in` is how long the
@@ -104,7 +96,6 @@ impl Reclaimer {
             match store.defragment(&mut job)? {
                 ended @ (Reclaimed::Done | Reclaimed::Unreadable) => {
                     self.waiting_steps = 0;
-                    self.tenants.remove(&job.tenant);
                     responder.send_replace(Some(ended == Reclaimed::Done));
                 }
                 step => {
