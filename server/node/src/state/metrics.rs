@@ -50,7 +50,7 @@ impl StateMetrics {
             ),
             leases_renewed: r.counter(
                 "etcd_debugging_lease_renewed_total",
-                "Leases renewed by this member as leader.",
+                "Lease keep-alive requests that this member has answered.",
             ),
             leases_expired: r.counter(
                 "etcd_debugging_server_lease_expired_total",
