@@ -46,3 +46,10 @@ fn a_read_fails_over_after_a_broken_stream_but_not_after_a_rate_limit() {
     let limited = (Code::ResourceExhausted, "etcdserver: too many requests");
     assert_eq!(count_attempts("get k", Some(limited)), 1);
 }
+
+#[test]
+fn only_a_read_fails_over_after_a_timeout() {
+    let timeout = Some((Code::DeadlineExceeded, "context deadline exceeded"));
+    assert_eq!(count_attempts("get k", timeout), 2);
+    assert_eq!(count_attempts("put k v", timeout), 1);
+}

@@ -24,7 +24,7 @@ impl Client {
     ///
     /// As far as `retry` permits, the call tries the kept connection, and then each endpoint. If a
     /// member may be restarting or electing a leader, it starts over until the retry timeout has
-    /// passed. A rate limit ends the call, and so does a timeout on a new connection.
+    /// passed. A rate limit ends the call. Each attempt has the full request timeout.
     ///
     /// # Errors
     ///
@@ -185,7 +185,6 @@ impl Attempts {
         // repeatable request. It does not help with wrong settings or a learner.
         self.may_recover |= match (&error, error.code()) {
             _ if matches!(error.kind(), ErrorKind::Misconfigured | ErrorKind::Learner) => false,
-            (Error::Request(_), Code::DeadlineExceeded) => return Err(error),
             (Error::Request(_), code) => code == Code::Unavailable && self.retry == Retry::Safe,
             _ => true,
         };

@@ -31,7 +31,7 @@ pub(crate) struct GlobalArgs {
     #[arg(short, long, global = true, value_name = "FORMAT")]
     #[arg(default_value = "simple")]
     pub(crate) write_out: String,
-    /// Timeout of a request, excluding the time to connect.
+    /// Timeout of a request at one endpoint, excluding the time to connect.
     #[arg(long, global = true, value_parser = parse_duration, default_value = "5s")]
     pub(crate) command_timeout: Duration,
     /// Timeout for connecting to the endpoints.
