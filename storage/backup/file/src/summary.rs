@@ -12,7 +12,7 @@ pub struct SnapshotSummary {
     pub hash: u32,
     /// The revision of the last stored change.
     pub revision: i64,
-    /// The keys that exist.
+    /// The keys that exist in the tenant `default`.
     pub keys: u64,
     /// The size of the database.
     pub bytes: u64,
@@ -60,10 +60,25 @@ impl SnapshotSummary {
             ([], []) => String::new(),
             ([], missing) => format!("missing tenants: {}\n", missing.join(" ")),
             (saved, _) => format!(
-                "tenants: {}\nbackup key: {}\n",
+                "tenants: {}\nbackup key: {}\n\
+                 The revision and the keys are those of the tenant default.\n\
+                 `snapshot verify` shows those of the others.\n",
                 saved.join(" "),
                 self.backup_key
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_with_other_tenants_says_that_it_counts_only_default() {
+        let mut summary = SnapshotSummary::default();
+        assert_eq!(summary.tenant_lines(), "");
+        summary.tenants.push("acme".to_owned());
+        assert!(summary.tenant_lines().contains("of the tenant default"));
     }
 }
