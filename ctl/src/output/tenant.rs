@@ -6,9 +6,9 @@ use std::{
 };
 
 use holdfast_proto::admin::{Move, MovePhase, Tenant, TenantMode, TenantUsage};
+use holdfast_status::format;
 
 use super::{go_json::Object, printable, table, utc};
-use crate::go_syntax::human_size;
 
 const COLUMNS: &[&str] = &[
     "name",
@@ -143,7 +143,7 @@ fn row(tenant: &Tenant) -> Vec<String> {
 }
 
 fn size(bytes: i64) -> String {
-    human_size(u64::try_from(bytes).unwrap_or_default())
+    format::bytes(bytes as f64)
 }
 
 /// A tenant's usage. If none is reported, it is zero only for a tenant without conditions and
@@ -161,7 +161,10 @@ pub(super) fn cluster_usage_row(tenant: &Tenant) -> Vec<String> {
         Some(tenant.name.clone()),
         count(|usage| usage.keys),
         usage.map(|usage| size(usage.bytes)),
-        cluster.map(|cluster| cluster.quota_bytes.map_or("none".to_owned(), human_size)),
+        cluster.map(|cluster| match cluster.quota_bytes {
+            Some(quota) => format::bytes(quota as f64),
+            None => "none".to_owned(),
+        }),
         count(|usage| usage.revision),
         count(|usage| usage.leases),
         count(|usage| usage.watch_streams),

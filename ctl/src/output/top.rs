@@ -3,7 +3,6 @@
 use holdfast_proto::admin::{AccountUsage, TopResponse};
 
 use super::{Format, go_json, table};
-use crate::go_syntax::human_size;
 
 /// One line of JSON, or two tables.
 pub(crate) fn render(format: Format, top: &TopResponse) -> Vec<u8> {
@@ -63,7 +62,7 @@ fn row(usage: &AccountUsage) -> Vec<String> {
         );
     }
     row.extend(values(usage).map(|(column, _, value)| match column {
-        "memory" => human_size(value),
+        "memory" => holdfast_status::format::bytes(value as f64),
         _ => value.to_string(),
     }));
     row
