@@ -268,7 +268,7 @@ fn a_bad_command_line_fails_with_its_exit_code_and_message() {
         (
             &["cert", "create-client", "--tenant=a", "--out=."],
             128,
-            "Error: cert create-client needs --tenant, --out, either --user or --no-user, and no arguments",
+            "Error: cert create-client needs the name of a user, or --no-user",
         ),
         (
             &["completion", "tcsh"],

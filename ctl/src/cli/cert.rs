@@ -44,10 +44,12 @@ pub(crate) enum CertCommand {
     ///
     /// The files are `client-<user>.crt` and `client-<user>.key`. With --tenant and --out, it signs
     /// with the CA that `tenant create --out` has written. If your own certificate (--cert) is of
-    /// such a CA, the defaults are its tenant and its directory.
+    /// such a CA, the defaults are its tenant and its directory. There, `--renew root` replaces
+    /// client.crt and client.key.
     ///
     /// If there is no client-ca.crt, it signs with the ca.crt of the quick start or of
-    /// `dev-cluster`. Without --ca-dir, it also looks for that in holdfast-keys.
+    /// `dev-cluster`. Without --ca-dir, it also looks for that beside your own certificate, in
+    /// holdfast-keys, and in holdfast-dev/certs.
     CreateClient(CreateClientArgs),
     /// List the client certificates that your tenant uses, on all members.
     ///

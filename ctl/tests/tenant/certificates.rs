@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Output};
 
 use holdfast_certs::{ClientCa, DevCa, certificates_in};
 
-use super::{check, holdfastctl, listing, run, text};
+use super::{check, holdfastctl, listing, read, run, text};
 
 /// Writes the CA of the tenant `acme` as `tenant create --out` does.
 fn write_ca(dir: &Path) {
@@ -69,10 +69,9 @@ fn wrong_names_and_existing_files_are_refused() {
     write_ca(dir);
     fs::write(dir.join("client-old.key"), "old").expect("a new file");
     let before = listing(dir);
-    let missing =
-        "cert create-client needs --tenant, --out, either --user or --no-user, and no arguments";
+    let missing = "cert create-client needs the name of a user, or --no-user";
     let exists = format!(
-        "{}/client-old.key already exists; use another directory, or move the file away",
+        "{}/client-old.key already exists; give --renew to replace it",
         text(dir)
     );
     let other = format!(
@@ -83,13 +82,13 @@ fn wrong_names_and_existing_files_are_refused() {
         "{}/client-ca.crt is the CA of a tenant: give --tenant \"acme\"",
         text(dir)
     );
-    let slash = "--user \"a/b\": a slash or a control character cannot be used in a file name";
+    let slash = "the user \"a/b\" cannot be part of a file name: it is empty, or has a slash or a control character";
+    let ca_files = "the files of a user \"ca\" would have the names of the CA's";
     let validity = "the validity of a certificate must be between 1 second and 100 years";
     for (flags, code, error) in [
         (&["--tenant=acme"][..], 128, missing),
-        (&["--tenant=acme", "--user=a", "--no-user"], 128, missing),
         (&["--user=a"], 128, &of_tenant),
-        (&["--tenant=acme", "--user=a", "b"], 128, missing),
+        (&["--tenant=acme", "--renew", "ca"], 128, ca_files),
         (&["--tenant=acme", "--user=a/b"], 128, slash),
         (&["--tenant=umbrella", "--user=a"], 128, &other),
         (&["--tenant=acme", "--user=old"], 1, &exists),
@@ -146,6 +145,8 @@ fn the_root_of_a_tenant_gets_certificates_of_its_tenant_unless_it_names_another_
     assert_prints("show acme/client-alice.crt", "O=acme");
     assert_prints("create-client carol --out=other", "other/client-carol.crt");
     assert_prints("show other/client-carol.crt", "O=acme");
+    assert_prints("create-client carl --tenant=acme", "acme/client-carl.crt");
+    assert_prints("create-client carl --tenant=other", "--ca-dir or --out");
     // `--ca-dir` selects the platform's CA.
     assert_prints(
         "create-client dave --ca-dir=holdfast-keys",
@@ -157,6 +158,48 @@ fn the_root_of_a_tenant_gets_certificates_of_its_tenant_unless_it_names_another_
         "create-client eve",
         "Your certificate is of tenant \"acme\"",
     );
+}
+
+#[test]
+fn the_ca_of_a_dev_cluster_is_found_in_its_default_directory_or_beside_the_callers_certificate() {
+    let root = tempfile::tempdir().expect("a directory");
+    for (dir, line) in [
+        ("holdfast-dev", "a"),
+        (
+            "x",
+            "b --cert=x/certs/client-root.crt --key=x/certs/client-root.key",
+        ),
+    ] {
+        fs::create_dir(root.path().join(dir)).expect("a directory");
+        DevCa::open_or_create(&root.path().join(dir).join("certs")).expect("a CA");
+        let mut command = holdfastctl(&["cert", "create-client"]);
+        command.args(line.split(' ')).current_dir(root.path());
+        let output = command.output().expect("the binary runs");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            printed.contains(&format!("{dir}/certs/ca.crt")),
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
+fn a_renewal_for_root_replaces_the_certificate_of_a_tenants_directory() {
+    let root = tempfile::tempdir().expect("a directory");
+    let dir = root.path();
+    run(&["cert", "create-ca", "--tenant=acme", "--out", text(dir)]);
+    let replaces = |flags: &[&str], file: &str| {
+        let before = read(&dir.join(file));
+        let output = create(dir, &[&["--tenant=acme"], flags].concat());
+        assert!(output.status.success(), "{output:?}");
+        read(&dir.join(file)) != before
+    };
+    assert!(replaces(&["--renew", "root"], "client.crt"));
+    assert!(!replaces(&["--renew", "alice"], "client.crt"));
+    // Without `--renew`, root gets a second certificate. A renewal then replaces both.
+    assert!(!replaces(&["root"], "client.crt"));
+    assert!(replaces(&["--renew", "root"], "client-root.crt"));
+    assert!(replaces(&["--renew", "root"], "client.key"));
 }
 
 #[test]

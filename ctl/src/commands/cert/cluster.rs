@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Failure,
-    cli::{CreateCaArgs, CreateClientArgs, IssueArgs},
+    cli::{CreateCaArgs, CreateClientArgs, Globals, IssueArgs},
     commands::bad_arguments,
     go_syntax::quote,
     output::Style,
@@ -19,8 +19,8 @@ use crate::{
 
 pub(super) const RENEW_ADVICE: &str = "give --renew to replace it";
 
-/// Where `holdfast` without flags creates its CA.
-const QUICK_START_DIR: &str = "holdfast-keys";
+/// Where `holdfast` and `holdfastctl dev-cluster` without flags create their CA.
+const DEVELOPMENT_CA_DIRS: [&str; 2] = ["holdfast-keys", "holdfast-dev/certs"];
 
 pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure> {
     let (out, validity) = (out_dir(&args.out)?, args.validity);
@@ -55,9 +55,13 @@ pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure
     plan.report(style, &message)
 }
 
-pub(super) fn create_client(args: &CreateClientArgs, style: Style) -> Result<(), Failure> {
+pub(super) fn create_client(
+    globals: &Globals,
+    args: &CreateClientArgs,
+    style: Style,
+) -> Result<(), Failure> {
     let (users, out) = (users(args)?, out_dir(&args.issue.out)?);
-    let (dir, client_ca, server_ca) = match single_ca_dir(&args.issue)? {
+    let (dir, client_ca, server_ca) = match single_ca_dir(globals, &args.issue)? {
         Some(dir) => (dir, "ca", "ca.crt"),
         None => (ca_dir(&args.issue)?, "client-ca", "server-ca.crt"),
     };
@@ -79,14 +83,21 @@ pub(super) fn create_client(args: &CreateClientArgs, style: Style) -> Result<(),
 }
 
 /// Without a client CA, finds the one CA that the quick start and `dev-cluster` use for both sides.
-fn single_ca_dir(args: &IssueArgs) -> Result<Option<&Path>, Failure> {
+fn single_ca_dir<'a>(
+    globals: &'a Globals,
+    args: &'a IssueArgs,
+) -> Result<Option<&'a Path>, Failure> {
     let given = ca_dir(args)?;
     if !matches!(given.join("client-ca.crt").try_exists(), Ok(false)) {
         return Ok(None);
     }
-    let quick_start = args.ca_dir.is_empty().then_some(Path::new(QUICK_START_DIR));
-    let mut dirs = std::iter::once(given).chain(quick_start);
-    Ok(dirs.find(|dir| dir.join("ca.key").exists()))
+    let mut dirs = vec![given];
+    if args.ca_dir.is_empty() {
+        let own_cert = globals.tls.cert.as_ref().map(Path::new);
+        dirs.extend(own_cert.and_then(Path::parent));
+        dirs.extend(DEVELOPMENT_CA_DIRS.map(Path::new));
+    }
+    Ok(dirs.into_iter().find(|dir| dir.join("ca.key").exists()))
 }
 
 fn next_step(args: &CreateClientArgs, user: &str, ca: &Path) -> String {

@@ -28,13 +28,15 @@ pub(super) async fn run<'a>(
             Some(name) => tenant::create_ca(name, args, style),
             None => cluster::create_ca(args, style),
         },
-        CertCommand::CreateClient(args) => match &args.tenant {
-            Some(name) => tenant::create_client(name, args, style),
-            None => match tenant::tenant_of_caller(globals, &args.issue) {
-                Some((name, dir)) => tenant::create_clients_of_caller(&name, dir, args, style),
-                None => cluster::create_client(args, style),
-            },
-        },
+        CertCommand::CreateClient(args) => {
+            let own = tenant::tenant_of_caller(globals, &args.issue)
+                .filter(|(own, _)| args.tenant.as_ref().is_none_or(|name| name == own));
+            match (own, &args.tenant) {
+                (Some((name, dir)), _) => tenant::create_clients_of_caller(&name, dir, args, style),
+                (None, Some(name)) => tenant::create_client(name, args, style),
+                (None, None) => cluster::create_client(globals, args, style),
+            }
+        }
         CertCommand::CreateServer(args) => members::create_server(args, style),
         CertCommand::CreatePeer { args, install_dir } => {
             members::create_peer(args, install_dir, style)

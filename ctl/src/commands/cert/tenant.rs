@@ -5,9 +5,9 @@ use std::{path::Path, time::SystemTime};
 use holdfast_certs::{CertificateSummary, ClientCa, IssueError, Issued, utc};
 
 use super::{
-    cluster::{file_stem, users},
+    cluster::{RENEW_ADVICE, file_stem, users},
     failed,
-    files::FilePlan,
+    files::{FilePlan, ca_dir, out_dir},
 };
 use crate::{
     Exit, Failure,
@@ -39,43 +39,18 @@ pub(super) fn create_ca(tenant: &str, args: &CreateCaArgs, style: Style) -> Resu
     show(style, Path::new(out), "root", &root, [ROOT_CERT, ROOT_KEY])
 }
 
+/// Issues certificates for a tenant other than the caller's, whose CA the flags must locate.
 pub(super) fn create_client(
     tenant: &str,
     args: &CreateClientArgs,
     style: Style,
 ) -> Result<(), Failure> {
-    let user = args.user.as_deref().unwrap_or_default();
-    let out = args.issue.out.as_deref().unwrap_or_default();
-    if tenant.is_empty()
-        || user.is_empty() != args.no_user
-        || out.is_empty()
-        || !args.users.is_empty()
-    {
-        return bad_arguments(
-            "cert create-client needs --tenant, --out, either --user or --no-user, and no arguments",
-        );
+    let (users, args) = (users(args)?, &args.issue);
+    if args.out.is_none() && args.ca_dir.is_empty() {
+        return bad_arguments("name the directory of the tenant's CA with --ca-dir or --out");
     }
-    if user.eq_ignore_ascii_case("ca") && args.issue.renew {
-        return bad_arguments("--renew for a user \"ca\" would replace the files of the CA");
-    }
-    // The name is part of the file names.
-    if user.contains('/') || user.contains(char::is_control) {
-        let user = quote(user.as_bytes());
-        return bad_arguments(format!(
-            "--user {user}: a slash or a control character cannot be used in a file name"
-        ));
-    }
-    let ca_dir = match args.issue.ca_dir.as_str() {
-        "" => Path::new(out),
-        dir => Path::new(dir),
-    };
-    issue(
-        &open_tenant_ca(ca_dir, tenant)?,
-        &[user.to_owned()],
-        Path::new(out),
-        &args.issue,
-        style,
-    )
+    let dir = ca_dir(args)?;
+    issue(&open_tenant_ca(dir, tenant)?, dir, &users, args, style)
 }
 
 /// The tenant of the caller's own certificate, and the directory in which its CA is expected.
@@ -84,7 +59,6 @@ pub(super) fn tenant_of_caller<'a>(
     globals: &'a Globals,
     args: &'a IssueArgs,
 ) -> Option<(String, &'a Path)> {
-    let first_in = |file: &Path| CertificateSummary::read(file).ok()?.into_iter().next();
     let cert_file = Path::new(globals.tls.cert.as_ref()?);
     let own = first_in(cert_file)?;
     let tenant = own
@@ -128,31 +102,55 @@ pub(super) fn create_clients_of_caller(
             "Your certificate is of tenant {tenant}. Name the CA that is to sign with --ca-dir.\n"
         ))
     })?;
-    let out = args.issue.out.as_deref().map_or(ca_dir, Path::new);
-    issue(&ca, &users(args)?, out, &args.issue, style)
+    issue(&ca, ca_dir, &users(args)?, &args.issue, style)
 }
 
 /// Writes a certificate for each user. An empty name stands for a certificate without a user.
 fn issue(
     ca: &ClientCa,
+    ca_dir: &Path,
     users: &[String],
-    out: &Path,
     args: &IssueArgs,
     style: Style,
 ) -> Result<(), Failure> {
+    let out = match args.out {
+        Some(_) => out_dir(&args.out)?,
+        None => ca_dir,
+    };
     let (mut plan, mut all) = (FilePlan::new(args.renew), Vec::new());
     for user in users {
-        let issued = match user.as_str() {
-            "" => ca.issue_without_user(args.validity),
-            user => ca.issue(user, args.validity),
-        };
-        let (name, issued) = (file_stem(user), issued.map_err(failed)?);
-        plan.add_pair(out, &name, &issued);
-        all.push((user, issued, format!("{name}.crt"), format!("{name}.key")));
+        for name in file_stems(ca, user, out, args.renew) {
+            let issued = match user.as_str() {
+                "" => ca.issue_without_user(args.validity),
+                user => ca.issue(user, args.validity),
+            };
+            let issued = issued.map_err(failed)?;
+            plan.add_pair(out, &name, &issued);
+            all.push((user, issued, format!("{name}.crt"), format!("{name}.key")));
+        }
     }
-    plan.write("use another directory, or move the file away")?;
+    plan.write(RENEW_ADVICE)?;
     all.iter()
         .try_for_each(|(user, issued, cert, key)| show(style, out, user, issued, [cert, key]))
+}
+
+/// The names of a user's files, without the extension. `tenant create --out` writes root's
+/// certificate to `client.crt`, so a renewal replaces that file if it identifies the same user.
+fn file_stems(ca: &ClientCa, user: &str, out: &Path, is_renewal: bool) -> Vec<String> {
+    let is_of_user = |old: CertificateSummary| {
+        old.issuer_tenant == ca.organization()
+            && matches!(old.user, Ok(Some(holder)) if holder.user == user)
+    };
+    let mut stems = vec![file_stem(user)];
+    if is_renewal && first_in(&out.join(ROOT_CERT)).is_some_and(is_of_user) {
+        stems.retain(|stem| out.join(format!("{stem}.crt")).exists());
+        stems.push("client".to_owned());
+    }
+    stems
+}
+
+fn first_in(file: &Path) -> Option<CertificateSummary> {
+    CertificateSummary::read(file).ok()?.into_iter().next()
 }
 
 fn show(
