@@ -2,8 +2,7 @@
 
 use std::{fmt::Write, time::Duration};
 
-use base64::{Engine, engine::general_purpose::STANDARD};
-use holdfast_certs::{ClientCa, IssueError, Target, certificates_in};
+use holdfast_certs::{ClientCa, IssueError, Target, certificate_pem, certificates_in};
 
 use super::{bad_arguments, kubernetes_user};
 use crate::{
@@ -152,23 +151,10 @@ impl TenantFiles {
 /// The certificates of a PEM file, without anything else in it. So a private key in the same file
 /// is neither sent nor copied.
 pub(super) fn certificates_pem(path: &str) -> Result<String, Failure> {
-    let certificates = match certificates_in(path.as_ref()) {
-        Ok(certificates) => certificates,
-        Err(error) => return bad_arguments(error.to_string()),
-    };
-    let mut pem = String::new();
-    for der in certificates {
-        pem.push_str("-----BEGIN CERTIFICATE-----\n");
-        for (at, letter) in STANDARD.encode(der).chars().enumerate() {
-            // RFC 7468 requires lines of 64 characters.
-            if at > 0 && at % 64 == 0 {
-                pem.push('\n');
-            }
-            pem.push(letter);
-        }
-        pem.push_str("\n-----END CERTIFICATE-----\n");
+    match certificates_in(path.as_ref()) {
+        Ok(found) => Ok(found.iter().map(|der| certificate_pem(der)).collect()),
+        Err(error) => bad_arguments(error.to_string()),
     }
-    Ok(pem)
 }
 
 /// The absolute path of a directory, as text that fits into one line.
