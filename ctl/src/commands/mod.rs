@@ -230,6 +230,10 @@ fn items(list: &[String]) -> impl Iterator<Item = &str> {
         .filter(|item| !item.is_empty())
 }
 
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Error, error.to_string())
+}
+
 fn bad_arguments<T>(text: impl Into<String>) -> Result<T, Failure> {
     Err(Failure::new(Exit::BadArguments, text))
 }

@@ -2,18 +2,18 @@
 //! proof: a certificate that the CA issues for the tenant's challenge, which is a text from the
 //! cluster that identifies the tenant and this registration.
 
-use std::{fmt::Display, time::SystemTime};
+use std::time::SystemTime;
 
 use holdfast_certs::{CaCertificate, Challenge, Consent};
 use holdfast_proto::admin::{Tenant, TenantRegisterClientCasRequest, TenantSetClientCasRequest};
 
 use super::{
-    Context, bad_arguments, items,
+    Context, bad_arguments, failed, items,
     tenant_files::certificates_pem,
     tenant_lookup::{get_by_name, get_own, show},
 };
 use crate::{
-    Exit, Failure,
+    Failure,
     cli::{ClientCaArgs, ConsentArgs},
     output,
 };
@@ -172,8 +172,4 @@ pub(super) async fn set(
     };
     let response = context.client.tenant_set_client_cas(&request);
     show(context, response.await?.tenant, "Client CAs replaced\n")
-}
-
-fn failed(error: impl Display) -> Failure {
-    Failure::new(Exit::Error, error.to_string())
 }

@@ -2,11 +2,11 @@
 
 use std::{fmt::Write, time::Duration};
 
-use holdfast_certs::{ClientCa, IssueError, Target, certificate_pem, certificates_in};
+use holdfast_certs::{ClientCa, Target, certificate_pem, certificates_in};
 
-use super::{bad_arguments, kubernetes_user};
+use super::{bad_arguments, failed, kubernetes_user};
 use crate::{
-    Exit, Failure,
+    Failure,
     cli::Globals,
     go_syntax::quote,
     new_files::{Access, NewFiles},
@@ -176,10 +176,6 @@ fn absolute(dir: &str) -> Result<String, Failure> {
             quote(dir.as_bytes())
         )),
     }
-}
-
-fn failed(error: IssueError) -> Failure {
-    Failure::new(Exit::Error, error.to_string())
 }
 
 /// A script that sets the variables of etcdctl, which holdfastctl uses, too.

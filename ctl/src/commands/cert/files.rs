@@ -48,7 +48,7 @@ pub(super) fn out_flag(out: &Option<String>) -> String {
 /// Opens the CA `<name>.crt` of a cluster, with its key.
 pub(super) fn open_ca(dir: &Path, name: &str) -> Result<ClusterCa, Failure> {
     let cert_file = ca_file(dir, name)?;
-    let summaries = CertificateSummary::read(&cert_file).map_err(|error| failed(error.into()))?;
+    let summaries = CertificateSummary::read(&cert_file).map_err(failed)?;
     if let Some(tenant) = summaries.first().and_then(|ca| ca.subject_tenant.as_ref()) {
         let (file, tenant) = (cert_file.display(), quote(tenant.as_bytes()));
         return bad_arguments(format!(
@@ -82,7 +82,7 @@ fn ca_file(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
 
 /// The certificates of the CA file `<name>.crt`, without a key that the file may also contain.
 pub(super) fn ca_pem(dir: &Path, name: &str) -> Result<String, Failure> {
-    let found = certificates_in(&ca_file(dir, name)?).map_err(|error| failed(error.into()))?;
+    let found = certificates_in(&ca_file(dir, name)?).map_err(failed)?;
     Ok(found.iter().map(|der| certificate_pem(der)).collect())
 }
 

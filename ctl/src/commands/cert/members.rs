@@ -322,7 +322,7 @@ fn is_dns_name(host: &str) -> bool {
 
 /// The hosts of an existing certificate, those of the loopback interface last.
 fn hosts_in(file: &Path) -> Result<Vec<String>, Failure> {
-    let found = CertificateSummary::read(file).map_err(|error| failed(error.into()))?;
+    let found = CertificateSummary::read(file).map_err(failed)?;
     let mut hosts = found.into_iter().next().map_or(Vec::new(), |c| c.hosts);
     hosts.sort_by_key(|host| LOOPBACK.contains(&host.as_str()));
     Ok(hosts)

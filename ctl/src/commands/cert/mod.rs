@@ -8,11 +8,9 @@ mod revoke;
 mod show;
 mod tenant;
 
-use holdfast_certs::IssueError;
-
-use super::Context;
+use super::{Context, failed};
 use crate::{
-    Exit, Failure,
+    Failure,
     cli::{CertCommand, Globals},
     output::Style,
 };
@@ -48,8 +46,4 @@ pub(super) async fn run<'a>(
         CertCommand::ListRevoked => revoke::list(&context()?).await,
         CertCommand::Show { files } => show::run(files, style),
     }
-}
-
-fn failed(error: IssueError) -> Failure {
-    Failure::new(Exit::Error, error.to_string())
 }

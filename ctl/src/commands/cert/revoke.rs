@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use holdfast_certs::{CertificateSummary, TlsError, normalize_serial, read_crl_entries};
+use holdfast_certs::{CertificateSummary, normalize_serial, read_crl_entries};
 use holdfast_proto::admin::{
     ListRevocationsRequest, Revocation, RevocationTarget, RevokeRequest, RevokeResponse,
     UnrevokeRequest,
@@ -14,7 +14,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use crate::{
     Exit, Failure,
     cli::{RevocationArgs, RevokeArgs},
-    commands::{Context, bad_arguments},
+    commands::{Context, bad_arguments, failed},
     output::{self, Format},
 };
 
@@ -22,10 +22,6 @@ use crate::{
 const TARGETS_PER_REVOKE: usize = 250;
 /// See `UnrevokeRequest`.
 const TARGETS_PER_UNREVOKE: usize = 25;
-
-fn unreadable(error: TlsError) -> Failure {
-    Failure::new(Exit::Error, error.to_string())
-}
 
 fn certificate(serial: String, ca_name_sha256: &[u8]) -> RevocationTarget {
     RevocationTarget {
@@ -38,7 +34,7 @@ fn certificate(serial: String, ca_name_sha256: &[u8]) -> RevocationTarget {
 /// The revocation target for the first certificate in a file, and the tenant that its URI names.
 /// That text is empty if the URI names none.
 fn targets_of_file(path: &Path) -> Result<(Vec<RevocationTarget>, String), Failure> {
-    let all = CertificateSummary::read(path).map_err(unreadable)?;
+    let all = CertificateSummary::read(path).map_err(failed)?;
     let Some(first) = all
         .into_iter()
         .next()
@@ -62,7 +58,7 @@ fn targets(args: &RevocationArgs) -> Result<(Vec<RevocationTarget>, String), Fai
     if let Some(path) = &args.file {
         return targets_of_file(path);
     } else if let Some(path) = &args.crl {
-        let entries = read_crl_entries(path).map_err(unreadable)?.into_iter();
+        let entries = read_crl_entries(path).map_err(failed)?.into_iter();
         return Ok((
             entries
                 .map(|it| certificate(it.hex, &it.issuer_sha256))
