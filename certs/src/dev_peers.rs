@@ -13,7 +13,7 @@ use crate::{
     durable_file::{self, PRIVATE_MODE},
     error::{IssueError, Warning},
     identity::LeafNames,
-    issue::{Issued, LeafRequest, YEAR},
+    issue::{LeafRequest, YEAR},
     key_material::Side,
     named_user::SpiffeId,
 };
@@ -104,15 +104,6 @@ impl DevPeerCa {
         durable_file::restrict_permissions(&dir.join(key), PRIVATE_MODE, &mut Vec::new())?;
         let [cert, key] = names.map(|name| dir.join(name));
         Ok(DevMemberFiles { cert, key })
-    }
-
-    /// Issues a certificate like [`Self::member`], but writes nothing.
-    ///
-    /// # Errors
-    ///
-    /// The CA's key is missing, or a name is invalid.
-    pub fn issue_member(&self, name: &str, hosts: &[&str]) -> Result<Issued, IssueError> {
-        self.authority.issue(&request(name, hosts)?)
     }
 }
 

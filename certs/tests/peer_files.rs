@@ -345,7 +345,6 @@ fn members_of_a_development_cluster_keep_their_certificates() {
     assert_ne!(fs::read(&files.cert).unwrap(), made);
     for bad in ["", ".", "..", "a/b", "a b", "ä", &"a".repeat(201)] {
         assert!(ca.member(bad, &[]).is_err(), "{bad:?}");
-        assert!(ca.issue_member(bad, &[]).is_err(), "{bad:?}");
     }
     assert!(ca.member("m2", &["höst"]).is_err());
     // A certificate of another CA is not overwritten.
