@@ -56,7 +56,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # The suite `upgrade` builds the commit of the previous release.
+          # The suites `upgrade` and `kubernetes/operator` build the commit of the previous release.
           fetch-depth: 0
       - uses: ./.github/actions/prepare
       - run: cargo xtask suite "$GROUP"

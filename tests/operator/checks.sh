@@ -5,12 +5,12 @@ say() { echo "$*" && echo "               $*" >&3; }
 fail() { echo "$*" >&2 && exit 1; }
 now_ms() { date +%s%3N; }
 
-# within SECONDS COMMAND…: repeats the command until it succeeds.
+# within SECONDS COMMAND…: repeats the command until it succeeds. Long waits poll less often.
 within() {
-    local deadline=$((SECONDS + $1)) output
+    local began=$SECONDS output
     until output=$("${@:2}" 2>&1); do
-        ((SECONDS < deadline)) || fail "$output"$'\n'"not within $1 s: ${*:2}"
-        sleep 0.5
+        ((SECONDS - began < $1)) || fail "$output"$'\n'"not within $1 s: ${*:2}"
+        sleep "$((SECONDS - began < 4 ? 500 : SECONDS - began < 20 ? 1000 : 2000))e-3"
     done
 }
 eventually() { within 180 "$@"; }
@@ -34,8 +34,8 @@ prints() {
 # refuses REGEX COMMAND…: the command fails with such an output.
 refuses() { prints "$1" not "${@:2}"; }
 
-# A further `-n` selects another namespace.
-k() { kubectl -n holdfast "$@"; }
+# A further `-n` selects another namespace. Garbage collection is a quarter of kubectl's CPU time.
+k() { GOGC=1000 kubectl -n holdfast "$@"; }
 # field FILTER OBJECT…: prints the result of jq's filter, and fails if that is false or null.
 field() { k get "${@:2}" -o json | jq -er "$1"; }
 # condition OBJECT…: prints "STATUS REASON MESSAGE" for the object's present generation.
@@ -49,7 +49,7 @@ reports() { eventually prints "^False .*($1)" condition "${@:2}"; }
 
 diagnose() {
     local namespace pod
-    kubectl get pods,pvc,endpointslices -A -o wide | head -n 70
+    kubectl get nodes,pods,pvc,endpointslices -A -o wide | head -n 70
     kubectl get holdfastclusters,tenants,tenantmoves -A -o json |
         jq -c '.items[:40][] | [.kind, .metadata.name, .status.phase, (.status.conditions[]? | .reason, .message)]'
     kubectl events -A | tail -n 20

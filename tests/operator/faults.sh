@@ -46,7 +46,7 @@ lag_services() {
 }
 
 container() { field '.status.containerStatuses[0].containerID | ltrimstr("containerd://")' pod "$@"; }
-signal() { ctr tasks kill --signal "SIG$1" "$(container "$2")"; }
+signal() { on_node "$(node_of "$2")" ctr tasks kill --signal "SIG$1" "$(container "$2")"; }
 # The pod is deleted too, because the kubelet would wait longer before each further restart.
 crash() {
     signal KILL "$1"

@@ -1,10 +1,22 @@
 # The operator and its objects. Tenants are in the namespace $ns, or else in `apps`.
 
-chart=$repository/deploy/helm/holdfast
+previous_chart=$work/previous/deploy/helm/holdfast
+scenario_flags=()
+
+# use_release current|previous: selects the chart and the image that `configure` installs.
+use_release() {
+    release=$1 chart=$repository/deploy/helm/holdfast release_flags=()
+    [[ $1 != current ]] || return 0
+    [[ -e $previous_programs || -e $work/programs/previous ]] ||
+        fail "the previous release is missing: set HOLDFAST_PREVIOUS_BIN, or run the suite kubernetes/operator"
+    chart=$previous_chart release_flags=(--set image.tag=previous)
+}
+apply_crds() { kubectl apply --server-side --force-conflicts -f "$chart/crds"; }
 
 # configure [HELM-FLAG…]: applies values.yaml with these changes, and undoes earlier changes.
 configure() {
-    helm upgrade --install holdfast "$chart" -n holdfast -f "$here/values.yaml" "$@" >/dev/null
+    helm upgrade --install holdfast "$chart" -n holdfast -f "$here/values.yaml" \
+        "${release_flags[@]}" "${scenario_flags[@]}" "$@" >/dev/null
     k rollout status deployment/holdfast-operator --timeout=2m
 }
 # The condition alone can be older than a fault.
@@ -13,48 +25,33 @@ is_healthy() {
         on "$1-0" endpoint health --cluster
 }
 wait_for_clusters() {
-    within 300 is_healthy main
-    within 300 is_healthy second
+    local clusters cluster
+    # One watch is much cheaper than polling.
+    clusters=$(k wait hfc --all --for=condition=Ready --timeout=5m -o name) || return
+    for cluster in $clusters; do within 300 is_healthy "${cluster#*/}"; done
 }
 add_namespace() {
     kubectl create namespace "$1"
     kubectl label namespace "$1" tenants=allowed
 }
-# Provides the shared clusters, without the objects of earlier scenarios.
+prepare_namespaces() {
+    add_namespace apps
+    add_namespace other
+    kubectl create namespace holdfast
+    kubectl label namespace holdfast pod-security.kubernetes.io/enforce=restricted
+    k create secret generic s3 --from-env-file="$work/s3.env"
+    k create secret generic holdfast-recovery --from-file=secret="$work/recovery-secret"
+}
+# use_clusters [HELM-FLAG…]: installs `main` and `second`. The flags also apply to each `configure`.
 use_clusters() {
-    if ! kubectl get namespace apps &>/dev/null; then
-        wipe
-        add_namespace apps
-        add_namespace other
-        kubectl create namespace holdfast
-        kubectl label namespace holdfast pod-security.kubernetes.io/enforce=restricted
-        k create secret generic s3 --from-env-file="$work/s3.env"
-    fi
+    scenario_flags=("$@")
+    prepare_namespaces
     configure
-    k -n apps delete pods --all
     wait_for_clusters
-    kubectl delete tenantmoves,tenants --all -A --timeout=3m
-    k -n apps delete secrets --all
+    echo "The clusters are ready after $SECONDS s."
 }
-# Removes everything, also if the operator does not work.
-wipe() {
-    local namespace kind name
-    helm list -A -o json | jq -r '.[] | "\(.name) \(.namespace)"' |
-        while read -r name namespace; do helm uninstall "$name" -n "$namespace"; done
-    kubectl delete deployments,statefulsets,jobs,pods --all -A --grace-period=1
-    if kubectl get crd tenants.holdfast.io &>/dev/null; then
-        kubectl get holdfast -A -o json | jq -r '.items[] | "\(.metadata.namespace) \(.kind) \(.metadata.name)"' |
-            while read -r namespace kind name; do
-                k -n "$namespace" patch "$kind" "$name" --type=merge -p '{"metadata": {"finalizers": null}}'
-            done
-        kubectl delete -f "$chart/crds"
-    fi
-    kubectl delete datastores --all
-    kubectl delete namespaces --timeout=5m \
-        -l 'kubernetes.io/metadata.name notin (default, kube-system, kube-public, kube-node-lease)'
-    rm -rf "$work"/s3/backups/*
-    provide_volumes >/dev/null
-}
+# The same without `second`.
+use_cluster() { use_clusters --set clusters.second=null "$@"; }
 
 # on POD ARGUMENT…: runs holdfastctl as the platform's root.
 on() { k exec "$1" -- holdfastctl "${@:2}"; }
@@ -66,6 +63,12 @@ leader() {
     done
     return 1
 }
+# await_image TAG: waits until all members run this image, and are healthy.
+await_image() {
+    within 600 field ".items | length > 0 and all(.spec.containers[0].image | endswith(\":$1\"))" \
+        pods -l statefulset.kubernetes.io/pod-name
+    wait_for_clusters
+}
 has_voters() { on main-0 member list -w json | jq -e ".members | length == $1 and all(.isLearner | not)"; }
 # Prints what changes when one of the first three members restarts.
 processes() { field '[.items[].status.containerStatuses[0].containerID]' pod main-{0,1,2}; }
@@ -75,19 +78,23 @@ is_backed_up() {
         backups list --tenant="$(name_of "$1")" -w json
 }
 
-operator_pod() {
-    field '.items[].metadata | select(.deletionTimestamp | not).name' pods -l app.kubernetes.io/name=holdfast-operator
-}
+# Prints the elected replica.
+operator_pod() { field .spec.holderIdentity lease holdfast-operator; }
 # The operator gets no chance to clean up, and stays down until `start_operator`.
 kill_operator() {
-    local pod id
-    pod=$(operator_pod) id=$(container "$pod")
-    signal STOP "$pod"
+    local replicas pod id node
+    operator_replicas=$(field .spec.replicas deployment holdfast-operator)
+    replicas=$(field '.items[] | select(.metadata.deletionTimestamp | not) | [.metadata.name, .spec.nodeName,
+        (.status.containerStatuses[0].containerID | values | ltrimstr("containerd://"))] | select(length == 3) | @tsv' \
+        pods -l app.kubernetes.io/name=holdfast-operator)
+    while read -r pod node id; do on_node "$node" ctr tasks kill --signal SIGSTOP "$id"; done <<<"$replicas"
     k scale deployment/holdfast-operator --replicas=0
-    eventually field .metadata.deletionTimestamp pod "$pod"
-    ctr tasks kill --signal SIGKILL "$id"
+    while read -r pod node id; do
+        eventually field .metadata.deletionTimestamp pod "$pod"
+        on_node "$node" ctr tasks kill --signal SIGKILL "$id"
+    done <<<"$replicas"
 }
-start_operator() { k scale deployment/holdfast-operator --replicas=1; }
+start_operator() { k scale deployment/holdfast-operator --replicas="${operator_replicas:-1}"; }
 
 # object KIND NAMESPACE NAME FIELDS
 object() {
@@ -119,8 +126,10 @@ is_in() { field ".status.cluster == \"$2\"" tenant "$1" -n apps; }
 
 # order_move TENANT TARGET [FIELDS]: sets $move. The cluster `second` has no backup.
 order_move() {
+    local accept='accept: [backup],'
+    [[ $release == current ]] || accept= # 0.1.0 lacks the field.
     move=tenantmove/$1-$SRANDOM
-    apply TenantMove holdfast "${move#*/}" "tenant: {namespace: apps, name: $1}, targetCluster: $2, accept: [backup], ${3:-}"
+    apply TenantMove holdfast "${move#*/}" "tenant: {namespace: apps, name: $1}, targetCluster: $2, $accept ${3:-}"
 }
 await_phase() { eventually prints "^($1)\$" field .status.phase "$move"; }
 # Waits until the tenant's Service leads only to this cluster.
@@ -135,10 +144,9 @@ commands_of() {
     (cd "$repository" && awk '/^```/ { inside = marked; marked = 0; next } inside
         /^<!-- test: run by tests\/operator\/run/ { marked = 1 }' "$@")
 }
-# Runs the standard input in one shell, on an empty Kubernetes cluster.
+# Runs the standard input in one shell.
 type_commands() {
     grep '' >commands.sh
-    wipe
     ln -sf "$repository/deploy" "$work/s3.env" .
     timeout --foreground 15m bash -euxo pipefail commands.sh
 }

@@ -1,4 +1,4 @@
-# The two clusters that the scenarios share.
+# The two clusters of the scenarios.
 image: {repository: registry.example/holdfast, tag: 0.1.0}
 clusters:
   main:

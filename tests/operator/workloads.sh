@@ -32,32 +32,22 @@ finish_checker() {
     pause_ms=$(grep -oP 'longest write pause \K\d+' checker.out)
 }
 
-# start_api_server TENANT: starts the pod apps/TENANT, and sets $api. It is never restarted.
+# start_api_server TENANT: sets $api, and logs to api.log. The server runs outside the nodes, so that
+# their faults reach only its store.
 start_api_server() {
-    k -n apps create secret generic "$1-api" --from-file="$work"/{api.crt,api.key,tokens.csv}
-    k -n apps create -f - <<END
-apiVersion: v1
-kind: Pod
-metadata: {name: $1}
-spec:
-  restartPolicy: Never
-  terminationGracePeriodSeconds: 1
-  volumes: [{name: etcd, secret: {secretName: $1}}, {name: api, secret: {secretName: $1-api}}]
-  containers:
-  - name: api
-    image: registry.example/kube-apiserver:v1.34.3
-    volumeMounts: [{name: etcd, mountPath: /etcd}, {name: api, mountPath: /api}]
-    command: [kube-apiserver, "--etcd-servers=$(<"$1/endpoint")", --etcd-cafile=/etcd/ca.crt,
-      --etcd-certfile=/etcd/tls.crt, --etcd-keyfile=/etcd/tls.key, --token-auth-file=/api/tokens.csv,
-      --tls-cert-file=/api/api.crt, --tls-private-key-file=/api/api.key, --authorization-mode=RBAC,
-      --service-account-issuer=hosted, --service-account-key-file=/api/api.crt,
-      --service-account-signing-key-file=/api/api.key, --service-cluster-ip-range=10.97.0.0/24]
-END
-    eventually field .status.podIP pod "$1" -n apps
-    api=https://$(field .status.podIP pod "$1" -n apps):6443
+    kube-apiserver --etcd-servers="$(<"$1/endpoint")" --etcd-cafile="$1/ca.crt" --etcd-certfile="$1/tls.crt" \
+        --etcd-keyfile="$1/tls.key" --token-auth-file="$work/tokens.csv" --authorization-mode=RBAC \
+        --tls-cert-file="$work/api.crt" --tls-private-key-file="$work/api.key" --secure-port=7443 \
+        --service-account-issuer=hosted --service-account-key-file="$work/api.crt" --advertise-address=10.77.0.1 \
+        --service-account-signing-key-file="$work/api.key" --service-cluster-ip-range=10.97.0.0/24 &>>api.log &
+    api_server=$! api=https://10.77.0.1:7443
     API_TOKEN=$(cut -d, -f1 "$work/tokens.csv")
     export API_TOKEN
     eventually hosted --fail "$api/readyz" "$api/api/v1/namespaces/default" --fail-early
+}
+stop_api_server() {
+    kill -KILL "$api_server"
+    wait "$api_server" || true
 }
 hosted() { curl --no-progress-meter --insecure --max-time 2 -H "Authorization: Bearer $API_TOKEN" "$@"; }
 

@@ -1,5 +1,5 @@
 # With one member cut off from its peers, all resource types work again within 15 s.
-use_clusters
+use_cluster
 new_tenant hosted
 start_api_server hosted
 eventually all_types_work

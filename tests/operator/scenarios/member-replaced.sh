@@ -1,5 +1,5 @@
 # A member that has lost its volume is replaced, and keeps its audit log.
-use_clusters
+use_cluster
 new_tenant shop
 member_id() { on main-1 endpoint status -w json | grep -oP '"member_id":\K\d+'; }
 old=$(member_id) marker=before-$SRANDOM

@@ -1,5 +1,5 @@
 # A cluster grows to five members and shrinks to three, without a restart of the first three.
-use_clusters
+use_cluster
 new_tenant shop
 before=$(processes)
 start_checker shop

@@ -19,4 +19,3 @@ for cluster in second main; do
     [[ $(identity) == "$before" ]]
 done
 finish_checker 'there and back'
-field '.status.phase == "Running"' pod hosted -n apps

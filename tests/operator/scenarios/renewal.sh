@@ -1,5 +1,5 @@
 # Short-lived certificates of members and tenants are renewed in time, without a restart.
-use_clusters
+use_cluster
 before=$(processes)
 configure --set certificateLifetime=90s
 new_tenant shop
@@ -19,8 +19,3 @@ has_key shop
 eventually refuses 'Error: the client certificate .* expired' as first get owner
 wait_for_clusters
 [[ $(processes) == "$before" ]]
-
-# Later scenarios stop the operator, which these certificates would not survive.
-configure
-is_long_lived() { served 2379 | openssl x509 -checkend 90 -noout; }
-eventually is_long_lived

@@ -18,6 +18,6 @@ for n in {1..500}; do object Tenant other "t$n" 'quota: 5Mi, connections: 10'; d
 all_are_ready() { (($(k -n other get tenants | grep -cw True) == 500)); }
 within 600 all_are_ready
 say "500 tenants are ready after $((SECONDS - start)) s (target: 120)"
-pid=$(ctr tasks list | awk -v id="$(container "$(operator_pod)")" '$1 == id { print $2 }')
-say "the operator's peak is $(awk '/VmHWM/ { print int($2 / 1024) }' "/proc/$pid/status") MiB (target: 128)"
-wipe
+node=$(node_of "$(operator_pod)")
+pid=$(on_node "$node" ctr tasks list | awk -v id="$(container "$(operator_pod)")" '$1 == id { print $2 }')
+say "the operator's peak is $(on_node "$node" cat "/proc/$pid/status" | awk '/VmHWM/ { print int($2 / 1024) }') MiB (target: 128)"

@@ -1,5 +1,5 @@
 # A retained tenant can be restored from and taken back. `Delete` removes it.
-use_clusters
+use_cluster
 new_tenant shop
 name=$(name_of shop)
 eventually is_backed_up shop

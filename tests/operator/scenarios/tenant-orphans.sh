@@ -1,5 +1,5 @@
 # Tenants that vanished with their namespace, as in a loss of Kubernetes, wait for the administrator.
-use_clusters
+use_cluster
 for tenant in kept dropped; do ns=other new_tenant "$tenant"; done
 kill_operator
 k -n other patch tenant kept dropped --type=merge -p '{"metadata": {"finalizers": null}}'

@@ -1,5 +1,5 @@
 # The Secrets work in each format, as their consumers use them.
-use_clusters
+use_cluster
 new_tenant plain
 k -n apps delete secret plain
 eventually fetch plain

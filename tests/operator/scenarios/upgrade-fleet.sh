@@ -1,5 +1,5 @@
 # A bad image reaches only one cluster, and a good one reaches one cluster after the other.
-use_clusters
+use_clusters --set clusters.main.pod.shutdownDelaySeconds=1,clusters.second.pod.shutdownDelaySeconds=1
 images() { configure --set "clusters.main.image=$1,clusters.second.image=$1" "${@:2}"; }
 reason_is() { field ".status.conditions[] | select(.type == \"Finalized\") | .reason == \"$2\"" hfc "$1"; }
 waiting_cluster() { field '.items[] | select(any(.status.conditions[]; .reason == "WaitingForCluster")).metadata.name' hfc; }
@@ -39,5 +39,3 @@ prints "Format level: $level," on main-0 upgrade status
 prints 'can still be undone' on second-0 upgrade status
 next_release --set clusters.second.upgrade.finalizeAfter=30s
 eventually field ".status.formatLevel == $level" hfc second
-# The image of the other scenarios cannot read these volumes.
-wipe

@@ -1,6 +1,6 @@
 # With DNS caches of 30 s and a slow kube-proxy, an upgrade restarts the leader last, and hardly
 # pauses writes.
-use_clusters
+use_cluster
 cache_dns
 new_tenant hosted
 start_api_server hosted
@@ -17,7 +17,6 @@ prints "$last" field '.items | max_by(.metadata.creationTimestamp).metadata.name
 # A stale address pauses writes for 20 to 30 s. One request that times out takes 5 s.
 ((pause_ms < 10000))
 # The checker's few connections can miss a stale route, but hardly all those of the API server.
-k -n apps logs hosted >api.log
 not grep -E 'dial tcp [0-9.]+:2379: (i/o timeout|connect: )' api.log
 
 # The API server has about 60 connections, and the last member starts without any.

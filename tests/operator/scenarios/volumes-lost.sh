@@ -1,5 +1,5 @@
 # Two empty volumes found no second cluster, even in a new installation. A restore brings the data back.
-use_clusters
+use_cluster
 new_tenant shop
 eventually is_backed_up shop
 timeline=$(backups list | awk '$1 == "timeline" { print $2 }')

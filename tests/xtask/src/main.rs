@@ -109,18 +109,17 @@ fn run_suite(suite: &Suite) -> Result {
     let mut tests = match suite.action {
         Action::Ignored(tests) => nextest::ignored(tests)?,
         Action::Repeat(tests) => nextest::repeated(tests)?,
-        Action::Upgrade(tests) => {
-            let mut tests = nextest::of_all_tiers(tests)?;
-            tests.envs([releases::variable()?]);
-            tests
-        }
-        Action::Script(line) => {
+        Action::Upgrade(tests) => nextest::of_all_tiers(tests)?,
+        Action::Script(line) | Action::UpgradeScript(line) => {
             let ctl = server.with_file_name("holdfastctl");
             let mut script = command(line);
             script.env("HOLDFAST", &server).env("HOLDFASTCTL", ctl);
             script
         }
     };
+    if matches!(suite.action, Action::Upgrade(_) | Action::UpgradeScript(_)) {
+        tests.envs([releases::variable()?]);
+    }
     tests.envs(
         suite
             .variable

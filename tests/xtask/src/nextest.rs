@@ -59,7 +59,7 @@ fn select(tests: Tests, ignored: &str, within: &str) -> Result<Command> {
 fn tiers_1_and_2() -> String {
     let tier_3 = SUITES.iter().filter_map(|suite| match suite.action {
         Action::Ignored(tests) | Action::Upgrade(tests) => Some(tests),
-        Action::Repeat(_) | Action::Script(_) => None,
+        Action::Repeat(_) | Action::Script(_) | Action::UpgradeScript(_) => None,
     });
     let others: Vec<_> = tier_3
         .chain(MANUAL_TESTS.iter().copied())

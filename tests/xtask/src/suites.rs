@@ -4,7 +4,7 @@ use crate::tools::{
     BBOLT, CHROMIUM, DEBIAN_ROOT, ETCD, GO, JAVA, KUBERNETES, KUBERNETES_NODE, MINIO, NPM,
     PACKAGING, PATRONI, PROMETHEUS, PROXIES, PYTHON, SCRIPTING, TIER_2, Tool,
 };
-use Action::{Ignored, Repeat, Script, Upgrade};
+use Action::{Ignored, Repeat, Script, Upgrade, UpgradeScript};
 
 pub(crate) struct Suite {
     /// `group/part`, or only the name of a group that has one part.
@@ -30,6 +30,8 @@ pub(crate) enum Action {
     Repeat(Tests),
     /// Runs a command, with the programs in `HOLDFAST` and `HOLDFASTCTL`.
     Script(&'static str),
+    /// Runs a command as `Script` does, with the programs of the previous release, too.
+    UpgradeScript(&'static str),
 }
 
 /// The tests of a package whose paths begin with one of the prefixes, which spaces separate.
@@ -197,9 +199,9 @@ pub(crate) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "kubernetes/operator",
-        about: "the operator, its chart and moves of tenants, with real pods",
+        about: "the operator, its chart and moves of tenants, on three nodes",
         tools: &[KUBERNETES_NODE, &[SCRIPTING, GO, KUBERNETES, MINIO]],
-        action: Script("tests/operator/run"),
+        action: UpgradeScript("tests/operator/run"),
         variable: None,
     },
     Suite {

@@ -91,7 +91,7 @@ pub(crate) const KUBERNETES: Tool = Tool {
 };
 /// What a node with real pods needs besides [`KUBERNETES`].
 pub(crate) const KUBERNETES_NODE: &[Tool] = &[
-    debian("binutils busybox-static", "hash strip busybox"),
+    debian("busybox-static", "hash busybox"),
     debian("nftables procps", "hash nft sysctl"),
     debian(
         "containerd containernetworking-plugins runc",
