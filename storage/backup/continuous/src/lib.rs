@@ -19,6 +19,7 @@
 //! An increment lacks no row: compactions report rows to the uploader before the store drops them.
 //! If the rows cannot be saved then, a new chain begins.
 
+mod attachments;
 mod bucket;
 mod clock;
 mod directory;

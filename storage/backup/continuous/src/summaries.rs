@@ -5,6 +5,7 @@
 //! them, or their key may be retired. Each manifest therefore has a [`Summary`] of them, which a
 //! restore uses if it cannot read the original.
 
+use crate::clock::unix_ms;
 use crate::manifest::{Summary, manifest_directory};
 use crate::{Archive, ArchiveError, Manifest};
 use std::collections::BTreeMap;
@@ -37,6 +38,24 @@ impl Manifest {
 }
 
 impl Archive {
+    /// The timeline that was written last, and all whose time is unknown because they are damaged
+    /// or need another key. A restore of any other timeline goes back to an earlier state.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub async fn newest_timelines(&self) -> Result<Vec<String>, ArchiveError> {
+        let (mut newest, mut found) = (None, Vec::new());
+        for (id, summary) in self.summaries(None).await? {
+            match summary {
+                Ok(summary) => newest = newest.max(Some((unix_ms(summary.time), id))),
+                Err(ArchiveError::Object { .. } | ArchiveError::NotFound(_)) => found.push(id),
+                Err(error) => return Err(error),
+            }
+        }
+        found.extend(newest.map(|(_, id)| id));
+        Ok(found)
+    }
+
     /// The summary of each timeline, or the error that prevents it. An unreadable manifest is
     /// replaced by the copies of its summary in other manifests. Such a copy has only the revisions
     /// that matter to the timeline that stores it. So a caller that needs revisions lists in
