@@ -36,9 +36,9 @@ pub(crate) struct Destination {
 
 impl Destination {
     /// Creates a client as the user root of `client_ca`.
-    pub(crate) fn open(&self, server_ca: &Ca, client_ca: &Ca) -> Result<Client> {
+    pub(crate) fn open(&self, server_bundle: &str, client_ca: &Ca) -> Result<Client> {
         let root = client_ca.issue(&root_request(CERTIFICATE_LIFETIME))?;
-        let tls = ClientTls::in_memory(server_ca.cert_pem(), &root, &self.host)?;
+        let tls = ClientTls::in_memory(server_bundle, &root, &self.host)?;
         let target = Target::Tcp {
             host: self
                 .ip

@@ -54,6 +54,16 @@ impl Context {
         self.fleet_cas.read().clone()
     }
 
+    /// Encrypts a value with the fleet key, which outlasts recoveries and replacements of the CAs.
+    pub(crate) fn seal(&self, purpose: &str, plain: &[u8]) -> Result<Vec<u8>> {
+        self.cas().key.seal(purpose, plain)
+    }
+
+    /// The inverse of [`Context::seal`], for the same purpose.
+    pub(crate) fn unseal(&self, purpose: &str, sealed: &[u8]) -> Result<Vec<u8>> {
+        self.cas().key.unseal(purpose, sealed)
+    }
+
     /// A cached client of a cluster's Service, as the platform's root.
     pub(crate) async fn cluster_client(&self, cluster: &str) -> Result<Client> {
         self.root_client(cluster, self.service(cluster)).await
@@ -72,14 +82,15 @@ impl Context {
             return Ok(client);
         }
         let secret = self.api().get(&ca_secret(cluster)).await?;
-        let client = destination.open(&self.cas().server, &pki::read_ca(&secret, "client")?)?;
+        let client =
+            destination.open(&self.cas().server_bundle, &pki::read_ca(&secret, "client")?)?;
         self.root_clients.insert(destination, client.clone());
         Ok(client)
     }
 
     /// A new client of a Service in the operator's namespace, as root of the tenant that has `ca`.
     pub(crate) fn tenant_client(&self, service: &str, ca: &Ca) -> Result<Client> {
-        self.service(service).open(&self.cas().server, ca)
+        self.service(service).open(&self.cas().server_bundle, ca)
     }
 
     fn service(&self, name: &str) -> Destination {

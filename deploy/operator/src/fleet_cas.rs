@@ -82,10 +82,10 @@ async fn load(secrets: &Api<Secret>) -> Result<FleetCas> {
         );
         Error::blocked("FleetCAsMissing", message)
     })?;
-    Ok(FleetCas {
-        server: pki::current_ca(secrets, &mut secret, "server").await?,
-        fleet: pki::current_ca(secrets, &mut secret, "fleet").await?,
-    })
+    for name in ["server", "fleet"] {
+        pki::current_ca(secrets, &mut secret, name).await?;
+    }
+    FleetCas::read(&secret)
 }
 
 async fn report(client: &Client, namespace: &str, error: &Error) -> Result<()> {

@@ -10,6 +10,7 @@
 //! It must not know the server's internals: it uses the same API as `holdfastctl`.
 
 mod api;
+mod ca_step;
 mod checked;
 mod cluster;
 mod connect;
@@ -23,6 +24,7 @@ mod metrics;
 mod moves;
 mod objects;
 mod pki;
+mod sealing;
 mod settings;
 mod status;
 mod tenant;

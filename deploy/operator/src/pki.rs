@@ -8,11 +8,14 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 
 use crate::{
+    ca_step::{CaPhase, CaStep},
     error::{Error, Result},
     objects::{replace, set_text, text},
+    sealing::{self, SealingKey},
 };
 
 const CA_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
+const FLEET_KEY_ENTRY: &str = "sealing.key";
 
 /// The CAs that all clusters share.
 pub(crate) struct FleetCas {
@@ -20,6 +23,52 @@ pub(crate) struct FleetCas {
     pub(crate) server: Ca,
     /// Issues the certificates with which clusters send and receive tenants.
     pub(crate) fleet: Ca,
+    /// The certificates of the server CAs that clients must trust: two during a replacement.
+    pub(crate) server_bundle: String,
+    /// The same for the fleet CA.
+    pub(crate) fleet_bundle: String,
+    pub(crate) step: CaStep,
+    /// Seals what the operator stores in the clusters. Its id identifies the fleet.
+    pub(crate) key: SealingKey,
+}
+
+impl FleetCas {
+    pub(crate) fn read(secret: &Secret) -> Result<FleetCas> {
+        Ok(FleetCas {
+            server: read_ca(secret, "server")?,
+            fleet: read_ca(secret, "fleet")?,
+            server_bundle: bundle(secret, "server")?,
+            fleet_bundle: bundle(secret, "fleet")?,
+            step: CaStep::of(secret),
+            key: SealingKey::new(fleet_key(secret)?.as_bytes()),
+        })
+    }
+}
+
+/// The fleet key is derived from the first fleet CA, and stored when that CA is replaced. So every
+/// copy of the Secret gives the same key, even one that was exported from 0.1.0.
+fn fleet_key(secret: &Secret) -> Result<String> {
+    if CaStep::of(secret) > CaStep(0) {
+        return Ok(text(secret, FLEET_KEY_ENTRY)?.to_owned());
+    }
+    let first = text(secret, "fleet.key")?.trim();
+    Ok(sealing::derive("holdfast fleet key", first.as_bytes()))
+}
+
+/// The pair that is trusted during a replacement, but does not issue.
+fn standby(name: &str) -> String {
+    format!("{name}-standby")
+}
+
+/// The certificates of all trusted generations of a CA, the oldest first.
+pub(crate) fn bundle(secret: &Secret, name: &str) -> Result<String> {
+    let (issuing, _) = pair(secret, name)?;
+    let join = |old: &str, new: &str| format!("{}\n{new}", old.trim_end());
+    Ok(match CaStep::of(secret).phase() {
+        CaPhase::Settled => issuing.to_owned(),
+        CaPhase::Announced => join(issuing, pair(secret, &standby(name))?.0),
+        CaPhase::Switched => join(pair(secret, &standby(name))?.0, issuing),
+    })
 }
 
 /// A certificate with its key.
