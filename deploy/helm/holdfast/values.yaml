@@ -36,8 +36,8 @@ rbac:
 
 # The operator's own pods. Tenants are served while it is down.
 operator:
-  # At most 2. One replica is elected, and the other waits.
-  replicas: 1
+  # At most 2. One replica is elected, and both take silent members out of the Services.
+  replicas: 2
   # Also log each reconciliation.
   debug: false
   # "[::]" if pods have IPv6 addresses.

@@ -26,6 +26,7 @@ mod objects;
 mod pki;
 mod sealing;
 mod settings;
+mod silent_members;
 mod status;
 mod tenant;
 
@@ -116,8 +117,13 @@ async fn run(settings: Settings) -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|error| format!("cannot listen on {address}: {error}"))?;
     tokio::spawn(metrics.clone().serve(listener));
+    let probes = Box::pin(silent_members::run(
+        client.clone(),
+        settings.namespace.clone(),
+    ));
     tokio::select! {
         reason = election.lead(Box::pin(control(client, settings, metrics))) => Err(reason)?,
+        () = probes => Err("the probes of the members have stopped")?,
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}
     }

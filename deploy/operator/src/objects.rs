@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, fmt::Debug};
 
-use k8s_openapi::{ByteString, api::core::v1::Secret};
+use k8s_openapi::{
+    ByteString,
+    api::core::v1::{Pod, Secret},
+};
 use kube::{
     Api, Resource, ResourceExt,
     api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams},
@@ -55,6 +58,13 @@ pub(crate) fn member_host(pod: &str, cluster: &str, namespace: &str) -> String {
 /// The Secret with a cluster's own CAs, `client` and `peer`.
 pub(crate) fn ca_secret(cluster: &str) -> String {
     format!("{cluster}-ca")
+}
+
+/// Whether Services lead to the pod, and its disruption budget counts it as healthy.
+pub(crate) fn is_serving(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
+    pod.metadata.deletion_timestamp.is_none()
+        && conditions.any(|it| it.type_ == "Ready" && it.status == "True")
 }
 
 /// The labels of all that the operator writes, and `more`.

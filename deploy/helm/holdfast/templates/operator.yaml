@@ -18,6 +18,16 @@ spec:
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       securityContext: {{ toJson $operator.podSecurityContext }}
       {{- pick $operator "nodeSelector" "tolerations" "affinity" "priorityClassName" | toYaml | nindent 6 }}
+      # One replica must outlive the failure of a node or zone, to take its members out of the Services.
+      topologySpreadConstraints:
+        {{- range $key, $otherwise := dict "kubernetes.io/hostname" "DoNotSchedule" "topology.kubernetes.io/zone" "ScheduleAnyway" }}
+        - topologyKey: {{ $key }}
+          whenUnsatisfiable: {{ $otherwise }}
+          maxSkew: 1
+          nodeTaintsPolicy: Honor
+          labelSelector: {matchLabels: {app.kubernetes.io/name: holdfast-operator}}
+          matchLabelKeys: [pod-template-hash]
+        {{- end }}
       containers:
         - name: operator
           image: {{ include "holdfast.image" . | quote }}
