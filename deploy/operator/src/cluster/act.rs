@@ -1,19 +1,24 @@
 //! Executes one step. A write fails if its object has changed since it was observed.
 
 use super::names::{self, MEMBER_ANNOTATION};
-use super::step::{ClusterView, KEEPING_VOLUME, Step};
+use super::step::{CLAIM_DELETED, ClusterView, KEEPING_VOLUME, Step};
 use super::{observe::Inventory, record::BootstrapRecord};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::objects::Object;
+use crate::objects::{Object, is_serving};
 use holdfast_client::{Client, Link, Retry};
 use holdfast_proto::FORCE_HEADER;
 use holdfast_proto::etcdserverpb as pb;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, Preconditions};
 use kube::{ResourceExt, core::NamespaceResourceScope};
 use serde_json::json;
+use std::time::Duration;
+use tokio::time::timeout;
 use tonic::{Code, Request, metadata::MetadataValue};
+
+/// The library repeats a refused eviction for minutes, but the observation is soon outdated.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Executes a step against the observation from which the step was decided.
 pub(super) struct StepExecutor<'a> {
@@ -71,10 +76,10 @@ impl StepExecutor<'_> {
             }
             Step::DiscardData(ordinal) => {
                 let is_new = self.delete(self.inventory.claim("data", ordinal)).await?;
-                self.delete(self.inventory.pod(ordinal)).await?;
+                self.evict(ordinal).await?;
                 return Ok(is_new);
             }
-            Step::Restart(ordinal) => return self.delete(self.inventory.pod(ordinal)).await,
+            Step::Restart(ordinal) => return self.evict(ordinal).await,
         }
         Ok(true)
     }
@@ -126,6 +131,32 @@ impl StepExecutor<'_> {
         )
         .await?;
         Ok(())
+    }
+
+    /// Evicts a ready pod, so that the operator and a node drain share one disruption budget. A pod
+    /// that is not ready is deleted: an exhausted budget would otherwise prevent its repair.
+    async fn evict(&self, ordinal: u32) -> Result<bool> {
+        let pod = match self.inventory.pod(ordinal) {
+            Some(pod) if is_serving(pod) => pod,
+            other => return self.delete(other).await,
+        };
+        let observed = Preconditions {
+            uid: pod.uid(),
+            resource_version: None,
+        };
+        let params = EvictParams {
+            delete_options: Some(DeleteParams::default().preconditions(observed)),
+            ..EvictParams::default()
+        };
+        let (api, name) = (self.context.api::<Pod>(), pod.name_any());
+        let Ok(result) = timeout(EVICTION_TIMEOUT, api.evict(&name, &params)).await else {
+            let message = format!(
+                "Kubernetes has not allowed the eviction of {name}: check its PodDisruptionBudget"
+            );
+            return Err(Error::blocked("EvictionPending", message));
+        };
+        result?;
+        Ok(true)
     }
 
     /// Returns false if the object is missing or already terminating.
@@ -187,7 +218,11 @@ impl StepExecutor<'_> {
             parts.push(advice.to_owned());
         } else if reason == KEEPING_VOLUME {
             let advice = "no member is known to have a good copy of all tenants, so the data claim \
-                          of the removed member stays: see docs/operations/damaged-tenant.md";
+                          of the member to replace stays: see docs/operations/damaged-tenant.md";
+            parts.push(advice.to_owned());
+        } else if reason == CLAIM_DELETED {
+            let advice = "a deleted claim vanishes with its pod: see \"Deleted objects\" in \
+                          docs/operations/kubernetes.md";
             parts.push(advice.to_owned());
         } else if parts.is_empty() {
             parts.push("waiting for the last change to take effect".to_owned());

@@ -189,7 +189,10 @@ impl Reconciliation<'_> {
         self.set_ready(
             reason,
             &message,
-            matches!(step, Step::Wait("NoQuorum" | "Degraded")),
+            matches!(
+                step,
+                Step::Wait("NoQuorum" | "Degraded" | step::CLAIM_DELETED)
+            ),
         )
         .await;
         Ok(Action::requeue(if step == Step::Done {

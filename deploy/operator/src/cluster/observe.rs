@@ -163,6 +163,7 @@ impl Inventory {
         let mut slot = MemberSlot {
             ordinal,
             has_claim: claim.is_some(),
+            is_claim_deleted: claim.is_some_and(|it| it.metadata.deletion_timestamp.is_some()),
             claim_owner,
             ..MemberSlot::default()
         };
@@ -225,6 +226,7 @@ impl Inventory {
             let text = match slot.process {
                 ProcessState::Absent => "is missing or terminating".to_owned(),
                 ProcessState::LostData { .. } => "has lost its data".to_owned(),
+                ProcessState::LogDamaged => "has a damaged raft log".to_owned(),
                 ProcessState::Restoring => "is restoring the backup".to_owned(),
                 ProcessState::CannotJoin => "has no data, and cannot join".to_owned(),
                 ProcessState::Pending | ProcessState::Failed => {
@@ -241,6 +243,9 @@ impl Inventory {
                             .as_deref()
                             .unwrap_or("not ready, or does not answer")
                     )
+                }
+                ProcessState::Running { .. } if slot.is_claim_deleted => {
+                    "runs on a deleted data claim".to_owned()
                 }
                 ProcessState::Running { .. } => {
                     let other = view
@@ -337,6 +342,7 @@ fn process(pod: &Pod) -> ProcessState {
                 has_identity: exit == ServerExit::Emptied,
             }
         }
+        (Some(ServerExit::LogDamaged), _) => ProcessState::LogDamaged,
         (Some(ServerExit::CannotJoin), _) => ProcessState::CannotJoin,
         (Some(ServerExit::Other | ServerExit::Wiped | ServerExit::Emptied), _) => {
             process_by_text(&ended.error)
@@ -462,6 +468,9 @@ mod tests {
             );
         }
         assert_eq!(after(75, reworded), ProcessState::CannotJoin);
+        assert_eq!(after(88, "any text"), ProcessState::LogDamaged);
+        // This member may have the only copy of acknowledged writes.
+        assert_eq!(after(83, "damaged at offset"), ProcessState::Failed);
         // Another exit code, a kill (137), or a later line in the log rules out a report of lost
         // data.
         assert_eq!(after(78, &log), ProcessState::Failed);

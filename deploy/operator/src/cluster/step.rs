@@ -14,8 +14,10 @@ use std::collections::BTreeSet;
 const LINK_SETTLE_SECONDS: i64 = 7;
 /// A pod is not deleted more often than this in order to end its back-off.
 const RETRY_SECONDS: i64 = 10;
-/// The reason while the data claim of a removed member must stay.
+/// The reason while the data claim of a removed or damaged member must stay.
 pub(super) const KEEPING_VOLUME: &str = "KeepingVolume";
+/// The reason while a member runs on a data claim that will vanish with its pod.
+pub(super) const CLAIM_DELETED: &str = "ClaimDeleted";
 
 /// The state of a cluster.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +61,8 @@ pub(super) struct MemberSlot {
     /// The member's health report was read, and shows no damaged tenant.
     pub(super) has_all_tenants: bool,
     pub(super) has_claim: bool,
+    /// The claim is terminating. Kubernetes keeps it while the pod exists.
+    pub(super) is_claim_deleted: bool,
     /// The member of this cluster whose data the claim is known to have.
     pub(super) claim_owner: Option<u64>,
 }
@@ -76,6 +80,8 @@ pub(super) enum ProcessState {
         seconds: i64,
     },
     Failed,
+    /// The server cannot repair its raft log. Its store may be intact.
+    LogDamaged,
     /// The server has no data, and could not join the cluster.
     CannotJoin,
     /// The server found that the data of `member` is lost. A remaining identity file prevents a new
@@ -143,6 +149,11 @@ impl ClusterView {
         !self.is_founded || self.slots.iter().any(|slot| slot.is_founder)
     }
 
+    fn has_complete_member(&self) -> bool {
+        self.members()
+            .any(|slot| slot.is_healthy && slot.has_all_tenants)
+    }
+
     /// Whether these members have caught up, and have links to each other in both directions.
     fn are_connected(&self, chosen: impl Fn(&MemberSlot) -> bool) -> bool {
         let group = self.members().filter(|slot| chosen(slot));
@@ -193,6 +204,8 @@ pub(super) fn decide(view: &ClusterView) -> Step {
         end_back_off,
         finish_learner,
         grow,
+        remove_damaged,
+        keep_deleted_claim,
         shrink,
         upgrade,
     ];
@@ -253,7 +266,8 @@ fn repair_pod(view: &ClusterView) -> Option<Step> {
             !view.is_founded || slot.is_learner || (is_down && !is_template_suspect);
         // A pod that was created while its claim was terminating may never get a new one.
         let is_stuck = slot.process == ProcessState::Pending && !slot.has_claim;
-        (slot.is_outdated && is_expendable) || (is_stuck && slot.pod_age_seconds >= RETRY_SECONDS)
+        (slot.is_outdated && is_expendable && !slot.is_claim_deleted)
+            || (is_stuck && slot.pod_age_seconds >= RETRY_SECONDS)
     })?;
     Some(Step::Restart(found.ordinal))
 }
@@ -266,20 +280,22 @@ fn end_back_off(view: &ClusterView) -> Option<Step> {
     Some(Step::Restart(found.ordinal))
 }
 
-/// Promotes a learner once it has links to all healthy voters, or removes it if it is not wanted.
+/// Promotes a learner once it has links to all healthy voters, or removes a surplus or damaged one.
 fn finish_learner(view: &ClusterView) -> Option<Step> {
     let learner = view.members().find(|slot| slot.is_learner)?;
     let mut voters = view.members().filter(|slot| slot.is_healthy);
-    Some(if learner.ordinal >= view.wanted {
-        Step::Remove(learner.ordinal)
-    } else if learner.is_running()
-        && voters.all(|voter| voter.reaches(learner) && learner.reaches(voter))
-    {
-        // The leader refuses this until the learner has caught up.
-        Step::Promote(learner.ordinal)
-    } else {
-        Step::Wait("AddingMember")
-    })
+    Some(
+        if learner.ordinal >= view.wanted || learner.process == ProcessState::LogDamaged {
+            Step::Remove(learner.ordinal)
+        } else if learner.is_running()
+            && voters.all(|voter| voter.reaches(learner) && learner.reaches(voter))
+        {
+            // The leader refuses this until the learner has caught up.
+            Step::Promote(learner.ordinal)
+        } else {
+            Step::Wait("AddingMember")
+        },
+    )
 }
 
 /// Adds a learner at the lowest vacant ordinal, after deleting the data of a former member there.
@@ -289,15 +305,32 @@ fn grow(view: &ClusterView) -> Option<Step> {
         .iter()
         .find(|slot| slot.ordinal < view.wanted && slot.member.is_none())?;
     // A removed member's volume may have the last good copy of a tenant.
-    let is_expendable = vacant.lacks_data()
-        || view
-            .members()
-            .any(|slot| slot.is_healthy && slot.has_all_tenants);
+    let is_expendable = vacant.lacks_data() || view.has_complete_member();
     Some(match vacant.claim_owner {
         Some(_) if !is_expendable => Step::Wait(KEEPING_VOLUME),
         Some(_) => Step::DiscardData(vacant.ordinal),
         None => Step::AddLearner(vacant.ordinal),
     })
+}
+
+/// Removes a member with a damaged log, so that [`grow`] replaces it. The earlier rules complete
+/// each replacement before the next one begins.
+fn remove_damaged(view: &ClusterView) -> Option<Step> {
+    let is_damaged = |slot: &MemberSlot| slot.process == ProcessState::LogDamaged;
+    let damaged = view.members().find(|slot| is_damaged(slot))?;
+    let step = match view.has_complete_member() {
+        true => Step::Remove(damaged.ordinal),
+        false => Step::Wait(KEEPING_VOLUME),
+    };
+    view.can_continue(|slot| !is_damaged(slot)).then_some(step)
+}
+
+/// A restart would complete the deletion of the claim, which may have been a mistake.
+fn keep_deleted_claim(view: &ClusterView) -> Option<Step> {
+    let is_at_risk = |slot: &MemberSlot| slot.is_claim_deleted && slot.is_running();
+    view.members()
+        .any(is_at_risk)
+        .then_some(Step::Wait(CLAIM_DELETED))
 }
 
 /// Removes one member beyond the wanted number: unhealthy ones first, then the highest ordinal.
@@ -457,6 +490,37 @@ mod tests {
                 |v| v.stop(1, ProcessState::Running { seconds: 1 }),
                 Promote(1),
             );
+    }
+
+    #[test]
+    fn members_with_damaged_logs_are_replaced_one_at_a_time() {
+        healthy(5)
+            .check(|v| v.stop(1, ProcessState::LogDamaged), Remove(1))
+            .check(|v| v.stop(3, ProcessState::LogDamaged), Remove(1))
+            .check(|v| v.slots[1].member = None, DiscardData(1))
+            .check(|v| v.stop(1, ProcessState::Pending), DiscardData(1))
+            .check(|v| v.slots[1].claim_owner = None, AddLearner(1))
+            .check(|v| v.add_learner(1), Wait("AddingMember"))
+            .check(|v| v.slots[1] = healthy(5).slots.remove(1), Remove(3));
+    }
+
+    #[test]
+    fn a_member_with_a_damaged_log_stays_unless_the_others_are_healthy_and_complete() {
+        let damaged = || healthy(3).check(|v| v.stop(1, ProcessState::LogDamaged), Remove(1));
+        damaged().check(|v| v.cluster_id = None, Wait("NoQuorum"));
+        damaged().check(|v| v.slots[0].is_healthy = false, Wait("Degraded"));
+        damaged()
+            .check(|v| v.slots[0].has_all_tenants = false, Remove(1))
+            .check(|v| v.slots[2].has_all_tenants = false, Wait(KEEPING_VOLUME));
+    }
+
+    #[test]
+    fn an_upgrade_does_not_complete_the_deletion_of_a_claim() {
+        healthy(3)
+            .check(|v| v.slots[1].is_claim_deleted = true, Wait(CLAIM_DELETED))
+            .check(ClusterView::change_spec, Wait(CLAIM_DELETED))
+            .check(|v| v.cluster_id = None, Wait("NoQuorum"))
+            .check(|v| v.stop(1, ProcessState::Failed), Wait("NoQuorum"));
     }
 
     #[test]
