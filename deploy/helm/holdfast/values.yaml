@@ -19,6 +19,8 @@ imagePullSecrets: []
 clusters:
   main:
     members: 3
+    # Each member needs a node of its own. For a trial on one node:
+    # pod: {distinctNodes: false}
     # Without this selector, no namespace may have Tenants here. {} allows all.
     # allowedNamespaces: {matchLabels: {holdfast.io/tenants: allowed}}
 

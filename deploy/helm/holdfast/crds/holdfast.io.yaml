@@ -32,6 +32,9 @@ spec:
     - jsonPath: .status.leader
       name: Leader
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Spread")].reason
+      name: Placement
+      type: string
     - jsonPath: .status.conditions[?(@.type=="BackedUp")].reason
       name: Backup
       type: string
@@ -203,6 +206,12 @@ spec:
                     nullable: true
                     type: array
                 type: object
+              paused:
+                default: false
+                description: |-
+                  Keeps the operator from changing the cluster's pods, volumes and membership. It still
+                  reports the status, renews certificates, and manages Tenants.
+                type: boolean
               pod:
                 default:
                   affinity: {}
@@ -228,6 +237,12 @@ spec:
                     default: {}
                     description: Further annotations. Change one to restart the members.
                     type: object
+                  distinctNodes:
+                    description: |-
+                      Whether each member needs a node of its own. Set false for a trial with fewer nodes than
+                      members. The default is true, except in clusters that release 0.1.0 has founded.
+                    nullable: true
+                    type: boolean
                   env:
                     default: []
                     description: As in a container.
@@ -435,6 +450,7 @@ spec:
                 description: |-
                   `Available`: the cluster has a quorum. `Ready`: all members are also healthy and as specified.
                   `BackedUp`: the continuous backup works. `Finalized`: the format level is that of the release.
+                  `Spread`: no single node or zone has a quorum.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:

@@ -14,6 +14,8 @@ rules:
   - {apiGroups: [holdfast.io], resources: [holdfastclusters/status, tenantmoves/status, tenants/status], verbs: [patch]}
   - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
   - {apiGroups: [""], resources: [namespaces], verbs: [get]}
+  # The zones of the members.
+  - {apiGroups: [""], resources: [nodes], verbs: [get]}
   # The Tenants' Secrets: see admission.yaml. The admission plugin
   # OwnerReferencesPermissionEnforcement requires delete for changing an owner.
   - {apiGroups: [""], resources: [secrets], verbs: [get, create, update, delete]}

@@ -33,6 +33,7 @@ pub(crate) const AVAILABLE: &str = "Available";
     printcolumn = r#"{"name":"Members","type":"integer","jsonPath":".status.members"}"#,
     printcolumn = r#"{"name":"Healthy","type":"integer","jsonPath":".status.readyMembers"}"#,
     printcolumn = r#"{"name":"Leader","type":"string","jsonPath":".status.leader"}"#,
+    printcolumn = r#"{"name":"Placement","type":"string","jsonPath":".status.conditions[?(@.type==\"Spread\")].reason"}"#,
     printcolumn = r#"{"name":"Backup","type":"string","jsonPath":".status.conditions[?(@.type==\"BackedUp\")].reason"}"#,
     printcolumn = r#"{"name":"Upgrade","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type==\"Finalized\")].reason"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
@@ -69,6 +70,10 @@ pub(crate) struct HoldfastClusterSpec {
     /// Moves all tenants to other clusters, and places no new ones here.
     #[serde(default)]
     pub(crate) drain: bool,
+    /// Keeps the operator from changing the cluster's pods, volumes and membership. It still
+    /// reports the status, renews certificates, and manages Tenants.
+    #[serde(default)]
+    pub(crate) paused: bool,
     /// Further flags of the server, without "--". `holdfast --help-all` lists them.
     #[serde(default)]
     pub(crate) settings: Object,
@@ -269,6 +274,10 @@ pub(crate) struct PodOptions {
     pub(crate) tolerations: Vec<Object>,
     /// As in a pod.
     pub(crate) affinity: Object,
+    /// Whether each member needs a node of its own. Set false for a trial with fewer nodes than
+    /// members. The default is true, except in clusters that release 0.1.0 has founded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) distinct_nodes: Option<bool>,
     /// As in a pod. By default, members must be spread over nodes, and should be over zones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) topology_spread_constraints: Option<Vec<Object>>,
@@ -303,6 +312,7 @@ impl PodOptions {
 pub(crate) struct HoldfastClusterStatus {
     /// `Available`: the cluster has a quorum. `Ready`: all members are also healthy and as specified.
     /// `BackedUp`: the continuous backup works. `Finalized`: the format level is that of the release.
+    /// `Spread`: no single node or zone has a quorum.
     pub(crate) conditions: Vec<Condition>,
     /// The generation that the conditions describe.
     pub(crate) observed_generation: Option<i64>,

@@ -16,6 +16,7 @@ pub(crate) mod pod;
 mod record;
 mod resources;
 mod secrets;
+mod spread;
 mod step;
 mod upgrade;
 
@@ -31,6 +32,7 @@ use kube::runtime::{Controller, controller::Action, reflector::ObjectRef, watche
 use kube::{Api, ResourceExt};
 use observe::Inventory;
 use record::BootstrapRecord;
+use spread::SPREAD;
 use std::{sync::Arc, time::Duration};
 use step::{ClusterView, Step};
 
@@ -91,7 +93,7 @@ async fn reconcile(
         tenants_left: 0,
     };
     let inventory = Inventory::read(&context, &cluster.name_any()).await?;
-    if is_deleted {
+    if is_deleted && !cluster.spec.paused {
         // A count from before the deletion may miss a tenant that was placed meanwhile.
         if cached.metadata.deletion_timestamp.is_none() {
             return Ok(Action::requeue(BUSY_POLL_INTERVAL));
@@ -101,7 +103,10 @@ async fn reconcile(
             return Box::pin(finalize(&context, &cluster, &inventory)).await;
         }
     }
-    let result = Box::pin(pass.converge(&inventory)).await;
+    let result = match cluster.spec.paused {
+        true => Box::pin(pass.observe_paused(&inventory)).await,
+        false => Box::pin(pass.converge(&inventory)).await,
+    };
     match &result {
         // The next pass reads the changed object.
         Err(error) if error.http_status() == Some(409) => return result,
@@ -144,6 +149,7 @@ impl Reconciliation<'_> {
     async fn converge(&mut self, inventory: &Inventory) -> Result<Action> {
         let (context, cluster) = (self.context, self.cluster);
         let mut record = Box::pin(self.record(inventory)).await?;
+        self.follow_pods(&mut record, inventory).await?;
         let awaited = Box::pin(self.choose_image(&mut record, inventory)).await?;
         // An error is returned only after the observation, so that an invalid spec does not hide
         // the loss of the quorum.
@@ -154,6 +160,7 @@ impl Reconciliation<'_> {
             .await?;
         self.set_observed(&view);
         self.set_backed_up(&view).await;
+        self.set_spread(inventory, &view).await;
         let step = match applied? {
             Some(_) => step::decide(&view),
             None => Step::Wait("Updating"),
@@ -241,6 +248,53 @@ impl Reconciliation<'_> {
         let mut admitted = cluster.clone();
         admitted.spec.image = Some(record.images.current.clone());
         resources::apply_stateful_set(context, &admitted, record).await
+    }
+
+    /// Reports the state of a paused cluster. Certificates are still renewed, so that a forgotten
+    /// pause causes no outage.
+    async fn observe_paused(&mut self, inventory: &Inventory) -> Result<Action> {
+        let (context, cluster) = (self.context, self.cluster);
+        let mut parts =
+            vec!["the operator changes no member until you remove spec.paused".to_owned()];
+        if let Some(record) = BootstrapRecord::load(context, &inventory.cluster).await? {
+            let (view, _) = inventory
+                .observe(context, &cluster.spec, &record, None)
+                .await?;
+            self.set_observed(&view);
+            self.set_backed_up(&view).await;
+            self.set_spread(inventory, &view).await;
+            parts.extend(inventory.problems(&view));
+            secrets::ensure_certificates(context, cluster).await?;
+        }
+        self.set_ready("Paused", &parts.join("; "), true).await;
+        Ok(Action::requeue(IDLE_POLL_INTERVAL))
+    }
+
+    /// Completes the record from the pods. It may be of 0.1.0, or restored from an old copy, whose
+    /// lower number of pods would stop members.
+    async fn follow_pods(&self, record: &mut BootstrapRecord, inventory: &Inventory) -> Result<()> {
+        let before = record.clone();
+        let default = spread::distinct_by_default(record.is_founded, &inventory.pods);
+        record.distinct_nodes.get_or_insert(default);
+        record.replicas = record.replicas.max(inventory.serving_count());
+        if *record != before {
+            record.store(self.context, &inventory.cluster).await?;
+        }
+        Ok(())
+    }
+
+    /// Sets the condition `Spread`. A failure here does not stop the cluster's steps.
+    async fn set_spread(&mut self, inventory: &Inventory, view: &ClusterView) {
+        let (context, cluster) = (self.context, self.cluster);
+        let observed = spread::observe(context, &inventory.pods, view.replicas).await;
+        let (reason, message) =
+            observed.unwrap_or_else(|error| (error.reason(), error.to_string()));
+        let (conditions, generation) = (&mut self.status.conditions, cluster.metadata.generation);
+        let holds = reason == SPREAD;
+        let is_changed = set_condition(conditions, generation, SPREAD, holds, reason, &message);
+        if is_changed && !holds && reason != spread::UNSCHEDULED {
+            status::event(context, cluster, EventType::Warning, reason, &message).await;
+        }
     }
 
     /// Sets the member counts, the leader and the condition `Available`.

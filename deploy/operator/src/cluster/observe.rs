@@ -6,7 +6,7 @@ use super::step::{ClusterView, MemberSlot, ProcessState};
 use crate::api::cluster::{HoldfastClusterSpec, MEMBERS_MAX};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::objects::CLUSTER_LABEL;
+use crate::objects::{CLUSTER_LABEL, is_serving};
 use holdfast_client::{Client, Link, Retry};
 use holdfast_proto::{
     ServerExit,
@@ -89,6 +89,12 @@ impl Inventory {
         (0..MEMBERS_MAX).rfind(exists).map_or(0, |last| last + 1)
     }
 
+    /// The highest ordinal of a ready pod, plus one.
+    pub(super) fn serving_count(&self) -> u32 {
+        let serves = |at: &u32| self.pod(*at).is_some_and(is_serving);
+        (0..MEMBERS_MAX).rfind(serves).map_or(0, |last| last + 1)
+    }
+
     /// Asks all members. Also returns a client of one that has a quorum. `revision` is that of
     /// the StatefulSet's template.
     pub(super) async fn observe(
@@ -113,6 +119,8 @@ impl Inventory {
         for (ordinal, (response, report)) in (0..).zip(&probes) {
             let url = names::peer_url(&names::pod(&self.cluster, ordinal), &context.settings);
             let mut slot = self.slot(ordinal, cluster_id, revision);
+            // The template of a paused cluster is not known.
+            slot.is_outdated &= !spec.paused;
             if let Some(report) = report {
                 apply_report(&mut slot, report);
             }
@@ -127,10 +135,7 @@ impl Inventory {
                 slot.is_healthy = slot.is_running()
                     && !member.is_learner
                     && slot.health_problem.is_none()
-                    && self
-                        .pod(ordinal)
-                        .and_then(server)
-                        .is_some_and(|it| it.ready)
+                    && self.pod(ordinal).is_some_and(is_serving)
                     && response
                         .as_ref()
                         .is_some_and(|it| it.header.member_id == member.id);

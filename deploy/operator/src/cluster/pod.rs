@@ -1,7 +1,7 @@
 //! The pods of members, and what Jobs that read a cluster's backup share with them.
 
 use super::names::{self, FOUNDER_ANNOTATION};
-use super::record::BootstrapRecord;
+use super::{record::BootstrapRecord, spread};
 use crate::api::cluster::{HoldfastCluster, HoldfastClusterSpec};
 use crate::error::{Error, Result};
 use crate::objects::{CLIENT_PORT, FLEET_PORT, METRICS_PORT, PEER_PORT, member_host};
@@ -69,14 +69,6 @@ pub(super) fn template(
     ];
     keys.extend(names::encryption_key(cluster).map(|secret| key_source(&secret, "encryption.key")));
     let mut pod = base_pod(cluster, settings, &keys);
-    pod["affinity"] = json!(options.affinity);
-    pod["topologySpreadConstraints"] = match &options.topology_spread_constraints {
-        Some(own) => json!(own),
-        None => json!([
-            spread(&name, "kubernetes.io/hostname", "DoNotSchedule"),
-            spread(&name, "topology.kubernetes.io/zone", "ScheduleAnyway"),
-        ]),
-    };
     pod["containers"] = json!([server(cluster, settings, record)?]);
     let mut annotations = options.annotations.clone();
     annotations.insert(
@@ -94,14 +86,10 @@ pub(super) fn template(
     }
     let mut labels = options.labels.clone();
     labels.extend(names::member_labels(&name));
-    Ok(json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}))
-}
-
-fn spread(cluster: &str, key: &str, otherwise: &str) -> Value {
-    json!({
-        "topologyKey": key, "whenUnsatisfiable": otherwise, "maxSkew": 1,
-        "nodeTaintsPolicy": "Honor", "labelSelector": {"matchLabels": names::member_labels(cluster)},
-    })
+    let mut template =
+        json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
+    spread::place(&mut template, cluster, record)?;
+    Ok(template)
 }
 
 fn key_source(secret: &str, key: &str) -> Value {

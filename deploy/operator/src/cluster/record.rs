@@ -28,6 +28,8 @@ pub(super) struct BootstrapRecord {
     /// The flags that select the backup from which the cluster is founded, one in each line.
     pub(super) restore: String,
     pub(super) images: ImageHistory,
+    /// The default of `pod.distinctNodes`. `None` until it is derived from the pods.
+    pub(super) distinct_nodes: Option<bool>,
 }
 
 impl BootstrapRecord {
@@ -40,6 +42,7 @@ impl BootstrapRecord {
             replicas: cluster.spec.members,
             restore: restore_flags(cluster),
             images: ImageHistory::default(),
+            distinct_nodes: None,
         }
     }
 
@@ -100,6 +103,7 @@ impl BootstrapRecord {
             is_founded: data.get("state")? != "new",
             replicas: replicas.filter(|replicas| *replicas <= MEMBERS_MAX)?,
             restore: data.remove("restore")?,
+            distinct_nodes: data.get("distinctNodes").and_then(|it| it.parse().ok()),
             images: ImageHistory {
                 current: data.remove("image").unwrap_or_default(),
                 healthy: data.remove("healthyImage").unwrap_or_default(),
@@ -112,6 +116,7 @@ impl BootstrapRecord {
     pub(super) async fn store(&mut self, context: &Context, cluster: &str) -> Result<()> {
         let pods = (0..self.replicas).map(|ordinal| names::pod(cluster, ordinal));
         let members = pods.map(|pod| format!("{pod}={}", names::peer_url(&pod, &context.settings)));
+        let distinct_nodes = self.distinct_nodes.map(|it| it.to_string());
         let data = [
             ("state", if self.is_founded { "existing" } else { "new" }),
             ("token", &self.token),
@@ -122,6 +127,7 @@ impl BootstrapRecord {
             ("healthyImage", &self.images.healthy),
             ("previousImage", &self.images.previous),
             ("triedImage", &self.images.tried),
+            ("distinctNodes", &distinct_nodes.unwrap_or_default()),
         ];
         let mut map = ConfigMap {
             metadata: objects::metadata(&names::record(cluster), &[(CLUSTER_LABEL, cluster)]),
