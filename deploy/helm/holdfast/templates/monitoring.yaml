@@ -36,32 +36,17 @@ spec:
 {{- fail "prometheusRule.enabled needs serviceMonitor.enabled, which sets the label job" }}
 {{- end }}
 {{- if .Values.prometheusRule.enabled }}
----
-apiVersion: monitoring.coreos.com/v1
-kind: PrometheusRule
-metadata:
-  {{- /* The rules of clusters are named holdfast-<cluster>. */}}
-  {{- include "holdfast.namespaced" (list . "holdfast" .Values.prometheusRule.labels) | nindent 2 }}
-spec:
-  groups:
-    - name: holdfast-operator
-      rules:
-        - alert: HoldfastOperatorNoLeader
-          expr: absent(holdfast_operator_leader{namespace="{{ .Release.Namespace }}"} == 1)
-          for: 10m
-          labels: {severity: warning, namespace: {{ .Release.Namespace | quote }}}
-          annotations:
-            summary: No replica of Holdfast's operator runs the controllers.
-            description: >-
-              Tenants are served, but no certificate is renewed and no member is replaced. Check the
-              pods and the log of the Deployment holdfast-operator.
-{{- range concat (include "holdfast.clusters" . | fromJsonArray) .Values.prometheusRule.extraClusters | uniq }}
+{{- $namespace := printf `namespace="%s"` .Release.Namespace }}
+{{- $files := dict "holdfast" (.Files.Get "files/operator-rules.yml" | replace `namespace="holdfast"` $namespace) }}
+{{- range concat (include "holdfast.clusters" . | fromJsonArray) .Values.prometheusRule.extraClusters }}
 {{- /* files/rules.yml is a link to deploy/prometheus/rules.yml. `helm package` copies the file. */}}
 {{- $job := printf `job="%s/%s"` $.Release.Namespace . }}
-{{- $rules := $.Files.Get "files/rules.yml" | fromYaml }}
+{{- $_ := set $files (print "holdfast-" .) ($.Files.Get "files/rules.yml" | replace `job="holdfast"` $job) }}
+{{- end }}
+{{- range $name, $text := $files }}
+{{- $rules := fromYaml $text }}
 {{- range required "files/rules.yml has no rules: it must link to deploy/prometheus/rules.yml" $rules.groups }}
 {{- range .rules }}
-{{- $_ := set . "expr" (replace `job="holdfast"` $job .expr) }}
 {{- /* Alertmanager routes by this label, which aggregations drop. */}}
 {{- $_ := set . "labels" (merge (dict "namespace" $.Release.Namespace) (.labels | default dict)) }}
 {{- if and $.Values.prometheusRule.runbookUrl (dig "annotations" "runbook_url" "" .) }}
@@ -74,7 +59,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  {{- include "holdfast.namespaced" (list $ (print "holdfast-" .) $.Values.prometheusRule.labels) | nindent 2 }}
+  {{- include "holdfast.namespaced" (list $ $name $.Values.prometheusRule.labels) | nindent 2 }}
 spec:
   {{- toYaml $rules | nindent 2 }}
 {{- end }}
