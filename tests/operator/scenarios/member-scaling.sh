@@ -1,5 +1,5 @@
 # A cluster grows to five members and shrinks to three, without a restart of the first three.
-use_cluster
+use_cluster --set clusters.main.pod.distinctNodes=false
 new_tenant shop
 before=$(processes)
 start_checker shop
