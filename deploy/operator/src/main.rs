@@ -24,6 +24,7 @@ mod metrics;
 mod moves;
 mod objects;
 mod pki;
+mod roster;
 mod sealing;
 mod settings;
 mod silent_members;
@@ -152,10 +153,7 @@ async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'stat
             return "the controllers cannot start";
         }
     };
-    let bound_tenants = |cluster: &str| {
-        let bindings = fleet.bindings.lock();
-        bindings.values().filter(|it| it.occupies(cluster)).count()
-    };
+    let bound_tenants = |cluster: &str| fleet.bound_tenants(cluster);
     tokio::select! {
         () = cluster::run(context.clone(), bound_tenants) => {}
         () = tenant::run(fleet.clone()) => {}

@@ -13,7 +13,7 @@ rules:
   - {apiGroups: [holdfast.io], resources: [tenants], verbs: [get, list, watch, patch]}
   - {apiGroups: [holdfast.io], resources: [holdfastclusters/status, tenantmoves/status, tenants/status], verbs: [patch]}
   - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
-  - {apiGroups: [""], resources: [namespaces], verbs: [get]}
+  - {apiGroups: [""], resources: [namespaces], verbs: [get, list]}
   # The zones of the members.
   - {apiGroups: [""], resources: [nodes], verbs: [get]}
   # The Tenants' Secrets: see admission.yaml. The admission plugin
@@ -30,7 +30,7 @@ rules:
   - {apiGroups: [holdfast.io], resources: [tenantmoves], verbs: [get, create, patch, delete]}
   - {apiGroups: [""], resources: [secrets], verbs: [list, patch]}
   - {apiGroups: [""], resources: [configmaps], verbs: [get, create, update]}
-  - {apiGroups: [""], resources: [services], verbs: [get, create, patch, delete]}
+  - {apiGroups: [""], resources: [services], verbs: [get, list, create, patch, delete]}
   - {apiGroups: [""], resources: [pods], verbs: [list, watch, delete]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
   # A member on a silent node is marked as not ready.
@@ -38,7 +38,7 @@ rules:
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, patch, delete]}
   - {apiGroups: [apps], resources: [statefulsets], verbs: [get, create, patch, delete]}
   # A job restores a Tenant from a backup.
-  - {apiGroups: [batch], resources: [jobs], verbs: [get, create, delete]}
+  - {apiGroups: [batch], resources: [jobs], verbs: [get, list, create, delete]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, create, patch, delete]}
   - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [create, patch, delete]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [create, patch, delete]}

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 pub(crate) const MEMBERS_MAX: u32 = 7;
 /// The condition of a cluster that has a quorum.
 pub(crate) const AVAILABLE: &str = "Available";
+/// The `serviceType` of a load balancer that has the cluster's `service.internalAnnotations`.
+pub(crate) const INTERNAL_LOAD_BALANCER: &str = "InternalLoadBalancer";
 
 /// One Raft group, which stores tenants. It counts only in the operator's namespace.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, Deserialize, Serialize)]
@@ -35,6 +37,7 @@ pub(crate) const AVAILABLE: &str = "Available";
     printcolumn = r#"{"name":"Leader","type":"string","jsonPath":".status.leader"}"#,
     printcolumn = r#"{"name":"Placement","type":"string","jsonPath":".status.conditions[?(@.type==\"Spread\")].reason"}"#,
     printcolumn = r#"{"name":"Backup","type":"string","jsonPath":".status.conditions[?(@.type==\"BackedUp\")].reason"}"#,
+    printcolumn = r#"{"name":"Free","type":"string","jsonPath":".status.free.bytes"}"#,
     printcolumn = r#"{"name":"Upgrade","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type==\"Finalized\")].reason"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
@@ -232,9 +235,20 @@ pub(crate) struct ServiceOptions {
     pub(crate) annotations: BTreeMap<String, String>,
     /// Further host names and IP addresses for the server certificate.
     pub(crate) extra_names: Vec<String>,
-    /// What Tenants may choose as serviceType: NodePort, LoadBalancer. networkPolicy.clients must
-    /// admit their clients.
+    /// What Tenants may choose as serviceType: NodePort, LoadBalancer, InternalLoadBalancer.
+    /// networkPolicy.clients must admit their clients.
     pub(crate) tenant_types: Vec<String>,
+    /// The annotations that make a load balancer internal on this platform. The serviceType
+    /// InternalLoadBalancer needs them.
+    pub(crate) internal_annotations: BTreeMap<String, String>,
+}
+
+impl ServiceOptions {
+    /// Whether a Tenant may have this `serviceType`.
+    pub(crate) fn permits(&self, kind: &str) -> bool {
+        self.tenant_types.iter().any(|permitted| permitted == kind)
+            && (kind != INTERNAL_LOAD_BALANCER || !self.internal_annotations.is_empty())
+    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -306,6 +320,16 @@ impl PodOptions {
     }
 }
 
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, JsonSchema)]
+pub(crate) struct FreeCapacity {
+    /// The sum of further quotas.
+    pub(crate) bytes: String,
+    /// The sum of further connections.
+    pub(crate) connections: i64,
+    /// The number of further tenants.
+    pub(crate) tenants: i64,
+}
+
 /// What the operator last observed.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -320,6 +344,8 @@ pub(crate) struct HoldfastClusterStatus {
     pub(crate) members: u32,
     /// The number of members that are ready and have caught up.
     pub(crate) ready_members: u32,
+    /// The part of spec.capacity that no tenant has reserved.
+    pub(crate) free: Option<FreeCapacity>,
     /// The leader's pod.
     pub(crate) leader: Option<String>,
     /// The format level. Tenants cannot move to a cluster with a lower one.
@@ -343,6 +369,15 @@ impl HoldfastCluster {
         self.status
             .as_ref()
             .map_or(1, |status| status.format_level.max(1))
+    }
+}
+
+/// A quantity for people, rounded down.
+pub(crate) fn format_bytes(bytes: i64) -> String {
+    match bytes {
+        _ if bytes % (1 << 30) == 0 => format!("{}Gi", bytes >> 30),
+        _ if bytes >= 1 << 20 => format!("{}Mi", bytes >> 20),
+        _ => bytes.to_string(),
     }
 }
 

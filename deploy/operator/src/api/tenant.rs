@@ -22,7 +22,7 @@ const NAME_PATTERN: &str = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].status"}"#,
     printcolumn = r#"{"name":"Reason","type":"string","jsonPath":".status.conditions[?(@.type==\"Ready\")].reason"}"#,
     printcolumn = r#"{"name":"Cluster","type":"string","jsonPath":".status.cluster"}"#,
-    printcolumn = r#"{"name":"Quota","type":"string","jsonPath":".spec.quota"}"#,
+    printcolumn = r#"{"name":"Quota","type":"string","jsonPath":".status.quota"}"#,
     printcolumn = r#"{"name":"Endpoint","type":"string","jsonPath":".status.endpoint","priority":1}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
@@ -33,10 +33,11 @@ const NAME_PATTERN: &str = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]
 }]))]
 pub(crate) struct TenantSpec {
     /// The size of all revisions that are not compacted, such as `500Mi`. It is reserved in the
-    /// cluster's capacity.
-    #[serde(default = "default_quota")]
+    /// cluster's capacity. Without it, a tenant keeps its quota. A new one gets 256Mi, or that of
+    /// `restoreFrom`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 8), pattern(r"^[1-9][0-9]{0,5}(k|M|G|T|Ki|Mi|Gi|Ti)$"))]
-    pub(crate) quota: String,
+    pub(crate) quota: Option<String>,
     /// The limit of connections to each member. It is reserved in the cluster's capacity. A
     /// Kubernetes API server keeps about 60, and one for each CustomResourceDefinition.
     #[serde(default = "default_connections")]
@@ -59,27 +60,60 @@ pub(crate) struct TenantSpec {
     /// The Secret with the credentials, in the namespace of this object.
     #[serde(default)]
     pub(crate) secret: SecretSpec,
-    /// `NodePort` or `LoadBalancer` for clients outside of Kubernetes, if the cluster permits it.
-    /// They must resolve the name in `status.endpoint` to `status.externalAddress`.
+    /// Replaces the CA of the tenant's clients.
+    #[serde(default, rename = "clientCA")]
+    pub(crate) client_ca: ClientCaSpec,
+    /// `NodePort`, `LoadBalancer` or `InternalLoadBalancer` for clients outside of Kubernetes, if
+    /// the cluster permits it. They must resolve the name in `status.endpoint` to
+    /// `status.externalAddress`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 12), pattern("^(NodePort|LoadBalancer)$"))]
+    #[schemars(
+        length(max = 20),
+        pattern("^(NodePort|LoadBalancer|InternalLoadBalancer)$")
+    )]
     pub(crate) service_type: Option<String>,
     /// Fills a new tenant from the continuous backup of another. The Secret appears afterwards.
-    /// It has no effect if a retained tenant has this name.
+    /// It has no effect if the Tenant gets an existing tenant.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) restore_from: Option<RestoreFrom>,
     /// What deleting this object does. With `Retain`, the tenant keeps its data, its clients and
-    /// its capacity, and a new Tenant of this name gets it back. `Delete` removes the data.
+    /// its capacity, and a new Tenant of this name gets it back. `Delete` closes the tenant, and
+    /// removes its data after 24 hours.
     #[serde(default)]
     pub(crate) deletion_policy: DeletionPolicy,
 }
 
-fn default_quota() -> String {
-    "1Gi".to_owned()
-}
-
 fn default_connections() -> i64 {
     200
+}
+
+pub(crate) fn first_generation() -> u32 {
+    1
+}
+
+/// The generations of a tenant's CA. Lowering a number has no effect.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(extend("x-kubernetes-validations" = [{
+    "rule": "self.minGeneration <= self.generation",
+    "message": "minGeneration cannot be above generation",
+}]))]
+pub(crate) struct ClientCaSpec {
+    /// Raise it to get a new CA, and a certificate of that CA in the Secret.
+    #[schemars(range(min = 1, max = 1_000_000))]
+    pub(crate) generation: u32,
+    /// Raise it when all clients have new certificates. Those of the earlier CA then stop working.
+    #[schemars(range(min = 1, max = 1_000_000))]
+    pub(crate) min_generation: u32,
+}
+
+impl Default for ClientCaSpec {
+    fn default() -> ClientCaSpec {
+        ClientCaSpec {
+            generation: first_generation(),
+            min_generation: first_generation(),
+        }
+    }
 }
 
 /// Selects HoldfastClusters.
@@ -108,7 +142,7 @@ pub(crate) struct SecretSpec {
     pub(crate) name: Option<String>,
     /// `Plain` has `ca.crt`, `tls.crt`, `tls.key` and `endpoint`, for the user `root`. `ClusterAPI`
     /// has the Secrets `NAME-apiserver-etcd-client` and `NAME-etcd`, for the user `kube-apiserver`.
-    /// `Kamaji` adds the tenant's CA to `Plain`, and a DataStore named like `status.tenantName`.
+    /// `Kamaji` adds the tenant's CA to `Plain`, and a DataStore named like `status.serviceName`.
     #[serde(default)]
     pub(crate) format: SecretFormat,
 }
@@ -159,7 +193,21 @@ pub(crate) struct TenantStatus {
     pub(crate) endpoint: Option<String>,
     /// The load balancer's `host:port`, or `:port` on the nodes.
     pub(crate) external_address: Option<String>,
-    /// The name of the tenant in its cluster, and of its Service in the operator's namespace.
+    /// The quota in effect.
+    pub(crate) quota: Option<String>,
+    /// The generations of the operator's CAs that the tenant trusts. The Secret has the last.
+    #[serde(
+        default,
+        rename = "clientCAGenerations",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    pub(crate) client_ca_generations: Vec<u32>,
+    /// Other tenants that have had this name, as values for the annotation `holdfast.io/adopt`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) predecessors: Vec<String>,
+    /// The name of the tenant's Service in the operator's namespace, and of its DataStore.
+    pub(crate) service_name: Option<String>,
+    /// The name of the tenant in its cluster.
     pub(crate) tenant_name: Option<String>,
     /// The UID of the tenant in its cluster and in backups.
     pub(crate) uid: Option<String>,

@@ -367,7 +367,7 @@ impl Reconciliation<'_> {
     async fn set_ready(&mut self, reason: &str, message: &str, is_problem: bool) {
         let waiting = format!(
             "the deletion waits for {} bound tenants, including retained ones: \
-             set spec.drain, or delete them; {message}",
+             set spec.drain, or see `holdfastctl tenant list` and `tenant delete --force`; {message}",
             self.tenants_left
         );
         let (reason, message, is_problem) = match self.tenants_left {

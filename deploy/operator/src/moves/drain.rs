@@ -3,11 +3,12 @@
 use crate::api::tenant_move::{Phase, TenantMove, TenantMoveSpec, TenantReference};
 use crate::error::Result;
 use crate::objects;
-use crate::tenant::binding::Binding;
+use crate::tenant::binding::{Binding, TENANT_LABEL};
 use crate::tenant::fleet::{Fleet, now_unix};
 use crate::tenant::placement;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, Preconditions};
+use rand::seq::SliceRandom;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -17,6 +18,10 @@ pub(super) const DRAIN_LABEL: &str = "holdfast.io/drain";
 const MOVES_MAX: usize = 2;
 /// How long a finished TenantMove stays. Its name is taken meanwhile, so this is also the back-off.
 const FINISHED_RETENTION_SECONDS: i64 = 300;
+/// The reason of a move that the source has refused to start.
+pub(super) const REFUSED: &str = "Refused";
+/// A refused move has copied nothing, and its cause is often a rolling restart.
+const REFUSED_RETENTION_SECONDS: i64 = 15;
 
 /// Deletes the expired TenantMoves of drains, and creates the next ones.
 pub(super) async fn advance(fleet: &Fleet, moves: &[Arc<TenantMove>]) -> Result<()> {
@@ -39,10 +44,14 @@ pub(super) async fn advance(fleet: &Fleet, moves: &[Arc<TenantMove>]) -> Result<
     let clusters = fleet.clusters();
     for cluster in clusters.iter().filter(|cluster| cluster.spec.drain) {
         let (name, bindings) = (cluster.name_any(), fleet.bindings.lock().clone());
-        let tenants: Vec<_> = bindings
+        let mut tenants: Vec<_> = bindings
             .values()
-            .filter(|binding| binding.cluster == name && binding.is_provisioned())
+            .filter(|binding| {
+                binding.cluster == name && binding.is_provisioned() && !binding.is_deleted()
+            })
             .collect();
+        // In a fixed order, tenants that are refused again and again would starve the others.
+        tenants.shuffle(&mut rand::rng());
         let fits =
             |binding: &Binding| placement::choose(&clusters, &bindings, binding, None).is_ok();
         for binding in next_tenants(&tenants, &phases, fits) {
@@ -57,7 +66,12 @@ fn is_expired(object: &TenantMove) -> bool {
     object.labels().contains_key(DRAIN_LABEL)
         && object.phase().is_final()
         && conditions.all(|ended| {
-            now_unix() - ended.last_transition_time.0.as_second() > FINISHED_RETENTION_SECONDS
+            let retention = if ended.reason == REFUSED {
+                REFUSED_RETENTION_SECONDS
+            } else {
+                FINISHED_RETENTION_SECONDS
+            };
+            now_unix() - ended.last_transition_time.0.as_second() > retention
         })
 }
 
@@ -90,7 +104,7 @@ fn next_tenants<'a>(
 
 /// The name is fixed until the tenant has moved, so an outdated cache causes no second move.
 fn move_name(binding: &Binding) -> String {
-    let arrived = binding.departures.last().map_or(0, |left| left.at_unix);
+    let arrived = binding.arrived_at_unix();
     format!("drain-{}-{arrived}", binding.tenant_name)
 }
 
@@ -98,10 +112,16 @@ fn new_move(binding: &Binding) -> TenantMove {
     let tenant = TenantReference {
         namespace: binding.namespace.clone(),
         name: binding.name.clone(),
-        namespace_uid: Some(binding.namespace_uid.clone()),
+        namespace_uid: Some(binding.ownership.namespace_uid.clone()),
     };
     TenantMove {
-        metadata: objects::metadata(&move_name(binding), &[(DRAIN_LABEL, &binding.cluster)]),
+        metadata: objects::metadata(
+            &move_name(binding),
+            &[
+                (DRAIN_LABEL, &binding.cluster),
+                (TENANT_LABEL, &binding.tenant_name),
+            ],
+        ),
         spec: TenantMoveSpec {
             tenant,
             ..TenantMoveSpec::default()
@@ -139,11 +159,23 @@ mod tests {
     }
 
     #[test]
+    fn a_refused_move_is_repeated_sooner_than_an_aborted_one() {
+        for (reason, expected) in [(REFUSED, true), ("Aborted", false)] {
+            let mut object = new_move(&Binding::default());
+            let status = object.status.insert(Default::default());
+            status.phase = Phase::Aborted;
+            crate::status::set_condition(&mut status.conditions, None, "", false, reason, "");
+            status.conditions[0].last_transition_time.0 -= std::time::Duration::from_secs(20);
+            assert_eq!(is_expired(&object), expected);
+        }
+    }
+
+    #[test]
     fn each_move_of_a_tenant_has_another_name() {
         let mut binding = Binding::default();
         for unix in 1..100 {
             let before = move_name(&binding);
-            binding.record_arrival(&unix.to_string(), unix);
+            binding.record_arrival(&unix.to_string(), unix, "");
             assert_ne!(move_name(&binding), before);
         }
     }

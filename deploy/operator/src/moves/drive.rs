@@ -6,7 +6,7 @@ use crate::api::tenant_move::Phase;
 use crate::error::{Error, Result};
 use crate::objects::{FLEET_PORT, service_host};
 use crate::tenant::binding::{ActiveMove, Binding};
-use crate::tenant::fleet::{Fleet, StoredBinding, now_unix};
+use crate::tenant::fleet::{Fleet, now_unix};
 use crate::tenant::service;
 use holdfast_proto::admin::{MoveAction, MovePhase, TenantMoveRequest};
 use std::time::Duration;
@@ -18,60 +18,56 @@ const OBSERVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// the binding are up to date, and the caller ends the binding's `active_move`.
 pub(super) async fn advance(
     fleet: &Fleet,
-    stored: &mut StoredBinding,
+    binding: &mut Binding,
     active: &ActiveMove,
     goal: Goal,
     accept: &[String],
     phase: &mut Phase,
 ) -> Result<String> {
     let context = &fleet.context;
-    let (step, detail) = decide(fleet, &stored.binding, active, goal, phase).await;
+    let (step, detail) = decide(fleet, binding, active, goal, phase).await;
     match step {
         Step::Wait => {}
-        Step::Start => {
-            match send(fleet, &stored.binding, active, MoveAction::Start, accept).await {
-                Ok(()) => *phase = Phase::Copying,
-                Err(Error::Holdfast(refusal))
-                    if refusal.code() == tonic::Code::FailedPrecondition =>
-                {
-                    routes::remove_source(context, &stored.binding).await?;
-                    *phase = Phase::Aborted;
-                    return Ok(refusal.to_string());
-                }
-                Err(error) => return Err(error),
+        Step::Start => match send(fleet, binding, active, MoveAction::Start, accept).await {
+            Ok(()) => *phase = Phase::Copying,
+            Err(Error::Holdfast(refusal)) if refusal.code() == tonic::Code::FailedPrecondition => {
+                routes::remove_source(context, binding).await?;
+                *phase = Phase::Aborted;
+                return Ok(refusal.to_string());
             }
-        }
-        Step::Abort => send(fleet, &stored.binding, active, MoveAction::Abort, &[]).await?,
+            Err(error) => return Err(error),
+        },
+        Step::Abort => send(fleet, binding, active, MoveAction::Abort, &[]).await?,
         Step::Finish | Step::RouteToBoth => {
             // Before the source is fenced, the Service must lead to both clusters: to the source by
             // an extra EndpointSlice, and to the target by its selector.
-            if !routes::add_source(context, &stored.binding, &active.source).await? {
+            if !routes::add_source(fleet, binding, &active.source).await? {
                 return Ok("The source has no ready member.".to_owned());
             }
-            select(fleet, stored, active.switched_at_unix.or(Some(now_unix()))).await?;
+            select(fleet, binding, active.switched_at_unix.or(Some(now_unix()))).await?;
             if step == Step::Finish {
-                if !routes::is_selector_in_effect(context, &stored.binding).await? {
+                if !routes::is_selector_in_effect(context, binding).await? {
                     return Ok("The tenant's Service does not lead to the target yet.".to_owned());
                 }
-                send(fleet, &stored.binding, active, MoveAction::Finish, accept).await?;
+                send(fleet, binding, active, MoveAction::Finish, accept).await?;
             }
         }
         Step::EndOnTarget => {
-            routes::remove_source(context, &stored.binding).await?;
-            stored.binding.record_arrival(&active.target, now_unix());
-            select(fleet, stored, None).await?;
+            routes::remove_source(context, binding).await?;
+            binding.record_arrival(&active.target, now_unix(), &active.reference);
+            select(fleet, binding, None).await?;
             *phase = Phase::Moved;
             return Ok(format!("The cluster {} serves the tenant.", active.target));
         }
         Step::EndOnSource => {
             // The extra route to the source stays until the selector leads there again.
-            select(fleet, stored, None).await?;
-            if !routes::is_selector_in_effect(context, &stored.binding).await? {
+            select(fleet, binding, None).await?;
+            if !routes::is_selector_in_effect(context, binding).await? {
                 return Ok(
                     "The move is aborted. The tenant's Service is switched back.".to_owned(),
                 );
             }
-            routes::remove_source(context, &stored.binding).await?;
+            routes::remove_source(context, binding).await?;
             *phase = Phase::Aborted;
         }
     }
@@ -140,18 +136,12 @@ async fn observe(
 }
 
 /// Points the tenant's Service at the target, or with `None` at the binding's cluster.
-async fn select(
-    fleet: &Fleet,
-    stored: &mut StoredBinding,
-    switched_at_unix: Option<i64>,
-) -> Result<()> {
-    if let Some(active) = &mut stored.binding.active_move {
+async fn select(fleet: &Fleet, binding: &mut Binding, switched_at_unix: Option<i64>) -> Result<()> {
+    if let Some(active) = &mut binding.active_move {
         active.switched_at_unix = switched_at_unix;
     }
-    fleet.save(stored).await?;
-    service::ensure(&fleet.context, &stored.binding)
-        .await
-        .map(drop)
+    fleet.save(binding).await?;
+    service::ensure(fleet, binding).await.map(drop)
 }
 
 /// Sends `action` to the source. A move starts on hold, so that the Service can be switched first.

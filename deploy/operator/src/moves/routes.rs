@@ -4,7 +4,11 @@
 use crate::context::Context;
 use crate::error::Result;
 use crate::objects::{self, CLIENT_PORT, OPERATOR};
-use crate::tenant::{binding::Binding, service};
+use crate::tenant::{
+    binding::{Binding, TENANT_LABEL},
+    fleet::Fleet,
+    service,
+};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kube::api::ListParams;
 use serde_json::json;
@@ -12,10 +16,6 @@ use serde_json::json;
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// Kubernetes' controller leaves slices alone that name another one here.
 const CONTROLLER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
-
-fn slice_name(binding: &Binding) -> String {
-    format!("{}-source", binding.tenant_name)
-}
 
 /// The slices that Kubernetes maintains for the selector of a Service.
 async fn selected(context: &Context, service: &str) -> Result<Vec<EndpointSlice>> {
@@ -29,8 +29,9 @@ async fn selected(context: &Context, service: &str) -> Result<Vec<EndpointSlice>
 
 /// Adds the source's pods to the tenant's Service, or updates their addresses. Returns whether
 /// there are any.
-pub(super) async fn add_source(context: &Context, binding: &Binding, source: &str) -> Result<bool> {
-    let service = service::ensure(context, binding).await?;
+pub(super) async fn add_source(fleet: &Fleet, binding: &Binding, source: &str) -> Result<bool> {
+    let (context, name) = (&fleet.context, binding.service_name());
+    let service = service::ensure(fleet, binding).await?;
     let family = service
         .spec
         .and_then(|spec| spec.ip_families?.into_iter().next());
@@ -41,11 +42,12 @@ pub(super) async fn add_source(context: &Context, binding: &Binding, source: &st
         return Ok(false);
     }
     let labels = [
-        (SERVICE_LABEL, &*binding.tenant_name),
+        (SERVICE_LABEL, &*name),
+        (TENANT_LABEL, &*binding.tenant_name),
         (CONTROLLER_LABEL, OPERATOR),
     ];
     let slice = json!({
-        "metadata": objects::metadata(&slice_name(binding), &labels),
+        "metadata": objects::metadata(&binding.source_slice_name(), &labels),
         "addressType": family,
         "ports": [{"name": service::PORT_NAME, "port": CLIENT_PORT, "protocol": "TCP"}],
         "endpoints": endpoints,
@@ -55,12 +57,12 @@ pub(super) async fn add_source(context: &Context, binding: &Binding, source: &st
 }
 
 pub(super) async fn remove_source(context: &Context, binding: &Binding) -> Result<()> {
-    objects::delete::<EndpointSlice>(&context.api(), &slice_name(binding)).await
+    objects::delete::<EndpointSlice>(&context.api(), &binding.source_slice_name()).await
 }
 
 /// Whether Kubernetes has followed the selector, and found a ready member.
 pub(super) async fn is_selector_in_effect(context: &Context, binding: &Binding) -> Result<bool> {
-    let slices = selected(context, &binding.tenant_name).await?;
+    let slices = selected(context, &binding.service_name()).await?;
     let ready = slices
         .iter()
         .flat_map(|slice| &slice.endpoints)

@@ -1,8 +1,8 @@
 //! Delivers a tenant's credentials: as Secrets in the Tenant's namespace and, for Kamaji (which
 //! hosts Kubernetes control planes), as a DataStore object that refers to them.
 
-use super::binding::Binding;
-use super::fleet::{Fleet, StoredBinding, TENANT_LABEL};
+use super::binding::{self, Binding, TENANT_LABEL};
+use super::fleet::Fleet;
 use super::service;
 use crate::api::tenant::{SecretFormat, Tenant};
 use crate::context::Context;
@@ -24,36 +24,64 @@ use std::time::Duration;
 const API_SERVER_USER: &str = "kube-apiserver";
 /// Cluster API caches only Secrets with this label.
 const CLUSTER_API_LABEL: &str = "cluster.x-k8s.io/cluster-name";
+/// Makes `clusterctl move` take an object along, unless it has an owner that stays behind.
+const CLUSTERCTL_MOVE_LABEL: &str = "clusterctl.cluster.x-k8s.io/move";
 /// Cluster API copies the certificate only to new machines. At renewal, a third of this lifetime
 /// (400 days) remains, which outlasts kubeadm's certificates of one year. A CA always has more than
 /// this lifetime left.
 const CLUSTER_API_LIFETIME: Duration = Duration::from_hours(1200 * 24);
 
-/// Creates, repairs or renews the credentials. Returns the time until the next renewal.
-pub(super) async fn deliver(
-    fleet: &Fleet,
-    tenant: &Tenant,
-    stored: &mut StoredBinding,
-    ca: &Ca,
-) -> Result<Duration> {
-    let (context, binding, format) = (&*fleet.context, &stored.binding, tenant.spec.secret.format);
-    let name = tenant
+fn base_name(tenant: &Tenant) -> String {
+    tenant
         .spec
         .secret
         .name
-        .as_ref()
-        .unwrap_or(&binding.name)
-        .clone();
+        .clone()
+        .unwrap_or_else(|| tenant.name_any())
+}
+
+/// The user of the client certificate, and the end of the name of its Secret.
+fn user_and_suffix(tenant: &Tenant) -> (&'static str, &'static str) {
+    match tenant.spec.secret.format {
+        SecretFormat::ClusterApi => (API_SERVER_USER, "-apiserver-etcd-client"),
+        SecretFormat::Plain | SecretFormat::Kamaji => ("root", ""),
+    }
+}
+
+/// The tenant whose credentials are where this Tenant wants its own.
+pub(super) async fn tenant_of_secret(context: &Context, tenant: &Tenant) -> Result<Option<String>> {
+    let api = Api::<Secret>::namespaced(
+        context.client.clone(),
+        &tenant.namespace().unwrap_or_default(),
+    );
+    let secret = api
+        .get_opt(&(base_name(tenant) + user_and_suffix(tenant).1))
+        .await?;
+    Ok(secret.and_then(|secret| secret.labels().get(TENANT_LABEL).cloned()))
+}
+
+/// Creates, repairs or renews the credentials. Returns the time until the next renewal. If the
+/// tenant does not trust the operator's CA, its clients still need the server's CAs.
+pub(super) async fn deliver(
+    fleet: &Fleet,
+    tenant: &Tenant,
+    binding: &mut Binding,
+    is_ca_trusted: bool,
+) -> Result<Duration> {
+    let (context, format, name) = (
+        &*fleet.context,
+        tenant.spec.secret.format,
+        base_name(tenant),
+    );
+    let ca = &binding.ownership.ca.parse()?;
     let secrets = TenantSecrets {
         api: Api::namespaced(context.client.clone(), &binding.namespace),
         tenant,
         binding,
+        namesakes: fleet.namesakes(&binding.namespace, &binding.name),
         base_name: &name,
     };
-    let (user, suffix) = match format {
-        SecretFormat::ClusterApi => (API_SERVER_USER, "-apiserver-etcd-client"),
-        SecretFormat::Plain | SecretFormat::Kamaji => ("root", ""),
-    };
+    let (user, suffix) = user_and_suffix(tenant);
     let old = secrets.read(suffix).await?;
     let request = LeafRequest {
         validity: match format {
@@ -63,8 +91,8 @@ pub(super) async fn deliver(
         ..LeafRequest::client(user)
     };
     let leaf = pki::leaf(ca, &request, Some(&old), "tls")?;
-    let (cas, url) = (context.cas(), service::url(context, binding));
-    let server_ca = cas.server.cert_pem();
+    let (server_cas, url) = (fleet.server_cas(), service::url(context, binding));
+    let server_ca = server_cas.as_str();
     let mut texts = vec![
         ("ca.crt", server_ca),
         ("tls.crt", &leaf.cert_pem),
@@ -82,29 +110,56 @@ pub(super) async fn deliver(
             secrets
                 .write(secrets.read("-etcd").await?, &[("tls.crt", server_ca)])
                 .await?;
-            if old.uid().is_none() {
+            if is_ca_trusted && !is_owned(&old, binding) {
                 create_api_server_user(context, binding, ca).await?;
             }
         }
     }
     secrets.write(old, &texts).await?;
-    stored.binding.secrets = secrets.delete_outdated(suffix).await?;
+    let mut names = vec![format!("{name}{suffix}")];
+    names.extend((format == SecretFormat::ClusterApi).then(|| format!("{name}-etcd")));
+    keep_secrets(context, binding, names).await?;
+    binding.server_cas_digest = Some(binding::digest(server_ca));
     if format == SecretFormat::Kamaji {
         // Recorded first, so that the DataStore is cleaned up even after an interruption.
-        stored.binding.has_data_store = true;
-        fleet.save(stored).await?;
-        ensure_data_store(context, &stored.binding, &name).await?;
+        binding.has_data_store = true;
+        fleet.save(binding).await?;
+        ensure_data_store(context, binding, &name).await?;
     } else {
-        delete_data_store(fleet, stored).await?;
+        delete_data_store(context, binding).await?;
+        fleet.save(binding).await?;
     }
     Ok(leaf.renew_in)
 }
 
-/// The Secrets of one Tenant, which Kubernetes deletes with it.
+/// Deletes the tenant's Secrets other than `names`, which would keep valid keys.
+pub(super) async fn keep_secrets(
+    context: &Context,
+    binding: &mut Binding,
+    names: Vec<String>,
+) -> Result<()> {
+    let api = Api::<Secret>::namespaced(context.client.clone(), &binding.namespace);
+    for name in &binding.secrets {
+        if !names.contains(name)
+            && api
+                .get_opt(name)
+                .await?
+                .is_some_and(|old| is_owned(&old, binding))
+        {
+            objects::delete(&api, name).await?;
+        }
+    }
+    binding.secrets = names;
+    Ok(())
+}
+
+/// The Secrets of one Tenant.
 struct TenantSecrets<'a> {
     api: Api<Secret>,
     tenant: &'a Tenant,
     binding: &'a Binding,
+    /// Their Secrets may be overwritten, because their bindings can issue new ones.
+    namesakes: Vec<Binding>,
     base_name: &'a str,
 }
 
@@ -113,58 +168,34 @@ impl TenantSecrets<'_> {
     async fn read(&self, suffix: &str) -> Result<Secret> {
         let name = format!("{}{suffix}", self.base_name);
         match self.api.get_opt(&name).await? {
-            Some(secret) if is_owned(&secret, self.binding) => Ok(secret),
+            Some(secret) if self.namesakes.iter().any(|it| is_owned(&secret, it)) => Ok(secret),
             Some(_) => {
                 let message = format!(
-                    "The Secret {name} does not belong to this Tenant. Change secret.name, or delete that Secret if it is unused."
+                    "The Secret {name} does not belong to this Tenant, and may be the only access to other data. Keep it, and set another secret.name."
                 );
                 Err(Error::blocked("SecretConflict", message))
             }
-            None => Ok(objects::secret(
-                objects::metadata(&name, &[(TENANT_LABEL, &self.binding.tenant_name)]),
-                &[],
-            )),
+            None => Ok(objects::secret(objects::metadata(&name, &[]), &[])),
         }
-    }
-
-    /// Deletes the Secrets of an earlier name or format, which would keep valid keys. Returns the
-    /// names of the current Secrets.
-    async fn delete_outdated(&self, suffix: &str) -> Result<Vec<String>> {
-        let mut names = vec![format!("{}{suffix}", self.base_name)];
-        if self.tenant.spec.secret.format == SecretFormat::ClusterApi {
-            names.push(format!("{}-etcd", self.base_name));
-        }
-        for name in self
-            .binding
-            .secrets
-            .iter()
-            .filter(|name| !names.contains(name))
-        {
-            if self
-                .api
-                .get_opt(name)
-                .await?
-                .is_some_and(|old| is_owned(&old, self.binding))
-            {
-                objects::delete(&self.api, name).await?;
-            }
-        }
-        Ok(names)
     }
 
     /// Unlike server-side apply, this fails if another Secret has taken the name since it was read.
     async fn write(&self, old: Secret, texts: &[(&str, &str)]) -> Result<()> {
         let mut new = objects::secret(old.metadata.clone(), texts);
+        let mut labels = vec![(TENANT_LABEL, &*self.binding.tenant_name)];
         // Cluster API may add an owner. An earlier Tenant's reference would delete the Secret.
-        if let Some(owner) = self.tenant.owner_ref(&())
-            && !new.owner_references().contains(&owner)
-        {
-            new.metadata.owner_references = Some(vec![owner]);
-        }
+        let mut owners = old.owner_references().to_vec();
+        owners.retain(|owner| owner.api_version != Tenant::api_version(&()));
         if self.tenant.spec.secret.format == SecretFormat::ClusterApi {
-            new.labels_mut()
-                .insert(CLUSTER_API_LABEL.to_owned(), self.base_name.to_owned());
+            labels.extend([
+                (CLUSTER_API_LABEL, self.base_name),
+                (CLUSTERCTL_MOVE_LABEL, ""),
+            ]);
+        } else {
+            owners.extend(self.tenant.owner_ref(&()));
         }
+        new.metadata.owner_references = Some(owners).filter(|owners| !owners.is_empty());
+        new.labels_mut().extend(objects::labels(&labels));
         if old.uid().is_none() {
             self.api.create(&PostParams::default(), &new).await?;
         } else if (&new.metadata, &new.data) != (&old.metadata, &old.data) {
@@ -231,7 +262,7 @@ fn none_if_not_found<T>(result: kube::Result<T>) -> Result<Option<T>> {
 }
 
 async fn ensure_data_store(context: &Context, binding: &Binding, secret: &str) -> Result<()> {
-    let ((api, kind), name) = (data_stores(context), &binding.tenant_name);
+    let ((api, kind), name) = (data_stores(context), &binding.service_name());
     let entry = |key| json!({"secretReference": {"namespace": binding.namespace, "name": secret, "keyPath": key}});
     let tls = json!({
         "certificateAuthority": {"certificate": entry("kamaji-ca.crt"), "privateKey": entry("kamaji-ca.key")},
@@ -244,21 +275,23 @@ async fn ensure_data_store(context: &Context, binding: &Binding, secret: &str) -
         let spec =
             json!({"driver": "etcd", "exclusive": true, "endpoints": endpoints, "tlsConfig": tls});
         let mut new = DynamicObject::new(name, &kind).data(json!({"spec": spec}));
-        new.metadata = objects::metadata(name, &[(TENANT_LABEL, name)]);
+        new.metadata = objects::metadata(name, &[(TENANT_LABEL, &binding.tenant_name)]);
         let created = none_if_not_found(api.create(&PostParams::default(), &new).await)?;
         let message = "The kind DataStore does not exist. Install Kamaji.";
         return created
             .map(drop)
             .ok_or_else(|| Error::blocked("KamajiMissing", message));
     };
-    if !is_owned(&old, binding) {
+    // Only this tenant and its predecessors can have had the name.
+    if !old.labels().contains_key(TENANT_LABEL) {
         return Err(Error::blocked(
             "DataStoreConflict",
             format!("The DataStore {name} does not belong to this Tenant."),
         ));
     }
-    if old.data["spec"]["tlsConfig"] != tls {
-        let patch = json!({"metadata": {"resourceVersion": old.resource_version()}, "spec": {"tlsConfig": tls}});
+    if old.data["spec"]["tlsConfig"] != tls || !is_owned(&old, binding) {
+        let labels = json!({TENANT_LABEL: binding.tenant_name});
+        let patch = json!({"metadata": {"resourceVersion": old.resource_version(), "labels": labels}, "spec": {"tlsConfig": tls}});
         api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
             .await?;
     }
@@ -266,17 +299,13 @@ async fn ensure_data_store(context: &Context, binding: &Binding, secret: &str) -
 }
 
 /// A DataStore has no namespace, so Kubernetes cannot delete it with the Tenant.
-pub(super) async fn delete_data_store(fleet: &Fleet, stored: &mut StoredBinding) -> Result<()> {
-    let ((api, _), binding) = (data_stores(&fleet.context), &mut stored.binding);
+pub(super) async fn delete_data_store(context: &Context, binding: &mut Binding) -> Result<()> {
+    let ((api, _), name) = (data_stores(context), binding.service_name());
     if binding.has_data_store
-        && none_if_not_found(api.get(&binding.tenant_name).await)?
-            .is_some_and(|old| is_owned(&old, binding))
+        && none_if_not_found(api.get(&name).await)?.is_some_and(|old| is_owned(&old, binding))
     {
-        none_if_not_found(
-            api.delete(&binding.tenant_name, &DeleteParams::default())
-                .await,
-        )?;
+        none_if_not_found(api.delete(&name, &DeleteParams::default()).await)?;
     }
     binding.has_data_store = false;
-    fleet.save(stored).await
+    Ok(())
 }

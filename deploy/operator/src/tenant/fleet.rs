@@ -1,36 +1,29 @@
 //! The clusters and the bindings, which the controllers of tenants and of moves share.
 //!
-//! Only the elected operator writes bindings, so its copy in memory needs no watch. A reservation
-//! is added to that copy before it is stored, and removed from the copy only after its removal is
-//! stored. So capacity is never overbooked.
+//! Only the elected operator writes bindings, so its copy in memory overrides their Secrets, which
+//! may return from an old export at any time.
 
-use super::binding::Binding;
+use super::binding::{self, Binding};
+use super::encoding::{self, BINDING_LABEL};
 use super::locks::NamedSemaphores;
 use super::placement::{self, Bindings};
-use crate::api::cluster::HoldfastCluster;
+use crate::api::cluster::{AVAILABLE, HoldfastCluster};
 use crate::checked::Checked;
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::objects::{self, CLUSTER_LABEL};
+use crate::{objects, roster};
 use futures::StreamExt;
-use holdfast_proto::admin as pb;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
-use kube::api::{ListParams, PostParams};
+use kube::api::ListParams;
 use kube::runtime::reflector::{self, Store};
 use kube::runtime::{WatchStreamExt, watcher};
 use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::OwnedSemaphorePermit;
-use tonic::Code;
 
-/// The tenant's name, on all objects that the operator writes for it.
-pub(super) const TENANT_LABEL: &str = "holdfast.io/tenant";
-/// Marks bindings. Its value is the namespace of the Tenant.
-const BINDING_LABEL: &str = "holdfast.io/binding";
-const BINDING_ENTRY: &str = "binding.json";
-/// The name of the tenant's CA in the Secret of its binding.
-pub(super) const CA_ENTRY: &str = "ca";
 /// Bounds the memory for a list.
 pub(super) const PAGE_OBJECTS: u32 = 100;
 
@@ -38,38 +31,50 @@ pub(super) const PAGE_OBJECTS: u32 = 100;
 pub(crate) struct Fleet {
     pub(crate) context: Arc<Context>,
     pub(crate) bindings: Mutex<Bindings>,
+    /// What the Secrets are known to have.
+    saved: Mutex<Bindings>,
+    /// The latest list of each cluster's tenants, by the cluster's name.
+    pub(super) listings: Mutex<BTreeMap<String, Listing>>,
+    pub(super) platform: Mutex<Platform>,
     clusters: Store<Checked<HoldfastCluster>>,
     locks: NamedSemaphores<1>,
+    was_all_listed: AtomicBool,
 }
 
-/// A binding with the Secret from which it was read.
-pub(crate) struct StoredBinding {
-    pub(crate) binding: Binding,
-    pub(super) secret: Secret,
+/// What the operator's own namespace says.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Platform {
+    /// The UIDs of the namespaces that may adopt tenants.
+    pub(super) consent: String,
+    pub(super) is_deleted: bool,
+}
+
+/// The tenants of one cluster that have had clients and are not deleted, by name.
+pub(super) struct Listing {
+    pub(super) availability: Availability,
+    pub(super) tenants: BTreeMap<String, ListedTenant>,
+}
+
+pub(super) struct ListedTenant {
+    pub(super) owner: Option<String>,
+    /// False for the closed copy of a move.
+    pub(super) is_present: bool,
+}
+
+/// The UID of a HoldfastCluster, and since when it is available. A restore changes that.
+type Availability = (Option<String>, Option<i64>);
+
+pub(super) fn availability(cluster: &HoldfastCluster) -> Availability {
+    let available = cluster.true_condition(AVAILABLE);
+    (
+        cluster.uid(),
+        available.map(|it| it.last_transition_time.0.as_second()),
+    )
 }
 
 impl Fleet {
     /// Reads all bindings, and starts to watch the clusters.
     pub(crate) async fn load(context: Arc<Context>) -> Result<Arc<Fleet>> {
-        let mut bindings = Bindings::new();
-        let mut params = ListParams::default()
-            .labels(BINDING_LABEL)
-            .limit(PAGE_OBJECTS);
-        loop {
-            let page = context.api::<Secret>().list(&params).await?;
-            for secret in &page.items {
-                match decode(secret) {
-                    Ok(binding) => drop(bindings.insert(secret.name_any(), binding)),
-                    Err(error) => {
-                        tracing::error!(secret = secret.name_any(), %error, "a binding is damaged")
-                    }
-                }
-            }
-            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-            if params.continue_token.is_none() {
-                break;
-            }
-        }
         let (clusters, writer) = reflector::store();
         let events = watcher(context.api(), watcher::Config::default());
         // The controller of clusters has the same watch, and logs its failures.
@@ -81,57 +86,174 @@ impl Fleet {
         );
         let listed = clusters.wait_until_ready().await;
         listed.map_err(|error| Error::blocked("WatchEnded", error.to_string()))?;
-        Ok(Arc::new(Fleet {
+        let fleet = Fleet {
             context,
-            bindings: Mutex::new(bindings),
+            bindings: Mutex::default(),
+            saved: Mutex::default(),
+            listings: Mutex::default(),
+            platform: Mutex::default(),
             clusters,
+            was_all_listed: AtomicBool::new(false),
             locks: NamedSemaphores::default(),
-        }))
+        };
+        fleet.read_secrets().await?;
+        Ok(Arc::new(fleet))
     }
 
-    /// Locks a binding, and reads it from the API server. All work on a tenant holds this lock.
+    /// Reads the bindings that are not in memory, and corrects outdated Secrets. Returns the
+    /// tenants whose Secrets are missing.
+    pub(super) async fn read_secrets(&self) -> Result<BTreeSet<String>> {
+        let mut missing = BTreeSet::from_iter(self.bindings.lock().keys().cloned());
+        let mut params = ListParams::default()
+            .labels(BINDING_LABEL)
+            .limit(PAGE_OBJECTS);
+        loop {
+            let page = self.context.api::<Secret>().list(&params).await?;
+            for secret in &page.items {
+                match encoding::from_secret(secret) {
+                    Ok(listed) => {
+                        missing.remove(&listed.tenant_name);
+                        if !self.is_saved(&listed) {
+                            self.read_secret(listed).await?;
+                        }
+                    }
+                    Err(error) => {
+                        tracing::error!(secret = secret.name_any(), %error, "a binding is damaged")
+                    }
+                }
+            }
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                self.saved.lock().retain(|name, _| !missing.contains(name));
+                return Ok(missing);
+            }
+        }
+    }
+
+    async fn read_secret(&self, listed: Binding) -> Result<()> {
+        let (api, name) = (self.context.api::<Secret>(), listed.tenant_name.clone());
+        let (_lock, known) = self.lock_tenant(&listed).await;
+        if let Some(known) = known {
+            self.saved.lock().remove(&name);
+            self.save(&known).await?;
+            // 0.1.0 has stored a binding under another name when it was rebound.
+            if known.secret_name != listed.secret_name {
+                objects::delete(&api, &listed.secret_name).await?;
+            }
+        } else if api.get_opt(&listed.secret_name).await?.is_some() {
+            // Otherwise the binding was removed since it was listed.
+            self.saved.lock().insert(name.clone(), listed.clone());
+            self.bindings.lock().insert(name, listed);
+        }
+        Ok(())
+    }
+
+    /// The bindings of all tenants that have had this namespace and name.
+    pub(crate) fn namesakes(&self, namespace: &str, name: &str) -> Vec<Binding> {
+        let bindings = self.bindings.lock();
+        let found = bindings
+            .values()
+            .filter(|it| it.name == name && it.namespace == namespace);
+        found.cloned().collect()
+    }
+
+    /// Locks and returns the [`Fleet::namesakes`]. All work on a tenant holds this lock.
     pub(crate) async fn lock(
         &self,
-        key: &str,
-    ) -> Result<(OwnedSemaphorePermit, Option<StoredBinding>)> {
-        let lock = self.locks.acquire(key).await;
-        let Some(secret) = self.context.api().get_opt(key).await? else {
-            self.bindings.lock().remove(key);
-            return Ok((lock, None));
-        };
-        let binding = decode(&secret)?;
-        self.bindings.lock().insert(key.to_owned(), binding.clone());
-        Ok((lock, Some(StoredBinding { binding, secret })))
+        namespace: &str,
+        name: &str,
+    ) -> (OwnedSemaphorePermit, Vec<Binding>) {
+        let lock = self.locks.acquire(&format!("{namespace}/{name}")).await;
+        (lock, self.namesakes(namespace, name))
     }
 
-    /// Writes a binding if it has changed. Fails if another writer has come first.
-    pub(crate) async fn save(&self, stored: &mut StoredBinding) -> Result<()> {
-        let StoredBinding { binding, secret } = stored;
-        if decode(secret).is_ok_and(|old| old == *binding) {
-            return Ok(());
+    /// Like [`Fleet::lock`], but returns only the present binding of this tenant.
+    pub(crate) async fn lock_tenant(
+        &self,
+        seen: &Binding,
+    ) -> (OwnedSemaphorePermit, Option<Binding>) {
+        let lock = self.locks.acquire(&seen.path()).await;
+        (lock, self.bindings.lock().get(&seen.tenant_name).cloned())
+    }
+
+    pub(super) fn is_saved(&self, binding: &Binding) -> bool {
+        self.saved.lock().get(&binding.tenant_name) == Some(binding)
+    }
+
+    /// Writes a binding to memory and to its Secret. A new ownership needs [`Fleet::commit`].
+    pub(crate) async fn save(&self, binding: &Binding) -> Result<()> {
+        let name = &binding.tenant_name;
+        self.bindings.lock().insert(name.clone(), binding.clone());
+        if !self.is_saved(binding) {
+            self.saved.lock().remove(name);
+            objects::apply::<Secret>(&self.context.api(), &encoding::to_secret(binding)?).await?;
+            self.saved.lock().insert(name.clone(), binding.clone());
         }
-        let mut new = secret.clone();
-        new.metadata.name = Some(binding.key());
-        new.labels_mut().extend(objects::labels(&[
-            (BINDING_LABEL, &binding.namespace),
-            (TENANT_LABEL, &binding.tenant_name),
-        ]));
-        new.annotations_mut()
-            .insert(CLUSTER_LABEL.to_owned(), binding.cluster.clone());
-        objects::set_text(&mut new, BINDING_ENTRY, &serde_json::to_string(binding)?);
-        let api = self.context.api();
-        *secret = match new.resource_version() {
-            Some(_) => objects::replace(&api, &new).await?,
-            None => api.create(&PostParams::default(), &new).await?,
-        };
-        self.bindings.lock().insert(binding.key(), binding.clone());
         Ok(())
     }
 
     pub(super) async fn remove(&self, binding: &Binding) -> Result<()> {
-        objects::delete::<Secret>(&self.context.api(), &binding.key()).await?;
-        self.bindings.lock().remove(&binding.key());
+        objects::delete::<Secret>(&self.context.api(), &binding.secret_name).await?;
+        self.bindings.lock().remove(&binding.tenant_name);
+        self.saved.lock().remove(&binding.tenant_name);
+        if let Some(listing) = self.listings.lock().get_mut(&binding.cluster) {
+            listing.tenants.remove(&binding.tenant_name);
+        }
         Ok(())
+    }
+
+    /// The number of the operator's tenants that are in a cluster or moving to it, without deleted
+    /// ones. Tenants whose bindings are lost count, too.
+    pub(super) fn known_tenants(&self, cluster: &str) -> usize {
+        let (bindings, listings) = (self.bindings.lock(), self.listings.lock());
+        let bound = bindings
+            .values()
+            .filter(|it| it.occupies(cluster) && !it.is_deleted());
+        let listed = listings
+            .get(cluster)
+            .into_iter()
+            .flat_map(|listing| &listing.tenants);
+        let unbound = listed.filter(|(name, listed)| {
+            listed.is_present && binding::is_generated_name(name) && !bindings.contains_key(*name)
+        });
+        bound.count() + unbound.count()
+    }
+
+    /// The tenants for which the deletion of a cluster waits. A cluster that serves does not count
+    /// as empty before it was listed.
+    pub(crate) fn bound_tenants(&self, cluster: &str) -> usize {
+        let is_unknown = self
+            .available_cluster(cluster)
+            .is_ok_and(|it| !self.is_listed(&it));
+        self.known_tenants(cluster).max(is_unknown.into())
+    }
+
+    /// Whether another tenant has the same address, until a Tenant chooses between them.
+    pub(crate) fn is_address_contested(&self, binding: &Binding) -> bool {
+        self.namesakes(&binding.namespace, &binding.name)
+            .iter()
+            .any(|other| {
+                other.tenant_name != binding.tenant_name
+                    && other.is_current()
+                    && other.service_name() == binding.service_name()
+            })
+    }
+
+    /// The CAs by which clients verify the servers.
+    pub(super) fn server_cas(&self) -> String {
+        self.context.cas().server_bundle.clone()
+    }
+
+    /// The Tenants whose Secrets have other server CAs than these.
+    pub(crate) fn tenants_without(&self, server_cas: &str) -> Vec<String> {
+        let (bindings, digest) = (self.bindings.lock(), Some(binding::digest(server_cas)));
+        let lacking = bindings.values().filter(|it| {
+            it.is_current()
+                && !it.is_released
+                && !it.secrets.is_empty()
+                && it.server_cas_digest != digest
+        });
+        lacking.map(Binding::path).collect()
     }
 
     /// Chooses a cluster and reserves its capacity in one step. `assign` enters it in the binding,
@@ -148,7 +270,7 @@ impl Fleet {
             binding,
             chosen.map_err(|why| Error::blocked("Unplaceable", why))?,
         );
-        bindings.insert(binding.key(), binding.clone());
+        bindings.insert(binding.tenant_name.clone(), binding.clone());
         Ok(())
     }
 
@@ -185,94 +307,79 @@ impl Fleet {
             })
     }
 
-    /// The record of the tenant that has this name in a cluster, whatever its UID is.
-    pub(super) async fn named_record(
-        &self,
-        cluster: &str,
-        name: &str,
-    ) -> Result<Option<pb::Tenant>> {
-        let request = pb::TenantListRequest {
-            name: name.to_owned(),
-            ..Default::default()
-        };
-        let client = self.context.cluster_client(cluster).await?;
-        match client.tenant_list(&request).await {
-            Err(error) if error.code() == Code::NotFound => Ok(None),
-            response => Ok(response?.tenants.pop()),
-        }
+    /// Whether the operator knows the cluster's tenants. It still does while the cluster is down.
+    pub(super) fn is_listed(&self, cluster: &HoldfastCluster) -> bool {
+        let (uid, since) = availability(cluster);
+        self.listings
+            .lock()
+            .get(&cluster.name_any())
+            .is_some_and(|listing| {
+                listing.availability.0 == uid
+                    && (since.is_none() || listing.availability.1 == since)
+            })
     }
 
-    /// The tenant's record in a cluster, even if deleted. Another tenant of the same name is
-    /// ignored.
-    pub(crate) async fn record(
-        &self,
-        cluster: &str,
-        binding: &Binding,
-    ) -> Result<Option<pb::Tenant>> {
-        let record = self.named_record(cluster, &binding.tenant_name).await?;
-        Ok(record.filter(|record| match &binding.uid {
-            Some(uid) => record.uid == *uid,
-            None => is_unused(record),
-        }))
-    }
-
-    /// The record of the tenant, unless it is deleted. Follows a move by an administrator.
-    pub(crate) async fn locate(&self, stored: &mut StoredBinding) -> Result<Option<pb::Tenant>> {
-        let is_present = |record: &pb::Tenant| {
-            record.purged_at_unix == 0
-                && !matches!(
-                    move_phase(record),
-                    pb::MovePhase::Moved | pb::MovePhase::Receiving
-                )
-        };
-        let binding = &mut stored.binding;
-        self.available_cluster(&binding.cluster)?;
-        let record = self
-            .record(&binding.cluster, binding)
-            .await?
-            .filter(is_present);
-        if record.is_some() || binding.uid.is_none() {
-            return Ok(record);
-        }
-        // The tenant is not where the binding says. Look for a cluster that has received it.
-        let clusters = self.clusters();
-        for cluster in clusters.iter().filter(|cluster| cluster.is_available()) {
-            let record = self
-                .record(&cluster.name_any(), binding)
-                .await?
-                .filter(is_present);
-            if record.as_ref().map(move_phase) == Some(pb::MovePhase::Received) {
-                binding.record_arrival(&cluster.name_any(), now_unix());
-                self.save(stored).await?;
-                return Ok(record);
+    /// Fails while a cluster may have tenants that the operator does not know.
+    pub(super) async fn require_all_listed(&self) -> Result<()> {
+        let mut names =
+            roster::load(&self.context.client, &self.context.settings.namespace).await?;
+        // A cluster that is added to a known fleet has no tenants, unless it is restored. It may
+        // never start, which must not stop the others.
+        let is_fleet_known = self.was_all_listed.load(Ordering::Relaxed) && !names.is_empty();
+        let may_have_tenants =
+            |it: &Arc<HoldfastCluster>| it.is_available() || it.spec.restore.is_some();
+        for cluster in self.clusters.state() {
+            if !is_fleet_known || cluster.valid().is_some_and(may_have_tenants) {
+                names.insert(cluster.name_any());
             }
         }
-        if clusters.iter().any(|cluster| !cluster.is_available()) {
-            let message = "The tenant is not in its cluster, and may be in an unavailable one.";
-            return Err(Error::blocked("ClusterUnavailable", message));
+        let has_clusters = !names.is_empty();
+        for name in names {
+            let obstacle = match self.cluster(&name) {
+                Ok(cluster) if self.is_listed(&cluster) => continue,
+                Ok(_) => "has not answered yet. If it cannot start, ask the platform's administrator to correct or delete it".to_owned(),
+                Err(_) => format!(
+                    "does not exist. Ask the platform's administrator to restore it, or to remove it from the ConfigMap {} if it is lost",
+                    roster::CONFIG_MAP
+                ),
+            };
+            let message =
+                format!("The cluster {name} may have this Tenant's data, and {obstacle}.");
+            return Err(Error::blocked("WaitingForCluster", message));
         }
-        Ok(None)
+        self.was_all_listed.store(has_clusters, Ordering::Relaxed);
+        Ok(())
     }
-}
 
-fn decode(secret: &Secret) -> Result<Binding> {
-    Ok(serde_json::from_str(objects::text(secret, BINDING_ENTRY)?)?)
-}
+    /// The clusters that have listed an open copy of this tenant.
+    pub(super) fn listing_clusters(&self, tenant_name: &str) -> Vec<String> {
+        let listings = self.listings.lock();
+        let found = listings.iter().filter(|(_, listing)| {
+            listing
+                .tenants
+                .get(tenant_name)
+                .is_some_and(|it| it.is_present)
+        });
+        found.map(|(cluster, _)| cluster.clone()).collect()
+    }
 
-/// Whether no client has ever had access. The challenge for the next registration of CAs ends with
-/// the number of earlier registrations.
-pub(super) fn is_unused(record: &pb::Tenant) -> bool {
-    record.client_ca_pem.is_empty()
-        && !record.accepts_platform_ca
-        && record.challenge.ends_with("/0")
-}
-
-pub(super) fn move_phase(record: &pb::Tenant) -> pb::MovePhase {
-    record
-        .last_move
-        .as_ref()
-        .map(pb::Move::phase)
-        .unwrap_or_default()
+    /// The listed tenants that seem to be those of this Tenant. At format level 1, only the name
+    /// tells.
+    pub(super) fn listed_tenants_of(&self, namespace: &str, name: &str) -> Vec<String> {
+        let (path, prefix) = (
+            format!("{namespace}/{name}"),
+            binding::tenant_name_prefix(namespace, name),
+        );
+        let listings = self.listings.lock();
+        let tenants = listings.values().flat_map(|listing| &listing.tenants);
+        let found = tenants.filter(|(name, listed)| match &listed.owner {
+            Some(owner) => *owner == path,
+            None => name
+                .rsplit_once('-')
+                .is_some_and(|(start, _)| start == prefix),
+        });
+        found.map(|(name, _)| name.clone()).collect()
+    }
 }
 
 pub(crate) fn now_unix() -> i64 {

@@ -2,8 +2,14 @@
 
 use super::binding::Reservation;
 use crate::api::cluster::parse_bytes;
-use crate::api::tenant::TenantSpec;
+use crate::api::tenant::{SecretFormat, TenantSpec};
 use std::collections::HashMap;
+
+/// The quota of a new tenant that names none. A default cluster has room for twenty.
+pub(super) const DEFAULT_QUOTA_BYTES: i64 = 256 << 20;
+/// Kamaji turns the API server's compaction off, unless it knows the field `exclusive`. An API
+/// server that does compact keeps at most ten minutes, so this limit then has no effect.
+const KAMAJI_HISTORY_SECONDS: i64 = 900;
 
 /// Limits by name, as in the server's API.
 pub(super) type Limits = HashMap<String, i64>;
@@ -26,8 +32,9 @@ pub(super) const SETTABLE_LIMITS: [&str; 13] = [
     "watches",
 ];
 
-/// Validates the limits, and returns what the spec asks to reserve.
-pub(super) fn requested(spec: &TenantSpec) -> Result<Reservation, String> {
+/// Validates the limits, and returns what the spec asks to reserve. Without a quota, that is
+/// `default_bytes`.
+pub(super) fn requested(spec: &TenantSpec, default_bytes: i64) -> Result<Reservation, String> {
     if let Some(name) = spec
         .limits
         .keys()
@@ -38,7 +45,11 @@ pub(super) fn requested(spec: &TenantSpec) -> Result<Reservation, String> {
             SETTABLE_LIMITS.join(", ")
         ));
     }
-    let bytes = parse_bytes(&spec.quota).ok_or("The quota must be a size such as 500Mi.")?;
+    let bytes = spec
+        .quota
+        .as_deref()
+        .map_or(Some(default_bytes), parse_bytes)
+        .ok_or("The quota must be a size such as 500Mi.")?;
     Ok(Reservation {
         bytes,
         connections: spec.connections,
@@ -70,6 +81,15 @@ pub(super) fn effective(
             _ => {}
         }
     }
+    if spec.secret.format == SecretFormat::Kamaji {
+        let name = "auto-compaction-seconds";
+        let shorter = defaults
+            .get(name)
+            .filter(|it| (1..KAMAJI_HISTORY_SECONDS).contains(*it));
+        limits
+            .entry(name.to_owned())
+            .or_insert(*shorter.unwrap_or(&KAMAJI_HISTORY_SECONDS));
+    }
     (limits.into_iter().collect(), capped)
 }
 
@@ -97,9 +117,20 @@ mod tests {
             "txn-operations",
         ] {
             let spec = serde_json::from_value(json!({"limits": {name: 1000}})).unwrap();
-            assert!(requested(&spec).is_err());
+            assert!(requested(&spec, 100).is_err());
             let (limits, _) = effective(&spec, Reservation::default(), &Limits::new());
             assert_ne!(limits.get(name), Some(&1000));
+        }
+    }
+
+    #[test]
+    fn a_tenant_for_kamaji_is_compacted_even_if_the_platform_compacts_no_other() {
+        let spec = serde_json::from_value(json!({"secret": {"format": "Kamaji"}})).unwrap();
+        let name = "auto-compaction-seconds";
+        for (default, expected) in [(0, 900), (60, 60), (86_400, 900)] {
+            let defaults = [(name.to_owned(), default)].into();
+            let (limits, capped) = effective(&spec, Reservation::default(), &defaults);
+            assert_eq!((limits[name], capped), (expected, None));
         }
     }
 
@@ -108,7 +139,7 @@ mod tests {
         let spec = serde_json::from_value(json!({"limits": {"keys": 11, "users": 9}})).unwrap();
         let names = ["bytes", "keys", "users"];
         let defaults = names.map(|name| (name.to_owned(), 10)).into();
-        let (limits, capped) = effective(&spec, requested(&spec).unwrap(), &defaults);
+        let (limits, capped) = effective(&spec, requested(&spec, 100).unwrap(), &defaults);
         assert_eq!(names.map(|name| limits[name]), [10, 10, 9]);
         assert!(capped.is_some());
     }

@@ -3,17 +3,22 @@
 //! The author of a Tenant is not trusted. Only the UID of its namespace and its name lead to a
 //! binding, and only the binding leads to data.
 
+mod bind;
 pub(crate) mod binding;
+mod client_ca;
 mod credentials;
+mod encoding;
 pub(crate) mod fleet;
 mod limits;
 mod locks;
 pub(crate) mod placement;
 mod provision;
-mod rebind;
 mod reconcile;
+mod records;
 mod restore;
+mod scan;
 pub(crate) mod service;
+mod succession;
 
 use crate::api::{tenant::Tenant, tenant_move::TenantMove};
 use crate::{checked::Checked, controller, status::READY};
@@ -32,18 +37,16 @@ const RUNNING_PER_NAMESPACE_MAX: usize = 8;
 pub(crate) async fn run(fleet: Arc<Fleet>) {
     let context = fleet.context.clone();
     let config = watcher::Config::default().page_size(PAGE_OBJECTS);
-    // Changes of clusters trigger nothing: a Tenant that waits for one retries with a back-off.
-    let tenants = Controller::new(Api::all(context.client.clone()), config.clone()).watches(
-        context.api(),
-        config,
-        |object: Checked<TenantMove>| {
+    let (reconcile_all, requests) = futures::channel::mpsc::channel(0);
+    let tenants = Controller::new(Api::all(context.client.clone()), config.clone())
+        .reconcile_all_on(requests)
+        .watches(context.api(), config, |object: Checked<TenantMove>| {
             let tenant = &object.valid()?.spec.tenant;
             Some(ObjectRef::new(&tenant.name).within(&tenant.namespace))
-        },
-    );
+        });
     let namespaces = Arc::new(NamedSemaphores::<RUNNING_PER_NAMESPACE_MAX>::default());
     let running = Arc::new(Semaphore::new(RUNNING_MAX));
-    controller::run(tenants, context, READY, move |tenant: Arc<Tenant>| {
+    let reconciling = controller::run(tenants, context, READY, |tenant: Arc<Tenant>| {
         let (fleet, namespaces, running) = (fleet.clone(), namespaces.clone(), running.clone());
         async move {
             let _namespace = namespaces
@@ -53,6 +56,10 @@ pub(crate) async fn run(fleet: Arc<Fleet>) {
             // Boxed here, so that a waiting reconciliation takes little memory.
             Box::pin(reconcile::reconcile(&fleet, &tenant)).await
         }
-    })
-    .await;
+    });
+    tokio::select! {
+        () = reconciling => {}
+        () = scan::run(&fleet) => {}
+        () = scan::watch_platform(&fleet, reconcile_all) => {}
+    }
 }

@@ -4,13 +4,13 @@
 //! and 10 % in cluster A, and to 50 % each in cluster B, then B is chosen, because 50 is below 70.
 
 use super::binding::Binding;
-use crate::api::cluster::{HoldfastCluster, parse_bytes};
+use crate::api::cluster::{FreeCapacity, HoldfastCluster, format_bytes, parse_bytes};
 use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// All bindings by their keys.
+/// All bindings by their tenants' names.
 pub(crate) type Bindings = BTreeMap<String, Binding>;
 
 /// The cluster for a new or moving tenant. `named` replaces the tenant's selector. The error is
@@ -62,7 +62,7 @@ pub(crate) fn choose(
             tenant
                 .service_type
                 .iter()
-                .all(|kind| cluster.spec.service.tenant_types.contains(kind))
+                .all(|kind| cluster.spec.service.permits(kind))
         },
     )?;
     let has_backup = clusters
@@ -101,7 +101,7 @@ pub(crate) fn choose(
 /// Whether the cluster has the capacity for each part of the reservation that has grown.
 pub(super) fn can_grow(cluster: &HoldfastCluster, bindings: &Bindings, grown: &Binding) -> bool {
     let old = bindings
-        .get(&grown.key())
+        .get(&grown.tenant_name)
         .map(|old| old.reserved)
         .unwrap_or_default();
     let [bytes, connections, _] = fits(cluster, bindings, grown);
@@ -126,7 +126,7 @@ fn loads(
     tenant: &Binding,
     counts: impl Fn(&Binding) -> bool,
 ) -> [f64; 3] {
-    let (name, own_key) = (cluster.name_any(), tenant.key());
+    let (name, own_key) = (cluster.name_any(), tenant.tenant_name.clone());
     let others = bindings
         .iter()
         .filter(|(key, other)| **key != own_key && other.occupies(&name) && counts(other));
@@ -137,15 +137,32 @@ fn loads(
         tenants += 1.0;
     }
     let capacity = &cluster.spec.capacity;
-    let capacity_bytes = match &capacity.bytes {
-        Some(size) => parse_bytes(&size.0),
-        None => parse_bytes(&cluster.spec.storage.size.0).map(|size| size / 2),
-    };
     [
-        bytes / capacity_bytes.unwrap_or(0) as f64,
+        bytes / capacity_bytes(cluster) as f64,
         connections / f64::from(capacity.connections),
         tenants / f64::from(capacity.tenants),
     ]
+}
+
+fn capacity_bytes(cluster: &HoldfastCluster) -> i64 {
+    match &cluster.spec.capacity.bytes {
+        Some(size) => parse_bytes(&size.0).unwrap_or(0),
+        None => parse_bytes(&cluster.spec.storage.size.0).unwrap_or(0) / 2,
+    }
+}
+
+/// What further tenants can reserve.
+pub(super) fn free(cluster: &HoldfastCluster, bindings: &Bindings) -> FreeCapacity {
+    let (name, capacity) = (cluster.name_any(), &cluster.spec.capacity);
+    let rest = |total: i64, part: fn(&Binding) -> i64| {
+        let own = bindings.values().filter(|it| it.occupies(&name));
+        own.map(part).fold(total, i64::saturating_sub).max(0)
+    };
+    FreeCapacity {
+        bytes: format_bytes(rest(capacity_bytes(cluster), |it| it.reserved.bytes)),
+        connections: rest(capacity.connections.into(), |it| it.reserved.connections),
+        tenants: rest(capacity.tenants.into(), |_| 1),
+    }
 }
 
 #[cfg(test)]
@@ -169,7 +186,7 @@ mod tests {
 
     fn tenant(name: &str, cluster: &str, gibibytes: i64) -> Binding {
         Binding {
-            name: name.to_owned(),
+            tenant_name: name.to_owned(),
             cluster: cluster.to_owned(),
             reserved: Reservation {
                 bytes: gibibytes << 30,
@@ -180,7 +197,7 @@ mod tests {
     }
 
     fn only(binding: Binding) -> Bindings {
-        [(binding.key(), binding)].into()
+        [(binding.tenant_name.clone(), binding)].into()
     }
 
     #[test]
@@ -252,6 +269,13 @@ mod tests {
         bindings.extend(only(tenant("own", "a", 2)));
         let grows = |size| can_grow(&two_clusters()[0], &bindings, &tenant("own", "a", size));
         assert_eq!([3, 4].map(grows), [true, false]);
+    }
+
+    #[test]
+    fn the_free_capacity_is_what_no_tenant_has_reserved() {
+        let rest = |size| free(&two_clusters()[0], &only(tenant("old", "a", size)));
+        assert_eq!((rest(2).connections, rest(2).tenants), (9990, 999));
+        assert_eq!([rest(2).bytes, rest(6).bytes], ["3Gi", "0Gi"]);
     }
 
     #[test]

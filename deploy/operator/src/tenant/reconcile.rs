@@ -1,17 +1,20 @@
 //! One reconciliation of a Tenant.
 
-use super::binding::{self, Binding};
-use super::fleet::{CA_ENTRY, Fleet, StoredBinding, move_phase};
+use super::binding::{Binding, TENANT_LABEL};
+use super::fleet::Fleet;
+use super::records::{is_unused, move_phase};
 use super::restore::Progress;
-use super::{credentials, limits, provision, rebind, restore, service};
-use crate::api::tenant::{DeletionPolicy, Tenant, TenantStatus};
+use super::{bind, client_ca, credentials, provision, restore, service};
+use crate::api::tenant::{DeletionPolicy, SecretFormat, Tenant, TenantStatus};
 use crate::error::{Error, Result};
 use crate::status::{self, EventType, READY};
-use crate::{finalizer, pki};
+use crate::{api::cluster::format_bytes, finalizer};
 use holdfast_proto::admin::{self as pb, MovePhase, TenantMode};
-use k8s_openapi::api::core::v1::{Namespace, Secret};
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::{Patch, PatchParams};
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
+use serde_json::json;
 use std::time::Duration;
 
 /// The operator may not watch the consumers' Secrets, so it polls. The interval grows with the
@@ -29,13 +32,25 @@ struct ReadyCondition {
 
 pub(super) async fn reconcile(fleet: &Fleet, cached: &Tenant) -> Result<Action> {
     let (client, name) = (&fleet.context.client, cached.name_any());
+    if fleet.platform.lock().is_deleted {
+        let message = "The operator's namespace is being deleted, with all clusters. Ask the platform's administrator to restore them.";
+        status::write_failure(
+            client,
+            cached,
+            READY,
+            &Error::blocked("ClusterDeleting", message),
+        )
+        .await?;
+        if cached.metadata.deletion_timestamp.is_none() {
+            return Ok(Action::await_change());
+        }
+    }
     let namespace = cached.namespace().unwrap_or_default();
     let api = Api::<Tenant>::namespaced(client.clone(), &namespace);
     let namespace = Api::<Namespace>::all(client.clone())
         .get(&namespace)
         .await?;
-    let key = binding::key(&namespace.uid().unwrap_or_default(), &name);
-    let locked = fleet.lock(&key).await;
+    let (lock, mut bindings) = fleet.lock(&namespace.name_any(), &name).await;
     // Read the Tenant again. If its UID is unchanged, the namespace was not replaced in between.
     let Some(mut tenant) = api
         .get_opt(&name)
@@ -45,20 +60,37 @@ pub(super) async fn reconcile(fleet: &Fleet, cached: &Tenant) -> Result<Action> 
         return Ok(Action::await_change());
     };
     let mut status = tenant.status.clone().unwrap_or_default();
-    let result = match locked {
-        Err(error) => Err(error),
-        Ok((_lock, stored)) if tenant.metadata.deletion_timestamp.is_some() => {
-            let Err(error) = Box::pin(release(fleet, &tenant, stored)).await else {
-                finalizer::set(&api, &mut tenant, false).await?;
-                return Ok(Action::await_change());
-            };
-            Err(error)
-        }
-        Ok((_lock, stored)) => {
-            finalizer::set(&api, &mut tenant, true).await?;
-            Box::pin(serve(fleet, &tenant, &namespace, stored, &mut status)).await
-        }
+    let result = if tenant.metadata.deletion_timestamp.is_some() {
+        bindings.retain(|it| it.serves(&namespace.uid().unwrap_or_default()));
+        let Err(error) = Box::pin(release(fleet, &tenant, &mut bindings)).await else {
+            finalizer::set(&api, &mut tenant, false).await?;
+            return Ok(Action::await_change());
+        };
+        Err(error)
+    } else {
+        finalizer::set(&api, &mut tenant, true).await?;
+        Box::pin(serve(fleet, &tenant, &namespace, bindings, &mut status)).await
     };
+    let mut others = fleet.namesakes(&namespace.name_any(), &name);
+    drop(lock);
+    let is_own = |it: &Binding| it.serves(&namespace.uid().unwrap_or_default());
+    let own = Vec::from_iter(others.iter().filter(|it| is_own(it)));
+    let awaited = others.iter().find(|it| !it.ownership.is_set_aside);
+    let trace = own.first().copied().or(awaited);
+    let trace = trace.filter(|it| it.is_provisioned()).map(Binding::id);
+    if own.len() == 1 {
+        others.retain(|it| !is_own(it));
+    }
+    status.predecessors = others.iter().map(Binding::id).collect();
+    // The annotation shows that the name has had data. It outlasts an export, and the grace period
+    // of a predecessor.
+    if trace.is_some() && tenant.annotations().get(TENANT_LABEL) != trace.as_ref() {
+        let annotations = json!({TENANT_LABEL: trace});
+        let patch = json!({"metadata": {"resourceVersion": tenant.resource_version(), "annotations": annotations}});
+        tenant = api
+            .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
+            .await?;
+    }
     report(fleet, &tenant, status, &result).await?;
     let resync = RESYNC_PER_TENANT * fleet.bindings.lock().len() as u32;
     let resync = resync
@@ -107,64 +139,28 @@ async fn report(
     Ok(())
 }
 
-/// Applies the deletion policy.
-async fn release(fleet: &Fleet, tenant: &Tenant, stored: Option<StoredBinding>) -> Result<()> {
-    let Some(mut stored) = stored.filter(|_| finalizer::is_set(tenant)) else {
+/// Applies the deletion policy. It does not apply to tenants about which a decision is open.
+async fn release(fleet: &Fleet, tenant: &Tenant, own: &mut [Binding]) -> Result<()> {
+    let ([binding], true) = (own, finalizer::is_set(tenant)) else {
         return Ok(());
     };
-    stored.binding.is_released = true;
-    fleet.save(&mut stored).await?;
-    credentials::delete_data_store(fleet, &mut stored).await?;
-    let binding = &stored.binding;
+    binding.is_released = true;
+    credentials::delete_data_store(&fleet.context, binding).await?;
+    // Kubernetes deletes the Secrets of the other formats, which have the Tenant as their owner.
+    if tenant.spec.secret.format == SecretFormat::ClusterApi {
+        credentials::keep_secrets(&fleet.context, binding, Vec::new()).await?;
+    }
+    fleet.save(binding).await?;
     // A tenant that no client could use yet is not retained, whatever the policy is.
-    let is_discarded =
-        !binding.is_provisioned() && fleet.available_cluster(&binding.cluster).is_ok();
+    let mut is_discarded = false;
+    if !binding.is_provisioned() && fleet.available_cluster(&binding.cluster).is_ok() {
+        let record = fleet.confirm(binding).await?;
+        is_discarded = !binding.is_provisioned() || record.as_ref().is_some_and(is_unused);
+    }
     if is_discarded || tenant.spec.deletion_policy == DeletionPolicy::Delete {
-        provision::delete(fleet, &mut stored).await?;
+        provision::delete(fleet, binding).await?;
     }
     Ok(())
-}
-
-/// Places a new tenant, and stores its binding.
-async fn bind(fleet: &Fleet, tenant: &Tenant, namespace: &Namespace) -> Result<StoredBinding> {
-    // A UID in the status means that the binding was lost. The status is not trusted, but forging
-    // it can only cause this refusal.
-    if tenant.status.iter().any(|status| status.uid.is_some()) {
-        let message = "The operator has no binding for the tenant in this status. Ask the platform's administrator to restore it, or create the Tenant again for an empty one.";
-        return Err(Error::blocked("BindingMissing", message));
-    }
-    let mut binding = Binding {
-        namespace: namespace.name_any(),
-        namespace_uid: namespace.uid().unwrap_or_default(),
-        name: tenant.name_any(),
-        tenant_name: binding::tenant_name(
-            &namespace.name_any(),
-            &tenant.name_any(),
-            rand::random(),
-        ),
-        reserved: limits::requested(&tenant.spec).map_err(|why| Error::blocked("Invalid", why))?,
-        namespace_labels: namespace.labels().clone(),
-        cluster_selector: tenant.spec.cluster_selector.match_labels.clone(),
-        service_type: tenant.spec.service_type.clone(),
-        ..Binding::default()
-    };
-    if let Some(from) = &tenant.spec.restore_from {
-        binding.restore = Some(restore::source(
-            fleet,
-            tenant,
-            &binding.namespace_uid,
-            from,
-        )?);
-    }
-    fleet.place(&mut binding, None, |binding, cluster| {
-        binding.cluster = cluster
-    })?;
-    let mut secret = Secret::default();
-    // The key is short enough for a common name, which has at most 64 characters (RFC 5280).
-    pki::write_ca(&mut secret, CA_ENTRY, &pki::new_tenant_ca(&binding.key())?);
-    let mut stored = StoredBinding { binding, secret };
-    fleet.save(&mut stored).await?;
-    Ok(stored)
 }
 
 /// Brings the binding, the tenant, its Service, its limits and its credentials in line with the
@@ -173,97 +169,113 @@ async fn serve(
     fleet: &Fleet,
     tenant: &Tenant,
     namespace: &Namespace,
-    stored: Option<StoredBinding>,
+    bindings: Vec<Binding>,
     status: &mut TenantStatus,
 ) -> Result<ReadyCondition> {
-    let stored = &mut match rebind::resolve(fleet, namespace, &tenant.name_any(), stored).await? {
-        Some(stored) => stored,
-        None => bind(fleet, tenant, namespace).await?,
-    };
-    stored.binding.is_released = false;
-    stored.binding.namespace_labels = namespace.labels().clone();
-    stored.binding.cluster_selector = tenant.spec.cluster_selector.match_labels.clone();
-    let mut record = match stored.binding.active_move {
-        Some(_) => moving_record(fleet, &stored.binding).await?,
-        None => provision::ensure_tenant(fleet, stored).await?,
+    let (mut binding, question) =
+        Box::pin(bind::resolve(fleet, tenant, namespace, bindings)).await?;
+    let binding = &mut binding;
+    binding.is_released = false;
+    binding.namespace_labels = namespace.labels().clone();
+    binding.cluster_selector = tenant.spec.cluster_selector.match_labels.clone();
+    let mut record = match binding.active_move {
+        Some(_) => moving_record(fleet, binding).await?,
+        None => provision::ensure_tenant(fleet, binding).await?,
     };
     // A refused part of the spec must not stop the renewal of the credentials.
-    let mut refusal = publish(fleet, tenant, stored, status).await?;
+    let mut refusal = publish(fleet, tenant, binding, status).await?;
     if matches!(move_phase(&record), MovePhase::Fenced | MovePhase::Aborting) {
         return Err(fenced_error());
     }
-    let is_moving = stored.binding.active_move.is_some();
+    let is_moving = binding.active_move.is_some();
     if !is_moving {
-        refusal = provision::configure(fleet, stored, &tenant.spec, &mut record)
+        refusal = provision::configure(fleet, binding, &tenant.spec, &mut record)
             .await?
             .or(refusal);
     }
-    match Box::pin(restore::advance(fleet, tenant, stored)).await? {
-        Progress::Complete => status.uid.clone_from(&stored.binding.uid),
+    match Box::pin(restore::advance(fleet, tenant, binding)).await? {
+        Progress::Complete => status.uid.clone_from(&binding.uid),
         Progress::StartAgain => {
-            provision::delete(fleet, stored).await?;
+            provision::delete(fleet, binding).await?;
             return Err(Error::blocked("Restoring", "The restore starts again."));
         }
     }
-    let ready = match provision::registered_ca(fleet, stored, &record).await? {
-        Some(ca) => {
-            let (reason, message) = match is_moving {
-                true => (
-                    "Moving",
-                    "The tenant is served while it moves. New limits apply afterwards.",
-                ),
-                false => (
-                    "Serving",
-                    "The tenant is served, and its Secret is up to date.",
-                ),
-            };
-            ReadyCondition {
-                reason,
-                message,
-                renew_in: credentials::deliver(fleet, tenant, stored, &ca).await?,
-            }
+    status.quota = record.limits.get("bytes").copied().map(format_bytes);
+    let client_ca = tenant.spec.client_ca;
+    let is_ca_trusted = client_ca::register(fleet, binding, client_ca, &mut record).await?;
+    let renew_in = credentials::deliver(fleet, tenant, binding, is_ca_trusted).await?;
+    status.client_ca_generations = match is_ca_trusted {
+        true => {
+            client_ca::retire(fleet, binding, client_ca, &mut record).await?;
+            let retiring = binding
+                .ownership
+                .retiring_ca
+                .iter()
+                .map(|(generation, _)| *generation);
+            retiring.chain([binding.ownership.ca_generation]).collect()
         }
-        None => ReadyCondition {
-            reason: "OwnCA",
-            message: "The tenant's root has replaced the operator's CA. The Secret no longer works, and is not renewed.",
-            renew_in: Duration::MAX,
-        },
+        false => Vec::new(),
     };
-    refusal.or(impairment(&record)).map_or(Ok(ready), Err)
+    if !is_moving && fleet.owner_differs(binding, &record) {
+        fleet.commit(binding).await?;
+    }
+    if fleet
+        .cluster(&binding.cluster)?
+        .metadata
+        .deletion_timestamp
+        .is_some()
+    {
+        let message = "The tenant's cluster is being deleted. Ask the platform's administrator to move the tenant.";
+        return Err(Error::blocked("ClusterDeleting", message));
+    }
+    let (reason, message) = match (is_ca_trusted, is_moving) {
+        (false, _) => (
+            "OwnCA",
+            "The tenant's root has replaced the operator's CA. The Secret's certificate no longer works.",
+        ),
+        (true, true) => (
+            "Moving",
+            "The tenant is served while it moves. New limits apply afterwards.",
+        ),
+        (true, false) => (
+            "Serving",
+            "The tenant is served, and its Secret is up to date.",
+        ),
+    };
+    let ready = ReadyCondition {
+        reason,
+        message,
+        renew_in,
+    };
+    question
+        .or(refusal)
+        .or(impairment(&record))
+        .map_or(Ok(ready), Err)
 }
 
 /// Maintains the Service, and enters the addresses in the status. Returns why a type is refused.
 async fn publish(
     fleet: &Fleet,
     tenant: &Tenant,
-    stored: &mut StoredBinding,
+    binding: &mut Binding,
     status: &mut TenantStatus,
 ) -> Result<Option<Error>> {
-    let (cluster, wanted) = (
-        fleet.cluster(&stored.binding.cluster)?,
-        &tenant.spec.service_type,
-    );
-    stored.binding.service_type = wanted
+    let (cluster, wanted) = (fleet.cluster(&binding.cluster)?, &tenant.spec.service_type);
+    binding.service_type = wanted
         .clone()
-        .filter(|kind| cluster.spec.service.tenant_types.contains(kind));
-    fleet.save(stored).await?;
-    let binding = &stored.binding;
-    status.external_address =
-        service::external_address(service::ensure(&fleet.context, binding).await?);
+        .filter(|kind| cluster.spec.service.permits(kind));
+    fleet.save(binding).await?;
+    status.external_address = service::external_address(service::ensure(fleet, binding).await?);
     status.cluster = Some(binding.cluster.clone());
     status.endpoint = Some(service::url(&fleet.context, binding));
+    status.service_name = Some(binding.service_name());
     status.tenant_name = Some(binding.tenant_name.clone());
-    let message = "The cluster does not permit this serviceType in its service.tenantTypes.";
+    let message = "The cluster does not permit this serviceType in its service.tenantTypes, or lacks service.internalAnnotations.";
     Ok((binding.service_type != *wanted).then(|| Error::blocked("ServiceTypeRefused", message)))
 }
 
-/// The record of a moving tenant, without a search in other clusters. During a TenantMove, only its
-/// controller changes the binding's cluster.
-async fn moving_record(fleet: &Fleet, binding: &Binding) -> Result<pb::Tenant> {
-    fleet.available_cluster(&binding.cluster)?;
-    let record = fleet.record(&binding.cluster, binding).await?;
-    let record = record.filter(|record| move_phase(record) != MovePhase::Moved);
-    record.ok_or_else(|| {
+async fn moving_record(fleet: &Fleet, binding: &mut Binding) -> Result<pb::Tenant> {
+    fleet.confirm(binding).await?.ok_or_else(|| {
         Error::blocked(
             "Moving",
             "The tenant has left its cluster, and its move is ending.",

@@ -3,8 +3,8 @@
 //! An import can continue only from the same snapshot, which vanishes with the Job's pod. So each
 //! attempt gets a new tenant. No client has had credentials for the discarded one.
 
-use super::binding::{self, Binding, RestoreSource};
-use super::fleet::{CA_ENTRY, Fleet, StoredBinding, TENANT_LABEL, now_unix};
+use super::binding::{Binding, Reservation, RestoreSource, TENANT_LABEL};
+use super::fleet::{Fleet, now_unix};
 use crate::api::tenant::{RestoreFrom, Tenant};
 use crate::cluster::pod::{BackupAccess, backup_access};
 use crate::context::Context;
@@ -30,23 +30,19 @@ pub(super) enum Progress {
     StartAgain,
 }
 
-/// Finds the backup that `from` means. Only bindings of this namespace can be reached.
+/// Finds the backup that `from` means, and its tenant's reservation. Only bindings of this
+/// namespace can be reached.
 pub(super) fn source(
     fleet: &Fleet,
     tenant: &Tenant,
     namespace_uid: &str,
     from: &RestoreFrom,
-) -> Result<RestoreSource> {
+) -> Result<(RestoreSource, Reservation)> {
     let bindings = fleet.bindings.lock();
-    let found = bindings.get(&binding::key(namespace_uid, &from.tenant));
-    let Some(
-        found @ Binding {
-            uid: Some(uid),
-            restore: None,
-            ..
-        },
-    ) = found
-    else {
+    let found = bindings
+        .values()
+        .find(|it| it.name == from.tenant && it.serves(namespace_uid) && it.is_provisioned());
+    let Some(found @ Binding { uid: Some(uid), .. }) = found else {
         let message = format!(
             "This namespace has no present or retained Tenant {} to restore from.",
             from.tenant
@@ -55,6 +51,7 @@ pub(super) fn source(
     };
     let restoring = bindings
         .values()
+        .map(|other| &other.ownership)
         .filter(|other| other.namespace_uid == namespace_uid && other.restore.is_some());
     if restoring.count() >= RESTORES_PER_NAMESPACE_MAX {
         return Err(Error::blocked(
@@ -72,7 +69,7 @@ pub(super) fn source(
         requester: tenant.uid(),
     };
     access(fleet, &source)?;
-    Ok(source)
+    Ok((source, found.reserved))
 }
 
 /// Parses `restoreFrom.at`. `None` selects the newest state.
@@ -113,10 +110,10 @@ fn access(fleet: &Fleet, source: &RestoreSource) -> Result<BackupAccess> {
 pub(super) async fn advance(
     fleet: &Fleet,
     tenant: &Tenant,
-    stored: &mut StoredBinding,
+    binding: &mut Binding,
 ) -> Result<Progress> {
-    let (context, binding) = (&fleet.context, &stored.binding);
-    let Some(source) = &binding.restore else {
+    let context = &fleet.context;
+    let Some(source) = &binding.ownership.restore else {
         return Ok(Progress::Complete);
     };
     // The unfinished restore is that of an earlier Tenant object of this name.
@@ -131,9 +128,9 @@ pub(super) async fn advance(
         }
     };
     if has_condition(&job, "Complete") {
-        stored.binding.restore = None;
-        fleet.save(stored).await?;
-        delete_job(context, &stored.binding).await?;
+        binding.ownership.restore = None;
+        fleet.commit(binding).await?;
+        delete_job(context, binding).await?;
         return Ok(Progress::Complete);
     }
     if has_condition(&job, "Failed") {
@@ -149,7 +146,7 @@ pub(super) async fn advance(
         );
         return Err(Error::blocked("RestoreFailed", message));
     }
-    ensure_job_secret(context, stored, &job).await?;
+    ensure_job_secret(context, binding, &job).await?;
     Err(Error::blocked(
         "Restoring",
         "The tenant is being restored. Its Secret appears afterwards.",
@@ -166,16 +163,19 @@ fn has_condition(job: &Job, type_: &str) -> bool {
 }
 
 /// The credentials of the new tenant's root. Kubernetes deletes them with the Job.
-async fn ensure_job_secret(context: &Context, stored: &StoredBinding, job: &Job) -> Result<()> {
+async fn ensure_job_secret(context: &Context, binding: &Binding, job: &Job) -> Result<()> {
     let (api, name) = (context.api::<Secret>(), job.name_any());
     if api.get_opt(&name).await?.is_none() {
-        let root =
-            pki::read_ca(&stored.secret, CA_ENTRY)?.issue(&pki::root_request(JOB_DEADLINE))?;
+        let root = binding
+            .ownership
+            .ca
+            .parse()?
+            .issue(&pki::root_request(JOB_DEADLINE))?;
         let mut metadata = objects::metadata(&name, &[(TENANT_LABEL, &name)]);
         metadata.owner_references = job.owner_ref(&()).map(|owner| vec![owner]);
         let cas = context.cas();
         let texts = [
-            ("ca.crt", cas.server.cert_pem()),
+            ("ca.crt", cas.server_bundle.as_str()),
             ("tls.crt", &root.cert_pem),
             ("tls.key", &root.key_pem),
         ];

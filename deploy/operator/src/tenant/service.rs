@@ -1,18 +1,23 @@
 //! The Service that gives a tenant its stable address.
 
-use super::binding::Binding;
-use super::fleet::TENANT_LABEL;
+use super::binding::{Binding, TENANT_LABEL};
+use super::fleet::Fleet;
+use crate::api::cluster::INTERNAL_LOAD_BALANCER;
 use crate::context::Context;
 use crate::error::Result;
 use crate::objects::{self, CLIENT_PORT, CLUSTER_LABEL};
 use k8s_openapi::api::core::v1::Service;
+use kube::{ResourceExt, api::ListParams};
 use serde_json::json;
+use std::collections::BTreeMap;
 
 /// The name of the port in the Service and in the members' containers.
 pub(crate) const PORT_NAME: &str = "client";
+/// The keys of the annotations that the operator has set, so that it notices a removed one.
+const KEYS_ANNOTATION: &str = "holdfast.io/annotations";
 
 pub(super) fn address(context: &Context, binding: &Binding) -> String {
-    let host = objects::service_host(&binding.tenant_name, &context.settings.namespace);
+    let host = objects::service_host(&binding.service_name(), &context.settings.namespace);
     format!("{host}:{CLIENT_PORT}")
 }
 
@@ -21,19 +26,44 @@ pub(super) fn url(context: &Context, binding: &Binding) -> String {
 }
 
 /// Makes the Service match the binding.
-pub(crate) async fn ensure(context: &Context, binding: &Binding) -> Result<Service> {
-    let (api, name) = (context.api::<Service>(), &binding.tenant_name);
+pub(crate) async fn ensure(fleet: &Fleet, binding: &Binding) -> Result<Service> {
+    let (api, name) = (fleet.context.api::<Service>(), &binding.service_name());
     let selector = json!({CLUSTER_LABEL: binding.selected_cluster()});
-    let kind = binding.service_type.as_deref().unwrap_or("ClusterIP");
+    let mut kind = binding.service_type.as_deref().unwrap_or("ClusterIP");
+    let mut annotations = BTreeMap::new();
+    if kind == INTERNAL_LOAD_BALANCER {
+        annotations.clone_from(
+            &fleet
+                .cluster(&binding.cluster)?
+                .spec
+                .service
+                .internal_annotations,
+        );
+        // Without the annotations, a load balancer would be public.
+        kind = if annotations.is_empty() {
+            "ClusterIP"
+        } else {
+            "LoadBalancer"
+        };
+        let keys = Vec::from_iter(annotations.keys().cloned()).join(",");
+        annotations.insert(KEYS_ANNOTATION.to_owned(), keys);
+    }
     if let Some(service) = api.get_opt(name).await?
+        && service.labels().get(TENANT_LABEL) == Some(&binding.tenant_name)
+        && service.annotations().get(KEYS_ANNOTATION) == annotations.get(KEYS_ANNOTATION)
+        && annotations
+            .iter()
+            .all(|(key, value)| service.annotations().get(key) == Some(value))
         && let Some(spec) = &service.spec
         && json!(spec.selector) == selector
         && spec.type_.as_deref() == Some(kind)
     {
         return Ok(service);
     }
+    let mut metadata = objects::metadata(name, &[(TENANT_LABEL, &binding.tenant_name)]);
+    metadata.annotations = Some(annotations);
     let service = json!({
-        "metadata": objects::metadata(name, &[(TENANT_LABEL, name)]),
+        "metadata": metadata,
         "spec": {
             "type": kind,
             "selector": selector,
@@ -41,6 +71,16 @@ pub(crate) async fn ensure(context: &Context, binding: &Binding) -> Result<Servi
         },
     });
     objects::apply(&api, &service).await
+}
+
+/// Deletes the tenant's Services, except one that has passed to a successor.
+pub(super) async fn delete(context: &Context, binding: &Binding) -> Result<()> {
+    let api = context.api::<Service>();
+    let own = ListParams::default().labels(&format!("{TENANT_LABEL}={}", binding.tenant_name));
+    for service in api.list_metadata(&own).await? {
+        objects::delete(&api, &service.name_any()).await?;
+    }
+    Ok(())
 }
 
 pub(super) fn external_address(service: Service) -> Option<String> {
