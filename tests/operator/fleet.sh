@@ -136,7 +136,7 @@ await_phase() { eventually prints "^($1)\$" field .status.phase "$move"; }
 await_route() {
     eventually is_in "$1" "$2"
     eventually field "[.items[].endpoints[]?.targetRef.name] | sort == [\"$2-\(range(3))\"]" \
-        endpointslices -l "kubernetes.io/service-name=$(name_of "$1")"
+        endpointslices -l "kubernetes.io/service-name=$(field '.status | .serviceName // .tenantName' tenant "$1" -n apps)"
 }
 
 # Prints the blocks of these pages that are marked for tests/operator/run.

@@ -9,16 +9,12 @@ eventually prints Current k get hfc main
 start_checker red
 configure --set clusters.main.drain=true
 eventually prints 'has a backup' k get tenantmoves -o wide
-# A move is refused until the target's members have restarted with the backup, and a drain repeats it
-# only after five minutes.
-configure --set clusters.main.drain=false
-k delete tenantmoves --all
+# Moves are refused until the target's members have restarted with the backup.
 backup=clusters.second.backup.url=s3://missing/x,clusters.second.backup.credentialsSecret=s3
-configure --set "$backup"
+configure --set "clusters.main.drain=true,$backup"
 # The bucket does not exist.
 eventually prints Failing k get hfc second
 eventually is_healthy second
-configure --set "clusters.main.drain=true,$backup"
 for tenant in red green blue; do
     await_route "$tenant" second
     eventually has_key "$tenant"

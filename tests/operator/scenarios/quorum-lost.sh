@@ -3,6 +3,7 @@ use_clusters
 apply Tenant apps shop 'deletionPolicy: Delete, clusterSelector: {matchLabels: {name: second}}'
 await_tenant shop
 as shop put owner of-shop
+new_tenant stray
 # After a linearizable read, the survivor has that write.
 on second-1 get owner
 # Otherwise the operator could replace the first member before the second is lost.
@@ -12,8 +13,7 @@ start_operator
 reports NoQuorum hfc second
 
 # A tenant that is missing from its cluster may have been moved to the unavailable one.
-new_tenant stray
-on main-0 tenant delete "$(name_of stray)" --force
+on main-0 tenant rename "$(name_of stray)" elsewhere
 k -n apps delete tenant stray --wait=false
 reports ClusterUnavailable tenant stray -n apps
 

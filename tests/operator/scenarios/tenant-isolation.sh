@@ -31,6 +31,7 @@ change 'deletionPolicy: Retain' tenant heir -n other
 kubectl delete namespace other --timeout=3m
 add_namespace other
 ns=other order_tenant heir
+ns=other follow_advice start-empty heir
 ns=other await_tenant heir
 prints '^$' as heir get owner
 on main-0 tenant get "$retained"

@@ -19,10 +19,24 @@ cp web-etcd/tls.crt "$client/ca.crt"
 eventually as "$client" put /registry/a b
 as "$client" compaction 2
 refuses 'permission denied' as "$client" user add mallory --no-password
+# `clusterctl move` takes an object with this label, unless its owner stays behind.
+field '[.items[].metadata.ownerReferences] == [null, null]' secrets -n apps -l clusterctl.cluster.x-k8s.io/move
+k -n apps delete tenant capi
+refuses NotFound k -n apps get secret "$client"
+
+# Only the platform says what makes a load balancer internal.
+change 'service: {tenantTypes: [InternalLoadBalancer]}' hfc main
+change 'serviceType: InternalLoadBalancer' tenant plain -n apps
+reports ServiceTypeRefused tenant plain -n apps
+change 'service: {internalAnnotations: {scheme: internal}}' hfc main
+eventually field '.spec.type == "LoadBalancer" and .metadata.annotations.scheme == "internal"' service tenant--apps--plain
+change 'serviceType: null' tenant plain -n apps
+eventually field '.spec.type == "ClusterIP" and .metadata.annotations.scheme == null' service tenant--apps--plain
 
 # Kamaji reads the entries that the DataStore names, and signs a certificate for each control plane.
 new_tenant kamaji 'secret: {format: Kamaji}'
-store=datastore/$(name_of kamaji)
+store=datastore/tenant--apps--kamaji
+as kamaji tenant get -w json | jq -e '.limits["auto-compaction-seconds"] == 900'
 field .spec.exclusive "$store"
 entry() { field ".spec.tlsConfig.$1.secretReference | select(.namespace == \"apps\") | .name + \"/\" + .keyPath" "$store"; }
 mkdir plane
