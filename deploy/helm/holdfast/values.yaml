@@ -29,11 +29,18 @@ clusterDomain: cluster.local
 # Of the certificates of members and tenants, which are renewed after two thirds of it. Those for
 # Cluster API always last 1,200 days.
 certificateLifetime: 2160h
+# Replaces the CAs of the fleet and of all clusters: see docs/operations/kubernetes-recovery.md.
+ca:
+  # Raise it by one to create new CAs, which are trusted beside the old ones.
+  generation: 1
+  # Raise it to the same number when all clients have loaded their new ca.crt. The old CAs then end.
+  loadedGeneration: 1
 
 rbac:
   # Lets the roles admin and edit manage the Tenants of their namespace, and the role view read them.
   aggregate: true
   # Confines what the operator writes outside its namespace, with a ValidatingAdmissionPolicy.
+  # A second policy refuses the deletion of that namespace while the chart is installed.
   admissionPolicy: true
 
 # The operator's own pods. Tenants are served while it is down.

@@ -11,6 +11,7 @@
 //! | 3 | `Settled` | generation 2 | |
 
 use crate::objects::{set_text, text};
+use crate::sealing::derive;
 use k8s_openapi::api::core::v1::Secret;
 
 const ENTRY: &str = "ca-step";
@@ -33,16 +34,22 @@ impl CaStep {
         CaStep(generation.saturating_sub(1) * STEPS_PER_GENERATION)
     }
 
-    /// Secrets of 0.1.0 have no entry, and are at the first step.
+    /// Secrets of 0.1.0 have no entry, and are at the first step. `kubectl apply` of such a Secret
+    /// keeps a newer entry, so the entry counts only for the keys with which it was written.
     pub(crate) fn of(secret: &Secret) -> CaStep {
-        let number = text(secret, ENTRY)
-            .ok()
-            .and_then(|it| it.parse::<u16>().ok());
-        CaStep(number.map_or(0, u32::from))
+        let entry = text(secret, ENTRY).unwrap_or_default();
+        let number = entry.strip_suffix(&keys_suffix(secret));
+        CaStep(
+            number
+                .and_then(|it| it.parse::<u16>().ok())
+                .map_or(0, u32::from),
+        )
     }
 
+    /// Records the step, after all keys were written.
     pub(crate) fn write(self, secret: &mut Secret) {
-        set_text(secret, ENTRY, &self.0.to_string());
+        let entry = format!("{}{}", self.0, keys_suffix(secret));
+        set_text(secret, ENTRY, &entry);
     }
 
     pub(crate) fn phase(self) -> CaPhase {
@@ -58,21 +65,24 @@ impl CaStep {
         self.0.div_ceil(STEPS_PER_GENERATION) + 1
     }
 
-    /// Whether certificates of the generation before the newest must still be accepted.
-    pub(crate) fn is_overlap(self) -> bool {
-        self.phase() != CaPhase::Settled
-    }
-
-    /// The next step, if the administrator permits it. No generation can be skipped, because one
-    /// confirmation would then cover CAs that no client has seen.
+    /// The next step, if the administrator permits it. No generation can be skipped or confirmed
+    /// in advance, because the confirmation would cover CAs that no client has seen.
     pub(crate) fn next(self, wanted: u32, loaded_by_clients: u32) -> Option<CaStep> {
         let is_permitted = match self.phase() {
-            CaPhase::Settled => wanted == self.generation() + 1,
+            CaPhase::Settled => wanted == self.generation() + 1 && loaded_by_clients < wanted,
             CaPhase::Announced => loaded_by_clients == self.generation(),
             CaPhase::Switched => true,
         };
         is_permitted.then_some(CaStep(self.0 + 1))
     }
+}
+
+fn keys_suffix(secret: &Secret) -> String {
+    let keys = ["server.key", "peer.key"].map(|name| text(secret, name).unwrap_or_default().trim());
+    format!(
+        " {:.16}",
+        derive("holdfast CA step", keys.concat().as_bytes())
+    )
 }
 
 #[cfg(test)]
@@ -85,6 +95,7 @@ mod tests {
         for (from, wanted, loaded, to) in [
             (0, 1, 1, 0),
             (0, 2, 1, 1),
+            (0, 2, 2, 0),
             (1, 1, 1, 1),
             (1, 2, 2, 3),
             (3, 2, 2, 3),

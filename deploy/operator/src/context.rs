@@ -11,8 +11,10 @@ use kube::{
 use parking_lot::RwLock;
 
 use crate::{
+    archive::jobs::ArchiveJobs,
     connect::{Destination, RootClients},
     error::Result,
+    key_store::KeyStore,
     metrics::Metrics,
     objects::{OPERATOR, ca_secret, member_host, service_host},
     pki::{self, Ca, FleetCas},
@@ -25,6 +27,8 @@ pub(crate) struct Context {
     pub(crate) settings: Settings,
     pub(crate) metrics: Metrics,
     pub(crate) fleet_cas: RwLock<Arc<FleetCas>>,
+    pub(crate) keys: KeyStore,
+    pub(crate) archive_jobs: ArchiveJobs,
     pub(crate) root_clients: RootClients,
     /// Held while a cluster decides whether its upgrade may begin, and records that.
     pub(crate) upgrade_lock: tokio::sync::Mutex<()>,
@@ -54,6 +58,13 @@ impl Context {
         self.fleet_cas.read().clone()
     }
 
+    pub(crate) fn set_cas(&self, cas: Arc<FleetCas>) {
+        if cas.server_bundle != self.cas().server_bundle {
+            self.root_clients.clear();
+        }
+        *self.fleet_cas.write() = cas;
+    }
+
     /// Encrypts a value with the fleet key, which outlasts recoveries and replacements of the CAs.
     pub(crate) fn seal(&self, purpose: &str, plain: &[u8]) -> Result<Vec<u8>> {
         self.cas().key.seal(purpose, plain)
@@ -75,6 +86,17 @@ impl Context {
         let host = member_host(pod, cluster, &self.settings.namespace);
         self.root_client(cluster, Destination { host, ip: Some(ip) })
             .await
+    }
+
+    /// Like [`Context::pod_client`], but it connects only if the server certificate covers `host`.
+    pub(crate) async fn probe_client(
+        &self,
+        cluster: &str,
+        host: &str,
+        ip: IpAddr,
+    ) -> Result<Client> {
+        let (host, ip) = (host.to_owned(), Some(ip));
+        self.root_client(cluster, Destination { host, ip }).await
     }
 
     async fn root_client(&self, cluster: &str, destination: Destination) -> Result<Client> {

@@ -90,7 +90,7 @@ fn log<K: Object>(object: &K, result: &Result<Action>) -> &'static str {
     let (kind, namespace, name) = (K::kind(&()), object.namespace(), object.name_any());
     let outcome = match result {
         Ok(_) => "success",
-        Err(Error::Blocked { .. }) => "blocked",
+        Err(Error::Blocked { .. } | Error::JobPending(_)) => "blocked",
         Err(error) if error.http_status() == Some(409) => "conflict",
         Err(error) => {
             tracing::warn!(%kind, namespace, name, %error, "a reconciliation failed and is retried");

@@ -18,6 +18,8 @@ pub(crate) enum Error {
     Tls(#[from] TlsError),
     #[error("an object is malformed: {0}")]
     Json(#[from] serde_json::Error),
+    #[error("waiting for the Job {0}, which opens the backup")]
+    JobPending(String),
     /// The object is invalid, or waits for something. `reason` is that of its condition.
     #[error("{message}")]
     Blocked {
@@ -40,6 +42,7 @@ impl Error {
             Self::Kubernetes(_) => "KubernetesRequestFailed",
             Self::Holdfast(_) => "ClusterRequestFailed",
             Self::Issue(_) | Self::Tls(_) => "CertificateFailed",
+            Self::JobPending(_) => "OpeningBackup",
             Self::Json(_) => "Invalid",
             Self::Blocked { reason, .. } => reason,
         }

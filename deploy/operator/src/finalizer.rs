@@ -1,4 +1,4 @@
-//! The finalizer of all three kinds.
+//! The finalizer of all three kinds, and of the Secrets with keys.
 
 use crate::error::Result;
 use crate::objects::Object;

@@ -5,11 +5,13 @@
 //! * **It is not on the data path.** Tenants are served while it is down.
 //! * **It may stop at any instruction.** Each step is derived from stored objects and the clusters.
 //! * **Only its own namespace is trusted.** A Tenant's status, labels and annotations decide nothing.
-//! * **Keys are created once.** A missing CA is reported, not replaced.
+//! * **Keys are created once.** A missing key is recovered or reported, never generated again.
 //!
-//! It must not know the server's internals: it uses the same API as `holdfastctl`.
+//! It must not know the server's internals: it uses the same API as `holdfastctl`. Only
+//! `archive/task.rs`, which runs in Jobs, reads backups.
 
 mod api;
+mod archive;
 mod ca_step;
 mod checked;
 mod cluster;
@@ -20,6 +22,8 @@ mod election;
 mod error;
 mod finalizer;
 mod fleet_cas;
+mod key_store;
+mod keyring;
 mod metrics;
 mod moves;
 mod objects;
@@ -65,12 +69,16 @@ enum Command {
     Run(Settings),
     /// Prints the CustomResourceDefinitions.
     Crds,
+    /// Reads or writes a backup, in a Job of the operator.
+    #[command(hide = true)]
+    Archive(archive::task::TaskArgs),
 }
 
 fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Run(settings) => start(settings),
         Command::Crds => print_crds(),
+        Command::Archive(args) => run_archive_task(&args),
     };
     if let Err(error) = result {
         eprintln!("holdfast-operator: {}", with_causes(&*error));
@@ -81,6 +89,13 @@ fn main() -> ExitCode {
 
 fn print_crds() -> Result<(), Box<dyn Error>> {
     Ok(io::stdout().write_all(api::definitions()?.as_bytes())?)
+}
+
+fn run_archive_task(args: &archive::task::TaskArgs) -> Result<(), Box<dyn Error>> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    Ok(writeln!(io::stdout(), "{}", runtime.block_on(args.run()))?)
 }
 
 fn start(settings: Settings) -> Result<(), Box<dyn Error>> {
@@ -136,13 +151,22 @@ async fn run(settings: Settings) -> Result<(), Box<dyn Error>> {
 
 /// Runs all controllers, and returns why they have stopped.
 async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'static str {
-    let cas = fleet_cas::wait(&client, &settings.namespace).await;
-    metrics.leader.set(1);
+    let keys = key_store::KeyStore::new(&client, &settings.namespace);
+    let archive_jobs = archive::jobs::ArchiveJobs::new(&client, &settings.namespace);
+    let startup = fleet_cas::Startup {
+        client: &client,
+        settings: &settings,
+        keys: &keys,
+        jobs: &archive_jobs,
+    };
+    let cas = startup.wait(&metrics).await;
     let context = Arc::new(Context {
         client,
         settings,
         metrics,
         fleet_cas: Arc::new(cas).into(),
+        keys,
+        archive_jobs,
         root_clients: RootClients::default(),
         upgrade_lock: tokio::sync::Mutex::default(),
     });
@@ -155,7 +179,7 @@ async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'stat
     };
     let bound_tenants = |cluster: &str| fleet.bound_tenants(cluster);
     tokio::select! {
-        () = cluster::run(context.clone(), bound_tenants) => {}
+        () = cluster::run(context.clone(), bound_tenants, |cas| fleet.tenants_without(cas)) => {}
         () = tenant::run(fleet.clone()) => {}
         () = moves::run(fleet.clone()) => {}
         () = fleet_cas::keep_current(&context) => {}

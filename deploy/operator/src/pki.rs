@@ -5,16 +5,19 @@ use std::time::{Duration, SystemTime};
 pub(crate) use holdfast_certs::PemCa as Ca;
 use holdfast_certs::{Challenge, ClientCa, ClusterCa, LeafRequest};
 use k8s_openapi::api::core::v1::Secret;
-use kube::Api;
+use kube::{Api, api::ObjectMeta};
 
 use crate::{
     ca_step::{CaPhase, CaStep},
     error::{Error, Result},
-    objects::{replace, set_text, text},
+    objects::{self, replace, set_text, text},
     sealing::{self, SealingKey},
 };
 
 const CA_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
+pub(crate) const FLEET_CAS: [&str; 2] = ["server", "fleet"];
+/// Clusters do not share the client CA, because every member's pod has a certificate for root.
+pub(crate) const CLUSTER_CAS: [&str; 2] = ["client", "peer"];
 const FLEET_KEY_ENTRY: &str = "sealing.key";
 
 /// The CAs that all clusters share.
@@ -69,6 +72,53 @@ pub(crate) fn bundle(secret: &Secret, name: &str) -> Result<String> {
         CaPhase::Announced => join(issuing, pair(secret, &standby(name))?.0),
         CaPhase::Switched => join(pair(secret, &standby(name))?.0, issuing),
     })
+}
+
+/// The newest generation of a CA.
+pub(crate) fn newest_ca(secret: &Secret, name: &str) -> Result<Ca> {
+    match CaStep::of(secret).phase() {
+        CaPhase::Announced => read_ca(secret, &standby(name)),
+        CaPhase::Settled | CaPhase::Switched => read_ca(secret, name),
+    }
+}
+
+/// A Secret with new CAs, which are [`FLEET_CAS`] or [`CLUSTER_CAS`].
+pub(crate) fn new_cas(metadata: ObjectMeta, names: [&str; 2], step: CaStep) -> Result<Secret> {
+    let mut secret = objects::secret(metadata, &[]);
+    for name in names {
+        write_ca(&mut secret, name, &new_ca(&format!("Holdfast {name} CA"))?);
+    }
+    advance(&mut secret, names, step)?;
+    Ok(secret)
+}
+
+/// Takes the steps of replacements up to `target`. The caller stores the Secret.
+pub(crate) fn advance(secret: &mut Secret, names: [&str; 2], target: CaStep) -> Result<()> {
+    if names == FLEET_CAS {
+        let key = fleet_key(secret)?;
+        set_text(secret, FLEET_KEY_ENTRY, &key);
+    }
+    for step in (CaStep::of(secret).0 + 1..=target.0).map(CaStep) {
+        for name in names {
+            let other = standby(name);
+            match step.phase() {
+                CaPhase::Announced => {
+                    write_ca(secret, &other, &new_ca(&format!("Holdfast {name} CA"))?)
+                }
+                CaPhase::Switched => {
+                    let (old, new) = (read_ca(secret, name)?, read_ca(secret, &other)?);
+                    write_ca(secret, name, &new);
+                    write_ca(secret, &other, &old);
+                }
+                CaPhase::Settled => {
+                    let data = secret.data.get_or_insert_default();
+                    data.retain(|entry, _| !entry.starts_with(&other));
+                }
+            }
+        }
+        step.write(secret);
+    }
+    Ok(())
 }
 
 /// A certificate with its key.
@@ -172,6 +222,35 @@ mod tests {
     use crate::objects::{metadata, secret};
 
     const HOUR: Duration = Duration::from_hours(1);
+
+    #[test]
+    fn neighbouring_steps_trust_each_other_and_keep_the_fleet_key() {
+        let mut secret = new_cas(metadata("a", &[]), FLEET_CAS, CaStep(0)).unwrap();
+        let first = FleetCas::read(&secret).unwrap();
+        for step in (1..=6).map(CaStep) {
+            let before = FleetCas::read(&secret).unwrap();
+            advance(&mut secret, FLEET_CAS, step).unwrap();
+            let after = FleetCas::read(&secret).unwrap();
+            assert!(before.server_bundle.contains(after.server.cert_pem()));
+            assert!(after.server_bundle.contains(before.server.cert_pem()));
+            assert_eq!(
+                after.server_bundle.contains(first.server.cert_pem()),
+                step.0 < 3
+            );
+            assert_eq!((after.step, after.key.id()), (step, first.key.id()));
+        }
+    }
+
+    #[test]
+    fn an_export_without_a_step_is_outdated_even_if_it_is_merged_into_the_secret() {
+        for names in [FLEET_CAS, CLUSTER_CAS] {
+            let mut secret = new_cas(metadata("a", &[]), names, CaStep(0)).unwrap();
+            let export = secret.data.clone().unwrap();
+            advance(&mut secret, names, CaStep(3)).unwrap();
+            secret.data.as_mut().unwrap().extend(export);
+            assert_eq!(CaStep::of(&secret), CaStep(0));
+        }
+    }
 
     #[test]
     fn a_certificate_is_kept_only_while_ca_key_and_names_match() {

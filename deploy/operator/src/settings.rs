@@ -26,6 +26,12 @@ pub(crate) struct Settings {
     /// The lifetime of certificates other than CAs. They are renewed after two thirds of it.
     #[arg(long, default_value = "2160h", value_parser = lifetime)]
     pub(crate) certificate_lifetime: Duration,
+    /// The generation of the CAs. Raising it by one begins their replacement.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) ca_generation: u32,
+    /// The generation whose server CA all clients have loaded. The replacement waits for it.
+    #[arg(long, default_value_t = 1)]
+    pub(crate) ca_loaded_generation: u32,
     /// The address of /metrics, /livez and /readyz.
     #[arg(long, default_value = "0.0.0.0:8080")]
     pub(crate) listen_metrics: SocketAddr,

@@ -77,7 +77,7 @@ const ARROWS: &[&str] = &[
     "ctl: audit backup-file certs client console diagnostics files go-syntax offline proto status \
      terminal",
     // deploy/
-    "operator: certs client diagnostics logs metrics proto",
+    "operator: backup-file certs client continuous-backup diagnostics logs metrics proto",
     // tests/
     "bench: certs proto streams tests",
     "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login peer \

@@ -41,6 +41,10 @@ spec:
             {{- end }}
             - --cluster-domain={{ .Values.clusterDomain }}
             - --certificate-lifetime={{ .Values.certificateLifetime }}
+            {{- if gt (int (.Values.ca).generation) 1 }}
+            - --ca-generation={{ .Values.ca.generation }}
+            - --ca-loaded-generation={{ .Values.ca.loadedGeneration | default 1 }}
+            {{- end }}
             - --listen-metrics={{ $operator.listenAddress }}:8080
             {{- if $operator.debug }}
             - --debug

@@ -37,7 +37,8 @@ rules:
   - {apiGroups: [""], resources: [pods/status], verbs: [patch]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, patch, delete]}
   - {apiGroups: [apps], resources: [statefulsets], verbs: [get, create, patch, delete]}
-  # A job restores a Tenant from a backup.
+  # Jobs restore Tenants, open backups and store keyrings. Their results are in their logs.
+  - {apiGroups: [""], resources: [pods/log], verbs: [get]}
   - {apiGroups: [batch], resources: [jobs], verbs: [get, list, create, delete]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, create, patch, delete]}
   - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [create, patch, delete]}

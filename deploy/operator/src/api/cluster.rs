@@ -58,8 +58,8 @@ pub(crate) struct HoldfastClusterSpec {
     pub(crate) storage: Storage,
     /// The continuous backup of all tenants.
     pub(crate) backup: Option<Backup>,
-    /// Founds the cluster from the backup, once for each value. A new value stops an existing
-    /// cluster, until you delete its data claims or remove the value.
+    /// Founds the cluster from the backup if it has no data claims. The empty object selects the
+    /// newest state. A cluster that has claims only reports the condition Restorable.
     pub(crate) restore: Option<Restore>,
     /// The root keys that encrypt the data volumes.
     #[serde(default)]
@@ -175,11 +175,15 @@ impl Default for Upgrade {
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 pub(crate) struct Restore {
-    /// The timeline, from `holdfastctl backup list`. Its cluster must have stopped.
-    #[schemars(length(min = 1))]
-    pub(crate) timeline: String,
+    /// The timeline, from `holdfastctl backup list`. The default is the newest.
+    #[schemars(length(min = 1, max = 64))]
+    pub(crate) timeline: Option<String>,
     /// A second such as 2026-01-31T23:59:59Z. The default is the newest state.
     pub(crate) at: Option<String>,
+    /// The newest timelines, whose later writes are given up. `timeline` and `at` need this, unless
+    /// `timeline` is the newest. The reason RestoreOutdated names the value.
+    #[serde(default)]
+    pub(crate) abandon: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -337,6 +341,8 @@ pub(crate) struct HoldfastClusterStatus {
     /// `Available`: the cluster has a quorum. `Ready`: all members are also healthy and as specified.
     /// `BackedUp`: the continuous backup works. `Finalized`: the format level is that of the release.
     /// `Spread`: no single node or zone has a quorum.
+    /// `Recoverable`: the recovery secret and the backup suffice. `Restorable`: the backup that
+    /// `restore` selects was opened. `CAsCurrent`: no replacement of the CAs is in progress.
     pub(crate) conditions: Vec<Condition>,
     /// The generation that the conditions describe.
     pub(crate) observed_generation: Option<i64>,
@@ -350,6 +356,8 @@ pub(crate) struct HoldfastClusterStatus {
     pub(crate) leader: Option<String>,
     /// The format level. Tenants cannot move to a cluster with a lower one.
     pub(crate) format_level: u32,
+    /// The step of the CAs that all members have loaded. Each replacement has three steps.
+    pub(crate) ca_step: Option<u32>,
 }
 
 impl HoldfastCluster {

@@ -10,6 +10,9 @@
 //!   and the bootstrap record are never deleted.
 
 mod act;
+pub(crate) mod backup;
+mod founding;
+mod key_upkeep;
 mod names;
 mod observe;
 pub(crate) mod pod;
@@ -42,7 +45,12 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const BUSY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `bound_tenants` counts the tenants that are in a cluster or moving to it.
-pub(crate) async fn run(context: Arc<Context>, bound_tenants: impl Fn(&str) -> usize) {
+/// `tenants_without` names the Tenants whose Secrets lack a bundle of server CAs.
+pub(crate) async fn run(
+    context: Arc<Context>,
+    bound_tenants: impl Fn(&str) -> usize,
+    tenants_without: impl Fn(&str) -> Vec<String>,
+) {
     let clusters = Api::<Checked<HoldfastCluster>>::all(context.client.clone());
     let labelled = watcher::Config::default().labels(CLUSTER_LABEL);
     let cluster_of =
@@ -54,7 +62,8 @@ pub(crate) async fn run(context: Arc<Context>, bound_tenants: impl Fn(&str) -> u
     );
     controller::run(watches, context.clone(), READY, |cached| {
         let tenants = bound_tenants(&cached.name_any());
-        reconcile(context.clone(), cached, tenants)
+        let without_cas = tenants_without(&context.cas().server_bundle);
+        reconcile(context.clone(), cached, tenants, without_cas)
     })
     .await;
 }
@@ -63,6 +72,7 @@ async fn reconcile(
     context: Arc<Context>,
     cached: Arc<HoldfastCluster>,
     tenants: usize,
+    tenants_without_cas: Vec<String>,
 ) -> Result<Action> {
     let namespace = &context.settings.namespace;
     if cached.metadata.namespace.as_ref() != Some(namespace) {
@@ -91,6 +101,7 @@ async fn reconcile(
         cluster: &cluster,
         status: cluster.status.clone().unwrap_or_default(),
         tenants_left: 0,
+        tenants_without_cas,
     };
     let inventory = Inventory::read(&context, &cluster.name_any()).await?;
     if is_deleted && !cluster.spec.paused {
@@ -107,18 +118,25 @@ async fn reconcile(
         true => Box::pin(pass.observe_paused(&inventory)).await,
         false => Box::pin(pass.converge(&inventory)).await,
     };
+    if cluster.spec.paused || matches!(result, Err(Error::Blocked { .. })) {
+        pass.set_keys_unchecked();
+    }
     match &result {
         // The next pass reads the changed object.
         Err(error) if error.http_status() == Some(409) => return result,
         Err(error) => {
-            pass.set_ready(error.reason(), &error.to_string(), true)
+            let is_problem = !matches!(error, Error::JobPending(_));
+            pass.set_ready(error.reason(), &error.to_string(), is_problem)
                 .await
         }
         Ok(_) => {}
     }
     pass.status.observed_generation = cluster.metadata.generation;
     status::write(&context.client, &cluster, &pass.status).await?;
-    result
+    match result {
+        Err(Error::JobPending(_)) => Ok(Action::requeue(BUSY_POLL_INTERVAL)),
+        result => result,
+    }
 }
 
 /// Stops the members of a deleted cluster, and removes the finalizer once all pods are gone.
@@ -130,6 +148,7 @@ async fn finalize(
     resources::stop(context, inventory).await?;
     if inventory.pods.is_empty() {
         resources::delete_services_and_policies(context, &inventory.cluster).await?;
+        Box::pin(secrets::release(context, &inventory.cluster)).await?;
         finalizer::set(&context.api(), &mut cluster.clone(), false).await?;
     }
     Ok(Action::requeue(BUSY_POLL_INTERVAL))
@@ -142,6 +161,8 @@ struct Reconciliation<'a> {
     status: HoldfastClusterStatus,
     /// The tenants for which the deletion waits. The cluster is maintained meanwhile.
     tenants_left: usize,
+    /// The Tenants of the fleet whose Secrets lack the present server CAs.
+    tenants_without_cas: Vec<String>,
 }
 
 impl Reconciliation<'_> {
@@ -153,7 +174,7 @@ impl Reconciliation<'_> {
         let awaited = Box::pin(self.choose_image(&mut record, inventory)).await?;
         // An error is returned only after the observation, so that an invalid spec does not hide
         // the loss of the quorum.
-        let applied = Box::pin(self.apply(&record)).await;
+        let applied = Box::pin(self.apply(&mut record, inventory)).await;
         let revision = applied.as_ref().ok().and_then(Option::as_ref);
         let (view, client) = inventory
             .observe(context, &cluster.spec, &record, revision)
@@ -183,6 +204,8 @@ impl Reconciliation<'_> {
         if record.images != images {
             record.store(context, &inventory.cluster).await?;
         }
+        Box::pin(self.maintain_keys(&mut record, inventory, &view, step == Step::Done)).await;
+        Box::pin(self.set_restorable(&record, &view)).await;
         let executor = act::StepExecutor {
             context,
             inventory,
@@ -209,40 +232,18 @@ impl Reconciliation<'_> {
         }))
     }
 
-    /// Stores the bootstrap record, before any pod that depends on it exists.
-    async fn record(&mut self, inventory: &Inventory) -> Result<BootstrapRecord> {
-        let (context, name) = (self.context, &inventory.cluster);
-        let stored = BootstrapRecord::load(context, name).await?;
-        let mut record =
-            BootstrapRecord::next(stored.as_ref(), self.cluster, inventory.ordinal_count());
-        if stored.as_ref() != Some(&record) {
-            // Keys are created before the record, because a later object that finds the record
-            // creates none.
-            if !record.is_founded {
-                secrets::ensure_keys(context, self.cluster, &record).await?;
-            }
-            record.store(context, name).await?;
-        }
-        if !record.awaits_restore(self.cluster) {
-            return Ok(record);
-        }
-        resources::stop(context, inventory).await?;
-        self.set_observed(&ClusterView::default());
-        let selector = format!("{CLUSTER_LABEL}={name},{}=data", names::VOLUME_LABEL);
-        let message = format!(
-            "the members are stopped for spec.restore: discard their data with \
-             `kubectl -n {} delete pvc -l {selector}`, or remove spec.restore to keep it",
-            context.settings.namespace
-        );
-        Err(Error::blocked("RestorePending", message))
-    }
-
     /// Writes the cluster's Secrets, Services, policies and StatefulSet. Returns the revision of
     /// the pod template, once Kubernetes uses it.
-    async fn apply(&self, record: &BootstrapRecord) -> Result<Option<String>> {
+    async fn apply(
+        &self,
+        record: &mut BootstrapRecord,
+        inventory: &Inventory,
+    ) -> Result<Option<String>> {
         let (context, cluster) = (self.context, self.cluster);
-        secrets::ensure_certificates(context, cluster).await?;
-        secrets::ensure_keys(context, cluster, record).await?;
+        // A lost key must not stop the renewal of certificates.
+        let keys = Box::pin(secrets::ensure_keys(context, cluster, inventory)).await;
+        keys.and(secrets::ensure_certificates(context, cluster).await)?;
+        Box::pin(secrets::check_key_files(context, cluster, record)).await?;
         resources::apply_services(context, cluster, record.replicas).await?;
         resources::apply_policies(context, cluster).await?;
         let mut admitted = cluster.clone();
@@ -361,6 +362,22 @@ impl Reconciliation<'_> {
             )
             .await;
         }
+    }
+
+    /// Sets a condition from its message or its obstacle. If it holds, its reason is its type.
+    fn set_result(&mut self, type_: &'static str, result: Result<String>) {
+        let holds = result.is_ok();
+        let (reason, message) =
+            result.map_or_else(|it| (it.reason(), it.to_string()), |it| (type_, it));
+        let generation = self.cluster.metadata.generation;
+        set_condition(
+            &mut self.status.conditions,
+            generation,
+            type_,
+            holds,
+            reason,
+            &message,
+        );
     }
 
     /// Sets the condition `Ready`. Publishes an event if it changes to healthy, or to a problem.

@@ -3,8 +3,9 @@
 use super::names::{self, FOUNDER_ANNOTATION};
 use super::{record::BootstrapRecord, spread};
 use crate::api::cluster::{HoldfastCluster, HoldfastClusterSpec};
+use crate::archive::{jobs, task::Task};
 use crate::error::{Error, Result};
-use crate::objects::{CLIENT_PORT, FLEET_PORT, METRICS_PORT, PEER_PORT, member_host};
+use crate::objects::{CLIENT_PORT, FLEET_PORT, METRICS_PORT, PEER_PORT, labels, member_host};
 use crate::settings::Settings;
 use kube::ResourceExt;
 use serde_json::{Value, json};
@@ -52,6 +53,46 @@ pub(crate) fn backup_access(
         container: base_container(&cluster.spec, settings),
         flags,
     })
+}
+
+/// The template of a Job that executes `task` with the members' access to the archive.
+pub(super) fn archive_template(
+    cluster: &HoldfastCluster,
+    settings: &Settings,
+    task: &Task,
+) -> Result<Value> {
+    let (spec, options) = (&cluster.spec, &cluster.spec.pod);
+    let keys = match task {
+        Task::List { .. } => Vec::new(),
+        _ => vec![key_source(&names::backup_key(cluster), "backup.key")],
+    };
+    let mut args = backup_flags(spec);
+    args.extend(setting(spec, "backup-key"));
+    // The kubelet would expand $(VARIABLE).
+    args.push(serde_json::to_string(task)?.replace('$', "$$"));
+    let mut container = base_container(spec, settings);
+    container["name"] = jobs::CONTAINER.into();
+    // The members may run another release.
+    container["image"] = json!(settings.image);
+    container["command"] = json!(["/usr/local/bin/holdfast-operator", "archive"]);
+    container["args"] = args.into();
+    container["resources"]["requests"] = json!({"cpu": "50m", "memory": "64Mi"});
+    let mut pod = base_pod(cluster, settings, &keys);
+    if !options.image_pull_secrets.is_empty() {
+        let secrets = settings.image_pull_secrets.iter();
+        append(
+            &mut pod["imagePullSecrets"],
+            secrets.map(|name| json!({"name": name})),
+        );
+    }
+    pod["restartPolicy"] = "Never".into();
+    // The task can be interrupted anywhere, and has no handler for SIGTERM.
+    pod["terminationGracePeriodSeconds"] = 1.into();
+    pod["containers"] = json!([container]);
+    // Some clouds grant a pod its identity by a label or an annotation.
+    let mut all_labels = options.labels.clone();
+    all_labels.extend(labels(&[(names::COMPONENT_LABEL, "archive")]));
+    Ok(json!({"metadata": {"labels": all_labels, "annotations": options.annotations}, "spec": pod}))
 }
 
 /// The template of the StatefulSet. Neither scaling nor a renewed certificate changes it.
@@ -406,6 +447,7 @@ mod tests {
         let settings = Settings::parse_from(["run", "--namespace=db", "--image=holdfast"]);
         let record = BootstrapRecord {
             is_founded,
+            restore: "--timeline=7".to_owned(),
             ..BootstrapRecord::new(&cluster)
         };
         Ok(template(&cluster, &settings, &record)?.to_string())

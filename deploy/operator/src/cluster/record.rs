@@ -6,18 +6,24 @@
 //! Service. So the record notes the first quorum, and later pods can only join.
 
 use super::{names, upgrade::ImageHistory};
-use crate::api::cluster::{HoldfastCluster, MEMBERS_MAX};
+use crate::api::cluster::{HoldfastCluster, MEMBERS_MAX, Restore};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::objects::{self, CLUSTER_LABEL};
+use crate::sealing;
 use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::PostParams;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct BootstrapRecord {
     /// The ConfigMap's resource version; `None` until it is stored.
     pub(super) version: Option<String>,
+    /// The time of the last write in milliseconds. It always rises, and so shows a stale export.
+    pub(super) serial: i64,
     /// Random, so that no other founding has the same cluster id.
     pub(super) token: String,
     /// The UID of the only HoldfastCluster that may complete the founding.
@@ -27,59 +33,94 @@ pub(super) struct BootstrapRecord {
     pub(super) replicas: u32,
     /// The flags that select the backup from which the cluster is founded, one in each line.
     pub(super) restore: String,
+    /// The [`restore_request`] of the spec from which `restore` was resolved.
+    pub(super) request: String,
+    pub(super) keyring: StoredKeyring,
+    pub(super) key_digests: KeyDigests,
     pub(super) images: ImageHistory,
     /// The default of `pod.distinctNodes`. `None` until it is derived from the pods.
     pub(super) distinct_nodes: Option<bool>,
+}
+
+/// The last keyring that was written to the archive.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct StoredKeyring {
+    /// The id of the recovery secret that opens it.
+    pub(super) secret_id: String,
+    pub(super) digest: String,
+    pub(super) stored_at_unix: i64,
+}
+
+/// Identifies the backup key and the root key with which the members run.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub(super) struct KeyDigests {
+    /// The digest of each file's first key, by the name of its Secret.
+    first_keys: BTreeMap<String, String>,
+    /// The time of the last change.
+    pub(super) since_unix: i64,
+}
+
+impl KeyDigests {
+    /// Whether the file still has the recorded key, as after a rotation.
+    pub(super) fn accepts(&self, secret: &str, file: &str) -> bool {
+        let known = self.first_keys.get(secret);
+        known.is_none_or(|known| file.split_whitespace().any(|key| key_digest(key) == *known))
+    }
+
+    pub(super) fn record(&mut self, secret: &str, file: &str) {
+        let digest = key_digest(file.split_whitespace().next().unwrap_or_default());
+        if self.first_keys.insert(secret.to_owned(), digest.clone()) != Some(digest) {
+            self.since_unix = Timestamp::now().as_second();
+        }
+    }
+}
+
+fn key_digest(key: &str) -> String {
+    sealing::derive("holdfast key digest", key.as_bytes())
 }
 
 impl BootstrapRecord {
     pub(super) fn new(cluster: &HoldfastCluster) -> BootstrapRecord {
         BootstrapRecord {
             version: None,
+            serial: 0,
             token: hex::encode(rand::random::<[u8; 16]>()),
             founder: cluster.uid().unwrap_or_default(),
             is_founded: false,
             replicas: cluster.spec.members,
-            restore: restore_flags(cluster),
+            restore: String::new(),
+            request: restore_request(cluster.spec.restore.as_ref()),
+            keyring: StoredKeyring::default(),
+            key_digests: KeyDigests::default(),
             images: ImageHistory::default(),
             distinct_nodes: None,
         }
     }
 
-    /// The record that applies. `ordinal_count` is the highest ordinal of a pod or data claim,
-    /// plus one.
+    /// The record that applies, or `None` if the cluster needs a founding. `ordinal_count` is the
+    /// highest ordinal of a pod or data claim, plus one. `serial` is that of the StatefulSet.
     pub(super) fn next(
         stored: Option<&BootstrapRecord>,
         cluster: &HoldfastCluster,
         ordinal_count: u32,
-    ) -> BootstrapRecord {
+        serial: i64,
+    ) -> Option<BootstrapRecord> {
         let new = BootstrapRecord::new(cluster);
-        // Pods or claims without a record mean that the record of a founded cluster was lost.
-        let Some(stored) = stored.cloned() else {
-            return BootstrapRecord {
-                is_founded: ordinal_count > 0,
+        // Pods or claims without a record mean that the record of a founded cluster was lost. A
+        // stale record counts as lost, because it could found the cluster again, or downgrade it.
+        let Some(mut record) = stored.filter(|it| it.serial >= serial).cloned() else {
+            return (ordinal_count > 0).then(|| BootstrapRecord {
+                version: stored.and_then(|it| it.version.clone()),
+                serial,
+                is_founded: true,
                 replicas: new.replicas.max(ordinal_count),
                 ..new
-            };
+            });
         };
-        // A restore founds the cluster anew, but only after all its pods and data claims are gone.
-        if stored.awaits_restore(cluster) && ordinal_count == 0 {
-            return BootstrapRecord {
-                version: stored.version,
-                ..new
-            };
-        }
         // The cluster of an earlier object may have served clients while no operator ran.
-        let is_founded = stored.is_founded || stored.founder != new.founder;
-        BootstrapRecord {
-            is_founded,
-            ..stored
-        }
-    }
-
-    /// Whether the spec asks for another backup than the one from which the cluster was founded.
-    pub(super) fn awaits_restore(&self, cluster: &HoldfastCluster) -> bool {
-        cluster.spec.restore.is_some() && self.restore != restore_flags(cluster)
+        record.is_founded |= record.founder != new.founder;
+        let is_starting = !record.is_founded && record.request == new.request;
+        (ordinal_count > 0 || is_starting).then_some(record)
     }
 
     pub(super) async fn load(context: &Context, cluster: &str) -> Result<Option<BootstrapRecord>> {
@@ -96,13 +137,26 @@ impl BootstrapRecord {
     fn parse(map: ConfigMap) -> Option<BootstrapRecord> {
         let mut data = map.data?;
         let replicas = u32::try_from(data.get("members")?.split(',').count()).ok();
+        let [serial, stored_at_unix] = ["serial", "keyringTime"]
+            .map(|key| data.get(key).and_then(|it| it.parse().ok()).unwrap_or(0));
         Some(BootstrapRecord {
             version: map.metadata.resource_version,
+            serial,
             token: data.remove("token")?,
             founder: data.remove("founder")?,
             is_founded: data.get("state")? != "new",
             replicas: replicas.filter(|replicas| *replicas <= MEMBERS_MAX)?,
             restore: data.remove("restore")?,
+            key_digests: data
+                .get("keyDigests")
+                .and_then(|it| serde_json::from_str(it).ok())
+                .unwrap_or_default(),
+            request: data.remove("restoreRequest").unwrap_or_default(),
+            keyring: StoredKeyring {
+                secret_id: data.remove("recoverySecretId").unwrap_or_default(),
+                digest: data.remove("keyringDigest").unwrap_or_default(),
+                stored_at_unix,
+            },
             distinct_nodes: data.get("distinctNodes").and_then(|it| it.parse().ok()),
             images: ImageHistory {
                 current: data.remove("image").unwrap_or_default(),
@@ -117,12 +171,21 @@ impl BootstrapRecord {
         let pods = (0..self.replicas).map(|ordinal| names::pod(cluster, ordinal));
         let members = pods.map(|pod| format!("{pod}={}", names::peer_url(&pod, &context.settings)));
         let distinct_nodes = self.distinct_nodes.map(|it| it.to_string());
+        self.serial = Timestamp::now()
+            .as_millisecond()
+            .max(self.serial.saturating_add(1));
         let data = [
             ("state", if self.is_founded { "existing" } else { "new" }),
             ("token", &self.token),
             ("founder", &self.founder),
             ("members", &members.collect::<Vec<_>>().join(",")),
             ("restore", &self.restore),
+            ("keyDigests", &serde_json::to_string(&self.key_digests)?),
+            ("restoreRequest", &self.request),
+            ("serial", &self.serial.to_string()),
+            ("recoverySecretId", &self.keyring.secret_id),
+            ("keyringDigest", &self.keyring.digest),
+            ("keyringTime", &self.keyring.stored_at_unix.to_string()),
             ("image", &self.images.current),
             ("healthyImage", &self.images.healthy),
             ("previousImage", &self.images.previous),
@@ -147,12 +210,14 @@ impl BootstrapRecord {
     }
 }
 
-fn restore_flags(cluster: &HoldfastCluster) -> String {
-    let Some(restore) = &cluster.spec.restore else {
+/// The flags that select a backup, one in each line. Empty without a restore.
+pub(super) fn restore_request(restore: Option<&Restore>) -> String {
+    let Some(restore) = restore else {
         return String::new();
     };
     let at = restore.at.as_ref().map(|at| format!("\n--at={at}"));
-    format!("--timeline={}{}", restore.timeline, at.unwrap_or_default())
+    let timeline = restore.timeline.as_deref().unwrap_or_default();
+    format!("--timeline={timeline}{}", at.unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -165,27 +230,48 @@ mod tests {
     }
 
     #[test]
-    fn claims_or_the_record_of_an_earlier_object_prevent_a_second_founding() {
-        let first = BootstrapRecord::next(None, &cluster("a", json!({})), 0);
-        assert!(!first.is_founded);
-        assert_eq!(
-            BootstrapRecord::next(Some(&first), &cluster("a", json!({"members": 5})), 3),
-            first
-        );
-        let again = cluster("b", json!({}));
-        assert!(BootstrapRecord::next(Some(&first), &again, 0).is_founded);
-        assert!(BootstrapRecord::next(None, &again, 1).is_founded);
-        assert_ne!(BootstrapRecord::next(None, &again, 0).token, first.token);
+    fn a_key_file_is_accepted_only_while_it_has_the_recorded_key() {
+        let mut digests = KeyDigests::default();
+        digests.record("key", "a\n");
+        assert!(digests.accepts("key", "b\na\n") && digests.accepts("other", "b"));
+        assert!(!digests.accepts("key", "b\n") && !digests.accepts("key", ""));
+        digests.record("key", "b\na\n");
+        assert!(digests.accepts("key", "b") && !digests.accepts("key", "a"));
     }
 
     #[test]
-    fn a_restore_waits_until_all_data_is_deleted_and_happens_once() {
-        let old = BootstrapRecord::next(None, &cluster("a", json!({})), 3);
+    fn claims_or_the_record_of_an_earlier_object_prevent_a_second_founding() {
+        let first = BootstrapRecord::new(&cluster("a", json!({})));
+        for count in [0, 3] {
+            let next =
+                BootstrapRecord::next(Some(&first), &cluster("a", json!({"members": 5})), count, 0);
+            assert_eq!(next.as_ref(), Some(&first));
+        }
+        let again = cluster("b", json!({}));
+        for stored in [Some(&first), None] {
+            assert!(
+                BootstrapRecord::next(stored, &again, 1, 0)
+                    .unwrap()
+                    .is_founded
+            );
+            assert_eq!(BootstrapRecord::next(stored, &again, 0, 0), None);
+        }
+    }
+
+    #[test]
+    fn a_restore_changes_nothing_until_all_pods_and_claims_are_gone() {
+        let old = BootstrapRecord::next(None, &cluster("a", json!({})), 3, 0);
         let restoring = cluster("a", json!({"restore": {"timeline": "7"}}));
-        assert_eq!(BootstrapRecord::next(Some(&old), &restoring, 1), old);
-        let mut new = BootstrapRecord::next(Some(&old), &restoring, 0);
-        assert!(!new.is_founded && new.token != old.token);
-        new.is_founded = true;
-        assert_eq!(BootstrapRecord::next(Some(&new), &restoring, 0), new);
+        assert_eq!(BootstrapRecord::next(old.as_ref(), &restoring, 1, 0), old);
+        assert_eq!(BootstrapRecord::next(old.as_ref(), &restoring, 0, 0), None);
+    }
+
+    #[test]
+    fn a_stale_record_neither_founds_nor_shrinks_nor_downgrades_the_cluster() {
+        let cluster = cluster("a", json!({"members": 1}));
+        let mut stale = BootstrapRecord::new(&cluster);
+        stale.images.current = "old".to_owned();
+        let next = BootstrapRecord::next(Some(&stale), &cluster, 3, 1).unwrap();
+        assert!(next.is_founded && next.replicas == 3 && next.images.current.is_empty());
     }
 }

@@ -21,6 +21,8 @@ use serde_json::{Value, json};
 
 /// On the StatefulSet: the `spec.storage` of its claim templates, which are immutable.
 const STORAGE_ANNOTATION: &str = "holdfast.io/storage";
+/// On the StatefulSet: the [`BootstrapRecord::serial`] from which it was made.
+const SERIAL_ANNOTATION: &str = "holdfast.io/record-serial";
 
 fn object(name: &str, cluster: &str, spec: Value) -> Value {
     json!({"metadata": metadata(name, &[(CLUSTER_LABEL, cluster)]), "spec": spec})
@@ -184,7 +186,8 @@ pub(super) async fn apply_stateful_set(
         }
     }
     let mut set = object(&name, &name, spec);
-    set["metadata"]["annotations"] = json!({STORAGE_ANNOTATION: storage});
+    set["metadata"]["annotations"] =
+        json!({STORAGE_ANNOTATION: storage, SERIAL_ANNOTATION: record.serial.to_string()});
     let set = apply(&api, &set).await?;
     let status = set
         .status
@@ -226,6 +229,26 @@ pub(super) async fn grow_volumes(
         }
     }
     Ok(())
+}
+
+/// The serial of the last record that was applied to the StatefulSet, or else 0.
+pub(super) async fn record_serial(context: &Context, cluster: &str) -> Result<i64> {
+    let set = context.api::<StatefulSet>().get_opt(cluster).await?;
+    Ok(set
+        .and_then(|it| it.annotations().get(SERIAL_ANNOTATION)?.parse().ok())
+        .unwrap_or(0))
+}
+
+/// Deletes the StatefulSet, and leaves its pods running.
+pub(super) async fn orphan_pods(context: &Context, cluster: &str) -> Result<()> {
+    match context
+        .api::<StatefulSet>()
+        .delete(cluster, &DeleteParams::orphan())
+        .await
+    {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        result => Ok(result.map(drop)?),
+    }
 }
 
 /// Stops all members, and keeps their claims.
