@@ -36,4 +36,27 @@ metadata:
 spec:
   policyName: holdfast-operator
   validationActions: [Deny]
+---
+# Deleting the namespace would delete the volumes of all clusters, and cannot be cancelled.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  {{- include "holdfast.metadata" (list . "holdfast-namespace") | nindent 2 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
+  validations:
+    - expression: oldObject.metadata.name != '{{ .Release.Namespace }}' || has(oldObject.metadata.deletionTimestamp)
+      message: this namespace has the volumes and keys of Holdfast's clusters, so uninstall the chart first
+      reason: Forbidden
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  {{- include "holdfast.metadata" (list . "holdfast-namespace") | nindent 2 }}
+spec:
+  policyName: holdfast-namespace
+  validationActions: [Deny]
 {{- end }}
