@@ -36,11 +36,10 @@ reports 'NoQuorum.*never forces one.*Lost quorum' hfc main
 [[ $(field .data secret holdfast-ca) == "$cas" ]]
 
 configure --set-string "clusters.main.restore.timeline=$timeline"
+await_condition Restorable 'True'
+k delete pvc -l holdfast.io/cluster=main,holdfast.io/volume=data --wait=false
 reports RestorePending hfc main
-# Members that an earlier scenario removed have left claims, too.
-k delete pvc -l holdfast.io/cluster=main,holdfast.io/volume=data
+k delete pods -l holdfast.io/cluster=main
 wait_for_clusters
 eventually has_key shop
 eventually is_ready tenant shop -n apps
-# The backup now has two timelines, which other scenarios do not expect.
-wipe
