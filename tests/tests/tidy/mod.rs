@@ -8,6 +8,7 @@ mod guards;
 mod imports;
 mod layers;
 mod pages;
+mod profiles;
 mod references;
 mod shared_code;
 
