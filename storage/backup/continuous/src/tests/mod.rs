@@ -313,3 +313,22 @@ async fn a_second_before_a_restore_is_found_in_the_parent_timeline() {
         assert_eq!(recovery.timeline, crate::manifest::timeline_name(timeline));
     }
 }
+
+#[tokio::test]
+async fn a_lease_between_two_uploads_is_restored_only_if_it_has_keys() {
+    for has_key in [false, true] {
+        let mut world = backed_up().await;
+        assert!(world.apply(ACME, &Command::LeaseGrant { id: 1, ttl: 99 }));
+        if has_key {
+            world.put(ACME, 1, 0, 1);
+        }
+        world.tick().await;
+        world.tick().await;
+        let during = Target::Second(world.time_ms() / 1_000);
+        world.tick().await;
+        assert!(world.apply(ACME, &Command::LeaseRevoke { id: 1 }));
+        world.round().await;
+        let restored = State::of(&world.recover(UID, during).await.unwrap());
+        assert_eq!(restored.leases, Vec::from_iter(has_key.then_some(1)));
+    }
+}

@@ -328,6 +328,20 @@ impl Model {
 }
 
 impl ClusterHistory {
+    /// Whether the tenant had exactly `state` both before and after `time_ms`. Keys and users have
+    /// revisions, so only a lease without keys can have come and gone meanwhile. Two uploads around
+    /// such a lease find the tenant unchanged.
+    fn had_before_and_after(&self, uid: u128, state: &State, time_ms: u64) -> bool {
+        let has_state = |(_, states): &(u64, BTreeMap<_, _>)| states.get(&uid) == Some(state);
+        let first = self.states.iter().position(has_state);
+        let last = self.states.iter().rposition(has_state);
+        first.zip(last).is_some_and(|(first, last)| {
+            self.states[first..last]
+                .iter()
+                .any(|(at, _)| *at == time_ms)
+        })
+    }
+
     /// Asserts that the tenant really had the recovered state, and that the state matches `target`.
     fn assert_had(&self, uid: u128, target: Target, recovered: &Recovered) {
         let found = State::of(recovered);
@@ -351,8 +365,9 @@ impl ClusterHistory {
             state.auth == found.auth && (1..4).filter(is_needed).eq(found.leases.clone())
         };
         assert!(
-            at(Some(recovered.records_time_ms)).any(has_records),
-            "{target:?} has other users or leases"
+            at(Some(recovered.records_time_ms)).any(has_records)
+                || self.had_before_and_after(uid, &found, recovered.records_time_ms),
+            "{target:?} has other users or leases: {found:?}"
         );
         match target {
             Target::Newest => {}
