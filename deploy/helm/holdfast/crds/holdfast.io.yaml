@@ -38,6 +38,9 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="BackedUp")].reason
       name: Backup
       type: string
+    - jsonPath: .status.free.bytes
+      name: Free
+      type: string
     - jsonPath: .status.conditions[?(@.type=="Finalized")].reason
       name: Upgrade
       priority: 1
@@ -341,25 +344,34 @@ spec:
                 type: boolean
               restore:
                 description: |-
-                  Founds the cluster from the backup, once for each value. A new value stops an existing
-                  cluster, until you delete its data claims or remove the value.
+                  Founds the cluster from the backup if it has no data claims. The empty object selects the
+                  newest state. A cluster that has claims only reports the condition Restorable.
                 nullable: true
                 properties:
+                  abandon:
+                    default: []
+                    description: |-
+                      The newest timelines, whose later writes are given up. `timeline` and `at` need this, unless
+                      `timeline` is the newest. The reason RestoreOutdated names the value.
+                    items:
+                      type: string
+                    type: array
                   at:
                     description: A second such as 2026-01-31T23:59:59Z. The default is the newest state.
                     nullable: true
                     type: string
                   timeline:
-                    description: The timeline, from `holdfastctl backup list`. Its cluster must have stopped.
+                    description: The timeline, from `holdfastctl backup list`. The default is the newest.
+                    maxLength: 64
                     minLength: 1
+                    nullable: true
                     type: string
-                required:
-                - timeline
                 type: object
               service:
                 default:
                   annotations: {}
                   extraNames: []
+                  internalAnnotations: {}
                   tenantTypes: []
                 description: The Service that has the cluster's name.
                 properties:
@@ -375,11 +387,19 @@ spec:
                     items:
                       type: string
                     type: array
+                  internalAnnotations:
+                    additionalProperties:
+                      type: string
+                    default: {}
+                    description: |-
+                      The annotations that make a load balancer internal on this platform. The serviceType
+                      InternalLoadBalancer needs them.
+                    type: object
                   tenantTypes:
                     default: []
                     description: |-
-                      What Tenants may choose as serviceType: NodePort, LoadBalancer. networkPolicy.clients must
-                      admit their clients.
+                      What Tenants may choose as serviceType: NodePort, LoadBalancer, InternalLoadBalancer.
+                      networkPolicy.clients must admit their clients.
                     items:
                       type: string
                     type: array
@@ -445,12 +465,20 @@ spec:
             description: What the operator last observed.
             nullable: true
             properties:
+              caStep:
+                description: The step of the CAs that all members have loaded. Each replacement has three steps.
+                format: uint32
+                minimum: 0.0
+                nullable: true
+                type: integer
               conditions:
                 default: []
                 description: |-
                   `Available`: the cluster has a quorum. `Ready`: all members are also healthy and as specified.
                   `BackedUp`: the continuous backup works. `Finalized`: the format level is that of the release.
                   `Spread`: no single node or zone has a quorum.
+                  `Recoverable`: the recovery secret and the backup suffice. `Restorable`: the backup that
+                  `restore` selects was opened. `CAsCurrent`: no replacement of the CAs is in progress.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -488,6 +516,26 @@ spec:
                 format: uint32
                 minimum: 0.0
                 type: integer
+              free:
+                description: The part of spec.capacity that no tenant has reserved.
+                nullable: true
+                properties:
+                  bytes:
+                    description: The sum of further quotas.
+                    type: string
+                  connections:
+                    description: The sum of further connections.
+                    format: int64
+                    type: integer
+                  tenants:
+                    description: The number of further tenants.
+                    format: int64
+                    type: integer
+                required:
+                - bytes
+                - connections
+                - tenants
+                type: object
               leader:
                 description: The leader's pod.
                 nullable: true
@@ -548,7 +596,7 @@ spec:
     - jsonPath: .status.cluster
       name: Cluster
       type: string
-    - jsonPath: .spec.quota
+    - jsonPath: .status.quota
       name: Quota
       type: string
     - jsonPath: .status.endpoint
@@ -566,6 +614,30 @@ spec:
           spec:
             description: The desired state of a tenant.
             properties:
+              clientCA:
+                default:
+                  generation: 1
+                  minGeneration: 1
+                description: Replaces the CA of the tenant's clients.
+                properties:
+                  generation:
+                    default: 1
+                    description: Raise it to get a new CA, and a certificate of that CA in the Secret.
+                    format: uint32
+                    maximum: 1000000.0
+                    minimum: 1.0
+                    type: integer
+                  minGeneration:
+                    default: 1
+                    description: Raise it when all clients have new certificates. Those of the earlier CA then stop working.
+                    format: uint32
+                    maximum: 1000000.0
+                    minimum: 1.0
+                    type: integer
+                type: object
+                x-kubernetes-validations:
+                - message: minGeneration cannot be above generation
+                  rule: self.minGeneration <= self.generation
               clusterSelector:
                 default: {}
                 description: The clusters on which the tenant may be placed. A change does not move it.
@@ -594,7 +666,8 @@ spec:
                 default: Retain
                 description: |-
                   What deleting this object does. With `Retain`, the tenant keeps its data, its clients and
-                  its capacity, and a new Tenant of this name gets it back. `Delete` removes the data.
+                  its capacity, and a new Tenant of this name gets it back. `Delete` closes the tenant, and
+                  removes its data after 24 hours.
                 enum:
                 - Retain
                 - Delete
@@ -612,17 +685,18 @@ spec:
                 - message: the name of a limit has at most 32 characters
                   rule: self.all(name, size(name) <= 32)
               quota:
-                default: 1Gi
                 description: |-
                   The size of all revisions that are not compacted, such as `500Mi`. It is reserved in the
-                  cluster's capacity.
+                  cluster's capacity. Without it, a tenant keeps its quota. A new one gets 256Mi, or that of
+                  `restoreFrom`.
                 maxLength: 8
+                nullable: true
                 pattern: ^[1-9][0-9]{0,5}(k|M|G|T|Ki|Mi|Gi|Ti)$
                 type: string
               restoreFrom:
                 description: |-
                   Fills a new tenant from the continuous backup of another. The Secret appears afterwards.
-                  It has no effect if a retained tenant has this name.
+                  It has no effect if the Tenant gets an existing tenant.
                 nullable: true
                 properties:
                   at:
@@ -649,7 +723,7 @@ spec:
                     description: |-
                       `Plain` has `ca.crt`, `tls.crt`, `tls.key` and `endpoint`, for the user `root`. `ClusterAPI`
                       has the Secrets `NAME-apiserver-etcd-client` and `NAME-etcd`, for the user `kube-apiserver`.
-                      `Kamaji` adds the tenant's CA to `Plain`, and a DataStore named like `status.tenantName`.
+                      `Kamaji` adds the tenant's CA to `Plain`, and a DataStore named like `status.serviceName`.
                     enum:
                     - Plain
                     - ClusterAPI
@@ -664,11 +738,12 @@ spec:
                 type: object
               serviceType:
                 description: |-
-                  `NodePort` or `LoadBalancer` for clients outside of Kubernetes, if the cluster permits it.
-                  They must resolve the name in `status.endpoint` to `status.externalAddress`.
-                maxLength: 12
+                  `NodePort`, `LoadBalancer` or `InternalLoadBalancer` for clients outside of Kubernetes, if
+                  the cluster permits it. They must resolve the name in `status.endpoint` to
+                  `status.externalAddress`.
+                maxLength: 20
                 nullable: true
-                pattern: ^(NodePort|LoadBalancer)$
+                pattern: ^(NodePort|LoadBalancer|InternalLoadBalancer)$
                 type: string
             type: object
             x-kubernetes-validations:
@@ -678,6 +753,13 @@ spec:
             description: The observed state of a tenant. Changing it gives no access to anything.
             nullable: true
             properties:
+              clientCAGenerations:
+                description: The generations of the operator's CAs that the tenant trusts. The Secret has the last.
+                items:
+                  format: uint32
+                  minimum: 0.0
+                  type: integer
+                type: array
               cluster:
                 description: The HoldfastCluster that has the tenant.
                 nullable: true
@@ -730,8 +812,21 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              predecessors:
+                description: Other tenants that have had this name, as values for the annotation `holdfast.io/adopt`.
+                items:
+                  type: string
+                type: array
+              quota:
+                description: The quota in effect.
+                nullable: true
+                type: string
+              serviceName:
+                description: The name of the tenant's Service in the operator's namespace, and of its DataStore.
+                nullable: true
+                type: string
               tenantName:
-                description: The name of the tenant in its cluster, and of its Service in the operator's namespace.
+                description: The name of the tenant in its cluster.
                 nullable: true
                 type: string
               uid:
