@@ -3,8 +3,9 @@
 use crate::{Raw, Server};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// A new tenant on a server that runs as long as any test uses it. For tests that depend only on
-/// their tenant, and not on the server's memory, log, metrics or limits for each address.
+/// A new tenant on a server that runs as long as any test uses it. It is for light tests that
+/// depend only on their tenant. A test of timing, logins, or the server's memory, log or metrics
+/// needs its own [`Server`].
 pub struct SharedServer {
     _server: Arc<Server>,
     endpoint: String,

@@ -3,7 +3,8 @@
 use etcd_client::{CompactionOptions, GetOptions, WatchOptions};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    RawWatch, Server, ServerOptions, event_text, eventually, refused, refused_by, watch_key,
+    RawWatch, Server, ServerOptions, SharedServer, event_text, eventually, refused, refused_by,
+    watch_key,
     wire::{del, everything, get, keys, put, revision, values},
 };
 use std::time::Duration;
@@ -14,7 +15,7 @@ const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 
 #[tokio::test]
 async fn compaction_keeps_the_newest_version_of_each_key() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     for value in ["1", "2", "3"] {
         client.put("a", value, None).await.unwrap();
@@ -51,7 +52,7 @@ async fn compaction_keeps_the_newest_version_of_each_key() {
 
 #[tokio::test]
 async fn compacting_a_future_or_compacted_revision_is_out_of_range() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     raw.put(put("a", "2")).await.unwrap();
@@ -68,7 +69,7 @@ async fn compacting_a_future_or_compacted_revision_is_out_of_range() {
 
 #[tokio::test]
 async fn compaction_at_0_succeeds_once_on_a_store_never_compacted() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     raw.compact(0).await.unwrap();
@@ -156,7 +157,7 @@ async fn compaction_survives_a_restart() {
 
 #[tokio::test]
 async fn a_key_keeps_its_version_and_create_revision_through_many_compactions() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for round in 0..30 {
         raw.put(put("steady", &round.to_string())).await.unwrap();
@@ -233,7 +234,7 @@ async fn finished_compactions_are_logged_for_tools() {
 
 #[tokio::test]
 async fn a_watch_behind_the_compacted_revision_is_canceled_as_compacted() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     for value in ["1", "2", "3"] {
         client.put("a", value, None).await.unwrap();

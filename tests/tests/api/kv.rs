@@ -8,7 +8,7 @@
 use etcd_client::{DeleteOptions, GetOptions, LeaseGrantOptions, PutOptions, Txn, TxnOp};
 use holdfast_proto::etcdserverpb::{self as pb};
 use holdfast_tests::{
-    Raw, Server, peak_rss_bytes, refused,
+    Raw, Server, SharedServer, peak_rss_bytes, refused,
     wire::{IntoOp, always, del, del_range, everything, get, keys, put, range, revision, values},
 };
 use tonic::{Code, codec::CompressionEncoding};
@@ -61,7 +61,7 @@ async fn headers_name_cluster_member_and_term() {
 
 #[tokio::test]
 async fn versions_and_create_revisions_follow_the_life_of_a_key() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     client.put("a", "1", None).await.unwrap();
     client.put("a", "1", None).await.unwrap();
@@ -128,7 +128,7 @@ async fn a_request_that_changes_nothing_does_not_raise_the_revision() {
 
 #[tokio::test]
 async fn all_writes_of_a_txn_share_one_revision() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     fill(&raw, &[("x", "1"), ("y", "1")]).await;
     let ops = vec![
@@ -148,7 +148,7 @@ async fn all_writes_of_a_txn_share_one_revision() {
 
 #[tokio::test]
 async fn previous_values_are_returned_on_request() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     let with_previous = || Some(PutOptions::new().with_prev_key());
     let first = client.put("b", "1", with_previous()).await.unwrap();
@@ -231,7 +231,7 @@ async fn keys_and_values_are_any_bytes() {
 
 #[tokio::test]
 async fn ignore_value_and_ignore_lease_keep_the_current_value_and_lease() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     let one = client.lease_grant(600, None).await.unwrap().id();
     let two = client
@@ -273,7 +273,7 @@ async fn ignore_value_and_ignore_lease_keep_the_current_value_and_lease() {
 
 #[tokio::test]
 async fn a_put_is_checked_in_etcds_order() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let cases = [
         (put("", "v"), Code::InvalidArgument, "key is not provided"),

@@ -8,7 +8,7 @@
 use etcd_client::GetOptions;
 use holdfast_proto::etcdserverpb::{self as pb, range_request as order};
 use holdfast_tests::{
-    Raw, Server, refused,
+    Raw, Server, SharedServer, refused,
     wire::{IntoOp, always, everything, get, keys, put, range, revision},
 };
 use tonic::Code;
@@ -37,7 +37,7 @@ async fn fill(raw: &Raw, count: usize) {
 
 #[tokio::test]
 async fn the_merged_chunks_of_a_stream_equal_the_range_response() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     fill(&raw, 2_500).await;
     let past = raw.revision().await;
@@ -162,7 +162,7 @@ async fn the_revision_is_pinned_when_the_stream_opens() {
 
 #[tokio::test]
 async fn a_range_stream_refuses_custom_sort_orders_and_revision_filters() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     fill(&raw, 10).await;
     const SORT: &str = "RangeStream does not support custom sort orders";
@@ -240,7 +240,7 @@ async fn a_range_stream_refuses_custom_sort_orders_and_revision_filters() {
 
 #[tokio::test]
 async fn the_etcd_client_crate_reads_a_range_stream() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     fill(&server.raw().await, 500).await;
     let mut client = server.client().await;
     let options = GetOptions::new().with_all_keys();

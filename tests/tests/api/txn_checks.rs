@@ -7,7 +7,7 @@
 
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use holdfast_tests::{
-    RawWatch, Server, ServerOptions, event_text, refused, watch_prefix,
+    RawWatch, Server, ServerOptions, SharedServer, event_text, refused, watch_prefix,
     wire::{
         CompareOperand, IntoOp, always, cmp, del, del_range, deleted, everything, exists, get,
         keys, put, put_leased, range_response, revision, txn, values,
@@ -20,7 +20,7 @@ const TOO_MANY: &str = "etcdserver: too many operations in txn request";
 
 #[tokio::test]
 async fn a_txn_that_fails_writes_nothing() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for value in ["1", "2", "3"] {
         raw.put(put("a", value)).await.unwrap();
@@ -90,7 +90,7 @@ async fn a_txn_that_fails_writes_nothing() {
 
 #[tokio::test]
 async fn a_negative_revision_in_a_txn_is_compacted_only_below_the_compacted_one() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     let negative = || pb::RangeRequest {
@@ -118,7 +118,7 @@ async fn a_negative_revision_in_a_txn_is_compacted_only_below_the_compacted_one(
 
 #[tokio::test]
 async fn a_txn_that_may_write_a_key_twice_is_refused_as_duplicate_key() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let p = |key: &str| put(key, "v").op();
     // A nested transaction with these success and failure branches.
@@ -176,7 +176,7 @@ async fn a_txn_that_may_write_a_key_twice_is_refused_as_duplicate_key() {
 
 #[tokio::test]
 async fn a_key_put_and_deleted_by_one_txn_is_gone() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let (mut watch, _) = RawWatch::on(&raw, watch_prefix("k")).await;
     let ops = vec![
@@ -199,7 +199,7 @@ async fn a_key_put_and_deleted_by_one_txn_is_gone() {
 
 #[tokio::test]
 async fn every_operation_is_checked_like_a_plain_request() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let cases: Vec<(pb::RequestOp, &str)> = vec![
         (put("", "v").op(), "key is not provided"),
@@ -283,7 +283,7 @@ async fn the_number_of_operations_is_limited_at_every_level() {
 
 #[tokio::test]
 async fn the_default_limit_is_128_operations() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let puts = |count: usize| {
         let ops = (0..count).map(|index| put(&format!("k{index}"), "v").op());
@@ -300,7 +300,7 @@ async fn the_default_limit_is_128_operations() {
 
 #[tokio::test]
 async fn the_first_invalid_operation_determines_the_error() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let empty = || pb::RequestOp { request: None };
     let no_key = || put("", "v").op();

@@ -12,7 +12,7 @@ use holdfast_proto::{
     mvccpb::Event,
 };
 use holdfast_tests::{
-    Raw, RawWatch, Server, event_text, watch_key, watch_prefix,
+    Raw, RawWatch, Server, SharedServer, event_text, watch_key, watch_prefix,
     wire::{b, del, put, revision},
 };
 
@@ -32,7 +32,7 @@ async fn put_all(raw: &Raw, pairs: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn the_first_response_is_created_and_events_follow() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     client.put("a", "before", None).await.unwrap();
     let mut stream = client.watch("a", None).await.unwrap();
@@ -79,7 +79,7 @@ async fn the_first_response_is_created_and_events_follow() {
 
 #[tokio::test]
 async fn ids_come_from_a_counter_that_skips_used_ones() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let mut watch = RawWatch::open(&raw);
     let with_id = |watch_id| pb::WatchCreateRequest {
@@ -121,7 +121,7 @@ async fn ids_come_from_a_counter_that_skips_used_ones() {
 
 #[tokio::test]
 async fn an_invalid_watch_is_canceled_at_its_creation() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     let mut watch = RawWatch::open(&raw);
@@ -160,7 +160,7 @@ async fn an_invalid_watch_is_canceled_at_its_creation() {
 
 #[tokio::test]
 async fn a_watch_receives_the_events_of_its_key_range() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let cases: [(&str, &str, &[&str]); 6] = [
         ("b", "", &["b"]),
@@ -202,7 +202,7 @@ async fn a_watch_receives_the_events_of_its_key_range() {
 
 #[tokio::test]
 async fn replay_begins_at_the_start_revision() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     put_all(&raw, &[("k/a", "1"), ("k/b", "1"), ("k/a", "2")]).await;
     raw.delete(del("k/b")).await.unwrap();
@@ -232,7 +232,7 @@ async fn replay_begins_at_the_start_revision() {
 
 #[tokio::test]
 async fn a_watch_of_a_future_revision_gets_no_events_before_that_revision() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let request = pb::WatchCreateRequest {
         start_revision: 4,
@@ -246,7 +246,7 @@ async fn a_watch_of_a_future_revision_gets_no_events_before_that_revision() {
 
 #[tokio::test]
 async fn a_watch_of_a_compacted_revision_is_canceled_with_the_compact_revision() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     put_all(&raw, &[("a", "1"), ("a", "2"), ("a", "3"), ("a", "4")]).await;
     raw.compact(4).await.unwrap();
@@ -273,7 +273,7 @@ async fn a_watch_of_a_compacted_revision_is_canceled_with_the_compact_revision()
 
 #[tokio::test]
 async fn a_cancel_ends_only_its_watch_and_an_unknown_id_is_ignored() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let mut watch = RawWatch::open(&raw);
     let id = watch.create(watch_key("a")).await.watch_id;
@@ -301,7 +301,7 @@ async fn a_cancel_ends_only_its_watch_and_an_unknown_id_is_ignored() {
 
 #[tokio::test]
 async fn a_frame_without_a_request_is_ignored() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let mut watch = RawWatch::open(&raw);
     watch.create(watch_key("a")).await;
@@ -312,7 +312,7 @@ async fn a_frame_without_a_request_is_ignored() {
 
 #[tokio::test]
 async fn a_client_that_closes_its_side_still_gets_events() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let (mut watch, _) = RawWatch::on(&raw, watch_key("a")).await;
     watch.close_requests();
@@ -324,7 +324,7 @@ async fn a_client_that_closes_its_side_still_gets_events() {
 
 #[tokio::test]
 async fn watch_filters_work_with_the_etcd_client_crate() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     let only = |filter| {
         WatchOptions::new()

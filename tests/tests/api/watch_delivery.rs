@@ -11,7 +11,7 @@ use holdfast_proto::{
     mvccpb::Event,
 };
 use holdfast_tests::{
-    Raw, RawWatch, Server, event_text, eventually, watch_key, watch_prefix,
+    Raw, RawWatch, Server, SharedServer, event_text, eventually, watch_key, watch_prefix,
     wire::{IntoOp, always, b, del, del_range, get, put, put_leased, revision},
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -28,7 +28,7 @@ async fn put_all(raw: &Raw, pairs: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn nothing_is_sent_when_filters_leave_nothing() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let filtered = |filters: &[FilterType]| pb::WatchCreateRequest {
         filters: filters.iter().map(|filter| i32::from(*filter)).collect(),
@@ -97,7 +97,7 @@ async fn previous_values_are_those_of_the_revision_before() {
 
 #[tokio::test]
 async fn all_events_of_a_revision_come_in_one_response() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let (mut live, _) = RawWatch::on(&raw, watch_prefix("k/")).await;
     let ops = |value: &str| {
@@ -234,7 +234,7 @@ async fn fragments_split_large_responses_only_on_request() {
 
 #[tokio::test]
 async fn leases_show_in_events() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let lease = raw
         .grant(pb::LeaseGrantRequest { ttl: 600, id: 9 })
@@ -261,7 +261,7 @@ async fn leases_show_in_events() {
 
 #[tokio::test]
 async fn watches_get_the_same_events_on_one_stream_and_on_separate_streams() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let mut one = RawWatch::open(&raw);
     for _ in 0..50 {

@@ -8,7 +8,7 @@
 
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{
-    RawWatch, Server, ServerOptions, event_text, watch_key,
+    RawWatch, Server, ServerOptions, SharedServer, event_text, watch_key,
     wire::{CompareOperand, IntoOp, cmp, del, get, put, revision, txn},
 };
 use std::time::Duration;
@@ -31,7 +31,7 @@ async fn progress(watch: &mut RawWatch) -> (i64, Vec<String>) {
 
 #[tokio::test]
 async fn a_progress_request_returns_the_current_revision() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("other", "1")).await.unwrap();
     let (mut watch, _) = RawWatch::on(&raw, watch_key("k")).await;
@@ -54,7 +54,7 @@ async fn a_progress_request_returns_the_current_revision() {
 
 #[tokio::test]
 async fn without_watches_there_is_no_progress() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let mut watch = RawWatch::open(&raw);
     watch.progress().await;
@@ -70,7 +70,7 @@ async fn without_watches_there_is_no_progress() {
 
 #[tokio::test]
 async fn progress_waits_for_a_start_in_the_future() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let request = pb::WatchCreateRequest {
         start_revision: 5,
