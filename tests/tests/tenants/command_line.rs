@@ -227,8 +227,12 @@ fn the_commands_of_a_job_need_only_its_built_in_role() {
 fn the_platforms_monitoring_user_sees_the_alarms_of_tenants() {
     holdfast_only!();
     let site = Site::new();
-    let acme = Acme::create(&site, "--limit=bytes=1k");
-    acme.refuses(ROOT, &format!("put a {}", "v".repeat(1000)), &["NOSPACE"]);
+    let acme = Acme::create(&site, "");
+    // The tenant must really be full, or the leader clears the alarm after a few seconds.
+    let put = format!("put a {}", "v".repeat(1000));
+    acme.run_ok(ROOT, &put);
+    acme.run_ok(PLATFORM, "tenant update acme --limit=bytes=1k");
+    acme.refuses(ROOT, &put, &["NOSPACE"]);
     site.client("job").write(&site.path(""), "job").unwrap();
     acme.run_ok(PLATFORM, "user add job --no-password");
     acme.run_ok(PLATFORM, "user grant-role job holdfast:monitoring");
