@@ -5,7 +5,8 @@ is_untouched() { field ".metadata | .uid == \"$uid\" and .deletionTimestamp == n
 
 change 'paused: true, pod: {annotations: {restart: now}}' hfc main
 reports Paused hfc main
-k delete networkpolicy main
+k delete networkpolicy/main service/main configmap/main-bootstrap
+eventually k get service/main configmap/main-bootstrap
 new_tenant shop
 throughout 12 is_untouched
 refuses NotFound k get networkpolicy main

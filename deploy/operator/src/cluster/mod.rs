@@ -251,13 +251,22 @@ impl Reconciliation<'_> {
         resources::apply_stateful_set(context, &admitted, record).await
     }
 
-    /// Reports the state of a paused cluster. Certificates are still renewed, so that a forgotten
-    /// pause causes no outage.
+    /// Reports the state of a paused cluster. Its record, certificates and Services are still
+    /// maintained, so that a forgotten pause causes no outage.
     async fn observe_paused(&mut self, inventory: &Inventory) -> Result<Action> {
         let (context, cluster) = (self.context, self.cluster);
         let mut parts =
             vec!["the operator changes no member until you remove spec.paused".to_owned()];
-        if let Some(record) = BootstrapRecord::load(context, &inventory.cluster).await? {
+        let stored = BootstrapRecord::load(context, &inventory.cluster).await?;
+        let serial = resources::record_serial(context, &inventory.cluster).await?;
+        let count = inventory.ordinal_count();
+        if let Some(mut record) = BootstrapRecord::next(stored.as_ref(), cluster, count, serial) {
+            if stored.as_ref() != Some(&record) {
+                record.store(context, &inventory.cluster).await?;
+            }
+            self.follow_pods(&mut record, inventory).await?;
+            let renewed = secrets::ensure_certificates(context, cluster).await;
+            let applied = resources::apply_services(context, cluster, record.replicas).await;
             let (view, _) = inventory
                 .observe(context, &cluster.spec, &record, None)
                 .await?;
@@ -265,7 +274,9 @@ impl Reconciliation<'_> {
             self.set_backed_up(&view).await;
             self.set_spread(inventory, &view).await;
             parts.extend(inventory.problems(&view));
-            secrets::ensure_certificates(context, cluster).await?;
+            renewed.and(applied)?;
+        } else {
+            self.set_observed(&ClusterView::default());
         }
         self.set_ready("Paused", &parts.join("; "), true).await;
         Ok(Action::requeue(IDLE_POLL_INTERVAL))
