@@ -62,7 +62,9 @@ apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
 clientConnection: {kubeconfig: $KUBECONFIG}
 mode: nftables
-clusterCIDR: 10.88.0.0/16
+# The scenario's clients count as pods. Otherwise their connections would be masqueraded, and so be
+# reset when the bridge of a node goes down.
+clusterCIDR: 10.64.0.0/11
 oomScoreAdj: 0
 conntrack: {maxPerCore: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}    # zero changes nothing
 END
