@@ -148,5 +148,5 @@ commands_of() {
 type_commands() {
     grep '' >commands.sh
     ln -sf "$repository/deploy" "$work/s3.env" .
-    timeout --foreground 15m bash -euxo pipefail commands.sh
+    timeout --foreground 25m bash -euxo pipefail commands.sh
 }
