@@ -11,7 +11,9 @@ eventually members_with 1 "$bad"
 eventually waiting_cluster
 spared=$(waiting_cluster)
 # Neither a new operator nor a new pod gives it the image.
-k delete pod "$(operator_pod)" "$spared-0"
+# Given both pods, kubectl can miss that the second one was replaced, and wait for ever.
+k delete pod "$(operator_pod)"
+k delete pod "$spared-0"
 within 300 is_healthy "$spared"
 members_with 1 "$bad"
 
