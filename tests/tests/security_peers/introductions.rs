@@ -335,5 +335,5 @@ async fn a_member_without_a_leader_refuses_an_unknown_node() {
     let named = target.cluster.certificates().peer("m7");
     refused_in_all(&target, &named, &hello, "unknown_member").await;
     target.cluster.restart_all(&[1, 2]);
-    target.assert_serving("a stranger").await;
+    target.assert_serving("an unknown member").await;
 }
