@@ -8,7 +8,7 @@
 
 use std::{env, path::PathBuf, process::Command};
 
-const SOURCES: [&str; 3] = ["files.c", "hooks.c", "names.c"];
+const SOURCES: [&str; 4] = ["clock.c", "files.c", "hooks.c", "names.c"];
 
 fn main() {
     println!("cargo::rerun-if-changed=fault_disk");
@@ -30,6 +30,7 @@ fn main() {
         .args(["-shared", "-fPIC", "-pthread", "-o"])
         .arg(&library)
         .args(SOURCES.map(|name| format!("fault_disk/{name}")))
+        .arg("-ldl")
         .status()
         .unwrap_or_else(|error| panic!("{} does not run: {error}", compiler.display()));
     assert!(status.success(), "tests/fault_disk does not compile");

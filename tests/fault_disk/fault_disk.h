@@ -79,8 +79,10 @@ struct control {
     /* Not 0 if the limit is a user quota, which `statfs` does not report. */
     uint64_t is_quota;
     struct rule rules[RULE_COUNT];
-    /* How often the tests have removed all rules. Each time ends the delays in progress. */
-    uint64_t heals;
+    /* How often the tests have removed each rule. A removal ends the rule's delays in progress. */
+    uint64_t removals[RULE_COUNT];
+    /* See `clock.c`. */
+    int64_t clock_ahead_seconds;
 };
 
 /* An opened file below the root. */

@@ -59,10 +59,10 @@ __attribute__((constructor)) static void begin(void)
     load_state();
 }
 
-/* Sleeps until the delay is over or the disk is healed. The caller must hold no lock. */
-static void delay_call(uint64_t delay_ms, uint64_t heals)
+/* Sleeps until the delay is over or its rule is removed. The caller must hold no lock. */
+static void delay_call(uint64_t delay_ms, const uint64_t *removals, uint64_t removals_before)
 {
-    while (delay_ms > 0 && __atomic_load_n(&control->heals, __ATOMIC_ACQUIRE) == heals) {
+    while (delay_ms > 0 && __atomic_load_n(removals, __ATOMIC_ACQUIRE) == removals_before) {
         uint64_t step_ms = delay_ms < HEAL_POLL_INTERVAL_MS ? delay_ms : HEAL_POLL_INTERVAL_MS;
         nanosleep(&(struct timespec){.tv_nsec = (long)step_ms * 1000000}, NULL);
         delay_ms -= step_ms;
@@ -74,7 +74,8 @@ static int injected(enum operation operation, int fd, int64_t *length)
 {
     char link[64], path[PATH_MAX] = "";
     for (struct rule *rule = control->rules; rule < control->rules + RULE_COUNT; rule++) {
-        uint64_t heals = __atomic_load_n(&control->heals, __ATOMIC_ACQUIRE);
+        const uint64_t *removals = &control->removals[rule - control->rules];
+        uint64_t removals_before = __atomic_load_n(removals, __ATOMIC_ACQUIRE);
         uint32_t kind = __atomic_load_n(&rule->operation, __ATOMIC_ACQUIRE);
         if (kind != operation && !(kind == SHORT_WRITE && operation == WRITE))
             continue;
@@ -90,7 +91,7 @@ static int injected(enum operation operation, int fd, int64_t *length)
             continue;
         /* During the delay, another fault may replace the rule. */
         int error = (int)rule->error;
-        delay_call(rule->delay_ms, heals);
+        delay_call(rule->delay_ms, removals, removals_before);
         if (kind == SHORT_WRITE && *length > 1)
             *length /= 2;
         if (error != 0)

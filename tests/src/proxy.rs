@@ -18,6 +18,8 @@ pub enum Route {
     Full(u16),
     /// Closes them.
     Nowhere,
+    /// Keeps them open, and never responds.
+    Hang,
 }
 
 /// A running proxy. It stops on drop.
@@ -62,6 +64,10 @@ impl Proxy {
 async fn forward(mut client: TcpStream, mut routes: watch::Receiver<Route>) -> std::io::Result<()> {
     let route = *routes.borrow_and_update();
     let (Route::To(port) | Route::Slowly(port, _) | Route::Full(port)) = route else {
+        if matches!(route, Route::Hang) {
+            // An error means that the proxy has stopped.
+            let _ = routes.changed().await;
+        }
         return Ok(());
     };
     let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;

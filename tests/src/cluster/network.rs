@@ -140,6 +140,11 @@ impl Network {
         self.change(|links| links[from][to] = link);
     }
 
+    /// Changes some faults of one direction, and keeps the others.
+    pub fn update(&self, from: usize, to: usize, update: impl FnOnce(&mut Link)) {
+        self.change(|links| update(&mut links[from][to]));
+    }
+
     /// Sets the faults in both directions between a member and all others.
     pub fn set_all_links(&self, member: usize, link: Link) {
         self.change(|links| {

@@ -4,8 +4,10 @@
 use rustix::io::Errno;
 use std::{
     fs::{File, OpenOptions},
+    ops::Range,
     os::unix::fs::FileExt,
     path::Path,
+    sync::Mutex,
     time::Duration,
 };
 
@@ -23,8 +25,12 @@ const RULE_BYTES: usize = 128;
 const RULE_COUNT: usize = 8;
 const RULE_SEEN: u64 = 32;
 const RULE_PATH: usize = 40;
-const HEALS: u64 = RULES + (RULE_COUNT * RULE_BYTES) as u64;
-const CONTROL_BYTES: u64 = HEALS + 8;
+const REMOVALS: u64 = RULES + (RULE_COUNT * RULE_BYTES) as u64;
+const CLOCK_AHEAD: u64 = REMOVALS + RULE_COUNT as u64 * 8;
+const CONTROL_BYTES: u64 = CLOCK_AHEAD + 8;
+
+/// Held while rules change, so that two threads do not take the same unused rule.
+static RULES_LOCK: Mutex<()> = Mutex::new(());
 
 const ENDLESS_DELAY: Duration = Duration::from_millis(u64::MAX);
 
@@ -127,7 +133,7 @@ impl Fault {
     }
 }
 
-/// An active fault, used to query how often it occurred.
+/// An active fault, used to remove it or to query how often it occurred.
 #[derive(Clone, Copy, Debug)]
 pub struct Injected {
     /// The offset of the fault's rule in the control file.
@@ -191,7 +197,12 @@ impl Control {
         self.set(FOREIGN, bytes);
     }
 
+    pub(super) fn set_clock(&self, ahead_seconds: i64) {
+        self.set(CLOCK_AHEAD, ahead_seconds.cast_unsigned());
+    }
+
     pub(super) fn inject(&self, fault: &Fault) -> Injected {
+        let _rules = RULES_LOCK.lock();
         // A rule is unused if its first four bytes, the operation, are zero.
         let offsets = (0..RULE_COUNT).map(|index| RULES + (index * RULE_BYTES) as u64);
         let at = offsets
@@ -214,12 +225,24 @@ impl Control {
         seen.saturating_sub(injected.skipped).min(injected.times)
     }
 
+    pub(super) fn remove(&self, injected: Injected) {
+        let index = (injected.at - RULES) / RULE_BYTES as u64;
+        self.remove_rules(index..index + 1);
+    }
+
     pub(super) fn heal(&self) {
-        for index in 0..RULE_COUNT {
-            let at = RULES + (index * RULE_BYTES) as u64;
+        self.remove_rules(0..RULE_COUNT as u64);
+    }
+
+    fn remove_rules(&self, indexes: Range<u64>) {
+        let _rules = RULES_LOCK.lock();
+        for index in indexes.clone() {
+            let at = RULES + index * RULE_BYTES as u64;
             self.0.write_all_at(&[0; 4], at).unwrap();
         }
         // This comes last, so that a call that has seen a removed rule also sees the count change.
-        self.set(HEALS, self.number(HEALS) + 1);
+        for at in indexes.map(|index| REMOVALS + index * 8) {
+            self.set(at, self.number(at) + 1);
+        }
     }
 }

@@ -18,7 +18,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     collections::BTreeMap,
     fs::{self, File, Permissions},
-    os::unix::fs::PermissionsExt,
+    io,
+    os::unix::fs::{FileExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -111,6 +112,32 @@ impl FaultDisk {
     /// Disables all faults, and resumes the calls that they delay. Lost data stays lost.
     pub fn heal(&self) {
         self.control.heal();
+    }
+
+    /// Like [`Self::heal`], for one fault.
+    pub fn remove(&self, injected: Injected) {
+        self.control.remove(injected);
+    }
+
+    /// Inverts bytes of a file, also for the time after a power cut. A process may be using the
+    /// disk. Fails if the file has been removed, or ends before these bytes.
+    pub fn corrupt(&self, path: &Path, offset: u64, length: usize) -> io::Result<()> {
+        let open = |path: &Path| File::options().read(true).write(true).open(path);
+        let (file, mut bytes) = (open(path)?, vec![0; length]);
+        file.read_exact_at(&mut bytes, offset)?;
+        let bytes: Vec<u8> = bytes.iter().map(|byte| !byte).collect();
+        // Between a power cut and the next start, the file is its own medium.
+        let inode = format!("inodes/{}", file.metadata()?.ino());
+        if let Ok(id) = fs::read_link(self.state().join(inode)) {
+            open(&self.state().join("files").join(id))?.write_all_at(&bytes, offset)?;
+        }
+        file.write_all_at(&bytes, offset)
+    }
+
+    /// Sets the wall clock of the processes that use this disk ahead of the system's. Their timers
+    /// and the times of their files do not change.
+    pub fn set_clock(&self, ahead_seconds: i64) {
+        self.control.set_clock(ahead_seconds);
     }
 
     /// Sets the size of the disk; 0 for unlimited.
