@@ -89,6 +89,23 @@ fn requests_with_delayed_syncs_and_links_get_no_errors() {
     );
 }
 
+#[test]
+#[ignore = "needs etcd"]
+fn one_large_and_several_small_control_planes_get_no_errors() {
+    holdfast_only!();
+    for command in [
+        ["nodes", "--nodes=100", "--steps=1"],
+        ["density", "--tenants=3", "--etcd-clusters=2"],
+    ] {
+        check(
+            bench()
+                .args(command)
+                .args(["--members=1", "--warmup=0", "--seconds=2", "--etcd"])
+                .arg(reference_etcd()),
+        );
+    }
+}
+
 /// Runs a short load, and returns its exit status and its report.
 fn load(scenario: &str, endpoints: &str, flags: &[String]) -> (Option<i32>, Value) {
     let output = bench()

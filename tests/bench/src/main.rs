@@ -18,7 +18,7 @@ mod scenarios;
 mod servers;
 
 use clap::Parser;
-use scenarios::{compare, endpoints, faults, latency, neighbours, platform};
+use scenarios::{compare, density, endpoints, faults, latency, neighbours, nodes, platform};
 use std::process::ExitCode;
 
 /// The client's CPU cost affects the results. The system allocator would add a tenth to it.
@@ -42,6 +42,10 @@ enum Command {
     Faults(faults::Arguments),
     /// Measure disk space, memory and recovery with many Kubernetes control planes as tenants
     Platform(platform::Arguments),
+    /// Find the most nodes of one Kubernetes cluster that keep a p99 of 100 ms
+    Nodes(nodes::Arguments),
+    /// Measure the memory and CPU time for each of many small Kubernetes control planes
+    Density(density::Arguments),
     /// Measure what a well-behaved client B and root notice while a client A attacks the server
     Hostile(hostile::Arguments),
     /// Run a scenario of `compare` against running servers; its keys are not removed
@@ -56,6 +60,8 @@ fn main() -> ExitCode {
         Command::Latency(arguments) => latency::run(&arguments),
         Command::Faults(arguments) => faults::run(&arguments),
         Command::Platform(arguments) => platform::run(&arguments),
+        Command::Nodes(arguments) => nodes::run(&arguments),
+        Command::Density(arguments) => density::run(&arguments),
         Command::Hostile(arguments) => hostile::run(&arguments),
         Command::Load(arguments) => endpoints::run(&arguments),
     };
@@ -83,6 +89,8 @@ mod tests {
             "latency --sync-delay-ms=2 --round-trip-ms=0.5",
             "faults deaf slow-syncs --on=leader",
             "platform",
+            "nodes --steps=1",
+            "density",
             "hostile weights",
             "load put",
         ] {

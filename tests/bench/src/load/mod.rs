@@ -10,4 +10,4 @@ mod workload;
 
 pub(crate) use measurement::{Measurement, Timing, measure, measure_while, run_while};
 pub(crate) use record::{Class, Record};
-pub(crate) use workload::{Job, Operation, Pace, Watches, Workload};
+pub(crate) use workload::{Job, Operation, Pace, Watches, Workload, store_all};

@@ -52,9 +52,8 @@ impl Watchers {
         let kind = job.workload.watches;
         let (count, events_per_put) = match kind {
             Watches::None => (0, 0),
-            Watches::Prefix(count) => (count, count),
+            Watches::Prefix(count) | Watches::Kubernetes(count) => (count, count),
             Watches::EachKey => (job.workload.keys, 1),
-            Watches::Kubernetes => (connections.len(), connections.len()),
         };
         let watchers = Rc::new(Self {
             events_per_put,
@@ -73,8 +72,8 @@ impl Watchers {
                     key: keys.key,
                     range_end: keys.range_end,
                     start_revision: revision + 1,
-                    prev_kv: kind == Watches::Kubernetes,
-                    progress_notify: kind == Watches::Kubernetes,
+                    prev_kv: matches!(kind, Watches::Kubernetes(_)),
+                    progress_notify: matches!(kind, Watches::Kubernetes(_)),
                     ..Default::default()
                 })),
             };

@@ -1,7 +1,14 @@
 //! The description of a load.
 
 use crate::client::{dialer::Dialer, operations::store_keys};
-use anyhow::Result;
+use anyhow::{Result, anyhow};
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    thread,
+};
+
+/// Enough to keep the server busy while some of them connect.
+const LOADING_THREADS: usize = 4;
 
 /// What one request does.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,8 +49,8 @@ pub(crate) enum Watches {
     /// This many watches of all keys.
     Prefix(usize),
     EachKey,
-    /// On each connection, a watch of all keys with previous values and progress notifications.
-    Kubernetes,
+    /// This many watches of all keys, with previous values and progress notifications.
+    Kubernetes(usize),
 }
 
 #[derive(Clone, Copy)]
@@ -130,6 +137,14 @@ impl Job {
         }
     }
 
+    /// The requests per second of an open loop.
+    pub(crate) fn rate(&self) -> Option<f64> {
+        match self.workload.pace {
+            Pace::PerSecond(rate) => Some(rate),
+            Pace::InFlight(_) => None,
+        }
+    }
+
     /// Writes the keys that must exist before the measurement.
     pub(crate) fn store(&self) -> Result<()> {
         let (workload, dialer) = (&self.workload, &self.dialers[0]);
@@ -138,4 +153,23 @@ impl Job {
         }
         Ok(())
     }
+}
+
+/// Stores the keys of all jobs as fast as possible.
+pub(crate) fn store_all(jobs: &[Job]) -> Result<()> {
+    let next = AtomicUsize::new(0);
+    let store = || -> Result<()> {
+        while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
+            // After an error, the other threads take no further job.
+            job.store()
+                .inspect_err(|_| next.store(jobs.len(), Ordering::Relaxed))?;
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let mut threads = [store; LOADING_THREADS]
+            .map(|store| scope.spawn(store))
+            .into_iter();
+        threads.try_for_each(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?)
+    })
 }

@@ -58,7 +58,7 @@ impl Comparison {
             program.delays = arguments.delays;
         }
         let (members, cores) = (servers.members, available_parallelism()?);
-        println!("All have mTLS and users. Holdfast has profile strict, audit log and tenants.");
+        println!("All have mTLS. Holdfast has profile strict, audit log and tenants.");
         println!("Members: {members}. Rounds: {rounds}. Cores for members and client: {cores}.");
         let [sync, round_trip] = [arguments.delays.sync, arguments.delays.round_trip]
             .map(|delay| delay.unwrap_or_default().as_micros() as f64 / 1e3);

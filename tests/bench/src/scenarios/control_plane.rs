@@ -40,6 +40,9 @@ const CONNECTIONS_WITHOUT_WATCH: usize = 3;
 /// within the default quota, and the smallest has 32 MB.
 const ZIPF_EXPONENT: f64 = 0.75;
 
+/// The server's default of `--max-connections`.
+const DEFAULT_MAX_CONNECTIONS: usize = 10_000;
+
 #[derive(clap::Args)]
 pub(super) struct Traffic {
     /// Number of control planes
@@ -130,7 +133,7 @@ impl Traffic {
                 keys,
                 is_stored: operation == Update,
                 value_bytes,
-                watches: Watches::Kubernetes,
+                watches: Watches::Kubernetes(1),
                 ..paced(operation, rate * write_share)
             };
             workloads.push((name, writes));
@@ -143,13 +146,19 @@ impl Traffic {
         // Most resources never change, but each has a connection and a watch.
         let unchanging = usize::from(self.connections) - RESOURCES.len();
         if unchanging > 0 {
-            let idle = Workload::new(Get, InFlight(0)).watches(Watches::Kubernetes);
+            let idle = Workload::new(Get, InFlight(0)).watches(Watches::Kubernetes(unchanging));
             workloads.push(("others", idle.connections(unchanging)));
         }
         workloads
     }
 }
 
-fn paced(operation: Operation, per_second: f64) -> Workload {
+/// Raises the server's limit if necessary. All connections may go to one member.
+pub(super) fn max_connections_flag(connections: usize) -> String {
+    let limit = DEFAULT_MAX_CONNECTIONS.max(connections * 5 / 4);
+    format!("--max-connections={limit}")
+}
+
+pub(super) fn paced(operation: Operation, per_second: f64) -> Workload {
     Workload::new(operation, PerSecond(per_second)).connections(1)
 }

@@ -3,9 +3,12 @@
 pub(crate) mod compare;
 mod comparison;
 mod control_plane;
+pub(crate) mod density;
 pub(crate) mod endpoints;
 pub(crate) mod faults;
+mod kubernetes;
 pub(crate) mod latency;
 pub(crate) mod neighbours;
+pub(crate) mod nodes;
 pub(crate) mod platform;
 mod scenario;

@@ -2,7 +2,7 @@
 //!
 //! Each phase prints its table at once, so that a later failure does not lose a long measurement.
 
-use super::control_plane::{ControlPlane, Traffic};
+use super::control_plane::{ControlPlane, Traffic, max_connections_flag};
 use crate::{
     arguments::seconds,
     client::{
@@ -11,28 +11,21 @@ use crate::{
         requests::{RANGE, list},
     },
     disk,
-    load::{Class, Job, Record, Timing, measure_while, run_while},
+    load::{Class, Job, Record, Timing, measure_while, run_while, store_all},
     process,
     report::{Outcome, Run, Series, number},
     servers::{Deployment, Scratch, ServerArguments},
 };
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_tests::{peak_rss_bytes, rss_bytes};
 use std::{
     ops::Range,
-    sync::atomic::{AtomicUsize, Ordering},
     thread,
     time::{Duration, Instant},
 };
 
 const MIB: f64 = (1 << 20) as f64;
-
-/// Enough to keep the server busy while some of them connect.
-const LOADING_THREADS: usize = 4;
-
-/// The server's default of `--max-connections`.
-const DEFAULT_MAX_CONNECTIONS: usize = 10_000;
 
 /// The store should stay below this factor times the logical size, plus the margin.
 const STORE_TARGET_FACTOR: f64 = 1.5;
@@ -64,9 +57,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
     );
     let program = arguments.servers.holdfast()?;
     let _scratch = Scratch::create(&arguments.servers.dir)?;
-    // All connections may go to one member.
-    let max_connections = DEFAULT_MAX_CONNECTIONS.max(traffic.total_connections() * 5 / 4);
-    let flags = [format!("--max-connections={max_connections}")];
+    let flags = [max_connections_flag(traffic.total_connections())];
     let mut deployment = Deployment::start(&program, &flags)?;
     let tenants = traffic.create_tenants(&deployment)?;
     let jobs = traffic.jobs(&tenants, members);
@@ -136,21 +127,7 @@ fn written_mib(deployment: &Deployment) -> f64 {
 /// Stores the keys of all jobs as fast as possible.
 fn load(deployment: &Deployment, jobs: &[Job]) -> Result<Run> {
     let (started_at, written_before) = (Instant::now(), written_mib(deployment));
-    let next = AtomicUsize::new(0);
-    let store = || -> Result<()> {
-        while let Some(job) = jobs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            // After an error, the other threads take no further job.
-            job.store()
-                .inspect_err(|_| next.store(jobs.len(), Ordering::Relaxed))?;
-        }
-        Ok(())
-    };
-    thread::scope(|scope| {
-        let mut threads = [store; LOADING_THREADS]
-            .map(|store| scope.spawn(store))
-            .into_iter();
-        threads.try_for_each(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?)
-    })?;
+    store_all(jobs)?;
     let (seconds, sample) = (started_at.elapsed().as_secs_f64(), Sample::take(deployment));
     Ok(Run {
         figures: vec![

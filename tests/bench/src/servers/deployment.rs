@@ -1,7 +1,7 @@
 //! A running cluster with its tenants and users.
 //!
 //! Clients and peers use mutual TLS, and authentication is on. Holdfast runs with profile `strict`,
-//! which includes the audit log.
+//! which includes the audit log. [`Program::for_kubernetes`] has the exceptions.
 
 use super::{
     delays::{SlowDisks, link},
@@ -16,7 +16,7 @@ use crate::client::{
 };
 use anyhow::{Context, Result, ensure};
 use holdfast_certs::{
-    ClientTls, ClientTlsSettings,
+    ClientTls, ClientTlsSettings, backup_key_in,
     testing::{TestCa, TestLeaf},
 };
 use holdfast_proto::admin::{TenantCreateRequest, tenants_client::TenantsClient};
@@ -27,7 +27,7 @@ use holdfast_tests::{
     security::Dial,
     wire,
 };
-use std::{path::Path, process::Command};
+use std::{fs, path::Path, process::Command};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -73,6 +73,8 @@ pub(crate) struct Deployment {
     pub(super) leader: usize,
     pub(super) slow_disks: Option<SlowDisks>,
     client_certificates: TempDir,
+    /// The key and the archive of the continuous backup.
+    backup: Option<TempDir>,
 }
 
 impl Deployment {
@@ -103,6 +105,15 @@ impl Deployment {
         if program.delays.round_trip.is_some() {
             options = options.links();
         }
+        let has_backup = program.serves_kubernetes && !program.is_etcd;
+        let backup = has_backup.then(TempDir::new).transpose()?;
+        if let Some(directory) = backup.as_ref().map(TempDir::path) {
+            let (key, archive) = (backup_key_in(directory)?, directory.join("archive"));
+            fs::create_dir(&archive)?;
+            options = options
+                .flag(format!("--backup-key-file={}", key.display()))
+                .flag(format!("--backup-url=file://{}", archive.display()));
+        }
         let flags = flags.iter().chain(&program.flags);
         let cluster = Cluster::start(program.members, flags.fold(options, ClusterOptions::flag));
         if let Some(round_trip) = program.delays.round_trip {
@@ -111,7 +122,7 @@ impl Deployment {
             }
         }
         let runtime = runtime()?;
-        if program.is_etcd {
+        if program.is_etcd && !program.serves_kubernetes {
             runtime.block_on(cluster.enable_auth(&[]));
         }
         Ok(Self {
@@ -120,6 +131,7 @@ impl Deployment {
             program: program.clone(),
             cluster,
             slow_disks,
+            backup,
             client_certificates: TempDir::new()?,
         })
     }
@@ -144,7 +156,15 @@ impl Deployment {
         self.cluster.member(self.leader).data_dir()
     }
 
-    /// The sum of all series of a metric with labels; `None` if the leader reports none.
+    /// The age of the continuous backup, if there is one. It is infinite if the first leader does
+    /// not report it.
+    pub(crate) fn backup_age_seconds(&self) -> Option<f64> {
+        self.backup.as_ref()?;
+        let age = self.metric_sum("holdfast_backup_age_seconds");
+        Some(age.filter(|age| !age.is_nan()).unwrap_or(f64::INFINITY))
+    }
+
+    /// The sum of all series of a metric; `None` if the leader reports none.
     pub(crate) fn metric_sum(&self, name: &str) -> Option<f64> {
         let page = async {
             self.cluster
@@ -154,8 +174,8 @@ impl Deployment {
         };
         let page = self.runtime.block_on(with_timeout(page)).ok()?.text;
         let value = |line: &str| {
-            let labelled = line.strip_prefix(name)?.strip_prefix('{')?;
-            labelled.rsplit(' ').next()?.parse::<f64>().ok()
+            let rest = line.strip_prefix(name)?.strip_prefix(['{', ' '])?;
+            rest.rsplit(' ').next()?.parse::<f64>().ok()
         };
         page.lines()
             .filter_map(value)

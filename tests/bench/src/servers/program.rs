@@ -37,9 +37,22 @@ pub(crate) struct Program {
     pub(crate) is_etcd: bool,
     pub(crate) members: usize,
     pub(super) is_unencrypted: bool,
+    /// See [`Self::for_kubernetes`].
+    pub(super) serves_kubernetes: bool,
     pub(super) path: PathBuf,
     pub(crate) flags: Vec<String>,
     pub(crate) delays: Delays,
+}
+
+impl Program {
+    /// Holdfast also makes a continuous backup. etcd runs as kubeadm starts it: it verifies
+    /// certificates, but checks no permissions.
+    pub(crate) fn for_kubernetes(&self) -> Self {
+        Self {
+            serves_kubernetes: true,
+            ..self.clone()
+        }
+    }
 }
 
 impl ServerArguments {
@@ -79,6 +92,7 @@ impl ServerArguments {
             is_etcd: false,
             members: self.members,
             is_unencrypted,
+            serves_kubernetes: false,
             path,
             flags: flags.split_whitespace().map(str::to_owned).collect(),
             delays: Delays::default(),

@@ -1,0 +1,161 @@
+//! The traffic that a Kubernetes cluster with a given number of nodes causes in its store.
+//!
+//! Leases and node status have the kubelet's default intervals. The other rates are assumptions.
+
+use super::control_plane::{max_connections_flag, paced};
+use crate::{
+    load::{
+        Class, Job, Measurement,
+        Operation::{self, Compact, CreateExpiring, Get, List, Update},
+        Pace::InFlight,
+        Timing, Watches, Workload, measure_while, store_all,
+    },
+    servers::{Deployment, Program},
+};
+use anyhow::Result;
+use std::{
+    ops::Range,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+/// What each node writes: resource, operation, bytes of a value and seconds between two writes.
+const NODE_WRITES: [(&str, Operation, usize, f64); 4] = [
+    ("leases", Update, 450, 10.0),
+    ("nodes", Update, 8 << 10, 300.0),
+    ("pods", Update, 4 << 10, 100.0),
+    ("events", CreateExpiring, 800, 300.0),
+];
+const GETS_PER_NODE_AND_SECOND: f64 = 0.01;
+
+/// Even a cluster without nodes has health checks, and renews the leases of its leader elections
+/// about as often as ten nodes would.
+const BASE_GETS_PER_SECOND: f64 = 1.0;
+const BASE_LEASES: usize = 10;
+
+/// Objects that never change, such as roles. They are listed every five minutes.
+const STATIC_KEYS: usize = 500;
+const STATIC_VALUE_BYTES: usize = 2 << 10;
+const LISTS_PER_SECOND: f64 = 1.0 / 300.0;
+
+/// An API server has a watch for each resource, and normally a connection for each watch.
+pub(super) const RESOURCES: usize = 60;
+
+/// Gets, lists and compactions each have a connection, like each resource that changes.
+pub(super) const BUSY_CONNECTIONS: usize = NODE_WRITES.len() + 3;
+
+#[derive(Clone, Copy)]
+pub(super) struct Kubernetes {
+    pub(super) nodes: usize,
+    pub(super) api_servers: usize,
+    /// For each API server; more than [`BUSY_CONNECTIONS`].
+    pub(super) connections: usize,
+    pub(super) compaction_interval: Duration,
+}
+
+pub(super) struct Served {
+    pub(super) measurement: Measurement,
+    /// The completed requests, in percent of those that were due.
+    pub(super) completed_percent: f64,
+    /// At the end of the period; NaN for etcd.
+    pub(super) backup_age_seconds: f64,
+}
+
+impl Kubernetes {
+    /// Measures `count` such clusters: as tenants of one Holdfast, or each with its own etcd.
+    pub(super) fn measure(self, program: &Program, count: usize, timing: Timing) -> Result<Served> {
+        let connections = count * self.api_servers * self.connections;
+        let (clusters, flags) = if program.is_etcd {
+            (count, Vec::new())
+        } else {
+            (1, vec![max_connections_flag(connections)])
+        };
+        let program = program.for_kubernetes();
+        let deployments: Vec<_> = (0..clusters)
+            .map(|_| Deployment::start(&program, &flags))
+            .collect::<Result<_>>()?;
+        let mut jobs = Vec::new();
+        for (number, deployment) in deployments.iter().cycle().take(count).enumerate() {
+            jobs.extend(self.create(deployment, number)?);
+        }
+        store_all(&jobs)?;
+        let due_rate: f64 = jobs.iter().filter_map(Job::rate).sum();
+        let pids: Vec<_> = deployments.iter().flat_map(Deployment::pids).collect();
+        let backup_age = |period: Range<Instant>| {
+            eprintln!("the measured period begins");
+            sleep(period.end.saturating_duration_since(Instant::now()));
+            deployments[0].backup_age_seconds()
+        };
+        let (measurement, age) = measure_while(vec![jobs], &pids, timing, backup_age)?;
+        Ok(Served {
+            completed_percent: 100.0 * measurement.total.rate(Class::REQUESTS) / due_rate,
+            backup_age_seconds: age.unwrap_or(f64::NAN),
+            measurement,
+        })
+    }
+
+    /// Creates the tenant and its user, and returns its jobs.
+    fn create(self, deployment: &Deployment, number: usize) -> Result<Vec<Job>> {
+        let tenant = deployment.create_tenant(&format!("tenant-{number}"))?;
+        let mut dialers = deployment.add_user(&tenant, "registry", None)?.dialers;
+        // Each tenant and each job begins with another member, to spread the load.
+        let first = number % dialers.len();
+        dialers.rotate_left(first);
+        let compactor = paced(Compact, self.compaction_interval.as_secs_f64().recip());
+        let mut jobs = vec![Job::new(compactor, &tenant.root.dialers, "compact_rev_key")];
+        for (resource, workload) in self.workloads() {
+            let workload = workload.connections(workload.connections * self.api_servers);
+            let prefix = format!("/registry/{resource}/");
+            jobs.push(Job::new(workload, &dialers, &prefix));
+            dialers.rotate_left(1);
+        }
+        Ok(jobs)
+    }
+
+    fn workloads(self) -> Vec<(&'static str, Workload)> {
+        let writes = NODE_WRITES.map(|(resource, operation, value_bytes, seconds)| {
+            let keys = self.nodes + if resource == "leases" { BASE_LEASES } else { 0 };
+            let workload = Workload {
+                keys,
+                is_stored: operation == Update,
+                value_bytes,
+                watches: Watches::Kubernetes(self.api_servers),
+                ..paced(operation, keys as f64 / seconds)
+            };
+            (resource, workload)
+        });
+        let get_rate = BASE_GETS_PER_SECOND + GETS_PER_NODE_AND_SECOND * self.nodes as f64;
+        let gets = paced(Get, get_rate).keys(self.nodes);
+        let lists = paced(List(STATIC_KEYS as i64), LISTS_PER_SECOND)
+            .stored_keys(STATIC_KEYS)
+            .value_bytes(STATIC_VALUE_BYTES);
+        let idle_watches = (RESOURCES - NODE_WRITES.len()) * self.api_servers;
+        let idle = Workload::new(Get, InFlight(0))
+            .watches(Watches::Kubernetes(idle_watches))
+            .connections(self.connections - BUSY_CONNECTIONS);
+        let reads = [("pods", gets), ("others", lists), ("others", idle)];
+        writes.into_iter().chain(reads).collect()
+    }
+}
+
+impl Served {
+    pub(super) fn figures(&self) -> [(&'static str, f64); 11] {
+        let (all, total) = (&self.measurement, &self.measurement.total);
+        [
+            ("requests/s", total.rate(Class::REQUESTS)),
+            ("% of due requests", self.completed_percent),
+            ("events/s", total.rate(&[Class::Event])),
+            ("request p50 ms", total.latency_ms(Class::REQUESTS, 50.0)),
+            ("request p99 ms", total.latency_ms(Class::REQUESTS, 99.0)),
+            ("event p99 ms", total.latency_ms(&[Class::Event], 99.0)),
+            ("server memory MiB", all.server_memory_mib),
+            ("server CPU % of a core", all.server_cores * 100.0),
+            (
+                "server CPU µs/request",
+                all.server_cpu_micros(Class::REQUESTS),
+            ),
+            ("client CPU µs/request", all.client_cpu_micros()),
+            ("backup age, seconds", self.backup_age_seconds),
+        ]
+    }
+}
