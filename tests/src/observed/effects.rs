@@ -21,17 +21,26 @@ pub struct Model {
 }
 
 /// The effect of a request on a model: its events and its response.
-pub(super) struct Effect {
-    pub(super) events: Vec<Event>,
-    pub(super) response: Option<Response>,
+pub struct Effect {
+    /// The events, without previous values.
+    pub events: Vec<Event>,
+    /// The response without headers, unless the request is about a lease.
+    pub response: Option<Response>,
 }
 
 /// Whether `key` is in the range that a request names.
-pub(super) fn covers(start: &[u8], end: &[u8], key: &[u8]) -> bool {
+pub fn covers(start: &[u8], end: &[u8], key: &[u8]) -> bool {
     match end {
         b"" => key == start,
         b"\0" => key >= start,
         end => key >= start && key < end,
+    }
+}
+
+impl FromIterator<KeyValue> for Model {
+    fn from_iter<I: IntoIterator<Item = KeyValue>>(kvs: I) -> Self {
+        let keys = kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
+        Self { keys }
     }
 }
 
@@ -96,7 +105,7 @@ impl Model {
 
     /// The effect of a request that is executed at `revision` on this state. Leases are not
     /// checked.
-    pub(super) fn effect(&self, request: &Request, revision: i64) -> Effect {
+    pub fn effect(&self, request: &Request, revision: i64) -> Effect {
         let op = match request.clone() {
             Request::Range(range) => Op::RequestRange(range),
             Request::Put(put) => Op::RequestPut(put),

@@ -8,9 +8,9 @@ mod received_responses;
 mod recorder;
 mod registers;
 
-pub use effects::Model;
+pub use effects::{Effect, Model, covers};
 pub use linear::{Call, linearizable};
-pub use order::check_order;
+pub use order::{check_order, without_headers};
 pub use received_responses::{Observer, ReceivedResponse, check_watch_responses, first_seen};
-pub use recorder::{Operation, Outcome, Recorder, Request};
+pub use recorder::{Operation, Outcome, Recorder, Request, is_refusal, send_request};
 pub use registers::check_registers;

@@ -84,7 +84,7 @@ fn collect_puts<'a>(txn: &'a pb::TxnRequest, puts: &mut Vec<&'a pb::PutRequest>)
 }
 
 /// A response without its headers.
-fn without_headers(outcome: &Outcome) -> Option<Response> {
+pub fn without_headers(outcome: &Outcome) -> Option<Response> {
     fn strip(response: &mut Response) {
         match response {
             Response::ResponseRange(range) => range.header = None,

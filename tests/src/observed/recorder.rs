@@ -68,7 +68,7 @@ pub struct Operation {
 
 impl Operation {
     /// The revision of the response, and whether the call created that revision.
-    pub(super) fn position(&self) -> Option<(i64, bool)> {
+    pub fn position(&self) -> Option<(i64, bool)> {
         let at =
             |header: &Option<pb::ResponseHeader>| header.as_ref().map(|header| header.revision);
         match &self.outcome {
@@ -81,7 +81,7 @@ impl Operation {
     }
 
     /// Whether the response may be stale.
-    pub(super) fn is_local(&self) -> bool {
+    pub fn is_local(&self) -> bool {
         matches!(&self.request, Request::Range(range) if range.serializable)
     }
 }
@@ -144,7 +144,8 @@ impl Recorder {
     }
 }
 
-async fn send_request(raw: &Raw, request: Request) -> Result<Outcome, Status> {
+/// Sends a request without recording it.
+pub async fn send_request(raw: &Raw, request: Request) -> Result<Outcome, Status> {
     Ok(match request {
         Request::Range(request) => Outcome::Range(raw.range(request).await?),
         Request::Put(request) => Outcome::Put(raw.put(request).await?),
@@ -160,7 +161,7 @@ async fn send_request(raw: &Raw, request: Request) -> Result<Outcome, Status> {
 }
 
 /// Whether the error guarantees that the request has no effect, now or later.
-fn is_refusal(status: &Status) -> bool {
+pub fn is_refusal(status: &Status) -> bool {
     let codes = [
         Code::InvalidArgument,
         Code::OutOfRange,
