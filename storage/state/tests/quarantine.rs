@@ -182,6 +182,29 @@ fn a_copy_must_have_the_applied_commands_and_no_later_entry_than_the_member() {
 }
 
 #[test]
+fn entries_wait_for_a_repair_during_which_the_tenant_has_written_96_mib() {
+    let [mut own, good] = [2; 2].map(member);
+    own.a().quarantine.begin(QuarantineCause::Damaged, "test");
+    let (repair, copy) = (own.begin(), own.copy_from(&good));
+    let (mut large, mut entry) = ([put("large", 0)], Vec::new());
+    if let Command::Put(put) = &mut large[0] {
+        put.value = vec![0; 1 << 20].into();
+    }
+    put("next", 0).encode(A, &Caller::Server, &mut entry);
+    for _ in 0..96 {
+        assert!(own.machine().can_dispatch(&entry));
+        own.dispatch(A, &large);
+    }
+    assert!(!own.machine().can_dispatch(&entry));
+    assert!(!own.machine().backlogs().needs_snapshot());
+    let state = repair.install(&copy, NOW).unwrap();
+    own.machine()
+        .finish_repair(&repair, state, NOW, NOW)
+        .unwrap();
+    assert!(own.machine().can_dispatch(&entry));
+}
+
+#[test]
 fn dropped_commands_and_a_snapshot_without_the_tenant_need_another_members_copy() {
     let [mut own, mut receiver, mut good] = [2; 3].map(member);
     own.machine().quarantine_by_name(vec!["a".to_owned()]);

@@ -56,8 +56,8 @@ use holdfast_storage::{Change, LogPosition, Revision, TenantId};
 use panic_context::PanicContext;
 use queued::{PlatformContext, QueuedCommand};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 /// The response to a command of the platform. It has no revision, because a tenant's revision at
 /// that moment depends on this member's backlog.
@@ -113,6 +113,8 @@ pub struct Machine {
     to_verify: Option<RangeInclusive<TenantId>>,
     /// See [`Machine::quarantine_by_name`].
     quarantined_names: Vec<String>,
+    /// The limit of the [`Repair`] in progress.
+    replay_limit: Weak<repair::ReplayLimit>,
 }
 
 impl Machine {

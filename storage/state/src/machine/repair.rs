@@ -25,7 +25,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// The commands that arrive during a copy return to memory, and must leave room in the backlogs'
-/// budget of 128 MiB.
+/// budget of 128 MiB. Further entries wait in the log until the attempt ends. If the attempt failed
+/// instead, a large tenant that keeps writing would never be repaired.
 const REPLAY_BYTES_MAX: u64 = 96 << 20;
 
 /// Why an attempt to repair a tenant has failed. The tenant stays in quarantine.
@@ -43,9 +44,6 @@ pub enum RepairError {
     /// This member would apply commands that the copy already has.
     #[error("this member has not reached the log position of the copy")]
     Ahead,
-    /// Too many commands have arrived during the copy to be replayed from memory.
-    #[error("the tenant has written over {} MiB during the copy", REPLAY_BYTES_MAX >> 20)]
-    TooManyCommands,
     /// The attempt is no longer needed, or no longer enough.
     #[error("the tenant or its quarantine has changed meanwhile")]
     Obsolete,
@@ -74,10 +72,23 @@ pub struct Repair {
     pub min_index: u64,
     tenants: Arc<Tenants>,
     options: MachineOptions,
-    /// This and the next two fields have their values from the start of the attempt.
+    /// This and the next field have their values from the start of the attempt.
     cause: QuarantineCause,
-    waiting_bytes: u64,
     generation: u64,
+    _replay_limit: Arc<ReplayLimit>,
+}
+
+/// Enforces [`REPLAY_BYTES_MAX`] as long as its [`Repair`] exists.
+pub(super) struct ReplayLimit {
+    tenant: Arc<Tenant>,
+    waiting_bytes_max: u64,
+}
+
+impl ReplayLimit {
+    fn is_reached(&self) -> bool {
+        let report = self.tenant.quarantine.report();
+        report.is_some_and(|report| report.waiting_bytes >= self.waiting_bytes_max)
+    }
 }
 
 /// The state of a tenant outside the machine. Dropping it takes long for a large index.
@@ -111,9 +122,7 @@ impl Repair {
             return Err(RepairError::Behind);
         }
         let _not_erased = self.tenants.repairing.lock();
-        if self.check_current()? > REPLAY_BYTES_MAX {
-            return Err(RepairError::TooManyCommands);
-        }
+        self.check_current()?;
         store.replace_tenant(id, copy, self.generation, |key| {
             !takes_records || is_newer_than_copy(key, index)
         })?;
@@ -180,9 +189,8 @@ impl Repair {
             .meta(&record_key(RecordKind::Queued, self.tenant.id, &[]))
     }
 
-    /// Checks that the attempt is not obsolete. Returns the bytes of the commands that have arrived
-    /// since its start.
-    fn check_current(&self) -> Result<u64, RepairError> {
+    /// Checks that the attempt is not obsolete.
+    fn check_current(&self) -> Result<(), RepairError> {
         let is_current = self.tenants.get(self.tenant.id).is_some()
             && self.tenants.store.generation() == self.generation;
         let report = self
@@ -190,10 +198,7 @@ impl Repair {
             .quarantine
             .report()
             .filter(|report| is_current && report.cause == self.cause);
-        Ok(report
-            .ok_or(RepairError::Obsolete)?
-            .waiting_bytes
-            .saturating_sub(self.waiting_bytes))
+        report.map(drop).ok_or(RepairError::Obsolete)
     }
 }
 
@@ -248,8 +253,8 @@ impl Machine {
         }
     }
 
-    /// Whether an entry can be dispatched without the state of a quarantined tenant. If not, this
-    /// also records that the member needs a snapshot.
+    /// Whether an entry can be dispatched before the quarantined tenants are repaired. If it needs
+    /// the state of one, this also records that the member needs a snapshot.
     pub(super) fn can_pass_quarantines(&self, entry: &[u8]) -> bool {
         // `default` has the lowest id, so it is the first if it is in quarantine.
         let first = self
@@ -274,6 +279,10 @@ impl Machine {
             .is_blocked
             .store(is_blocked, Ordering::Relaxed);
         !is_blocked
+            && !self
+                .replay_limit
+                .upgrade()
+                .is_some_and(|limit| limit.is_reached())
     }
 
     /// Stages the records of the quarantines, and returns whether one has changed. Level 1 has no
@@ -294,14 +303,22 @@ impl Machine {
     /// `None` outside a quarantine, and until the tenant's backlog has ended.
     pub fn begin_repair(&mut self, tenant: &Arc<Tenant>) -> Option<Repair> {
         let report = tenant.quarantine.report()?;
-        (!tenant.lag.has_backlog()).then(|| Repair {
+        if tenant.lag.has_backlog() {
+            return None;
+        }
+        let replay_limit = Arc::new(ReplayLimit {
+            tenant: tenant.clone(),
+            waiting_bytes_max: report.waiting_bytes + REPLAY_BYTES_MAX,
+        });
+        self.replay_limit = Arc::downgrade(&replay_limit);
+        Some(Repair {
             tenant: tenant.clone(),
             min_index: self.position.index,
             tenants: self.tenants.clone(),
             options: self.options.clone(),
             cause: report.cause,
-            waiting_bytes: report.waiting_bytes,
             generation: self.tenants.store.generation(),
+            _replay_limit: replay_limit,
         })
     }
 

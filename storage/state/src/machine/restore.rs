@@ -125,6 +125,7 @@ impl Machine {
             queued: Vec::new(),
             to_verify: None,
             quarantined_names: Vec::new(),
+            replay_limit: Default::default(),
         })
     }
 }
