@@ -90,7 +90,7 @@ impl Persister {
                 reclaimer.checkpointed(checkpointed_at.elapsed());
             }
             store_repair.step(node)?;
-            log_keys.has_erased |= !store_repair.delays_erasures() && report_erasures(node);
+            log_keys.has_erased |= !store_repair.delays_erasures(node) && report_erasures(node);
             store.adapt_cache(started_at.elapsed());
             report(node, &checkpointer);
             node.store.measure_disks();

@@ -7,6 +7,7 @@
 use holdfast_login::unix_now;
 use holdfast_node::Node;
 use holdfast_state::Membership;
+use holdfast_storage::TenantId;
 use holdfast_storage::backend::PersistError;
 use holdfast_storage::datadir::{DamagedStore, PeersFile};
 use std::sync::Arc;
@@ -19,6 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct StoreRepair {
     damaged_stores: Vec<DamagedStore>,
+    /// The only tenants of which the damaged stores still have files; `None` if they are whole.
+    kept_tenants: Option<Vec<TenantId>>,
     /// The members in the file `peers`.
     recorded_members: Arc<Membership>,
     awaits_snapshot: bool,
@@ -41,6 +44,7 @@ impl StoreRepair {
         }
         StoreRepair {
             damaged_stores,
+            kept_tenants: None,
             recorded_members: Arc::default(),
             awaits_snapshot,
             retry_at: Instant::now(),
@@ -49,8 +53,10 @@ impl StoreRepair {
 
     /// Whether removed tenants must not be reported as erased yet, because a damaged store may
     /// still have their data.
-    pub(super) fn delays_erasures(&self) -> bool {
-        !self.damaged_stores.is_empty()
+    pub(super) fn delays_erasures(&self, node: &Node) -> bool {
+        let is_removed = |id: &TenantId| node.state.tenants.get(*id).is_none();
+        let kept = self.kept_tenants.as_ref();
+        !self.damaged_stores.is_empty() && kept.is_none_or(|kept| kept.iter().any(is_removed))
     }
 
     /// Does the work that is due. Fails if the catalog is damaged and the process should end, so
@@ -90,31 +96,32 @@ impl StoreRepair {
 
     fn remove_damaged_stores(&mut self, node: &Node) {
         let tenants = &node.state.tenants;
-        if self.damaged_stores.is_empty() {
+        self.damaged_stores
+            .retain(|store| store.path().try_exists().unwrap_or(true));
+        if self.damaged_stores.is_empty() || !node.lifecycle.is_ready() {
             return;
         }
-        // Until all tenants are repaired, a damaged store may have the last copy of a tenant's
-        // rows.
-        let is_replaced = node.lifecycle.is_ready() && tenants.quarantined().is_empty();
         // A tenant may have been removed between the damage and the snapshot. Only its key in the
         // keyring shows that, so without encryption, assume it if any tenant was ever removed.
         let may_have_removed_tenant = tenants.pending_erasures() > 0
             || (tenants.store().keyring().is_none() && tenants.registry().has_former());
-        let is_space_short = node.store.disks.is_low();
-        self.damaged_stores.retain(|store| {
+        let must_erase = may_have_removed_tenant && self.delays_erasures(node);
+        // A damaged store may have the last copy of the rows of a tenant in quarantine.
+        let kept = Vec::from_iter(tenants.quarantined().iter().map(|tenant| tenant.id));
+        for store in &self.damaged_stores {
             let is_old = unix_now().saturating_sub(store.moved_at) > RETENTION_SECS;
-            if !is_replaced || !(is_old || may_have_removed_tenant || is_space_short) {
-                return store.path().try_exists().unwrap_or(true);
-            }
-            let (path, removed) = (store.path().display(), store.remove());
-            match &removed {
-                Ok(()) => tracing::info!(%path, "removed a damaged store"),
-                Err(error) => {
+            if must_erase || (kept.is_empty() && (is_old || node.store.disks.is_low())) {
+                let path = store.path().display();
+                if let Err(error) = store.remove_except(&kept) {
                     tracing::warn!(%path, %error, "cannot remove a damaged store; retrying later");
                     self.retry_at = Instant::now() + RETRY_INTERVAL;
+                    return;
                 }
+                tracing::info!(%path, kept_tenants = kept.len(), "removed a damaged store");
             }
-            removed.is_err()
-        });
+        }
+        if must_erase {
+            self.kept_tenants = Some(kept);
+        }
     }
 }

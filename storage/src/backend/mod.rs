@@ -37,6 +37,7 @@ mod tests;
 
 pub use engine::MemoryStore;
 pub use errors::{ConversionError, Damage, OpenError, PersistError, ReadError};
+pub(crate) use files::segment_owner;
 pub use files::{Defragmentation, Reclaimed, StoreSpace};
 pub use persist::Persisted;
 pub use record::RowHeader;

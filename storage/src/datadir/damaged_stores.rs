@@ -2,6 +2,7 @@
 
 use super::errors::{DataDirError, io_error};
 use super::{DataDir, create_directory};
+use crate::{backend::segment_owner, types::TenantId};
 use holdfast_files::{rename_synced, sync_dir};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -23,16 +24,36 @@ impl DamagedStore {
         &self.path
     }
 
-    /// Removes it durably, unless an administrator has done so.
+    /// Durably removes all but the segments of these tenants, and the folder too if nothing is
+    /// left. An administrator may have removed it before.
     ///
     /// # Errors
     /// A file cannot be removed.
-    pub fn remove(&self) -> io::Result<()> {
-        match fs::remove_dir_all(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => self.path.parent().map_or(Ok(()), sync_dir),
+    pub fn remove_except(&self, tenants: &[TenantId]) -> io::Result<()> {
+        if self.path.try_exists()? {
+            remove_except(&self.path, tenants)?;
         }
+        self.path.parent().map_or(Ok(()), sync_dir)
     }
+}
+
+/// Returns whether the file or folder is kept.
+fn remove_except(path: &Path, tenants: &[TenantId]) -> io::Result<bool> {
+    if !path.symlink_metadata()?.is_dir() {
+        if segment_owner(path).is_some_and(|owner| tenants.contains(&owner)) {
+            return Ok(true);
+        }
+        return fs::remove_file(path).map(|()| false);
+    }
+    let mut is_kept = false;
+    for entry in fs::read_dir(path)? {
+        is_kept |= remove_except(&entry?.path(), tenants)?;
+    }
+    match is_kept {
+        true => sync_dir(path)?,
+        false => fs::remove_dir(path)?,
+    }
+    Ok(is_kept)
 }
 
 impl DataDir {

@@ -270,6 +270,25 @@ async fn a_member_that_needs_the_users_of_its_quarantined_default_tenant_gets_a_
     cluster.same_hash_in(Tenant::Inside).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_erasure_leaves_only_the_segments_of_quarantined_tenants_in_a_damaged_store() {
+    holdfast_only!();
+    let mut cluster = Cluster::start(1, ClusterOptions::new().idle_neighbour());
+    write(&cluster, 0, "v").await;
+    let neighbour = cluster.client(Tenant::Neighbour, 0, "root");
+    neighbour.put(put("k", "v")).await.unwrap();
+    cluster.terminate(0);
+    let data = cluster.member(0).data_dir().to_owned();
+    let damaged = data.join(DAMAGED_STORE_DIR);
+    holdfast_tests::copy_folder(&data.join("store"), &damaged);
+    cluster.restart_with(0, "--quarantine-tenants=inside");
+    remove_neighbour(&cluster, 0).await;
+    wait_logged(&cluster, 0, "erased a removed tenant");
+    let left = files(&damaged);
+    let is_of_inside = |path: &PathBuf| path.to_string_lossy().contains("/segments/3-");
+    assert!(left.len() == 2 && left.iter().all(is_of_inside), "{left:?}");
+}
+
 #[test]
 fn a_store_stops_writing_after_a_read_has_met_damage_in_its_catalog() {
     let data = tempfile::tempdir().unwrap();

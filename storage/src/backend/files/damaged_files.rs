@@ -1,5 +1,6 @@
 //! The damaged files that repairs have replaced. Each stays as `<name>.damaged`, to be examined.
 
+use super::directory::segment_owner;
 use crate::types::TenantId;
 use std::{
     fs, io,
@@ -23,19 +24,18 @@ pub(super) struct DamagedFiles(Vec<DamagedFile>);
 impl DamagedFiles {
     /// Finds the `.damaged` files in the folder of the segments.
     pub(super) fn list(folder: &Path) -> io::Result<DamagedFiles> {
-        let tenant_of = |path: &Path| path.file_name()?.to_str()?.split_once('-')?.0.parse().ok();
         let mut files = Vec::new();
         for entry in fs::read_dir(folder)? {
             let path = entry?.path();
             if path.extension() == Some(EXTENSION.as_ref())
-                && let Some(number) = tenant_of(&path)
+                && let Some(tenant) = segment_owner(&path)
             {
                 // Creating the hard link has set the file's ctime.
                 let changed = path
                     .metadata()
                     .map_or(0, |file| u32::try_from(file.ctime()).unwrap_or(0));
                 files.push(DamagedFile {
-                    tenant: TenantId(number).owner(),
+                    tenant,
                     kept_since: SystemTime::UNIX_EPOCH + Duration::from_secs(changed.into()),
                     path,
                 });

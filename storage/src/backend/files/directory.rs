@@ -1,12 +1,18 @@
 //! The folder of the segments, each of which is `<tenant>-<number>.rows` and `….headers`.
 
 use super::segment::SegmentId;
-use crate::keyring::Keyring;
+use crate::{keyring::Keyring, types::TenantId};
 use bytes::Bytes;
 use quick_cache::sync::Cache;
 use rustix::fs::{Advice, Mode, OFlags, fadvise, openat};
 use std::{
-    fs::File, io, num::NonZeroU64, ops::Range, os::unix::fs::FileExt, path::PathBuf, sync::Arc,
+    fs::File,
+    io,
+    num::NonZeroU64,
+    ops::Range,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    sync::Arc,
 };
 
 /// The maximum number of `.rows` files that stay open for readers.
@@ -37,6 +43,12 @@ impl SegmentFile {
     fn file_name(self, id: SegmentId) -> String {
         format!("{}-{}.{}", id.tenant.0, id.number, self.extension())
     }
+}
+
+/// The tenant whose rows a file has; `None` for the other files of a store.
+pub(crate) fn segment_owner(path: &Path) -> Option<TenantId> {
+    let (id, _) = path.file_name()?.to_str()?.split_once('-')?;
+    Some(TenantId(id.parse().ok()?).owner())
 }
 
 pub(super) struct SegmentDirectory {

@@ -34,6 +34,7 @@ mod writer;
 pub(super) use catalog::KEY_BYTES_MAX;
 pub use contents::StoreSpace;
 pub(super) use contents::{Contents, FileEngine};
+pub(crate) use directory::segment_owner;
 pub(super) use open::{create, open};
 pub(super) use read::SegmentScan;
 pub use reclaim::{Defragmentation, Reclaimed};
