@@ -233,7 +233,8 @@ impl Proposals {
     /// Removes the proposals that were submitted before `tick`.
     pub(crate) fn take_before(&mut self, tick: u64) -> Vec<Ticket> {
         let mut tickets = Vec::new();
-        // Both the proposals in flight and the parked ones are ordered by time.
+        // A proposal that is parked again may be behind later ones, and then stays longer. Its
+        // client has its own timeout, after which the proposal is not sent any more.
         while let Some((&sequence, waiting)) = self.waiting.first_key_value()
             && waiting.since < tick
         {
