@@ -27,7 +27,8 @@ impl From<Refusal> for MoveError {
         match refusal {
             // An earlier move of this tenant is about to end, or this one has changed.
             Refusal::Tenant(TenantError::Away | TenantError::OtherMove) => unavailable(text),
-            Refusal::Quarantined => unavailable(text),
+            // A repair replaces this member's copy, or another member becomes the leader.
+            Refusal::Quarantined | Refusal::Damaged(_) => unavailable(text),
             _ => refused(text),
         }
     }

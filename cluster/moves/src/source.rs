@@ -38,6 +38,8 @@ const CATCHING_UP: &str =
     "catching up with new writes; if this lasts, lower the tenant's limit units-per-second";
 const NOT_IN_BACKUP: &str = "waiting until the source's continuous backup has the move; if it \
                              fails, repair it, or repeat the command with --accept=source-backup";
+const DAMAGED_ON_LEADER: &str =
+    "the tenant is damaged on the leader, and must be repaired first: see `holdfastctl status`";
 const TARGET_LACKS_MOVE: &str = "the tenant stays fenced, because the target does not know the move and may \
                        have opened: if another cluster serves it, delete it here; otherwise force \
                        the abort";
@@ -152,6 +154,7 @@ impl MoveSender<'_> {
         let mut copy_permit = (copy.state() == CopyState::Empty)
             .then(|| self.leader.acquire_copy_permit())
             .transpose()?;
+        let quarantine_changes = self.tenant.quarantine.changes();
         let mut export = self.export()?;
         let mut compared = copy.revision;
         match copy.state() {
@@ -181,6 +184,9 @@ impl MoveSender<'_> {
             }
             is_final = self.running_move()?.phase == MovePhase::Fenced;
             export = self.export()?;
+            // A repair installs the copy of a member that had no pin, and may have pruned rows that
+            // the target lacks. The next attempt continues as a new leader does.
+            self.tenant.quarantine.check_since(quarantine_changes)?;
         }
     }
 
@@ -329,6 +335,12 @@ impl MoveSender<'_> {
         check_movable(&self.tenant, self.level())?;
         if self.tenant.serving.is(ServingState::RollingBack) {
             return Err(unavailable("waiting for the end of a rollback"));
+        }
+        // Without `--auto-repair`, damage begins no quarantine, and each attempt would copy all
+        // rows before the damaged one again.
+        let damage = self.leader.tenants().store().damage();
+        if damage.iter().any(|it| it.tenant == self.tenant.id) {
+            return Err(unavailable(DAMAGED_ON_LEADER));
         }
         let export = self.leader.tenants().export(&self.tenant)?;
         // `pause` fails if this member no longer leads. It may then have installed a snapshot,

@@ -3,6 +3,7 @@
 
 mod everywhere;
 mod faults;
+mod moves;
 mod repair;
 
 use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
@@ -50,7 +51,7 @@ fn segment(cluster: &Cluster, member: usize, tenant: Tenant, extension: &str) ->
     numbered.max().expect("a segment").1
 }
 
-/// Flips one bit of the tenant's last row or header on a stopped member.
+/// Flips one bit of the tenant's last row or header in the files of a member.
 fn flip_last(cluster: &Cluster, member: usize, tenant: Tenant, extension: &str) {
     let path = segment(cluster, member, tenant, extension);
     let mut bytes = fs::read(&path).unwrap();
