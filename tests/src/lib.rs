@@ -30,6 +30,7 @@ mod anything;
 #[cfg(target_os = "linux")]
 mod apply_barrier;
 mod binary;
+mod bucket;
 mod calls;
 mod cpu;
 mod disk;
@@ -67,6 +68,7 @@ pub use anything::all_methods;
 #[cfg(target_os = "linux")]
 pub use apply_barrier::ApplyBarrier;
 pub use binary::{is_reference, reference_etcd, server_binary};
+pub use bucket::Bucket;
 pub use calls::{Call, reason, watch_range, watch_refusal};
 pub use clock::FakeClock;
 pub use cpu::{cpu_time, put_delay};

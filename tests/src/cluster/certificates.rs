@@ -142,7 +142,7 @@ impl Certificates {
 }
 
 /// A client that connects at the first request and reconnects after errors.
-pub(super) fn lazy_client(port: u16, tls: Option<ClientTls>) -> Raw {
+pub fn lazy_client(port: u16, tls: Option<ClientTls>) -> Raw {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let target = Target::parse(&format!("{scheme}://127.0.0.1:{port}"), tls.is_some());
     let connector = TlsConnector::fixed(tls, target.expect("an endpoint"));

@@ -11,7 +11,7 @@ mod tenants;
 #[cfg(target_os = "linux")]
 mod timer;
 
-pub use certificates::Certificates;
+pub use certificates::{Certificates, lazy_client};
 pub use failover::{Gap, Stop, failover_gap};
 pub use member::{Member, State};
 pub use network::{Link, Network};

@@ -77,7 +77,9 @@ struct Shared {
 }
 
 impl Network {
-    pub(super) fn new() -> Self {
+    /// A network without members.
+    #[expect(clippy::new_without_default, reason = "it starts a thread")]
+    pub fn new() -> Self {
         let shared = Arc::new(Shared {
             links: watch::Sender::default(),
             processes: Mutex::default(),
@@ -101,7 +103,7 @@ impl Network {
     }
 
     /// Adds a proxy for a member that listens on `target`. Returns the proxy's port.
-    pub(super) fn add(&self, target: u16) -> u16 {
+    pub fn add(&self, target: u16) -> u16 {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         listener.set_nonblocking(true).expect("a socket option");
         let port = listener.local_addr().expect("it is bound").port();
@@ -127,7 +129,7 @@ impl Network {
     }
 
     /// Sets the current process id of a member.
-    pub(super) fn set_pid(&self, member: usize, id: Option<u32>) {
+    pub fn set_pid(&self, member: usize, id: Option<u32>) {
         self.shared.processes.lock().expect("no panic with it")[member] = id;
     }
 

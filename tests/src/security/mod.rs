@@ -4,6 +4,7 @@
 pub mod audit;
 pub mod dial;
 pub mod jwt;
+pub mod provider;
 pub mod search;
 pub mod site;
 mod vault;

@@ -1,9 +1,9 @@
 //! Tenants that are chosen by the host name to which a client connects (`--tenant-domain`).
 
 use super::{Owner, create, own, set_cas, tenants, uri};
-use crate::security::oidc::provider::{Provider, claims};
 use holdfast_certs::{Issued, testing::TestLeaf};
 use holdfast_proto::admin as pb;
+use holdfast_tests::security::provider::{Provider, claims};
 use holdfast_tests::{
     Kind, PATIENCE, Raw, RawWatch,
     access::{merging, trusting},

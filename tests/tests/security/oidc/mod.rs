@@ -3,7 +3,6 @@
 //! `trusting` builds an access configuration that accepts an issuer, and binds its group
 //! `developers` to the role `app`, which may read and write the key `a`.
 
-pub(crate) mod provider;
 mod real_issuers;
 mod vault;
 
@@ -18,22 +17,17 @@ use holdfast_tests::{
     access::{binding, merging, pruning, trusting, user},
     cluster::{Cluster, ClusterOptions, Tenant},
     denied, eventually, fails, holdfast_only, outcome, register_ca,
-    security::{Site, TlsServer, holdfastctl, jwt::with},
+    security::{
+        Site, TlsServer, holdfastctl,
+        jwt::with,
+        provider::{CLOSE, DISCOVERY, KEYS, Provider, claims, discovery, flags, ok},
+    },
     watch_key,
     wire::{get, put, put_leased},
 };
-use provider::{CLOSE, DISCOVERY, KEYS, Provider, claims, discovery, ok};
 use serde_json::json;
-use std::{fs, io::ErrorKind, net::TcpListener, path::Path, process::Command};
+use std::{fs, io::ErrorKind, net::TcpListener, process::Command};
 use tonic::{Code, Status};
-
-/// The flags with which a member may fetch keys from `origin`.
-fn flags(origin: &str, ca_file: &Path) -> [String; 2] {
-    [
-        format!("--oidc-allowed-origins={origin}"),
-        format!("--oidc-ca-file={}", ca_file.display()),
-    ]
-}
 
 fn start(size: usize, [origins, ca]: [String; 2]) -> Cluster {
     let options = ClusterOptions::new().idle_neighbour().steady();

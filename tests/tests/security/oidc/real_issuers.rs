@@ -1,7 +1,7 @@
 //! Key sets and tokens as real providers write them, and their rotations and outages.
 
-use super::provider::{CLOSE, KEYS, Provider, claims, ok};
 use super::{apply, bearer, client_of, read, start};
+use holdfast_tests::security::provider::{CLOSE, KEYS, Provider, claims, ok};
 use holdfast_tests::{
     PATIENCE, RawWatch,
     access::{merging, trusting},

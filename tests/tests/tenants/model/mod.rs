@@ -17,10 +17,10 @@ mod platform;
 use super::metrics::records;
 use crate::data::random;
 use crate::moves::side::succeeds;
-use crate::security::oidc::provider::{Provider, claims};
 use holdfast_certs::Issued;
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_proto::admin::{self as pb, access_client::AccessClient};
+use holdfast_tests::security::provider::{Provider, claims};
 use holdfast_tests::{
     PATIENCE, access::serial, eventually, full_size, holdfast_only, security::jwt::with,
 };

@@ -2,11 +2,11 @@
 
 use crate::data::ctl;
 use crate::moves::side::Side;
-use crate::security::oidc::provider::Provider;
 use crate::tenants::{create_with, get_tenant, tenants};
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_certs::{ClientTls, ClientTlsSettings, Issued};
 use holdfast_proto::admin as pb;
+use holdfast_tests::security::provider::Provider;
 use holdfast_tests::{
     PATIENCE, Raw,
     access::{merging, trusting, user},

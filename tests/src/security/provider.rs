@@ -1,10 +1,11 @@
 //! An HTTPS server with any number of issuers, whose responses the test chooses.
 
+use super::{Site, TokenKey, jwt::now};
 use holdfast_certs::{ServerTls, ServerTlsSettings, accept};
-use holdfast_tests::security::{Site, TokenKey, jwt::now};
 use serde_json::{Value, json};
 use std::{
     collections::HashMap,
+    path::Path,
     sync::{Arc, Mutex},
 };
 use tokio::{
@@ -12,26 +13,32 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-/// The paths below an issuer's URL.
-pub(super) const DISCOVERY: &str = ".well-known/openid-configuration";
-pub(super) const KEYS: &str = "keys";
+/// The path of the discovery document below an issuer's URL.
+pub const DISCOVERY: &str = ".well-known/openid-configuration";
+/// The path of the key set below an issuer's URL.
+pub const KEYS: &str = "keys";
 
 /// After a response without this header, the connection hangs.
-pub(super) const CLOSE: &str = "Connection: close\r\n";
+pub const CLOSE: &str = "Connection: close\r\n";
 
 /// For each path, the response and the number of requests that got it.
 type Pages = Arc<Mutex<HashMap<String, (String, usize)>>>;
 
 /// The server. Each issuer is a path below `origin`, and all issuers sign with `key`.
-pub(crate) struct Provider {
-    pub(super) origin: String,
-    pub(crate) key: TokenKey,
+pub struct Provider {
+    /// Where members reach it. To put a proxy in between, change it before adding issuers.
+    pub origin: String,
+    /// The port on which it listens.
+    pub port: u16,
+    /// The signing key.
+    pub key: TokenKey,
     site: Site,
     pages: Pages,
 }
 
 impl Provider {
-    pub(crate) async fn start() -> Self {
+    /// Starts it on the caller's runtime.
+    pub async fn start() -> Self {
         let site = Site::new();
         let mut settings = ServerTlsSettings::new(site.path("server.crt"), site.path("server.key"));
         settings.alpn = vec!["http/1.1".to_owned()];
@@ -39,6 +46,7 @@ impl Provider {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let provider = Self {
             origin: format!("https://{}", listener.local_addr().unwrap()),
+            port: listener.local_addr().unwrap().port(),
             key: TokenKey::generate(),
             site,
             pages: Pages::default(),
@@ -53,12 +61,12 @@ impl Provider {
     }
 
     /// The flags with which a member may fetch from here.
-    pub(crate) fn flags(&self) -> [String; 2] {
-        super::flags(&self.origin, &self.site.path("ca.crt"))
+    pub fn flags(&self) -> [String; 2] {
+        flags(&self.origin, &self.site.path("ca.crt"))
     }
 
     /// Serves a correct issuer with the key id `known`. Returns its URL.
-    pub(crate) fn add(&self, name: &str) -> String {
+    pub fn add(&self, name: &str) -> String {
         let url = format!("{}/{name}", self.origin);
         let document = discovery(&url, &format!("{url}/{KEYS}"));
         self.set(&url, DISCOVERY, &ok(&document));
@@ -66,7 +74,8 @@ impl Provider {
         url
     }
 
-    pub(crate) fn keys(&self) -> Value {
+    /// The key set of a correct issuer.
+    pub fn keys(&self) -> Value {
         json!({ "keys": [self.key.jwk("known")] })
     }
 
@@ -75,25 +84,33 @@ impl Provider {
     }
 
     /// Replaces a response of the issuer at `url`.
-    pub(super) fn set(&self, url: &str, page: &str, response: &str) {
+    pub fn set(&self, url: &str, page: &str, response: &str) {
         let mut pages = self.pages.lock().unwrap();
         pages.insert(self.path(url, page), (response.to_owned(), 0));
     }
 
     /// Whether a member has asked for the page since it was set.
-    pub(super) fn was_fetched(&self, url: &str, page: &str) -> bool {
+    pub fn was_fetched(&self, url: &str, page: &str) -> bool {
         self.pages.lock().unwrap()[&self.path(url, page)].1 > 0
     }
 
     /// A token with [`claims`].
-    pub(crate) fn token(&self, url: &str, key_id: &str) -> String {
+    pub fn token(&self, url: &str, key_id: &str) -> String {
         let header = json!({ "alg": "EdDSA", "kid": key_id });
         self.key.sign(&header, &claims(url))
     }
 }
 
+/// The flags with which a member may fetch keys from `origin`.
+pub fn flags(origin: &str, ca_file: &Path) -> [String; 2] {
+    [
+        format!("--oidc-allowed-origins={origin}"),
+        format!("--oidc-ca-file={}", ca_file.display()),
+    ]
+}
+
 /// The claims of `alice` in the group `developers`.
-pub(crate) fn claims(url: &str) -> Value {
+pub fn claims(url: &str) -> Value {
     json!({
         "iss": url,
         "aud": "holdfast",
@@ -104,12 +121,13 @@ pub(crate) fn claims(url: &str) -> Value {
     })
 }
 
-pub(super) fn discovery(url: &str, keys_url: &str) -> Value {
+/// The discovery document of the issuer at `url`.
+pub fn discovery(url: &str, keys_url: &str) -> Value {
     json!({ "issuer": url, "jwks_uri": keys_url })
 }
 
 /// A complete response. Like Vault's, it does not announce its length.
-pub(super) fn ok(body: &Value) -> String {
+pub fn ok(body: &Value) -> String {
     let body = body.to_string();
     format!(
         "HTTP/1.1 200 OK\r\n{CLOSE}Content-Type: application/json\r\n\

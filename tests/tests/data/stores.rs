@@ -1,7 +1,5 @@
 //! The continuous backup in each kind of store (`docs/reference/backup-stores.md`).
 
-mod simulated;
-
 use super::{
     archive::{restored_platform, wait_for_revision},
     ctl,
@@ -11,8 +9,8 @@ use aws_lc_rs::hmac;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_tests::{
-    PATIENCE, Running, Server, ServerOptions, eventually, free_port, holdfast_only, outcome,
-    require_program,
+    Bucket, PATIENCE, Running, Server, ServerOptions, eventually, free_port, holdfast_only,
+    outcome, require_program,
     wire::{get, put, random_value},
 };
 use std::{fs, process::Command};
@@ -106,7 +104,7 @@ impl Store {
 #[tokio::test]
 async fn a_store_that_needs_equal_parts_gets_a_large_backup_and_is_read_without_writes() {
     holdfast_only!();
-    let (endpoint, bucket) = simulated::start();
+    let (endpoint, bucket) = Bucket::start();
     let mut store = Store::s3(&endpoint);
     // 0.1.0 needs this to reach the upload.
     store.variables.push(("AWS_ALLOW_HTTP", "true".into()));
@@ -123,7 +121,7 @@ async fn a_store_that_needs_equal_parts_gets_a_large_backup_and_is_read_without_
 #[tokio::test]
 async fn plain_http_required_checksums_and_single_deletes_need_no_variables() {
     holdfast_only!();
-    let (endpoint, bucket) = simulated::start();
+    let (endpoint, bucket) = Bucket::start();
     bucket.lock().unwrap().needs_checksums = true;
     let store = Store::s3(&endpoint);
     store
@@ -150,7 +148,7 @@ fn an_invalid_variable_of_a_store_is_named() {
 #[ignore = "slow: uploads three parts"]
 async fn a_backup_is_restored_from_the_api_of_google_cloud_storage() {
     holdfast_only!();
-    let (endpoint, bucket) = simulated::start();
+    let (endpoint, bucket) = Bucket::start();
     // The sandbox does not permit this file.
     let file = tempfile::NamedTempFile::new().unwrap();
     let account =

@@ -9,18 +9,23 @@ use std::{
     thread,
 };
 
+/// The contents and the behaviour of a simulated object store.
 #[derive(Default)]
-pub(super) struct Bucket {
-    objects: BTreeMap<String, Vec<u8>>,
+pub struct Bucket {
+    /// The objects by name.
+    pub objects: BTreeMap<String, Vec<u8>>,
     /// Unfinished multipart uploads: their parts by object name and part number.
     uploads: BTreeMap<String, BTreeMap<u32, Vec<u8>>>,
-    pub(super) needs_checksums: bool,
-    pub(super) is_read_only: bool,
+    /// Whether it refuses uploads without a checksum.
+    pub needs_checksums: bool,
+    /// Whether it refuses all changes.
+    pub is_read_only: bool,
     /// The number of further downloads that fail with a transient error.
-    pub(super) failing_downloads: usize,
-    pub(super) deletions: usize,
+    pub failing_downloads: usize,
+    /// The number of objects that were deleted.
+    pub deletions: usize,
     /// The most parts that a completed upload had.
-    pub(super) max_parts: usize,
+    pub max_parts: usize,
 }
 
 struct Request {
@@ -44,20 +49,6 @@ fn xml(status: u16, elements: &str) -> Response {
 
 fn refusal(status: u16, code: &str) -> Response {
     xml(status, &format!("<Code>{code}</Code>"))
-}
-
-/// Returns the endpoint and the bucket.
-pub(super) fn start() -> (String, Arc<Mutex<Bucket>>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    let bucket = Arc::default();
-    let weak = Arc::downgrade(&bucket);
-    thread::spawn(move || {
-        while let (Ok((stream, _)), Some(bucket)) = (listener.accept(), weak.upgrade()) {
-            thread::spawn(move || serve(stream, bucket));
-        }
-    });
-    (endpoint, bucket)
 }
 
 fn serve(stream: TcpStream, bucket: Arc<Mutex<Bucket>>) -> Option<()> {
@@ -104,6 +95,20 @@ fn read_request(stream: &mut BufReader<TcpStream>) -> Option<Request> {
 }
 
 impl Bucket {
+    /// Starts its server. Returns the endpoint and the bucket.
+    pub fn start() -> (String, Arc<Mutex<Bucket>>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let bucket = Arc::default();
+        let weak = Arc::downgrade(&bucket);
+        thread::spawn(move || {
+            while let (Ok((stream, _)), Some(bucket)) = (listener.accept(), weak.upgrade()) {
+                thread::spawn(move || serve(stream, bucket));
+            }
+        });
+        (endpoint, bucket)
+    }
+
     fn respond(&mut self, request: Request) -> Response {
         let Request {
             method,
@@ -144,7 +149,10 @@ impl Bucket {
 
     /// Completes a multipart upload. All parts but the last must have one size, at least 5 MiB.
     fn complete(&mut self, name: String) -> Response {
-        let parts = Vec::from_iter(self.uploads.remove(&name).unwrap().into_values());
+        let Some(parts) = self.uploads.remove(&name) else {
+            return refusal(404, "NoSuchUpload");
+        };
+        let parts = Vec::from_iter(parts.into_values());
         let (size, (last, others)) = (parts[0].len(), parts.split_last().unwrap());
         if size < 5 << 20 || last.len() > size || others.iter().any(|part| part.len() != size) {
             return refusal(400, "InvalidPart");
@@ -168,7 +176,11 @@ impl Bucket {
     }
 
     fn list(&self, prefix: &str, after: Option<&String>) -> Response {
-        let objects = self.objects.iter().filter(|(name, _)| Some(*name) > after);
+        let objects = self
+            .objects
+            .range(prefix.to_owned()..)
+            .take_while(|(name, _)| name.starts_with(prefix))
+            .filter(|(name, _)| Some(*name) > after);
         let entries = objects.filter_map(|(name, object)| {
             Some(match name.strip_prefix(prefix)?.split_once('/') {
                 Some((directory, _)) => {
