@@ -21,6 +21,7 @@ const CYCLE_SIZE_MAX: &[(&str, usize)] = &[
     ("server/node", 1),
     ("storage/backup/file", 1),
     ("storage/state", 1),
+    ("tests/endurance", 1),
 ];
 
 #[test]

@@ -80,6 +80,7 @@ const ARROWS: &[&str] = &[
     "operator: backup-file certs client continuous-backup diagnostics logs metrics proto",
     // tests/
     "bench: certs proto streams tests",
+    "endurance: certs proto tests",
     "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login peer \
      proto simulator state storage tests",
     "simulator: auth backup-file consensus moves proto replica state storage",
@@ -106,10 +107,10 @@ const OWNERS: &[&str] = &[
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: bench bootstrap certs client connections console continuous-backup ctl fuzz kms login \
-     node operator peer server status streams tests traces v2-api",
-    "tonic: bootstrap client connections console ctl fuzz grpc-api json-api kms node operator peer \
-     proto server status tests v2-api",
+    "tokio: bench bootstrap certs client connections console continuous-backup ctl endurance fuzz \
+     kms login node operator peer server status streams tests traces v2-api",
+    "tonic: bootstrap client connections console ctl endurance fuzz grpc-api json-api kms node \
+     operator peer proto server status tests v2-api",
     "prost: backup-file bench connections console continuous-backup ctl fuzz grpc-api json-api \
      kms node peer proto server tests",
 ];

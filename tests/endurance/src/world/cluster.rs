@@ -1,0 +1,264 @@
+//! A cluster of three members, with the certificates and settings that the handbook gives it.
+
+use super::{
+    member::{Launch, Member, Ports, url},
+    programs::{Ctl, Release},
+    services::Services,
+};
+use crate::{journal::Journal, options::Options, retry::retry};
+use anyhow::Result;
+use holdfast_certs::{ClientTls, ClientTlsSettings};
+use holdfast_tests::{
+    Raw,
+    cluster::{Link, Network, lazy_client},
+    security::sample,
+};
+use std::{
+    array, fs,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+const NAMES: [&str; 2] = ["east", "west"];
+const SIZE: usize = 3;
+/// The latency in one direction between two zones of a region.
+const LINK_DELAY: Duration = Duration::from_millis(1);
+
+/// The settings that differ from the defaults, apart from addresses and keys.
+const CHANGED_SETTINGS: [&str; 2] = [
+    // By default, no run would see a second full backup or the deletion of an old one.
+    "--backup-full-interval=10m",
+    "--backup-retention-age=20m",
+];
+
+pub(crate) struct Cluster {
+    pub(crate) index: usize,
+    pub(crate) name: &'static str,
+    pub(crate) members: [Arc<Member>; SIZE],
+    pub(crate) network: Arc<Network>,
+    /// The `--out` of `holdfastctl cert`. Each member reads its files from its folder in there.
+    pub(crate) certificates: PathBuf,
+    /// Held from the destruction of a member's data until its repair or replacement, and while
+    /// the release changes. So at most one member lacks data.
+    pub(crate) redundancy: tokio::sync::Mutex<()>,
+    is_finalized: AtomicBool,
+    ctl: Ctl,
+}
+
+impl Cluster {
+    /// Creates the certificates and the stopped members. The first cluster must be created first.
+    pub(super) async fn create(
+        index: usize,
+        options: &Options,
+        services: &Services,
+        journal: &Arc<Journal>,
+    ) -> Result<Arc<Self>> {
+        let (name, out) = (NAMES[index], &options.out);
+        let names: [_; SIZE] = array::from_fn(|at| format!("{name}-{at}"));
+        let mut ctl = Ctl::new(journal.clone(), out.clone());
+        for (variable, value) in services.bucket_variables() {
+            ctl = ctl.env(variable, value);
+        }
+        let certificates = out.join("certs").join(name);
+        create_certificates(&ctl, name, &names, &certificates).await?;
+
+        let network = Arc::new(Network::new());
+        let ports: [_; SIZE] = array::from_fn(|_| Ports::allocate(&network));
+        let peers: [_; SIZE] =
+            array::from_fn(|at| format!("{}={}", names[at], url(ports[at].advertised_peer)));
+        let release = if options.upgrades() {
+            Release::Previous
+        } else {
+            Release::New
+        };
+        let members = array::from_fn(|at| {
+            network.set_all_links(
+                at,
+                Link {
+                    delay: LINK_DELAY,
+                    ..Link::default()
+                },
+            );
+            let mut flags = member_flags(name, &names[at], ports[at], &certificates);
+            flags.push(format!("--initial-cluster={}", peers.join(",")));
+            flags.push(format!("--encryption-key={}", services.root_key));
+            flags.extend(services.provider.flags());
+            let variables = services.bucket_variables().into();
+            let launch = Launch {
+                release,
+                flags,
+                variables,
+            };
+            let (network, journal) = (network.clone(), journal.clone());
+            Member::new(
+                at,
+                names[at].clone(),
+                ports[at],
+                launch,
+                out,
+                network,
+                journal,
+            )
+        });
+        Ok(Arc::new(Self {
+            index,
+            name,
+            members,
+            network,
+            certificates,
+            redundancy: tokio::sync::Mutex::default(),
+            is_finalized: AtomicBool::new(release == Release::New),
+            ctl,
+        }))
+    }
+
+    /// Whether it is known to have the format level of the new release.
+    pub(crate) fn is_finalized(&self) -> bool {
+        self.is_finalized.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn mark_finalized(&self) {
+        self.is_finalized.store(true, Ordering::SeqCst);
+    }
+
+    /// The oldest release among its members.
+    pub(crate) fn release(&self) -> Release {
+        let mut releases = self.members.iter().map(|member| member.release());
+        releases
+            .find(|release| *release == Release::Previous)
+            .unwrap_or(Release::New)
+    }
+
+    /// The URLs of one port of each member, separated by commas.
+    pub(crate) fn urls(&self, port: impl Fn(Ports) -> u16) -> String {
+        self.members
+            .each_ref()
+            .map(|member| url(port(member.ports)))
+            .join(",")
+    }
+
+    pub(crate) fn backup_url(&self) -> String {
+        backup_url(self.name)
+    }
+
+    /// The CA of the client listeners, which is the same in both clusters.
+    pub(crate) fn server_ca(&self) -> PathBuf {
+        self.certificates.join("server-ca.crt")
+    }
+
+    /// `holdfastctl` as the platform's root, with all endpoints and the bucket's variables. Its
+    /// working directory is that of the run.
+    pub(crate) fn ctl(&self) -> Ctl {
+        self.ctl_as(&self.certificates.join("client-root.crt"))
+    }
+
+    /// Like [`Self::ctl`], with another certificate. Its key has the extension `key`.
+    pub(crate) fn ctl_as(&self, certificate: &Path) -> Ctl {
+        self.ctl
+            .clone()
+            .env("ETCDCTL_ENDPOINTS", self.urls(|ports| ports.client))
+            .env("ETCDCTL_CACERT", self.server_ca().display())
+            .env("ETCDCTL_CERT", certificate.display())
+            .env("ETCDCTL_KEY", certificate.with_extension("key").display())
+    }
+
+    /// The TLS configuration of a gRPC client with a certificate as for [`Self::ctl_as`].
+    pub(crate) fn tls(&self, certificate: &Path) -> Result<ClientTls> {
+        Ok(ClientTls::load(&ClientTlsSettings {
+            ca_file: Some(self.server_ca()),
+            cert_file: Some(certificate.to_owned()),
+            key_file: Some(certificate.with_extension("key")),
+            alpn: vec!["h2".to_owned()],
+            ..ClientTlsSettings::default()
+        })?)
+    }
+
+    /// A client of the platform's root. It connects at the first request, and after errors.
+    pub(crate) fn admin(&self, member: &Member) -> Result<Raw> {
+        let tls = self.tls(&self.certificates.join("client-root.crt"))?;
+        Ok(lazy_client(member.ports.client, Some(tls)))
+    }
+
+    /// The first member to answer that it is the leader.
+    pub(crate) async fn leader(&self) -> Option<Arc<Member>> {
+        let answers = self.members.clone().map(|member| {
+            Box::pin(async move {
+                let page = member.page("/metrics").await.map_err(drop)?;
+                let leads = sample(&page, "etcd_server_is_leader") == Some(1.0);
+                leads.then_some(member).ok_or(())
+            })
+        });
+        Some(futures::future::select_ok(answers).await.ok()?.0)
+    }
+
+    /// Waits until each member has been ready.
+    pub(crate) async fn wait_ready(&self) -> Result<()> {
+        for member in &self.members {
+            retry(|| member.page("/readyz")).await?;
+        }
+        Ok(())
+    }
+}
+
+fn backup_url(cluster: &str) -> String {
+    format!("s3://backups/{cluster}")
+}
+
+/// Follows `docs/operations/move-tenants.md`.
+async fn create_certificates(ctl: &Ctl, name: &str, members: &[String], to: &Path) -> Result<()> {
+    ctl.run(&format!("cert create-ca --out certs/{name}"))
+        .await?;
+    if name != NAMES[0] {
+        for file in ["server-ca.crt", "server-ca.key"] {
+            fs::copy(to.with_file_name(NAMES[0]).join(file), to.join(file))?;
+        }
+    }
+    let hosts = String::from_iter(members.iter().map(|member| format!(" {member}=127.0.0.1")));
+    for arguments in [
+        format!("cert create-server --out certs/{name} {hosts}"),
+        format!("cert create-peer --out certs/{name} {hosts}"),
+        format!("cert create-fleet --out certs/fleet {name}=127.0.0.1"),
+    ] {
+        ctl.run(&arguments).await?;
+    }
+    Ok(())
+}
+
+fn member_flags(cluster: &str, name: &str, ports: Ports, certificates: &Path) -> Vec<String> {
+    let own = certificates.join(name);
+    let fleet = certificates.with_file_name("fleet").join(cluster);
+    let files = [
+        ("cert", own.join("server.crt")),
+        ("key", own.join("server.key")),
+        ("trusted-ca", own.join("client-ca.crt")),
+        ("peer-cert", own.join("peer.crt")),
+        ("peer-key", own.join("peer.key")),
+        ("peer-trusted-ca", own.join("peer-ca.crt")),
+        ("backup-key", own.join("backup.key")),
+        ("fleet-cert", fleet.join("fleet.crt")),
+        ("fleet-key", fleet.join("fleet.key")),
+        ("fleet-trusted-ca", fleet.join("fleet-ca.crt")),
+    ];
+    let mut flags = vec![
+        format!("--name={name}"),
+        format!("--listen-client-urls={}", url(ports.client)),
+        format!("--advertise-client-urls={}", url(ports.client)),
+        format!("--listen-peer-urls={}", url(ports.peer)),
+        format!(
+            "--initial-advertise-peer-urls={}",
+            url(ports.advertised_peer)
+        ),
+        format!("--listen-fleet-url={}", url(ports.fleet)),
+        format!("--listen-metrics-urls=http://127.0.0.1:{}", ports.metrics),
+        format!("--backup-url={}", backup_url(cluster)),
+        "--client-cert-auth".to_owned(),
+        "--peer-client-cert-auth".to_owned(),
+    ];
+    flags.extend(files.map(|(flag, path)| format!("--{flag}-file={}", path.display())));
+    flags.extend(CHANGED_SETTINGS.map(str::to_owned));
+    flags
+}
