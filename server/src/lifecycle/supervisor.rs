@@ -187,6 +187,7 @@ impl Supervisor<'_> {
                 "its TLS files for clients",
                 tls.poll(self.metrics, clock_was_set),
             );
+            failures.record("a CA of --trusted-ca-file", tls::check_platform_cas(tls));
         }
         if let Some(tls) = &self.node.cluster.tls {
             record(

@@ -4,7 +4,7 @@ use super::{create, get_tenant, set_cas, tenants, uri};
 use holdfast_certs::testing::TestLeaf;
 use holdfast_proto::{admin, etcdserverpb as pb};
 use holdfast_tests::{
-    denied, fails,
+    PATIENCE, denied, eventually, fails,
     security::{Site, snapshot},
     wire::{everything, get, put},
 };
@@ -211,5 +211,21 @@ async fn a_tenants_ca_issues_no_certificates_of_the_platform() {
                 .tenant_list(admin::TenantListRequest::default())
                 .await,
         );
+    }
+}
+
+#[tokio::test]
+async fn a_tenants_ca_in_the_platforms_file_is_a_health_problem() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let tenant = create(&server.root().await, "a").await;
+    for (added, problems) in [(tenant.ca.cert_pem(), 1), ("", 0)] {
+        std::fs::write(site.path("ca.crt"), [site.ca.cert_pem(), added].concat()).unwrap();
+        let sample =
+            format!(r#"holdfast_health_problems{{kind="reload_fails",tenant=""}} {problems}"#);
+        eventually(PATIENCE, &sample, || async {
+            server.metrics().await.contains(&sample).then_some(())
+        })
+        .await;
     }
 }
