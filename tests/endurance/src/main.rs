@@ -1,6 +1,8 @@
 //! The endurance suite. `tests/endurance/README.md` describes a run and its checks.
 
 mod journal;
+mod latency;
+mod observe;
 mod options;
 mod retry;
 mod world;
