@@ -38,6 +38,7 @@ mod kubernetes;
 mod moves;
 mod node;
 mod procedures;
+mod promises;
 mod security;
 mod security_cases;
 mod security_peers;

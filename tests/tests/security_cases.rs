@@ -184,13 +184,16 @@ const CASES: &[&str] = &[
     "Move: two writable copies",
 ];
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
+fn page() -> String {
+    fs::read_to_string(root().join("docs/internals/security-cases.md")).unwrap()
+}
+
 /// The case and the tests of each entry: `* **CASE**: what is tried`, then a line for each test.
-fn entries() -> Vec<(String, Vec<String>)> {
-    let page = fs::read_to_string(root().join("docs/internals/security-cases.md")).unwrap();
+pub(crate) fn entries(page: &str) -> Vec<(String, Vec<String>)> {
     let mut entries: Vec<(String, Vec<String>)> = Vec::new();
     for line in page.lines() {
         if let Some(rest) = line.strip_prefix("* ") {
@@ -198,14 +201,14 @@ fn entries() -> Vec<(String, Vec<String>)> {
             entries.push((case.to_owned(), Vec::new()));
         } else if let Some(test) = line.strip_prefix("  * ") {
             let (_, tests) = entries.last_mut().unwrap();
-            tests.push(test.trim_matches('`').to_owned());
+            tests.push(test.replace('`', ""));
         }
     }
     entries
 }
 
 /// The tests in a file: functions with a `test` attribute.
-fn tests_of(file: &Path) -> BTreeSet<String> {
+pub(crate) fn tests_of(file: &Path) -> BTreeSet<String> {
     let source = fs::read_to_string(file).unwrap_or_default();
     let mut found = BTreeSet::new();
     let mut is_test = false;
@@ -227,7 +230,7 @@ fn every_case_names_tests_that_exist() {
     let mut wrong = Vec::new();
     let mut seen = BTreeSet::new();
     let mut files = BTreeMap::new();
-    for (case, tests) in entries() {
+    for (case, tests) in entries(&page()) {
         if !CASES.contains(&&*case) {
             wrong.push(format!("{case:?} is not in the list of cases"));
         }
@@ -263,7 +266,7 @@ fn every_case_names_tests_that_exist() {
 fn every_case_has_a_black_box_test() {
     // Each case needs a black-box test, because unit tests do not show that the parts work
     // together.
-    let missing: Vec<_> = entries()
+    let missing: Vec<_> = entries(&page())
         .into_iter()
         .filter(|(_, tests)| !tests.iter().any(|test| test.starts_with("tests/tests/")))
         .map(|(case, _)| case)
