@@ -95,6 +95,8 @@ struct State {
     restart_at: Option<Instant>,
     /// Whether an activity expects the process to exit, and will start it again.
     is_exit_expected: bool,
+    /// See [`Member::start_expecting`].
+    expected_code: Option<i32>,
 }
 
 fn new_disk(directory: &Path, number: usize) -> Arc<FaultDisk> {
@@ -122,6 +124,7 @@ impl Member {
             child: None,
             restart_at: None,
             is_exit_expected: false,
+            expected_code: None,
         };
         let member = Arc::new(Self {
             index,
@@ -166,7 +169,19 @@ impl Member {
 
     /// Starts the process unless it runs, and does not wait until it is ready.
     pub(crate) fn start(&self) -> Result<()> {
-        self.spawn(&mut self.state.lock())
+        self.start_expecting(None)
+    }
+
+    /// Like [`Self::start`]. An exit with `code` is then treated as after [`Self::expect_exit`].
+    pub(crate) fn start_expecting(&self, code: Option<i32>) -> Result<()> {
+        let mut state = self.state.lock();
+        state.expected_code = code;
+        self.spawn(&mut state)
+    }
+
+    pub(crate) fn has_exited_as_expected(&self) -> bool {
+        let state = self.state.lock();
+        state.is_exit_expected && state.child.is_none()
     }
 
     fn spawn(&self, state: &mut State) -> Result<()> {
@@ -247,6 +262,8 @@ impl Member {
         };
         state.child = None;
         self.network.set_pid(self.index, None);
+        state.is_exit_expected |=
+            state.expected_code.is_some() && status.code() == state.expected_code;
         if state.is_exit_expected {
             return self
                 .journal
