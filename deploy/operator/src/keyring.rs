@@ -130,6 +130,19 @@ mod tests {
             .unwrap();
     }
 
+    #[tokio::test]
+    async fn a_keyring_in_the_format_of_0_2_0_is_found_in_its_archive_and_opens() {
+        let url = concat!("file://", env!("CARGO_MANIFEST_DIR"), "/fixtures/archive");
+        let archive = holdfast_continuous_backup::Archive::open(url, None).unwrap();
+        let secret = parse(&"a".repeat(32), "").unwrap();
+        let sealed = archive.attachment(&secret.keyring_name("main")).await;
+        let keyring = secret.unseal("main", &sealed.unwrap().unwrap()).unwrap();
+        assert_eq!(keyring.fleet_cas["a"].0, [1]);
+        assert_eq!(keyring.cluster_cas["b"].0, [2]);
+        assert_eq!(keyring.keys["c"], "3");
+        assert!(keyring.roster.contains("d"));
+    }
+
     #[test]
     fn a_keyring_does_not_open_for_another_cluster() {
         let secret = parse(&"a".repeat(32), "").unwrap();

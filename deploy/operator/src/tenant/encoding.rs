@@ -103,6 +103,31 @@ mod tests {
     }
 
     #[test]
+    fn an_owner_in_the_format_of_0_2_0_keeps_its_purpose_and_all_fields() {
+        let json = r#"{"namespace":"a","name":"b","tenantName":"c","secretName":"d",
+            "hasDerivedAddress":true,"namespaceUid":"e","nextNamespaceUid":"f","adoptions":1,
+            "isSetAside":true,"ca":{"certPem":"g","keyPem":"h"},"caGeneration":3,
+            "previousCaPem":"i","retiringCa":[2,{"certPem":"j","keyPem":"k"}],
+            "restore":{"cluster":"l","uid":"m","at":"n","requester":"o"},"moves":[["p","q"]],
+            "awaitsAllClusters":true,"purgedAtUnix":4,"isDeletedByPolicy":true,"cluster":"r",
+            "uid":"s","reserved":{"bytes":5,"connections":6},"namespaceLabels":{"t":"u"},
+            "clusterSelector":{"v":"w"},"serviceType":"x","isReleased":true,"secrets":["y"],
+            "hasDataStore":true,"serverCasDigest":"z",
+            "activeMove":{"object":"A","reference":"B","source":"C","target":"D","switchedAtUnix":7},
+            "departures":[{"cluster":"E","atUnix":8,"reference":"F"}]}"#;
+        let read = serde_json::json!(serde_json::from_str::<Binding>(json).unwrap());
+        let stored: serde_json::Value = json.parse().unwrap();
+        for (field, value) in stored.as_object().unwrap() {
+            assert_eq!(&read[field], value, "{field}");
+        }
+        let record = pb::Tenant {
+            uid: "s".to_owned(),
+            ..Default::default()
+        };
+        assert_eq!(purpose(&record), "binding of tenant s");
+    }
+
+    #[test]
     fn the_largest_binding_fits_into_an_owner() {
         let mut binding = Binding::new(&"n".repeat(63), &"t".repeat(253), 1);
         let ca = KeyPair::generate(&binding.tenant_name).unwrap();
