@@ -5,7 +5,6 @@ use super::subject::{Claim, Subject, create_directory, items, text};
 use crate::{
     activity::{Activity, Outcome},
     retry::retry,
-    tenant::Rewind,
     world::Cluster,
 };
 use anyhow::{Result, ensure};
@@ -73,12 +72,8 @@ pub(super) async fn roll_back(activity: &mut Activity) -> Result<Outcome> {
     let attempt = || async {
         let command = format!("tenant rollback {} {flags}", subject.name());
         subject.ctl().run(&command).await
-    };
-    if attempt().await.is_err() {
-        // A moving tenant refuses a rollback, and one move could follow another for ever.
-        let _alone = subject.exclude_others();
-        retry(attempt).await?;
-    }
+    })
+    .await?;
     subject.tenant.end_rewind(revision);
     Ok(Outcome::Completed)
 }
@@ -124,7 +119,7 @@ pub(super) async fn restore_into_other_cluster(activity: &mut Activity) -> Resul
         target.urls(|ports| ports.fleet)
     );
     retry(|| async { target.ctl().run(&command).await }).await?;
-    tenant.end_rewind(Rewind::To(newest_revision(&list, uid)));
+    tenant.end_rewind(newest_revision(&list, uid));
     fs::remove_dir_all(copy)?;
     Ok(Outcome::Completed)
 }
