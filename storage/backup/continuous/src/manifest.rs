@@ -117,6 +117,10 @@ pub struct History {
     /// When its last successful verification began, in milliseconds since the epoch.
     #[prost(uint64, optional, tag = "5")]
     pub(crate) verified_at_ms: Option<u64>,
+    /// The tenant's number when it last returned from another cluster, or 0. A chain with a lower
+    /// [`Chain::tenant_id`] lacks all that was written there.
+    #[prost(uint32, tag = "6")]
+    pub(crate) returned_as: u32,
 }
 
 impl History {

@@ -246,6 +246,11 @@ impl Recovery {
             .last()
             .ok_or_else(|| not_found("its first backup is missing"))?;
         let revision = match target {
+            Target::Newest if history.is_some_and(|it| newest.tenant_id < it.returned_as) => {
+                return Err(not_found(
+                    "it has returned from another cluster, and its first backup since is missing",
+                ));
+            }
             Target::Newest => return self.plan_last(newest, |_| true).await,
             Target::Second(second) => {
                 return self.plan_time(chains, self.manifest.stamp(second)?).await;

@@ -64,6 +64,27 @@ async fn a_repair_between_two_rounds_is_followed_by_a_full_backup() {
 }
 
 #[tokio::test]
+async fn a_tenant_that_has_returned_is_not_restored_from_the_backup_of_its_earlier_stay() {
+    let mut world = backed_up().await;
+    let (name, now) = ("acme".to_owned(), 1);
+    assert!(world.change(TenantChange::Delete {
+        name,
+        purged_at: now
+    }));
+    assert!(world.change(TenantChange::Purge { id: ACME, now }));
+    world.advance_by(1_000);
+    world.create("acme", UID);
+    let returned = world.tenants().get(TenantId(ACME.0 + 1)).unwrap();
+    returned
+        .quarantine
+        .begin(QuarantineCause::Damaged, "a test");
+    world.round().await;
+    let refusal = revision_at(&world, Target::Newest).await.unwrap_err();
+    assert!(refusal.contains("it has returned"), "{refusal}");
+    assert_eq!(revision_at(&world, Target::Revision(2)).await, Ok(2));
+}
+
+#[tokio::test]
 async fn a_reset_tenant_keeps_its_last_backup() {
     let mut world = backed_up().await;
     assert!(world.change(TenantChange::Reset {

@@ -467,8 +467,12 @@ impl Leader {
         for (_, history) in histories.iter_mut().filter(|(uid, _)| *uid != REGISTRY) {
             history.removed.get_or_insert(now);
         }
-        for (_, record) in &all {
+        for (id, record) in &all {
             let history = histories.entry(record.uid.to_string()).or_default();
+            // An arrival sets the time of creation. A reset changes only the number.
+            if !history.chains.is_empty() && history.created_at != record.created_at {
+                history.returned_as = id.0;
+            }
             history.name.clone_from(&record.name);
             (history.created_at, history.removed) = (record.created_at, None);
         }
