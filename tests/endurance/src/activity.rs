@@ -54,7 +54,11 @@ impl Activity {
     }
 
     fn begin_span(&mut self, cluster: Option<usize>, detail: impl Display) {
-        let begin = || self.world.journal.begin(self.class, self.kind.name, cluster, detail);
+        let begin = || {
+            self.world
+                .journal
+                .begin(self.class, self.kind.name, cluster, detail)
+        };
         self.span.get_or_insert_with(begin);
     }
 }

@@ -150,6 +150,13 @@ impl Journal {
         self.spans.lock().clone()
     }
 
+    pub(crate) fn has_completed(&self, kind: &str) -> bool {
+        self.spans
+            .lock()
+            .iter()
+            .any(|span| span.is_completed && span.kind == kind)
+    }
+
     /// Whether two kinds were ever in effect in the same cluster at the same time.
     pub(crate) fn have_overlapped(&self, a: &'static str, b: &'static str) -> bool {
         self.overlaps.lock().contains(&[a, b])

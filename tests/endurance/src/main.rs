@@ -1,25 +1,41 @@
 //! The endurance suite. `tests/endurance/README.md` describes a run and its checks.
 
+mod activity;
+mod checker;
+mod clients;
+mod faults;
+mod health;
 mod journal;
 mod latency;
 mod observe;
+mod operations;
 mod options;
 mod retry;
+mod scheduler;
+mod tenant;
+mod upgrade;
 mod world;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use clients::Clients;
 use futures::FutureExt;
 use journal::Journal;
+use observe::Observer;
 use options::Options;
 use rustix::process::{Resource, getrlimit, setrlimit};
+use scheduler::Scheduler;
 use std::{
     fs,
     panic::{self, AssertUnwindSafe},
     process::ExitCode,
     sync::Arc,
+    time::Instant,
 };
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::sleep,
+};
 use world::World;
 
 #[tokio::main]
@@ -28,7 +44,11 @@ async fn main() -> Result<ExitCode> {
     fs::create_dir_all(&options.out)?;
     options.out = options.out.canonicalize()?;
     let journal = Arc::new(Journal::create(&options.out).context("--out must be a new directory")?);
-    journal.note(format_args!("HOLDFAST_SEED={}", options.seed));
+    journal.note(format_args!(
+        "HOLDFAST_SEED={}, in {}",
+        options.seed,
+        options.out.display()
+    ));
     // A task that has panicked checks nothing any more, so the run must fail.
     let for_panics = journal.clone();
     panic::set_hook(Box::new(move |panic| for_panics.finding("suite", panic)));
@@ -46,6 +66,7 @@ async fn main() -> Result<ExitCode> {
         _ = tokio::signal::ctrl_c() => journal.finding("suite", "the run was interrupted"),
     }
     world.stop().await;
+    journal.check("suite", health::check_logs(&world));
 
     let findings = journal.findings();
     for (check, count) in &findings {
@@ -61,6 +82,41 @@ async fn main() -> Result<ExitCode> {
 }
 
 async fn run(world: &Arc<World>) -> Result<()> {
+    let World {
+        options, journal, ..
+    } = &**world;
+    let mut scheduler = Scheduler::new(world)?;
     world.start().await?;
+    let tenants = clients::create_tenants(world).await?;
+
+    journal.note("the traffic begins");
+    let observer = Observer::start(world).await?;
+    let clients = Clients::start(world, &tenants);
+    tokio::spawn(operations::probe_revoked_credentials(world.clone()));
+    let upgrade = async {
+        if options.upgrades() {
+            upgrade::run(world).await;
+            // If faults have delayed the upgrade, the new level still gets its share of the time.
+            sleep(options.duration / 2).await;
+        }
+    };
+    tokio::select! {
+        () = scheduler.run(&tenants) => {}
+        _ = futures::future::join(upgrade, sleep(options.duration)) => {}
+    }
+    scheduler.finish().await;
+
+    journal.note("all faults and operations have ended");
+    let faults_ended_at = Instant::now();
+    journal.check("recovery", health::wait_healthy(world).await);
+    observer.finish().await;
+    clients.stop().await;
+
+    journal.note("the traffic has ended");
+    Box::pin(operations::final_restore(world, &tenants)).await;
+    journal.check(
+        "recovery",
+        health::wait_verified(world, faults_ended_at).await,
+    );
     Ok(())
 }

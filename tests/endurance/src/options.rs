@@ -1,6 +1,7 @@
 //! The command line.
 
 use anyhow::{Result, bail};
+use holdfast_tests::security::jwt::now;
 use std::{path::PathBuf, time::Duration};
 
 /// Runs two clusters under traffic, faults and operations, and checks what clients see.
@@ -20,7 +21,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 100)]
     pub(crate) tenants: usize,
     /// New directory for data, logs and reports.
-    #[arg(long)]
+    #[arg(long, default_value_os_t = format!("target/endurance/{}", now()).into())]
     pub(crate) out: PathBuf,
     /// Run only traffic on the new release, and check that it reaches a steady state.
     #[arg(long, conflicts_with = "only")]

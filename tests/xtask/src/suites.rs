@@ -2,7 +2,7 @@
 
 use crate::tools::{
     BBOLT, CHROMIUM, DEBIAN_ROOT, ETCD, GO, JAVA, KUBERNETES, KUBERNETES_NODE, MINIO, NPM,
-    PACKAGING, PATRONI, PROMETHEUS, PROXIES, PYTHON, SCRIPTING, TIER_2, Tool,
+    PACKAGING, PATRONI, PROMETHEUS, PROXIES, PYTHON, SCRIPTING, TIER_2, Tool, VAULT,
 };
 use Action::{Ignored, Repeat, Script, Upgrade, UpgradeScript};
 
@@ -70,6 +70,20 @@ pub(crate) const MANUAL_TESTS: &[Tests] = &[
 ];
 
 pub(crate) const SUITES: &[Suite] = &[
+    Suite {
+        name: "endurance/faults",
+        about: "an hour of overlapping faults and operations, with an upgrade",
+        tools: &[&[PROMETHEUS, VAULT]],
+        action: UpgradeScript("tests/endurance/run"),
+        variable: None,
+    },
+    Suite {
+        name: "endurance/steady",
+        about: "an hour without faults, in which memory and disk must stay flat",
+        tools: &[&[PROMETHEUS, VAULT]],
+        action: Script("tests/endurance/run --no-faults"),
+        variable: None,
+    },
     Suite {
         name: "faults/cluster",
         about: "members are killed, cut off and replaced under load",

@@ -102,7 +102,7 @@ pub(crate) const KUBERNETES_NODE: &[Tool] = &[
         source: Source::CondaForge("coredns=1.8", None),
     },
 ];
-const VAULT: Tool = Tool {
+pub(crate) const VAULT: Tool = Tool {
     check: "hash vault",
     source: Source::CondaForge("vault=2.0", None),
 };

@@ -7,10 +7,7 @@
 use super::draw::{duration, names, one_of, shuffled_members};
 use crate::activity::{Activity, Outcome};
 use crate::world::{Cluster, Member, Release};
-use crate::{
-    operations::{is_claimed, remove_and_add},
-    retry::{RECOVERY_TIMEOUT, retry},
-};
+use crate::{operations::remove_and_add, retry::retry};
 use anyhow::{Context, Result, ensure};
 use bytes::Buf;
 use holdfast_proto::etcdserverpb::SnapshotRequest;
@@ -141,9 +138,10 @@ pub(super) async fn damage_log(activity: &mut Activity) -> Result<Outcome> {
         }
     });
     match needs_replacement.await? {
-        true => replace_stopped(&cluster, &member).await?,
+        true => remove_and_add(&cluster, &member).await?,
         false => member.start_expecting(None)?,
     }
+    cluster.wait_ready().await?;
     Ok(if is_damaged {
         Outcome::Completed
     } else {

@@ -25,16 +25,24 @@ pub(super) async fn replace(activity: &mut Activity) -> Result<Outcome> {
     let member = &cluster.members[activity.random.random_range(0..cluster.members.len())];
     let _redundancy = cluster.redundancy.lock().await;
     cluster.wait_ready().await?;
-    let old_id = retry(|| listed_id(&cluster, member)).await?;
-    let old_id = old_id.context("the member is not listed")?;
     let control = member.control.lock().await;
     activity.begin(&member.name);
     match activity.random.random_bool(0.5) {
         true => member.stop(Signal::KILL).await,
         false => member.expect_exit(),
     }
+    remove_and_add(&cluster, member).await?;
+    drop(control);
+    cluster.wait_ready().await?;
+    Ok(Outcome::Completed)
+}
+
+/// Gives a member a new id and an empty disk. The caller holds `redundancy` and `control`.
+pub(crate) async fn remove_and_add(cluster: &Cluster, member: &Member) -> Result<()> {
+    let old_id = retry(|| listed_id(cluster, member)).await?;
+    let old_id = old_id.context("the member is not listed")?;
     change_membership(
-        &cluster,
+        cluster,
         member,
         &format!("member remove {old_id:016x}"),
         false,
@@ -44,11 +52,8 @@ pub(super) async fn replace(activity: &mut Activity) -> Result<Outcome> {
     member.replace_disk()?;
     let peer_url = url(member.ports.advertised_peer);
     let add = format!("member add {} --peer-urls={peer_url}", member.name);
-    change_membership(&cluster, member, &add, true).await?;
-    member.start()?;
-    drop(control);
-    cluster.wait_ready().await?;
-    Ok(Outcome::Completed)
+    change_membership(cluster, member, &add, true).await?;
+    member.start()
 }
 
 /// The id of the member that has this one's peer URL.

@@ -13,6 +13,7 @@ mod subject;
 mod tenants;
 
 pub(crate) use final_restore::final_restore;
+pub(crate) use members::remove_and_add;
 pub(crate) use revoked::probe_revoked_credentials;
 pub(crate) use subject::is_claimed;
 

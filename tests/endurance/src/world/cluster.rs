@@ -29,7 +29,11 @@ const SIZE: usize = 3;
 const LINK_DELAY: Duration = Duration::from_millis(1);
 
 /// The settings that differ from the defaults, apart from addresses and keys.
-const CHANGED_SETTINGS: [&str; 2] = [
+const CHANGED_SETTINGS: [&str; 4] = [
+    // Some alert rules need the histograms of all RPCs.
+    "--metrics=extensive",
+    // By default, the members compare their data only every 6 hours.
+    "--corrupt-check-time=2m",
     // By default, no run would see a second full backup or the deletion of an old one.
     "--backup-full-interval=10m",
     "--backup-retention-age=20m",
@@ -43,7 +47,7 @@ pub(crate) struct Cluster {
     /// The `--out` of `holdfastctl cert`. Each member reads its files from its folder in there.
     pub(crate) certificates: PathBuf,
     /// Held from the destruction of a member's data until its repair or replacement, and while
-    /// the release changes. So at most one member lacks data.
+    /// the previous release returns. So at most one member lacks data.
     pub(crate) redundancy: tokio::sync::Mutex<()>,
     is_finalized: AtomicBool,
     ctl: Ctl,
