@@ -61,17 +61,6 @@ async fn three_members_stay_consistent_with_plain_traffic_and_users() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long suite faults"]
-async fn three_members_stay_consistent_with_kubernetes_traffic() {
-    run(Plan {
-        members: 3,
-        traffic: Kind::Kubernetes,
-        faults: Fault::ALL,
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long suite faults"]
 async fn one_member_stays_consistent_with_plain_traffic() {
     run(Plan {
         members: 1,

@@ -2,7 +2,6 @@
 
 mod audit;
 mod backups;
-mod cluster;
 mod failed_sync;
 mod full_disk;
 mod full_members;

@@ -22,7 +22,7 @@ use std::{
 /// checkpoints (2 s), so that faults also affect checkpoints.
 const ROUND_MS_MAX: u64 = 3_500;
 /// A small number of entries between checkpoints, to test many of them.
-pub(crate) const SNAPSHOT_COUNT: &str = "--snapshot-count=100";
+const SNAPSHOT_COUNT: &str = "--snapshot-count=100";
 /// Maximum free space after the disk size is reduced.
 const ROOM_BYTES_MAX: u64 = 100 << 20;
 
@@ -36,7 +36,7 @@ pub(crate) fn number(name: &str) -> Option<u64> {
 }
 
 /// Injects a random disk fault and returns its description.
-pub(crate) fn inject_fault(disk: &FaultDisk, random: &mut StdRng) -> String {
+fn inject_fault(disk: &FaultDisk, random: &mut StdRng) -> String {
     let (path, calls) = FAULT_PATHS[random.random_range(0..FAULT_PATHS.len())];
     let (after, times) = (random.random_range(0..calls), random.random_range(1..4));
     let fault = match random.random_range(0..9) {

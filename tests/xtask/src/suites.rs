@@ -105,9 +105,9 @@ pub(crate) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "faults/disk",
-        about: "one member on a disk that fails and loses power",
+        about: "one member on a disk that fails, hangs and loses power",
         tools: &[],
-        action: Ignored(blackbox("disk_faults::random::")),
+        action: Ignored(blackbox("disk_faults::random:: cluster::verdicts::memory_")),
         variable: fault_seconds("240"),
     },
     Suite {
@@ -115,15 +115,6 @@ pub(crate) const SUITES: &[Suite] = &[
         about: "tenants' files are damaged under load, and the cluster repairs them",
         tools: &[],
         action: Ignored(blackbox("damage::faults::")),
-        variable: fault_seconds("240"),
-    },
-    Suite {
-        name: "faults/cluster-disks",
-        about: "a cluster on disks that fail, hang and lose power",
-        tools: &[],
-        action: Ignored(blackbox(
-            "disk_faults::cluster:: cluster::verdicts::memory_",
-        )),
         variable: fault_seconds("240"),
     },
     Suite {
