@@ -38,6 +38,12 @@ const CHANGED_SETTINGS: [&str; 4] = [
     "--backup-full-interval=10m",
     "--backup-retention-age=20m",
 ];
+/// For the second cluster in a run with faults. At this suite's rate of writes, the default log
+/// outlasts every fault, so no member with clients would ever install a snapshot.
+const SHORT_LOG_SETTINGS: [&str; 2] = [
+    "--snapshot-catchup-bytes=0",
+    "--snapshot-catchup-entries=100",
+];
 
 pub(crate) struct Cluster {
     pub(crate) index: usize,
@@ -91,6 +97,9 @@ impl Cluster {
             flags.push(format!("--initial-cluster={}", peers.join(",")));
             flags.push(format!("--encryption-key={}", services.root_key));
             flags.extend(services.provider.flags());
+            if index == 1 && !options.no_faults {
+                flags.extend(SHORT_LOG_SETTINGS.map(str::to_owned));
+            }
             let variables = services.bucket_variables().into();
             let launch = Launch {
                 release,
