@@ -85,6 +85,13 @@ pub(crate) const SUITES: &[Suite] = &[
         variable: None,
     },
     Suite {
+        name: "endurance/planted",
+        about: "each check of the endurance suite must find a planted defect",
+        tools: &[&[PROMETHEUS, VAULT]],
+        action: Script("tests/endurance/planted"),
+        variable: None,
+    },
+    Suite {
         name: "faults/cluster",
         about: "members are killed, cut off and replaced under load",
         tools: &[],
