@@ -45,6 +45,9 @@ struct Lease {
     /// The remaining time that was last proposed as a checkpoint, 0 after a renewal. A checkpoint
     /// in the log with another value is from before the renewal, or from an earlier leader.
     proposed_secs: i64,
+    /// A renewal has asked to clear the checkpoint, and that is not applied yet. The next leader
+    /// may get the checkpoint alone, so later renewals must wait for the log, too.
+    awaits_clearing: bool,
     deadline: Millis,
     /// When the expiry queue returns it. Never later than the deadline, except for a retry.
     /// Renewals usually do not change it.
@@ -90,7 +93,7 @@ pub struct Renewal {
     pub ttl_secs: i64,
     /// The replicated state holds an older, shorter remaining time, or will soon. A restart would
     /// count from it, so propose [`LeaseTable::checkpoint`] with 0 before answering the renewal.
-    /// Set at most once per checkpoint interval.
+    /// It stays set until that is applied.
     pub clear_checkpoint: bool,
 }
 
@@ -161,6 +164,7 @@ impl LeaseTable {
             ttl_secs: record.ttl_secs,
             checkpoint_secs: record.checkpoint_secs,
             proposed_secs: 0,
+            awaits_clearing: false,
             deadline: now,
             expiry_at: now,
             checkpoint_at: NEVER,
@@ -261,8 +265,8 @@ impl LeaseTable {
         };
         let ttl = Millis::from_secs(lease.ttl_secs);
         // After more than one interval, a checkpoint may be on its way through the log.
-        let checkpointed = ttl.since(lease.deadline.since(now)) >= self.checkpoint_interval;
-        let clear_checkpoint = (lease.checkpoint_secs != 0 || checkpointed)
+        lease.awaits_clearing |= ttl.since(lease.deadline.since(now)) >= self.checkpoint_interval;
+        let clear_checkpoint = (lease.checkpoint_secs != 0 || lease.awaits_clearing)
             && !is_planted(Defect::CheckpointNotCleared);
         // The queue keeps the earlier time and checks the lease again then, because renewals are
         // far more frequent than expiries.
@@ -524,6 +528,7 @@ impl LeaseTable {
         } else {
             0
         };
+        lease.awaits_clearing &= lease.checkpoint_secs != 0;
         let is_outdated =
             lease.checkpoint_secs != 0 && lease.checkpoint_secs != lease.proposed_secs;
         if self.primary && is_outdated {

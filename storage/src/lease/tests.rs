@@ -489,6 +489,22 @@ fn a_checkpoint_from_before_a_renewal_is_cleared_at_once() {
 }
 
 #[test]
+fn renewals_wait_for_the_log_until_a_proposed_checkpoint_is_cleared() {
+    let mut table = primary_table();
+    table.grant(1, 3_600, None, secs(0)).unwrap();
+    assert_eq!(table.due_checkpoints(secs(3_000), 10), [(1, 600)]);
+    let waits = |table: &mut LeaseTable, second| {
+        let renewal = table.renew(1, secs(second)).unwrap().unwrap();
+        renewal.clear_checkpoint
+    };
+    // The disks hang, so the first renewal times out, and the client repeats it.
+    assert!(waits(&mut table, 3_001));
+    assert!(waits(&mut table, 3_008));
+    assert!(table.checkpoint(1, 600) && table.checkpoint(1, 0));
+    assert!(!waits(&mut table, 3_009));
+}
+
+#[test]
 fn a_checkpoint_of_the_previous_leader_is_cleared_at_once() {
     let mut table = LeaseTable::new(CHECKPOINT_INTERVAL);
     table.grant(1, 3_600, None, secs(0)).unwrap();
