@@ -84,6 +84,10 @@ impl Store {
         .await;
         let revision = raw.revision().await;
         wait_for_revision(|| self.command("list --tenant=inside"), revision).await;
+        eventually(3 * PATIENCE, "all tenants have a backup", async || {
+            outcome(&mut self.command("verify")).ok()
+        })
+        .await;
         drop(server);
         let restored = restored_platform(self.folder.path(), &mut self.command("restore")).unwrap();
         let raw = restored.raw().await;
