@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct PreparedSnapshot<V> {
     pub(crate) to: u64,
     pub(crate) view: V,
+    /// The last entry that the view includes.
+    pub(crate) index: u64,
     /// The tick at which it was taken.
     pub(crate) since: u64,
 }
@@ -70,12 +72,10 @@ impl SnapshotTransfers {
     }
 
     /// Updates the progress of the members. Removes those that have reached entry `target` or left
-    /// the group. Also removes those that have installed their snapshot, but made no progress for
-    /// `silent` ticks: they are offline, and may need another one when they return.
+    /// the group.
     pub(crate) fn update_progress(
         &mut self,
         now: u64,
-        silent: u64,
         target: u64,
         matched: impl Fn(u64) -> Option<u64>,
     ) {
@@ -87,8 +87,7 @@ impl SnapshotTransfers {
                 transfer.needs_after = matched;
                 transfer.advanced_at = now;
             }
-            let is_silent = transfer.is_installed && now > transfer.advanced_at + silent;
-            matched < target.max(transfer.needs_after) && !is_silent
+            matched < target.max(transfer.needs_after)
         });
     }
 
@@ -100,8 +99,14 @@ impl SnapshotTransfers {
         lost.map(|(to, _)| to).collect()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.to.is_empty()
+    /// Like [`Self::min_needed_index`], for the members that still receive their snapshot, or have
+    /// made progress since tick `since`. `None` without such a member.
+    pub(crate) fn min_advancing_index(&self, since: u64) -> Option<u64> {
+        self.to
+            .values()
+            .filter(|transfer| !transfer.is_installed || transfer.advanced_at >= since)
+            .map(|transfer| transfer.needs_after)
+            .min()
     }
 
     /// The highest index up to which the log may be cut without stranding one of these members.

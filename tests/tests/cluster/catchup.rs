@@ -94,6 +94,18 @@ async fn write(cluster: &Cluster, member: usize, numbers: std::ops::Range<i64>) 
     }
 }
 
+/// Writes values of 100 KB that cannot be compressed.
+async fn write_large(cluster: &Cluster, member: usize, count: usize) {
+    let raw = cluster.raw(member);
+    for index in 0..count {
+        let request = pb::PutRequest {
+            value: random_value(100_000),
+            ..put(&format!("w/{index}"), "")
+        };
+        raw.put(request).await.unwrap();
+    }
+}
+
 async fn wait_caught_up(cluster: &Cluster, member: usize, to: i64) {
     let raw = cluster.raw(member);
     let local = pb::RangeRequest {
@@ -203,6 +215,48 @@ async fn a_member_catches_up_while_writes_continue() {
     cluster.same_hash().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: pauses a member for ten election timeouts"]
+async fn a_member_that_gets_no_cpu_after_its_snapshot_needs_no_second_one() {
+    holdfast_only!();
+    const STALL: Duration = Duration::from_secs(55);
+    let mut cluster = Cluster::start(3, options().flag("--election-timeout=5000"));
+    let (leader, slow) = (cluster.leader().await, cluster.follower().await);
+    cluster.kill(slow);
+    write(&cluster, leader, 0..WRITES).await;
+    write_large(&cluster, leader, 15).await;
+    cut(&cluster, leader).await;
+    // The snapshot takes over 10 s, and the entries after it over 40 s.
+    let link = Link {
+        bytes_per_second: Some(128 << 10),
+        ..Link::default()
+    };
+    cluster.network().set_all_links(slow, link);
+    cluster.launch(slow);
+    let wait_logged = |cluster: &Cluster, member, text| {
+        let log = cluster.member(member).log();
+        log.wait_after(0, text, 3 * PATIENCE).expect(text);
+    };
+    wait_logged(&cluster, slow, "receiving a snapshot");
+    cluster.pause(slow);
+    write_large(&cluster, leader, SLOW_LINK_VALUES).await;
+    cluster.resume(slow);
+    wait_logged(&cluster, leader, "sent database snapshot");
+    cluster.pause(slow);
+    tokio::time::sleep(STALL).await;
+    write(&cluster, leader, 0..WRITES).await;
+    cut(&cluster, leader).await;
+    cluster.network().heal();
+    cluster.resume(slow);
+    wait_caught_up(&cluster, slow, cluster.raw(leader).revision().await).await;
+    cluster.same_hash().await;
+    let lines = cluster.member(slow).log().lines();
+    let installed = lines
+        .iter()
+        .filter(|line| line.contains("\"installed a snapshot\""));
+    assert_eq!(installed.count(), 1);
+}
+
 /// One frame takes longer than the interval of pings, and the response to a ping waits behind more
 /// data than arrives within the timeout for a silent member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -213,13 +267,7 @@ async fn a_snapshot_transfer_completes_over_a_slow_link() {
     let (leader, away) = (cluster.leader().await, cluster.follower().await);
     cluster.kill(away);
     let raw = cluster.raw(leader);
-    for index in 0..SLOW_LINK_VALUES {
-        let request = pb::PutRequest {
-            value: random_value(100_000),
-            ..put(&format!("w/{index}"), "")
-        };
-        raw.put(request).await.unwrap();
-    }
+    write_large(&cluster, leader, SLOW_LINK_VALUES).await;
     write(&cluster, leader, 0..WRITES).await;
     cut(&cluster, leader).await;
     let slow = Link {

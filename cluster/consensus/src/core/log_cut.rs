@@ -5,6 +5,9 @@
 //! entries after that snapshot, or it would need one snapshot after another. So the leader keeps
 //! entries for both kinds, within a [`LogAllowance`]. It may also throttle clients for a bounded
 //! time, so that a follower can catch up after its snapshot.
+//!
+//! The entries after a snapshot are limited by size, not by time. A member that is short of CPU can
+//! take long for any step, and another snapshot would only add to its work.
 
 use super::Core;
 use crate::machine::StateMachine;
@@ -14,9 +17,9 @@ use holdfast_storage::keyring::KeyId;
 use raft::StateRole;
 use std::sync::atomic::Ordering;
 
-/// After this many election timeouts without progress, no log is kept any more for a member that
-/// has installed its snapshot.
-const SILENT_ELECTION_TIMEOUTS: u64 = 10;
+/// After this many election timeouts without progress, a member that has installed its snapshot no
+/// longer slows writers or delays the expiry of log keys.
+const STALLED_ELECTION_TIMEOUTS: u64 = 10;
 
 /// The budget, in election timeouts, for throttling writes while followers catch up after
 /// snapshots. A follower that the quorum needs requires no throttling, because commits wait for it.
@@ -82,7 +85,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     pub fn expire_log_keys(&mut self, checkpointed: LogPosition, kept: KeyId) {
         let expired = self.node.store().log.last_index_before_key(kept);
         let applied = checkpointed.index.min(self.node.raft.raft_log.applied);
-        self.request_cut(expired.min(applied).min(self.transfers.min_needed_index()));
+        let needed = self.needed_by_advancing().unwrap_or(u64::MAX);
+        self.request_cut(expired.min(applied).min(needed));
     }
 
     /// The oldest key that an encrypted log still needs; `None` during a write.
@@ -91,6 +95,9 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     }
 
     fn request_cut(&mut self, index: u64) {
+        // A prepared snapshot is sent with its member's next response, which may be late.
+        let prepared = self.prepared.as_ref();
+        let index = prepared.map_or(index, |prepared| prepared.index.min(index));
         if index > self.node.store().log.mark().index {
             self.writes.cut = self.writes.cut.max(Some(index));
         }
@@ -102,33 +109,35 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
             self.transfers.clear();
         }
         self.update_transfers(u64::MAX);
+        let needed = self.needed_by_advancing();
         let (transfers, timeout) = (&mut self.transfers, self.options.election_ticks as u64);
         // Count the ticks with throttled writes. Once their budget is used up, 0 bytes are
         // reported, which ends the throttling.
-        if !transfers.is_empty() {
+        if needed.is_some() {
             transfers.throttle_reset_at = self.now + THROTTLE_RESET_ELECTION_TIMEOUTS * timeout;
         } else if self.now >= transfers.throttle_reset_at {
             transfers.throttled_ticks = 0;
         }
         transfers.throttled_ticks += u64::from(self.status.condition().write_rate > 0);
-        let bytes = match transfers.throttled_ticks < THROTTLED_ELECTION_TIMEOUTS_MAX * timeout {
-            true => self
-                .node
-                .store()
-                .log
-                .disk_bytes_after(transfers.min_needed_index()),
-            false => 0,
-        };
+        let has_budget = transfers.throttled_ticks < THROTTLED_ELECTION_TIMEOUTS_MAX * timeout;
+        let bytes = needed
+            .filter(|_| has_budget)
+            .map_or(0, |index| self.node.store().log.disk_bytes_after(index));
         let status = &self.status;
         status.catch_up_log_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// The index after which the members need the log that make progress with or after a snapshot.
+    fn needed_by_advancing(&self) -> Option<u64> {
+        let stalled_ticks = STALLED_ELECTION_TIMEOUTS * self.options.election_ticks as u64;
+        let since = self.now.saturating_sub(stalled_ticks);
+        self.transfers.min_advancing_index(since)
+    }
+
     fn update_transfers(&mut self, target: u64) {
         let raft = &self.node.raft;
-        let silent_ticks = SILENT_ELECTION_TIMEOUTS * self.options.election_ticks as u64;
         let matched = |to| raft.prs().get(to).map(|progress| progress.matched);
-        self.transfers
-            .update_progress(self.now, silent_ticks, target, matched);
+        self.transfers.update_progress(self.now, target, matched);
     }
 
     /// The highest index up to which the log can be cut without removing entries that are kept for
@@ -139,7 +148,8 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         let log = &self.node.store().log;
         let min_index = log.last_index().saturating_sub(ENTRIES_MAX);
         let oldest_index_within = |bytes| log.cut_index_for_disk_bytes(bytes).max(min_index);
-        let after_snapshot = oldest_index_within(allowance.after_snapshot);
+        // The expiry of a log key may have cut the entries of a stalled member.
+        let after_snapshot = oldest_index_within(allowance.after_snapshot).max(log.mark().index);
         for member in self.transfers.abandon_before(after_snapshot) {
             tracing::warn!(
                 member = format!("{member:x}"),

@@ -154,6 +154,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     /// A member's process has ended. If it was the leader, the others need not wait for the full
     /// election timeout.
     pub fn report_process_ended(&mut self, member: u64) {
+        self.transfers.end(member);
         let raft = &mut self.node.raft;
         // Without PreVote, each early election would disturb the members that can win one.
         if raft.leader_id == member && member != raft.id && self.options.pre_vote {

@@ -176,6 +176,7 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
         self.prepared = Some(PreparedSnapshot {
             to,
             view,
+            index,
             since: self.now,
         });
         Ok(())

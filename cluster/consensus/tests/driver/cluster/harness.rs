@@ -118,6 +118,7 @@ impl Cluster {
     }
 
     pub(crate) fn advance_member(&mut self, id: u64) {
+        let mut failed_transfers = Vec::new();
         let member = self.members.get_mut(&id).unwrap();
         let links = &mut self.links;
         let cut = &self.cut;
@@ -139,12 +140,18 @@ impl Cluster {
                         };
                         if !cut.contains(&id) && !cut.contains(&to) {
                             links.entry((id, to)).or_default().push_back(packet);
+                        } else if matches!(packet, Packet::Snapshot(..)) {
+                            failed_transfers.push(to);
                         }
                     }
                 },
             },
         )
         .unwrap();
+        // The real transport reports this too. Otherwise raft would wait for ever.
+        for to in failed_transfers {
+            member.core.snapshot_sent(to, false);
+        }
     }
 
     /// Carries one packet over each link.

@@ -4,6 +4,8 @@ use super::harness::{Cluster, Packet, SEGMENT_BYTES, ticket};
 use crate::machine::{LEARNER, LONG, REMOVE};
 use holdfast_consensus::{Condition, Done, Io, LogAllowance, MemberChange};
 use holdfast_storage::disk::Disk;
+use std::ops::Range;
+
 #[test]
 fn a_follower_that_needs_compacted_entries_catches_up_by_snapshot() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
@@ -58,44 +60,69 @@ fn a_returning_follower_catches_up_from_the_log_within_the_allowance() {
     }
 }
 
+fn write_and_checkpoint(cluster: &mut Cluster, leader: u64, numbers: Range<u32>) {
+    for number in numbers {
+        cluster.propose(leader, number);
+        cluster.settle();
+    }
+    cluster.checkpoint(leader);
+}
+
+/// Reconnects a member, and returns the number of all snapshots once it has all commands.
+fn snapshots_until_caught_up(cluster: &mut Cluster, leader: u64, member: u64) -> usize {
+    cluster.cut.clear();
+    for _ in 0..50 {
+        cluster.tick();
+    }
+    assert_eq!(cluster.numbers(member), cluster.numbers(leader));
+    cluster.snapshots
+}
+
 #[test]
-fn the_log_stays_until_a_member_has_caught_up_after_its_snapshot() {
-    for dies in [false, true] {
-        let mut cluster = Cluster::of(&[1, 2, 3]);
-        let (leader, offline) = cluster.lose_a_follower();
-        for number in 0..40 {
-            cluster.propose(leader, number);
-            cluster.settle();
-        }
-        cluster.checkpoint(leader);
-        cluster.cut.clear();
-        while cluster.snapshots == 0 {
-            let member = cluster.members.get_mut(&leader).unwrap();
-            member.core.tick(&mut member.done);
-            cluster.advance_member(leader);
-            cluster.deliver_packets();
-        }
-        // The member has its snapshot, but none of the entries after it.
-        cluster.cut.insert(offline);
-        // After ten election timeouts of silence, the leader keeps no log for the member any more.
-        if dies {
-            cluster.links.clear();
-            for _ in 0..150 {
+fn a_member_that_stalls_at_any_step_of_its_catch_up_needs_one_snapshot() {
+    // A prepared snapshot outlasts the short stall, but not the long one.
+    for stalled_ticks in [0, 150] {
+        for steps in 0..20 {
+            let mut cluster = Cluster::of(&[1, 2, 3]);
+            let (leader, slow) = cluster.lose_a_follower();
+            write_and_checkpoint(&mut cluster, leader, 0..40);
+            cluster.cut.clear();
+            for _ in 0..steps {
+                if !cluster.deliver_packets() {
+                    let member = cluster.members.get_mut(&leader).unwrap();
+                    member.core.tick(&mut member.done);
+                    cluster.advance_member(leader);
+                }
+            }
+            assert!(steps < 19 || cluster.snapshots == 1, "too few steps");
+            cluster.cut.insert(slow);
+            for _ in 0..stalled_ticks {
                 cluster.tick();
             }
+            write_and_checkpoint(&mut cluster, leader, 40..80);
+            let snapshots = snapshots_until_caught_up(&mut cluster, leader, slow);
+            assert_eq!(snapshots, 1, "{stalled_ticks} ticks after {steps} steps");
         }
-        for number in 40..80 {
-            cluster.propose(leader, number);
-            cluster.settle();
-        }
-        cluster.checkpoint(leader);
-        cluster.cut.clear();
-        for _ in 0..30 {
-            cluster.tick();
-        }
-        assert_eq!(cluster.snapshots, 1 + usize::from(dies));
-        assert_eq!(cluster.numbers(offline), (0..80).collect::<Vec<_>>());
     }
+}
+
+#[test]
+fn a_stalled_member_stops_slowing_writers_and_keeps_no_more_log_than_the_allowance() {
+    let mut cluster = Cluster::of(&[1, 2, 3]);
+    let (leader, slow) = cluster.lose_a_follower();
+    send_a_snapshot(&mut cluster, leader, slow);
+    assert!(limited_ticks(&mut cluster, leader, 110) > 0);
+    assert_eq!(limited_ticks(&mut cluster, leader, 2_000), 0);
+    let allowance = LogAllowance {
+        after_snapshot: 2 * SEGMENT_BYTES,
+        ..LogAllowance::AFTER_SNAPSHOTS_ONLY
+    };
+    let member = cluster.members.get_mut(&leader).unwrap();
+    let position = member.state.lock().position();
+    member.core.cut_log(position, allowance);
+    member.core.write_now(&mut Vec::new()).unwrap();
+    assert!(member.core.status().log_bytes() <= allowance.after_snapshot);
+    assert_eq!(snapshots_until_caught_up(&mut cluster, leader, slow), 2);
 }
 
 #[test]
@@ -238,6 +265,9 @@ fn a_member_with_a_full_log_resumes_after_a_checkpoint() {
 /// Makes a follower need a snapshot, and delivers it. The follower is disconnected afterwards.
 fn send_a_snapshot(cluster: &mut Cluster, leader: u64, offline: u64) {
     cluster.cut.insert(offline);
+    // This releases the log that was kept after an earlier snapshot.
+    let member = cluster.members.get_mut(&leader).unwrap();
+    member.core.report_process_ended(offline);
     for number in 0..150 {
         cluster.propose(leader, number);
         cluster.tick();
