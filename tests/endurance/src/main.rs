@@ -10,6 +10,7 @@ mod latency;
 mod observe;
 mod operations;
 mod options;
+mod pace;
 mod retry;
 mod scheduler;
 mod tenant;
@@ -62,6 +63,8 @@ async fn main() -> Result<ExitCode> {
         ended = AssertUnwindSafe(Box::pin(run(&world))).catch_unwind() => {
             journal.check("suite", ended.unwrap_or(Ok(())));
         }
+        // A steady state needs steady traffic.
+        () = world.pace.adapt(&journal), if !world.options.no_faults => {}
         _ = terminated.recv() => journal.finding("suite", "the run was terminated"),
         _ = tokio::signal::ctrl_c() => journal.finding("suite", "the run was interrupted"),
     }

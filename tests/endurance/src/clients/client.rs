@@ -30,7 +30,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Without a limit, all clients would gather at the members that have not failed lately.
 const CONNECTION_AGE_MILLIS: Range<u64> = 60_000..180_000;
 /// Hundreds of clients reconnect during an outage, and their handshakes must not take all CPU.
-pub(super) const BACK_OFF_MILLIS: Range<u64> = 500..4_000;
+const BACK_OFF_MILLIS: Range<u64> = 500..4_000;
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +87,11 @@ impl Client {
         sleep(Duration::from_millis(self.draw(millis))).await;
     }
 
+    pub(super) async fn back_off(&self) {
+        let pause = Duration::from_millis(self.draw(BACK_OFF_MILLIS));
+        sleep(self.world.pace.stretch(pause)).await;
+    }
+
     /// The current connection, or the result of one attempt to open another.
     pub(super) async fn connection(&self) -> Option<Arc<Connection>> {
         let mut current = self.connection.lock().await;
@@ -106,7 +111,7 @@ impl Client {
                         &self.world.clusters[cluster].members[index].name,
                         &error.context("connect"),
                     );
-                    self.pause(BACK_OFF_MILLIS).await;
+                    self.back_off().await;
                 }
             }
         }
@@ -245,7 +250,7 @@ impl Client {
         self.tenant.check(|checker| checker.end_call(start, call));
         if let Some(status) = failure {
             self.retire(connection, status);
-            self.pause(BACK_OFF_MILLIS).await;
+            self.back_off().await;
         }
         outcome
     }

@@ -182,6 +182,7 @@ async fn run(world: Arc<World>, tenant: Arc<Tenant>, running: watch::Receiver<()
     // Pauses, and returns whether the traffic goes on.
     let pause = &|millis| {
         let (mut running, time) = (running.clone(), Duration::from_millis(first.draw(millis)));
+        let time = world.pace.stretch(time);
         async move { timeout(time, running.changed()).await.is_err() }
     };
     let requests = |client, other| {

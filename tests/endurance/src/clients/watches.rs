@@ -1,7 +1,7 @@
 //! Watches that resume after errors.
 
 use super::{
-    client::{BACK_OFF_MILLIS, Client, Connection},
+    client::{Client, Connection},
     control_plane::PODS,
 };
 use crate::checker::{Observation, text};
@@ -73,7 +73,7 @@ pub(super) async fn watch_everything(client: &Client) {
         .await;
         if let Err(error) = ended {
             client.retire(&connection, error.context("watch of everything"));
-            client.pause(BACK_OFF_MILLIS).await;
+            client.back_off().await;
         }
     }
 }
@@ -117,7 +117,7 @@ pub(super) async fn watch_pods(client: &Client) {
                 position = (position - client.draw(0..REPLAYED_REVISIONS_MAX) as i64).max(1);
             }
         }
-        client.pause(BACK_OFF_MILLIS).await;
+        client.back_off().await;
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) use member::{Member, url};
 pub(crate) use programs::{Ctl, Release};
 pub(crate) use services::{ServiceLink, Services};
 
-use crate::{journal::Journal, latency::Latencies, options::Options};
+use crate::{journal::Journal, latency::Latencies, options::Options, pace::Pace};
 use anyhow::Result;
 use rand::{SeedableRng, rngs::StdRng};
 use rustix::process::Signal;
@@ -27,6 +27,7 @@ pub(crate) struct World {
     pub(crate) journal: Arc<Journal>,
     pub(crate) clusters: [Arc<Cluster>; 2],
     pub(crate) services: Services,
+    pub(crate) pace: Pace,
     pub(crate) latencies: Latencies,
 }
 
@@ -41,6 +42,7 @@ impl World {
             journal,
             clusters,
             services,
+            pace: Pace::full_speed(),
             latencies: Latencies::default(),
         }))
     }
