@@ -110,6 +110,8 @@ pub(super) struct Shared {
     pub(super) sending: Arc<Semaphore>,
     /// The single permit for an incoming snapshot.
     pub(super) receiving: Arc<Semaphore>,
+    /// Notified when a member offers a snapshot, which needs that permit.
+    pub(super) snapshot_offered: Notify,
     /// What this member reports about its health.
     pub(super) report: Mutex<Option<pb::HealthReport>>,
     /// How late the timer of the probes is.
@@ -185,6 +187,7 @@ impl PeerNet {
             hosts: RwLock::new(Arc::from([])),
             sending: Arc::new(Semaphore::new(OUTGOING_SNAPSHOTS_MAX)),
             receiving: Arc::new(Semaphore::new(1)),
+            snapshot_offered: Notify::new(),
             report: Mutex::default(),
             scheduling: holdfast_health::Stopwatch::default(),
             handler: OnceLock::new(),

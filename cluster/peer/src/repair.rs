@@ -48,6 +48,7 @@ pub(super) async fn serve(
             let permit = served.shared.sending.clone().try_acquire_owned();
             let permit =
                 permit.map_err(|_| Status::resource_exhausted("it is sending other snapshots"))?;
+            served.transfer_began.notify_one();
             let pieces = handler
                 .copy_tenant(from, message.tenant, message.min_index)
                 .await?;

@@ -3,7 +3,7 @@
 use super::bounds::{
     CONNECTION_WINDOW, HEADER_LIST_BYTES, HELLO_BYTES_MAX, HELLO_DEADLINE, HTTP_FRAME_BYTES_MAX,
     LEASES_MAX, PENDING_RESETS_MAX, PING_TIMEOUT, REQUEST_BYTES_MAX, SNAPSHOT_MESSAGE_BYTES_MAX,
-    STREAM_WINDOW, STREAMS_MAX, UNAUTHENTICATED_CALLS_MAX,
+    SNAPSHOT_STALL_TIMEOUT, STREAM_WINDOW, STREAMS_MAX, UNAUTHENTICATED_CALLS_MAX,
 };
 use super::connection_limits::ConnectionSlot;
 use super::dial::SERVICE;
@@ -32,7 +32,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tonic::Status;
 
 /// Pause after a persistent error of `accept`, such as a lack of file descriptors.
@@ -148,15 +148,16 @@ async fn serve_connection(
     let interruptions = Interruptions::new(shared.late_after, shared.request_timeout);
     let interruptions = Arc::new(interruptions);
     let io = TokioIo::new(interruptions.clone().observe(io.into_inner()));
-    let peers = PeerService(Arc::new(InboundConnection {
+    let connection = Arc::new(InboundConnection {
         shared: shared.clone(),
         slot: slot.clone(),
         peer_identity: peer_identity.clone(),
-        interruptions: interruptions.clone(),
+        interruptions,
+        transfer_began: Notify::new(),
         proven: OnceLock::new(),
         remote,
         unauthenticated_calls: Semaphore::new(UNAUTHENTICATED_CALLS_MAX),
-    }));
+    });
     let keep_alive = shared.keep_alive;
     let serving = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
@@ -168,11 +169,11 @@ async fn serve_connection(
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .keep_alive_interval(keep_alive.interval)
         .keep_alive_timeout(PING_TIMEOUT)
-        .serve_connection(io, peers);
+        .serve_connection(io, PeerService(connection.clone()));
     tokio::pin!(serving);
     let ended = peer_identity.wait_until_invalid();
     tokio::pin!(ended);
-    let silent = interruptions.silent_for(keep_alive.interval + keep_alive.timeout);
+    let silent = connection.wait_for_silence(keep_alive.interval + keep_alive.timeout);
     tokio::pin!(silent);
     let mut waiting = true;
     loop {
@@ -246,6 +247,8 @@ pub(super) struct InboundConnection {
     slot: Arc<ConnectionSlot>,
     peer_identity: ConnectionIdentity,
     pub(super) interruptions: Arc<Interruptions>,
+    /// Notified when this connection begins to carry a snapshot or the copy of a tenant.
+    pub(super) transfer_began: Notify,
     /// The member that has proven its key on this connection, and the key.
     proven: OnceLock<(u64, MemberPublicKey)>,
     remote: SocketAddr,
@@ -297,6 +300,22 @@ impl From<OutOfBounds> for Status {
 }
 
 impl InboundConnection {
+    /// Waits until no byte has arrived for `limit`. A transfer gets [`SNAPSHOT_STALL_TIMEOUT`],
+    /// because it would restart from its beginning whenever one end lacks CPU for some seconds.
+    /// That ends with the offer of another snapshot: a lost leader must not delay its successor.
+    async fn wait_for_silence(&self, limit: Duration) {
+        tokio::select! {
+            biased;
+            () = self.transfer_began.notified() => {}
+            () = self.interruptions.silent_for(limit) => return,
+        }
+        tokio::select! {
+            () = self.interruptions.silent_for(SNAPSHOT_STALL_TIMEOUT) => {}
+            () = self.shared.snapshot_offered.notified() => {}
+        }
+        self.interruptions.silent_for(limit).await;
+    }
+
     async fn handle(
         self: Arc<InboundConnection>,
         request: Request<Incoming>,

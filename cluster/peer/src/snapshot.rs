@@ -361,6 +361,8 @@ pub(super) async fn receive(
         ));
     }
     let shared = &served.shared;
+    shared.snapshot_offered.notify_waiters();
+    served.transfer_began.notify_one();
     // An interrupted transfer may need a moment to end.
     let turn = shared.receiving.clone().acquire_owned();
     let Ok(Ok(permit)) = tokio::time::timeout(HELLO_DEADLINE, turn).await else {

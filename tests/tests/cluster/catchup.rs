@@ -217,8 +217,10 @@ async fn a_member_catches_up_while_writes_continue() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: pauses a member for ten election timeouts"]
-async fn a_member_that_gets_no_cpu_after_its_snapshot_needs_no_second_one() {
+async fn a_member_that_stalls_during_and_after_its_snapshot_needs_no_second_one() {
     holdfast_only!();
+    // These exceed the read timeout, and ten election timeouts.
+    const SILENCE: Duration = Duration::from_secs(8);
     const STALL: Duration = Duration::from_secs(55);
     let mut cluster = Cluster::start(3, options().flag("--election-timeout=5000"));
     let (leader, slow) = (cluster.leader().await, cluster.follower().await);
@@ -241,6 +243,12 @@ async fn a_member_that_gets_no_cpu_after_its_snapshot_needs_no_second_one() {
     cluster.pause(slow);
     write_large(&cluster, leader, SLOW_LINK_VALUES).await;
     cluster.resume(slow);
+    // To the receiver, this silence looks like a stall of either member.
+    cluster
+        .network()
+        .set(leader, slow, Link { cut: true, ..link });
+    tokio::time::sleep(SILENCE).await;
+    cluster.network().set(leader, slow, link);
     wait_logged(&cluster, leader, "sent database snapshot");
     cluster.pause(slow);
     tokio::time::sleep(STALL).await;
@@ -250,11 +258,9 @@ async fn a_member_that_gets_no_cpu_after_its_snapshot_needs_no_second_one() {
     cluster.resume(slow);
     wait_caught_up(&cluster, slow, cluster.raw(leader).revision().await).await;
     cluster.same_hash().await;
-    let lines = cluster.member(slow).log().lines();
-    let installed = lines
-        .iter()
-        .filter(|line| line.contains("\"installed a snapshot\""));
-    assert_eq!(installed.count(), 1);
+    let mut lines = cluster.member(slow).log().lines();
+    lines.retain(|line| line.contains("\"receiving a snapshot\""));
+    assert_eq!(lines.len(), 1, "{lines:#?}");
 }
 
 /// One frame takes longer than the interval of pings, and the response to a ping waits behind more

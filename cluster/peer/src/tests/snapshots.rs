@@ -205,19 +205,64 @@ fn a_member_gets_one_snapshot_at_a_time() {
 #[test]
 fn the_receiver_drops_a_partial_snapshot_when_the_sender_stops() {
     let transfer = transfer(Ok(()));
-    transfer.read.store(AHEAD, Ordering::SeqCst);
-    let (_go, wait) = channel::<()>();
-    let wait = Mutex::new(wait);
-    let pieces = transfer.pieces(2).chain(std::iter::once_with(move || {
-        let _ = wait.lock().recv_timeout(TIMEOUT);
-        Err(io::Error::other("too late"))
-    }));
-    transfer.send(pieces);
-    let deadline = Instant::now() + TIMEOUT;
-    while transfer.max_ahead.load(Ordering::SeqCst) == 0 {
-        assert!(Instant::now() < deadline, "nothing arrived");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    let _go = transfer.send_first_half();
     transfer.nodes[0].net.stop();
+    assert_eq!(transfer.end(), Err("broken off"));
+}
+
+/// Longer than the read timeout of 5 s.
+const STALL: Duration = Duration::from_secs(7);
+
+impl Transfer {
+    /// Sends a first piece, and waits for its arrival. Dropping the result sends the second.
+    fn send_first_half(&self) -> Sender<()> {
+        self.read.store(AHEAD, Ordering::SeqCst);
+        let (go, wait) = channel();
+        let held = self.pieces(1).inspect(move |_| {
+            let _ = wait.recv();
+        });
+        self.send(self.pieces(1).chain(held));
+        let deadline = Instant::now() + TIMEOUT;
+        while self.max_ahead.load(Ordering::SeqCst) == 0 {
+            assert!(Instant::now() < deadline, "nothing arrived");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        go
+    }
+
+    /// Blocks the network thread of a node for [`STALL`], and then until the result is dropped.
+    fn stall(&self, index: usize) -> parking_lot::MutexGuard<'_, ()> {
+        let (stalled, other) = (&self.nodes[index], &self.nodes[1 - index]);
+        let gate = stalled.handler.gate.lock();
+        other.net.send([(stalled.id, Bytes::from_static(b"m"))]);
+        std::thread::sleep(STALL);
+        gate
+    }
+}
+
+#[test]
+fn a_transfer_outlasts_a_stall_of_either_end_beyond_the_read_timeout() {
+    for stalled in [1, 0] {
+        let transfer = transfer(Ok(()));
+        let go = transfer.send_first_half();
+        drop(transfer.stall(stalled));
+        drop(go);
+        assert_eq!(transfer.end(), Ok(2 * PIECE));
+        transfer.sent(true);
+    }
+}
+
+#[test]
+fn the_transfer_of_a_silent_sender_gives_way_to_another_snapshot() {
+    let transfer = transfer(Ok(()));
+    let ([one, two], three) = (&transfer.nodes, Node::new(me(3), plain()));
+    two.net.set_members(&[one.peer(), three.peer()]);
+    three.net.set_members(&[two.peer()]);
+    three.wait_for(&HandlerEvent::Connected(2));
+    let _go = transfer.send_first_half();
+    let _gate = transfer.stall(0);
+    *two.handler.begin.lock() = Arc::new(refuse_snapshots);
+    let pieces = Box::new(transfer.pieces(1));
+    three.net.send_snapshot(2, Bytes::from_static(b"m"), pieces);
     assert_eq!(transfer.end(), Err("broken off"));
 }

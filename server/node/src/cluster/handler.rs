@@ -488,7 +488,7 @@ impl SnapshotSink for IncomingSnapshotSink {
         // Respond only after the snapshot is installed, since the sender then counts this member as
         // caught up.
         while node.raft.status.applied() < index {
-            if started_at.elapsed() > INSTALL_TIMEOUT {
+            if started_at.elapsed() > read_duration + INSTALL_TIMEOUT {
                 return Err(Status::deadline_exceeded(
                     "the snapshot was not installed in time",
                 ));
