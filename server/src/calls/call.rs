@@ -295,6 +295,7 @@ impl<'a> Call<'a> {
     async fn check_member(&self) -> Result<(), Status> {
         self.check_served(RequestKind::Connect)?;
         self.check_quarantine()?;
+        self.connection.check_ca()?;
         if let Some(status) = &self.early_error {
             return Err(status.clone());
         }

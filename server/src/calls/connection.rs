@@ -25,10 +25,12 @@ use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::{Account, AccountClass, Charge, OverRate, Resource};
-use holdfast_state::{Refusal, Tenant};
+use holdfast_state::{ClientCa, Refusal, Tenant, TenantRecord};
+use holdfast_storage::TenantId;
 use holdfast_traces::{Phase, Timeline, during, enter};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
@@ -54,6 +56,8 @@ pub(crate) struct Connection {
     pub(crate) identity: ConnectionIdentity,
     /// The client's certificate.
     pub(crate) certificate: Option<Arc<CertificateIdentity>>,
+    /// The [`Tenant::ca_generation`] that was last found to accept the certificate.
+    pub(crate) accepted_in_generation: AtomicU64,
     /// The TLS settings of the listeners, also for a connection without TLS.
     pub(crate) tls: Option<Arc<ListenerTls>>,
     pub(crate) audit_plans: Mutex<AuditPlanCache>,
@@ -76,6 +80,37 @@ impl Connection {
     /// member.
     pub(crate) fn begin_drain(&self, reason: DrainReason) {
         self.drain.begin(reason, &self.metrics.connections);
+    }
+
+    /// Fails once the tenant has removed the CA of the client's certificate. The connection is
+    /// closed only later, and the holder of a stolen CA must not act meanwhile.
+    pub(crate) fn check_ca(&self) -> Result<(), Status> {
+        let generation = self.tenant.ca_generation();
+        if self.accepted_in_generation.load(Ordering::Relaxed) != generation {
+            if let Some(record) = self.node().state.tenants.registry().get(self.tenant.id) {
+                self.check_ca_in(record)?;
+            }
+            self.accepted_in_generation
+                .store(generation, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::check_ca`], for this record of the tenant. The code is that of a closed
+    /// connection, because a call that was under way may have had its effect.
+    pub(crate) fn check_ca_in(&self, record: &TenantRecord) -> Result<(), Status> {
+        let is_accepted = match self.certificate.as_deref().filter(|_| self.is_of_tenant) {
+            Some(certificate) if certificate.ca_owner.is_some() => {
+                let has_issued =
+                    |ca: &ClientCa| hex::encode(ca.key_sha256) == certificate.ca_key_sha256;
+                record.client_cas.iter().any(has_issued)
+            }
+            Some(_) => record.accepts_platform_ca || self.tenant.id == TenantId::DEFAULT,
+            None => true,
+        };
+        is_accepted.then_some(()).ok_or_else(|| {
+            Status::unavailable("etcdserver: the tenant has removed the client certificate's CA")
+        })
     }
 
     /// Whether a request is for the host name of another tenant (`--tenant-domain`).

@@ -240,6 +240,7 @@ async fn handle_connection(
             .authentication(node)
             .with_certificate(client.certificate_ids.as_ref()),
         certificate: identity,
+        accepted_in_generation: 0.into(),
         tls: context.listeners.iter().find_map(|other| other.tls.clone()),
         audit_plans: Mutex::default(),
         client_address: address,
@@ -462,9 +463,9 @@ async fn wait_for_tenant_end(
         if let Some(reason) = tenants::close_reason(&context.node, &client, was_suspended) {
             return reason;
         }
-        if client.is_revoked() {
+        if client.is_revoked() || connection.check_ca().is_err() {
             tokio::time::sleep(REVOKED_CLOSE_DELAY).await;
-            return "its certificate is revoked";
+            return "its certificate is revoked, or its CA was removed";
         }
         was_suspended = tenant.serving.is(ServingState::Suspended);
         // A new quarantine also drains `default`, to end its streams, although that tenant accepts

@@ -7,13 +7,15 @@ use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_certs::{ClientTls, ClientTlsSettings};
 use holdfast_proto::admin as pb;
 use holdfast_tests::{
-    PATIENCE, Raw,
+    PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions},
     eventually, register_ca,
     security::{Dial, Site, sample},
+    watch_key,
     wire::{get, put},
 };
 use std::cell::Cell;
+use std::error::Error;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -85,6 +87,46 @@ async fn the_platforms_ca_reaches_a_tenant_only_while_the_tenant_accepts_it() {
     })
     .await;
     assert_eq!(root.range(get("k")).await.unwrap().count, 1);
+}
+
+#[tokio::test]
+async fn the_open_connection_of_a_removed_ca_neither_acts_nor_registers_that_ca_again() {
+    let site = Site::new();
+    let server = site.strict(&[]);
+    let (old, new) = (create(&server.root().await, "acme").await, Owner::new());
+    let thief = old.raw(&server, "root").await;
+    set_cas(&thief, &[&old.ca, &new.ca], Some(&new.ca), false)
+        .await
+        .unwrap();
+    let owner = new.raw(&server, "root").await;
+    let (mut watch, _) = RawWatch::on(&thief, watch_key("k")).await;
+    set_cas(&owner, &[&new.ca], None, false).await.unwrap();
+    owner.put(put("k", "secret")).await.unwrap();
+
+    let (pem, challenge) = (old.ca.cert_pem(), own(&owner).await.challenge);
+    let takeover = pb::TenantSetClientCasRequest {
+        client_ca_pem: pem.to_owned(),
+        accepts_platform_ca: false,
+        proof_pem: old.ca.proof(&challenge, pem, false).unwrap(),
+        force: true,
+    };
+    for error in [
+        tenants(&thief)
+            .tenant_set_client_cas(takeover)
+            .await
+            .unwrap_err(),
+        thief.put(put("k", "forged")).await.unwrap_err(),
+        thief.range(get("k")).await.unwrap_err(),
+    ] {
+        // An error with a source is that of the connection, which is closed at any time now.
+        assert!(
+            error.message().contains("has removed") || error.source().is_some(),
+            "{error}"
+        );
+    }
+    assert_eq!(watch.message().await.ok().flatten(), None);
+    assert_eq!(own(&owner).await.challenge, challenge);
+    assert_eq!(owner.range(get("k")).await.unwrap().kvs[0].value, "secret");
 }
 
 #[tokio::test]

@@ -23,6 +23,15 @@ impl Call<'_> {
         durations.record(self.rpc, is_read_only, code, took);
     }
 
+    /// Repeats the checks whose results may have changed while the call waited for the log.
+    fn check_before_response(&self) -> Result<(), Status> {
+        // A caller that removes its own CA gets the confirmation.
+        if self.rpc != Rpc::TenantSetClientCas {
+            self.connection.check_ca()?;
+        }
+        self.check_quarantine()
+    }
+
     /// Executes a unary call and records it in the audit log and the metrics.
     ///
     /// # Errors
@@ -35,7 +44,7 @@ impl Call<'_> {
         let result = match self.check().await {
             Ok(()) => {
                 let result = work.await;
-                self.check_quarantine().and(result)
+                self.check_before_response().and(result)
             }
             Err(status) => Err(status),
         };
@@ -93,7 +102,7 @@ impl Call<'_> {
         let result = match self.check().await {
             Ok(()) => {
                 let result = open.await;
-                self.check_quarantine().and(result)
+                self.check_before_response().and(result)
             }
             Err(status) => Err(status),
         };

@@ -209,6 +209,7 @@ impl LeaderStream {
     async fn next(&mut self) -> Result<LeaderResponse, Status> {
         loop {
             if let Some((header, kv)) = self.step().await? {
+                self.observer.connection.check_ca()?;
                 self.sent_revision = kv.mod_revision;
                 let metrics = &self.observer.connection.metrics.calls;
                 metrics.count_sent(Rpc::Observe, 1);

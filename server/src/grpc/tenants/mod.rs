@@ -363,6 +363,8 @@ impl<'a> TenantsService<'a> {
             let authorized_at = self.connection.node().raft.status.applied();
             self.wait_until_applied(self.tenant).await?;
             let record = self.own_record()?;
+            // The command applies only to this record, so a removed CA cannot register itself.
+            self.connection.check_ca_in(&record)?;
             let request = RegistrationRequest {
                 applicant: Applicant::Tenant,
                 client_ca_pem: &wire.client_ca_pem,

@@ -453,6 +453,9 @@ impl Stream for WatchStream {
         }
         next.map(|(delivery, reservation)| {
             this.reservation = reservation;
+            if let Err(status) = this.connection.check_ca() {
+                return this.fail(status);
+            }
             if let DeliveryKind::Canceled { reason, .. } = &delivery.kind
                 && let CancelReason::Interrupted(reason) = *reason
             {

@@ -112,6 +112,9 @@ impl Machine {
             let mut registry = self.tenants.registry.write();
             registry.set_client_cas(tenant.id, registration)?
         };
+        tenant
+            .ca_generation
+            .store(applied.record.generation, Ordering::Release);
         self.executor.changes.extend(applied.changes);
         Ok(CommandResponse::Tenant(tenant.id, applied.record))
     }

@@ -63,6 +63,7 @@ pub struct Tenant {
     pub(crate) auth: RwLock<Arc<AuthState>>,
     /// The log index of the last command by which an administrator changed users or roles.
     pub(crate) access_changed_at: AtomicU64,
+    pub(crate) ca_generation: AtomicU64,
     name: RwLock<Arc<str>>,
     limits: LimitsInUse,
 }
@@ -121,6 +122,11 @@ impl Tenant {
         self.name.read().clone()
     }
 
+    /// [`TenantRecord::generation`], without the lock of the registry.
+    pub fn ca_generation(&self) -> u64 {
+        self.ca_generation.load(Ordering::Acquire)
+    }
+
     /// Whether a setting means this tenant. A UID matches no name, because a tenant can be named
     /// like the UID of another.
     pub fn has_name_or_uid(&self, text: &str) -> bool {
@@ -166,6 +172,7 @@ impl Tenant {
             space: Space::default(),
             auth: RwLock::new(auth_of(id, state.auth)),
             access_changed_at: AtomicU64::new(state.access_changed_at),
+            ca_generation: AtomicU64::new(record.generation),
             name: RwLock::new(record.name.as_str().into()),
             limits: LimitsInUse::new(limits),
         };
@@ -190,6 +197,8 @@ impl Tenant {
         if *self.name() != *record.name {
             *self.name.write() = record.name.as_str().into();
         }
+        self.ca_generation
+            .store(record.generation, Ordering::Release);
         self.serving.set_platform_state(record.serving_state());
         self.limits.set(limits);
     }
