@@ -79,7 +79,7 @@ pub use errors::{
 pub use go::go_build;
 pub use http::{HttpResponse, http_get, http_request};
 pub use log::Log;
-pub use memory::{peak_rss_bytes, rss_bytes};
+pub use memory::{anonymous_rss_bytes, peak_rss_bytes, rss_bytes};
 pub use options::{ROOT_KEY, ServerOptions, encryption_key_flag};
 pub use ports::free_port;
 pub use process::Exit;

@@ -7,6 +7,11 @@ pub fn rss_bytes(pid: u32) -> u64 {
     status_bytes(pid, "VmRSS:")
 }
 
+/// Like [`rss_bytes`], without the program's code, which the kernel loads and evicts at any time.
+pub fn anonymous_rss_bytes(pid: u32) -> u64 {
+    status_bytes(pid, "RssAnon:")
+}
+
 /// Peak resident memory of process `pid`; 0 if it has exited.
 pub fn peak_rss_bytes(pid: u32) -> u64 {
     status_bytes(pid, "VmHWM:")

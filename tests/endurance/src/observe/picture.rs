@@ -62,7 +62,7 @@ pub(super) fn draw(
             .extend(periods);
     }
     picture.timeline("Alerts", &rows)?;
-    picture.chart("Resident memory of each member in MiB", &[MemoryMib])?;
+    picture.chart("Memory of each member in MiB, without code", &[MemoryMib])?;
     picture.chart("File descriptors", &[Descriptors])?;
     picture.chart(
         "Store in MiB, and its reclaimable part (pale)",

@@ -1,7 +1,7 @@
 //! Measures the members and the clients' requests.
 
 use crate::{latency::Requests, world::Member};
-use holdfast_tests::{rss_bytes, security::sample};
+use holdfast_tests::{anonymous_rss_bytes, security::sample};
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 use tokio::{task::block_in_place, time::timeout};
 
@@ -85,7 +85,7 @@ impl Sample {
         {
             values.extend([
                 (Measure::ProcessId, f64::from(pid)),
-                (Measure::MemoryMib, rss_bytes(pid) as f64 / MIB),
+                (Measure::MemoryMib, anonymous_rss_bytes(pid) as f64 / MIB),
                 (Measure::Descriptors, descriptors.count() as f64),
             ]);
         }
