@@ -15,7 +15,8 @@ pub struct NodeKey(Arc<KeyMaterial>);
 
 struct KeyMaterial {
     signing: Ed25519KeyPair,
-    hashing: hmac::Key,
+    /// Shared with the plans of all connections, because a copy takes more than 1 KiB.
+    hashing: Arc<hmac::Key>,
     public: PublicKey,
 }
 
@@ -37,7 +38,7 @@ impl NodeKey {
         let secret = hmac::sign(&seed_key, b"holdfast audit: hashed keys");
         Ok(Self(Arc::new(KeyMaterial {
             signing,
-            hashing: hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref()),
+            hashing: Arc::new(hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref())),
             public: PublicKey(public),
         })))
     }
@@ -47,7 +48,7 @@ impl NodeKey {
         self.0.public
     }
 
-    pub(crate) fn hashing(&self) -> &hmac::Key {
+    pub(crate) fn hashing(&self) -> &Arc<hmac::Key> {
         &self.0.hashing
     }
 

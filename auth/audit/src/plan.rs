@@ -39,7 +39,7 @@ struct PlanDetails {
     /// The rules that match the caller and the RPC, in order.
     candidates: Box<[CandidateRule]>,
     key_requirements: KeyRequirements,
-    hash_key: hmac::Key,
+    hash_key: Arc<hmac::Key>,
 }
 
 impl Plan {
@@ -71,7 +71,7 @@ impl Plan {
                 for candidate in &mut candidates {
                     candidate.level = candidate.level.min(Level::KeysHashed);
                 }
-                shared.of_tenant(subject.tenant_uid)
+                Arc::new(shared.of_tenant(subject.tenant_uid))
             }
             None => config.key.hashing().clone(),
         };
