@@ -111,7 +111,8 @@ impl StreamSink {
             memory: connection.memory.clone(),
             queue: Mutex::new(DeliveryQueue {
                 charge: SteppedCharge::new(&account, Resource::QueuedEvents, INCLUDED_BYTES as u64),
-                deliveries: VecDeque::new(),
+                // Most streams of Kubernetes get nothing but the confirmation of their watch.
+                deliveries: VecDeque::with_capacity(1),
                 large_delivery: ReservationState::Idle,
                 other_watches_wait: false,
                 bytes: 0,
