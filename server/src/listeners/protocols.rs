@@ -3,6 +3,7 @@
 use super::draining;
 use super::router::Router;
 use crate::calls::drain::DrainReason;
+use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_config::Config;
 use holdfast_connections::hang_up::HangUpDetector;
 use holdfast_connections::header_timer::HeaderTimer;
@@ -55,6 +56,13 @@ pub(crate) async fn serve(
     }
 }
 
+/// Polls `future` only after it was woken itself. A connection's task is woken twice for each
+/// request, and would otherwise poll a dozen timers and channels each time.
+pub(super) fn poll_when_woken(future: impl Future<Output = ()>) -> impl Future<Output = ()> {
+    // Without the box, the set would allocate the future's size twice.
+    FuturesUnordered::from_iter([Box::pin(future)]).collect::<()>()
+}
+
 async fn wait_for_shutdown(node: &Node) {
     // This cannot fail, because the node holds the sender.
     let _ = node
@@ -87,14 +95,14 @@ async fn serve_http2(
     let (tasks, memory) = (client.tasks.clone(), client.memory.clone());
     let mut connection =
         Http2Connection::new(stream, router, http2_limits(&node.config), tasks, memory);
-    let closing = async {
+    let closing = poll_when_woken(async {
         tokio::select! {
             () = wait_for_shutdown(node) => {}
             // `Age` is the least urgent reason, so this resolves at every drain.
             _ = client.drain.wait_for(DrainReason::Age) => {}
             () = draining::drain_at_max_age(&client, max_age) => {}
         }
-    };
+    });
     match connection.serve(node.lifecycle.ready(), closing).await {
         Ok(()) => {}
         Err(ServeError::Io(error)) => return tracing::debug!(%error, "connection ended"),

@@ -6,7 +6,7 @@
 //! longer valid, or it stays idle or does not read.
 
 use super::draining::{self, AwayClients};
-use super::protocols;
+use super::protocols::{self, poll_when_woken};
 use super::router::{Router, ServedApis};
 use crate::background::{auto_compaction, tasks};
 use crate::calls::connection::Connection;
@@ -263,8 +263,7 @@ async fn serve(
     client: ClientIdentity,
     away_grace: Duration,
 ) {
-    let (node, memory) = (&context.node, &connection.memory);
-    let client_address = connection.client_address;
+    let node = &context.node;
     if away_grace.is_zero()
         && let Some(reason) = DrainReason::of_tenant(&client.tenant)
     {
@@ -282,11 +281,30 @@ async fn serve(
         upgraded: Upgraded::default(),
         v2_login: Arc::default(),
     };
+    let must_close = poll_when_woken(wait_until_must_close(
+        context, listener, connection, client, away_grace, opened_at,
+    ));
+    tokio::select! {
+        () = protocols::serve(node, stream, router, listener.is_drainable(), &context.refusals) => {}
+        () = must_close => {}
+    }
+}
+
+/// Drains the connection when that is due, and returns when it must be closed.
+async fn wait_until_must_close(
+    context: &WorkerContext,
+    listener: &Listener,
+    connection: &Connection,
+    client: ClientIdentity,
+    away_grace: Duration,
+    opened_at: SystemTime,
+) {
+    let (node, memory) = (&context.node, &connection.memory);
+    let client_address = connection.client_address;
     let certificate_invalid =
         wait_for_invalid_certificate(listener.tls.clone(), connection.certificate.clone());
     let tenant_ended = wait_for_tenant_end(context, client, connection, away_grace);
     tokio::select! {
-        () = protocols::serve(node, stream, router, listener.is_drainable(), &context.refusals) => {}
         () = draining::supervise(connection), if listener.is_drainable() => {}
         () = draining::drain_before_expiry(connection, opened_at) => {}
         // Close without draining: no request may outlive the client's certificate.
