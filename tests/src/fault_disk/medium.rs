@@ -12,7 +12,7 @@ use std::{
     path::Path,
 };
 
-const PAGE_BYTES: u64 = 4096;
+pub(super) const PAGE_BYTES: u64 = 4096;
 /// The same values as in `tests/fault_disk/fault_disk.h`.
 const WRITTEN: u8 = 1;
 const CUT_OFF: u8 = 2;

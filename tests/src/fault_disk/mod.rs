@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     collections::BTreeMap,
     fs::{self, File, Permissions},
-    io,
+    io::{self, Read},
     os::unix::fs::{FileExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     process::Command,
@@ -181,9 +181,20 @@ impl FaultDisk {
     }
 
     /// The flags that the library has recorded for each page of a file.
-    fn marks(&self, id: u64) -> Vec<u8> {
+    fn marks(&self, id: u64, present: &File) -> Vec<u8> {
+        let synced_bytes = self.medium(id).metadata().unwrap().len();
+        let pages = present
+            .metadata()
+            .unwrap()
+            .len()
+            .max(synced_bytes)
+            .div_ceil(medium::PAGE_BYTES);
+        let mut marks = Vec::new();
         // A file that was never opened has no marks.
-        fs::read(self.state().join(format!("marks/{id}"))).unwrap_or_default()
+        if let Ok(file) = File::open(self.state().join(format!("marks/{id}"))) {
+            file.take(pages).read_to_end(&mut marks).unwrap();
+        }
+        marks
     }
 
     /// The path of the copy of a file that has only its durable contents.
@@ -219,7 +230,12 @@ impl FaultDisk {
                     let medium = self.medium(*id);
                     if let Some(old) = &old {
                         let present = File::open(old).unwrap();
-                        medium::write_back(&medium, &self.marks(*id), &present, &mut random);
+                        medium::write_back(
+                            &medium,
+                            &self.marks(*id, &present),
+                            &present,
+                            &mut random,
+                        );
                     }
                     fs::rename(medium, &target).unwrap();
                 }
@@ -255,7 +271,9 @@ impl FaultDisk {
             let Ok(present) = File::open(self.root().join(path)) else {
                 continue;
             };
-            if let Some(page) = medium::unseen_change(&self.medium(id), &self.marks(id), &present) {
+            if let Some(page) =
+                medium::unseen_change(&self.medium(id), &self.marks(id, &present), &present)
+            {
                 unseen.push(format!("{path} changed in page {page}"));
             }
         }
