@@ -18,6 +18,9 @@ pub(super) enum Measure {
     ProcessId,
     MemoryMib,
     Descriptors,
+    Connections,
+    /// The descriptors that are not connections of clients.
+    OtherDescriptors,
     /// The data directory without the raft log and the audit log.
     StoreMib,
     /// The files of the raft log, including spare segments.
@@ -30,7 +33,8 @@ pub(super) enum Measure {
 }
 
 /// The measures that come from `/metrics`, with their units.
-const METRICS: [(Measure, &str, f64); 4] = [
+const METRICS: [(Measure, &str, f64); 5] = [
+    (Measure::Connections, "holdfast_connections_open", 1.0),
     (Measure::LiveMib, "holdfast_store_live_bytes", MIB),
     (
         Measure::ReclaimableMib,
@@ -104,6 +108,11 @@ impl Sample {
             for (measure, name, unit) in METRICS {
                 values.extend(sample(&page, name).map(|value| (measure, value / unit)));
             }
+        }
+        if let Some(all) = values.get(&Measure::Descriptors)
+            && let Some(connections) = values.get(&Measure::Connections)
+        {
+            values.insert(Measure::OtherDescriptors, all - connections);
         }
         Self { at, values }
     }

@@ -15,9 +15,11 @@ const LOG_SEGMENT_MIB: f64 = 32.0;
 
 /// By how much a median may rise from one third to the next. The audit log is missing: it grows
 /// until its files have 1.1 GiB, which takes longer than a run.
-const GROWTH_MAX: [(Measure, f64); 4] = [
+const GROWTH_MAX: [(Measure, f64); 5] = [
     (Measure::MemoryMib, 4.0),
-    (Measure::Descriptors, 8.0),
+    (Measure::OtherDescriptors, 8.0),
+    // Clients choose a random member every few minutes.
+    (Measure::Connections, 24.0),
     // Space is taken and freed in whole segments. The extra MiB is for the log's small files.
     (Measure::StoreMib, STORE_SEGMENT_MIB),
     (Measure::LogMib, LOG_SEGMENT_MIB + 1.0),
@@ -119,7 +121,14 @@ mod tests {
     fn failures(measure: Measure, value: fn(f64) -> Option<f64>) -> Vec<String> {
         let samples = Vec::from_iter((0..360).map(|step| {
             let minute = f64::from(step) / 6.0;
-            let constant = [ProcessId, SnapshotsInstalled, Descriptors, LiveMib, LogMib];
+            let constant = [
+                ProcessId,
+                SnapshotsInstalled,
+                Connections,
+                OtherDescriptors,
+                LiveMib,
+                LogMib,
+            ];
             let mut sample = Sample {
                 at: SAMPLE_INTERVAL * step,
                 values: constant.map(|it| (it, 50.0)).into(),
@@ -161,7 +170,11 @@ mod tests {
     #[test]
     fn a_leak_is_not_flat() {
         fails(MemoryMib, |minute| Some(minute / 4.0), "may grow only");
-        fails(Descriptors, |minute| Some(minute / 2.0), "may grow only");
+        fails(
+            OtherDescriptors,
+            |minute| Some(minute / 2.0),
+            "may grow only",
+        );
         fails(StoreMib, |minute| Some(minute / 2.0), "may grow only");
         fails(LogMib, |minute| Some(minute * 2.0), "may grow only");
     }
