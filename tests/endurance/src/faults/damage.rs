@@ -7,7 +7,10 @@
 use super::draw::{duration, names, one_of, shuffled_members};
 use crate::activity::{Activity, Outcome};
 use crate::world::{Cluster, Member, Release};
-use crate::{operations::remove_and_add, retry::retry};
+use crate::{
+    operations::{is_claimed, remove_and_add},
+    retry::retry,
+};
 use anyhow::{Context, Result, ensure};
 use bytes::Buf;
 use holdfast_proto::etcdserverpb::SnapshotRequest;
@@ -38,6 +41,20 @@ async fn take_redundancy(cluster: &Cluster) -> Option<MutexGuard<'_, ()>> {
     (cluster.release() == Release::New).then_some(guard)
 }
 
+/// In half of the calls, the number of a tenant on which an operation is acting. Among all tenants,
+/// damage would hardly ever meet a move or a rollback.
+async fn claimed_tenant(activity: &mut Activity) -> Option<String> {
+    let mut tenants = activity.tenants.to_vec();
+    tenants.retain(|tenant| is_claimed(tenant));
+    let chosen = tenants.choose(&mut activity.random);
+    let name = chosen
+        .filter(|_| activity.random.random_bool(0.5))?
+        .access()
+        .name;
+    let (ctl, command) = (activity.cluster.ctl(), format!("tenant get {name}"));
+    Some(ctl.json(&command).await.ok()?["id"].to_string())
+}
+
 /// Damages the rows of one tenant on running members, or its headers on stopped ones.
 pub(super) async fn damage_tenant(activity: &mut Activity) -> Result<Outcome> {
     let cluster = activity.cluster.clone();
@@ -49,11 +66,13 @@ pub(super) async fn damage_tenant(activity: &mut Activity) -> Result<Outcome> {
     // The check of the repair does not read the copies of a move, so their damage can stay.
     let count_max = if claimed.is_some() { 1 } else { 2 };
     let members = &members[..one_of(&mut activity.random, [1, 1, count_max])];
-    // The name of a segment begins with the number of its tenant.
+    // The name of a segment begins with the number of its tenant, which is 1 for `default`.
     let segments = store_files(&members[0], "/segments/");
     let chosen = segments.choose(&mut activity.random);
     let number = chosen.and_then(|path| path.file_name()?.to_str()?.split('-').next());
-    let number = number
+    let number = claimed
+        .as_deref()
+        .or(number)
         .filter(|_| activity.random.random_ratio(7, 8))
         .unwrap_or("1");
     let extension = one_of(&mut activity.random, ["rows", "rows", "headers"]);
