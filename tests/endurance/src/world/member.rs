@@ -31,6 +31,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// See `docs/reference/exit-codes.md`.
 const TEMPORARY_EXIT_CODES: [i32; 2] = [1, 75];
 const PERMANENT_EXIT_CODES: RangeInclusive<i32> = 78..=88;
+/// The reasons of the temporary failures that faults explain. A restart would hide any other.
+const EXPLAINED_EXITS: [&str; 4] = [
+    "input/output error",
+    "no space left",
+    "cannot get the list of members",
+    // A joining member has asked one that lags.
+    "add this member first",
+];
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -270,10 +278,16 @@ impl Member {
                 .detail(format_args!("{} has stopped ({status})", self.name));
         }
         let log = self.log_since(0).unwrap_or_default();
-        let reason = log.lines().next_back().unwrap_or_default();
+        let last_error = log
+            .lines()
+            .rfind(|line| line.contains(r#""level":"error""#));
+        let reason = last_error.unwrap_or_default();
         let text = format!("{} has exited ({status}): {reason}", self.name);
         let code = status.code().unwrap_or_default();
-        match TEMPORARY_EXIT_CODES.contains(&code) {
+        let is_explained = EXPLAINED_EXITS
+            .iter()
+            .any(|part| reason.to_lowercase().contains(part));
+        match TEMPORARY_EXIT_CODES.contains(&code) && is_explained {
             true => self.journal.note(text),
             false => self.journal.finding("exit", text),
         }
