@@ -70,11 +70,9 @@ pub(super) async fn damage_tenant(activity: &mut Activity) -> Result<Outcome> {
     let segments = store_files(&members[0], "/segments/");
     let chosen = segments.choose(&mut activity.random);
     let number = chosen.and_then(|path| path.file_name()?.to_str()?.split('-').next());
-    let number = claimed
-        .as_deref()
-        .or(number)
-        .filter(|_| activity.random.random_ratio(7, 8))
-        .unwrap_or("1");
+    let Some(number) = claimed.as_deref().or(number) else {
+        return Ok(Outcome::Abandoned);
+    };
     let extension = one_of(&mut activity.random, ["rows", "rows", "headers"]);
     activity.begin(format_args!(
         "{extension} of tenant {number} on {}",
