@@ -57,7 +57,7 @@ impl Modules {
     fn of(folder: &str) -> Self {
         let folder = &Path::new(folder).join("src");
         let files = tracked_files().into_iter();
-        let files = files.filter(|file| file.starts_with(folder) && !is_test(file));
+        let files = files.filter(|file| file.strip_prefix(folder).is_ok_and(|it| !is_test(it)));
         let texts = files.filter_map(|file| {
             let module = file.strip_prefix(folder).ok()?.to_str()?;
             let module = module.strip_suffix(".rs")?.replace('/', "::");
