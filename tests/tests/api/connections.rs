@@ -59,13 +59,14 @@ async fn calls_that_never_send_their_body_are_bounded() {
     let (mut send, connection) = client.handshake::<_, Bytes>(socket).await.unwrap();
     let connection = tokio::spawn(connection);
     let mut open = Vec::new();
+    let request = call(server.port(), 900);
     let opened = async {
         for _ in 0..CALLS {
             let Ok(ready) = send.clone().ready().await else {
                 break;
             };
             send = ready;
-            let Ok(call) = send.send_request(call(server.port(), 900), false) else {
+            let Ok(call) = send.send_request(request.clone(), false) else {
                 break;
             };
             open.push(call);
