@@ -526,6 +526,16 @@ tests:
                 other alerts of this cluster first, and then at the status codes.
               runbook_url: https://holdfast.example/docs/operations/runbooks.md#holdfastrequestsfail
 
+  - name: a tenant that polls an election without a leader raises no alert
+    interval: 1m
+    input_series:
+      - series: >-
+          grpc_server_handled_total{job="holdfast", instance="n1", grpc_method="Leader",
+          grpc_code="Unknown"}
+        values: '0+100x20'
+    alert_rule_test:
+      - {alertname: HoldfastRequestsFail, eval_time: 15m, exp_alerts: []}
+
   - name: one failure of a rare call raises no alert
     interval: 1m
     input_series:

@@ -197,11 +197,12 @@ groups:
 
   - name: holdfast-requests
     rules:
+      # Without Unknown: as in etcd, it is the code of a lost lock or an empty election.
       - alert: HoldfastRequestsFail
         expr: |
           100 * sum by (job, instance, grpc_method) (rate(grpc_server_handled_total{
             job="holdfast",
-            grpc_code=~"DataLoss|DeadlineExceeded|Internal|ResourceExhausted|Unavailable|Unknown"
+            grpc_code=~"DataLoss|DeadlineExceeded|Internal|ResourceExhausted|Unavailable"
           }[5m]))
             / sum by (job, instance, grpc_method) (
               rate(grpc_server_handled_total{job="holdfast"}[5m])
@@ -220,7 +221,7 @@ groups:
       - alert: HoldfastRequestsFail
         expr: |
           100 * sum by (job, instance, grpc_method) (rate(grpc_server_handled_total{
-            job="holdfast", grpc_code=~"DataLoss|DeadlineExceeded|Internal|Unavailable|Unknown"
+            job="holdfast", grpc_code=~"DataLoss|DeadlineExceeded|Internal|Unavailable"
           }[5m]))
             / sum by (job, instance, grpc_method) (
               rate(grpc_server_handled_total{job="holdfast"}[5m])
