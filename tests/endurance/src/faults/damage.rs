@@ -9,7 +9,7 @@ use crate::activity::{Activity, Outcome};
 use crate::world::{Cluster, Member, Release};
 use crate::{
     operations::{is_claimed, remove_and_add},
-    retry::retry,
+    retry::{RECOVERY_TIMEOUT, retry},
 };
 use anyhow::{Context, Result, ensure};
 use bytes::Buf;
@@ -66,7 +66,7 @@ pub(super) async fn damage_tenant(activity: &mut Activity) -> Result<Outcome> {
     // The check of the repair does not read the copies of a move, so their damage can stay.
     let count_max = if claimed.is_some() { 1 } else { 2 };
     let members = &members[..one_of(&mut activity.random, [1, 1, count_max])];
-    // The name of a segment begins with the number of its tenant, which is 1 for `default`.
+    // The name of a segment begins with the number of its tenant.
     let segments = store_files(&members[0], "/segments/");
     let chosen = segments.choose(&mut activity.random);
     let number = chosen.and_then(|path| path.file_name()?.to_str()?.split('-').next());

@@ -72,8 +72,12 @@ pub(super) async fn roll_back(activity: &mut Activity) -> Result<Outcome> {
     let attempt = || async {
         let command = format!("tenant rollback {} {flags}", subject.name());
         subject.ctl().run(&command).await
-    })
-    .await?;
+    };
+    if attempt().await.is_err() {
+        // A moving tenant refuses a rollback, and one move could follow another for ever.
+        let _alone = subject.exclude_others();
+        retry(attempt).await?;
+    }
     subject.tenant.end_rewind(revision);
     Ok(Outcome::Completed)
 }
