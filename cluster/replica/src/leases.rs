@@ -118,8 +118,8 @@ pub enum RenewalError {
 pub struct Renewal {
     term: u64,
     ttls: Vec<i64>,
-    /// The renewed leases whose checkpoint must be reset, each as `(id, 0)`.
-    cleared: Vec<(i64, i64)>,
+    /// The renewed leases whose checkpoint must be reset, with the times of their renewals.
+    cleared: Vec<(i64, Millis)>,
     expired: Vec<i64>,
 }
 
@@ -156,10 +156,11 @@ impl Renewal {
                     .permit(&access, caller, id, LeaseUse::KeepAlive)
                     .map_err(RenewalError::Denied)?;
             }
-            let renewed = tenant.leases.renew(id, now());
+            let renewed_at = now();
+            let renewed = tenant.leases.renew(id, renewed_at);
             let renewed = renewed.map_err(|_| RenewalError::NotLeader)?;
             match renewed {
-                Some((_, true)) => renewal.cleared.push((id, 0)),
+                Some((_, true)) => renewal.cleared.push((id, renewed_at)),
                 None if tenant.leases.contains(id) => renewal.expired.push(id),
                 _ => {}
             }
@@ -180,8 +181,8 @@ impl Renewal {
     /// A command that resets the checkpoints of the renewed leases. The leader of [`Renewal::term`]
     /// must commit it before the client gets a response. Otherwise the next leader would continue
     /// from the old remaining time.
-    pub fn take_checkpoint_reset(&mut self) -> Option<Command> {
-        let cleared = std::mem::take(&mut self.cleared);
+    pub fn checkpoint_reset(&self) -> Option<Command> {
+        let cleared = Vec::from_iter(self.cleared.iter().map(|(id, _)| (*id, 0)));
         (!cleared.is_empty()).then_some(Command::LeaseCheckpoint(cleared))
     }
 
@@ -195,12 +196,13 @@ impl Renewal {
     ///
     /// # Errors
     /// [`RenewalError::NotLeader`].
-    pub fn finish(self, status: &Status) -> Result<Vec<i64>, RenewalError> {
-        let still_leads = status.leads() && status.term() == self.term;
-        if still_leads {
-            Ok(self.ttls)
-        } else {
-            Err(RenewalError::NotLeader)
+    pub fn finish(self, status: &Status, tenant: &Tenant) -> Result<Vec<i64>, RenewalError> {
+        if !status.leads() || status.term() != self.term {
+            return Err(RenewalError::NotLeader);
         }
+        for (id, renewed_at) in self.cleared {
+            tenant.leases.confirm_cleared(id, renewed_at);
+        }
+        Ok(self.ttls)
     }
 }

@@ -45,8 +45,11 @@ pub(crate) async fn expire_leases(worker: Arc<Worker>) {
                 node.state.clock.now(),
             );
         }
+        let round = node.state.lease_expiry.round.write().await;
         let commands = expiry.next_entry(&node.state.tenants, node.state.clock.now());
-        match propose_for_leases(node, expiry.term(), &commands).await {
+        let proposed = propose_for_leases(node, expiry.term(), &commands).await;
+        drop(round);
+        match proposed {
             Ok(()) => node.state.lease_expiry.round_finished.notify_waiters(),
             Err(error) => {
                 // After a leader change, the next leader does the work.

@@ -45,9 +45,10 @@ struct Lease {
     /// The remaining time that was last proposed as a checkpoint, 0 after a renewal. A checkpoint
     /// in the log with another value is from before the renewal, or from an earlier leader.
     proposed_secs: i64,
-    /// A renewal has asked to clear the checkpoint, and that is not applied yet. The next leader
-    /// may get the checkpoint alone, so later renewals must wait for the log, too.
-    awaits_clearing: bool,
+    /// When a renewal last found that a checkpoint may be on its way through the log, or [`NEVER`].
+    /// The next leader may get that checkpoint alone, so all renewals wait for the log until
+    /// [`LeaseTable::confirm_cleared`].
+    clearing_since: Millis,
     deadline: Millis,
     /// When the expiry queue returns it. Never later than the deadline, except for a retry.
     /// Renewals usually do not change it.
@@ -93,7 +94,7 @@ pub struct Renewal {
     pub ttl_secs: i64,
     /// The replicated state holds an older, shorter remaining time, or will soon. A restart would
     /// count from it, so propose [`LeaseTable::checkpoint`] with 0 before answering the renewal.
-    /// It stays set until that is applied.
+    /// It stays set until [`LeaseTable::confirm_cleared`].
     pub clear_checkpoint: bool,
 }
 
@@ -164,7 +165,7 @@ impl LeaseTable {
             ttl_secs: record.ttl_secs,
             checkpoint_secs: record.checkpoint_secs,
             proposed_secs: 0,
-            awaits_clearing: false,
+            clearing_since: NEVER,
             deadline: now,
             expiry_at: now,
             checkpoint_at: NEVER,
@@ -265,8 +266,10 @@ impl LeaseTable {
         };
         let ttl = Millis::from_secs(lease.ttl_secs);
         // After more than one interval, a checkpoint may be on its way through the log.
-        lease.awaits_clearing |= ttl.since(lease.deadline.since(now)) >= self.checkpoint_interval;
-        let clear_checkpoint = (lease.checkpoint_secs != 0 || lease.awaits_clearing)
+        if ttl.since(lease.deadline.since(now)) >= self.checkpoint_interval {
+            lease.clearing_since = now;
+        }
+        let clear_checkpoint = (lease.checkpoint_secs != 0 || lease.clearing_since != NEVER)
             && !is_planted(Defect::CheckpointNotCleared);
         // The queue keeps the earlier time and checks the lease again then, because renewals are
         // far more frequent than expiries.
@@ -286,6 +289,16 @@ impl LeaseTable {
             ttl_secs: lease.ttl_secs,
             clear_checkpoint,
         }))
+    }
+
+    /// Notes that the log has cleared the checkpoint as the renewal at `renewed_at` has asked.
+    /// [`LeaseTable::checkpoint`] cannot tell that: its 0 may precede a newer checkpoint.
+    pub fn confirm_cleared(&mut self, id: i64, renewed_at: Millis) {
+        if let Some(lease) = self.leases.get_mut(&id)
+            && lease.clearing_since <= renewed_at
+        {
+            lease.clearing_since = NEVER;
+        }
     }
 
     /// The lifetime of a lease, `None` if it is unknown. The remaining time is correct on the
@@ -528,7 +541,6 @@ impl LeaseTable {
         } else {
             0
         };
-        lease.awaits_clearing &= lease.checkpoint_secs != 0;
         let is_outdated =
             lease.checkpoint_secs != 0 && lease.checkpoint_secs != lease.proposed_secs;
         if self.primary && is_outdated {

@@ -500,7 +500,12 @@ fn renewals_wait_for_the_log_until_a_proposed_checkpoint_is_cleared() {
     // The disks hang, so the first renewal times out, and the client repeats it.
     assert!(waits(&mut table, 3_001));
     assert!(waits(&mut table, 3_008));
+    // The entry of a much older renewal is before the checkpoint in the log.
+    assert!(table.checkpoint(1, 0));
+    table.confirm_cleared(1, secs(0));
+    assert!(waits(&mut table, 3_008));
     assert!(table.checkpoint(1, 600) && table.checkpoint(1, 0));
+    table.confirm_cleared(1, secs(3_001));
     assert!(!waits(&mut table, 3_009));
 }
 

@@ -354,10 +354,10 @@ impl World {
             RenewalStep::Begin => {
                 let caller = Caller::Server;
                 let renewal = Renewal::begin(&status, &process.tenant, &caller, &[lease], || now);
-                let Ok(mut renewal) = renewal else {
+                let Ok(renewal) = renewal else {
                     return process.forget(ticket);
                 };
-                match renewal.take_checkpoint_reset() {
+                match renewal.checkpoint_reset() {
                     Some(command) => {
                         let (term, data) = (renewal.term(), server_command(&command));
                         process
@@ -378,7 +378,10 @@ impl World {
             }
             RenewalStep::Finish(renewal, started_at) => {
                 process.forget(ticket);
-                if renewal.finish(&status).is_ok_and(|ttls| ttls[0] > 0) {
+                if renewal
+                    .finish(&status, &process.tenant)
+                    .is_ok_and(|ttls| ttls[0] > 0)
+                {
                     let mut oracle = self.oracle();
                     oracle.renewed(lease, started_at);
                     oracle.counters.keep_alives += 1;

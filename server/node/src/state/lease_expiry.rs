@@ -6,7 +6,7 @@
 use holdfast_consensus::Status;
 use holdfast_state::Tenant;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 
 /// How often leases are checked for expiry: 500 ms, as in etcd.
 pub const LEASE_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -15,6 +15,9 @@ pub const LEASE_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// revokes them.
 #[derive(Default)]
 pub struct LeaseExpiry {
+    /// Held for writing from the choice of a round's commands until they are in the log. A renewal
+    /// waits for that before it resets a checkpoint, so that the reset cannot overtake it.
+    pub round: RwLock<()>,
     /// Notified when a request waits.
     pub round_requested: Notify,
     /// Notified after each round of revocations.

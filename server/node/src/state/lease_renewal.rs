@@ -41,10 +41,11 @@ pub async fn renew_leases(
     readable().await?;
     let now = || node.state.clock.now();
     let renewed_at = now();
-    let mut renewal =
+    let renewal =
         Renewal::begin(&node.raft.status, tenant, caller, leases, now).map_err(renewal_status)?;
     // A checkpointed remaining TTL must be reset in the log, or the next leader would use it.
-    if let Some(command) = renewal.take_checkpoint_reset() {
+    if let Some(command) = renewal.checkpoint_reset() {
+        drop(node.state.lease_expiry.round.read().await);
         node.raft
             .propose_in_term(renewal.term(), tenant.id, &command)
             .await
@@ -57,7 +58,9 @@ pub async fn renew_leases(
             .await;
     }
     readable().await?;
-    let ttls = renewal.finish(&node.raft.status).map_err(renewal_status)?;
+    let ttls = renewal
+        .finish(&node.raft.status, tenant)
+        .map_err(renewal_status)?;
     if now().since(renewed_at) > RESPONSE_DELAY_MAX {
         for (id, _) in leases.iter().zip(&ttls).filter(|(_, ttl)| **ttl > 0) {
             // A failure does not matter: the first renewal remains valid.

@@ -132,6 +132,11 @@ impl TenantLeases {
         Ok(renewal.map(|renewal| (renewal.ttl_secs, renewal.clear_checkpoint)))
     }
 
+    /// See [`LeaseTable::confirm_cleared`].
+    pub fn confirm_cleared(&self, id: i64, renewed_at: Millis) {
+        self.lock().confirm_cleared(id, renewed_at);
+    }
+
     /// Whether this member is the leader, which counts the time of leases.
     pub fn is_primary(&self) -> bool {
         self.lock().is_primary()
