@@ -56,7 +56,7 @@ pub use permission::{Permission, PermissionKind};
 pub use policy::{HTTP_POLICIES, HttpPolicy, POLICIES, Policy, http_policy, policy};
 pub use ranges::Grants;
 pub use required_access::{Demand, RequiredAccess, RequiredRole, Verb};
-pub use revocation::{CertificateIds, Revocation, RevocationId, RevocationTarget};
+pub use revocation::{CertificateIds, IssuingCa, Revocation, RevocationId, RevocationTarget};
 pub use role::Role;
 pub use spec::{AccessChanges, AccessSpec, UserSpec};
 pub use state::{AuthState, BindingError, ImportError, ImportedUser, RecordError};

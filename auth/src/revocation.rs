@@ -167,13 +167,25 @@ pub struct Revocation {
     pub revoked_by: Arc<str>,
 }
 
-/// The ids of all revocations that would apply to a client certificate, and its time of issue.
+/// The CA by which a client certificate belongs to a tenant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IssuingCa {
+    /// A CA of the listeners.
+    Platform,
+    /// A CA of the tenant, with the first bytes of the SHA-256 of its public key.
+    Tenant([u8; 16]),
+}
+
+/// What decides whether a client certificate is still accepted: the ids of all revocations that
+/// would apply to it, its time of issue, and its CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateIds {
     /// At most [`CertificateIds::IDS_MAX`].
     pub ids: Arc<[RevocationId]>,
     /// In seconds since 1970.
     pub issued_at: u64,
+    /// `None` in `default`, and if only a host name has selected the tenant.
+    pub ca: Option<IssuingCa>,
 }
 
 impl CertificateIds {
@@ -186,6 +198,7 @@ impl CertificateIds {
         chain: impl Iterator<Item = (&'a str, &'a [u8; 32])> + Clone,
         user: Option<&str>,
         issued_at: u64,
+        ca: Option<IssuingCa>,
     ) -> CertificateIds {
         // Three kinds of revocations apply: the client's serial number without an issuer, the
         // user's name, and the serial number with the issuer of any certificate in the chain.
@@ -201,6 +214,7 @@ impl CertificateIds {
         CertificateIds {
             ids: ids.take(Self::IDS_MAX).collect(),
             issued_at,
+            ca,
         }
     }
 }

@@ -50,6 +50,7 @@ fn decide(state: &AuthState) -> Option<Denied> {
         [("a", &INTERMEDIATE), ("b", &CA)].into_iter(),
         Some("ann"),
         100,
+        None,
     );
     state
         .access(&Caller::Anonymous.with_certificate(Some(&ids)))

@@ -6,7 +6,7 @@ use super::payer::Payer;
 use crate::metrics::Metrics;
 use crate::security::tenant_domain;
 use crate::security::tls::ListenerTls;
-use holdfast_auth::{Caller, Denied, User, token::OidcToken};
+use holdfast_auth::{Caller, Denied, IssuingCa, User, token::OidcToken};
 use holdfast_certs::CertificateIdentity;
 use holdfast_connections::connection_memory::{ConnectionMemory, over_share, retry_after};
 use holdfast_connections::large_responses::ResponseReservation;
@@ -25,8 +25,7 @@ use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
 use holdfast_shares::{Account, AccountClass, Charge, OverRate, Resource};
-use holdfast_state::{ClientCa, Refusal, Tenant, TenantRecord};
-use holdfast_storage::TenantId;
+use holdfast_state::{Refusal, Tenant, TenantRecord};
 use holdfast_traces::{Phase, Timeline, during, enter};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
@@ -56,6 +55,8 @@ pub(crate) struct Connection {
     pub(crate) identity: ConnectionIdentity,
     /// The client's certificate.
     pub(crate) certificate: Option<Arc<CertificateIdentity>>,
+    /// The CA by which the certificate belongs to the tenant.
+    pub(crate) ca: Option<IssuingCa>,
     /// The [`Tenant::ca_generation`] that was last found to accept the certificate.
     pub(crate) accepted_in_generation: AtomicU64,
     /// The TLS settings of the listeners, also for a connection without TLS.
@@ -99,15 +100,7 @@ impl Connection {
     /// Like [`Self::check_ca`], for this record of the tenant. The code is that of a closed
     /// connection, because a call that was under way may have had its effect.
     pub(crate) fn check_ca_in(&self, record: &TenantRecord) -> Result<(), Status> {
-        let is_accepted = match self.certificate.as_deref().filter(|_| self.is_of_tenant) {
-            Some(certificate) if certificate.ca_owner.is_some() => {
-                let has_issued =
-                    |ca: &ClientCa| hex::encode(ca.key_sha256) == certificate.ca_key_sha256;
-                record.client_cas.iter().any(has_issued)
-            }
-            Some(_) => record.accepts_platform_ca || self.tenant.id == TenantId::DEFAULT,
-            None => true,
-        };
+        let is_accepted = self.ca.is_none_or(|ca| record.accepts(ca));
         is_accepted.then_some(()).ok_or_else(|| {
             Status::unavailable("etcdserver: the tenant has removed the client certificate's CA")
         })

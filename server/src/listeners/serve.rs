@@ -240,6 +240,7 @@ async fn handle_connection(
             .authentication(node)
             .with_certificate(client.certificate_ids.as_ref()),
         certificate: identity,
+        ca: client.certificate_ids.as_ref().and_then(|ids| ids.ca),
         accepted_in_generation: 0.into(),
         tls: context.listeners.iter().find_map(|other| other.tls.clone()),
         audit_plans: Mutex::default(),

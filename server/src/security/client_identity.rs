@@ -2,7 +2,7 @@
 //! name to which it connects.
 
 use super::tenant_domain::tenant_label;
-use holdfast_auth::{Caller, CertificateIds};
+use holdfast_auth::{Caller, CertificateIds, IssuingCa};
 use holdfast_certs::CertificateIdentity;
 use holdfast_config::Profile;
 use holdfast_login::ConnectionIdentity;
@@ -100,7 +100,12 @@ impl ClientIdentity {
             true => CertifiedUser::OfTenant(user),
             false => CertifiedUser::NeedsLogin,
         };
-        let certificate_ids = certificate.map(|certificate| ids_of(certificate, &user));
+        let depends_on_ca = is_certified && found.tenant.id != TenantId::DEFAULT;
+        let ca = certificate
+            .filter(|_| depends_on_ca)
+            .map(issuing_ca)
+            .transpose()?;
+        let certificate_ids = certificate.map(|certificate| ids_of(certificate, &user, ca));
         let was_revoked = certificate_ids
             .as_ref()
             .is_some_and(|ids| found.tenant.auth().is_certificate_revoked(ids));
@@ -179,7 +184,20 @@ impl ClientIdentity {
     }
 }
 
-fn ids_of(certificate: &CertificateIdentity, user: &CertifiedUser) -> CertificateIds {
+fn issuing_ca(certificate: &CertificateIdentity) -> Result<IssuingCa, String> {
+    if certificate.ca_owner.is_none() {
+        return Ok(IssuingCa::Platform);
+    }
+    let hash = hex::decode(&certificate.ca_key_sha256).unwrap_or_default();
+    let start = hash.first_chunk().ok_or("the key of its CA is unknown")?;
+    Ok(IssuingCa::Tenant(*start))
+}
+
+fn ids_of(
+    certificate: &CertificateIdentity,
+    user: &CertifiedUser,
+    ca: Option<IssuingCa>,
+) -> CertificateIds {
     let chain = certificate
         .serials
         .iter()
@@ -192,7 +210,7 @@ fn ids_of(certificate: &CertificateIdentity, user: &CertifiedUser) -> Certificat
         .issued_at
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    CertificateIds::new(chain, user, issued_at.as_secs())
+    CertificateIds::new(chain, user, issued_at.as_secs(), ca)
 }
 
 /// The tenant that a certificate or a host name selects.

@@ -358,7 +358,7 @@ fn queued_auth_changes_are_bounded_and_keep_their_position() {
 #[test]
 fn a_revoked_certificate_is_refused_from_that_position_in_the_log_also_after_a_restart() {
     let write = |serial| {
-        let ids = CertificateIds::new([(serial, &[0; 32])].into_iter(), None, 0);
+        let ids = CertificateIds::new([(serial, &[0; 32])].into_iter(), None, 0, None);
         (
             TenantId::DEFAULT,
             Caller::Anonymous.with_certificate(Some(&ids)),

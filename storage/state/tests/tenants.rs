@@ -3,11 +3,11 @@
 use crate::group;
 use crate::group::{Group, founder};
 use bytes::Bytes;
-use holdfast_auth::{AuthChange, Caller, Denied, KeyRange};
+use holdfast_auth::{AuthChange, Caller, CertificateIds, Denied, IssuingCa, KeyRange};
 use holdfast_state::request::{Order, Put, Range, RevisionFilter};
 use holdfast_state::{
-    Command, CommandResponse, Refusal, Registration, ServingState, TenantChange, TenantError,
-    TenantLimit, TenantLimits, TenantMode, TenantUid, TenantUpdate,
+    ClientCa, Command, CommandResponse, Refusal, Registration, ServingState, TenantChange,
+    TenantError, TenantLimit, TenantLimits, TenantMode, TenantUid, TenantUpdate,
 };
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
@@ -248,6 +248,44 @@ fn client_cas_are_not_replaced_if_users_have_changed_since_the_authorization() {
     }
     let command = authorized_now(&mut group);
     assert!(group.apply_by(a, &root, &command).is_ok());
+}
+
+#[test]
+fn a_removed_ca_is_refused_from_that_position_in_the_log_also_after_a_restart() {
+    let mut group = Group::found(&[founder(1)]);
+    let a = create_tenant(&mut group, "a");
+    let root = root(&mut group, a);
+    let cas = [
+        IssuingCa::Platform,
+        IssuingCa::Tenant([1; 16]),
+        IssuingCa::Tenant([2; 16]),
+    ];
+    for number in [1, 2] {
+        let registration = Registration {
+            generation: number.into(),
+            client_cas: vec![ClientCa {
+                key_sha256: [number; 32],
+                subject_sha256: [number; 32],
+                not_after: 9,
+                sequence: 0,
+                certificate: Bytes::from_static(b"CA"),
+            }],
+            accepts_platform_ca: false,
+        };
+        let replace = Command::SetClientCas(registration, group.machine().position().index);
+        group.apply_by(a, &root, &replace).unwrap();
+        for ca in cas.repeat(2) {
+            let ids = CertificateIds::new([].into_iter(), None, 0, Some(ca));
+            let outcome = group.apply_by(a, &root.with_certificate(Some(&ids)), &put("k", 0));
+            let is_removed = ca != cas[usize::from(number)];
+            assert_eq!(
+                outcome.err(),
+                is_removed.then_some(Denied::Revoked.into()),
+                "{ca:?}"
+            );
+            group.restart(&[]);
+        }
+    }
 }
 
 /// The rule for leases is one of the whole group. It must not depend on when a member was restarted

@@ -6,9 +6,9 @@ use crate::command::codec::RESERVE;
 use crate::membership::token_key::TokenKeyRecord;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_auth::{
-    AccessChanges, AuthChange, Caller, CertificateIds, KeyRange, LimitChanges, OidcCaller,
-    PasswordHash, Permission, PermissionKind, Revocation, RevocationId, TokenEpochs, UserId,
-    UserLimit, bounds,
+    AccessChanges, AuthChange, Caller, CertificateIds, IssuingCa, KeyRange, LimitChanges,
+    OidcCaller, PasswordHash, Permission, PermissionKind, Revocation, RevocationId, TokenEpochs,
+    UserId, UserLimit, bounds,
 };
 use holdfast_codec::{ByteReader, ByteWriter, FormatError};
 use std::sync::Arc;
@@ -26,12 +26,24 @@ const OIDC: u8 = 5;
 /// follows.
 const CERTIFIED: u8 = 6;
 
+const NO_CA: u8 = 0;
+const PLATFORM_CA: u8 = 1;
+const TENANT_CA: u8 = 2;
+
 /// Writes a caller other than the server.
 pub(super) fn encode_caller(caller: &Caller, out: &mut Vec<u8>) {
     if let Some(certificate) = caller.certificate() {
         out.put_u8(CERTIFIED);
         out.put_varint(certificate.issued_at);
         encode_ids(&certificate.ids, out);
+        match certificate.ca {
+            None => out.put_u8(NO_CA),
+            Some(IssuingCa::Platform) => out.put_u8(PLATFORM_CA),
+            Some(IssuingCa::Tenant(key)) => {
+                out.put_u8(TENANT_CA);
+                out.put_slice(&key);
+            }
+        }
     }
     match caller.principal() {
         Caller::User { id, token: None } => {
@@ -134,6 +146,12 @@ pub(super) fn decode_caller(body: &mut Bytes) -> Result<Caller, DecodeError> {
     let certificate = CertificateIds {
         issued_at: body.take_varint()?,
         ids: decode_ids(body, CertificateIds::IDS_MAX)?,
+        ca: match body.take_u8()? {
+            NO_CA => None,
+            PLATFORM_CA => Some(IssuingCa::Platform),
+            TENANT_CA => Some(IssuingCa::Tenant(body.take_array()?)),
+            _ => return Err(DecodeError::Unknown("kind of CA")),
+        },
     };
     Ok(decode_principal(body)?.with_certificate(Some(&certificate)))
 }

@@ -10,7 +10,7 @@ use crate::request::{Compare, Op, Operand, Order, Range, Relation, RevisionFilte
 use crate::{ClientCa, TenantUid};
 use holdfast_auth::Caller;
 use holdfast_auth::{
-    CertificateIds, LimitChanges, PasswordHash, Permission, PermissionKind, Revocation,
+    CertificateIds, IssuingCa, LimitChanges, PasswordHash, Permission, PermissionKind, Revocation,
     RevocationId, RevocationTarget, TokenEpochs, UserId, UserLimit,
 };
 use proptest::prelude::*;

@@ -48,7 +48,7 @@ use backlogs::{Responder, Work};
 use bytes::Bytes;
 use executor::{Executor, unless_quarantined};
 use futures::channel::oneshot;
-use holdfast_auth::Caller;
+use holdfast_auth::{Caller, Denied};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::mvcc::Mvcc;
 use holdfast_storage::planted::{Defect, is_planted};
@@ -309,6 +309,10 @@ impl Machine {
             results.push(match self.entry_tenant(&mut all, id) {
                 // Removed since this was proposed.
                 None => at_once(Err(TenantError::NotFound.into())),
+                // The registry does not wait for backlogs, so this cannot be checked later.
+                Some(_) if self.tenants.has_removed_ca(id, &caller) => {
+                    at_once(Err(Denied::Revoked.into()))
+                }
                 Some(entry_state) if command.changes_platform() => at_once(
                     self.apply_platform_command(&entry_state.tenant, &caller, &command, now),
                 ),

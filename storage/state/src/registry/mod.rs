@@ -19,6 +19,7 @@ pub use record::registry_record_tenant;
 pub(crate) use record::{LAST_TENANT, LIMITS, TENANT};
 
 use bytes::Bytes;
+use holdfast_auth::IssuingCa;
 use holdfast_storage::{Change, TenantId};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
@@ -149,6 +150,17 @@ impl TenantRecord {
     /// When the first of its CAs expires, in seconds since the epoch.
     pub fn first_ca_expiry(&self) -> Option<u64> {
         self.client_cas.iter().map(|ca| ca.not_after).min()
+    }
+
+    /// Whether the certificates of a CA still belong to it.
+    pub fn accepts(&self, ca: IssuingCa) -> bool {
+        match ca {
+            IssuingCa::Platform => self.accepts_platform_ca,
+            IssuingCa::Tenant(key) => self
+                .client_cas
+                .iter()
+                .any(|ca| ca.key_sha256.starts_with(&key)),
+        }
     }
 
     /// Whether it is deleted, and can still be restored.

@@ -150,6 +150,17 @@ impl Tenants {
         }
     }
 
+    /// Whether a tenant has removed the CA of a caller's certificate. A lagging member still
+    /// forwards the requests of such a caller.
+    pub fn has_removed_ca(&self, id: TenantId, caller: &Caller) -> bool {
+        let ca = caller.certificate().and_then(|certificate| certificate.ca);
+        ca.is_some_and(|ca| {
+            self.registry()
+                .get(id)
+                .is_some_and(|record| !record.accepts(ca))
+        })
+    }
+
     /// The store behind the tenants.
     pub fn store(&self) -> &Arc<Store> {
         &self.store

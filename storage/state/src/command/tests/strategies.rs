@@ -144,12 +144,16 @@ fn revocation() -> impl Strategy<Value = Revocation> {
 pub(super) fn caller() -> impl Strategy<Value = Caller> {
     let token = any::<Option<(u64, u64)>>()
         .prop_map(|token| token.map(|(epoch, credential)| TokenEpochs { epoch, credential }));
+    let ca = any::<Option<[u8; 16]>>()
+        .prop_map(|key| key.map_or(IssuingCa::Platform, IssuingCa::Tenant));
     prop_oneof![
         Just(Caller::Server),
         Just(Caller::Anonymous),
-        (revocation_ids(), any::<u64>()).prop_map(|(ids, issued_at)| {
-            Caller::Anonymous.with_certificate(Some(&CertificateIds { ids, issued_at }))
-        }),
+        (revocation_ids(), any::<u64>(), proptest::option::of(ca)).prop_map(
+            |(ids, issued_at, ca)| {
+                Caller::Anonymous.with_certificate(Some(&CertificateIds { ids, issued_at, ca }))
+            }
+        ),
         (
             any::<u64>(),
             "[a-z:]{0,9}",
