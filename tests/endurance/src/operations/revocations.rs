@@ -79,7 +79,7 @@ impl Visitor {
     /// attempt that has timed out cannot undo a later change.
     async fn apply(&self, entries: String) -> Result<String> {
         let file = self.directory.join("access.yaml");
-        let role = format!("visitor: {{permissions: [{{access: read, prefix: {PREFIX}}}]}}");
+        let role = format!("visitor: {{permissions: [{{access: readwrite, prefix: {PREFIX}}}]}}");
         fs::write(&file, format!("roles:\n  {role}\n{entries}\n"))?;
         let command = format!("access apply -f {} --auth-revision", file.display());
         retry(|| async {

@@ -10,15 +10,22 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
 use holdfast_certs::ClientTls;
-use holdfast_tests::{Raw, RawWatch, cluster::lazy_client, watch_prefix, wire::get};
+use holdfast_tests::{
+    Raw, RawWatch,
+    cluster::lazy_client,
+    watch_prefix,
+    wire::{del, get, put},
+};
 use parking_lot::Mutex;
 use rand::seq::IndexedRandom;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 const CHECK: &str = "revoked";
-/// The keys that each credential may read. They change all the time.
+/// The keys that each credential may read and write. They change all the time.
 pub(super) const PREFIX: &str = "/registry/";
+/// Only revoked credentials try to create this key.
+const FORGED_KEY: &str = "/registry/forged";
 /// A member that takes longer is not asked further.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,6 +62,7 @@ impl Credential {
     async fn open_session(&self, port: u16, member: String) -> Result<Session> {
         let client = self.client(port);
         timeout(PROBE_TIMEOUT, client.range(get(PREFIX))).await??;
+        timeout(PROBE_TIMEOUT, client.delete(del(FORGED_KEY))).await??;
         let mut watch = RawWatch::open(&client);
         watch.request(watch_prefix(PREFIX)).await;
         let first = timeout(PROBE_TIMEOUT, watch.message()).await??;
@@ -74,9 +82,25 @@ impl Credential {
         }
     }
 
-    /// Checks that a session gets no event after `revision`, and cannot read.
+    /// If the write is applied without a response, the checker finds a revision without a cause.
+    async fn probe_write(&self, world: &World, client: &Raw, member: &str) {
+        // Format level 1 does not record the CA of a command.
+        if self.loses_ca && !world.is_finalized() {
+            return;
+        }
+        if let Ok(Ok(_)) = timeout(PROBE_TIMEOUT, client.put(put(FORGED_KEY, ""))).await {
+            self.report(world, member, "writes");
+        }
+    }
+
+    /// Checks that a session gets no event after `revision`, and can neither read nor write.
     async fn check_ended(&self, world: &World, mut session: Session, revision: i64) {
-        self.probe(world, &session.client, &session.member).await;
+        // Both at once, because a read waits until a lagging member has caught up.
+        let (client, member) = (&session.client, &session.member);
+        tokio::join!(
+            self.probe(world, client, member),
+            self.probe_write(world, client, member)
+        );
         let deadline = Instant::now() + PROBE_TIMEOUT;
         while let Ok(Ok(Some(response))) = timeout_at(deadline, session.watch.message()).await {
             let mut changes = response.events.iter().filter_map(|event| event.kv.as_ref());
