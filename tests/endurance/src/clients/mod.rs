@@ -36,6 +36,8 @@ const WORKLOAD: &str = "workload";
 const COMPACTION_INTERVAL_MILLIS: Range<u64> = 40_000..80_000;
 /// Even the smallest tenant writes six times as often while it is available.
 const SECONDS_PER_CHECKED_WRITE_MAX: u64 = 60;
+/// Rewinds and long outages of a watch leave a few responses without a history.
+const SKIPPED_PERCENT_MAX: u64 = 2;
 
 /// Whether a tenant has locks and other logins. In all tenants, these would take most of the CPU.
 fn has_all_features(index: usize) -> bool {
@@ -162,6 +164,13 @@ impl Clients {
         }
         let journal = &self.world.journal;
         journal.note(format_args!("checked: {totals:?}"));
+        let total = |kind| totals.get(kind).copied().unwrap_or(0);
+        let compared = total("reads") + total("writes") + total("watch responses");
+        if total("skipped") * 100 > compared * SKIPPED_PERCENT_MAX
+            || total("skipped rewinds") > total("rewinds").max(2)
+        {
+            journal.finding("coverage", "too many comparisons were skipped");
+        }
         for kind in [
             "watch responses",
             "ends of leases",
