@@ -111,15 +111,17 @@ impl NewFile {
         })
     }
 
+    /// Appends and syncs a part. One sync of a whole large file would occupy the disk for seconds,
+    /// and delay the raft log if that is on the same disk.
     pub(crate) fn append(mut self, part: &PutPayload) -> io::Result<NewFile> {
         part.iter()
             .try_for_each(|bytes| self.file.write_all(bytes))?;
+        sync(&self.file)?;
         Ok(self)
     }
 
-    /// Syncs the file, and gives it its final name. Returns `false` if that name exists.
+    /// Gives the file its final name. Returns `false` if that name exists.
     pub(crate) fn finish(self) -> io::Result<bool> {
-        sync(&self.file)?;
         let TemporaryName { directory, name } = &self.temporary;
         match linkat(directory, name, directory, &self.name, AtFlags::empty()) {
             Ok(()) => sync(directory).map(|()| true),
