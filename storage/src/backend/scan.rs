@@ -15,7 +15,12 @@ use crate::RecordKind;
 use crate::types::{LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
 use holdfast_threads::CpuYielder;
-use std::{collections::BTreeSet, iter::Peekable, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    iter::Peekable,
+    ops::Bound::{Included, Unbounded},
+    sync::Arc,
+};
 
 /// The location of a row in the merge.
 pub(super) enum RowSource {
@@ -250,13 +255,12 @@ impl StoreView {
     pub fn meta(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
         let mut found = self.snapshot.meta(prefix)?;
         for chunk in &self.chunks {
-            for (key, value) in &chunk.meta {
-                if key.starts_with(prefix) {
-                    match value {
-                        Some(value) => found.insert(key.clone(), value.clone()),
-                        None => found.remove(key),
-                    };
-                }
+            let from_prefix = chunk.meta.range::<[u8], _>((Included(prefix), Unbounded));
+            for (key, value) in from_prefix.take_while(|(key, _)| key.starts_with(prefix)) {
+                match value {
+                    Some(value) => found.insert(key.clone(), value.clone()),
+                    None => found.remove(key),
+                };
             }
         }
         Ok(found.into_iter().collect())
