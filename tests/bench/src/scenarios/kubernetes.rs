@@ -12,7 +12,7 @@ use crate::{
     },
     servers::{Deployment, Program},
 };
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use std::{
     ops::Range,
     thread::sleep,
@@ -43,6 +43,8 @@ pub(super) const RESOURCES: usize = 60;
 
 /// Gets, lists and compactions each have a connection, like each resource that changes.
 pub(super) const BUSY_CONNECTIONS: usize = NODE_WRITES.len() + 3;
+
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy)]
 pub(super) struct Kubernetes {
@@ -79,6 +81,7 @@ impl Kubernetes {
             jobs.extend(self.create(deployment, number)?);
         }
         store_all(&jobs)?;
+        wait_for_backup(&deployments[0])?;
         let due_rate: f64 = jobs.iter().filter_map(Job::rate).sum();
         let pids: Vec<_> = deployments.iter().flat_map(Deployment::pids).collect();
         let backup_age = |period: Range<Instant>| {
@@ -136,6 +139,21 @@ impl Kubernetes {
         let reads = [("pods", gets), ("others", lists), ("others", idle)];
         writes.into_iter().chain(reads).collect()
     }
+}
+
+/// Waits until the backup has the stored keys. They have arrived within seconds, and their upload
+/// would fill most of a short measurement.
+fn wait_for_backup(deployment: &Deployment) -> Result<()> {
+    let stored_at = Instant::now();
+    let is_behind = |age| age > stored_at.elapsed().as_secs_f64();
+    while deployment.backup_age_seconds().is_some_and(is_behind) {
+        ensure!(
+            stored_at.elapsed() < BACKUP_TIMEOUT,
+            "the backup does not get the stored keys"
+        );
+        sleep(Duration::from_secs(1));
+    }
+    Ok(())
 }
 
 impl Served {
