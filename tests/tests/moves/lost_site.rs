@@ -252,8 +252,10 @@ async fn an_earlier_state_or_a_repetition_revives_no_certificate_and_no_moved_te
     let third = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
     create_acme(&source, &ca).await;
     source.run(Tenant::Default, "tenant create left --out=left");
-    let (owner, leaked) = (root_of(&ca), root_of(&ca));
-    let client = Client::new(&source, 0, &owner);
+    let next_ca = TestCa::new("next").unwrap();
+    next_ca.itself().write(&source.path(""), "next").unwrap();
+    let (owner, leaked) = (root_of(&next_ca), root_of(&next_ca));
+    let client = Client::new(&source, 0, &root_of(&ca));
     let root = client.wait_accepted().await;
     run(&client, "lease grant 9000");
     run(&client, "lease grant 9000");
@@ -265,10 +267,14 @@ async fn an_earlier_state_or_a_repetition_revives_no_certificate_and_no_moved_te
         next_second()
     );
     archive.wait_current(&source).await;
-    // The revocation and the move happen after the restored time, but must stay in effect.
+    // The revocation, the new CA and the move come after the restored time, but must hold.
     root.revoke_credentials(vec![serial(&leaked.serial_hex)])
         .await
         .unwrap();
+    run(
+        &client,
+        "tenant set-client-ca next.crt --ca-key=next.key --force",
+    );
     succeeds(source.order_for("left", &format!("{} --accept=backup", third.to()))).await;
     archive.wait_current(&source).await;
     source.cluster.kill(0);
@@ -281,6 +287,8 @@ async fn an_earlier_state_or_a_repetition_revives_no_certificate_and_no_moved_te
     Client::new(&target, 0, &owner).wait_accepted().await;
     let thief = Client::new(&target, 0, &leaked).connect().await.unwrap();
     assert_revoked(thief.range(get("k")).await);
+    let record = target.run(Tenant::Default, "tenant get acme -w json");
+    assert_eq!(record.matches("BEGIN CERTIFICATE").count(), 1);
     // After `acme` has moved on, a repeated restore must not create a second copy.
     target.run(Tenant::Default, "tenant update acme --limit=leases=2");
     succeeds(target.order_for("acme", &third.to())).await;

@@ -359,7 +359,29 @@ impl RestoreRun<'_> {
         if tenants.is_empty() && missing.is_empty() {
             return Err("there is no tenant to restore".into());
         }
+        if selection.target != Target::Newest
+            && let Err(error) = self.use_newest_cas(&mut tenants)
+        {
+            report(&format!(
+                "Warning: the tenants get their CAs of that time: {error}."
+            ));
+        }
         Ok((tenants, missing))
+    }
+
+    /// A CA that was replaced after the restored time may be stolen, and the clients have left it.
+    fn use_newest_cas(&self, tenants: &mut [TenantRecord]) -> Result<(), Failure> {
+        let (registry, _) = self
+            .runtime
+            .block_on(self.recovery.registry(Target::Newest))?;
+        for record in tenants {
+            if let Some((_, newest)) = registry.with_uid(record.uid) {
+                record.client_cas.clone_from(&newest.client_cas);
+                record.accepts_platform_ca = newest.accepts_platform_ca;
+                record.generation = newest.generation;
+            }
+        }
+        Ok(())
     }
 
     /// The tenants that the source served. The smallest is first, so that most serve early.

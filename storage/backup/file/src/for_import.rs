@@ -9,7 +9,7 @@ use holdfast_proto::admin::{self, IssuerSpec, RoleBinding};
 use holdfast_proto::authpb::Permission;
 
 /// What each restore tells its user.
-pub const LOST_REVOCATIONS_WARNING: &str = "Warning: revocations after this backup are lost. Each tenant must repeat those that `holdfastctl cert list-revoked` lacks.";
+pub const LOST_REVOCATIONS_WARNING: &str = "Warning: revocations after this backup are lost. Each tenant must repeat those that `holdfastctl cert list-revoked` lacks, and any later replacement of its CA.";
 
 /// A lease without its keys and its owner.
 #[derive(Clone, Copy, Debug)]
