@@ -29,7 +29,8 @@ fn next_step(status: &Status) -> Option<&'static str> {
             "Delete keys and compact, or have the limit bytes raised. Then run `holdfastctl alarm disarm`."
         }
         (_, Some(RefusalReason::TenantLimit)) => {
-            "An administrator of the platform can raise it with `holdfastctl tenant update`."
+            "An administrator of the platform can raise it with `holdfastctl tenant update`, or \
+             for all tenants with the server's flag of that name, if there is one."
         }
         (ErrorKind::QuotaExceeded, Some(RefusalReason::User)) => {
             "Delete keys and compact, or have quota-bytes raised with `holdfastctl user limit`."
