@@ -321,9 +321,12 @@ static int open_file(int dir, const char *name, int flags, mode_t mode)
         return raw_open(dir, name, flags, mode);
     bool nameless = (flags & O_TMPFILE) == O_TMPFILE;
     if (nameless || !(flags & O_CREAT)) {
+        /* Otherwise `remove_if_gone` could miss this descriptor, and free its file. */
+        pthread_mutex_lock(&names_lock);
         int fd = raw_open(dir, name, flags & ~O_TRUNC, mode);
         if (fd >= 0)
             register_file(fd, nameless ? NULL : path, 0);
+        pthread_mutex_unlock(&names_lock);
         if (fd >= 0 && (flags & O_TRUNC))
             resize(fd, 0);
         return fd;

@@ -87,6 +87,16 @@ fn take(step: &[&str], held: &mut Vec<File>) -> io::Result<()> {
         ["mkdir", name] => fs::create_dir(name),
         ["clear", name] => fs::remove_dir_all(name),
         ["copy", from, to] => fs::copy(from, to).map(drop),
+        ["temporary", folder] => {
+            let work = || {
+                for _ in 0..100 {
+                    let file = tempfile::tempfile_in(folder).unwrap();
+                    (0..200).for_each(|at| file.write_all_at(b"a", at).unwrap());
+                }
+            };
+            thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(work))));
+            Ok(())
+        }
         _ => panic!("not a step: {step:?}"),
     }
 }
@@ -302,4 +312,13 @@ fn a_hung_call_succeeds_when_the_disk_is_healed() {
 fn write_at(path: &Path, offset: u64) {
     let file = OpenOptions::new().write(true).open(path).unwrap();
     file.write_all_at(b"x", offset).unwrap();
+}
+
+/// Such files reuse each other's inodes. Many descriptors make the search for an open one slow.
+#[test]
+fn temporary_files_of_several_threads_are_all_tracked() {
+    let disk = FaultDisk::new();
+    let steps = [vec!["hold a"; 400], vec!["mkdir t", "temporary t"]].concat();
+    assert!(run(&disk, &steps).is_empty());
+    assert_eq!(disk.writes(), 4 * 100 * 200);
 }
