@@ -41,6 +41,7 @@ pub(crate) fn check_duty(
     identity: &Identified,
     duty: Duty,
 ) -> Result<(), Status> {
+    connection.check_ca()?;
     let auth = connection.tenant.auth();
     match identity.stream_access(&auth) {
         Ok(access) if access.has_duty(duty) => Ok(()),

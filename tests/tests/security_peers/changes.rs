@@ -1,4 +1,4 @@
-//! Unary calls with a stolen member key: invalid membership changes and excessively long lists.
+//! Unary calls with a stolen member key: invalid membership changes, long lists and stale callers.
 
 use super::attacker::{PeerConnection, Target, frame};
 use super::messages::{command, varint};
@@ -9,6 +9,8 @@ use holdfast_tests::holdfast_only;
 const STOLEN: usize = 2;
 /// The gRPC code `InvalidArgument`.
 const INVALID: u32 = 3;
+/// The gRPC code `PermissionDenied`.
+const DENIED: u32 = 7;
 
 async fn connect(target: &Target, to: usize) -> PeerConnection {
     target.connect_as(STOLEN, to).await
@@ -170,4 +172,51 @@ async fn peer_calls_are_limited_in_size_and_number() {
     target
         .assert_serving("calls that never come to an end")
         .await;
+}
+
+/// A member that lags behind the removal sends such calls, too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
+async fn calls_for_a_deleted_user_or_a_removed_ca_are_denied() {
+    holdfast_only!();
+    let mut target = Target::start().await;
+    target.cluster.kill(STOLEN);
+    let leader = target.cluster.leader().await;
+    let (hello, tenant) = (Some(target.hello(STOLEN, leader)), 1);
+    // The callers are encoded by hand (docs/internals/formats.md). The user root has the id 3.
+    let permitted = vec![2, 3];
+    let of_removed_ca = [&[6, 0, 0, 2][..], &[9; 16], &permitted].concat();
+    for (caller, code) in [
+        (permitted, 0),
+        (of_removed_ca, DENIED),
+        (vec![2, 99], DENIED),
+    ] {
+        let audit = pb::AuditRequest {
+            hello: hello.clone(),
+            tenant,
+            caller: caller.clone().into(),
+            ..pb::AuditRequest::default()
+        };
+        let certificates = pb::CertificatesRequest {
+            hello: hello.clone(),
+            tenant,
+            caller: caller.clone().into(),
+            user: None,
+        };
+        let keep_alive = pb::KeepAliveRequest {
+            hello: hello.clone(),
+            tenant,
+            caller: caller.into(),
+            lease_ids: vec![1],
+        };
+        let mut connection = connect(&target, leader).await;
+        for (method, body) in [
+            ("Audit", frame(&audit)),
+            ("Certificates", frame(&certificates)),
+            ("KeepAlive", frame(&keep_alive)),
+        ] {
+            let response = connection.call(method, body).await.unwrap();
+            assert_eq!(response.code, code, "{method}: {response:?}");
+        }
+    }
 }

@@ -8,7 +8,7 @@ use crate::lifecycle::FatalError;
 use crate::raft::errors::propose_error_status;
 use crate::state::lease_renewal::renew_leases;
 use bytes::Bytes;
-use holdfast_auth::Caller;
+use holdfast_auth::{Caller, Denied, Duty};
 use holdfast_consensus::MemberChange;
 use holdfast_grpc_api::status;
 use holdfast_peer::{
@@ -56,6 +56,32 @@ impl PeerRequestHandler {
             Err(Status::failed_precondition("etcdserver: not leader"))
         }
     }
+}
+
+/// Checks a client for which another member asks. That member may lag behind a revocation, and this
+/// one has newer information to disclose.
+async fn authorize(
+    node: &Node,
+    tenant: &Tenant,
+    caller: Bytes,
+    duty: Duty,
+) -> Result<Caller, Status> {
+    let caller =
+        caller_from_bytes(caller).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let check = || {
+        if node.state.tenants.has_removed_ca(tenant.id, &caller) {
+            return Err(Denied::Revoked);
+        }
+        let has_duty = tenant.auth().stream_access(&caller)?.has_duty(duty);
+        has_duty.then_some(()).ok_or(Denied::NotPermitted)
+    };
+    if check().is_err() {
+        // This member may lag behind a grant.
+        let readable = node.linearizable(tenant).await;
+        readable.map_err(|error| propose_error_status(node, error))?;
+        check().map_err(status::denied)?;
+    }
+    Ok(caller)
 }
 
 impl PeerHandler for PeerRequestHandler {
@@ -299,9 +325,9 @@ impl PeerHandler for PeerRequestHandler {
     fn audit(&self, request: AuditRequest) -> ResponseFuture<'_, AuditResponse> {
         Box::pin(async move {
             let tenant = self.tenant(request.tenant)?;
+            let caller =
+                authorize(&self.node, &tenant, request.caller.clone(), Duty::Auditor).await?;
             let search = AuditSearch::new(&self.node, &tenant, &request)?;
-            let caller = caller_from_bytes(request.caller)
-                .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let accounts = &self.node.admission.accounts;
             let account = accounts.of_user(&tenant, request.account.into(), &caller);
             search.page(&account, request.cursor).await
@@ -324,11 +350,9 @@ impl PeerHandler for PeerRequestHandler {
         request: CertificatesRequest,
     ) -> ResponseFuture<'_, CertificatesResponse> {
         Box::pin(async move {
-            let traffic = self
-                .node
-                .admission
-                .traffic
-                .of(self.tenant(request.tenant)?.id);
+            let tenant = self.tenant(request.tenant)?;
+            authorize(&self.node, &tenant, request.caller, Duty::Monitoring).await?;
+            let traffic = self.node.admission.traffic.of(tenant.id);
             // A long list must not delay the raft messages on this thread.
             let list = tokio::task::spawn_blocking(move || {
                 traffic.certificates.list(request.user.as_deref())

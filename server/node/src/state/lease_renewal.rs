@@ -6,7 +6,7 @@
 
 use crate::Node;
 use crate::raft::errors;
-use holdfast_auth::Caller;
+use holdfast_auth::{Caller, Denied};
 use holdfast_consensus::Failure;
 use holdfast_grpc_api::status;
 use holdfast_replica::{Renewal, RenewalError};
@@ -39,6 +39,9 @@ pub async fn renew_leases(
             .map_err(|error| status::refused(&error))
     };
     readable().await?;
+    if node.state.tenants.has_removed_ca(tenant.id, caller) {
+        return Err(status::denied(Denied::Revoked));
+    }
     let now = || node.state.clock.now();
     let renewed_at = now();
     let renewal =

@@ -14,6 +14,7 @@ use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_proto::peer::{CertificatesRequest, CertificatesResponse};
 use holdfast_proto::{Rpc, admin as pb};
+use holdfast_state::caller_bytes;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,10 +51,12 @@ impl TenantsService<'_> {
             // A tenant has only one listing at a time on this member.
             let listing_lock = traffic.certificate_listing.clone().lock_owned().await;
             let local = traffic.certificates.list(wire.user.as_deref());
+            let caller = node.state.tenants.readable_caller(&call.identity()?.caller);
             let request = CertificatesRequest {
                 hello: None,
                 tenant: self.tenant.id.0,
                 user: wire.user,
+                caller: caller_bytes(caller).into(),
             };
             // A client must not be able to cancel the calls: many resets would close the
             // connections between the members.
