@@ -22,18 +22,42 @@ impl<M: StateMachine, D: Disk> Core<M, D> {
     ///
     /// # Errors
     /// [`MessageFault`]: what is wrong with the message.
-    pub fn needs_snapshot(&self, from: u64, message: Bytes) -> Result<bool, MessageFault> {
-        let raft = &self.node.raft;
+    pub fn needs_snapshot(&mut self, from: u64, message: Bytes) -> Result<bool, MessageFault> {
         let is_wanted = match message::decode(message.clone()) {
             Ok(PeerMessage::StateOffer(offer)) => self.wants_state(offer),
             _ => self.snapshot_message(from, message).map(|(message, at)| {
-                message.term >= raft.term && at.index > raft.raft_log.committed
+                let raft = &self.node.raft;
+                let (is_current, is_newer) = (
+                    message.term >= raft.term,
+                    at.index > raft.raft_log.committed,
+                );
+                if !is_newer && message.term == raft.term && from == raft.leader_id {
+                    self.acknowledge_committed(from, at);
+                }
+                is_current && is_newer
             }),
         };
         if is_wanted.is_err() {
             self.status.refused_messages.fetch_add(1, Ordering::Relaxed);
         }
         is_wanted
+    }
+
+    /// Tells the leader that this member has a snapshot's entries, by responding to an empty append
+    /// after them. Otherwise the leader would offer the snapshot until it has a newer one, and it
+    /// gets none if its quorum needs this member.
+    fn acknowledge_committed(&mut self, leader: u64, position: LogPosition) {
+        let append = Message {
+            msg_type: MessageType::MsgAppend,
+            from: leader,
+            to: self.node.raft.id,
+            term: self.node.raft.term,
+            index: position.index,
+            log_term: position.term,
+            ..Message::default()
+        };
+        // If the position is invalid, the snapshot is refused all the same.
+        let _ = self.step(leader, append);
     }
 
     /// Decodes and validates a `MsgSnapshot`. Also returns the snapshot's position.

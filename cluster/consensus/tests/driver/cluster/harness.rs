@@ -39,6 +39,8 @@ pub(crate) struct Cluster {
     pub(crate) incarnations: u64,
     pub(crate) snapshots: usize,
     pub(crate) drops_snapshots: bool,
+    /// The sender does not learn that a snapshot was installed.
+    pub(crate) loses_snapshot_results: bool,
     /// Bytes of all delivered messages.
     pub(crate) sent_bytes: usize,
     /// Bytes of log for members that were sent no snapshot.
@@ -179,11 +181,18 @@ impl Cluster {
                 Packet::Snapshot(..) if self.drops_snapshots => {}
                 Packet::Snapshot(message, view) => {
                     self.snapshots += 1;
-                    assert!(member.core.needs_snapshot(from, message.clone()).unwrap());
-                    assert!(member.core.receive_snapshot(from, message, view).unwrap());
+                    let is_needed = member.core.needs_snapshot(from, message.clone()).unwrap();
+                    assert!(is_needed || self.loses_snapshot_results);
+                    assert_eq!(
+                        member.core.receive_snapshot(from, message, view).unwrap(),
+                        is_needed
+                    );
                     self.advance_member(to);
+                    if is_needed && self.loses_snapshot_results {
+                        self.links.remove(&(to, from));
+                    }
                     if let Some(sender) = self.members.get_mut(&from) {
-                        sender.core.snapshot_sent(to, true);
+                        sender.core.snapshot_sent(to, !self.loses_snapshot_results);
                         self.advance_member(from);
                     }
                 }

@@ -169,3 +169,20 @@ fn a_leader_sends_a_snapshot_in_place_of_damaged_applied_entries() {
     assert_eq!(cluster.snapshots, 1);
     assert_eq!(cluster.numbers(offline), cluster.numbers(leader));
 }
+
+/// The leader does not learn of a repair's snapshot either.
+#[test]
+fn a_member_that_already_has_the_offered_snapshot_completes_the_quorum() {
+    let (mut cluster, [leader, behind, third]) = started();
+    cluster.cut.insert(behind);
+    cluster.write(leader, 20..300);
+    cluster.run();
+    cluster.checkpoint(leader);
+    cluster.cut = [third].into();
+    cluster.loses_snapshot_results = true;
+    cluster.run();
+    cluster.write(leader, 300..301);
+    cluster.run();
+    assert_eq!(cluster.numbers(behind), Vec::from_iter(0..301));
+    assert_eq!(cluster.snapshots, 2);
+}
