@@ -7,7 +7,9 @@ use holdfast_node::Node;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_node::raft::worker::Worker;
 use holdfast_replica::LeaseExpiry;
-use holdfast_state::{Command, ImportStep, Refusal, RollbackPhase, RollbackStep, TenantChange};
+use holdfast_state::{
+    Command, ImportStep, Refusal, RollbackPhase, RollbackStep, Tenant, TenantChange,
+};
 use holdfast_storage::TenantId;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -98,6 +100,7 @@ pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
+        let term = node.raft.status.term();
         if !node.raft.status.leads() {
             continue;
         }
@@ -105,8 +108,9 @@ pub(crate) async fn purge_tenants(worker: Arc<Worker>) {
         let expired = node.state.tenants.registry().due_for_purge(now);
         for id in expired {
             let command = Command::Tenant(TenantChange::Purge { id, now });
-            match worker
-                .propose_internal(&node.state.default_tenant, &command)
+            match node
+                .raft
+                .propose_in_term(term, TenantId::DEFAULT, &command)
                 .await
             {
                 Ok(_) => tracing::info!(tenant = %id, "removed a deleted tenant"),
@@ -127,6 +131,25 @@ const ROLLBACK_INTERVAL: Duration = Duration::from_secs(1);
 /// the time for which a client retries.
 const STAGING_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// Does not wait for a queued step. Only a leader may propose one, so it must not be forwarded.
+async fn propose_rollback_step(
+    node: &Node,
+    term: u64,
+    tenant: &Tenant,
+    step: RollbackStep,
+) -> Result<(), ProposeError> {
+    if tenant.lag.is_full() {
+        return Err(ProposeError::Failure(Failure::Overloaded));
+    } else if node.store.is_exhausted() {
+        return Err(ProposeError::StoreFull);
+    }
+    let commands = [(tenant.id, Command::Import(ImportStep::Rollback(step)))];
+    match node.raft.propose_all_in_term(term, &commands).await?.pop() {
+        None | Some(Ok(_) | Err(ProposeError::Queued)) => Ok(()),
+        Some(Err(error)) => Err(error),
+    }
+}
+
 /// Completes committed rollbacks, and discards abandoned ones. Tenants take turns, and one command
 /// is in flight. Runs as one task and never returns.
 pub(crate) async fn drive_rollbacks(worker: Arc<Worker>) {
@@ -135,6 +158,7 @@ pub(crate) async fn drive_rollbacks(worker: Arc<Worker>) {
     let (mut changes, mut staging) = (node.state.tenant_changes.clone(), HashMap::new());
     loop {
         let (before, mut is_running) = (std::mem::take(&mut staging), false);
+        let term = node.raft.status.term();
         let tenants = node.raft.status.leads().then(|| node.state.tenants.all());
         for tenant in tenants.unwrap_or_default() {
             let state = tenant.serving.transfers().rollback;
@@ -159,8 +183,7 @@ pub(crate) async fn drive_rollbacks(worker: Arc<Worker>) {
                     RollbackStep::Discard(state.id)
                 }
             };
-            let command = Command::Import(ImportStep::Rollback(step));
-            match worker.dispatch_internal(&tenant, &command).await {
+            match propose_rollback_step(node, term, &tenant, step).await {
                 Ok(()) => is_running = true,
                 Err(error) => {
                     tracing::warn!(tenant = %tenant.name(), %error, "cannot continue a rollback")

@@ -278,3 +278,48 @@ fn a_rollback_with_too_many_users_changes_neither_keys_nor_users() {
     assert_eq!(run("small", "get k"), "k\nold\n");
     assert_eq!(run("small", "user list"), "kube-apiserver\nroot\n");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
+async fn a_leader_that_hands_over_during_a_rollback_forwards_no_invalid_proposal() {
+    holdfast_only!();
+    let cluster = Cluster::start(3, ClusterOptions::new().steady());
+    let raw = cluster.raw(0);
+    let (mut import, id, parts) = (ImportClient::new(raw.carrier.clone()), 1, 300);
+    for part in 0..parts {
+        let row = admin::ImportRow {
+            key: format!("n{part}").into(),
+            ..Default::default()
+        };
+        let rows = row.encode_length_delimited_to_vec().into();
+        let request = admin::ImportStageRequest {
+            id,
+            part,
+            rows,
+            ..Default::default()
+        };
+        import.import_stage(request).await.unwrap();
+    }
+    let request = admin::ImportCommitRequest {
+        id,
+        parts,
+        auth_revision: 0,
+    };
+    import.import_commit(request).await.unwrap();
+    for turn in 0..20 {
+        cluster.lead(turn % 3).await;
+    }
+    let read = || async { raw.range(everything()).await.ok() };
+    assert_eq!(
+        eventually(PATIENCE, "the tenant serves", read).await.count,
+        300
+    );
+    for member in 0..3 {
+        assert!(
+            !cluster
+                .member(member)
+                .log()
+                .contains("another member was refused")
+        );
+    }
+}

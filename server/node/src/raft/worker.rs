@@ -352,7 +352,8 @@ impl Worker {
         }
     }
 
-    /// Commits a command of the server itself.
+    /// Commits a command of the server itself that any member may propose. The next leader would
+    /// take another one for an attack, so propose those in the leader's term.
     pub async fn propose_internal(
         &self,
         tenant: &Tenant,

@@ -16,10 +16,7 @@ use holdfast_tests::{
 use std::{
     array, fs,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -55,7 +52,8 @@ pub(crate) struct Cluster {
     /// Held from the destruction of a member's data until its repair or replacement, and while
     /// the previous release returns. So at most one member lacks data.
     pub(crate) redundancy: tokio::sync::Mutex<()>,
-    is_finalized: AtomicBool,
+    /// Each member's [`Member::log_mark`] at the finalization.
+    pub(crate) finalized_at: OnceLock<[u64; SIZE]>,
     ctl: Ctl,
 }
 
@@ -124,18 +122,22 @@ impl Cluster {
             network,
             certificates,
             redundancy: tokio::sync::Mutex::default(),
-            is_finalized: AtomicBool::new(release == Release::New),
+            finalized_at: match release {
+                Release::New => [0; SIZE].into(),
+                Release::Previous => OnceLock::new(),
+            },
             ctl,
         }))
     }
 
     /// Whether it is known to have the format level of the new release.
     pub(crate) fn is_finalized(&self) -> bool {
-        self.is_finalized.load(Ordering::SeqCst)
+        self.finalized_at.get().is_some()
     }
 
     pub(crate) fn mark_finalized(&self) {
-        self.is_finalized.store(true, Ordering::SeqCst);
+        self.finalized_at
+            .get_or_init(|| self.members.each_ref().map(|member| member.log_mark()));
     }
 
     /// The oldest release among its members.
