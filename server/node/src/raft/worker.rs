@@ -352,8 +352,8 @@ impl Worker {
         }
     }
 
-    /// Commits a command of the server itself that any member may propose. The next leader would
-    /// take another one for an attack, so propose those in the leader's term.
+    /// Commits a command of the server itself that any member may propose. For a command that only
+    /// a leader may propose, use `propose_in_term`: a new leader refuses it if it is forwarded.
     pub async fn propose_internal(
         &self,
         tenant: &Tenant,
