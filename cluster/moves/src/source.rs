@@ -178,7 +178,7 @@ impl MoveSender<'_> {
             }
             if bytes > FENCE_AFTER_BYTES {
                 self.report(CATCHING_UP);
-            } else if let Some(obstacle) = self.advance()? {
+            } else if let Some(obstacle) = self.advance(quarantine_changes)? {
                 self.report(&obstacle);
                 self.leader.pause(POLL_INTERVAL)?;
             }
@@ -197,7 +197,8 @@ impl MoveSender<'_> {
     }
 
     /// Commits the next phase after a short round, or returns why the source waits and serves.
-    fn advance(&mut self) -> Result<Option<String>, MoveError> {
+    /// `quarantine_changes` is the count from the beginning of this attempt.
+    fn advance(&mut self, quarantine_changes: u64) -> Result<Option<String>, MoveError> {
         let last = self.running_move()?;
         if last.phase == MovePhase::Copying {
             return self.commit(MoveStep::Follow).map(|()| None);
@@ -220,10 +221,12 @@ impl MoveSender<'_> {
         self.adopt_revocations()?;
         // Repeat the offer, so that the tenant is not fenced for a target that is down or has no
         // space for it.
-        match self.call(Some(Step::Offer(offer)))?.state() {
-            CopyState::Following => self.commit(MoveStep::Fence).map(|()| None),
-            _ => Err(lost_copy()),
+        if self.call(Some(Step::Offer(offer)))?.state() != CopyState::Following {
+            return Err(lost_copy());
         }
+        // After a repair the copy may have to begin again, which is possible only before the fence.
+        self.tenant.quarantine.check_since(quarantine_changes)?;
+        self.commit(MoveStep::Fence).map(|()| None)
     }
 
     /// Adds what this member's files revoke to the tenant's own list, which moves with it.

@@ -69,7 +69,10 @@ async fn a_move_completes_although_a_repair_has_dropped_a_deletion_that_the_targ
     let _ = source.root().hash_kv(0).await;
     repaired(&source.cluster, 0, 1).await;
 
+    // The round that has waited for the target must not be followed by the fence.
+    let finish = source.order("--finish");
+    finish.errors.wait_after(0, "following", PATIENCE).unwrap();
     target.gate.set(Rule::Open).await;
-    succeeds(source.order("--finish")).await;
+    succeeds(finish).await;
     assert_eq!(arrived_keys(&target).await, ["b", "c"]);
 }
