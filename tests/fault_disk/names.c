@@ -168,20 +168,22 @@ static int meet(const char *path, const struct stat *found, int type, struct FTW
     if (strcmp(path, root) == 0)
         return 0;
     if (type == FTW_F && S_ISREG(found->st_mode))
-        control->used_bytes += (int64_t)found->st_blocks * 512;
+        control->used_bytes += (int64_t)found->st_blocks * 512 / (int64_t)found->st_nlink;
     if (!importing)
         return 0;
     const char *relative = path + strlen(root) + 1;
     if (type == FTW_D) {
         begin_name_change('m', 0, relative, "");
     } else {
-        uint64_t id = ++control->next_id;
+        int fd = raw_open(AT_FDCWD, path, O_RDONLY, 0);
+        /* All hard links of a file have its id. */
+        struct file *linked = find_file(fd);
+        uint64_t id = linked != NULL ? linked->id : ++control->next_id;
         begin_name_change('c', id, relative, "");
         bind_inode(found->st_ino, id);
         char name[64];
         snprintf(name, sizeof name, "files/%ju", (uintmax_t)id);
         raw_close(raw_open(state_dir, name, O_WRONLY | O_CREAT, 0600));
-        int fd = raw_open(AT_FDCWD, path, O_RDONLY, 0);
         struct file *file = fd < 0 ? NULL : register_file(fd, relative, id);
         if (file == NULL)
             fatal("only files and directories can be followed, not", path);

@@ -217,6 +217,7 @@ impl FaultDisk {
         // Build the surviving files in a new directory, which then replaces the old one.
         let next = self.folder.join("next");
         fs::create_dir(&next).unwrap();
+        let mut first_names = BTreeMap::<u64, PathBuf>::new();
         for (path, node) in &left {
             let target = next.join(path);
             let old = match node {
@@ -226,7 +227,11 @@ impl FaultDisk {
             let old = old.map(|path| self.root().join(path));
             match node {
                 Node::Directory => fs::create_dir(&target).unwrap(),
+                Node::File(id) if first_names.contains_key(id) => {
+                    fs::hard_link(&first_names[id], &target).unwrap();
+                }
                 Node::File(id) => {
+                    first_names.insert(*id, target.clone());
                     let medium = self.medium(*id);
                     if let Some(old) = &old {
                         let present = File::open(old).unwrap();

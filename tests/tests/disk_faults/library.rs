@@ -83,6 +83,7 @@ fn take(step: &[&str], held: &mut Vec<File>) -> io::Result<()> {
             Ok(())
         }
         ["rename", from, to] => fs::rename(from, to),
+        ["link", from, to] => fs::hard_link(from, to),
         ["remove", name] => fs::remove_file(name),
         ["mkdir", name] => fs::create_dir(name),
         ["clear", name] => fs::remove_dir_all(name),
@@ -321,4 +322,19 @@ fn temporary_files_of_several_threads_are_all_tracked() {
     let steps = [vec!["hold a"; 400], vec!["mkdir t", "temporary t"]].concat();
     assert!(run(&disk, &steps).is_empty());
     assert_eq!(disk.writes(), 4 * 100 * 200);
+}
+
+#[test]
+fn hard_links_stay_one_file_through_power_cuts() {
+    let disk = FaultDisk::new();
+    for steps in [
+        &["write a 0 1 x", "sync a", "link a b", "sync ."][..],
+        &["write b 1 1 y", "sync b"],
+    ] {
+        assert_eq!(run(&disk, steps), [""; 0]);
+        disk.power_cut(0);
+    }
+    for name in ["a", "b"] {
+        assert_eq!(contents(&disk, name).unwrap(), b"xy");
+    }
 }
