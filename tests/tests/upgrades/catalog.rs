@@ -87,9 +87,8 @@ async fn a_full_disk_or_a_power_cut_during_the_conversion_loses_nothing() {
         server.terminate();
         disk.heal();
         let fault = disk.inject(&Fault::failed_sync("/catalog").after(syncs));
-        let restarted = Server::try_start(disk.options());
         let mut is_converted = false;
-        if let Ok(mut server) = restarted {
+        if server.try_restart().is_ok() {
             let has_ended =
                 async || (disk.hits(fault) > 0 || server.log().contains(CONVERTED)).then_some(());
             eventually(PATIENCE, "the conversion ends", has_ended).await;
