@@ -362,8 +362,9 @@ impl PeerNet {
     }
 
     /// Sends a snapshot. `pieces` is read only as fast as the receiver accepts data.
-    /// [`PeerHandler::on_snapshot_sent`] is called with the result. At most one snapshot is sent to
-    /// each member, and two in total; others wait.
+    /// [`PeerHandler::on_snapshot_sent`] is called with the result. Two snapshots are sent at a
+    /// time, and others wait. A second one for the same member is dropped, and has no result of its
+    /// own.
     pub fn send_snapshot(&self, to: u64, message: Bytes, pieces: SnapshotPieces) {
         let Some(handler) = self.shared.handler.get() else {
             return;

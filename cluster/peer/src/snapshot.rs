@@ -54,31 +54,49 @@ pub(super) async fn send(
     let Some(link) = link else {
         return handler.on_snapshot_sent(to, false);
     };
-    let Some(_turn) = SendingGuard::take(&link) else {
-        tracing::warn!("remote-peer-id" = %format_args!("{to:x}"), "not sending a snapshot: this member is already receiving one");
-        return handler.on_snapshot_sent(to, false);
+    // The running transfer reports for both. After a failure, raft would ask again at once.
+    let Some(guard) = SendingGuard::take(&link) else {
+        return;
     };
+    let is_sent = attempt(&shared, &*handler, &link, to, message, pieces).await;
+    // In this order, a result follows each request that was dropped above.
+    drop(guard);
+    handler.on_snapshot_sent(to, is_sent);
+}
+
+/// Waits for a turn, makes the transfer, and pauses after a failure. Returns whether it succeeded.
+async fn attempt(
+    shared: &Shared,
+    handler: &dyn PeerHandler,
+    link: &Link,
+    to: u64,
+    message: Bytes,
+    pieces: SnapshotPieces,
+) -> bool {
+    tracing::info!(member = format!("{to:x}"), "sending a snapshot");
     let turn = tokio::select! {
         turn = shared.sending.acquire() => turn,
-        () = wait_for_low_disk(&*handler) => {
+        () = wait_for_low_disk(handler) => {
             drop(pieces);
-            return handle_low_disk(&*handler, to).await;
+            pause_for_low_disk(to).await;
+            return false;
         }
     };
     let Ok(permit) = turn else {
-        return;
+        return false;
     };
     let started_at = Instant::now();
     shared.metrics.snapshot_send_began(to);
     let result = tokio::select! {
-        result = transfer(&shared, &*handler, &link, message, pieces) => Some(result),
-        () = wait_for_low_disk(&*handler) => None,
+        result = transfer(shared, handler, link, message, pieces) => Some(result),
+        () = wait_for_low_disk(handler) => None,
     };
     let took = started_at.elapsed();
     let is_sent = matches!(result, Some(Ok(_)));
     shared.metrics.snapshot_send_ended(to, took, is_sent);
     let Some(result) = result else {
-        return handle_low_disk(&*handler, to).await;
+        pause_for_low_disk(to).await;
+        return false;
     };
     match &result {
         Ok(bytes) => {
@@ -105,7 +123,7 @@ pub(super) async fn send(
             tokio::time::sleep(pause).await;
         }
     }
-    handler.on_snapshot_sent(to, is_sent);
+    is_sent
 }
 
 /// Completes when the transfer must be aborted: the disk is nearly full, and the store has grown,
@@ -123,14 +141,13 @@ async fn wait_for_low_disk(handler: &dyn PeerHandler) {
     }
 }
 
-/// Handles a transfer that was aborted for lack of disk space.
-async fn handle_low_disk(handler: &dyn PeerHandler, to: u64) {
+/// Logs a transfer that was aborted for lack of disk space, and delays the next one.
+async fn pause_for_low_disk(to: u64) {
     tracing::warn!(
         "remote-peer-id" = %format_args!("{to:x}"),
         "aborted sending a snapshot: the local disk is nearly full, and the store cannot free space while the snapshot is read"
     );
     tokio::time::sleep(LOW_DISK_PAUSE).await;
-    handler.on_snapshot_sent(to, false);
 }
 
 /// Ensures that only one snapshot at a time is sent to a member.

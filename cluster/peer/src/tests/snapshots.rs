@@ -1,6 +1,7 @@
 use super::*;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::RecvTimeoutError;
 
 const PIECE: usize = 200 << 10;
 /// Bytes that the reader can be ahead while the receiver accepts nothing: the flow-control window
@@ -183,23 +184,18 @@ fn a_transfer_fails_at_once_if_the_receiver_refuses_to_begin() {
 }
 
 #[test]
-fn a_member_gets_one_snapshot_at_a_time() {
+fn a_second_snapshot_for_a_member_is_dropped_and_shares_the_result_of_the_first() {
     let transfer = transfer(Ok(()));
-    let (go, wait) = channel::<()>();
-    let wait = Mutex::new(wait);
-    // The reader blocks the first transfer.
-    let held = transfer.pieces(1).inspect(move |_| {
-        let _ = wait.lock().recv_timeout(TIMEOUT);
-    });
-    transfer.send(held);
-    transfer.send(transfer.pieces(1));
-    transfer.sent(false);
-    // The second snapshot was not even read.
-    assert!(transfer.read.load(Ordering::SeqCst) <= PIECE);
-    transfer.read.store(AHEAD, Ordering::SeqCst);
-    let _ = go.send(());
+    let go = transfer.send_first_half();
+    let (read, reads) = channel();
+    transfer.send(transfer.pieces(1).inspect(move |_| read.send(()).unwrap()));
+    assert_eq!(
+        reads.recv_timeout(TIMEOUT),
+        Err(RecvTimeoutError::Disconnected)
+    );
+    drop(go);
     transfer.sent(true);
-    assert_eq!(transfer.end(), Ok(PIECE));
+    assert_eq!(transfer.end(), Ok(2 * PIECE));
 }
 
 #[test]

@@ -37,7 +37,6 @@ impl Peers<StoreView> for RaftTransport {
         });
         self.net.send(messages.collect::<Vec<_>>());
         for (to, message, view) in snapshots {
-            tracing::info!(member = format!("{to:x}"), "sending a snapshot");
             let cluster = self.cluster;
             let pieces = snapshot_pieces(move || SnapshotReader::new(view, cluster));
             self.net.send_snapshot(to, message, pieces);
