@@ -4,20 +4,22 @@
 //! because a write may have been acknowledged since that began.
 //!
 //! A round's context is never reused. Raft silently ignores a context that it has already, and a
-//! late response to an earlier round must not count for this one. If a round is lost, with its
-//! messages, its leader or its term, a new one begins with a new context. This is correct for the
-//! reads: they only see a later state.
+//! late response to an earlier round must not count for this one. If a round is overdue, or has
+//! lost its leader or its term, a new one begins with a new context. This is correct for the reads:
+//! they only see a later state. An overdue round stays valid, because its response may only be
+//! slow. Otherwise no read would complete while all round trips exceed the deadline.
 
 use crate::submission::Ticket;
 use bytes::BufMut;
 use holdfast_storage::planted::{Defect, is_planted};
 use std::collections::VecDeque;
 
-/// Rounds in flight. Beyond it, reads wait, and share the next round.
+/// Rounds in flight. Beyond it, reads wait for a response, or until all rounds are overdue.
 const ROUNDS_MAX: usize = 8;
 
 struct ReadIndexRound {
     context: Vec<u8>,
+    /// Empty if the round only repeats overdue ones.
     tickets: Vec<Ticket>,
     /// The tick at which it began.
     since: u64,
@@ -90,8 +92,8 @@ impl Reads {
         tickets
     }
 
-    /// The context of a round to begin now. That is needed if reads wait, or if a round was lost:
-    /// its term or leader has changed, or it began before `deadline`.
+    /// The context of a round to begin now. That is needed if reads wait, if a round's term or
+    /// leader has changed, or if the newest round began before `deadline`.
     pub(crate) fn begin(
         &mut self,
         term: u64,
@@ -99,12 +101,14 @@ impl Reads {
         now: u64,
         deadline: u64,
     ) -> Option<Vec<u8>> {
-        let is_lost = |round: &mut ReadIndexRound| {
-            round.term != term || round.leader != leader || round.since < deadline
+        let is_obsolete = |round: &mut ReadIndexRound| {
+            round.term != term || round.leader != leader || round.tickets.is_empty()
         };
-        while let Some(lost) = self.in_flight.pop_front_if(is_lost) {
-            self.oldest = self.oldest.min(lost.oldest);
-            self.waiting.extend(lost.tickets);
+        while let Some(round) = self.in_flight.pop_front_if(is_obsolete) {
+            if !round.tickets.is_empty() {
+                self.oldest = self.oldest.min(round.oldest);
+                self.waiting.extend(round.tickets);
+            }
         }
         if is_planted(Defect::ReadWithoutRound) && !self.waiting.is_empty() {
             self.confirmed.push_back(ConfirmedReads {
@@ -113,7 +117,9 @@ impl Reads {
                 tickets: std::mem::take(&mut self.waiting),
             });
         }
-        if leader == 0 || self.in_flight.len() == ROUNDS_MAX || self.waiting.is_empty() {
+        let is_overdue = self.in_flight.back().is_some_and(|it| it.since < deadline);
+        let takes_reads = self.in_flight.len() < ROUNDS_MAX && !self.waiting.is_empty();
+        if leader == 0 || !(is_overdue || takes_reads) {
             return None;
         }
         if !is_planted(Defect::ReusedReadContext) {
@@ -127,7 +133,7 @@ impl Reads {
             context: context.clone(),
             tickets: std::mem::take(&mut self.waiting),
             since: now,
-            oldest: std::mem::replace(&mut self.oldest, u64::MAX),
+            oldest: std::mem::replace(&mut self.oldest, u64::MAX).min(now),
             term,
             leader,
         });
@@ -198,6 +204,30 @@ mod tests {
         reads.confirm(&second, 6);
         assert_eq!(reads.take_readable(5), []);
         assert_eq!(reads.take_readable(6), [late]);
+    }
+
+    #[test]
+    fn the_response_to_an_overdue_round_or_to_its_repetition_serves_its_reads() {
+        for answered in 0..2 {
+            let mut reads = Reads::new(1, 1);
+            reads.add(vec![Ticket::NOBODY], 0);
+            let contexts = [0, 1].map(|now| reads.begin(1, 1, now, now).unwrap());
+            assert_eq!(reads.begin(1, 1, 1, 1), None);
+            reads.confirm(&contexts[answered], 5);
+            assert_eq!(reads.take_readable(5).len(), 1);
+            assert_eq!(reads.begin(1, 1, 2, 2), None);
+        }
+    }
+
+    #[test]
+    fn repetitions_end_when_their_reads_time_out() {
+        let mut reads = Reads::new(1, 1);
+        reads.add(vec![Ticket::NOBODY], 0);
+        assert!((0..20).all(|now| reads.begin(1, 1, now, now).is_some()));
+        assert_eq!(reads.take_before(1).len(), 1);
+        assert_eq!(reads.begin(1, 1, 20, 20), None);
+        reads.add(vec![Ticket::NOBODY], 20);
+        assert_eq!(reads.take_before(20), []);
     }
 
     #[test]
