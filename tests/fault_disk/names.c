@@ -167,7 +167,7 @@ static int meet(const char *path, const struct stat *found, int type, struct FTW
     (void)position;
     if (strcmp(path, root) == 0)
         return 0;
-    if (type == FTW_F && S_ISREG(found->st_mode))
+    if (type == FTW_F && S_ISREG(found->st_mode) && found->st_nlink > 0)
         control->used_bytes += (int64_t)found->st_blocks * 512 / (int64_t)found->st_nlink;
     if (!importing)
         return 0;
