@@ -57,6 +57,25 @@ fn every_page_is_in_the_table_of_contents() {
 }
 
 #[test]
+fn pages_install_the_image_of_this_version() {
+    let mut wrong = Vec::new();
+    for path in pages() {
+        let page = fs::read_to_string(root().join(&path)).unwrap();
+        for (number, line) in (1..).zip(page.lines()) {
+            let is_other_version = |tag: &str| {
+                tag.starts_with(|first: char| first.is_ascii_digit())
+                    && !tag.starts_with(env!("CARGO_PKG_VERSION"))
+            };
+            let tags = [" tag: ", " holdfast:"].map(|start| line.split(start).skip(1));
+            if tags.into_iter().flatten().any(is_other_version) {
+                wrong.push(format!("{}:{number}", path.display()));
+            }
+        }
+    }
+    none("image tags that are not the version in Cargo.toml", &wrong);
+}
+
+#[test]
 fn a_long_cell_is_found() {
     let (half, full) = ("x".repeat(50), "ä".repeat(100));
     let page = format!(
