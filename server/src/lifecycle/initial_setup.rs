@@ -1,37 +1,32 @@
 //! Setup between the first leader election and serving clients. A new cluster of profile `strict`
 //! gets a root user and authentication; every member publishes its token key.
+//!
+//! A broken link or a leader change can lose a proposal. So each is repeated until the state shows
+//! its effect, without a timeout, as a starting member also waits for a leader without one.
 
-use holdfast_auth::{AuthChange, Caller, ROOT};
+use super::startup::wait_until_readable;
+use holdfast_auth::{AuthChange, ROOT};
 use holdfast_config::ConfigError;
-use holdfast_consensus::{Failure, Submission, Ticket};
 use holdfast_login::login::LoginError;
 use holdfast_login::{TokensError, unix_now};
-use holdfast_node::Node;
+use holdfast_node::{Node, raft::propose::ProposeError};
 use holdfast_state::{Command, Refusal};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Why the initial setup failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InitialSetupError {
-    #[error("cannot commit the initial auth setup or this member's token key: {0}")]
-    Refused(Failure),
-    #[error(transparent)]
-    NotFinalized(#[from] Refusal),
+    #[error("the cluster has refused this member's token key: {0}")]
+    KeyRefused(Refusal),
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
     Tokens(#[from] TokensError),
     #[error("cannot use ETCD_ROOT_PASSWORD: {0}")]
     RootPassword(#[from] LoginError),
-    #[error(
-        "timed out waiting for the initial auth setup or this member's token key to be applied"
-    )]
-    TimedOut,
 }
 
-/// Much longer than a healthy disk needs to write an entry.
-const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
-const STATE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Enables authentication in a new cluster if the settings require it. `root` logs in with a
 /// certificate of that name, or with the password that the container image was given.
@@ -58,18 +53,6 @@ pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
         }
         None => None,
     };
-    // Only the leader proposes the setup. Other members wait until it is applied, or until they
-    // lead.
-    let started_at = Instant::now();
-    while !node.raft.status.leads() {
-        if !is_new_cluster(node) {
-            return Ok(());
-        }
-        if started_at.elapsed() > SETUP_TIMEOUT {
-            return Err(InitialSetupError::TimedOut);
-        }
-        tokio::time::sleep(STATE_POLL_INTERVAL).await;
-    }
     let root = || ROOT.to_owned();
     let changes = [
         AuthChange::RoleAdd { name: root() },
@@ -83,8 +66,26 @@ pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
         },
         AuthChange::Enable,
     ];
-    submit(node, changes.map(Command::Auth).into())?;
-    wait_until(|| node.state.default_tenant.auth().is_enabled()).await?;
+    // One entry, so that all or none are applied.
+    let tenant = &node.state.default_tenant;
+    let commands = changes.map(|change| (tenant.id, Command::Auth(change)));
+    while is_new_cluster(node) {
+        // Only the leader may propose the setup. Others wait until it is applied, or they lead.
+        if node.raft.status.leads() {
+            let term = node.raft.status.term();
+            let outcome = node.raft.propose_all_in_term(term, &commands).await;
+            match outcome.and_then(|results| results.into_iter().collect::<Result<Vec<_>, _>>()) {
+                Ok(_) => break,
+                Err(error) => tracing::debug!(%error, "cannot enable authentication yet"),
+            }
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    // The first command ends the loop, but no client may be served before the last one.
+    wait_until_readable(node).await;
+    if !tenant.auth().is_enabled() {
+        return Ok(());
+    }
     let credential = match node.config.root_password {
         Some(_) => "the password of",
         None => "a certificate for",
@@ -120,43 +121,16 @@ pub(crate) async fn publish_token_key(node: &Node) -> Result<(), InitialSetupErr
         ),
         key,
     };
-    submit(node, vec![publish])?;
-    wait_until(|| {
-        node.state
-            .tenants
-            .token_keys()
-            .iter()
-            .any(|known| known.kid == kid)
-    })
-    .await
-}
-
-/// Submits several commands as one log entry, so that all or none are applied.
-fn submit(node: &Node, commands: Vec<Command>) -> Result<(), InitialSetupError> {
-    let mut submission = Submission::default();
-    for command in &commands {
-        node.state.tenants.check_readable(command)?;
-        command.encode(
-            node.state.default_tenant.id,
-            &Caller::Server,
-            &mut submission.data,
-        );
-        // The caller checks the state instead of waiting for results.
-        submission.tickets.push(Ticket::NOBODY);
-    }
-    node.raft
-        .group
-        .submit(submission)
-        .map_err(InitialSetupError::Refused)
-}
-
-async fn wait_until(done: impl Fn() -> bool) -> Result<(), InitialSetupError> {
-    let started_at = Instant::now();
-    while !done() {
-        if started_at.elapsed() > SETUP_TIMEOUT {
-            return Err(InitialSetupError::TimedOut);
+    let (tenants, tenant) = (&node.state.tenants, node.state.default_tenant.id);
+    while !tenants.token_keys().iter().any(|known| known.kid == kid) {
+        match node.raft.propose(tenant, &publish).await {
+            Ok(_) => break,
+            Err(ProposeError::Refused(refusal)) => {
+                return Err(InitialSetupError::KeyRefused(refusal));
+            }
+            Err(error) => tracing::debug!(%error, "cannot publish the token key yet"),
         }
-        tokio::time::sleep(STATE_POLL_INTERVAL).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
 }

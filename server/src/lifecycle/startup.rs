@@ -84,8 +84,14 @@ pub(crate) async fn get_ready(node: &Arc<Node>, data_dir: &DataDir) -> Result<()
     {
         node.check_own_data().await?;
     }
-    initial_setup::initial_auth(node).await?;
-    initial_setup::publish_token_key(node).await?;
+    let set_up = async {
+        initial_setup::initial_auth(node).await?;
+        initial_setup::publish_token_key(node).await
+    };
+    tokio::select! {
+        result = set_up => result?,
+        never = log_wait_reason(node) => match never {}
+    }
     // Wait for the log's reserved segment, in which deletes and compactions can still be logged
     // when the disk is full.
     let spares = node.raft.group.spares();
@@ -119,7 +125,7 @@ pub(crate) async fn get_ready(node: &Arc<Node>, data_dir: &DataDir) -> Result<()
     Ok(())
 }
 
-async fn wait_until_readable(node: &Node) {
+pub(super) async fn wait_until_readable(node: &Node) {
     while awaits_promotion(node) {
         // As a learner, this member would reject most calls.
         tokio::time::sleep(LEADER_RETRY_DELAY / 10).await;

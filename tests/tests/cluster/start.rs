@@ -108,3 +108,38 @@ async fn new_certificates_end_an_outage_without_a_restart() {
     }
     cluster.wait_healthy().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a member behind a slow link"]
+async fn a_member_becomes_ready_although_the_proposal_of_its_token_key_is_lost() {
+    holdfast_only!();
+    // Only this profile shows metrics before the member is ready.
+    let options = ClusterOptions::etcd().flag("--election-timeout=5000");
+    let mut cluster = Cluster::start(3, options.links());
+    let (leader, member) = (cluster.leader().await, cluster.follower().await);
+    cluster.terminate(member);
+    std::fs::remove_file(cluster.member(member).data_dir().join("token-key")).unwrap();
+    let (network, delay) = (cluster.network(), Duration::from_secs(1));
+    network.update(member, leader, |link| link.delay = delay);
+    let mark = cluster.member(member).log().len();
+    cluster.launch(member);
+    let (network, log) = (cluster.network(), cluster.member(member).log());
+    let has_streams = || {
+        let is_stream = |line: &&String| line.contains("established a stream");
+        log.lines()[mark..].iter().filter(is_stream).count() >= 2
+    };
+    let port = cluster.member(member).port();
+    eventually(3 * PATIENCE, "the key is proposed", async || {
+        has_streams().then_some(())?;
+        let metrics = http_get(port, "/metrics").await.body;
+        let is_pending = metrics.contains("etcd_server_proposals_pending 1\n");
+        is_pending.then_some(())
+    })
+    .await;
+
+    let is_logged = |text| log.wait_after(mark, text, 2 * PATIENCE).is_some();
+    network.update(member, leader, |link| link.refused = true);
+    assert!(is_logged("lost the stream to a member"));
+    network.heal();
+    assert!(is_logged("ready to serve client requests"));
+}
