@@ -41,6 +41,17 @@ struct LeaseGuarantee {
     ttl: Micros,
     /// Start of the last renewal that was confirmed to a client.
     from: Micros,
+    /// The remaining time in the log, from which a new leader would count down.
+    checkpoint: Option<Micros>,
+}
+
+impl LeaseGuarantee {
+    /// Whether the lease may have only `remaining` left, if the leader's clock is as fast as the
+    /// plan permits.
+    fn allows(&self, remaining: Micros, now: Micros, skew_permille: u64) -> bool {
+        let used = self.ttl.saturating_sub(remaining);
+        now - self.from + CLOCK_RESOLUTION >= used * 1000 / (1000 + skew_permille)
+    }
 }
 
 /// All committed entries, and the first violation.
@@ -276,8 +287,17 @@ impl Oracle {
                 let clock = LeaseGuarantee {
                     ttl: *ttl as u64 * crate::plan::SECOND,
                     from: self.now,
+                    checkpoint: None,
                 };
                 self.leases.insert(*id, clock);
+            }
+            Command::LeaseCheckpoint(leases) if done => {
+                for &(id, secs) in leases {
+                    if let Some(clock) = self.leases.get_mut(&id) {
+                        clock.checkpoint = (secs > 0).then(|| secs as u64 * crate::plan::SECOND);
+                    }
+                    self.check_checkpoint(id);
+                }
             }
             Command::LeaseRevoke { id } if done => {
                 self.leases.remove(id);
@@ -325,13 +345,24 @@ impl Oracle {
             return;
         };
         self.counters.leases_expired += 1;
-        let lived = self.now - clock.from;
-        // Minimum lifetime, if the leader's clock is as fast as the plan permits.
-        let min_lifetime = clock.ttl * 1000 / (1000 + self.skew_permille);
-        if lived + CLOCK_RESOLUTION < min_lifetime {
-            let ttl = clock.ttl;
+        if !clock.allows(0, self.now, self.skew_permille) {
+            let (ttl, lived) = (clock.ttl, self.now - clock.from);
             self.report_violation(|| {
                 format!("lease {id} of {ttl} us ended {lived} us after its last renewal")
+            });
+        }
+    }
+
+    /// Checks that a leader change at this moment would not shorten a lease. Few runs have one just
+    /// then, and also let the lease expire.
+    fn check_checkpoint(&mut self, id: i64) {
+        if let Some(clock) = self.leases.get(&id)
+            && let Some(left) = clock.checkpoint
+            && !clock.allows(left, self.now, self.skew_permille)
+        {
+            let (ttl, lived) = (clock.ttl, self.now - clock.from);
+            self.report_violation(|| {
+                format!("lease {id} of {ttl} us has {left} us left {lived} us after its renewal")
             });
         }
     }
@@ -341,6 +372,7 @@ impl Oracle {
         if let Some(clock) = self.leases.get_mut(&id) {
             clock.from = clock.from.max(from);
         }
+        self.check_checkpoint(id);
     }
 
     /// Compares a member's state after an entry with that of other members.
