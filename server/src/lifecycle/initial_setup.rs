@@ -16,6 +16,8 @@ use std::time::Duration;
 /// Why the initial setup failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InitialSetupError {
+    #[error("cannot enable authentication in the new cluster: {0}")]
+    AuthRefused(Refusal),
     #[error("the cluster has refused this member's token key: {0}")]
     KeyRefused(Refusal),
     #[error(transparent)]
@@ -76,6 +78,10 @@ pub(crate) async fn initial_auth(node: &Node) -> Result<(), InitialSetupError> {
             let outcome = node.raft.propose_all_in_term(term, &commands).await;
             match outcome.and_then(|results| results.into_iter().collect::<Result<Vec<_>, _>>()) {
                 Ok(_) => break,
+                // A repeated setup is refused too, but then authentication is enabled.
+                Err(ProposeError::Refused(refusal)) if !tenant.auth().is_enabled() => {
+                    return Err(InitialSetupError::AuthRefused(refusal));
+                }
                 Err(error) => tracing::debug!(%error, "cannot enable authentication yet"),
             }
         }
