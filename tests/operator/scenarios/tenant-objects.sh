@@ -53,7 +53,7 @@ have_data
 trusts '[2]'
 
 echo '== The outdated binding returns while the operator runs.'
-kubectl replace --force -f bindings.json
+kubectl apply --server-side --force-conflicts -f bindings.json
 eventually field '.data["binding.json"] | @base64d | fromjson | .caGeneration == 2' -f bindings.json
 
 echo '== The CRDs are deleted, and with them Tenants of both policies.'
