@@ -53,12 +53,13 @@ impl NewFiles {
             .ancestors()
             .take_while(|path| *path != Path::new("") && !path.exists());
         for path in missing.collect::<Vec<_>>().into_iter().rev() {
-            DirBuilder::new()
-                .mode(0o700)
-                .create(path)
-                .and_then(|()| sync_parent(path))
-                .map_err(|error| cannot_create(path, &error))?;
-            files.new_dirs.push(path.to_owned());
+            match DirBuilder::new().mode(0o700).create(path) {
+                Ok(()) => files.new_dirs.push(path.to_owned()),
+                // A concurrent command has created it, so this one must not remove it.
+                Err(_) if path.is_dir() => {}
+                Err(error) => return Err(cannot_create(path, &error)),
+            }
+            sync_parent(path).map_err(|error| cannot_create(path, &error))?;
         }
         Ok(files)
     }
@@ -146,7 +147,7 @@ fn cannot_create(path: &Path, error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
+    use std::{os::unix::fs::PermissionsExt, sync::Barrier, thread};
 
     use super::*;
 
@@ -176,6 +177,27 @@ mod tests {
         files.add("key", "secret", Access::Owner).unwrap();
         files.keep();
         assert_eq!(fs::read(dir.join("key")).unwrap(), b"secret");
+    }
+
+    #[test]
+    fn concurrent_commands_share_new_parent_directories() {
+        let root = tempfile::tempdir().unwrap();
+        let names = ["a", "b", "c", "d"];
+        let start = Barrier::new(names.len());
+        for round in 0..20 {
+            // Each missing parent is a chance for the race.
+            let parent = root.path().join(format!("{round}/").repeat(10));
+            thread::scope(|scope| {
+                for name in names {
+                    let (dir, start) = (parent.join(name), &start);
+                    scope.spawn(move || {
+                        start.wait();
+                        NewFiles::begin(&dir, &[]).unwrap().keep();
+                    });
+                }
+            });
+            assert_eq!(parent.read_dir().unwrap().count(), names.len());
+        }
     }
 
     #[test]
