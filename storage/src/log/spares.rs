@@ -31,7 +31,7 @@ const SPARES_ON_FULL_DISK: usize = 1;
 /// More segments are recycled than are made. A checkpoint retires several at once, and if these
 /// were removed, new ones would have to be filled with zeros before the next checkpoint.
 const RECYCLED_PER_WANTED: usize = 3;
-/// How often the free space is checked while there are more spare segments than wanted.
+/// How often the free space is checked while there are more than [`SPARES_ON_FULL_DISK`].
 const SURPLUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two steps of a segment that is made slowly: about 8 MB/s.
 const ZERO_STEP_PAUSE: Duration = Duration::from_millis(15);
@@ -70,7 +70,7 @@ impl<D: Disk> SparePool<D> {
     pub fn wait_for_work(&self) -> bool {
         let mut files = self.files.lock();
         while !files.is_shut_down && !self.needs_work(&files) {
-            if files.ready.len() > self.wanted {
+            if files.ready.len() > SPARES_ON_FULL_DISK {
                 // The surplus must be removed if something else fills the disk.
                 self.changed.wait_for(&mut files, SURPLUS_INTERVAL);
                 break;
@@ -309,11 +309,12 @@ pub(super) fn temporary_name(number: u64) -> String {
 mod tests {
     use super::*;
     use crate::disk::MemDisk;
-    use std::cell::Cell;
+    use std::{cell::Cell, sync::mpsc, thread};
+
+    const SEGMENT_BYTES: u32 = 4096;
 
     #[test]
     fn steady_writes_get_recycled_segments() {
-        const SEGMENT_BYTES: u32 = 4096;
         let pool = SparePool::new(Arc::new(MemDisk::new()), SEGMENT_BYTES, 2);
         pool.work().unwrap();
         pool.take().unwrap().unwrap();
@@ -329,5 +330,20 @@ mod tests {
         pool.work_with(use_one).unwrap();
         assert_eq!(made.get(), 1);
         assert!(!pool.has_work());
+    }
+
+    /// Writes are refused on a full disk, so the log may never take or retire a segment again.
+    #[test]
+    fn an_idle_log_frees_spare_segments_when_the_disk_fills_up() {
+        let disk = Arc::new(MemDisk::new());
+        let pool = Arc::new(SparePool::new(Arc::clone(&disk), SEGMENT_BYTES, 2));
+        pool.work().unwrap();
+        assert_eq!(disk.list().unwrap().len(), 2);
+        disk.set_capacity(Some(2 * u64::from(SEGMENT_BYTES)));
+
+        let (sender, result) = mpsc::channel();
+        thread::spawn(move || sender.send(pool.wait_for_work() && pool.work_slowly().is_ok()));
+        assert_eq!(result.recv_timeout(Duration::from_secs(30)), Ok(true));
+        assert_eq!(disk.list().unwrap().len(), SPARES_ON_FULL_DISK);
     }
 }
