@@ -31,7 +31,7 @@ const SPARES_ON_FULL_DISK: usize = 1;
 /// More segments are recycled than are made. A checkpoint retires several at once, and if these
 /// were removed, new ones would have to be filled with zeros before the next checkpoint.
 const RECYCLED_PER_WANTED: usize = 3;
-/// How often the free space is checked while there are more than [`SPARES_ON_FULL_DISK`].
+/// How often the free space is checked while a full disk would need fewer spare segments.
 const SURPLUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two steps of a segment that is made slowly: about 8 MB/s.
 const ZERO_STEP_PAUSE: Duration = Duration::from_millis(15);
