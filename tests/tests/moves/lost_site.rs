@@ -8,7 +8,7 @@ use super::{
     revocations::{assert_revoked, create_acme, root_of, run},
     side::{Side, succeeds},
 };
-use holdfast_certs::testing::TestCa;
+use holdfast_certs::{Issued, testing::TestCa};
 use holdfast_proto::etcdserverpb::WatchCreateRequest;
 use holdfast_tests::{
     Raw, RawWatch, Running,
@@ -297,4 +297,51 @@ async fn an_earlier_state_or_a_repetition_revives_no_certificate_and_no_moved_te
         &format!("{restore} --tenant=acme"),
         "has moved from here",
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn a_state_of_an_earlier_timeline_revives_no_ca_and_no_certificate() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let [fleet, stolen_ca, ca] = ["fleet", "stolen", "next"].map(|name| TestCa::new(name).unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    create_acme(&source, &stolen_ca).await;
+    let [owner, leaked_early, leaked_late] = [(); 3].map(|()| root_of(&ca));
+    let revoke = async |source: &Side, leaked: &Issued| {
+        let client = Client::new(source, 0, &root_of(&stolen_ca));
+        let serials = vec![serial(&leaked.serial_hex)];
+        let root = client.wait_accepted().await;
+        root.revoke_credentials(serials).await.unwrap();
+        client
+    };
+    archive.wait_current(&source).await;
+    let at = format!("--at={}", next_second());
+    archive.wait_current(&source).await;
+
+    // The restore of the source leaves this revocation behind in the first timeline.
+    revoke(&source, &leaked_early).await;
+    archive.wait_current(&source).await;
+    source.restore(&archive.command(&format!("restore {at}")));
+    ca.itself().write(&source.path(""), "next").unwrap();
+    run(
+        &revoke(&source, &leaked_late).await,
+        "tenant set-client-ca next.crt --ca-key=next.key --force",
+    );
+    archive.wait_current(&source).await;
+    source.cluster.kill(0);
+
+    let restore = archive.restore_into(&target);
+    target.run(
+        Tenant::Default,
+        &format!("{restore} --accept=backup --tenant=acme {at}"),
+    );
+    Client::new(&target, 0, &owner).wait_accepted().await;
+    for leaked in [leaked_early, leaked_late] {
+        let thief = Client::new(&target, 0, &leaked).connect().await.unwrap();
+        assert_revoked(thief.range(get("k")).await);
+    }
+    let record = target.run(Tenant::Default, "tenant get acme -w json");
+    assert_eq!(record.matches("BEGIN CERTIFICATE").count(), 1);
 }

@@ -134,7 +134,10 @@ struct RestoreRun<'a> {
     selection: &'a BackupSelection,
     options: Options,
     runtime: Runtime,
+    /// The timeline with the selected state.
     recovery: Recovery,
+    /// The timeline that is restored without `--at`. It is `recovery`'s, or descends from it.
+    newest: Recovery,
     /// The target's response to the first request, which describes that cluster.
     target: TransferResponse,
     /// The tenants that another cluster may serve.
@@ -157,6 +160,7 @@ pub(crate) fn run(
     let mut run = RestoreRun {
         departed: Vec::new(),
         recovery: runtime.block_on(selection.open(downloads.path()))?,
+        newest: runtime.block_on(selection.open_newest(downloads.path()))?,
         target: runtime
             .block_on(options.client().call(&SiteRestore::first_request()))
             .map_err(|error| {
@@ -359,21 +363,35 @@ impl RestoreRun<'_> {
         if tenants.is_empty() && missing.is_empty() {
             return Err("there is no tenant to restore".into());
         }
-        if selection.target != Target::Newest
-            && let Err(error) = self.use_newest_cas(&mut tenants)
-        {
-            report(&format!(
-                "Warning: the tenants get their CAs of that time: {error}."
-            ));
+        for timeline in self.timelines_with_later_changes() {
+            if let Err(error) = self.use_newest_cas(timeline, &mut tenants) {
+                report(&format!(
+                    "Warning: the tenants lack the newest CAs of timeline {}: {error}.",
+                    timeline.timeline
+                ));
+            }
         }
         Ok((tenants, missing))
     }
 
+    /// The timelines whose newest CAs and revocations apply to an earlier state, the newest last.
+    /// If the source was restored after that state, each can have changes that the other lacks.
+    fn timelines_with_later_changes(&self) -> Vec<&Recovery> {
+        if self.selection.target == Target::Newest {
+            return Vec::new();
+        }
+        let mut timelines = vec![&self.recovery, &self.newest];
+        timelines.dedup_by_key(|it| &it.timeline);
+        timelines
+    }
+
     /// A CA that was replaced after the restored time may be stolen, and the clients have left it.
-    fn use_newest_cas(&self, tenants: &mut [TenantRecord]) -> Result<(), Failure> {
-        let (registry, _) = self
-            .runtime
-            .block_on(self.recovery.registry(Target::Newest))?;
+    fn use_newest_cas(
+        &self,
+        timeline: &Recovery,
+        tenants: &mut [TenantRecord],
+    ) -> Result<(), Failure> {
+        let (registry, _) = self.runtime.block_on(timeline.registry(Target::Newest))?;
         for record in tenants {
             if let Some((_, newest)) = registry.with_uid(record.uid) {
                 record.client_cas.clone_from(&newest.client_cas);
@@ -477,13 +495,14 @@ impl RestoreRun<'_> {
     /// An earlier state is often chosen because a certificate has leaked. It must stay revoked.
     fn add_later_revocations(
         &self,
+        timeline: &Recovery,
         uid: TenantUid,
         earlier: &mut Recovered,
     ) -> Result<(), Failure> {
         let newest = self
             .runtime
             .handle()
-            .block_on(self.recovery.recover(uid, Target::Newest))?;
+            .block_on(timeline.recover(uid, Target::Newest))?;
         let (from, to) = (&newest.backup.contents, &mut earlier.backup.contents);
         for revocation in from.records.auth.revocations_for_copy() {
             to.origin.level = from.origin.level;
@@ -518,10 +537,13 @@ impl RestoreRun<'_> {
         };
         let mut state = super::recover::describe(&recovered, Some(&record));
 
-        if self.selection.target != Target::Newest
-            && let Err(error) = self.add_later_revocations(record.uid, &mut recovered)
-        {
-            state += &format!("Warning: it lacks later revocations: {error}.");
+        for timeline in self.timelines_with_later_changes() {
+            if let Err(error) = self.add_later_revocations(timeline, record.uid, &mut recovered) {
+                state += &format!(
+                    "Warning: it lacks later revocations of timeline {}: {error}.\n",
+                    timeline.timeline
+                );
+            }
         }
         let (highest, _) = self.revision_and_bytes(record.uid);
         let revision = restored_revision(highest, self.backup_time(), UNIX_EPOCH.elapsed()?);

@@ -123,11 +123,15 @@ impl BackupSelection {
         )?)
     }
 
-    /// Temporary files go to `directory`.
-    pub(super) async fn open(&self, directory: &Path) -> Result<Recovery, CommandError> {
+    /// Opens the timeline that is restored without `--at`. Temporary files go to `directory`.
+    pub(super) async fn open_newest(&self, directory: &Path) -> Result<Recovery, CommandError> {
         let archive = self.archive()?.with_retries();
-        let mut recovery =
-            Recovery::open(archive, self.timeline.as_deref(), directory.to_owned()).await?;
+        Ok(Recovery::open(archive, self.timeline.as_deref(), directory.to_owned()).await?)
+    }
+
+    /// Opens the timeline that has the selected state. Temporary files go to `directory`.
+    pub(super) async fn open(&self, directory: &Path) -> Result<Recovery, CommandError> {
+        let mut recovery = self.open_newest(directory).await?;
         if self.timeline.is_none() {
             recovery.rewind(self.target).await?;
         }
