@@ -345,3 +345,36 @@ async fn a_state_of_an_earlier_timeline_revives_no_ca_and_no_certificate() {
     let record = target.run(Tenant::Default, "tenant get acme -w json");
     assert_eq!(record.matches("BEGIN CERTIFICATE").count(), 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for three backups"]
+async fn a_name_that_another_tenant_had_at_the_restored_second_is_refused() {
+    holdfast_only!();
+    let archives = <[Archive; 2]>::default();
+    let ((source, target), archive) = (backed_up_pair(&archives).await, &archives[0]);
+    source.run(Tenant::Default, "tenant create red");
+    source.run(Tenant::Default, "tenant create blue");
+    archive.wait_current(&source).await;
+    let at = format!("--at={}", next_second());
+    archive.wait_current(&source).await;
+    source.run(Tenant::Default, "tenant rename red retired");
+    source.run(Tenant::Default, "tenant rename blue red");
+    archive.wait_current(&source).await;
+
+    for command in [
+        archive.command("restore --tenant=red --output=red.db"),
+        archive.command("verify --exclude=red"),
+        archive.restore_into(&target) + " --tenant=red",
+    ] {
+        assert_refused(
+            &target,
+            &format!("{command} {at}"),
+            "Give one of these UIDs",
+        );
+    }
+    // Each of these has only ever meant one tenant.
+    for name in ["blue", "retired"] {
+        let verify = archive.command(&format!("verify --tenant={name} {at}"));
+        target.run(Tenant::Default, &verify);
+    }
+}

@@ -5,7 +5,7 @@ use crate::boot::keyring::UnlockError;
 use holdfast_backup_file::{BackupError, BumpError};
 use holdfast_config::ConfigError;
 use holdfast_continuous_backup::ArchiveError;
-use holdfast_state::RestoreError;
+use holdfast_state::{RestoreError, TenantUid};
 use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};
 use holdfast_storage::log::LogError;
@@ -39,6 +39,14 @@ pub(crate) enum CommandError {
         "--restore-time {reason}. It keeps the cluster id and the revisions of another restore from repeating. Restore all members with the same new value, such as --restore-time={now}"
     )]
     RestoreTime { reason: &'static str, now: String },
+    #[error(
+        "the tenant {name:?} was {earlier} at the selected time, but is {last} at the end of the timeline. Give one of these UIDs instead of the name"
+    )]
+    AmbiguousName {
+        name: String,
+        earlier: TenantUid,
+        last: TenantUid,
+    },
     #[error("the backups are incomplete:\n{0}")]
     Incomplete(String),
     #[error("{}: {source}", path.display())]

@@ -4,7 +4,7 @@
 //! Only this process reads the archive, with the caller's key, and it writes nothing there.
 
 use super::downloads::Downloads;
-use super::recover::BackupSelection;
+use super::recover::{BackupSelection, find_tenant};
 use crate::moves::{Client, new_move_id};
 use crate::security::tls::load_fleet_tls;
 use bytes::Bytes;
@@ -311,14 +311,8 @@ impl RestoreRun<'_> {
             recovery.timeline,
             time_text(recovery.manifest.time())
         ));
-        let find_all = |names: &[String]| -> Result<Vec<TenantUid>, Failure> {
-            let find = |name: &String| match registry
-                .named(name)
-                .filter(|_| TenantUid::parse(name).is_none())
-            {
-                Some((_, record)) => Ok(record.uid),
-                None => Ok(recovery.find(name)?),
-            };
+        let find_all = |names: &[String]| -> Result<Vec<TenantUid>, _> {
+            let find = |name: &String| find_tenant(recovery, Some(&registry), name);
             names.iter().map(find).collect()
         };
         let selected = match named.is_empty() {

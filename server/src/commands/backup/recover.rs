@@ -172,14 +172,19 @@ impl BackupSelection {
         summary_text: &mut String,
     ) -> Result<(Option<Registry>, Vec<TenantUid>), CommandError> {
         if let Some(name) = &self.tenant {
-            return Ok((None, vec![recovery.find(name)?]));
+            // A single tenant can also be restored if the registry is damaged.
+            let registry = match (self.target, TenantUid::parse(name)) {
+                (Target::Second(_), None) => recovery.registry(self.target).await.ok(),
+                _ => None,
+            };
+            let registry = registry.as_ref().map(|(registry, _)| registry);
+            return Ok((None, vec![find_tenant(recovery, registry, name)?]));
         }
         let (registry, mut all) = self.registry(recovery, summary_text).await?;
         let own = registry.iter().filter(|(_, record)| !record.is_elsewhere());
         all.extend(own.map(|(_, record)| record.uid));
         for name in &self.excluded {
-            let named = registry.named(name).map(|(_, record)| record.uid);
-            let excluded = named.map_or_else(|| recovery.find(name), Ok)?;
+            let excluded = find_tenant(recovery, Some(&registry), name)?;
             all.retain(|uid| *uid != excluded);
             *summary_text += &format!("Tenant {}: left out.\n", name.escape_debug());
         }
@@ -193,6 +198,32 @@ impl BackupSelection {
             ));
         }
         Ok((Some(registry), all))
+    }
+}
+
+/// The tenant that a flag names: by its UID, by its name in `registry`, which is that of the
+/// selected state, or by its last name.
+///
+/// # Errors
+/// No tenant has this name, or it has passed from one tenant to another. A guess could then hand
+/// one tenant's data to the owner of the other.
+pub(super) fn find_tenant(
+    recovery: &Recovery,
+    registry: Option<&Registry>,
+    name: &str,
+) -> Result<TenantUid, CommandError> {
+    let earlier = registry
+        .filter(|_| TenantUid::parse(name).is_none())
+        .and_then(|registry| registry.named(name))
+        .map(|(_, record)| record.uid);
+    match (earlier, recovery.find(name)) {
+        (Some(earlier), Ok(last)) if earlier != last => Err(CommandError::AmbiguousName {
+            name: name.to_owned(),
+            earlier,
+            last,
+        }),
+        (Some(uid), _) => Ok(uid),
+        (None, last) => Ok(last?),
     }
 }
 
