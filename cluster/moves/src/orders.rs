@@ -14,9 +14,10 @@ pub(crate) const DISCARDED_KEPT_SECS: u32 = 7 * 86_400;
 
 /// What an administrator must know after a forced abort.
 pub const FORCED_WARNING: &str = "the tenant was opened without the target's confirmation. All \
-                                  writes that the target has accepted are missing here. If the \
-                                  target returns or is restored, both accept writes until you \
-                                  delete the tenant on one of them";
+                                  writes that the target has accepted are missing here, also \
+                                  revocations and changes of users and CAs, so the tenant must \
+                                  repeat those. If the target returns or is restored, both accept \
+                                  writes until you delete the tenant on one of them";
 
 /// Lets a move wait while this member has no good copy of the tenant.
 pub fn check_quarantine(tenant: &Tenant) -> Result<(), MoveError> {

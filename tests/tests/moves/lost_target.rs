@@ -58,6 +58,7 @@ async fn force_open(source: &Side) {
     succeeds(command).await;
     source.serves().await;
     assert!(errors.contains("writes that the target has accepted are missing"));
+    assert!(errors.contains("also revocations"));
 }
 
 /// Checks the keys, and that a client that has seen `seen` on the target must list again.
