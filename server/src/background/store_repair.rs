@@ -17,6 +17,31 @@ use std::time::{Duration, Instant};
 const RETENTION_SECS: u64 = 3 * 86_400;
 /// The pause after a file could not be written or removed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// How long startup waits for the file `peers`. A disk that cannot write it must not keep the
+/// member from serving.
+const PEERS_FILE_TIMEOUT: Duration = Duration::from_secs(5);
+const PEERS_FILE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+fn peers_file(node: &Node) -> PeersFile {
+    let keyring = node.state.tenants.store().keyring().cloned();
+    PeersFile::new(&node.config.data_dir, keyring)
+}
+
+/// Waits until the persister has written the file `peers` for the first time. A member that is
+/// ready counts as redundancy, but without that file it could not repair a damaged catalog.
+pub(crate) async fn wait_for_peers_file(node: &Node) {
+    if node.state.tenants.members().len() <= 1 {
+        return;
+    }
+    let (file, started_at) = (peers_file(node), Instant::now());
+    let poll = tokio::task::spawn_blocking(move || {
+        while file.read().is_none() && started_at.elapsed() < PEERS_FILE_TIMEOUT {
+            std::thread::sleep(PEERS_FILE_POLL_INTERVAL);
+        }
+    });
+    // The read may hang. The persister reports a write that fails.
+    let _ = tokio::time::timeout(PEERS_FILE_TIMEOUT, poll).await;
+}
 
 pub(crate) struct StoreRepair {
     damaged_stores: Vec<DamagedStore>,
@@ -80,12 +105,11 @@ impl StoreRepair {
     }
 
     fn record_members(&mut self, node: &Node) {
-        let (tenants, members) = (&node.state.tenants, node.state.tenants.members());
+        let members = node.state.tenants.members();
         if members.is_empty() || Arc::ptr_eq(&members, &self.recorded_members) {
             return;
         }
-        let file = PeersFile::new(&node.config.data_dir, tenants.store().keyring().cloned());
-        match file.write(&members.encode_list()) {
+        match peers_file(node).write(&members.encode_list()) {
             Ok(()) => self.recorded_members = members,
             Err(error) => {
                 tracing::warn!(%error, "cannot record the members in the data directory; retrying later");

@@ -4,6 +4,7 @@
 use super::notify::Notifier;
 use super::{initial_setup, sandbox};
 use crate::background::catalog_conversion::convert_new_member;
+use crate::background::store_repair::wait_for_peers_file;
 use crate::boot::keyring::KeyringKey;
 use holdfast_config::{Config, Feature};
 use holdfast_node::Node;
@@ -102,6 +103,7 @@ pub(crate) async fn get_ready(node: &Arc<Node>, data_dir: &DataDir) -> Result<()
     {
         tokio::time::sleep(RESERVE_POLL_INTERVAL).await;
     }
+    wait_for_peers_file(node).await;
     // The replayed log may have created tenants.
     node.state.wait_for_listeners().await;
     for name in &node.config.quarantine_tenants {

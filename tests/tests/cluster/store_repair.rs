@@ -14,11 +14,13 @@ use holdfast_storage::backend::{Store, StoreOptions};
 use holdfast_tests::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions, Tenant},
-    eventually, holdfast_only,
+    eventually,
+    fault_disk::{Fault, FaultDisk},
+    holdfast_only,
     wire::{get, put, values},
 };
 use std::path::{Path, PathBuf};
-use std::{fs, os::unix::fs::FileExt};
+use std::{fs, os::unix::fs::FileExt, time::Duration};
 
 const DAMAGED_STORE_DIR: &str = "store.damaged-1";
 
@@ -89,6 +91,24 @@ async fn remove_neighbour(cluster: &Cluster, member: usize) {
     };
     let mut tenants = TenantsClient::new(cluster.admin(member).carrier);
     tenants.tenant_delete(request).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: starts a cluster for one more case"]
+async fn a_new_member_can_repair_its_catalog_as_soon_as_it_is_ready() {
+    holdfast_only!();
+    let disk = FaultDisk::new();
+    disk.inject(&Fault::slow_sync("/peers", Duration::from_secs(1)));
+    let options = ClusterOptions::new().idle_neighbour().disk(2, &disk);
+    let mut cluster = Cluster::start(2, options);
+    write(&cluster, 0, "before").await;
+    let (new, _) = cluster.add(false).await;
+    cluster.kill(new);
+    damage_catalog(&disk.data());
+
+    cluster.launch(new);
+    wait_logged(&cluster, new, "repaired the store");
+    expect_value(&cluster, new, "before").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
