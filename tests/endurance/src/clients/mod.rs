@@ -55,7 +55,7 @@ fn second_login(index: usize) -> Login {
 
 /// Creates and fills the tenants, alternately in both clusters.
 pub(crate) async fn create_tenants(world: &Arc<World>) -> Result<Arc<[Arc<Tenant>]>> {
-    // Up to release 0.2.0, concurrent commands fail if each tries to create this directory.
+    // In release 0.1.0, concurrent commands fail if each tries to create this directory.
     std::fs::create_dir_all(world.options.out.join("tenants"))?;
     let created =
         stream::iter(0..world.options.tenants).map(|index| Box::pin(create_tenant(world, index)));
