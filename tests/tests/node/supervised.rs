@@ -145,16 +145,21 @@ async fn systemd_is_notified_when_clients_are_served() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(3 * PATIENCE)).unwrap();
+    // Read from the start, as systemd does. By default, Linux queues only about ten datagrams
+    // (net.unix.max_dgram_qlen), and then blocks the server.
+    let (sender, received) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let mut message = [0; 4096];
+        while let Ok(size) = socket.recv(&mut message) {
+            let _ = sender.send(String::from_utf8_lossy(&message[..size]).into_owned());
+        }
+    });
     let options = ServerOptions::etcd().env("NOTIFY_SOCKET", path.to_str().unwrap());
     let server = Server::start_with(options.env("WATCHDOG_USEC", "200000"));
     let expect = |state: &str| {
-        let mut messages = std::iter::repeat_with(|| {
-            let mut message = [0; 4096];
-            let size = socket.recv(&mut message).expect(state);
-            String::from_utf8_lossy(&message[..size]).into_owned()
-        })
-        .take(1000);
+        let mut messages =
+            std::iter::repeat_with(|| received.recv_timeout(PATIENCE).expect(state)).take(1000);
         assert!(messages.any(|text| text.trim_end() == state), "{state}");
     };
     expect("READY=1");
