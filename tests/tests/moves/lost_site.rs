@@ -351,7 +351,7 @@ async fn a_state_of_an_earlier_timeline_revives_no_ca_and_no_certificate() {
 async fn a_name_that_another_tenant_had_at_the_restored_second_is_refused() {
     holdfast_only!();
     let archives = <[Archive; 2]>::default();
-    let ((source, target), archive) = (backed_up_pair(&archives).await, &archives[0]);
+    let ((mut source, target), archive) = (backed_up_pair(&archives).await, &archives[0]);
     source.run(Tenant::Default, "tenant create red");
     source.run(Tenant::Default, "tenant create blue");
     archive.wait_current(&source).await;
@@ -377,4 +377,15 @@ async fn a_name_that_another_tenant_had_at_the_restored_second_is_refused() {
         let verify = archive.command(&format!("verify --tenant={name} {at}"));
         target.run(Tenant::Default, &verify);
     }
+
+    // Without the list of tenants, nothing shows who had a name at that second.
+    source.cluster.kill(0);
+    for path in archive.files().keys() {
+        if path.iter().any(|part| part == "tenants") {
+            fs::write(path, "damaged").unwrap();
+        }
+    }
+    let verify = archive.command(&format!("verify --tenant=red {at}"));
+    let output = target.run(Tenant::Default, &verify);
+    assert!(output.contains("may have had that name"), "{output}");
 }

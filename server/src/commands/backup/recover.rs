@@ -174,9 +174,15 @@ impl BackupSelection {
         if let Some(name) = &self.tenant {
             // A single tenant can also be restored if the registry is damaged.
             let registry = match (self.target, TenantUid::parse(name)) {
-                (Target::Second(_), None) => recovery.registry(self.target).await.ok(),
+                (Target::Second(_), None) => Some(recovery.registry(self.target).await),
                 _ => None,
             };
+            let registry = registry.transpose().unwrap_or_else(|error| {
+                *summary_text += &format!(
+                    "Warning: this is the last tenant named {name:?}. Another one may have had that name at --at, but that list of tenants cannot be read: {error}.\n"
+                );
+                None
+            });
             let registry = registry.as_ref().map(|(registry, _)| registry);
             return Ok((None, vec![find_tenant(recovery, registry, name)?]));
         }
