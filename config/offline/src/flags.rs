@@ -192,7 +192,7 @@ pub struct RestoreIntoArgs {
     /// The name of --tenant on the target.
     #[arg(long, value_name = "NAME")]
     pub new_name: Option<String>,
-    /// Restore --tenant although it was moving or has left, so that another cluster may serve it.
+    /// Restore --tenant although another cluster may serve it, or later revocations are unreadable.
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

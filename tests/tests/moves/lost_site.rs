@@ -389,3 +389,41 @@ async fn a_name_that_another_tenant_had_at_the_restored_second_is_refused() {
     let output = target.run(Tenant::Default, &verify);
     assert!(output.contains("may have had that name"), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn a_tenant_whose_later_revocations_are_unreadable_arrives_only_by_force() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    create_acme(&source, &ca).await;
+    let root = Client::new(&source, 0, &root_of(&ca)).wait_accepted().await;
+    archive.wait_current(&source).await;
+    let at = format!("--at={}", next_second());
+    // The first upload after the restored second stays intact.
+    root.put(put("k", "")).await.unwrap();
+    archive.wait_current(&source).await;
+    source.cluster.pause(0);
+    let intact = archive.files();
+    source.cluster.resume(0);
+    let leaked = serial(&root_of(&ca).serial_hex);
+    root.revoke_credentials(vec![leaked]).await.unwrap();
+    archive.wait_current(&source).await;
+    let described = source.run(Tenant::Default, "tenant get acme");
+    source.cluster.kill(0);
+    let is_uid =
+        |part: &std::ffi::OsStr| part.len() >= 32 && described.contains(part.to_str().unwrap());
+    for path in archive.files().keys() {
+        if path.iter().any(is_uid) && !intact.contains_key(path) {
+            fs::write(path, "damaged").unwrap();
+        }
+    }
+
+    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme " + &at;
+    assert_refused(&target, &restore, "NOT RESTORED: it lacks later");
+    assert_refused(&target, "tenant get acme", "acme");
+    let output = target.run(Tenant::Default, &format!("{restore} --force"));
+    assert!(output.contains("Warning: it lacks later"), "{output}");
+}

@@ -42,6 +42,7 @@ const UNCONFIRMED_MESSAGE: &str = "if the source still runs or returns, both clu
 const SOURCE_RUNS_MESSAGE: &str = "the source is not gone: it still writes to the archive. Stop it, or use `holdfastctl tenant move`";
 const DEFAULT_STAYS_MESSAGE: &str = "the target keeps its own tenant default; `holdfastctl backup restore --tenant default --output FILE` saves that of the source";
 const MOVING_MESSAGE: &str = "it was moving, or has left the source later: if no other cluster serves it, name it in --tenant, and add --force";
+const LOST_REVOCATIONS_ADVICE: &str = "To restore it without them, name it in --tenant, and add --force; its owner must then repeat them";
 
 /// Each failure only ends up as a sentence for the administrator.
 type Failure = Box<dyn Error + Send + Sync>;
@@ -533,10 +534,15 @@ impl RestoreRun<'_> {
 
         for timeline in self.timelines_with_later_changes() {
             if let Err(error) = self.add_later_revocations(timeline, record.uid, &mut recovered) {
-                state += &format!(
-                    "Warning: it lacks later revocations of timeline {}: {error}.\n",
+                let lack = format!(
+                    "it lacks later revocations of timeline {}: {error}",
                     timeline.timeline
                 );
+                // The tenant serves at once, so a warning alone would come too late.
+                if !self.options.is_forced {
+                    return Err(format!("{lack}. {LOST_REVOCATIONS_ADVICE}").into());
+                }
+                state += &format!("Warning: {lack}.\n");
             }
         }
         let (highest, _) = self.revision_and_bytes(record.uid);
