@@ -25,7 +25,9 @@ pub(crate) enum CommandError {
     Bump(#[from] BumpError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    #[error("the list of tenants: {0}. If it is damaged, give --rebuild-tenant-list")]
+    #[error(
+        "the list of tenants: {0}. If it is damaged, give another --at, or --rebuild-tenant-list without --at"
+    )]
     Registry(ArchiveError),
     #[error(
         "cannot compare this restore with earlier ones, or record it: {0}. With --ignore-other-restores, it may repeat their cluster id and revisions"
@@ -40,7 +42,7 @@ pub(crate) enum CommandError {
     )]
     RestoreTime { reason: &'static str, now: String },
     #[error(
-        "the tenant {name:?} was {earlier} at the selected time, but is {last} at the end of the timeline. Give one of these UIDs instead of the name"
+        "the tenant {name:?} was {earlier} in the last upload before --at, but is {last} at the end of the timeline. Give one of these UIDs instead of the name"
     )]
     AmbiguousName {
         name: String,
