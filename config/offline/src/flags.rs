@@ -192,7 +192,7 @@ pub struct RestoreIntoArgs {
     /// The name of --tenant on the target.
     #[arg(long, value_name = "NAME")]
     pub new_name: Option<String>,
-    /// Restore --tenant although another cluster may serve it, or later revocations are unreadable.
+    /// Restore --tenant although another cluster may serve it, or it may accept revoked credentials.
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

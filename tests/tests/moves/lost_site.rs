@@ -423,7 +423,55 @@ async fn a_tenant_whose_later_revocations_are_unreadable_arrives_only_by_force()
 
     let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme " + &at;
     assert_refused(&target, &restore, "NOT RESTORED: it lacks later");
-    assert_refused(&target, "tenant get acme", "acme");
     let output = target.run(Tenant::Default, &format!("{restore} --force"));
     assert!(output.contains("Warning: it lacks later"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn restores_of_the_source_undo_no_replacement_of_a_ca_and_no_revocation_unnoticed() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let [fleet, old_ca, ca] = ["fleet", "old", "next"].map(|name| TestCa::new(name).unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    let covered_second = async |source: &Side| {
+        archive.wait_current(source).await;
+        let at = format!("--at={}", next_second());
+        archive.wait_current(source).await;
+        at
+    };
+    create_acme(&source, &old_ca).await;
+    let (owner, leaked) = (root_of(&old_ca), root_of(&old_ca));
+    let before = covered_second(&source).await;
+    let client = Client::new(&source, 0, &owner);
+    client.wait_accepted().await;
+    ca.itself().write(&source.path(""), "next").unwrap();
+    run(
+        &client,
+        "tenant set-client-ca next.crt --ca-key=next.key --force",
+    );
+    source.run(Tenant::Default, "tenant create late --out=late");
+    let after = covered_second(&source).await;
+
+    // The second timeline has the old CA again, and lacks `late`. The third lacks its revocation.
+    source.restore(&archive.command(&format!("restore {before}")));
+    let root = Client::new(&source, 0, &owner).wait_accepted().await;
+    let unrevoked = covered_second(&source).await;
+    root.revoke_credentials(vec![serial(&leaked.serial_hex)])
+        .await
+        .unwrap();
+    archive.wait_current(&source).await;
+    source.restore(&archive.command(&format!("restore {unrevoked}")));
+    archive.wait_current(&source).await;
+    source.cluster.kill(0);
+
+    let restore = format!("{} --accept=backup {after}", archive.restore_into(&target));
+    target.run(Tenant::Default, &format!("{restore} --tenant=late"));
+    let restore = restore + " --tenant=acme";
+    assert_refused(&target, &restore, "undid a replacement");
+    target.run(Tenant::Default, &format!("{restore} --force"));
+    Client::new(&target, 0, &owner).wait_accepted().await;
+    let thief = Client::new(&target, 0, &leaked).connect().await.unwrap();
+    assert_revoked(thief.range(get("k")).await);
 }

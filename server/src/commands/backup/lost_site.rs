@@ -11,7 +11,7 @@ use bytes::Bytes;
 use holdfast_auth::AuthChange;
 use holdfast_backup_file::{BackupError, LOST_REVOCATIONS_WARNING, Progress};
 use holdfast_certs::{CaCertificate, PeerTls};
-use holdfast_continuous_backup::{Recovered, Recovery, Target, time_text, unix_ms};
+use holdfast_continuous_backup::{ArchiveError, Recovered, Recovery, Target, time_text, unix_ms};
 use holdfast_moves::{ArchivedTenant, MoveError, Risk, SiteRestore};
 use holdfast_offline::{ArchiveArgs, RestoreIntoArgs};
 use holdfast_proto::fleet::{TransferRequest, TransferResponse};
@@ -19,6 +19,7 @@ use holdfast_state::{MovePhase, Registry, TenantRecord, TenantUid, renumbered_ke
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::error::Error;
+use std::fmt::Display;
 use std::io::Write;
 use std::path::Path;
 use std::slice;
@@ -41,8 +42,8 @@ const REVISION_MARGIN: i64 = 1_000_000_000;
 const UNCONFIRMED_MESSAGE: &str = "if the source still runs or returns, both clusters accept writes: make sure that it cannot, and state that with --source-is-gone";
 const SOURCE_RUNS_MESSAGE: &str = "the source is not gone: it still writes to the archive. Stop it, or use `holdfastctl tenant move`";
 const DEFAULT_STAYS_MESSAGE: &str = "the target keeps its own tenant default; `holdfastctl backup restore --tenant default --output FILE` saves that of the source";
-const MOVING_MESSAGE: &str = "it was moving, or has left the source later: if no other cluster serves it, name it in --tenant, and add --force";
-const LOST_REVOCATIONS_ADVICE: &str = "To restore it without them, name it in --tenant, and add --force; its owner must then repeat them";
+const MOVING_MESSAGE: &str = "another cluster may serve it: it was moving, or the source's last list of tenants lacks it or cannot be read";
+const FORCE_ADVICE: &str = "To accept that, name it in --tenant, and add --force";
 
 /// Each failure only ends up as a sentence for the administrator.
 type Failure = Box<dyn Error + Send + Sync>;
@@ -130,6 +131,42 @@ fn restored_revision(highest: i64, backup_time: Duration, now: Duration) -> i64 
         .saturating_add(micros(now.saturating_sub(backup_time)))
 }
 
+/// A timeline, with its last list of tenants.
+struct Timeline {
+    recovery: Recovery,
+    registry: Result<Registry, ArchiveError>,
+}
+
+impl Timeline {
+    /// Gives `record` the tenant's last CAs in this timeline. A CA that was replaced after the
+    /// restored time may be stolen, and the clients have left it.
+    ///
+    /// # Errors
+    /// These CAs are unknown, or they may be older than those that `record` had.
+    fn apply_last_cas(&self, record: &mut TenantRecord) -> Result<(), String> {
+        let id = &self.recovery.timeline;
+        let unknown =
+            |reason: &dyn Display| format!("it lacks later CAs of timeline {id}: {reason}");
+        let registry = self.registry.as_ref().map_err(|error| unknown(error))?;
+        let (_, last) = registry
+            .with_uid(record.uid)
+            .ok_or_else(|| unknown(&"it was removed there"))?;
+        let differs = last.client_cas != record.client_cas
+            || last.accepts_platform_ca != record.accepts_platform_ca;
+        // Each registration raises the generation, so only a restore can have lowered it.
+        let is_reverted = differs && last.generation <= record.generation;
+        record.client_cas.clone_from(&last.client_cas);
+        record.accepts_platform_ca = last.accepts_platform_ca;
+        record.generation = record.generation.max(last.generation);
+        match is_reverted {
+            true => Err(format!(
+                "it gets the CAs of timeline {id}, whose restore undid a replacement of them; --timeline can select the earlier timeline"
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
 /// One run of the command.
 struct RestoreRun<'a> {
     selection: &'a BackupSelection,
@@ -137,12 +174,10 @@ struct RestoreRun<'a> {
     runtime: Runtime,
     /// The timeline with the selected state.
     recovery: Recovery,
-    /// The timeline that is restored without `--at`. It is `recovery`'s, or descends from it.
-    newest: Recovery,
+    /// The readable timelines that have a selected tenant, the newest last.
+    timelines: Vec<Timeline>,
     /// The target's response to the first request, which describes that cluster.
     target: TransferResponse,
-    /// The tenants that another cluster may serve.
-    departed: Vec<TenantUid>,
 }
 
 /// Runs the command. It fails unless the target has all selected tenants afterwards.
@@ -159,9 +194,8 @@ pub(crate) fn run(
         .enable_all()
         .build()?;
     let mut run = RestoreRun {
-        departed: Vec::new(),
+        timelines: Vec::new(),
         recovery: runtime.block_on(selection.open(downloads.path()))?,
-        newest: runtime.block_on(selection.open_newest(downloads.path()))?,
         target: runtime
             .block_on(options.client().call(&SiteRestore::first_request()))
             .map_err(|error| {
@@ -172,9 +206,8 @@ pub(crate) fn run(
         runtime,
     };
     let (tenants, mut missing) = run.select()?;
-    let timelines = run.timelines_with(&tenants, downloads.path())?;
-    run.departed = run.find_departed(&tenants, &timelines);
-    run.check_source_stopped(&timelines, QUIET_PERIOD_MIN)?;
+    run.timelines = run.timelines_with(&tenants, downloads.path())?;
+    run.check_source_stopped(QUIET_PERIOD_MIN)?;
 
     let restored = run.restore_all(&tenants)?;
     if !restored.is_empty() {
@@ -182,7 +215,7 @@ pub(crate) fn run(
         report(super::LATER_MOVES_WARNING);
     }
     // Check again, because the source may have returned during the restore.
-    run.check_source_stopped(&timelines, Duration::ZERO)?;
+    run.check_source_stopped(Duration::ZERO)?;
     let failed = tenants
         .iter()
         .filter(|record| !restored.contains(&record.uid));
@@ -202,13 +235,13 @@ impl RestoreRun<'_> {
         Duration::from_millis(unix_ms(self.recovery.manifest.time()))
     }
 
-    /// The readable timelines in which a cluster other than the target has one of these tenants,
-    /// the newest last. The selected state may be in a timeline that its cluster has left.
+    /// The readable timelines that have one of these tenants, the newest last. The selected state
+    /// may be in a timeline that its cluster has left.
     fn timelines_with(
         &self,
         tenants: &[TenantRecord],
         directory: &Path,
-    ) -> Result<Vec<Recovery>, Failure> {
+    ) -> Result<Vec<Timeline>, Failure> {
         let mut all = Vec::new();
         for id in self
             .runtime
@@ -223,45 +256,60 @@ impl RestoreRun<'_> {
         }
         all.retain(|it| {
             let has = |record: &TenantRecord| !it.name_of(record.uid).is_empty();
-            it.timeline == self.recovery.timeline
-                || (it.manifest.cluster_id != self.target.cluster_id && tenants.iter().any(has))
+            it.timeline == self.recovery.timeline || tenants.iter().any(has)
         });
         all.sort_by_key(|it| unix_ms(it.manifest.time()));
-        Ok(all)
+        let with_registry = |recovery: Recovery| {
+            let registry = self.runtime.block_on(recovery.registry(Target::Newest));
+            Timeline {
+                registry: registry.map(|(registry, _)| registry),
+                recovery,
+            }
+        };
+        Ok(all.into_iter().map(with_registry).collect())
     }
 
-    /// The tenants that are moving or gone in the newest state, whichever state is restored.
-    fn find_departed(&self, tenants: &[TenantRecord], timelines: &[Recovery]) -> Vec<TenantUid> {
-        let newest = timelines.last().unwrap_or(&self.recovery);
-        let registry = self.runtime.block_on(newest.registry(Target::Newest));
-        let is_moving = |record: &TenantRecord| {
-            record.is_elsewhere() || record.move_phase().is_some_and(MovePhase::is_sending)
-        };
-        let has_departed = |record: &&TenantRecord| match &registry {
-            Ok((registry, _)) => registry
-                .with_uid(record.uid)
-                .is_none_or(|(_, it)| is_moving(it)),
-            // Without the newest registry, assume the worst for a restore of an earlier state.
-            Err(_) => is_moving(record) || self.selection.target != Target::Newest,
-        };
-        tenants
-            .iter()
-            .filter(has_departed)
-            .map(|record| record.uid)
+    /// The selected timeline and those of other clusters than the target, the newest first.
+    fn source_timelines(&self) -> impl Iterator<Item = &Timeline> {
+        self.timelines.iter().rev().filter(|it| {
+            it.recovery.timeline == self.recovery.timeline
+                || it.recovery.manifest.cluster_id != self.target.cluster_id
+        })
+    }
+
+    /// The timelines that can have changes of a tenant after the selected state, the newest last.
+    /// Each restore of the source began one, and left changes behind in its predecessor.
+    fn later_timelines(&self, uid: TenantUid) -> Vec<&Timeline> {
+        if self.selection.target == Target::Newest {
+            return Vec::new();
+        }
+        let is_selected = |it: &&Timeline| it.recovery.timeline == self.recovery.timeline;
+        let all = self.timelines.iter().skip_while(|it| !is_selected(it));
+        all.filter(|it| is_selected(it) || self.selection.timeline.is_none())
+            .filter(|it| !it.recovery.name_of(uid).is_empty())
             .collect()
     }
 
-    /// Watches timelines until their manifests have the age `silence`. Fails if one is replaced.
-    fn check_source_stopped(
-        &self,
-        timelines: &[Recovery],
-        silence: Duration,
-    ) -> Result<(), Failure> {
+    /// Whether a tenant is moving or gone in the newest state, whichever state is restored.
+    fn has_departed(&self, record: &TenantRecord) -> bool {
+        let is_moving = |record: &TenantRecord| {
+            record.is_elsewhere() || record.move_phase().is_some_and(MovePhase::is_sending)
+        };
+        match self.source_timelines().next().map(|it| &it.registry) {
+            Some(Ok(registry)) => registry
+                .with_uid(record.uid)
+                .is_none_or(|(_, it)| is_moving(it)),
+            // Without the newest registry, assume the worst for a restore of an earlier state.
+            _ => is_moving(record) || self.selection.target != Target::Newest,
+        }
+    }
+
+    /// Watches the source's timelines until their manifests have the age `silence`. Fails if one is
+    /// replaced.
+    fn check_source_stopped(&self, silence: Duration) -> Result<(), Failure> {
         let archive = self.selection.archive()?;
-        for Recovery {
-            timeline, manifest, ..
-        } in timelines.iter().rev()
-        {
+        for source in self.source_timelines() {
+            let (timeline, manifest) = (&source.recovery.timeline, &source.recovery.manifest);
             let age = UNIX_EPOCH
                 .elapsed()?
                 .saturating_sub(Duration::from_millis(unix_ms(manifest.time())));
@@ -358,43 +406,7 @@ impl RestoreRun<'_> {
         if tenants.is_empty() && missing.is_empty() {
             return Err("there is no tenant to restore".into());
         }
-        for timeline in self.timelines_with_later_changes() {
-            if let Err(error) = self.use_newest_cas(timeline, &mut tenants) {
-                report(&format!(
-                    "Warning: the tenants lack the newest CAs of timeline {}: {error}.",
-                    timeline.timeline
-                ));
-            }
-        }
         Ok((tenants, missing))
-    }
-
-    /// The timelines whose newest CAs and revocations apply to an earlier state, the newest last.
-    /// If the source was restored after that state, each can have changes that the other lacks.
-    fn timelines_with_later_changes(&self) -> Vec<&Recovery> {
-        if self.selection.target == Target::Newest {
-            return Vec::new();
-        }
-        let mut timelines = vec![&self.recovery, &self.newest];
-        timelines.dedup_by_key(|it| &it.timeline);
-        timelines
-    }
-
-    /// A CA that was replaced after the restored time may be stolen, and the clients have left it.
-    fn use_newest_cas(
-        &self,
-        timeline: &Recovery,
-        tenants: &mut [TenantRecord],
-    ) -> Result<(), Failure> {
-        let (registry, _) = self.runtime.block_on(timeline.registry(Target::Newest))?;
-        for record in tenants {
-            if let Some((_, newest)) = registry.with_uid(record.uid) {
-                record.client_cas.clone_from(&newest.client_cas);
-                record.accepts_platform_ca = newest.accepts_platform_ca;
-                record.generation = newest.generation;
-            }
-        }
-        Ok(())
     }
 
     /// The tenants that the source served. The smallest is first, so that most serve early.
@@ -508,13 +520,30 @@ impl RestoreRun<'_> {
         Ok(())
     }
 
+    /// Adds the tenant's CAs and revocations from after the selected state. Returns what is missing
+    /// or doubtful.
+    fn add_later_changes(&self, record: &mut TenantRecord, earlier: &mut Recovered) -> Vec<String> {
+        let timelines = self.later_timelines(record.uid);
+        let mut doubts = Vec::from_iter(
+            timelines
+                .last()
+                .and_then(|it| it.apply_last_cas(record).err()),
+        );
+        for Timeline { recovery, .. } in timelines {
+            if let Err(error) = self.add_later_revocations(recovery, record.uid, earlier) {
+                doubts.push(format!(
+                    "it lacks later revocations of timeline {}: {error}",
+                    recovery.timeline
+                ));
+            }
+        }
+        doubts
+    }
+
     /// Restores one tenant, and describes the result.
     fn restore(&self, restore: &SiteRestore<'_>, record: &TenantRecord) -> Result<String, Failure> {
         if restore.is_present(record.uid)? {
             return Ok("the target has it already, and keeps it unchanged.".to_owned());
-        }
-        if self.departed.contains(&record.uid) && !self.options.is_forced {
-            return Err(MOVING_MESSAGE.into());
         }
         let mut recovered = self
             .runtime
@@ -523,28 +552,25 @@ impl RestoreRun<'_> {
         if recovered.is_importing {
             return Err("it has no backup of its unfinished import".into());
         }
+        let mut doubts =
+            Vec::from_iter(self.has_departed(record).then(|| MOVING_MESSAGE.to_owned()));
         // The following records are not sent to the target.
         recovered.backup.contents.records.alarms.clear();
-        let record = TenantRecord {
+        let mut record = TenantRecord {
             purged_at: None,
             last_move: None,
             ..record.clone()
         };
         let mut state = super::recover::describe(&recovered, Some(&record));
 
-        for timeline in self.timelines_with_later_changes() {
-            if let Err(error) = self.add_later_revocations(timeline, record.uid, &mut recovered) {
-                let lack = format!(
-                    "it lacks later revocations of timeline {}: {error}",
-                    timeline.timeline
-                );
-                // The tenant serves at once, so a warning alone would come too late.
-                if !self.options.is_forced {
-                    return Err(format!("{lack}. {LOST_REVOCATIONS_ADVICE}").into());
-                }
-                state += &format!("Warning: {lack}.\n");
-            }
+        doubts.extend(self.add_later_changes(&mut record, &mut recovered));
+        // The tenant serves at once, so a warning alone would come too late. `--force` accepts all
+        // doubts, so the refusal names them all.
+        if !doubts.is_empty() && !self.options.is_forced {
+            return Err(format!("{}. {FORCE_ADVICE}", doubts.join(". Also, ")).into());
         }
+        state.extend(doubts.iter().map(|doubt| format!("Warning: {doubt}.\n")));
+
         let (highest, _) = self.revision_and_bytes(record.uid);
         let revision = restored_revision(highest, self.backup_time(), UNIX_EPOCH.elapsed()?);
         let contents = &mut recovered.backup.contents;

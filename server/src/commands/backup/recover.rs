@@ -29,7 +29,7 @@ const REPEATED_REVISIONS_WARNING: &str = "Warning: later revisions will be assig
 pub(super) struct BackupSelection {
     url: Option<String>,
     pub(super) keys: Option<KeySet>,
-    timeline: Option<String>,
+    pub(super) timeline: Option<String>,
     ignores_other_restores: bool,
     /// `--rebuild-tenant-list`: the backup of the registry is damaged.
     pub(super) rebuilds_registry: bool,
@@ -123,15 +123,11 @@ impl BackupSelection {
         )?)
     }
 
-    /// Opens the timeline that is restored without `--at`. Temporary files go to `directory`.
-    pub(super) async fn open_newest(&self, directory: &Path) -> Result<Recovery, CommandError> {
-        let archive = self.archive()?.with_retries();
-        Ok(Recovery::open(archive, self.timeline.as_deref(), directory.to_owned()).await?)
-    }
-
     /// Opens the timeline that has the selected state. Temporary files go to `directory`.
     pub(super) async fn open(&self, directory: &Path) -> Result<Recovery, CommandError> {
-        let mut recovery = self.open_newest(directory).await?;
+        let archive = self.archive()?.with_retries();
+        let mut recovery =
+            Recovery::open(archive, self.timeline.as_deref(), directory.to_owned()).await?;
         if self.timeline.is_none() {
             recovery.rewind(self.target).await?;
         }
