@@ -247,7 +247,8 @@ impl RestoreRun<'_> {
             .runtime
             .block_on(self.selection.archive()?.timelines())?
         {
-            let open = Recovery::open(self.selection.archive()?, Some(&id), directory.to_owned());
+            let archive = self.selection.archive()?.with_retries();
+            let open = Recovery::open(archive, Some(&id), directory.to_owned());
             match self.runtime.block_on(open) {
                 Ok(timeline) => all.push(timeline),
                 Err(error) if id == self.recovery.timeline => return Err(error.into()),
