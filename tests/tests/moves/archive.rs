@@ -38,6 +38,13 @@ impl Archive {
         self.command(&format!("restore-into {} --source-is-gone --fleet-cert-file=fleet.crt --fleet-key-file=fleet.key --fleet-trusted-ca-file=ca.crt", target.gate.urls.join(",")))
     }
 
+    /// The directory with the manifests of each timeline.
+    pub(super) fn manifest_directories(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.0.path("backups")).unwrap();
+        let all = entries.map(|entry| entry.unwrap().path().join("manifest"));
+        all.filter(|path| path.is_dir()).collect()
+    }
+
     /// All files, with their contents.
     pub(super) fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         let (mut files, mut paths) = (BTreeMap::new(), vec![self.0.path("backups")]);

@@ -475,3 +475,31 @@ async fn restores_of_the_source_undo_no_replacement_of_a_ca_and_no_revocation_un
     let thief = Client::new(&target, 0, &leaked).connect().await.unwrap();
     assert_revoked(thief.range(get("k")).await);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn a_later_timeline_that_becomes_unreadable_stops_the_restore() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    create_acme(&source, &ca).await;
+    archive.wait_current(&source).await;
+    let at = format!("--at={}", next_second());
+    archive.wait_current(&source).await;
+    let first_timeline = archive.manifest_directories();
+    source.restore(&archive.command(&format!("restore {at}")));
+    archive.wait_current(&source).await;
+    source.cluster.kill(0);
+    let mut later = archive.manifest_directories();
+    later.retain(|path| !first_timeline.contains(path));
+    let [later] = <[_; 1]>::try_from(later).unwrap();
+
+    // The command calls the target after it has chosen a timeline, and before it reads the others.
+    let remove = move || fs::remove_dir_all(&later).unwrap();
+    target.gate.set(Rule::OpenAfter(Box::new(remove))).await;
+    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme " + &at;
+    assert_refused(&target, &restore, "later CAs and revocations");
+    assert!(!target.run(Tenant::Default, "tenant list").contains("acme"));
+}

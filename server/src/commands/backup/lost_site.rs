@@ -236,7 +236,8 @@ impl RestoreRun<'_> {
     }
 
     /// The readable timelines that have one of these tenants, the newest last. The selected state
-    /// may be in a timeline that its cluster has left.
+    /// may be in a timeline that its cluster has left. Fails if that one or a later one is
+    /// unreadable.
     fn timelines_with(
         &self,
         tenants: &[TenantRecord],
@@ -252,6 +253,12 @@ impl RestoreRun<'_> {
             match self.runtime.block_on(open) {
                 Ok(timeline) => all.push(timeline),
                 Err(error) if id == self.recovery.timeline => return Err(error.into()),
+                Err(error) if self.recovery.descendants.contains(&id) => {
+                    return Err(format!(
+                        "timeline {id} has later CAs and revocations, but cannot be read: {error}. The command can be repeated"
+                    )
+                    .into());
+                }
                 Err(error) => report(&format!("Note: timeline {id} cannot be checked: {error}.")),
             }
         }

@@ -56,6 +56,8 @@ pub struct Recovery {
     pub timeline: String,
     /// Its newest manifest.
     pub manifest: Manifest,
+    /// The ids of the later timelines that [`Recovery::rewind`] has left, the newest first.
+    pub descendants: Vec<String>,
     /// For temporary files.
     pub(crate) directory: PathBuf,
 }
@@ -101,6 +103,7 @@ impl Recovery {
             manifest: archive.manifest(&timeline).await?,
             archive,
             timeline,
+            descendants: Vec::new(),
             directory,
         })
     }
@@ -124,6 +127,7 @@ impl Recovery {
             if unix_ms(manifest.time()) < time_ms {
                 break;
             }
+            self.descendants.push(self.timeline.clone());
             (self.timeline, self.manifest) = (parent, manifest);
         }
         Ok(())
