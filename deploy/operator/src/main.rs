@@ -178,8 +178,10 @@ async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'stat
         }
     };
     let bound_tenants = |cluster: &str| fleet.bound_tenants(cluster);
+    let tenants_without = |cas: &str| fleet.tenants_without(cas);
+    let has_bindings = |cluster: &_| fleet.has_bindings(cluster);
     tokio::select! {
-        () = cluster::run(context.clone(), bound_tenants, |cas| fleet.tenants_without(cas)) => {}
+        () = cluster::run(context.clone(), bound_tenants, tenants_without, has_bindings) => {}
         () = tenant::run(fleet.clone()) => {}
         () = moves::run(fleet.clone()) => {}
         () = fleet_cas::keep_current(&context) => {}

@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 
 /// The maximum number of members of a cluster.
 pub(crate) const MEMBERS_MAX: u32 = 7;
+/// The format level from which a cluster stores each tenant's binding, as its owner.
+pub(crate) const OWNER_LEVEL: u32 = 2;
 /// The condition of a cluster that has a quorum.
 pub(crate) const AVAILABLE: &str = "Available";
 /// The `serviceType` of a load balancer that has the cluster's `service.internalAnnotations`.

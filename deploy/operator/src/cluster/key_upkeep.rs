@@ -9,6 +9,7 @@ use super::{
     secrets,
     step::{ClusterView, ProcessState},
 };
+use crate::api::cluster::OWNER_LEVEL;
 use crate::ca_step::{CaPhase, CaStep};
 use crate::error::{Error, Result};
 use crate::keyring::{RECOVERY_SECRET, RecoverySecret};
@@ -22,8 +23,6 @@ const RECOVERABLE: &str = "Recoverable";
 const CAS_CURRENT: &str = "CAsCurrent";
 /// A bucket's lifecycle rules may remove old objects, so the keyring is renewed like the backups.
 const RENEWAL_SECONDS: u64 = 6 * 3600;
-/// From this format level on, the backup has the owners and CAs of the tenants.
-const OWNER_LEVEL: u32 = 2;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Reconciliation<'_> {
@@ -135,11 +134,10 @@ impl Reconciliation<'_> {
             Err(no_recovery_secret())
         } else if !self.is_backed_up() {
             Err(not_backed_up())
-        } else if self.cluster.format_level() < OWNER_LEVEL {
-            let message = "the backup lacks the Tenants' bindings until the upgrade is finalized: \
-                           keep a copy of their Secrets";
-            Err(Error::blocked("NotFinalized", message))
         } else {
+            let level = self.cluster.format_level();
+            let was_recoverable = status::is_true(&self.status.conditions, RECOVERABLE);
+            check_bindings(level, self.has_bindings, was_recoverable)?;
             Ok("the recovery secret and the backup suffice to restore this cluster".to_owned())
         }
     }
@@ -195,6 +193,22 @@ fn not_backed_up() -> Error {
     Error::blocked("NotBackedUp", "see the condition BackedUp")
 }
 
+/// Fails while only Secrets have some bindings. The operator stores them in the cluster some time
+/// after the finalization. After its own restart, it does not know at first whether it has done so.
+fn check_bindings(level: u32, has_bindings: Option<bool>, was_recoverable: bool) -> Result<()> {
+    let (reason, event) = if level < OWNER_LEVEL {
+        ("NotFinalized", "the upgrade is finalized")
+    } else if !has_bindings.unwrap_or(was_recoverable) {
+        ("AwaitingBindings", "the cluster has stored them all")
+    } else {
+        return Ok(());
+    };
+    let message = format!(
+        "the backup lacks the Tenants' bindings until {event}: keep a copy of their Secrets"
+    );
+    Err(Error::blocked(reason, message))
+}
+
 /// The condition `CAsCurrent`. `tenants` are those whose Secrets lack the present server CAs.
 fn ca_progress(
     step: CaStep,
@@ -245,6 +259,20 @@ fn ca_progress(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_finalized_cluster_is_recoverable_only_when_it_has_all_bindings() {
+        let reason = |level, has_bindings, was_recoverable| {
+            check_bindings(level, has_bindings, was_recoverable)
+                .map_or_else(|it| it.reason(), |()| "")
+        };
+        assert_eq!(reason(1, Some(false), false), "NotFinalized");
+        assert_eq!(reason(2, Some(false), false), "AwaitingBindings");
+        assert_eq!(reason(2, Some(false), true), "AwaitingBindings");
+        assert_eq!(reason(2, Some(true), false), "");
+        assert_eq!(reason(2, None, false), "AwaitingBindings");
+        assert_eq!(reason(2, None, true), "");
+    }
 
     #[test]
     fn clients_are_asked_to_reload_only_when_members_and_secrets_have_the_new_cas() {

@@ -46,10 +46,12 @@ const BUSY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `bound_tenants` counts the tenants that are in a cluster or moving to it.
 /// `tenants_without` names the Tenants whose Secrets lack a bundle of server CAs.
+/// `has_bindings` says whether a cluster has the bindings of all its tenants, if that is known.
 pub(crate) async fn run(
     context: Arc<Context>,
     bound_tenants: impl Fn(&str) -> usize,
     tenants_without: impl Fn(&str) -> Vec<String>,
+    has_bindings: impl Fn(&HoldfastCluster) -> Option<bool>,
 ) {
     let clusters = Api::<Checked<HoldfastCluster>>::all(context.client.clone());
     let labelled = watcher::Config::default().labels(CLUSTER_LABEL);
@@ -63,7 +65,8 @@ pub(crate) async fn run(
     controller::run(watches, context.clone(), READY, |cached| {
         let tenants = bound_tenants(&cached.name_any());
         let without_cas = tenants_without(&context.cas().server_bundle);
-        reconcile(context.clone(), cached, tenants, without_cas)
+        let has_bindings = has_bindings(&cached);
+        reconcile(context.clone(), cached, tenants, without_cas, has_bindings)
     })
     .await;
 }
@@ -73,6 +76,7 @@ async fn reconcile(
     cached: Arc<HoldfastCluster>,
     tenants: usize,
     tenants_without_cas: Vec<String>,
+    has_bindings: Option<bool>,
 ) -> Result<Action> {
     let namespace = &context.settings.namespace;
     if cached.metadata.namespace.as_ref() != Some(namespace) {
@@ -102,6 +106,7 @@ async fn reconcile(
         status: cluster.status.clone().unwrap_or_default(),
         tenants_left: 0,
         tenants_without_cas,
+        has_bindings,
     };
     let inventory = Inventory::read(&context, &cluster.name_any()).await?;
     if is_deleted && !cluster.spec.paused {
@@ -163,6 +168,8 @@ struct Reconciliation<'a> {
     tenants_left: usize,
     /// The Tenants of the fleet whose Secrets lack the present server CAs.
     tenants_without_cas: Vec<String>,
+    /// Whether the cluster has the bindings of all its tenants, if that is known.
+    has_bindings: Option<bool>,
 }
 
 impl Reconciliation<'_> {

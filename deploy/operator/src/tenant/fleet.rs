@@ -53,6 +53,8 @@ pub(super) struct Platform {
 pub(super) struct Listing {
     pub(super) availability: Availability,
     pub(super) tenants: BTreeMap<String, ListedTenant>,
+    /// Whether the cluster could store owners, and each of its tenants with a binding had one.
+    pub(super) has_bindings: bool,
 }
 
 pub(super) struct ListedTenant {
@@ -226,6 +228,12 @@ impl Fleet {
             .available_cluster(cluster)
             .is_ok_and(|it| !self.is_listed(&it));
         self.known_tenants(cluster).max(is_unknown.into())
+    }
+
+    /// Whether a cluster has the bindings of all its tenants. `None` until it is listed.
+    pub(crate) fn has_bindings(&self, cluster: &HoldfastCluster) -> Option<bool> {
+        let has_bindings = self.listings.lock().get(&cluster.name_any())?.has_bindings;
+        self.is_listed(cluster).then_some(has_bindings)
     }
 
     /// Whether another tenant has the same address, until a Tenant chooses between them.

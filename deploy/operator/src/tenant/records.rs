@@ -3,14 +3,12 @@
 use super::binding::Binding;
 use super::encoding;
 use super::fleet::{Fleet, now_unix};
+use crate::api::cluster::OWNER_LEVEL;
 use crate::error::{Error, Result};
 use holdfast_client::ErrorKind;
 use holdfast_proto::admin::{self as pb, MovePhase};
 use kube::ResourceExt;
 use tonic::Code;
-
-/// The format level from which records have owners.
-const OWNER_LEVEL: u32 = 2;
 
 impl Fleet {
     /// The record of the tenant that has this name in a cluster, whatever its UID is.
