@@ -496,10 +496,15 @@ async fn a_later_timeline_that_becomes_unreadable_stops_the_restore() {
     later.retain(|path| !first_timeline.contains(path));
     let [later] = <[_; 1]>::try_from(later).unwrap();
 
-    // The command calls the target after it has chosen a timeline, and before it reads the others.
-    let remove = move || fs::remove_dir_all(&later).unwrap();
-    target.gate.set(Rule::OpenAfter(Box::new(remove))).await;
     let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme " + &at;
-    assert_refused(&target, &restore, "later CAs and revocations");
-    assert!(!target.run(Tenant::Default, "tenant list").contains("acme"));
+    let hidden = source.path("hidden");
+    for lost in [later.as_path(), later.parent().unwrap()] {
+        // The command calls the target after it has chosen a timeline, and before it reads others.
+        let (from, to) = (lost.to_owned(), hidden.clone());
+        let hide = move || fs::rename(&from, &to).unwrap();
+        target.gate.set(Rule::OpenAfter(Box::new(hide))).await;
+        assert_refused(&target, &restore, "later CAs and revocations");
+        assert!(!target.run(Tenant::Default, "tenant list").contains("acme"));
+        fs::rename(&hidden, lost).unwrap();
+    }
 }

@@ -18,6 +18,7 @@ use holdfast_proto::fleet::{TransferRequest, TransferResponse};
 use holdfast_state::{MovePhase, Registry, TenantRecord, TenantUid, renumbered_key};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt::Display;
 use std::io::Write;
@@ -243,11 +244,15 @@ impl RestoreRun<'_> {
         tenants: &[TenantRecord],
         directory: &Path,
     ) -> Result<Vec<Timeline>, Failure> {
-        let mut all = Vec::new();
-        for id in self
+        let listed = self
             .runtime
-            .block_on(self.selection.archive()?.timelines())?
-        {
+            .block_on(self.selection.archive()?.timelines())?;
+        // This listing may lack a timeline that the first one had.
+        let mut ids = BTreeSet::from_iter(listed);
+        ids.insert(self.recovery.timeline.clone());
+        ids.extend(self.recovery.descendants.iter().cloned());
+        let mut all = Vec::new();
+        for id in ids {
             let archive = self.selection.archive()?.with_retries();
             let open = Recovery::open(archive, Some(&id), directory.to_owned());
             match self.runtime.block_on(open) {
