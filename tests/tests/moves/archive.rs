@@ -45,6 +45,12 @@ impl Archive {
         all.filter(|path| path.is_dir()).collect()
     }
 
+    /// The ids of the timelines, in any order.
+    pub(super) fn timelines(&self) -> Vec<String> {
+        let id = |path: &PathBuf| Some(path.parent()?.file_name()?.to_str()?.to_owned());
+        self.manifest_directories().iter().filter_map(id).collect()
+    }
+
     /// All files, with their contents.
     pub(super) fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         let (mut files, mut paths) = (BTreeMap::new(), vec![self.0.path("backups")]);

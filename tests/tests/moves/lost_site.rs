@@ -11,10 +11,10 @@ use super::{
 use holdfast_certs::{Issued, testing::TestCa};
 use holdfast_proto::etcdserverpb::WatchCreateRequest;
 use holdfast_tests::{
-    Raw, RawWatch, Running,
+    PATIENCE, Raw, RawWatch, Running,
     access::serial,
     cluster::{ClusterOptions, Tenant},
-    holdfast_only, watch_prefix,
+    eventually, holdfast_only, outcome, watch_prefix,
     wire::{get, put, revision},
 };
 use std::fs;
@@ -467,7 +467,9 @@ async fn restores_of_the_source_undo_no_replacement_of_a_ca_and_no_revocation_un
     source.cluster.kill(0);
 
     let restore = format!("{} --accept=backup {after}", archive.restore_into(&target));
-    target.run(Tenant::Default, &format!("{restore} --tenant=late"));
+    let late = format!("{restore} --tenant=late");
+    assert_refused(&target, &late, "no backup of it");
+    target.run(Tenant::Default, &format!("{late} --force"));
     let restore = restore + " --tenant=acme";
     assert_refused(&target, &restore, "undid a replacement");
     target.run(Tenant::Default, &format!("{restore} --force"));
@@ -506,5 +508,77 @@ async fn a_later_timeline_that_becomes_unreadable_stops_the_restore() {
         assert_refused(&target, &restore, "later CAs and revocations");
         assert!(!target.run(Tenant::Default, "tenant list").contains("acme"));
         fs::rename(&hidden, lost).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn a_tenant_whose_backups_in_a_later_timeline_have_expired_arrives_only_by_force() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
+    let options = archive.options().flag("--backup-retention-age=10s");
+    let mut source = Box::pin(Side::start(1, options, &[&fleet])).await;
+    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    create_acme(&source, &ca).await;
+    archive.wait_current(&source).await;
+    let at = format!("--at={}", next_second());
+    archive.wait_current(&source).await;
+    let [first] = <[_; 1]>::try_from(archive.timelines()).unwrap();
+
+    source.restore(&archive.command(&format!("restore {at}")));
+    archive.wait_current(&source).await;
+    let list = archive.command("list --tenant=acme");
+    let is_in_later = |side: &Side| side.run(Tenant::Default, &list).contains("from timeline");
+    assert!(is_in_later(&source));
+    source.run(Tenant::Default, "tenant delete acme --force --grace=0s");
+    eventually(3 * PATIENCE, "the later backups expire", async || {
+        source.admin().put(put("activity", "")).await.ok()?;
+        (!is_in_later(&source)).then_some(())
+    })
+    .await;
+    source.cluster.kill(0);
+
+    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme";
+    assert_refused(&target, &format!("{restore} {at}"), "no backup of it");
+    for state in [at.clone(), format!("--timeline={first}")] {
+        let restore = format!("{restore} {state}");
+        assert_refused(&target, &restore, "another cluster may serve it");
+    }
+    let output = target.run(Tenant::Default, &format!("{restore} {at} --force"));
+    assert!(output.contains("Warning: it may lack later"), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn a_later_timeline_counts_also_if_it_is_of_another_branch_or_of_the_target() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    archive.wait_current(&source).await;
+    let before = format!("--at={}", next_second());
+    archive.wait_current(&source).await;
+    create_acme(&source, &ca).await;
+    archive.wait_current(&source).await;
+    let [first] = <[_; 1]>::try_from(archive.timelines()).unwrap();
+    source.restore(&archive.command("restore"));
+    archive.wait_current(&source).await;
+    let mut timelines = archive.timelines();
+    timelines.retain(|id| *id != first);
+    let [second] = <[_; 1]>::try_from(timelines).unwrap();
+
+    // The third timeline branches off the first, like the second. It lacks the tenant.
+    source.restore(&archive.command(&format!("restore --timeline={first} {before}")));
+    eventually(3 * PATIENCE, "the third timeline begins", async || {
+        let list = outcome(&mut source.ctl(Tenant::Default, &archive.command("list"))).ok()?;
+        (list.matches("from timeline").count() == 2).then_some(())
+    })
+    .await;
+    for side in [&target, &source] {
+        let restore = archive.restore_into(side);
+        let restore = format!("{restore} --accept=backup --tenant=acme --timeline={second}");
+        assert_refused(side, &restore, "another cluster may serve it");
     }
 }

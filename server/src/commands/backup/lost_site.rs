@@ -5,13 +5,14 @@
 
 use super::downloads::Downloads;
 use super::recover::{BackupSelection, find_tenant};
+use super::timeline::{Timeline, ids_text};
 use crate::moves::{Client, new_move_id};
 use crate::security::tls::load_fleet_tls;
 use bytes::Bytes;
 use holdfast_auth::AuthChange;
 use holdfast_backup_file::{BackupError, LOST_REVOCATIONS_WARNING, Progress};
 use holdfast_certs::{CaCertificate, PeerTls};
-use holdfast_continuous_backup::{ArchiveError, Recovered, Recovery, Target, time_text, unix_ms};
+use holdfast_continuous_backup::{Recovered, Recovery, Target, time_text, unix_ms};
 use holdfast_moves::{ArchivedTenant, MoveError, Risk, SiteRestore};
 use holdfast_offline::{ArchiveArgs, RestoreIntoArgs};
 use holdfast_proto::fleet::{TransferRequest, TransferResponse};
@@ -20,7 +21,6 @@ use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::fmt::Display;
 use std::io::Write;
 use std::path::Path;
 use std::slice;
@@ -43,7 +43,6 @@ const REVISION_MARGIN: i64 = 1_000_000_000;
 const UNCONFIRMED_MESSAGE: &str = "if the source still runs or returns, both clusters accept writes: make sure that it cannot, and state that with --source-is-gone";
 const SOURCE_RUNS_MESSAGE: &str = "the source is not gone: it still writes to the archive. Stop it, or use `holdfastctl tenant move`";
 const DEFAULT_STAYS_MESSAGE: &str = "the target keeps its own tenant default; `holdfastctl backup restore --tenant default --output FILE` saves that of the source";
-const MOVING_MESSAGE: &str = "another cluster may serve it: it was moving, or the source's last list of tenants lacks it or cannot be read";
 const FORCE_ADVICE: &str = "To accept that, name it in --tenant, and add --force";
 
 /// Each failure only ends up as a sentence for the administrator.
@@ -132,42 +131,6 @@ fn restored_revision(highest: i64, backup_time: Duration, now: Duration) -> i64 
         .saturating_add(micros(now.saturating_sub(backup_time)))
 }
 
-/// A timeline, with its last list of tenants.
-struct Timeline {
-    recovery: Recovery,
-    registry: Result<Registry, ArchiveError>,
-}
-
-impl Timeline {
-    /// Gives `record` the tenant's last CAs in this timeline. A CA that was replaced after the
-    /// restored time may be stolen, and the clients have left it.
-    ///
-    /// # Errors
-    /// These CAs are unknown, or they may be older than those that `record` had.
-    fn apply_last_cas(&self, record: &mut TenantRecord) -> Result<(), String> {
-        let id = &self.recovery.timeline;
-        let unknown =
-            |reason: &dyn Display| format!("it lacks later CAs of timeline {id}: {reason}");
-        let registry = self.registry.as_ref().map_err(|error| unknown(error))?;
-        let (_, last) = registry
-            .with_uid(record.uid)
-            .ok_or_else(|| unknown(&"it was removed there"))?;
-        let differs = last.client_cas != record.client_cas
-            || last.accepts_platform_ca != record.accepts_platform_ca;
-        // Each registration raises the generation, so only a restore can have lowered it.
-        let is_reverted = differs && last.generation <= record.generation;
-        record.client_cas.clone_from(&last.client_cas);
-        record.accepts_platform_ca = last.accepts_platform_ca;
-        record.generation = record.generation.max(last.generation);
-        match is_reverted {
-            true => Err(format!(
-                "it gets the CAs of timeline {id}, whose restore undid a replacement of them; --timeline can select the earlier timeline"
-            )),
-            false => Ok(()),
-        }
-    }
-}
-
 /// One run of the command.
 struct RestoreRun<'a> {
     selection: &'a BackupSelection,
@@ -175,7 +138,7 @@ struct RestoreRun<'a> {
     runtime: Runtime,
     /// The timeline with the selected state.
     recovery: Recovery,
-    /// The readable timelines that have a selected tenant, the newest last.
+    /// The readable timelines, the newest last.
     timelines: Vec<Timeline>,
     /// The target's response to the first request, which describes that cluster.
     target: TransferResponse,
@@ -207,8 +170,8 @@ pub(crate) fn run(
         runtime,
     };
     let (tenants, mut missing) = run.select()?;
-    run.timelines = run.timelines_with(&tenants, downloads.path())?;
-    run.check_source_stopped(QUIET_PERIOD_MIN)?;
+    run.timelines = run.open_timelines(downloads.path())?;
+    run.check_source_stopped(&tenants, QUIET_PERIOD_MIN)?;
 
     let restored = run.restore_all(&tenants)?;
     if !restored.is_empty() {
@@ -216,7 +179,7 @@ pub(crate) fn run(
         report(super::LATER_MOVES_WARNING);
     }
     // Check again, because the source may have returned during the restore.
-    run.check_source_stopped(Duration::ZERO)?;
+    run.check_source_stopped(&tenants, Duration::ZERO)?;
     let failed = tenants
         .iter()
         .filter(|record| !restored.contains(&record.uid));
@@ -236,14 +199,9 @@ impl RestoreRun<'_> {
         Duration::from_millis(unix_ms(self.recovery.manifest.time()))
     }
 
-    /// The readable timelines that have one of these tenants, the newest last. The selected state
-    /// may be in a timeline that its cluster has left. Fails if that one or a later one is
-    /// unreadable.
-    fn timelines_with(
-        &self,
-        tenants: &[TenantRecord],
-        directory: &Path,
-    ) -> Result<Vec<Timeline>, Failure> {
+    /// The readable timelines. The selected state may be in a timeline that its cluster has left.
+    /// Fails if that one or a later one is unreadable.
+    fn open_timelines(&self, directory: &Path) -> Result<Vec<Timeline>, Failure> {
         let listed = self
             .runtime
             .block_on(self.selection.archive()?.timelines())?;
@@ -267,10 +225,6 @@ impl RestoreRun<'_> {
                 Err(error) => report(&format!("Note: timeline {id} cannot be checked: {error}.")),
             }
         }
-        all.retain(|it| {
-            let has = |record: &TenantRecord| !it.name_of(record.uid).is_empty();
-            it.timeline == self.recovery.timeline || tenants.iter().any(has)
-        });
         all.sort_by_key(|it| unix_ms(it.manifest.time()));
         let with_registry = |recovery: Recovery| {
             let registry = self.runtime.block_on(recovery.registry(Target::Newest));
@@ -282,46 +236,55 @@ impl RestoreRun<'_> {
         Ok(all.into_iter().map(with_registry).collect())
     }
 
-    /// The selected timeline and those of other clusters than the target, the newest first.
-    fn source_timelines(&self) -> impl Iterator<Item = &Timeline> {
-        self.timelines.iter().rev().filter(|it| {
-            it.recovery.timeline == self.recovery.timeline
-                || it.recovery.manifest.cluster_id != self.target.cluster_id
-        })
+    fn is_selected(&self, timeline: &Timeline) -> bool {
+        timeline.recovery.timeline == self.recovery.timeline
     }
 
-    /// The timelines that can have changes of a tenant after the selected state, the newest last.
-    /// Each restore of the source began one, and left changes behind in its predecessor.
-    fn later_timelines(&self, uid: TenantUid) -> Vec<&Timeline> {
-        if self.selection.target == Target::Newest {
-            return Vec::new();
-        }
-        let is_selected = |it: &&Timeline| it.recovery.timeline == self.recovery.timeline;
-        let all = self.timelines.iter().skip_while(|it| !is_selected(it));
-        all.filter(|it| is_selected(it) || self.selection.timeline.is_none())
-            .filter(|it| !it.recovery.name_of(uid).is_empty())
-            .collect()
+    /// The selected timeline and all that were written later, the newest last. Each restore of the
+    /// source began one, and left changes behind in its predecessor.
+    ///
+    /// One that lacks a tenant counts, too. It may have had the tenant, because the backups of a
+    /// removed or moved tenant expire without a trace.
+    fn later_timelines(&self) -> impl Iterator<Item = &Timeline> {
+        self.timelines.iter().skip_while(|it| !self.is_selected(it))
     }
 
-    /// Whether a tenant is moving or gone in the newest state, whichever state is restored.
-    fn has_departed(&self, record: &TenantRecord) -> bool {
+    /// Why another cluster may serve a tenant, whichever state is restored.
+    fn departure(&self, record: &TenantRecord) -> Option<String> {
         let is_moving = |record: &TenantRecord| {
             record.is_elsewhere() || record.move_phase().is_some_and(MovePhase::is_sending)
         };
-        match self.source_timelines().next().map(|it| &it.registry) {
-            Some(Ok(registry)) => registry
+        let may_have_left = |timeline: &&Timeline| match &timeline.registry {
+            Ok(registry) => registry
                 .with_uid(record.uid)
                 .is_none_or(|(_, it)| is_moving(it)),
-            // Without the newest registry, assume the worst for a restore of an earlier state.
-            _ => is_moving(record) || self.selection.target != Target::Newest,
-        }
+            // Without the last registry, assume the worst unless `record` is just as new.
+            Err(_) => {
+                is_moving(record)
+                    || self.selection.target != Target::Newest
+                    || !self.is_selected(timeline)
+            }
+        };
+        let ids = ids_text(self.later_timelines().filter(may_have_left))?;
+        Some(format!(
+            "another cluster may serve it: the last list of tenants in {ids} shows a move, lacks it, or cannot be read"
+        ))
     }
 
-    /// Watches the source's timelines until their manifests have the age `silence`. Fails if one is
-    /// replaced.
-    fn check_source_stopped(&self, silence: Duration) -> Result<(), Failure> {
+    /// Watches the selected timeline, and those in which another cluster than the target has one of
+    /// `tenants`, until their manifests have the age `silence`. Fails if one is replaced.
+    fn check_source_stopped(
+        &self,
+        tenants: &[TenantRecord],
+        silence: Duration,
+    ) -> Result<(), Failure> {
         let archive = self.selection.archive()?;
-        for source in self.source_timelines() {
+        let is_source = |it: &&Timeline| {
+            self.is_selected(it)
+                || (it.recovery.manifest.cluster_id != self.target.cluster_id
+                    && tenants.iter().any(|record| it.has_backup_of(record.uid)))
+        };
+        for source in self.timelines.iter().rev().filter(is_source) {
             let (timeline, manifest) = (&source.recovery.timeline, &source.recovery.manifest);
             let age = UNIX_EPOCH
                 .elapsed()?
@@ -536,7 +499,13 @@ impl RestoreRun<'_> {
     /// Adds the tenant's CAs and revocations from after the selected state. Returns what is missing
     /// or doubtful.
     fn add_later_changes(&self, record: &mut TenantRecord, earlier: &mut Recovered) -> Vec<String> {
-        let timelines = self.later_timelines(record.uid);
+        if self.selection.target == Target::Newest {
+            return Vec::new();
+        }
+        let (timelines, lacking): (Vec<_>, Vec<_>) = self
+            .later_timelines()
+            .filter(|it| self.is_selected(it) || self.selection.timeline.is_none())
+            .partition(|it| it.has_backup_of(record.uid));
         let mut doubts = Vec::from_iter(
             timelines
                 .last()
@@ -550,6 +519,9 @@ impl RestoreRun<'_> {
                 ));
             }
         }
+        doubts.extend(ids_text(lacking).map(|ids| {
+            format!("it may lack later CAs and revocations: there is no backup of it in {ids}")
+        }));
         doubts
     }
 
@@ -565,8 +537,7 @@ impl RestoreRun<'_> {
         if recovered.is_importing {
             return Err("it has no backup of its unfinished import".into());
         }
-        let mut doubts =
-            Vec::from_iter(self.has_departed(record).then(|| MOVING_MESSAGE.to_owned()));
+        let mut doubts = Vec::from_iter(self.departure(record));
         // The following records are not sent to the target.
         recovered.backup.contents.records.alarms.clear();
         let mut record = TenantRecord {

@@ -12,6 +12,7 @@ mod platform;
 mod recover;
 mod restore;
 mod restore_time;
+mod timeline;
 
 pub(crate) use lost_site::run as restore_into;
 pub(crate) use recover::{list_archive, restore_archive, stream_tenant, verify_archive};
