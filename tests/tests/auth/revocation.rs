@@ -435,17 +435,16 @@ async fn keep_alive_streams_end_with_their_user() {
     holdfast_only!();
     let auth_server = AuthServer::start().await;
     let root = &auth_server.root;
-    for loss in [AccessLoss::User, AccessLoss::Password] {
+    for (id, loss) in [(10, AccessLoss::User), (11, AccessLoss::Password)] {
         let user = auth_server.user("u", &[(Readwrite, "a", "b")]).await;
-        let request = pb::LeaseGrantRequest { ttl: 600, id: 10 };
+        let request = pb::LeaseGrantRequest { ttl: 600, id };
         user.grant(request).await.unwrap();
-        let (sender, mut responses) = open_keep_alive(&user, 10).await;
+        let (sender, mut responses) = open_keep_alive(&user, id).await;
         loss.inflict(root).await;
         // The stream ends without another request.
         let end = soon("the stream ends", responses.message()).await;
         denied_or_bad_token(end);
         drop(sender);
-        root.revoke(10).await.unwrap();
         if loss != AccessLoss::User {
             root.user_delete("u").await.unwrap();
         }
