@@ -582,3 +582,32 @@ async fn a_later_timeline_counts_also_if_it_is_of_another_branch_or_of_the_targe
         assert_refused(side, &restore, "another cluster may serve it");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn a_tenant_of_a_rebuilt_list_arrives_only_by_force() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    create_acme(&source, &ca).await;
+    archive.wait_current(&source).await;
+    let intact = archive.files();
+    source.run(Tenant::Default, "tenant suspend acme");
+    archive.wait_current(&source).await;
+    source.cluster.kill(0);
+    for path in archive.files().keys() {
+        if path.iter().any(|part| part == "tenants") && !intact.contains_key(path) {
+            fs::write(path, "damaged").unwrap();
+        }
+    }
+
+    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme";
+    assert_refused(&target, &restore, "--rebuild-tenant-list");
+    let restore = restore + " --rebuild-tenant-list";
+    for doubt in ["another cluster may serve it", "it lacks later CAs"] {
+        assert_refused(&target, &restore, doubt);
+    }
+    target.run(Tenant::Default, &format!("{restore} --force"));
+}

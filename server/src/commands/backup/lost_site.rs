@@ -258,12 +258,7 @@ impl RestoreRun<'_> {
             Ok(registry) => registry
                 .with_uid(record.uid)
                 .is_none_or(|(_, it)| is_moving(it)),
-            // Without the last registry, assume the worst unless `record` is just as new.
-            Err(_) => {
-                is_moving(record)
-                    || self.selection.target != Target::Newest
-                    || !self.is_selected(timeline)
-            }
+            Err(_) => true,
         };
         let ids = ids_text(self.later_timelines().filter(may_have_left))?;
         Some(format!(
@@ -499,9 +494,6 @@ impl RestoreRun<'_> {
     /// Adds the tenant's CAs and revocations from after the selected state. Returns what is missing
     /// or doubtful.
     fn add_later_changes(&self, record: &mut TenantRecord, earlier: &mut Recovered) -> Vec<String> {
-        if self.selection.target == Target::Newest {
-            return Vec::new();
-        }
         let (timelines, lacking): (Vec<_>, Vec<_>) = self
             .later_timelines()
             .filter(|it| self.is_selected(it) || self.selection.timeline.is_none())
@@ -511,6 +503,10 @@ impl RestoreRun<'_> {
                 .last()
                 .and_then(|it| it.apply_last_cas(record).err()),
         );
+        if self.selection.target == Target::Newest {
+            // Only a rebuilt registry can be older than the newest state.
+            return doubts;
+        }
         for Timeline { recovery, .. } in timelines {
             if let Err(error) = self.add_later_revocations(recovery, record.uid, earlier) {
                 doubts.push(format!(
