@@ -611,3 +611,44 @@ async fn a_tenant_of_a_rebuilt_list_arrives_only_by_force() {
     }
     target.run(Tenant::Default, &format!("{restore} --force"));
 }
+
+/// Restores the source from its only timeline, and stops it. Returns the ids of that timeline and
+/// of the new one.
+async fn begin_second_timeline(archive: &Archive, source: &mut Side) -> [String; 2] {
+    let [first] = <[_; 1]>::try_from(archive.timelines()).unwrap();
+    source.restore(&archive.command("restore --bump-revision=1000000000 --mark-compacted"));
+    archive.wait_current(source).await;
+    source.cluster.kill(0);
+    let second = archive.timelines().into_iter().find(|id| *id != first);
+    [first, second.unwrap()]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn an_unreadable_timeline_needs_force_unless_it_is_an_earlier_one() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+    create_acme(&source, &ca).await;
+    archive.wait_current(&source).await;
+    let [first, second] = begin_second_timeline(&archive, &mut source).await;
+    let intact = archive.files();
+    let damage_only = |timeline: &str| {
+        for (path, contents) in &intact {
+            match path.iter().any(|part| part == timeline) {
+                true => fs::write(path, "damaged").unwrap(),
+                false => fs::write(path, contents).unwrap(),
+            }
+        }
+    };
+
+    let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme";
+    damage_only(&second);
+    let earlier = format!("{restore} --timeline={first}");
+    assert_refused(&target, &earlier, &format!("unreadable timeline {second}"));
+    damage_only(&first);
+    let output = target.run(Tenant::Default, &restore);
+    assert!(output.contains("acme: restored"), "{output}");
+}

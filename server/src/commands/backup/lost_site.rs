@@ -140,6 +140,8 @@ struct RestoreRun<'a> {
     recovery: Recovery,
     /// The readable timelines, the newest last.
     timelines: Vec<Timeline>,
+    /// The ids of the unreadable timelines that may be later than the selected one.
+    unreadable: Vec<String>,
     /// The target's response to the first request, which describes that cluster.
     target: TransferResponse,
 }
@@ -159,6 +161,7 @@ pub(crate) fn run(
         .build()?;
     let mut run = RestoreRun {
         timelines: Vec::new(),
+        unreadable: Vec::new(),
         recovery: runtime.block_on(selection.open(downloads.path()))?,
         target: runtime
             .block_on(options.client().call(&SiteRestore::first_request()))
@@ -170,7 +173,7 @@ pub(crate) fn run(
         runtime,
     };
     let (tenants, mut missing) = run.select()?;
-    run.timelines = run.open_timelines(downloads.path())?;
+    run.open_timelines(downloads.path())?;
     run.check_source_stopped(&tenants, QUIET_PERIOD_MIN)?;
 
     let restored = run.restore_all(&tenants)?;
@@ -199,9 +202,9 @@ impl RestoreRun<'_> {
         Duration::from_millis(unix_ms(self.recovery.manifest.time()))
     }
 
-    /// The readable timelines. The selected state may be in a timeline that its cluster has left.
-    /// Fails if that one or a later one is unreadable.
-    fn open_timelines(&self, directory: &Path) -> Result<Vec<Timeline>, Failure> {
+    /// Sets `timelines` and `unreadable`. The selected state may be in a timeline that its cluster
+    /// has left. Fails if that one or a known descendant is unreadable.
+    fn open_timelines(&mut self, directory: &Path) -> Result<(), Failure> {
         let listed = self
             .runtime
             .block_on(self.selection.archive()?.timelines())?;
@@ -222,10 +225,21 @@ impl RestoreRun<'_> {
                     )
                     .into());
                 }
-                Err(error) => report(&format!("Note: timeline {id} cannot be checked: {error}.")),
+                Err(error) => {
+                    report(&format!("Note: timeline {id} cannot be checked: {error}."));
+                    self.unreadable.push(id);
+                }
             }
         }
         all.sort_by_key(|it| unix_ms(it.manifest.time()));
+        // The parent of an earlier timeline is earlier, too. Its key may have been retired.
+        let until_selected = all
+            .iter()
+            .rev()
+            .skip_while(|it| it.timeline != self.recovery.timeline);
+        for earlier in until_selected {
+            self.unreadable.retain(|id| *id != earlier.manifest.parent);
+        }
         let with_registry = |recovery: Recovery| {
             let registry = self.runtime.block_on(recovery.registry(Target::Newest));
             Timeline {
@@ -233,7 +247,8 @@ impl RestoreRun<'_> {
                 recovery,
             }
         };
-        Ok(all.into_iter().map(with_registry).collect())
+        self.timelines = all.into_iter().map(with_registry).collect();
+        Ok(())
     }
 
     fn is_selected(&self, timeline: &Timeline) -> bool {
@@ -534,6 +549,9 @@ impl RestoreRun<'_> {
             return Err("it has no backup of its unfinished import".into());
         }
         let mut doubts = Vec::from_iter(self.departure(record));
+        doubts.extend(self.unreadable.iter().map(|id| {
+            format!("it may have a move, new CAs or revocations in the unreadable timeline {id}")
+        }));
         // The following records are not sent to the target.
         recovered.backup.contents.records.alarms.clear();
         let mut record = TenantRecord {
