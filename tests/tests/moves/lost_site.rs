@@ -652,3 +652,25 @@ async fn an_unreadable_timeline_needs_force_unless_it_is_an_earlier_one() {
     let output = target.run(Tenant::Default, &restore);
     assert!(output.contains("acme: restored"), "{output}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits until an archive is silent"]
+async fn a_second_restore_from_an_earlier_timeline_repeats_no_revision() {
+    holdfast_only!();
+    let archive = Archive::default();
+    let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
+    let mut source = Box::pin(Side::start(1, archive.options(), &[&fleet])).await;
+    create_acme(&source, &ca).await;
+    archive.wait_current(&source).await;
+    let [first, second] = begin_second_timeline(&archive, &mut source).await;
+
+    let mut revisions = Vec::new();
+    for timeline in [second, first] {
+        let target = Box::pin(Side::start(1, ClusterOptions::new(), &[&fleet])).await;
+        let restore = archive.restore_into(&target) + " --accept=backup --tenant=acme";
+        let output = target.run(Tenant::Default, &format!("{restore} --timeline={timeline}"));
+        let (_, rest) = output.split_once("restored as revision ").unwrap();
+        revisions.push(rest.split_once(',').unwrap().0.parse::<i64>().unwrap());
+    }
+    assert!(revisions[0] < revisions[1], "{revisions:?}");
+}

@@ -119,7 +119,7 @@ fn report(text: &str) {
 ///
 /// A read-only archive cannot record restores. So the revision grows with the clock, by one each
 /// microsecond, which is faster than any cluster writes. It then exceeds those of a source whose
-/// backup had stopped, of other timelines, and of each earlier restore. Times are since the epoch.
+/// backup had stopped, and of each earlier restore from this timeline. Times are since the epoch.
 ///
 /// The result is `max(highest + REVISION_MARGIN, backup_time) + (now - backup_time)`, in
 /// microseconds. Usually `backup_time` is the larger term, and the result is `now`.
@@ -129,6 +129,19 @@ fn restored_revision(highest: i64, backup_time: Duration, now: Duration) -> i64 
         .saturating_add(REVISION_MARGIN)
         .max(micros(backup_time))
         .saturating_add(micros(now.saturating_sub(backup_time)))
+}
+
+/// The highest revision of a tenant in a timeline, and the size of its newest backups there.
+fn revision_and_bytes(recovery: &Recovery, uid: TenantUid) -> (i64, u64) {
+    let uid = uid.to_string();
+    let own = recovery
+        .manifest
+        .tenants()
+        .filter(|(other, _)| **other == uid);
+    own.flat_map(|(_, history)| &history.chains)
+        .fold((0, 0), |(highest, _), chain| {
+            (highest.max(chain.last.revision), chain.bytes)
+        })
 }
 
 /// One run of the command.
@@ -198,10 +211,6 @@ pub(crate) fn run(
 }
 
 impl RestoreRun<'_> {
-    fn backup_time(&self) -> Duration {
-        Duration::from_millis(unix_ms(self.recovery.manifest.time()))
-    }
-
     /// Sets `timelines` and `unreadable`. The selected state may be in a timeline that its cluster
     /// has left. Fails if that one or a known descendant is unreadable.
     fn open_timelines(&mut self, directory: &Path) -> Result<(), Failure> {
@@ -312,18 +321,15 @@ impl RestoreRun<'_> {
         Ok(())
     }
 
-    /// The highest revision of a tenant, and the size of its newest backups.
-    fn revision_and_bytes(&self, uid: TenantUid) -> (i64, u64) {
-        let uid = uid.to_string();
-        let own = self
-            .recovery
-            .manifest
-            .tenants()
-            .filter(|(other, _)| **other == uid);
-        own.flat_map(|(_, history)| &history.chains)
-            .fold((0, 0), |(highest, _), chain| {
-                (highest.max(chain.last.revision), chain.bytes)
-            })
+    /// The revision with which a tenant arrives. All timelines count, because an earlier run may
+    /// have selected another one.
+    fn new_revision(&self, uid: TenantUid, now: Duration) -> i64 {
+        let after = |recovery: &Recovery| {
+            let backup_time = Duration::from_millis(unix_ms(recovery.manifest.time()));
+            restored_revision(revision_and_bytes(recovery, uid).0, backup_time, now)
+        };
+        let all = self.timelines.iter().map(|it| after(&it.recovery));
+        all.fold(after(&self.recovery), i64::max)
     }
 
     /// The tenants to restore, in order, and the names of selected ones that cannot be restored.
@@ -414,7 +420,7 @@ impl RestoreRun<'_> {
                 false => all.push(record.uid),
             }
         }
-        all.sort_by_cached_key(|uid| self.revision_and_bytes(*uid).1);
+        all.sort_by_cached_key(|uid| revision_and_bytes(&self.recovery, *uid).1);
         all
     }
 
@@ -569,8 +575,7 @@ impl RestoreRun<'_> {
         }
         state.extend(doubts.iter().map(|doubt| format!("Warning: {doubt}.\n")));
 
-        let (highest, _) = self.revision_and_bytes(record.uid);
-        let revision = restored_revision(highest, self.backup_time(), UNIX_EPOCH.elapsed()?);
+        let revision = self.new_revision(record.uid, UNIX_EPOCH.elapsed()?);
         let contents = &mut recovered.backup.contents;
         contents.bump_revision(revision - contents.records.revision, true)?;
         recovered.backup.leave_out_compacted_rows()?;
