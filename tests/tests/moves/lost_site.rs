@@ -578,6 +578,8 @@ async fn a_later_timeline_counts_also_if_it_is_of_another_branch_or_of_the_targe
     .await;
     for side in [&target, &source] {
         let restore = archive.restore_into(side);
+        let unknown = format!("{restore} --tenant=absent --timeline={second}");
+        assert_refused(side, &unknown, &format!("timeline {second} has no tenant"));
         let restore = format!("{restore} --accept=backup --tenant=acme --timeline={second}");
         assert_refused(side, &restore, "another cluster may serve it");
     }

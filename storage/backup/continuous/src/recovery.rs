@@ -155,11 +155,14 @@ impl Recovery {
             ([(uid, _)], _) | ([], [(uid, _)]) => TenantUid::parse(uid),
             _ => None,
         };
-        found.ok_or_else(|| {
-            let count = present.len() + removed.len();
-            not_found(format!(
+        found.ok_or_else(|| match present.len() + removed.len() {
+            0 => not_found(format!(
+                "timeline {} has no tenant {name:?}: find its UID and its --timeline with `holdfastctl backup list -w json`",
+                self.timeline
+            )),
+            count => not_found(format!(
                 "{count} tenants have the name {name:?}: give a UID from `holdfastctl backup list -w json`"
-            ))
+            )),
         })
     }
 
