@@ -154,7 +154,14 @@ async fn writes_that_queue_on_a_slow_link_succeed() {
         writers.spawn(async move {
             let mut refused = Vec::new();
             for _ in 0..3 {
-                refused.extend(raw.put(put(&format!("k/{client}"), &value)).await.err());
+                let request = put(&format!("k/{client}"), &value);
+                // The link can degrade the member. It then drains its connections, and tonic may
+                // cancel the first request after that without sending it.
+                let result = match raw.put(request.clone()).await {
+                    Err(status) if status.code() == Code::Cancelled => raw.put(request).await,
+                    result => result,
+                };
+                refused.extend(result.err());
             }
             refused
         });
