@@ -627,7 +627,7 @@ async fn begin_second_timeline(archive: &Archive, source: &mut Side) -> [String;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits until an archive is silent"]
-async fn an_unreadable_timeline_needs_force_unless_it_is_an_earlier_one() {
+async fn an_unreadable_timeline_needs_force() {
     holdfast_only!();
     let archive = Archive::default();
     let [fleet, ca] = ["fleet", "acme"].map(|name| TestCa::new(name).unwrap());
@@ -650,8 +650,10 @@ async fn an_unreadable_timeline_needs_force_unless_it_is_an_earlier_one() {
     damage_only(&second);
     let earlier = format!("{restore} --timeline={first}");
     assert_refused(&target, &earlier, &format!("unreadable timeline {second}"));
+    // A parent can be the later timeline, if the old data directories were started again.
     damage_only(&first);
-    let output = target.run(Tenant::Default, &restore);
+    assert_refused(&target, &restore, &format!("unreadable timeline {first}"));
+    let output = target.run(Tenant::Default, &format!("{restore} --force"));
     assert!(output.contains("acme: restored"), "{output}");
 }
 

@@ -153,7 +153,7 @@ struct RestoreRun<'a> {
     recovery: Recovery,
     /// The readable timelines, the newest last.
     timelines: Vec<Timeline>,
-    /// The ids of the unreadable timelines that may be later than the selected one.
+    /// The ids of the others. Each may have been written after the selected one, even its parent.
     unreadable: Vec<String>,
     /// The target's response to the first request, which describes that cluster.
     target: TransferResponse,
@@ -241,14 +241,6 @@ impl RestoreRun<'_> {
             }
         }
         all.sort_by_key(|it| unix_ms(it.manifest.time()));
-        // The parent of an earlier timeline is earlier, too. Its key may have been retired.
-        let until_selected = all
-            .iter()
-            .rev()
-            .skip_while(|it| it.timeline != self.recovery.timeline);
-        for earlier in until_selected {
-            self.unreadable.retain(|id| *id != earlier.manifest.parent);
-        }
         let with_registry = |recovery: Recovery| {
             let registry = self.runtime.block_on(recovery.registry(Target::Newest));
             Timeline {
@@ -556,7 +548,7 @@ impl RestoreRun<'_> {
         }
         let mut doubts = Vec::from_iter(self.departure(record));
         doubts.extend(self.unreadable.iter().map(|id| {
-            format!("it may have a move, new CAs or revocations in the unreadable timeline {id}")
+            format!("the unreadable timeline {id} may have a move, new CAs, revocations or higher revisions of it")
         }));
         // The following records are not sent to the target.
         recovered.backup.contents.records.alarms.clear();
