@@ -151,6 +151,8 @@ async fn writes_that_queue_on_a_slow_link_succeed() {
     let mut writers = tokio::task::JoinSet::new();
     for client in 0..CLIENTS {
         let (raw, value) = (cluster.raw(follower), value.clone());
+        let log = cluster.member(follower).log().clone();
+        let is_degraded = move || log.lines().iter().any(|it| it.contains("is degraded"));
         writers.spawn(async move {
             let mut refused = Vec::new();
             for _ in 0..3 {
@@ -158,7 +160,9 @@ async fn writes_that_queue_on_a_slow_link_succeed() {
                 // The link can degrade the member. It then drains its connections, and tonic may
                 // cancel the first request after that without sending it.
                 let result = match raw.put(request.clone()).await {
-                    Err(status) if status.code() == Code::Cancelled => raw.put(request).await,
+                    Err(status) if status.code() == Code::Cancelled && is_degraded() => {
+                        raw.put(request).await
+                    }
                     result => result,
                 };
                 refused.extend(result.err());
