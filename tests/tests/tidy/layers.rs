@@ -66,23 +66,23 @@ const ARROWS: &[&str] = &[
     "node: audit auth backup-file bootstrap certs config connections consensus diagnostics \
      grpc-api health kms login metrics moves peer proto replica shares state storage streams \
      threads traces",
-    "server: audit auth backup-file bootstrap certs client config connections consensus continuous-backup \
-     diagnostics grpc-api health json-api kms login logs metrics moves node offline peer proto replica \
-     shares state storage streams terminal threads traces v2-api",
+    "server: audit auth backup-file bootstrap certs client config connections consensus \
+     continuous-backup diagnostics grpc-api health json-api kms login logs metrics moves node \
+     offline peer proto replica shares state storage streams terminal threads traces v2-api",
     "v2-api: go-syntax grpc-api proto",
     // ctl/
     "client: certs diagnostics proto",
     "console: client proto status",
+    "ctl: audit backup-file certs client console diagnostics files go-syntax offline proto \
+     status terminal",
     "status: certs client diagnostics proto",
-    "ctl: audit backup-file certs client console diagnostics files go-syntax offline proto status \
-     terminal",
     // deploy/
     "operator: backup-file certs client continuous-backup diagnostics logs metrics proto",
     // tests/
     "bench: certs proto streams tests",
     "endurance: certs proto tests",
-    "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login peer \
-     proto simulator state storage tests",
+    "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login \
+     peer proto simulator state storage tests",
     "simulator: auth backup-file consensus moves proto replica state storage",
     "tests: certs client config kms proto storage",
     "xtask:",
@@ -107,8 +107,8 @@ const OWNERS: &[&str] = &[
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: bench bootstrap certs client connections console continuous-backup ctl endurance fuzz \
-     kms login node operator peer server status streams tests traces v2-api",
+    "tokio: bench bootstrap certs client connections console continuous-backup ctl endurance \
+     fuzz kms login node operator peer server status streams tests traces v2-api",
     "tonic: bootstrap client connections console ctl endurance fuzz grpc-api json-api kms node \
      operator peer proto server status tests v2-api",
     "prost: backup-file bench connections console continuous-backup ctl fuzz grpc-api json-api \
