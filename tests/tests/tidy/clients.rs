@@ -35,8 +35,8 @@ fn only_the_client_crate_builds_channels_and_http_connections_to_holdfast() {
         " HTTP/1.1\\r",
     ];
     let allowed = [
-        "ctl/client/src/channel.rs",
-        "ctl/client/src/http.rs",
+        "client/src/channel.rs",
+        "client/src/http.rs",
         // The protocol between members.
         "cluster/peer/src/dial.rs",
         // Other programs: a trace collector, and a KMS plugin.

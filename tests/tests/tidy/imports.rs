@@ -16,7 +16,7 @@ const CYCLE_SIZE_MAX: &[(&str, usize)] = &[
     ("certs", 1),
     ("cluster/consensus", 4),
     ("config", 1),
-    ("ctl/client", 1),
+    ("client", 1),
     ("server", 4),
     ("server/node", 1),
     ("storage/backup/file", 1),

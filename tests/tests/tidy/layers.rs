@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, path::Path};
 const LAYERS: &[&[&str]] = &[
     &["runtime"],
     &["proto", "certs"],
-    &["config"],
+    &["client", "config"],
     &["auth"],
     &["storage"],
     &["cluster"],
@@ -18,7 +18,7 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// Maximum visible top-level folders, so that a reader can tell them apart.
-const FOLDERS_MAX: usize = 12;
+const FOLDERS_MAX: usize = 13;
 
 /// Each crate, and the workspace crates that it uses.
 const ARROWS: &[&str] = &[
@@ -38,6 +38,8 @@ const ARROWS: &[&str] = &[
     "proto:",
     // certs/
     "certs: files",
+    // client/
+    "client: certs diagnostics proto",
     // config/
     "config: go-syntax logs terminal",
     "offline:",
@@ -71,7 +73,6 @@ const ARROWS: &[&str] = &[
      offline peer proto replica shares state storage streams terminal threads traces v2-api",
     "v2-api: go-syntax grpc-api proto",
     // ctl/
-    "client: certs diagnostics proto",
     "console: client proto status",
     "ctl: audit backup-file certs client console diagnostics files go-syntax offline proto \
      status terminal",
@@ -181,9 +182,7 @@ fn crates_use_only_their_own_folder_and_lower_layers() {
         let (folder, layer) = layer_of(text(package, "manifest_path"));
         for used in workspace_dependencies(package) {
             let (used_folder, used_layer) = layer_of(text(used, "path"));
-            // The client lies beside its main users, but itself needs only the lowest layers.
-            let is_client = short_name(used) == "client";
-            if used_folder != folder && used_layer >= layer && !is_client {
+            if used_folder != folder && used_layer >= layer {
                 wrong.push(format!("{} -> {}", short_name(package), short_name(used)));
             }
         }

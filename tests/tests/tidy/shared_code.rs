@@ -4,8 +4,8 @@
 use super::{none, root, rust_files};
 use std::fs;
 
-const FOLDERS: [&str; 7] = [
-    "auth", "certs", "cluster", "ctl", "deploy", "server", "storage",
+const FOLDERS: [&str; 8] = [
+    "auth", "certs", "client", "cluster", "ctl", "deploy", "server", "storage",
 ];
 
 /// A fragment of code, what to use instead, and the folders that may contain the fragment.
@@ -20,7 +20,7 @@ const BANS: &[(&str, &str, &[&str])] = &[
     ("cause.source()", "holdfast_diagnostics::causes", &[]),
     (".message() ==", "the typed cause", &[]),
     // The client maps the messages on the wire to types.
-    (".message().contains(", "the typed cause", &["ctl/client"]),
+    (".message().contains(", "the typed cause", &["client"]),
     (".message().starts_with(", "the typed cause", &[]),
     (".text() == Some(", "the typed cause", &[]),
     (".to_string().contains(", "the typed cause", &[]),
