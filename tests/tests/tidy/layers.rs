@@ -13,12 +13,12 @@ const LAYERS: &[&[&str]] = &[
     &["auth"],
     &["storage"],
     &["cluster"],
-    &["server", "ctl", "deploy"],
+    &["server", "ctl", "operator"],
     &["tests"],
 ];
 
 /// Maximum visible top-level folders, so that a reader can tell them apart.
-const FOLDERS_MAX: usize = 13;
+const FOLDERS_MAX: usize = 14;
 
 /// Each crate, and the workspace crates that it uses.
 const ARROWS: &[&str] = &[
@@ -77,7 +77,7 @@ const ARROWS: &[&str] = &[
     "ctl: audit backup-file certs client console diagnostics files go-syntax offline proto \
      status terminal",
     "status: certs client diagnostics proto",
-    // deploy/
+    // operator/
     "operator: backup-file certs client continuous-backup diagnostics logs metrics proto",
     // tests/
     "bench: certs proto streams tests",

@@ -5,7 +5,7 @@ use super::{none, root, rust_files};
 use std::fs;
 
 const FOLDERS: [&str; 8] = [
-    "auth", "certs", "client", "cluster", "ctl", "deploy", "server", "storage",
+    "auth", "certs", "client", "cluster", "ctl", "operator", "server", "storage",
 ];
 
 /// A fragment of code, what to use instead, and the folders that may contain the fragment.

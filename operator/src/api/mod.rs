@@ -26,7 +26,7 @@ mod tests {
 
     #[test]
     fn the_chart_has_the_reference_crds() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../helm/holdfast/crds");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/helm/holdfast/crds");
         let (file, expected) = (
             folder.join("holdfast.io.yaml"),
             super::definitions().unwrap(),
