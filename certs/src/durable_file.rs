@@ -16,7 +16,7 @@ pub(crate) const PUBLIC_MODE: u32 = 0o644;
 /// Replaces `dir/name`.
 pub(crate) fn write(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> Result<(), IssueError> {
     let path = dir.join(name);
-    holdfast_files::replace(&path, &temporary(dir, name), bytes, mode)
+    holdfast_runtime::files::replace(&path, &temporary(dir, name), bytes, mode)
         .map_err(|source| IssueError::Write { path, source })
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn write(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> Result<(
 pub(crate) fn remove_leftovers(dir: &Path, names: &[&str]) -> Result<(), IssueError> {
     for name in names {
         let path = temporary(dir, name);
-        holdfast_files::remove_if_exists(&path)
+        holdfast_runtime::files::remove_if_exists(&path)
             .map_err(|source| IssueError::Write { path, source })?;
     }
     Ok(())
@@ -39,7 +39,7 @@ pub(crate) fn ensure_private_dir(
     let make = || {
         if !dir.is_dir() {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-            holdfast_files::sync_parent(dir)?;
+            holdfast_runtime::files::sync_parent(dir)?;
         }
         Ok(())
     };

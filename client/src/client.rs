@@ -8,8 +8,8 @@ use std::{
 };
 
 use holdfast_certs::{ClientTls, ConnectError, Target, TlsConnector};
-use holdfast_diagnostics::{causes, root_cause};
 use holdfast_proto::etcdserverpb::StatusRequest;
+use holdfast_runtime::diagnostics::{causes, root_cause};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status, transport};

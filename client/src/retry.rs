@@ -8,7 +8,7 @@
 use std::error::Error;
 
 use holdfast_certs::ConnectError;
-use holdfast_diagnostics::causes;
+use holdfast_runtime::diagnostics::causes;
 use tonic::{Code, Status};
 
 use crate::error_kind::ErrorKind;

@@ -2,7 +2,7 @@
 //! flag never takes the next argument as its value.
 
 use crate::origin::Origin;
-use holdfast_terminal::nearest;
+use holdfast_runtime::terminal::nearest;
 
 use crate::error::ConfigError;
 use crate::help::Help;

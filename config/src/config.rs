@@ -20,7 +20,7 @@ use crate::sandbox::{INPUT_FILES, SandboxConfig};
 use crate::security::TransportSecurity;
 use crate::settings::{Secret, Settings};
 use crate::url::ListenUrl;
-use holdfast_logs::LogConfig;
+use holdfast_runtime::logs::LogConfig;
 
 /// A validated configuration. Fields are named after the flags that `--help` describes.
 #[derive(Debug, Clone)]

@@ -5,7 +5,7 @@ use crate::origin::Origin;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-use holdfast_terminal::nearest;
+use holdfast_runtime::terminal::nearest;
 
 use crate::error::ConfigError;
 use crate::settings::Settings;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_terminal::nearest;
+use holdfast_runtime::terminal::nearest;
 
 use crate::value::parse_bool;
 

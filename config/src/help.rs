@@ -1,6 +1,6 @@
 //! The output of `--help` and `--help-all`, and the reference page of the settings.
 
-use holdfast_terminal::{definitions, hanging, wrap};
+use holdfast_runtime::terminal::{definitions, hanging, wrap};
 
 use crate::table::{Key, ROWS, Row, Section, Support, ValueKind};
 

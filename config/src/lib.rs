@@ -63,7 +63,7 @@ pub use error::ConfigError;
 pub use feature::{Feature, FeatureGates, Stage};
 pub use fleet::FleetConfig;
 pub use help::{Help, SettingReference, settings_reference};
-pub use holdfast_logs::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
+pub use holdfast_runtime::logs::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 pub use issuer::{ExternalIssuerConfig, OidcConfig};
 pub use key_source::{KeySource, KeySourceError, TransitKey};
 pub use origin::Origin;

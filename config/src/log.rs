@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use holdfast_logs::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
+use holdfast_runtime::logs::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
 
 use crate::config::Config;
 use crate::error::ConfigError;

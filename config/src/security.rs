@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use holdfast_terminal::nearest;
+use holdfast_runtime::terminal::nearest;
 
 use crate::error::ConfigError;
 use crate::settings::Settings;

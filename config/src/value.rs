@@ -3,7 +3,7 @@
 use std::num::IntErrorKind;
 use std::time::Duration;
 
-use holdfast_go_syntax::{self as go_syntax, DurationError};
+use holdfast_runtime::go_syntax::{self, DurationError};
 
 /// Equivalent to Go's `strconv.ParseBool`.
 pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {

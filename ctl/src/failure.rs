@@ -3,7 +3,7 @@
 use std::{error::Error as _, io};
 
 use holdfast_client::{Error, ErrorKind};
-use holdfast_diagnostics::root_cause;
+use holdfast_runtime::diagnostics::root_cause;
 use tonic::{Code, Status};
 
 use crate::{output::printable, refusal};

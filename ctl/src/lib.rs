@@ -26,8 +26,8 @@ pub mod txn;
 
 use std::{os::unix::ffi::OsStringExt, process::ExitCode};
 
-use holdfast_go_syntax as go_syntax;
-use holdfast_terminal::shell;
+use holdfast_runtime::go_syntax;
+use holdfast_runtime::terminal::shell;
 
 pub use failure::{Exit, Failure};
 

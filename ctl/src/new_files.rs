@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use holdfast_files::{sync_dir, sync_parent};
+use holdfast_runtime::files::{sync_dir, sync_parent};
 
 use crate::{Exit, Failure, output};
 

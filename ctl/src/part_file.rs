@@ -103,7 +103,7 @@ impl PartFile {
             failed(&format!("rename {from} to {to}"), error)
         })?;
         // The rename is durable only after the directory is synced.
-        holdfast_files::sync_parent(target)
+        holdfast_runtime::files::sync_parent(target)
             .map_err(|error| {
                 let target = target.display();
                 interrupted(format!(

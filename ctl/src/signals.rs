@@ -36,7 +36,8 @@ pub(crate) async fn until_interrupted<T>(
 ) -> Result<T, Failure> {
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
-    let hangup = (!holdfast_terminal::ignores_hangup()).then(|| listen(SignalKind::hangup()));
+    let hangup =
+        (!holdfast_runtime::terminal::ignores_hangup()).then(|| listen(SignalKind::hangup()));
     let mut hangup = hangup.transpose()?;
     tokio::select! {
         result = work => return result,

@@ -1,7 +1,7 @@
 //! Why a reconciliation failed.
 
 use holdfast_certs::{IssueError, TlsError};
-use holdfast_diagnostics::with_causes;
+use holdfast_runtime::diagnostics::with_causes;
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 

@@ -44,8 +44,8 @@ use std::{
 };
 
 use clap::Parser;
-use holdfast_diagnostics::with_causes;
-use holdfast_logs::{LogConfig, LogFormat, LogLevel, LogOutput};
+use holdfast_runtime::diagnostics::with_causes;
+use holdfast_runtime::logs::{LogConfig, LogFormat, LogLevel, LogOutput};
 use kube::Client;
 use tokio::{
     net::TcpListener,
@@ -99,7 +99,7 @@ fn run_archive_task(args: &archive::task::TaskArgs) -> Result<(), Box<dyn Error>
 }
 
 fn start(settings: Settings) -> Result<(), Box<dyn Error>> {
-    holdfast_logs::init(&LogConfig {
+    holdfast_runtime::logs::init(&LogConfig {
         outputs: vec![LogOutput::Stderr],
         level: if settings.debug {
             LogLevel::Debug

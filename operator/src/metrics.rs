@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use axum::{Router, routing::get};
-use holdfast_metrics::{
+use holdfast_runtime::metrics::{
     HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, ProcessMetrics, Registry, doubling,
 };
 use parking_lot::Mutex;

@@ -21,7 +21,7 @@ mod v2;
 
 use holdfast_config::Outcome;
 use holdfast_node::version;
-use holdfast_terminal::escape_controls;
+use holdfast_runtime::terminal::escape_controls;
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let width = holdfast_terminal::width_of(std::io::stdout());
+    let width = holdfast_runtime::terminal::width_of(std::io::stdout());
     match commands::run(program.as_ref(), &args, width) {
         Some(Ok(text)) => return print_output(&escape_controls(text.as_bytes())),
         Some(Err(error)) if args[0] == holdfast_offline::JSON_ARGUMENT => {

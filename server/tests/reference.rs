@@ -8,7 +8,7 @@
 
 use holdfast_auth::{HTTP_POLICIES, HttpPolicy, POLICIES, Policy};
 use holdfast_proto::{Rpc, RpcKind};
-use holdfast_terminal::markdown::{escape, generated_page, item, paragraph};
+use holdfast_runtime::terminal::markdown::{escape, generated_page, item, paragraph};
 use std::{
     env, fs,
     path::{Path, PathBuf},

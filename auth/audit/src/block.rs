@@ -1,7 +1,7 @@
 //! Blocks of lines between the writers and the sinks, and the callbacks of requests that wait for
 //! them.
 
-use holdfast_shares::Flow;
+use holdfast_runtime::shares::Flow;
 use parking_lot::Mutex;
 use std::{
     fmt,

@@ -6,7 +6,7 @@
 //! them, with `count` and `last_time`. For example, 1,000 equal requests give two lines, the second
 //! with `"count":999`.
 
-use holdfast_shares::Flow;
+use holdfast_runtime::shares::Flow;
 use std::{hash::BuildHasher, ops::Range, time::SystemTime};
 
 use crate::{

@@ -1,7 +1,7 @@
 //! Metrics of the audit log.
 
 use crate::{SinkStats, Stats};
-use holdfast_metrics::{Registry, Sampler};
+use holdfast_runtime::metrics::{Registry, Sampler};
 
 /// Registers the metrics that are read from the statistics of the audit log.
 pub fn sampler(registry: &Registry) -> Sampler<Stats> {

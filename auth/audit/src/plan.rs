@@ -7,7 +7,7 @@
 use std::{fmt, hash::BuildHasher, sync::Arc};
 
 use aws_lc_rs::hmac;
-use holdfast_shares::Flow;
+use holdfast_runtime::shares::Flow;
 
 use crate::ranges::KeyRequirements;
 use crate::record::{OutcomeClass, Subject};

@@ -31,6 +31,6 @@ pub fn note(folder: &Path, count: usize) -> io::Result<String> {
         timestamp_formatter::text(SystemTime::now()),
     );
     let text = format!("{count} {now}\n");
-    holdfast_files::replace(&path, &path.with_extension("new"), text.as_bytes(), 0o600)?;
+    holdfast_runtime::files::replace(&path, &path.with_extension("new"), text.as_bytes(), 0o600)?;
     Ok(now)
 }

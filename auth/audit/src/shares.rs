@@ -6,7 +6,7 @@
 //! class too, so [`FairShares`] divides its capacity among tenants, and each tenant's part among
 //! its users.
 
-use holdfast_shares::{Flow, Threshold, Weight};
+use holdfast_runtime::shares::{Flow, Threshold, Weight};
 use std::{
     collections::HashMap,
     hash::{BuildHasher, RandomState},

@@ -6,7 +6,7 @@ use crate::{
     Affected, Applied, AuthError, Issuer, ROOT, RecordChange, User, UserId, bounds, is_built_in,
 };
 use bytes::Bytes;
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 use std::sync::Arc;
 
 /// Limits the memory for decoding one record. A role has at most about 1 MiB, and an issuer has

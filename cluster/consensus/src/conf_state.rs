@@ -2,7 +2,7 @@
 //! `version u8 | auto_leave u8 | 4 x (count u16 LE, ids u64 LE)`.
 
 use crate::machine::Members;
-use holdfast_codec::ByteReader;
+use holdfast_runtime::codec::ByteReader;
 use raft::eraftpb::ConfState;
 
 const VERSION: u8 = 1;

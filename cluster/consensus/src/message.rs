@@ -22,7 +22,7 @@
 
 use crate::conf_state;
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_codec::{ByteReader, ByteWriter, FormatError};
+use holdfast_runtime::codec::{ByteReader, ByteWriter, FormatError};
 use holdfast_storage::LogPosition;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType, Snapshot};
 

@@ -2,7 +2,7 @@
 
 use super::bounds::{CONNECTIONS_PER_MEMBER, UNAUTHENTICATED_MAX};
 use crate::metrics::PeerMetrics;
-use holdfast_streams::SourceNetwork;
+use holdfast_runtime::streams::SourceNetwork;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;

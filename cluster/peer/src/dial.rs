@@ -8,7 +8,7 @@ use super::frames::{Body, FrameError, Frames, status_in, unary_body};
 use super::hello::Refusal;
 use super::security::{ConnectionIdentity, SecureError, Security};
 use bytes::Bytes;
-use holdfast_diagnostics::with_causes;
+use holdfast_runtime::diagnostics::with_causes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};

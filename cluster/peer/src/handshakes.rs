@@ -4,7 +4,7 @@
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use holdfast_threads::lower_thread_priority;
+use holdfast_runtime::threads::lower_thread_priority;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;

@@ -1,7 +1,7 @@
 //! Metrics of the traffic between members, with etcd's names where they exist. As in etcd, labels
 //! have member IDs in hexadecimal.
 
-use holdfast_metrics::{
+use holdfast_runtime::metrics::{
     GaugeVec, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
     doubling, unix_seconds,
 };

@@ -23,7 +23,7 @@ use crate::metrics::PeerMetrics;
 use bytes::Bytes;
 use holdfast_certs::{MemberPublicKey, Target};
 use holdfast_proto::peer as pb;
-use holdfast_threads::lower_thread_priority;
+use holdfast_runtime::threads::lower_thread_priority;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use std::io;

@@ -2,7 +2,7 @@
 //! few lines per second about unauthenticated clients and snapshots.
 
 use super::hello::Refusal;
-use holdfast_diagnostics::LogLimiter;
+use holdfast_runtime::diagnostics::LogLimiter;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -7,7 +7,7 @@ use super::resolve::{Origin, Resolver};
 use holdfast_certs::{
     AlertStream, CertificateIdentity, ChannelBinding, MemberClaim, PeerTls, Revoked, Target, accept,
 };
-use holdfast_streams::Coalesce;
+use holdfast_runtime::streams::Coalesce;
 use hyper_util::rt::TokioIo;
 use std::fmt;
 use std::io;

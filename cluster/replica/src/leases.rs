@@ -2,7 +2,7 @@
 
 use holdfast_auth::{Caller, Denied};
 use holdfast_consensus::Status;
-use holdfast_shares::FairQueue;
+use holdfast_runtime::shares::FairQueue;
 use holdfast_state::{AlarmKind, Command, LeaseUse, Tenant, Tenants};
 use holdfast_storage::TenantId;
 use holdfast_storage::lease::{Millis, OwnerId};

@@ -49,7 +49,7 @@ pub(super) fn requested(line: &CommandLine<'_>, error: &Error) -> Option<String>
             let plain = plain.filter(|plain| plain.kind() == ErrorKind::DisplayHelp);
             let help = plain.as_ref().unwrap_or(error).to_string();
             // clap does not wrap the usage line.
-            Some(holdfast_terminal::wrap(&help, output::width()))
+            Some(holdfast_runtime::terminal::wrap(&help, output::width()))
         }
         _ => None,
     }

@@ -127,7 +127,7 @@ impl<'a> CommandLine<'a> {
         if error.kind() == ErrorKind::InvalidSubcommand {
             let given = error.get(ContextKind::InvalidSubcommand)?.to_string();
             let names = self.command().get_subcommands().map(Command::get_name);
-            let suggested = holdfast_terminal::nearest(&given, names);
+            let suggested = holdfast_runtime::terminal::nearest(&given, names);
             return Some((ContextKind::SuggestedSubcommand, suggested.to_owned()));
         }
         let words = self.rest.iter().filter_map(|word| word.to_str());

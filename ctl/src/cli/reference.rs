@@ -1,7 +1,7 @@
 //! The page docs/reference/commands.md, made from the same definitions as the help.
 
 use clap::{Arg, Command, builder::StyledStr};
-use holdfast_terminal::markdown::{escape, generated_page, item, paragraph};
+use holdfast_runtime::terminal::markdown::{escape, generated_page, item, paragraph};
 
 /// The reference page of all commands and flags, as Markdown.
 pub fn reference_page() -> String {

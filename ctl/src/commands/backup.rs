@@ -7,7 +7,7 @@ use std::{
 };
 
 use holdfast_offline::{OfflineCommand, SnapshotAction, SnapshotArgs};
-use holdfast_terminal::escape_controls;
+use holdfast_runtime::terminal::escape_controls;
 
 use super::bad_arguments;
 use crate::{

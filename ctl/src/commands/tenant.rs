@@ -104,7 +104,9 @@ async fn create(context: &Context<'_>, args: &TenantCreateArgs) -> Result<(), Fa
         Ok(response) => {
             if !response.warning.is_empty() {
                 let text = format!("Warning: {}\n", response.warning.escape_debug());
-                output::write_stderr(holdfast_terminal::wrap(&text, output::width()).as_bytes());
+                output::write_stderr(
+                    holdfast_runtime::terminal::wrap(&text, output::width()).as_bytes(),
+                );
             }
             let cas = ClientCas::new(&args.consent, request.client_ca_pem);
             let tenant = response.tenant.unwrap_or_default();

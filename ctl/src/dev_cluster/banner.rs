@@ -2,7 +2,7 @@
 
 use std::{fmt::Write, path::PathBuf};
 
-use holdfast_terminal::{shell, wrap};
+use holdfast_runtime::terminal::{shell, wrap};
 
 /// The client certificate of the user root, and the CA of the servers.
 #[derive(Debug)]

@@ -373,8 +373,13 @@ impl ClusterDirectory {
     ) -> Result<(), Failure> {
         let write = |name: &str, text: String, mode| {
             let path = self.dir.join(name);
-            holdfast_files::replace(&path, &path.with_extension("tmp"), text.as_bytes(), mode)
-                .map_err(|error| file_error("write", &path, error))
+            holdfast_runtime::files::replace(
+                &path,
+                &path.with_extension("tmp"),
+                text.as_bytes(),
+                mode,
+            )
+            .map_err(|error| file_error("write", &path, error))
         };
         for (member, flags) in self.members.iter().zip(flags) {
             let mut script = format!(

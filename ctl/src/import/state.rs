@@ -185,7 +185,7 @@ impl MigrationState {
         check_private(&self.directory)?;
         let path = self.directory.join(STATE_FILE);
         let temporary = path.with_added_extension(std::process::id().to_string());
-        holdfast_files::replace(&path, &temporary, text.as_bytes(), 0o600)
+        holdfast_runtime::files::replace(&path, &temporary, text.as_bytes(), 0o600)
     }
 
     fn read(&mut self) -> io::Result<()> {

@@ -297,7 +297,7 @@ pub(crate) fn show(style: Style, command_output: CommandOutput<'_>) -> Result<()
 
 /// The columns available on standard output.
 pub(crate) fn width() -> usize {
-    holdfast_terminal::width_of(io::stdout())
+    holdfast_runtime::terminal::width_of(io::stdout())
 }
 
 /// Writes to standard output and flushes it, so that each event of a watch appears at once.
@@ -314,7 +314,7 @@ pub(crate) fn write_stderr(bytes: &[u8]) {
 /// the same bytes as from etcdctl.
 fn write(mut out: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
     match !bytes.is_empty() && out.is_terminal() {
-        true => out.write_all(holdfast_terminal::escape_controls(bytes).as_bytes())?,
+        true => out.write_all(holdfast_runtime::terminal::escape_controls(bytes).as_bytes())?,
         false => out.write_all(bytes)?,
     }
     out.flush()

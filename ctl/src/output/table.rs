@@ -26,7 +26,7 @@ pub(super) fn print_within(
         .iter()
         .map(|row| row.iter().map(String::as_str).collect())
         .collect();
-    out.write_all(holdfast_terminal::table(&header, &rows, width).as_bytes())
+    out.write_all(holdfast_runtime::terminal::table(&header, &rows, width).as_bytes())
 }
 
 /// Formats aligned columns without a frame. Each row stays on one line, for `grep` and `sort`.

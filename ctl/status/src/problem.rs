@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use holdfast_client::{ErrorKind, Outcome};
-use holdfast_diagnostics::root_cause;
+use holdfast_runtime::diagnostics::root_cause;
 use tonic::{Code, Status};
 
 use crate::escape;

@@ -4,8 +4,8 @@
 //! data directory, share it, and may share their member id, too.
 
 use holdfast_certs::ConnectError;
-use holdfast_diagnostics::causes;
 use holdfast_proto::{admin::HealthResponse, etcdserverpb::MemberListResponse};
+use holdfast_runtime::diagnostics::causes;
 use std::{error::Error, io};
 use tonic::{Code, Status};
 

@@ -8,7 +8,7 @@
 //! read at any speed.
 
 use crate::connection_memory::ConnectionMemory;
-use holdfast_shares::{Account, Charge, Pool, Resource};
+use holdfast_runtime::shares::{Account, Charge, Pool, Resource};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -226,7 +226,7 @@ impl Drop for ResponseReservation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_shares::{AccountClass, Ledger, TenantAccount};
+    use holdfast_runtime::shares::{AccountClass, Ledger, TenantAccount};
 
     const EVENTS: Resource = Resource::LongEvents;
 

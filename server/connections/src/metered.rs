@@ -4,7 +4,7 @@
 use crate::connection_memory::ConnectionMemory;
 use crate::metrics::ConnectionMetrics;
 use crate::scheduler;
-use holdfast_shares::units;
+use holdfast_runtime::shares::units;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Metrics of client connections.
 
-use holdfast_metrics::{IntCounter, IntCounterVec, IntGauge, Registry};
+use holdfast_runtime::metrics::{IntCounter, IntCounterVec, IntGauge, Registry};
 
 /// Counts connections, handshakes and their bytes.
 pub struct ConnectionMetrics {

@@ -9,8 +9,8 @@
 //! tasks of one connection run: until none of them is ready, or the round is over.
 
 use async_task::{Runnable, Task};
-use holdfast_shares::{Account, FairQueue, Flow};
-use holdfast_threads::thread_time;
+use holdfast_runtime::shares::{Account, FairQueue, Flow};
+use holdfast_runtime::threads::thread_time;
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -197,7 +197,7 @@ impl ConnectionTasks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_shares::{AccountClass, Ledger, TenantAccount};
+    use holdfast_runtime::shares::{AccountClass, Ledger, TenantAccount};
 
     #[tokio::test]
     async fn a_stream_of_short_and_slow_messages_yields_after_each_turn() {

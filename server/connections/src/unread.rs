@@ -9,7 +9,7 @@
 //! charge is 900 − (100 + 50) = 750 bytes. With several streams, the oldest position counts.
 
 use crate::connection_memory::INCLUDED_BYTES;
-use holdfast_shares::{Account, Resource, SteppedCharge};
+use holdfast_runtime::shares::{Account, Resource, SteppedCharge};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

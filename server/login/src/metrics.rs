@@ -1,6 +1,6 @@
 //! Metrics of logins and of password hashing.
 
-use holdfast_metrics::{Histogram, Registry, Sampler, doubling};
+use holdfast_runtime::metrics::{Histogram, Registry, Sampler, doubling};
 
 /// How long passwords wait for a thread, and how long it hashes them.
 #[derive(Clone, Debug)]

@@ -119,7 +119,7 @@ impl SeedFile {
     /// [`SeedFileError`]
     pub fn copy_to(&self, other: &SeedFile) -> Result<(), SeedFileError> {
         for leftover in [self.next_path(), self.path.with_extension("new")] {
-            holdfast_files::remove_if_exists(&leftover).map_err(io_error(&leftover))?;
+            holdfast_runtime::files::remove_if_exists(&leftover).map_err(io_error(&leftover))?;
         }
         self.load()?.map_or(Ok(()), |seed| other.store(&seed))
     }
@@ -136,14 +136,15 @@ impl SeedFile {
     /// Creates a seed and stores it beside the file, until [`SeedFile::activate_next_key`].
     pub(crate) fn prepare_next_key(&self) -> Result<Seed, SeedFileError> {
         let (seed, path) = (Seed::new(rand::random()), self.next_path());
-        holdfast_files::write_synced(&path, self.encode(&seed)?.as_bytes(), 0o600)
+        holdfast_runtime::files::write_synced(&path, self.encode(&seed)?.as_bytes(), 0o600)
             .map_err(io_error(&path))?;
         Ok(seed)
     }
 
     /// Atomically replaces the file by the next one.
     pub(crate) fn activate_next_key(&self) -> Result<(), SeedFileError> {
-        holdfast_files::rename_synced(&self.next_path(), &self.path).map_err(io_error(&self.path))
+        holdfast_runtime::files::rename_synced(&self.next_path(), &self.path)
+            .map_err(io_error(&self.path))
     }
 
     fn next_path(&self) -> PathBuf {
@@ -152,7 +153,7 @@ impl SeedFile {
 
     fn store(&self, seed: &Seed) -> Result<(), SeedFileError> {
         let (text, temporary) = (self.encode(seed)?, self.path.with_extension("new"));
-        holdfast_files::replace(&self.path, &temporary, text.as_bytes(), 0o600)
+        holdfast_runtime::files::replace(&self.path, &temporary, text.as_bytes(), 0o600)
             .map_err(io_error(&self.path))
     }
 

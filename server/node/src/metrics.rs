@@ -2,7 +2,7 @@
 //! `metrics.rs` of each component.
 
 use crate::{Node, version};
-use holdfast_metrics::{Registry, Sampler};
+use holdfast_runtime::metrics::{Registry, Sampler};
 use std::sync::atomic::Ordering;
 
 /// Registers the metrics that are read from the node at each scrape.

@@ -5,8 +5,8 @@
 //! (docs/internals/apply.md).
 
 use holdfast_node::Node;
+use holdfast_runtime::threads::lower_thread_priority;
 use holdfast_state::ApplyError;
-use holdfast_threads::lower_thread_priority;
 use std::time::{Duration, Instant};
 
 /// Each thread may hold the rows of one large command in memory, so their number does not grow with

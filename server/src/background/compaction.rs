@@ -7,7 +7,7 @@
 use holdfast_continuous_backup::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::PRUNE_BATCH_BYTES;
-use holdfast_shares::{FairQueue, Flow};
+use holdfast_runtime::shares::{FairQueue, Flow};
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use std::collections::HashSet;

@@ -7,11 +7,11 @@ use holdfast_continuous_backup::metrics::BackupMetrics;
 use holdfast_continuous_backup::{
     Archive, ArchiveError, BackupHealth, Member, Retention, Uploader, UploaderOptions,
 };
-use holdfast_metrics::Registry;
 use holdfast_node::Node;
+use holdfast_runtime::metrics::Registry;
+use holdfast_runtime::threads::lower_thread_priority;
 use holdfast_state::{Command, TenantChange, Timeline};
 use holdfast_storage::TenantId;
-use holdfast_threads::lower_thread_priority;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;

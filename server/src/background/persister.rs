@@ -9,7 +9,7 @@ use super::reclaimer::{Reclaimer, report_erasures};
 use super::store_repair::StoreRepair;
 use holdfast_node::Node;
 use holdfast_replica::{CheckpointError, Checkpointer};
-use holdfast_threads::lower_thread_priority;
+use holdfast_runtime::threads::lower_thread_priority;
 use parking_lot::{Condvar, Mutex};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

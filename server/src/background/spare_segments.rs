@@ -2,8 +2,8 @@
 //! and would otherwise delay writes to the log.
 
 use holdfast_node::Node;
+use holdfast_runtime::threads::lower_thread_priority;
 use holdfast_storage::log::LogError;
-use holdfast_threads::lower_thread_priority;
 use std::time::Duration;
 
 /// How often to retry on a full disk.

@@ -15,13 +15,13 @@ use holdfast_connections::connection_memory::{self, ConnectionMemory};
 use holdfast_connections::large_responses::ResponseReservation;
 use holdfast_node::admission::Admission;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
-use holdfast_shares::{Account, Resource};
+use holdfast_runtime::shares::{Account, Resource};
+use holdfast_runtime::traces::{Phase, during};
 use holdfast_state::{
     Command, GrantReservation, ImportStep, KeyBytesReservation, KeyReservation, LEASE_QUOTA_BYTES,
     LeaseReservation, ROW_OVERHEAD_BYTES, Refusal, SpaceReservation, Tenant, put_quota_bytes,
     txn_quota_bytes, validate_put, validate_txn,
 };
-use holdfast_traces::{Phase, during};
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;

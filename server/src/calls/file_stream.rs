@@ -7,7 +7,7 @@
 
 use super::stream::{ResponseStream, StreamGuard};
 use holdfast_connections::connection_memory::over_share;
-use holdfast_shares::{Charge, Resource};
+use holdfast_runtime::shares::{Charge, Resource};
 use parking_lot::Mutex;
 use prost::Message;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Which account is charged for a connection and its calls.
 
 use holdfast_login::Identified;
-use holdfast_shares::{Account, Charge};
+use holdfast_runtime::shares::{Account, Charge};
 use std::sync::Arc;
 
 /// The account of a connection: that of the caller who was last authenticated on it.

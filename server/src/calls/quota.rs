@@ -8,7 +8,7 @@ use holdfast_node::Node;
 use holdfast_node::raft::errors;
 use holdfast_node::raft::worker::Worker;
 use holdfast_proto::LIMIT_HEADER;
-use holdfast_shares::Account;
+use holdfast_runtime::shares::Account;
 use holdfast_state::{
     Alarm, AlarmKind, Command, KeyBytesReservation, Refusal, SpaceRefusal, SpaceReservation,
     Tenant, TenantLimit,

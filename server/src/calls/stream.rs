@@ -8,7 +8,7 @@ use holdfast_grpc_api::status;
 use holdfast_login::Identified;
 use holdfast_node::admission::tenant_traffic::OpenStream;
 use holdfast_proto::Rpc;
-use holdfast_shares::Charge;
+use holdfast_runtime::shares::Charge;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -17,11 +17,11 @@ use holdfast_connections::response_body::EncodedResponse;
 use holdfast_grpc_api::status::refusal_of;
 use holdfast_node::admission::Admission;
 use holdfast_node::raft::worker::Worker;
-use holdfast_shares::{Account, Resource};
+use holdfast_runtime::shares::{Account, Resource};
+use holdfast_runtime::traces::{Phase, enter};
 use holdfast_state::{
     Command, CommandResponse, DeferredResponse, RESPONSE_BYTES_MAX, Refusal, ResponseSize, Tenant,
 };
-use holdfast_traces::{Phase, enter};
 use std::sync::Arc;
 use std::time::Instant;
 use tonic::Status;

@@ -5,7 +5,7 @@ pub(crate) mod recover;
 
 use holdfast_config::Help;
 use holdfast_offline::{BackupCommand, JSON_ARGUMENT, OfflineCommand, RecoverAction};
-use holdfast_terminal::{nearest, wrap};
+use holdfast_runtime::terminal::{nearest, wrap};
 use std::error::Error;
 use std::path::Path;
 

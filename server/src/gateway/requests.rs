@@ -7,7 +7,7 @@ use futures::stream::BoxStream;
 use holdfast_connections::framing::check_length;
 use holdfast_connections::request_body::CountedBody;
 use holdfast_json_api::{InvalidJson, Route, Splitter, decode};
-use holdfast_shares::Resource;
+use holdfast_runtime::shares::Resource;
 use std::sync::Arc;
 use tonic::Status;
 

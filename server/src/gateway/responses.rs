@@ -9,7 +9,7 @@ use futures::{Stream, StreamExt};
 use holdfast_connections::large_responses::ResponseReservation;
 use holdfast_connections::response_body::{ResponseBody, counted_translation};
 use holdfast_json_api::{Encoder, Route, error_line};
-use holdfast_shares::Resource;
+use holdfast_runtime::shares::Resource;
 use hyper::body::{Body, Frame, SizeHint};
 use std::mem::take;
 use std::pin::Pin;

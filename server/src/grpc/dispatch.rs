@@ -30,8 +30,8 @@ use holdfast_connections::response_body::{
 use holdfast_node::cluster::not_ready_reason;
 use holdfast_proto::encoded::WatchResponse;
 use holdfast_proto::{Rpc, RpcKind};
+use holdfast_runtime::traces::{Phase, Timeline, count, during};
 use holdfast_state::{RequestKind, TenantLimit};
-use holdfast_traces::{Phase, Timeline, count, during};
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;

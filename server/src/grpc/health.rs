@@ -11,7 +11,7 @@ use holdfast_node::admission::tenant_traffic::TenantTraffic;
 use holdfast_proto::TENANT_HEALTH_HEADER;
 use holdfast_proto::health::health_check_response::ServingStatus;
 use holdfast_proto::health::{HealthCheckRequest, HealthCheckResponse};
-use holdfast_shares::Resource;
+use holdfast_runtime::shares::Resource;
 use holdfast_state::Tenant;
 use std::sync::Arc;
 use std::time::Duration;

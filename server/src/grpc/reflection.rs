@@ -23,7 +23,7 @@ use holdfast_proto::reflection::{
     ErrorResponse, ServerReflectionRequest, ServerReflectionResponse,
 };
 use holdfast_proto::{FILE_DESCRIPTOR_SET, Rpc, SERVED_DESCRIPTOR_SETS};
-use holdfast_shares::{Account, units};
+use holdfast_runtime::shares::{Account, units};
 use std::sync::{Arc, LazyLock};
 use tonic::{Code, Request, Status};
 use tonic_reflection::server::Builder;

@@ -25,12 +25,12 @@ use crate::security::tenants::TenantConnections;
 use crate::security::tls::{self, ListenerTls};
 use core_threads::CoreThreads;
 use holdfast_config::{CertificateFiles, Config, MetricsDetail};
-use holdfast_diagnostics::with_causes;
 use holdfast_node::Node;
 use holdfast_node::cluster::{self, PeerRequestHandler};
 use holdfast_node::lifecycle::FatalError;
 use holdfast_peer::PeerListener;
 use holdfast_proto::ServerExit;
+use holdfast_runtime::diagnostics::with_causes;
 use holdfast_storage::datadir::DataDir;
 use listeners::{ClientSockets, PeerPorts};
 use notify::Notifier;
@@ -53,9 +53,9 @@ type AnyError = Box<dyn std::error::Error + Send + Sync>;
 /// Runs the node until shutdown.
 pub(crate) fn run(mut config: Config) -> ExitCode {
     if std::io::stderr().is_terminal() {
-        config.adapt_log_to_terminal(holdfast_terminal::width_of(std::io::stderr()));
+        config.adapt_log_to_terminal(holdfast_runtime::terminal::width_of(std::io::stderr()));
     }
-    let logging = match holdfast_logs::init(&config.log) {
+    let logging = match holdfast_runtime::logs::init(&config.log) {
         Ok(logging) => logging,
         Err(error) => {
             // The log is unavailable, so report the error on stderr.
@@ -196,9 +196,9 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
         workers,
         rejection_tx,
     )?;
-    let banner = quick_start
-        .as_ref()
-        .map(|quick_start| quick_start.banner(holdfast_terminal::width_of(std::io::stdout())));
+    let banner = quick_start.as_ref().map(|quick_start| {
+        quick_start.banner(holdfast_runtime::terminal::width_of(std::io::stdout()))
+    });
     let peer_listeners = peer_ports.bind(&node)?;
     let tenants = Arc::new(TenantConnections::default());
     let known_tenants = tenants.start(&node);

@@ -4,8 +4,8 @@ use holdfast_certs::{
     BACKUP_KEY_FILE, DevCa, ENCRYPTION_KEY_FILE, IssueError, Warning, key_in, require_for_data,
 };
 use holdfast_config::{Config, KeySource};
+use holdfast_runtime::terminal::{shell, wrap};
 use holdfast_storage::keyring::KEYRING_FILES;
-use holdfast_terminal::{shell, wrap};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{self, Path, PathBuf};
 use std::{env, fs, io};

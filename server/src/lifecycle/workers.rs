@@ -8,8 +8,8 @@ use crate::security::tenants::TenantConnections;
 use holdfast_connections::listen::{
     AcceptedConnection, Acceptor, AcceptorOptions, BoundSockets, ListenerPurpose, PendingHandshakes,
 };
-use holdfast_diagnostics::LogLimiter;
 use holdfast_node::Node;
+use holdfast_runtime::diagnostics::LogLimiter;
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;

@@ -12,9 +12,9 @@ use holdfast_connections::http2::{
 };
 use holdfast_connections::listen::{ListenerPurpose, Stream};
 use holdfast_connections::metered::MeteredStream;
-use holdfast_diagnostics::LogLimiter;
 use holdfast_node::Node;
-use holdfast_streams::Coalesce;
+use holdfast_runtime::diagnostics::LogLimiter;
+use holdfast_runtime::streams::Coalesce;
 use hyper::server::conn::http1::Builder;
 use hyper_util::rt::TokioIo;
 use std::time::{Duration, Instant};

@@ -24,16 +24,16 @@ use holdfast_connections::listen::{
     self, AcceptedConnection, ConnectionPermit, ListenerPurpose, PendingHandshakes, TlsMode,
 };
 use holdfast_connections::scheduler::{ConnectionTasks, Scheduler};
-use holdfast_diagnostics::LogLimiter;
 use holdfast_node::admission::accounts::blocking_threads;
 use holdfast_node::admission::client_certificates::CertificateGuard;
 use holdfast_node::admission::tenant_traffic::{OpenConnection, TenantTraffic};
 use holdfast_node::raft::worker::Worker;
 use holdfast_node::{Node, audit, request_timeout};
-use holdfast_shares::Resource;
+use holdfast_runtime::diagnostics::LogLimiter;
+use holdfast_runtime::shares::Resource;
+use holdfast_runtime::threads::lower_thread_priority;
 use holdfast_state::ServingState;
 use holdfast_storage::TenantId;
-use holdfast_threads::lower_thread_priority;
 use parking_lot::Mutex;
 use std::io;
 use std::net::SocketAddr;

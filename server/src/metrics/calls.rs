@@ -3,8 +3,8 @@
 
 use super::clients::ClientRequests;
 use holdfast_auth::Denied;
-use holdfast_metrics::{Histogram, IntCounter, IntCounterVec, Registry};
 use holdfast_proto::{CODES, Rpc};
+use holdfast_runtime::metrics::{Histogram, IntCounter, IntCounterVec, Registry};
 use std::time::Duration;
 use tonic::Code;
 

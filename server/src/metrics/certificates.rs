@@ -1,6 +1,6 @@
 //! Metrics of the TLS files.
 
-use holdfast_metrics::{Gauge, GaugeVec, IntCounterVec, IntGauge, Registry, unix_seconds};
+use holdfast_runtime::metrics::{Gauge, GaugeVec, IntCounterVec, IntGauge, Registry, unix_seconds};
 use std::time::SystemTime;
 
 /// Reloads and expiry of certificates and revocation lists.

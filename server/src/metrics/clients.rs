@@ -2,8 +2,8 @@
 //! the number of its values are bounded before they become labels.
 
 use holdfast_connections::headers::is_api_version;
-use holdfast_metrics::{IntCounter, IntCounterVec, Registry};
 use holdfast_proto::RpcKind;
+use holdfast_runtime::metrics::{IntCounter, IntCounterVec, Registry};
 use parking_lot::RwLock;
 
 /// Label for invalid versions, and for versions beyond [`VERSIONS_MAX`].

@@ -1,6 +1,6 @@
 //! Metrics of `/health`, `/livez` and `/readyz`.
 
-use holdfast_metrics::{IntCounter, IntCounterVec, IntGaugeVec, Registry};
+use holdfast_runtime::metrics::{IntCounter, IntCounterVec, IntGaugeVec, Registry};
 
 /// Counts the results of health checks.
 pub(crate) struct HealthCheckMetrics {

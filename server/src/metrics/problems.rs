@@ -1,6 +1,6 @@
 //! The problems of a member's health report, and their series.
 
-use holdfast_metrics::Registry;
+use holdfast_runtime::metrics::Registry;
 
 /// One kind of problem.
 #[derive(Clone, Debug, Default)]

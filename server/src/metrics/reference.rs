@@ -3,10 +3,10 @@
 use super::{Metrics, problems, tenants};
 use holdfast_config::FeatureGates;
 use holdfast_continuous_backup::metrics::BackupMetrics;
-use holdfast_metrics::{MetricDescription, families_registered_by};
 use holdfast_node::admission::metrics::AccountGauges;
 use holdfast_node::traces::TraceMetrics;
-use holdfast_terminal::markdown::{escape, generated_page, item, paragraph};
+use holdfast_runtime::metrics::{MetricDescription, families_registered_by};
+use holdfast_runtime::terminal::markdown::{escape, generated_page, item, paragraph};
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
@@ -87,7 +87,7 @@ fn every_metric_in_the_sources_is_on_the_page() {
         let source = fs::read_to_string(&path).unwrap_or_default();
         let code = source.split("#[cfg(test)]\nmod tests").next().unwrap();
         let is_test = path.ends_with("tests.rs") || path.ends_with(file!());
-        if !code.contains("use holdfast_metrics::") || is_test {
+        if !code.contains("use holdfast_runtime::metrics::") || is_test {
             continue;
         }
         // Every string literal that looks like the name of a metric must be on the page.

@@ -1,7 +1,7 @@
 //! Durations of requests, by etcd's names for their types.
 
-use holdfast_metrics::{Histogram, HistogramVec, Registry, doubling};
 use holdfast_proto::Rpc;
+use holdfast_runtime::metrics::{Histogram, HistogramVec, Registry, doubling};
 use std::sync::OnceLock;
 use std::time::Duration;
 use tonic::Code;

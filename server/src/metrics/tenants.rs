@@ -2,9 +2,9 @@
 //! combination of labels for a long time.
 
 use super::problems::{self, ProblemGauges};
-use holdfast_metrics::{IntCounterVec, IntGaugeVec, Registry};
 use holdfast_node::admission::metrics::TenantCounts;
 use holdfast_proto::CODES;
+use holdfast_runtime::metrics::{IntCounterVec, IntGaugeVec, Registry};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use holdfast_login::ConnectionIdentity;
 use holdfast_login::oidc::TenantSelection;
 use holdfast_login::tenant_identity::certified_tenant;
 use holdfast_node::Node;
-use holdfast_shares::Account;
+use holdfast_runtime::shares::Account;
 use holdfast_state::{Tenant, TenantUid};
 use holdfast_storage::TenantId;
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! The error of all operations.
 
 use aws_lc_rs::error::Unspecified;
-use holdfast_diagnostics::root_cause;
+use holdfast_runtime::diagnostics::root_cause;
 use std::{error::Error, fmt::Display};
 
 /// The maximum length of text from a service in a message. It is enough for the resource name of a

@@ -6,7 +6,7 @@ use crate::wrapped::{Provider, WrappedKey};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use holdfast_certs::{ClientTls, ClientTlsSettings, TlsVersion};
 use holdfast_config::TransitKey;
-use holdfast_diagnostics::root_cause;
+use holdfast_runtime::diagnostics::root_cause;
 use reqwest::{Certificate, Client, StatusCode, redirect};
 use serde_json::{Value, json};
 use std::sync::Arc;

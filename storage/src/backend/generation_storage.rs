@@ -99,7 +99,7 @@ impl GenerationStorage {
                 let path = generations::directory_of(dir, generation);
                 // The directory's name must be durable before anything refers to it.
                 let created = files::create(&path, options, anchor)
-                    .and_then(|()| holdfast_files::sync_dir(dir));
+                    .and_then(|()| holdfast_runtime::files::sync_dir(dir));
                 created.map_err(OpenError::io(real_path(&path)))?;
                 let (mut writer, _) = files::open(&path, generation, options, anchor)
                     .map_err(OpenError::with_real_path)?;

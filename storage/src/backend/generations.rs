@@ -66,9 +66,9 @@ impl CurrentGeneration {
             source,
             may_have_switched,
         };
-        holdfast_files::write_synced(&next, &self.encode(), 0o666)
+        holdfast_runtime::files::write_synced(&next, &self.encode(), 0o666)
             .map_err(|e| failure(false, e))?;
-        holdfast_files::rename_synced(&next, &path).map_err(|e| failure(true, e))
+        holdfast_runtime::files::rename_synced(&next, &path).map_err(|e| failure(true, e))
     }
 
     fn encode(self) -> Vec<u8> {

@@ -72,7 +72,7 @@ fn create_first_generation(
             generations::remove_if_exists(&new)
                 .and_then(|()| files::create(&new, options, anchor))
                 .and_then(|()| {
-                    holdfast_files::rename_synced(&new, &generations::directory_of(dir, 0))
+                    holdfast_runtime::files::rename_synced(&new, &generations::directory_of(dir, 0))
                 })
                 .map_err(OpenError::io(&new))?;
         }
@@ -92,5 +92,5 @@ fn create_first_generation(
 }
 
 fn sync_dir(dir: &Path) -> Result<(), OpenError> {
-    holdfast_files::sync_dir(dir).map_err(OpenError::io(dir))
+    holdfast_runtime::files::sync_dir(dir).map_err(OpenError::io(dir))
 }

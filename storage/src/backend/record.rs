@@ -7,7 +7,7 @@
 
 use crate::types::{Revision, Row};
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_codec::{ByteReader, ByteWriter, FormatError, varint_len, zigzag};
+use holdfast_runtime::codec::{ByteReader, ByteWriter, FormatError, varint_len, zigzag};
 
 const RECORD_VERSION: u8 = 1;
 const FLAG_TOMBSTONE: u8 = 1;

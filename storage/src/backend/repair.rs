@@ -8,7 +8,7 @@ use super::{
 use crate::snapshot::{InstallError, Installer};
 use crate::types::{Revision, TenantId};
 use bytes::Bytes;
-use holdfast_threads::CpuYielder;
+use holdfast_runtime::threads::CpuYielder;
 use std::{collections::BTreeMap, io, sync::atomic::Ordering};
 
 /// Why a tenant was not replaced. Its rows and records are unchanged.

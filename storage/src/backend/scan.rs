@@ -14,7 +14,7 @@ use super::{
 use crate::RecordKind;
 use crate::types::{LogPosition, Revision, Row, TenantId};
 use bytes::Bytes;
-use holdfast_threads::CpuYielder;
+use holdfast_runtime::threads::CpuYielder;
 use std::{
     collections::BTreeSet,
     iter::Peekable,

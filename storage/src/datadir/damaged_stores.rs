@@ -3,7 +3,7 @@
 use super::errors::{DataDirError, io_error};
 use super::{DataDir, create_directory};
 use crate::{backend::segment_owner, types::TenantId};
-use holdfast_files::{rename_synced, sync_dir};
+use holdfast_runtime::files::{rename_synced, sync_dir};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -12,7 +12,7 @@ use crate::disk::{Disk, Purpose, RealDisk, space_at};
 use crate::keyring::{Keyring, LockedKeyring, Secret, Wrapping};
 use crate::log::{LogBatch, LogError, LogOptions, RaftLog, is_log_file};
 use crate::types::{Change, Revision};
-use holdfast_files::{remove_if_exists, rename_synced, sync_dir};
+use holdfast_runtime::files::{remove_if_exists, rename_synced, sync_dir};
 use std::{
     fs, io,
     path::{Path, PathBuf},

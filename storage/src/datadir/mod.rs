@@ -404,5 +404,5 @@ fn remember_log_dir(root: &Path, given: Option<&Path>) -> Result<(), DataDirErro
 fn write_atomic(dir: &Path, name: impl AsRef<OsStr>, bytes: &[u8]) -> Result<(), DataDirError> {
     let path = dir.join(name.as_ref());
     let next = path.with_extension("new");
-    holdfast_files::replace(&path, &next, bytes, 0o600).map_err(io_error(&path))
+    holdfast_runtime::files::replace(&path, &next, bytes, 0o600).map_err(io_error(&path))
 }

@@ -5,7 +5,7 @@
 //! endian. Zeros follow as the reserve.
 
 use crate::disk::{Disk, DiskFile, is_disk_full};
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 use std::io;
 use std::path::PathBuf;
 

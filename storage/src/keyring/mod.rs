@@ -24,7 +24,7 @@ use crate::types::TenantId;
 use arc_swap::ArcSwap;
 use bytes::{Buf, BufMut};
 use copies::KeyringFiles;
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

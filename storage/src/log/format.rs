@@ -5,7 +5,7 @@
 
 use super::HardState;
 use crate::LogPosition;
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 
 /// The version of encrypted segments, and the newest that this program reads. Every
 /// version keeps the first 16 bytes of the segment header and its checksum in bytes 60 to 64, so

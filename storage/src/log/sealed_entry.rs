@@ -5,7 +5,7 @@ use super::Entry;
 use super::format::Record;
 use crate::keyring::{CipherError, KeyId, KeyOwner, Keyring, SEALED_OVERHEAD_BYTES};
 use bytes::Bytes;
-use holdfast_codec::ByteReader;
+use holdfast_runtime::codec::ByteReader;
 
 fn associated_data(index: u64, term: u64, kind: u8) -> [u8; 17] {
     let mut associated_data = [kind; 17];

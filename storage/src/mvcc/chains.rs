@@ -9,7 +9,7 @@ use super::entries::CHAIN_BYTES_MAX;
 use super::history::{CHUNK_BYTES_MAX, History, Run};
 use super::packed::{Chain, LINK_BYTES_MAX, Scratch};
 use super::version::Version;
-use holdfast_codec::ByteReader;
+use holdfast_runtime::codec::ByteReader;
 use std::num::NonZeroUsize;
 
 /// The maximum length of a chain that becomes one [`Run`].

@@ -13,7 +13,7 @@
 
 use super::version::Version;
 use crate::Revision;
-use holdfast_codec::{ByteReader, encode_varint, zigzag};
+use holdfast_runtime::codec::{ByteReader, encode_varint, zigzag};
 
 /// Flags for the fields that follow, because they differ from the expected values.
 const SUB: u8 = 1;

@@ -6,7 +6,7 @@ use crate::{
     types::{LogPosition, Revision, Row, TenantId},
 };
 use bytes::{Buf, Bytes, BytesMut};
-use holdfast_threads::CpuYielder;
+use holdfast_runtime::threads::CpuYielder;
 
 /// The maximum size of a record: the largest request that can be configured has 256 MiB.
 pub const RECORD_MAX_BYTES: usize = (256 << 20) + (1 << 20);

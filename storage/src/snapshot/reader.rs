@@ -7,7 +7,7 @@ use crate::{
     types::{LogPosition, Revision, TenantId},
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use holdfast_threads::CpuYielder;
+use holdfast_runtime::threads::CpuYielder;
 use std::collections::BTreeSet;
 
 /// The stream of one [`StoreView`]: an iterator of chunks of at most 256 KiB. It holds one chunk in

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange};
-use holdfast_shares::{Account, AccountClass, Ledger, Pool, TenantAccount};
+use holdfast_runtime::shares::{Account, AccountClass, Ledger, Pool, TenantAccount};
 use holdfast_state::watch::{
     Delivery, DeliveryKind, Event, History, Hub, HubLimits, Inbox, Message, StreamId, Transaction,
     Wake, WatchRequest, WatchSink,

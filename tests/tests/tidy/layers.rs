@@ -23,64 +23,52 @@ const FOLDERS_MAX: usize = 14;
 /// Each crate, and the workspace crates that it uses.
 const ARROWS: &[&str] = &[
     // runtime/
-    "codec:",
-    "diagnostics:",
-    "files:",
-    "go-syntax:",
-    "logs: terminal",
-    "metrics:",
-    "shares:",
-    "streams:",
-    "terminal:",
-    "threads:",
-    "traces:",
+    "runtime:",
     // proto/
     "proto:",
     // certs/
-    "certs: files",
+    "certs: runtime",
     // client/
-    "client: certs diagnostics proto",
+    "client: certs proto runtime",
     // config/
-    "config: go-syntax logs terminal",
+    "config: runtime",
     "offline:",
     // auth/
-    "audit: files metrics shares",
-    "auth: codec",
+    "audit: runtime",
+    "auth: runtime",
     // storage/
-    "backup-file: auth config kms proto state storage threads",
-    "continuous-backup: auth backup-file diagnostics metrics state storage threads",
-    "kms: certs config diagnostics",
-    "state: auth codec shares storage",
-    "storage: codec files threads",
+    "backup-file: auth config kms proto runtime state storage",
+    "continuous-backup: auth backup-file runtime state storage",
+    "kms: certs config runtime",
+    "state: auth runtime storage",
+    "storage: runtime",
     // cluster/
-    "bootstrap: certs client config diagnostics peer proto state storage",
-    "consensus: codec diagnostics storage",
+    "bootstrap: certs client config peer proto runtime state storage",
+    "consensus: runtime storage",
     "health: proto",
     "moves: auth proto state storage",
-    "peer: certs diagnostics health metrics proto streams threads",
-    "replica: auth consensus shares state storage",
+    "peer: certs health proto runtime",
+    "replica: auth consensus runtime state storage",
     // server/
-    "connections: certs config diagnostics http2 metrics shares streams threads",
+    "connections: certs config http2 runtime",
     "grpc-api: auth consensus proto state storage",
     "http2:",
     "json-api: proto",
-    "login: auth certs config diagnostics files metrics peer shares state storage threads",
-    "node: audit auth backup-file bootstrap certs config connections consensus diagnostics \
-     grpc-api health kms login metrics moves peer proto replica shares state storage streams \
-     threads traces",
+    "login: auth certs config peer runtime state storage",
+    "node: audit auth backup-file bootstrap certs config connections consensus grpc-api health \
+     kms login moves peer proto replica runtime state storage",
     "server: audit auth backup-file bootstrap certs client config connections consensus \
-     continuous-backup diagnostics grpc-api health json-api kms login logs metrics moves node \
-     offline peer proto replica shares state storage streams terminal threads traces v2-api",
-    "v2-api: go-syntax grpc-api proto",
+     continuous-backup grpc-api health json-api kms login moves node offline peer proto replica \
+     runtime state storage v2-api",
+    "v2-api: grpc-api proto runtime",
     // ctl/
     "console: client proto status",
-    "ctl: audit backup-file certs client console diagnostics files go-syntax offline proto \
-     status terminal",
-    "status: certs client diagnostics proto",
+    "ctl: audit backup-file certs client console offline proto runtime status",
+    "status: certs client proto runtime",
     // operator/
-    "operator: backup-file certs client continuous-backup diagnostics logs metrics proto",
+    "operator: backup-file certs client continuous-backup proto runtime",
     // tests/
-    "bench: certs proto streams tests",
+    "bench: certs proto runtime tests",
     "endurance: certs proto tests",
     "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login \
      peer proto simulator state storage tests",
@@ -104,12 +92,12 @@ const OWNERS: &[&str] = &[
     "lsm-tree: storage",
     "raft: consensus",
     "object_store: continuous-backup",
-    "prometheus: metrics",
+    "prometheus: runtime",
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
     "tokio: bench bootstrap certs client connections console continuous-backup ctl endurance \
-     fuzz kms login node operator peer server status streams tests traces v2-api",
+     fuzz kms login node operator peer runtime server status tests v2-api",
     "tonic: bootstrap client connections console ctl endurance fuzz grpc-api json-api kms node \
      operator peer proto server status tests v2-api",
     "prost: backup-file bench connections console continuous-backup ctl fuzz grpc-api json-api \

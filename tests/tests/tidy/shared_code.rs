@@ -17,7 +17,11 @@ const BANS: &[(&str, &str, &[&str])] = &[
         &["server/http2", "server/api/json"],
     ),
     (">>= 7", "ByteWriter", &["server/http2"]),
-    ("cause.source()", "holdfast_diagnostics::causes", &[]),
+    (
+        "cause.source()",
+        "holdfast_runtime::diagnostics::causes",
+        &[],
+    ),
     (".message() ==", "the typed cause", &[]),
     // The client maps the messages on the wire to types.
     (".message().contains(", "the typed cause", &["client"]),

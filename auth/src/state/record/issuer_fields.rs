@@ -6,7 +6,7 @@
 
 use super::{RecordError, decode_map, decode_role_names, encode_map, encode_role_names};
 use crate::{Issuer, token::IssuerKeys};
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 use std::sync::Arc;
 
 pub(super) fn encode_issuer(issuer: &Issuer, out: &mut Vec<u8>) {

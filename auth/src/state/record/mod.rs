@@ -29,7 +29,7 @@ use crate::{
 };
 use crate::{check_name, is_built_in};
 use bytes::{BufMut, Bytes};
-use holdfast_codec::{ByteReader, ByteWriter, FormatError};
+use holdfast_runtime::codec::{ByteReader, ByteWriter, FormatError};
 use issuer_fields::{decode_issuer, encode_issuer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};

@@ -12,7 +12,7 @@
 use super::{FORMAT, REVOCATION, RecordError};
 use crate::{Revocation, RevocationId, RevocationTarget, bounds};
 use bytes::{BufMut, Bytes};
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 
 const CERTIFICATE: u8 = 1;
 const USER: u8 = 2;

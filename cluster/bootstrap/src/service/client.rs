@@ -5,12 +5,12 @@ use super::{ServiceError, sanitize};
 use holdfast_certs::{ClientTls, ClientTlsSettings, Target, TlsConnector, TlsVersion};
 use holdfast_client::{ChannelOptions, ErrorKind};
 use holdfast_config::{Config, DiscoveryService, MAX_MEMBERS, Profile};
-use holdfast_diagnostics::with_causes;
 use holdfast_proto::WithoutDetails;
 use holdfast_proto::etcdserverpb::{
     AuthenticateRequest, RangeRequest, RangeResponse, TxnRequest, auth_client::AuthClient,
     kv_client::KvClient,
 };
+use holdfast_runtime::diagnostics::with_causes;
 use std::error::Error;
 use tokio::time::timeout;
 use tonic::metadata::{Ascii, MetadataValue};

@@ -15,7 +15,7 @@ use crate::queue::{Queue, Task};
 use crate::status::Status;
 use crate::submission::{Submission, Ticket, pack};
 use bytes::Bytes;
-use holdfast_diagnostics::LogLimiter;
+use holdfast_runtime::diagnostics::LogLimiter;
 use holdfast_storage::disk::Disk;
 use holdfast_storage::log::SparePool;
 use parking_lot::{Condvar, Mutex};

@@ -7,7 +7,7 @@ use holdfast_proto::admin::{
     ListRevocationsRequest, Revocation, RevocationTarget, RevokeRequest, RevokeResponse,
     UnrevokeRequest,
 };
-use holdfast_terminal::escape_controls;
+use holdfast_runtime::terminal::escape_controls;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 

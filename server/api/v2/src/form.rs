@@ -47,7 +47,8 @@ impl Form {
 
     /// A boolean in one of Go's spellings.
     pub(crate) fn boolean(&self, name: &str) -> Result<Option<bool>, Error> {
-        let parse = |value| holdfast_go_syntax::parse_bool(&String::from_utf8_lossy(value));
+        let parse =
+            |value| holdfast_runtime::go_syntax::parse_bool(&String::from_utf8_lossy(value));
         let parsed = self.get(name).map(parse).transpose();
         parsed.map_err(|_| invalid_value(ErrorCode::InvalidField, name))
     }

@@ -12,7 +12,7 @@
 use crate::large_responses::ResponseReservation;
 use crate::unread::UnreadBytes;
 use bytes::Bytes;
-use holdfast_shares::{Account, OverShare, Resource, SteppedCharge};
+use holdfast_runtime::shares::{Account, OverShare, Resource, SteppedCharge};
 use parking_lot::Mutex;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -596,7 +596,7 @@ impl Drop for CountedRequest {
 /// For tests: the only account of a server with `bytes` of memory.
 #[cfg(test)]
 pub(crate) fn lone_account(bytes: u64) -> Arc<Account> {
-    use holdfast_shares::{AccountClass, Ledger, TenantAccount};
+    use holdfast_runtime::shares::{AccountClass, Ledger, TenantAccount};
     let tenant = TenantAccount::new(Ledger::new(|_| bytes, Duration::default));
     Account::new(tenant, AccountClass::User, "alice".into())
 }

@@ -87,7 +87,7 @@ fn a_client_is_stalled_if_it_stops_reading_but_not_if_it_reads_slowly() {
 
 #[test]
 fn a_connection_does_not_move_to_an_account_whose_share_it_would_exceed() {
-    use holdfast_shares::{AccountClass, Ledger, TenantAccount};
+    use holdfast_runtime::shares::{AccountClass, Ledger, TenantAccount};
     let ledger = Ledger::new(|_| 40 << 20, Duration::default);
     let [address, user] = ["address", "user"].map(|name| {
         Account::new(

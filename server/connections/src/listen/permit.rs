@@ -1,7 +1,7 @@
 //! Connection limits: in total and per source. Also the connection count of each worker.
 
 use crate::metrics::ConnectionMetrics;
-use holdfast_streams::SourceNetwork;
+use holdfast_runtime::streams::SourceNetwork;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;

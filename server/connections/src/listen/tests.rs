@@ -5,7 +5,7 @@ use super::*;
 use crate::metrics::ConnectionMetrics;
 use holdfast_certs::{ClientTls, ClientTlsSettings, DevCa, ServerTls, ServerTlsSettings, connect};
 use holdfast_config::{Host, ListenUrl, Scheme, UrlEndpoint};
-use holdfast_metrics::Registry;
+use holdfast_runtime::metrics::Registry;
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};

@@ -145,7 +145,7 @@ impl Pool {
     /// # Errors
     /// A thread cannot be started.
     pub(super) fn start(limits: PoolLimits) -> io::Result<Pool> {
-        Pool::with_clock(limits, holdfast_threads::thread_time)
+        Pool::with_clock(limits, holdfast_runtime::threads::thread_time)
     }
 
     /// Like [`Pool::start`]. `thread_time` returns the CPU time that the calling thread has used.
@@ -251,7 +251,7 @@ impl PoolShared {
 
     /// Main loop of a thread.
     fn run_thread(&self, thread_time: fn() -> Duration) {
-        holdfast_threads::lower_thread_priority();
+        holdfast_runtime::threads::lower_thread_priority();
         let mut cpu_budget = CpuBudget::new(self.limits.share, Instant::now());
         let mut paused_until = Instant::now();
         loop {

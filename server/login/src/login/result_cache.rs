@@ -13,7 +13,7 @@
 use super::backoff::Attempt;
 use aws_lc_rs::hmac;
 use holdfast_auth::PasswordHash;
-use holdfast_shares::{Threshold, Weight};
+use holdfast_runtime::shares::{Threshold, Weight};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use rand::TryRng;

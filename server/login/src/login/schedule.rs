@@ -4,7 +4,7 @@
 //! charged to a path of four nested *accounts*: tenant, client class, user or source, and the pair
 //! of both. At each level, the account that has recently used the least CPU time goes first.
 //!
-//! This is start-time fair queueing, like [`holdfast_shares::FairQueue`]. It has more levels and
+//! This is start-time fair queueing, like [`holdfast_runtime::shares::FairQueue`]. It has more levels and
 //! does not hold the jobs, because the pool must skip, expire and return them.
 
 use holdfast_storage::TenantId;

@@ -7,7 +7,7 @@
 
 use holdfast_auth::token::jwks::{self, JwksError, KeySet};
 use holdfast_config::OidcConfig;
-use holdfast_diagnostics::root_cause;
+use holdfast_runtime::diagnostics::root_cause;
 use reqwest::{Certificate, Client, StatusCode, redirect};
 use serde::Deserialize;
 use std::collections::HashMap;

@@ -10,10 +10,10 @@
 use super::metrics::AccountGauges;
 use holdfast_auth::{Caller, UserId};
 use holdfast_config::Config;
-use holdfast_shares::{Account, AccountClass, Ledger, Pool, TenantAccount, Usage, Weight};
+use holdfast_runtime::shares::{Account, AccountClass, Ledger, Pool, TenantAccount, Usage, Weight};
+use holdfast_runtime::streams::SourceNetwork;
 use holdfast_state::{Tenant, TenantLimit, Tenants};
 use holdfast_storage::TenantId;
-use holdfast_streams::SourceNetwork;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -6,8 +6,8 @@
 //! steps are detached. docs/internals/admission-control.md, "What is not shared", lists the
 //! exceptions.
 
-use holdfast_shares::{Account, Charge, Resource};
-use holdfast_traces::Timeline;
+use holdfast_runtime::shares::{Account, Charge, Resource};
+use holdfast_runtime::traces::Timeline;
 use std::sync::Arc;
 use std::task::Poll;
 use tokio::task::JoinHandle;
@@ -57,7 +57,7 @@ pub async fn start_when_granted<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_shares::{AccountClass, Ledger, TenantAccount};
+    use holdfast_runtime::shares::{AccountClass, Ledger, TenantAccount};
     use std::pin::pin;
     use std::time::Duration;
     use tokio::sync::oneshot;

@@ -11,7 +11,7 @@
 //! when the store, applying or a follower of the quorum falls behind, the window stays full, and
 //! commands wait in this fair queue instead of in the log.
 
-use holdfast_shares::{FairQueue, Flow};
+use holdfast_runtime::shares::{FairQueue, Flow};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -227,7 +227,7 @@ impl Drop for WindowPermit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_shares::Weight;
+    use holdfast_runtime::shares::Weight;
     use std::collections::VecDeque;
 
     const ALICE: Flow = Flow::new(1, 1);

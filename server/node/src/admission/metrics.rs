@@ -1,8 +1,8 @@
 //! The series of accounts, by resource and by class. No label has a name that a client chooses.
 
-use holdfast_metrics::Registry;
 use holdfast_proto::CODES;
-use holdfast_shares::{Account, AccountClass, Resource, Usage};
+use holdfast_runtime::metrics::Registry;
+use holdfast_runtime::shares::{Account, AccountClass, Resource, Usage};
 use std::ops::AddAssign;
 
 /// The sums over the accounts of each class.

@@ -1,6 +1,6 @@
 //! One first-in, first-out queue for each account.
 
-use holdfast_shares::Account;
+use holdfast_runtime::shares::Account;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

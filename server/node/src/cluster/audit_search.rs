@@ -12,7 +12,7 @@ use holdfast_audit::read::{
 use holdfast_audit::{Auditor, FileConfig, SinkConfig, SinkStats, removals, time_text};
 use holdfast_config::AuditSink;
 use holdfast_proto::peer as pb;
-use holdfast_shares::{Account, Charge, Resource};
+use holdfast_runtime::shares::{Account, Charge, Resource};
 use holdfast_state::{DEFAULT_TENANT, Tenant};
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -459,7 +459,7 @@ impl holdfast_state::watch::Wake for Mailboxes {
 mod tests {
     use super::*;
     use crate::admission::log_window::{LogWindow, ReservedLane};
-    use holdfast_shares::Flow;
+    use holdfast_runtime::shares::Flow;
 
     #[tokio::test]
     async fn a_window_permit_is_released_even_if_its_handler_never_runs_again() {

@@ -1,6 +1,8 @@
 //! Metrics of the raft group. The consensus crate has none, because the simulator runs it.
 
-use holdfast_metrics::{Histogram, IntCounter, IntCounterVec, IntGauge, Registry, doubling};
+use holdfast_runtime::metrics::{
+    Histogram, IntCounter, IntCounterVec, IntGauge, Registry, doubling,
+};
 use std::time::Duration;
 
 /// etcd retries a ReadIndex after this time, and counts the read as slow.

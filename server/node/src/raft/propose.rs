@@ -2,7 +2,7 @@
 
 use super::mailbox::Completion;
 use holdfast_consensus::{Done, Failure};
-use holdfast_shares::OverShare;
+use holdfast_runtime::shares::OverShare;
 use holdfast_state::{CommandResponse, Dispatched, Refusal};
 
 /// Why a proposal failed.

@@ -18,12 +18,12 @@ use crate::{Node, request_timeout};
 use holdfast_audit::Writer;
 use holdfast_auth::{Authorized, Caller};
 use holdfast_consensus::{Done, ENTRY_BYTES, Failure, Submission, Ticket};
-use holdfast_shares::{Account, Charge, Resource, units};
+use holdfast_runtime::shares::{Account, Charge, Resource, units};
+use holdfast_runtime::traces::{Phase, during, enter_log, leave_log};
 use holdfast_state::{
     Command, CommandResponse, Dispatched, RequestKind, Tenant, TenantChange, WriteCost,
 };
 use holdfast_storage::TenantId;
-use holdfast_traces::{Phase, during, enter_log, leave_log};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

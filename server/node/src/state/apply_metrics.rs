@@ -1,6 +1,6 @@
 //! Counters and durations of applied commands, by kind of operation.
 
-use holdfast_metrics::{Histogram, IntCounter, Registry, doubling};
+use holdfast_runtime::metrics::{Histogram, IntCounter, Registry, doubling};
 use holdfast_state::{Applied, CommandResponse, StepResponse};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Metrics of the state machine. The state crate has none, because the simulator runs it.
 
 use super::apply_metrics::ApplyMetrics;
-use holdfast_metrics::{Histogram, IntCounter, IntGauge, Registry, doubling};
+use holdfast_runtime::metrics::{Histogram, IntCounter, IntGauge, Registry, doubling};
 use holdfast_state::Applied;
 use std::time::Duration;
 

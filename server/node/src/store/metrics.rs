@@ -1,6 +1,6 @@
 //! Metrics of the store. The storage crate has none, because the simulator runs it.
 
-use holdfast_metrics::{Gauge, Histogram, IntCounter, Registry, doubling, unix_seconds};
+use holdfast_runtime::metrics::{Gauge, Histogram, IntCounter, Registry, doubling, unix_seconds};
 use std::time::{Duration, SystemTime};
 
 /// Durations of writes to the store, and of work on all its rows.

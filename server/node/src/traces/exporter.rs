@@ -4,13 +4,13 @@ use super::metrics::TraceMetrics;
 use super::spans::{Trace, text};
 use holdfast_certs::{ClientTls, ClientTlsSettings, Target, TlsConnector};
 use holdfast_config::{Profile, TracingConfig};
-use holdfast_diagnostics::root_cause;
 use holdfast_proto::WithoutDetails;
 use holdfast_proto::otlp::{
     ExportTraceServiceRequest, Resource, ResourceSpans, ScopeSpans,
     trace_service_client::TraceServiceClient,
 };
-use holdfast_threads::lower_thread_priority;
+use holdfast_runtime::diagnostics::root_cause;
+use holdfast_runtime::threads::lower_thread_priority;
 use std::error::Error;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};

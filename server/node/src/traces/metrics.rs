@@ -1,6 +1,6 @@
 //! The series of the export of traces. They exist only if it is enabled.
 
-use holdfast_metrics::{IntCounter, Registry};
+use holdfast_runtime::metrics::{IntCounter, Registry};
 
 /// Counts sampled calls by the result of their export.
 #[derive(Clone)]

@@ -4,7 +4,7 @@ use holdfast_proto::otlp::{
     AnyValue, KeyValue, Span, SpanKind, Status, StatusCode, any_value::Value,
 };
 use holdfast_proto::{CODES, Rpc};
-use holdfast_traces::{Phase, Timings, TraceContext};
+use holdfast_runtime::traces::{Phase, Timings, TraceContext};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

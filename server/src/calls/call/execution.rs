@@ -7,7 +7,7 @@ use crate::calls::request_kind::waits_for_clients;
 use holdfast_auth::{Caller, Policy};
 use holdfast_login::AuthenticatedBy;
 use holdfast_proto::{Rpc, RpcKind};
-use holdfast_traces::Timeline;
+use holdfast_runtime::traces::Timeline;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::{Code, Status};

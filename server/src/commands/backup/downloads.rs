@@ -27,14 +27,15 @@ impl Downloads {
             .tempdir_in(parent)
             .map_err(failed)?;
         let path = directory.path().to_owned();
-        let signal_cleanup = EarlyStop::after(!holdfast_terminal::ignores_hangup(), move || {
-            // The command adds files until the directory is gone.
-            while fs::remove_dir_all(&path).is_err_and(|e| e.kind() == ErrorKind::DirectoryNotEmpty)
-            {
-            }
-            // The exit status of the process.
-            1
-        });
+        let signal_cleanup =
+            EarlyStop::after(!holdfast_runtime::terminal::ignores_hangup(), move || {
+                // The command adds files until the directory is gone.
+                while fs::remove_dir_all(&path)
+                    .is_err_and(|e| e.kind() == ErrorKind::DirectoryNotEmpty)
+                {}
+                // The exit status of the process.
+                1
+            });
         Ok(Downloads {
             directory,
             _signal_cleanup: signal_cleanup.map_err(failed)?,

@@ -112,12 +112,12 @@ fn table(chains: &[Value]) -> String {
         format!("{}\n", cells.collect::<String>().trim_end())
     };
     let plain: String = rows.iter().map(line).collect();
-    let width = holdfast_terminal::width_of(io::stdout());
+    let width = holdfast_runtime::terminal::width_of(io::stdout());
     if plain.lines().all(|line| line.chars().count() <= width) {
         return plain;
     }
     let cells = rows[1..]
         .iter()
         .map(|row| row.iter().map(String::as_str).collect());
-    holdfast_terminal::table(&rows[0], &cells.collect::<Vec<_>>(), width)
+    holdfast_runtime::terminal::table(&rows[0], &cells.collect::<Vec<_>>(), width)
 }

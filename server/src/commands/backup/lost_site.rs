@@ -111,7 +111,7 @@ fn ca_keys(path: &str) -> Result<Vec<Bytes>, Failure> {
 
 /// Prints a line at once, because the first tenants serve long before the command ends.
 fn report(text: &str) {
-    let text = holdfast_terminal::escape_controls(text.trim_end().as_bytes());
+    let text = holdfast_runtime::terminal::escape_controls(text.trim_end().as_bytes());
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 

@@ -459,7 +459,7 @@ async fn stream_snapshot(
         write!(
             io::stdout(),
             "{}\0",
-            holdfast_terminal::escape_controls(summary_text.as_bytes())
+            holdfast_runtime::terminal::escape_controls(summary_text.as_bytes())
         )
         .and_then(|()| one.backup.copy_with_hash(io::stdout()))
         .map_err(|error| failed_at(Path::new("standard output"), error))?;

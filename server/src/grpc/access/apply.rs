@@ -22,7 +22,7 @@ use holdfast_login::Identified;
 use holdfast_node::admission::detached::detached;
 use holdfast_node::audit::AuditEntry;
 use holdfast_proto::{Rpc, admin as pb};
-use holdfast_shares::units;
+use holdfast_runtime::shares::units;
 use holdfast_state::{Command, CommandResponse, Refusal, TenantLimit, check_auth_counts};
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};

@@ -16,7 +16,7 @@ use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::unix_now;
 use holdfast_node::admission::detached::detached;
 use holdfast_proto::{Rpc, admin as pb};
-use holdfast_shares::Resource;
+use holdfast_runtime::shares::Resource;
 use holdfast_state::{Command, DEFAULT_TENANT, Refusal};
 use holdfast_storage::TenantId;
 use prost::Message;

@@ -8,7 +8,7 @@ use holdfast_connections::response_body::EncodedResponse;
 use holdfast_node::Node;
 use holdfast_node::admission::accounts::{AccountEntry, UNAUTHENTICATED};
 use holdfast_proto::{Rpc, admin as pb};
-use holdfast_shares::{Pool, Resource};
+use holdfast_runtime::shares::{Pool, Resource};
 use holdfast_state::Tenant;
 use holdfast_storage::TenantId;
 use std::cmp::Reverse;

@@ -15,7 +15,7 @@ use holdfast_grpc_api::{from_wire, status};
 use holdfast_login::Identified;
 use holdfast_node::admission::detached::detached_if_pending;
 use holdfast_proto::{Rpc, etcdserverpb as pb, mvccpb};
-use holdfast_shares::Account;
+use holdfast_runtime::shares::Account;
 use holdfast_state::watch::{CancelReason, DeliveryKind, Inbox, Message, StreamId, WatchRequest};
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use holdfast_connections::connection_memory::over_share;
 use holdfast_connections::request_body::decode;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_shares::Resource;
+use holdfast_runtime::shares::Resource;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use std::task::{Context, Poll, Waker};
 use tonic::{Request, Status};

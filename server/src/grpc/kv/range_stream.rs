@@ -10,7 +10,7 @@ use holdfast_grpc_api::{status, to_wire};
 use holdfast_login::Identified;
 use holdfast_node::admission::detached::detached;
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_shares::Resource;
+use holdfast_runtime::shares::Resource;
 use holdfast_state::Refusal;
 use holdfast_state::request::Range;
 use holdfast_storage::mvcc::Snapshot;

@@ -18,7 +18,7 @@ use holdfast_node::raft::errors;
 use holdfast_node::state::lease_renewal::renew_leases;
 use holdfast_peer::KeepAlive;
 use holdfast_proto::{Rpc, etcdserverpb as pb};
-use holdfast_shares::{Resource, units};
+use holdfast_runtime::shares::{Resource, units};
 use holdfast_state::{Tenant, caller_bytes};
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use holdfast_node::admission::detached::start_when_granted;
 use holdfast_node::raft::errors;
 use holdfast_node::raft::worker::Worker;
 use holdfast_peer::CallError;
-use holdfast_shares::{Charge, Resource};
+use holdfast_runtime::shares::{Charge, Resource};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};

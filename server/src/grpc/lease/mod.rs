@@ -19,7 +19,7 @@ use holdfast_grpc_api::status;
 use holdfast_node::Node;
 use holdfast_peer::{LeaseTimes, TimeToLive};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
-use holdfast_shares::Resource;
+use holdfast_runtime::shares::Resource;
 use holdfast_state::{Command, CommandResponse, LeaseLife, RequestKind, Tenant, caller_bytes};
 use keep_alive::KeepAliveStream;
 use leader::{LEADER_RETRY_DELAY, LeaderCalls, current_leader, not_leader};

@@ -15,7 +15,7 @@ use holdfast_grpc_api::{status, to_wire};
 use holdfast_login::Identified;
 use holdfast_node::{Node, version};
 use holdfast_proto::{Rpc, etcdserverpb as pb};
-use holdfast_shares::{Resource, units};
+use holdfast_runtime::shares::{Resource, units};
 use holdfast_state::{Alarm, AlarmKind, Command, CommandResponse, Refusal, Tenant};
 use holdfast_storage::TenantId;
 use std::sync::Arc;
@@ -351,7 +351,7 @@ impl<'a> MaintenanceService<'a> {
             .connection
             .run_blocking(Resource::Hashes, move || {
                 let started_at = Instant::now();
-                holdfast_traces::enter(holdfast_traces::Phase::Store, started_at);
+                holdfast_runtime::traces::enter(holdfast_runtime::traces::Phase::Store, started_at);
                 let node = connection.node();
                 let hash = node.state.tenants.hash_kv(&connection.tenant, revision);
                 node.store.metrics.record_hash_kv(started_at.elapsed());

@@ -18,12 +18,12 @@ use holdfast_backup_file::{ExportError, Layout, ReadAt, SpareFile, TemporaryFile
 use holdfast_login::Identified;
 use holdfast_node::version;
 use holdfast_proto::{EXCLUDE_DAMAGED_HEADER, etcdserverpb as pb};
-use holdfast_shares::Resource;
+use holdfast_runtime::shares::Resource;
+use holdfast_runtime::threads::CpuYielder;
 use holdfast_state::{Refusal, Tenant};
 use holdfast_storage::TenantId;
 use holdfast_storage::disk::is_disk_full;
 use holdfast_storage::level::SECOND_LEVEL;
-use holdfast_threads::CpuYielder;
 use sha2::{Digest, Sha256};
 use std::io::{self, Write};
 use std::sync::Arc;

@@ -19,7 +19,7 @@ use holdfast_node::cluster::AuditSearch;
 use holdfast_peer::CallError;
 use holdfast_proto::peer::{AuditGap, AuditRecord, AuditRequest, AuditResponse};
 use holdfast_proto::{Rpc, admin as pb};
-use holdfast_shares::{Charge, Resource};
+use holdfast_runtime::shares::{Charge, Resource};
 use holdfast_state::caller_bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -21,7 +21,7 @@ use holdfast_login::{AuthenticatedBy, Identified};
 use holdfast_node::audit::AuditEntry;
 use holdfast_node::state::State;
 use holdfast_proto::{Rpc, encoded, etcdserverpb as pb};
-use holdfast_shares::units;
+use holdfast_runtime::shares::units;
 use holdfast_state::Tenant;
 use holdfast_state::watch::{
     CancelReason, Delivery, DeliveryKind, Message, SharedSink, StreamId, WatchRequest,

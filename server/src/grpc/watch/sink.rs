@@ -12,7 +12,7 @@ use crate::calls::connection::Connection;
 use holdfast_connections::connection_memory::ConnectionMemory;
 use holdfast_connections::large_responses::{LargeResponsePool, ResponseReservation};
 use holdfast_node::raft::mailbox::Mailbox;
-use holdfast_shares::{Account, Charge, Resource, SteppedCharge};
+use holdfast_runtime::shares::{Account, Charge, Resource, SteppedCharge};
 use holdfast_state::watch::{Delivery, DeliveryKind, Inbox, Message, StreamId, WatchSink};
 use parking_lot::Mutex;
 use std::collections::VecDeque;

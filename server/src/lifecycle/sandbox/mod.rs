@@ -30,7 +30,7 @@ pub(super) fn enter(config: &Config, quick_start: Option<&Path>) -> Result<(), A
     })?;
     restart_allocator_thread()
         .map_err(|error| format!("cannot restart jemalloc's thread in the sandbox: {error}"))?;
-    holdfast_logs::explain_permission_errors(
+    holdfast_runtime::logs::explain_permission_errors(
         "if the file's permissions are right, the sandbox refused it: restart, or see --sandbox-readable-paths and --sandbox-writable-paths",
     );
     let reads_etc = rules.permits_reading(Path::new("/etc"));

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use holdfast_config::{Allowed, Config};
 use holdfast_connections::headers::{allowed_origin, host_permitted};
 use holdfast_health::Verdict;
-use holdfast_metrics::fd_limit;
+use holdfast_runtime::metrics::fd_limit;
 use holdfast_state::AlarmKind;
 use serde_json::json;
 use std::fmt::Write;

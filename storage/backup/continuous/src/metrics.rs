@@ -1,7 +1,7 @@
 //! The metrics of the continuous backup. They exist only if it is configured.
 
 use crate::BackupHealth;
-use holdfast_metrics::{Gauge, IntCounter, IntCounterVec, Registry};
+use holdfast_runtime::metrics::{Gauge, IntCounter, IntCounterVec, Registry};
 use std::time::Duration;
 
 /// What the leader's uploads have achieved.

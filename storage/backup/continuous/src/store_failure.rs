@@ -5,7 +5,7 @@
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use holdfast_diagnostics::{causes, root_cause};
+use holdfast_runtime::diagnostics::{causes, root_cause};
 use http::{Method, StatusCode};
 use object_store::ClientOptions;
 use object_store::client::{

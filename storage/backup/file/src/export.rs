@@ -6,11 +6,11 @@ use crate::encryption::KeySet;
 use crate::{platform, users};
 use holdfast_proto::etcdserverpb::{AlarmMember, AlarmType};
 use holdfast_proto::mvccpb::KeyValue;
+use holdfast_runtime::threads::CpuYielder;
 use holdfast_state::{AlarmKind, RestoreError, Rollback, TenantRecords, stored_level};
 use holdfast_storage::backend::{ReadError, StoreView};
 use holdfast_storage::level::{FIRST_LEVEL, first_release};
 use holdfast_storage::{Revision, Row, TenantId};
-use holdfast_threads::CpuYielder;
 use prost::Message;
 use std::io::{self, Seek, Write};
 

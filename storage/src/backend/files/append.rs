@@ -15,7 +15,7 @@ use crate::{
     types::{Revision, Row},
 };
 use bytes::BufMut;
-use holdfast_codec::ByteWriter;
+use holdfast_runtime::codec::ByteWriter;
 use std::sync::Arc;
 
 /// The window of LZ4: longer blocks would not compress better.

@@ -14,7 +14,7 @@ use crate::backend::{StoreOptions, anchor::DirectoryAnchor, errors::OpenError};
 use crate::keyring::{CipherError, Keyring};
 use crate::level::SECOND_LEVEL;
 use bytes::Bytes;
-use holdfast_files::sync_dir;
+use holdfast_runtime::files::sync_dir;
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, InternalValue,
     Memtable, SeqNo, SequenceNumberCounter, ValueType,

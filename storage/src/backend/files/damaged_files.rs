@@ -70,6 +70,6 @@ impl DamagedFiles {
     fn remove(&mut self, is_due: impl FnMut(&mut DamagedFile) -> bool) -> io::Result<()> {
         self.0
             .extract_if(.., is_due)
-            .try_for_each(|file| holdfast_files::remove_if_exists(&file.path))
+            .try_for_each(|file| holdfast_runtime::files::remove_if_exists(&file.path))
     }
 }

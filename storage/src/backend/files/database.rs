@@ -12,7 +12,7 @@ use fjall::{
     CompressionType, Database, Keyspace, KeyspaceCreateOptions, Slice,
     config::{CompressionPolicy, FilterPolicy},
 };
-use holdfast_files::sync_dir;
+use holdfast_runtime::files::sync_dir;
 use lsm_tree::{AnyTree, Memtable, SequenceNumberCounter};
 use std::{fs, io, path::Path, sync::Arc};
 
@@ -59,7 +59,7 @@ fn open_or_create(path: &Path) -> io::Result<Database> {
 /// Makes the switch to fjall durable, and then keeps the tree of level 1 from being opened.
 pub(super) fn invalidate_old_tree(folder: &Path) -> io::Result<()> {
     sync_dir(folder)?;
-    holdfast_files::remove_if_exists(&folder.join(CURRENT_FILE))?;
+    holdfast_runtime::files::remove_if_exists(&folder.join(CURRENT_FILE))?;
     sync_dir(folder)
 }
 
@@ -75,7 +75,7 @@ pub(super) fn remove_unused(folder: &Path, is_on_fjall: bool) -> io::Result<()> 
     }
     unused.iter().try_for_each(|entry| match entry.path() {
         path if path.is_dir() => remove_if_exists(&path),
-        path => holdfast_files::remove_if_exists(&path),
+        path => holdfast_runtime::files::remove_if_exists(&path),
     })
 }
 

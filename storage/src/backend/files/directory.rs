@@ -169,6 +169,6 @@ impl SegmentDirectory {
             return self.file(id, part, OFlags::WRONLY)?.set_len(length.into());
         }
         self.open_files.remove(&id.number);
-        holdfast_files::remove_if_exists(&self.path_of(id, part))
+        holdfast_runtime::files::remove_if_exists(&self.path_of(id, part))
     }
 }

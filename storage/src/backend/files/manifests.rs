@@ -8,7 +8,7 @@
 //! sections and `"SFA!" | 1 | 0 | xxh3 of the sections u128 | their offset u64 | their length u64`.
 
 use crate::backend::errors::OpenError;
-use holdfast_codec::ByteReader;
+use holdfast_runtime::codec::ByteReader;
 use std::{
     fs::File,
     io::{self, Read, Seek, SeekFrom},

@@ -27,7 +27,7 @@ use crate::{
 };
 use bit_vec::BitVec;
 use bytes::{Buf, Bytes};
-use holdfast_files::sync_dir;
+use holdfast_runtime::files::sync_dir;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fs, io,
@@ -53,7 +53,7 @@ pub(in crate::backend) fn create(
         let bytes = [keyring.fingerprint(), !keyring.fingerprint()]
             .map(u64::to_le_bytes)
             .concat();
-        holdfast_files::write_synced(&path.join(FINGERPRINT_FILE), &bytes, 0o600)?;
+        holdfast_runtime::files::write_synced(&path.join(FINGERPRINT_FILE), &bytes, 0o600)?;
     }
     let mut catalog = Catalog::create(&path.join(CATALOG_DIR), options, anchor)?;
     set_position(&mut catalog, LogPosition::default());

@@ -10,7 +10,7 @@ use super::{
     writer::FileWriter,
 };
 use crate::backend::{StoreOptions, anchor::real_path, batch::Batch, errors::PersistError};
-use holdfast_threads::CpuYielder;
+use holdfast_runtime::threads::CpuYielder;
 use std::ops::Range;
 
 /// An upper bound on what a row takes in its two files, besides its key and value.

@@ -15,7 +15,7 @@ use crate::{
     types::{Revision, TenantId},
 };
 use bytes::{Buf, Bytes};
-use holdfast_codec::ByteReader;
+use holdfast_runtime::codec::ByteReader;
 use std::{io, ops::Range, sync::Arc};
 
 /// A scan reads this many bytes of rows at once.

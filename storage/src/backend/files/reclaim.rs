@@ -20,7 +20,7 @@ use crate::{
     disk::Purpose,
     types::TenantId,
 };
-use holdfast_threads::CpuYielder;
+use holdfast_runtime::threads::CpuYielder;
 use std::{
     io,
     ops::Range,

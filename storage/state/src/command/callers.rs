@@ -10,7 +10,7 @@ use holdfast_auth::{
     OidcCaller, PasswordHash, Permission, PermissionKind, Revocation, RevocationId, TokenEpochs,
     UserId, UserLimit, bounds,
 };
-use holdfast_codec::{ByteReader, ByteWriter, FormatError};
+use holdfast_runtime::codec::{ByteReader, ByteWriter, FormatError};
 use std::sync::Arc;
 
 /// Maximum bytes of an external caller's subject: the name that another issuer has authenticated. A

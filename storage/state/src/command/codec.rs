@@ -6,7 +6,7 @@ use crate::request::{
 };
 use bytes::{BufMut, Bytes};
 use holdfast_auth::KeyRange;
-use holdfast_codec::{ByteReader, ByteWriter, FormatError};
+use holdfast_runtime::codec::{ByteReader, ByteWriter, FormatError};
 
 /// Deeper nesting is refused in requests and when decoding, because each level takes stack space.
 pub const MAX_TXN_DEPTH: usize = 64;

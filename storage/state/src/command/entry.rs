@@ -24,7 +24,7 @@ use crate::command::{Command, EntryDependencies};
 use crate::request::response::AlarmKind;
 use bytes::{BufMut, Bytes};
 use holdfast_auth::Caller;
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 use holdfast_storage::TenantId;
 
 pub(super) const COMPACT: u8 = 4;

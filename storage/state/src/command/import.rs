@@ -6,7 +6,7 @@ use super::codec::take_flags;
 use crate::transfer::import::{IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep};
 use crate::transfer::rollback::{RollbackPart, RollbackStep};
 use bytes::{BufMut, Bytes};
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 use holdfast_storage::lease::LeaseRecord;
 use holdfast_storage::{Revision, Row};
 

@@ -5,7 +5,7 @@ use super::codec::take_list;
 use super::{Command, DecodeError};
 use crate::membership::MemberVersion;
 use bytes::{BufMut, Bytes};
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 
 /// The initial role of a member.
 #[derive(Clone, Copy)]

@@ -9,7 +9,7 @@ use crate::registry::{
     TenantMode, TenantOwner, TenantRecord, TenantUid, TenantUpdate, record,
 };
 use bytes::{BufMut, Bytes};
-use holdfast_codec::{ByteReader, ByteWriter};
+use holdfast_runtime::codec::{ByteReader, ByteWriter};
 use holdfast_storage::TenantId;
 
 const CREATE: u8 = 1;

@@ -1,7 +1,7 @@
 //! The form in which checksums cover a row.
 
 use bytes::BufMut;
-use holdfast_codec::ByteWriter;
+use holdfast_runtime::codec::ByteWriter;
 use holdfast_storage::Row;
 
 /// A row's key and value in etcd's table: `main BE | '_' | sub BE [| 't']`, and the encoded

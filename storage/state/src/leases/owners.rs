@@ -11,7 +11,7 @@ use crate::serving::table::RequestKind;
 use crate::tenant::Tenant;
 use bytes::Bytes;
 use holdfast_auth::{Caller, UserId};
-use holdfast_shares::{Flow, Threshold, Weight};
+use holdfast_runtime::shares::{Flow, Threshold, Weight};
 use holdfast_storage::lease::{DueLeases, Millis, OwnerId};
 use std::collections::BTreeSet;
 use std::sync::Arc;

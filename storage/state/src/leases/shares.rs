@@ -5,7 +5,7 @@
 //! would all see the same free share.
 
 use bytes::Bytes;
-use holdfast_shares::{Threshold, Weight};
+use holdfast_runtime::shares::{Threshold, Weight};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use crate::tenants::Tenants;
 use crate::transfer::import::{IMPORT_ITEMS_MAX, ImportStep};
 use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
-use holdfast_shares::units;
+use holdfast_runtime::shares::units;
 use holdfast_storage::TenantId;
 
 /// The budget for one tenant's commands in one entry on the thread that drives Raft: up to 10 ms.

@@ -2,7 +2,7 @@
 
 use super::{MEMBER_URLS_MAX, Member, MemberVersion, Membership};
 use bytes::{BufMut, Bytes};
-use holdfast_codec::{ByteReader, ByteWriter, FormatError};
+use holdfast_runtime::codec::{ByteReader, ByteWriter, FormatError};
 
 /// Why bytes are not a member's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

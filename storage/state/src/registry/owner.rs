@@ -1,7 +1,7 @@
 //! The owner in a tenant's record.
 
 use bytes::Bytes;
-use holdfast_codec::{ByteReader, ByteWriter, FormatError};
+use holdfast_runtime::codec::{ByteReader, ByteWriter, FormatError};
 use std::fmt;
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use super::{
     TenantLimit, TenantLimits, TenantMode, TenantOwner, TenantRecord, TenantUid,
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use holdfast_codec::{ByteReader, ByteWriter, FormatError};
+use holdfast_runtime::codec::{ByteReader, ByteWriter, FormatError};
 use holdfast_storage::{Change, TenantId};
 
 /// A tenant, with its number.

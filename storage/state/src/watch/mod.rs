@@ -30,7 +30,7 @@ pub use permission::{AuthNotice, CancelReason, PermissionChange, denial_reason};
 use crate::request::response::Refusal;
 use bytes::Bytes;
 use holdfast_auth::{Caller, Denied, KeyRange};
-use holdfast_shares::Account;
+use holdfast_runtime::shares::Account;
 use holdfast_storage::{Revision, Row, TenantId};
 use std::sync::Arc;
 

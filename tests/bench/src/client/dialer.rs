@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use holdfast_certs::{ClientTls, ClientTlsSettings};
-use holdfast_streams::Coalesce;
+use holdfast_runtime::streams::Coalesce;
 use http::Uri;
 use std::{
     net::{Ipv4Addr, SocketAddr},

@@ -138,7 +138,7 @@ impl FileSink {
         fs::rename(names::temporary(path), path)?;
         self.open = Some(prepared.open);
         self.last_seal = Some(prepared.last_seal);
-        holdfast_files::sync_parent(path)
+        holdfast_runtime::files::sync_parent(path)
     }
 
     /// Continues an existing file if its end passes verification and this node wrote it. Otherwise

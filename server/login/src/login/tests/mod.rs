@@ -5,8 +5,8 @@ mod pool;
 
 use super::backoff::PAIR_RULE;
 use super::*;
-use holdfast_metrics::Registry;
-use holdfast_threads::thread_time;
+use holdfast_runtime::metrics::Registry;
+use holdfast_runtime::threads::thread_time;
 
 /// Longer than any operation here takes on a busy machine.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);

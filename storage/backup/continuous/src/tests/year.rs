@@ -5,7 +5,7 @@ use super::{ACME, UID, disks};
 use crate::metrics::BackupMetrics;
 use crate::{ArchiveError, Recovery, Retention, Target};
 use futures::TryStreamExt;
-use holdfast_metrics::Registry;
+use holdfast_runtime::metrics::Registry;
 use holdfast_state::TenantUid;
 use holdfast_storage::TenantId;
 use object_store::memory::InMemory;

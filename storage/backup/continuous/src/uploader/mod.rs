@@ -15,7 +15,7 @@ use crate::renewal::CHAIN_AGE_MAX_INTERVALS;
 use crate::{Archive, ArchiveError, Retention};
 use futures::future::BoxFuture;
 use holdfast_backup_file::encryption::KeySet;
-use holdfast_diagnostics::LogLimiter;
+use holdfast_runtime::diagnostics::LogLimiter;
 use holdfast_state::{Tenant, Tenants, Timeline};
 use holdfast_storage::TenantId;
 pub(crate) use leader::Leader;

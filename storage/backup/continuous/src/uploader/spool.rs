@@ -7,10 +7,10 @@
 use super::Uploader;
 use crate::ArchiveError;
 use crate::file::{PartItem, PartWriter};
+use holdfast_runtime::threads::CpuYielder;
 use holdfast_state::Tenant;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
-use holdfast_threads::CpuYielder;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

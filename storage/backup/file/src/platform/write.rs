@@ -7,10 +7,10 @@ use super::{
 use crate::ExportError;
 use crate::bolt::{BucketWriter, FileWriter};
 use crate::encryption::{Cipher, KeySet};
+use holdfast_runtime::threads::CpuYielder;
 use holdfast_state::{Registry, ResetTenant, Rollback, TenantRecords, staging_id, stored_revision};
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
-use holdfast_threads::CpuYielder;
 use prost::Message;
 use std::io::{self, Seek, Write};
 

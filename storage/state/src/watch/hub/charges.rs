@@ -2,7 +2,7 @@
 
 use crate::kv::read::key_bytes;
 use holdfast_auth::KeyRange;
-use holdfast_shares::{Account, Charge, OverShare, Resource};
+use holdfast_runtime::shares::{Account, Charge, OverShare, Resource};
 use std::sync::Arc;
 
 /// The memory of a watch's slot in the shard's tables. It stays allocated, and charged, after the

@@ -11,7 +11,7 @@ use super::{Hub, ShardSlot, TenantShards, Turn};
 use crate::watch::intervals::hull;
 use crate::watch::{Message, SharedSink, StreamId, Transaction};
 use holdfast_auth::KeyRange;
-use holdfast_shares::{Flow, Weight};
+use holdfast_runtime::shares::{Flow, Weight};
 use holdfast_storage::TenantId;
 use holdfast_storage::planted::{Defect, is_planted};
 use std::ops::ControlFlow;

@@ -24,7 +24,7 @@ use super::intervals::Intervals;
 use super::{EncodeEvent, History, Inbox, Message, StreamId, Wake};
 use backlog::{Backlog, EventPosition};
 use holdfast_auth::KeyRange;
-use holdfast_shares::{Account, FairQueue, Flow};
+use holdfast_runtime::shares::{Account, FairQueue, Flow};
 use holdfast_storage::TenantId;
 use parking_lot::Mutex;
 use shard::Shard;

@@ -13,7 +13,7 @@ use crate::watch::{
 };
 use bytes::Bytes;
 use holdfast_auth::{Caller, UserId};
-use holdfast_shares::Account;
+use holdfast_runtime::shares::Account;
 use holdfast_storage::TenantId;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
