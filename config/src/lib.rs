@@ -37,6 +37,7 @@ mod image;
 mod issuer;
 mod key_source;
 mod log;
+pub mod offline;
 mod origin;
 mod print;
 mod profile;

@@ -4,7 +4,7 @@
 //! invocation, `commands` turns it into requests, `holdfast-client` sends them, and
 //! [`output`] prints the responses. This crate must not know the server: it uses the wire types of
 //! `holdfast-proto`, reads audit files with `holdfast-audit` and snapshots with `holdfast-backup-file`,
-//! and starts the server binary (`server_program`) for the commands of `holdfast-offline`.
+//! and starts the server binary (`server_program`) for the commands of `holdfast_config::offline`.
 
 mod access_file;
 mod advice;

@@ -11,7 +11,7 @@ use std::{
 };
 
 use holdfast_backup_file::TemporaryFile;
-use holdfast_offline::{JSON_ARGUMENT, OfflineCommand};
+use holdfast_config::offline::{JSON_ARGUMENT, OfflineCommand};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},

@@ -44,7 +44,7 @@ fn main() -> ExitCode {
     let width = holdfast_runtime::terminal::width_of(std::io::stdout());
     match commands::run(program.as_ref(), &args, width) {
         Some(Ok(text)) => return print_output(&escape_controls(text.as_bytes())),
-        Some(Err(error)) if args[0] == holdfast_offline::JSON_ARGUMENT => {
+        Some(Err(error)) if args[0] == holdfast_config::offline::JSON_ARGUMENT => {
             // The user has called `holdfastctl`, whose errors have this form.
             let _ = writeln!(
                 std::io::stderr(),

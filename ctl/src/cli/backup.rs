@@ -1,12 +1,12 @@
 //! Commands for snapshots, continuous backups and recovery.
 //!
-//! The flags that the server binary also takes are defined in `holdfast-offline`.
+//! The flags that the server binary also takes are defined in `holdfast_config::offline`.
 
 use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
-pub(crate) use holdfast_offline::BackupCommand;
-use holdfast_offline::{ArchiveArgs, RestoreArgs, SnapshotArgs};
+pub(crate) use holdfast_config::offline::BackupCommand;
+use holdfast_config::offline::{ArchiveArgs, RestoreArgs, SnapshotArgs};
 
 use super::migrate::RetryArgs;
 

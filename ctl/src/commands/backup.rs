@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use holdfast_offline::{OfflineCommand, SnapshotAction, SnapshotArgs};
+use holdfast_config::offline::{OfflineCommand, SnapshotAction, SnapshotArgs};
 use holdfast_runtime::terminal::escape_controls;
 
 use super::bad_arguments;

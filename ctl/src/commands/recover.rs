@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_offline::{OfflineCommand, RecoverAction};
+use holdfast_config::offline::{OfflineCommand, RecoverAction};
 use tokio::{net::UnixStream, time::sleep};
 
 use super::bad_arguments;

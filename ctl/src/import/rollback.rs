@@ -16,7 +16,7 @@ use holdfast_backup_file::{
     Backup, BackupError, HashCheck, LOST_REVOCATIONS_WARNING, ReadAt, TemporaryFile,
     encryption::KeySet, with_progress,
 };
-use holdfast_offline::{ArchiveArgs, OfflineCommand, RestorePoint};
+use holdfast_config::offline::{ArchiveArgs, OfflineCommand, RestorePoint};
 use holdfast_proto::admin::{
     ImportCommitRequest, ImportPhase, ImportRow, ImportStageRequest, ImportStatusResponse,
 };

@@ -4,7 +4,7 @@ mod backup;
 pub(crate) mod recover;
 
 use holdfast_config::Help;
-use holdfast_offline::{BackupCommand, JSON_ARGUMENT, OfflineCommand, RecoverAction};
+use holdfast_config::offline::{BackupCommand, JSON_ARGUMENT, OfflineCommand, RecoverAction};
 use holdfast_runtime::terminal::{nearest, wrap};
 use std::error::Error;
 use std::path::Path;

@@ -32,7 +32,6 @@ const ARROWS: &[&str] = &[
     "client: certs proto runtime",
     // config/
     "config: runtime",
-    "offline:",
     // auth/
     "audit: runtime",
     "auth: runtime",
@@ -58,12 +57,12 @@ const ARROWS: &[&str] = &[
     "node: audit auth backup-file bootstrap certs config connections consensus grpc-api health \
      kms login moves peer proto replica runtime state storage",
     "server: audit auth backup-file bootstrap certs client config connections consensus \
-     continuous-backup grpc-api health json-api kms login moves node offline peer proto replica \
-     runtime state storage v2-api",
+     continuous-backup grpc-api health json-api kms login moves node peer proto replica runtime \
+     state storage v2-api",
     "v2-api: grpc-api proto runtime",
     // ctl/
     "console: client proto status",
-    "ctl: audit backup-file certs client console offline proto runtime status",
+    "ctl: audit backup-file certs client config console proto runtime status",
     "status: certs client proto runtime",
     // operator/
     "operator: backup-file certs client continuous-backup proto runtime",

@@ -21,7 +21,7 @@ use error::{CommandError, failed_at};
 use holdfast_backup_file::{
     Backup, BumpError, Contents, Format, HashCheck, Progress, SnapshotSummary, with_progress,
 };
-use holdfast_offline::{RestoreArgs, RevisionBump, SnapshotAction, SnapshotArgs};
+use holdfast_config::offline::{RestoreArgs, RevisionBump, SnapshotAction, SnapshotArgs};
 use holdfast_state::{MovePhase, Registry, ServingState, TenantRecord};
 use holdfast_storage::TenantId;
 use holdfast_storage::level::first_release;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use holdfast_backup_file::encryption::KeySet;
 use holdfast_backup_file::{Backup, BackupError, OtherTenant, Platform, Progress};
 use holdfast_config::Config;
-use holdfast_offline::SnapshotArgs;
+use holdfast_config::offline::SnapshotArgs;
 use holdfast_state::{
     ServingState, TenantMode, TenantRecord, TenantRecords, registry_record_tenant,
 };

@@ -4,7 +4,7 @@
 //! Users type them into `holdfastctl` or into `holdfast`, and both parse them with these types.
 //! Only the server binary can write a data directory, so `holdfastctl` starts it with the parsed
 //! [`OfflineCommand`] as JSON. Unknown fields are refused: a binary of another release must not
-//! ignore a flag. This crate must not know how the commands work.
+//! ignore a flag. This module must not know how the commands work.
 
 #![allow(missing_docs, reason = "clap would show the comments as help")]
 #![allow(clippy::large_enum_variant, reason = "a process has one command")]
