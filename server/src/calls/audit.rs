@@ -1,9 +1,9 @@
 //! Audit records of the calls on a connection.
 
 use super::connection::Connection;
+use holdfast_api::grpc::status::is_denial;
 use holdfast_audit::{AuthMethod, Code, End, Outcome, Subject};
 use holdfast_auth::KeyRange;
-use holdfast_grpc_api::status::is_denial;
 use holdfast_login::{AuthenticatedBy, Identified};
 use holdfast_node::audit::{AuditEntry, AuditPlanCache, short_name};
 use holdfast_node::raft::worker::Worker;

@@ -3,8 +3,8 @@
 
 use super::call::Call;
 use super::connection::Connection;
+use holdfast_api::grpc::status;
 use holdfast_auth::{AuthChange, AuthState, Authorized, ROOT};
-use holdfast_grpc_api::status;
 use holdfast_node::audit::{AuditEntry, short_name};
 use holdfast_state::{Command, TenantChange, TenantMode};
 use std::sync::atomic::Ordering;

@@ -1,6 +1,6 @@
 //! The errors that all services return.
 
-use holdfast_grpc_api::status;
+use holdfast_api::grpc::status;
 use holdfast_state::Refusal;
 use tonic::Status;
 

@@ -4,7 +4,7 @@
 use super::connection::Connection;
 use super::errors::background_failed;
 use super::tasks::off_runtime;
-use holdfast_grpc_api::status;
+use holdfast_api::grpc::status;
 use holdfast_node::admission::detached::detached;
 use holdfast_proto::Rpc;
 use holdfast_state::IndexPin;

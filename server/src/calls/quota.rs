@@ -2,8 +2,8 @@
 //! so this runs after authorization.
 
 use super::connection::Connection;
+use holdfast_api::grpc::status;
 use holdfast_auth::{AuthChange, Authorized};
-use holdfast_grpc_api::status;
 use holdfast_node::Node;
 use holdfast_node::raft::errors;
 use holdfast_node::raft::worker::Worker;

@@ -43,7 +43,7 @@ impl FinishedCall<'_> {
         let audited = self.entry.0.as_ref()?;
         let class = match self.error {
             None => OutcomeClass::Ok,
-            Some(status) if holdfast_grpc_api::status::is_denial(status) => OutcomeClass::Denied,
+            Some(status) if holdfast_api::grpc::status::is_denial(status) => OutcomeClass::Denied,
             Some(_) => OutcomeClass::Failed,
         };
         audited.shown_keys(class)

@@ -2,9 +2,9 @@
 
 use super::connection::Connection;
 use super::drain::DrainReason;
+use holdfast_api::grpc::status;
 use holdfast_auth::{Access, Denied, Policy, RequiredAccess};
 use holdfast_consensus::Failure;
-use holdfast_grpc_api::status;
 use holdfast_login::Identified;
 use holdfast_node::admission::tenant_traffic::OpenStream;
 use holdfast_proto::Rpc;

@@ -16,11 +16,11 @@ use crate::grpc::dispatch;
 use crate::monitoring::pages::plain_text;
 use bytes::Bytes;
 use futures::StreamExt;
+use holdfast_api::json::{Route, error_body, error_line, http_status};
 use holdfast_config::Profile;
 use holdfast_connections::connection_memory::CountedRequest;
 use holdfast_connections::request_body::{CallInput, CountedBody, RequestBody};
 use holdfast_connections::response_body::ResponseBody;
-use holdfast_json_api::{Route, error_body, error_line, http_status};
 use holdfast_proto::{DENIED_HEADER, FIELD_HEADER, Rpc};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::request::Parts;
@@ -68,7 +68,7 @@ const NOT_FOUND: &str = r#"{"error":"Not Found","code":5,"message":"Not Found","
 
 /// Whether a request for this path is the gateway's.
 pub(crate) fn serves(path: &str) -> bool {
-    holdfast_json_api::without_prefix(path).is_some()
+    holdfast_api::json::without_prefix(path).is_some()
         || path == OPENAPI_PATH
         || clean_path(path).is_some()
 }
@@ -86,7 +86,7 @@ fn clean_path(path: &str) -> Option<String> {
     // Redirect only to known paths. Flow control does not apply to headers, so `Location` must not
     // repeat a long text of the client.
     let rest = rest.join("/");
-    (rest.is_empty() || holdfast_json_api::route(&rest).is_some())
+    (rest.is_empty() || holdfast_api::json::route(&rest).is_some())
         .then(|| format!("/{version}/{rest}"))
 }
 
@@ -163,9 +163,9 @@ fn find_route(
     }
     let is_openapi = path == OPENAPI_PATH;
     if is_openapi && parts.method == Method::GET {
-        return Err(json(Bytes::from_static(holdfast_json_api::openapi().as_bytes())).into());
+        return Err(json(Bytes::from_static(holdfast_api::json::openapi().as_bytes())).into());
     }
-    let route = holdfast_json_api::without_prefix(path).and_then(holdfast_json_api::route);
+    let route = holdfast_api::json::without_prefix(path).and_then(holdfast_api::json::route);
     match route.and_then(|route| Some((Rpc::from_path(route.rpc)?, route))) {
         Some(found) if parts.method == Method::POST || is_upgrade => Ok(found),
         None if !is_openapi => Err(error_response(&Status::not_found(""), NOT_FOUND.into()).into()),

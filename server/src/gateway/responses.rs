@@ -6,9 +6,9 @@
 use crate::calls::connection::Connection;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use holdfast_api::json::{Encoder, Route, error_line};
 use holdfast_connections::large_responses::ResponseReservation;
 use holdfast_connections::response_body::{ResponseBody, counted_translation};
-use holdfast_json_api::{Encoder, Route, error_line};
 use holdfast_runtime::shares::Resource;
 use hyper::body::{Body, Frame, SizeHint};
 use std::mem::take;

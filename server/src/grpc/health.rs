@@ -3,9 +3,9 @@
 
 use crate::calls::connection::Connection;
 use crate::calls::stream::ResponseStream;
+use holdfast_api::grpc::status;
 use holdfast_connections::connection_memory::{ConnectionMemory, over_share};
 use holdfast_connections::response_body::EncodedResponse;
-use holdfast_grpc_api::status;
 use holdfast_node::Node;
 use holdfast_node::admission::tenant_traffic::TenantTraffic;
 use holdfast_proto::TENANT_HEALTH_HEADER;

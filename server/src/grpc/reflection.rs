@@ -13,9 +13,9 @@ use crate::calls::stream::{
 use crate::calls::tasks::boxed;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use holdfast_api::grpc::status;
 use holdfast_connections::connection_memory::CountedRequest;
 use holdfast_connections::request_body::RequestStream;
-use holdfast_grpc_api::status;
 use holdfast_login::Identified;
 use holdfast_proto::reflection::server_reflection_client::ServerReflectionClient;
 use holdfast_proto::reflection::server_reflection_response::MessageResponse;

@@ -1,8 +1,8 @@
 //! Requirements and checks that several services share.
 
 use crate::calls::connection::Connection;
+use holdfast_api::grpc::status;
 use holdfast_auth::{Denied, Duty, KeyRange, RequiredAccess, RequiredRole, Verb};
-use holdfast_grpc_api::status;
 use holdfast_login::Identified;
 use tonic::Status;
 

@@ -96,7 +96,7 @@ impl Router {
             self.serve_grpc(request)
         } else if !is_grpc && self.has_gateway() && gateway::serves(request.uri().path()) {
             self.with_counted_head(request, Router::serve_gateway)
-        } else if !is_grpc && self.has_v2() && holdfast_v2_api::serves(request.uri().path()) {
+        } else if !is_grpc && self.has_v2() && holdfast_api::v2::serves(request.uri().path()) {
             self.serve_v2(request)
         } else if self.apis.http && !is_grpc {
             self.with_counted_head(request, Router::serve_page)

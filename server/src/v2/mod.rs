@@ -10,10 +10,10 @@ use crate::calls::connection::Connection;
 use crate::gateway::browsers;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use holdfast_api::v2::Body;
 use holdfast_connections::connection_memory::{ConnectionMemory, CountedRequest};
 use holdfast_connections::request_body::{CountedBody, RequestBody};
 use holdfast_connections::response_body::ResponseBody;
-use holdfast_v2_api::Body;
 use http::Response;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
@@ -41,7 +41,7 @@ pub(crate) async fn respond(
         return refusal.map(|page| ResponseBody::page(memory, page));
     }
     let response = translate(connection, last_login, prefix, parts, body).await;
-    let response = response.unwrap_or_else(holdfast_v2_api::refusal);
+    let response = response.unwrap_or_else(holdfast_api::v2::refusal);
     let (head, body) = response.into_parts();
     let lines = match body {
         Body::Whole(page) => match count_until_sent(&memory, page) {
@@ -49,7 +49,7 @@ pub(crate) async fn respond(
             // The write has been executed, so keep its status, and fail only the body.
             Err(status) if !parts.method.is_safe() => stream::iter([Err(status)]).boxed(),
             Err(status) => {
-                return holdfast_v2_api::refusal(status).map(|body| match body {
+                return holdfast_api::v2::refusal(status).map(|body| match body {
                     Body::Whole(page) => ResponseBody::page(memory, page),
                     Body::Events(_) => ResponseBody::page(memory, Bytes::new()),
                 });
@@ -82,7 +82,7 @@ async fn translate(
     prefix: &str,
     parts: &Parts,
     body: RequestBody,
-) -> Result<holdfast_v2_api::Response, Status> {
+) -> Result<holdfast_api::v2::Response, Status> {
     let request_memory = Arc::new(CountedRequest::new(connection.memory.clone()));
     request_memory.count_headers(&parts.headers)?;
     request_memory.add(
@@ -107,14 +107,14 @@ async fn translate(
     if let Some(authorization) = parts.headers.get(AUTHORIZATION) {
         login::authorize(&mut handlers, last_login, authorization).await?;
     }
-    Ok(Box::pin(holdfast_v2_api::respond(handlers, prefix, parts, &form)).await)
+    Ok(Box::pin(holdfast_api::v2::respond(handlers, prefix, parts, &form)).await)
 }
 
 async fn read_form(mut body: CountedBody, bytes_max: usize) -> Result<Vec<u8>, Status> {
     let mut form = Vec::new();
     while let Some(bytes) = body.next_bytes().await? {
         if form.len() + bytes.len() > bytes_max {
-            return Err(holdfast_grpc_api::status::too_large());
+            return Err(holdfast_api::grpc::status::too_large());
         }
         form.extend_from_slice(&bytes);
     }

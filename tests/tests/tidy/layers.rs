@@ -49,17 +49,14 @@ const ARROWS: &[&str] = &[
     "peer: certs health proto runtime",
     "replica: auth consensus runtime state storage",
     // server/
+    "api: auth consensus proto runtime state storage",
     "connections: certs config http2 runtime",
-    "grpc-api: auth consensus proto state storage",
     "http2:",
-    "json-api: proto",
     "login: auth certs config peer runtime state storage",
-    "node: audit auth backup-file bootstrap certs config connections consensus grpc-api health \
-     kms login moves peer proto replica runtime state storage",
-    "server: audit auth backup-file bootstrap certs client config connections consensus \
-     continuous-backup grpc-api health json-api kms login moves node peer proto replica runtime \
-     state storage v2-api",
-    "v2-api: grpc-api proto runtime",
+    "node: api audit auth backup-file bootstrap certs config connections consensus health kms \
+     login moves peer proto replica runtime state storage",
+    "server: api audit auth backup-file bootstrap certs client config connections consensus \
+     continuous-backup health kms login moves node peer proto replica runtime state storage",
     // ctl/
     "console: client proto status",
     "ctl: audit backup-file certs client config console proto runtime status",
@@ -69,8 +66,8 @@ const ARROWS: &[&str] = &[
     // tests/
     "bench: certs proto runtime tests",
     "endurance: certs proto tests",
-    "fuzz: auth backup-file certs config connections consensus grpc-api http2 json-api login \
-     peer proto simulator state storage tests",
+    "fuzz: api auth backup-file certs config connections consensus http2 login peer proto \
+     simulator state storage tests",
     "simulator: auth backup-file consensus moves proto replica state storage",
     "tests: certs client config kms proto storage",
     "xtask:",
@@ -95,12 +92,12 @@ const OWNERS: &[&str] = &[
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: bench bootstrap certs client connections console continuous-backup ctl endurance \
-     fuzz kms login node operator peer runtime server status tests v2-api",
-    "tonic: bootstrap client connections console ctl endurance fuzz grpc-api json-api kms node \
-     operator peer proto server status tests v2-api",
-    "prost: backup-file bench connections console continuous-backup ctl fuzz grpc-api json-api \
-     kms node peer proto server tests",
+    "tokio: api bench bootstrap certs client connections console continuous-backup ctl \
+     endurance fuzz kms login node operator peer runtime server status tests",
+    "tonic: api bootstrap client connections console ctl endurance fuzz kms node operator peer \
+     proto server status tests",
+    "prost: api backup-file bench connections console continuous-backup ctl fuzz kms node peer \
+     proto server tests",
 ];
 
 /// The name before the colon of each row, and the names after it.

@@ -14,7 +14,7 @@ const BANS: &[(&str, &str, &[&str])] = &[
     (
         "& 0x7f)",
         "ByteReader",
-        &["server/http2", "server/api/json"],
+        &["server/http2", "server/api/src/json"],
     ),
     (">>= 7", "ByteWriter", &["server/http2"]),
     (

@@ -7,9 +7,9 @@
 use crate::Node;
 use crate::raft::propose::{ProposeError, command_result};
 use bytes::Bytes;
+use holdfast_api::grpc::status;
 use holdfast_auth::Caller;
 use holdfast_consensus::{Failure, MemberChange};
-use holdfast_grpc_api::status;
 use holdfast_peer::{CallError, ChangeMembers, MembershipChange};
 use holdfast_replica::{ChangeValidator, member_change, to_raft_members};
 use holdfast_state::{Command, Membership, Refusal};

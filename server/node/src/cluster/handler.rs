@@ -8,9 +8,9 @@ use crate::lifecycle::FatalError;
 use crate::raft::errors::propose_error_status;
 use crate::state::lease_renewal::renew_leases;
 use bytes::Bytes;
+use holdfast_api::grpc::status;
 use holdfast_auth::{Caller, Denied, Duty};
 use holdfast_consensus::MemberChange;
-use holdfast_grpc_api::status;
 use holdfast_peer::{
     ChangeMembers, DescribedMember, Description, HashAt, Hashes, Hello, KeepAlive, KnownMember,
     LeaseTimes, MembershipChange, PeerAddress, PeerHandler, Refusal, RefusedPeer, ResponseFuture,

@@ -3,9 +3,9 @@
 use super::propose::ProposeError;
 use crate::Node;
 use crate::cluster::state::TimeoutCause;
+use holdfast_api::grpc::status::{disk_space_low, failed, refused, too_large};
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
-use holdfast_grpc_api::status::{disk_space_low, failed, refused, too_large};
 use tonic::{Code, Status};
 
 /// Converts a proposal error to the status that the client gets.

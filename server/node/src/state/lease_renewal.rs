@@ -6,9 +6,9 @@
 
 use crate::Node;
 use crate::raft::errors;
+use holdfast_api::grpc::status;
 use holdfast_auth::{Caller, Denied};
 use holdfast_consensus::Failure;
-use holdfast_grpc_api::status;
 use holdfast_replica::{Renewal, RenewalError};
 use holdfast_state::{RequestKind, Tenant};
 use holdfast_storage::lease::Millis;

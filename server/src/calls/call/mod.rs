@@ -22,12 +22,12 @@ use super::request_kind::{
 };
 use super::stream::{StreamGuard, StreamSlot};
 use super::tasks::boxed;
+use holdfast_api::grpc::status;
 use holdfast_auth::{
     AuthState, Authorized, Caller, Denied, KeyRange, Policy, RequiredAccess, Verb, policy,
 };
 use holdfast_connections::connection_memory::over_share;
 use holdfast_consensus::Failure;
-use holdfast_grpc_api::status;
 use holdfast_login::{AuthenticatedBy, Identified, token_of};
 use holdfast_node::audit::AuditEntry;
 use holdfast_proto::{MIGRATION_HEADER, Rpc, RpcKind};

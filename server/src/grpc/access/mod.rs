@@ -12,12 +12,12 @@ use crate::calls::connection::Connection;
 use crate::calls::errors::refuse;
 use crate::calls::reader::TenantReader;
 use crate::calls::work::ReadCost;
+use holdfast_api::grpc::{access_spec, status};
 use holdfast_auth::{
     AuthError, AuthState, Caller, Demand, GranteeKind, Permission, PermissionKind, RequiredRole,
     Verb,
 };
 use holdfast_connections::response_body::EncodedResponse;
-use holdfast_grpc_api::{access_spec, status};
 use holdfast_login::AuthenticatedBy;
 use holdfast_proto::{Rpc, admin as pb, authpb};
 use holdfast_state::Refusal;

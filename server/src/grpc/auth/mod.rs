@@ -11,13 +11,13 @@ use crate::calls::reader::TenantReader;
 use crate::calls::work::ReadCost;
 use crate::calls::writer::TenantWriter;
 use bytes::Bytes;
+use holdfast_api::grpc::access_spec::{permission, permission_to_wire};
+use holdfast_api::grpc::status;
 use holdfast_auth::{
     AuthChange, AuthError, AuthState, Denied, KeyRange, ROOT, RequiredRole, Role, is_built_in,
 };
 use holdfast_config::Config;
 use holdfast_connections::response_body::EncodedResponse;
-use holdfast_grpc_api::access_spec::{permission, permission_to_wire};
-use holdfast_grpc_api::status;
 use holdfast_login::{AuthenticatedBy, token_of};
 use holdfast_node::admission::detached::detached;
 use holdfast_node::security::Security;

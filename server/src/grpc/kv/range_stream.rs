@@ -3,10 +3,10 @@
 use crate::calls::connection::Connection;
 use crate::calls::errors::background_failed;
 use crate::calls::work::{CostEstimator, LONG_RANGE_KEYS};
+use holdfast_api::grpc::{status, to_wire};
 use holdfast_auth::{Authorized, Denied, KeyRange, Policy};
 use holdfast_connections::connection_memory::ResponseSize;
 use holdfast_connections::large_responses::ResponseReservation;
-use holdfast_grpc_api::{status, to_wire};
 use holdfast_login::Identified;
 use holdfast_node::admission::detached::detached;
 use holdfast_proto::etcdserverpb as pb;

@@ -2,9 +2,9 @@
 
 use crate::calls::connection::Connection;
 use crate::calls::errors::background_failed;
+use holdfast_api::grpc::status;
 use holdfast_connections::connection_memory::ConnectionMemory;
 use holdfast_consensus::Failure;
-use holdfast_grpc_api::status;
 use holdfast_node::Node;
 use holdfast_node::admission::detached::start_when_granted;
 use holdfast_node::raft::errors;

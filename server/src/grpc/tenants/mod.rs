@@ -14,11 +14,11 @@ use crate::calls::connection::Connection;
 use crate::calls::errors::unexpected_result;
 use crate::calls::writer::TenantWriter;
 use crate::monitoring::health_report;
+use holdfast_api::grpc::status;
 use holdfast_auth::{Caller, Policy};
 use holdfast_bootstrap::Identity;
 use holdfast_config::Config;
 use holdfast_connections::response_body::EncodedResponse;
-use holdfast_grpc_api::status;
 use holdfast_login::tenant_identity::{
     Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge, uid_host_name,
 };

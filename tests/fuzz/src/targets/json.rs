@@ -5,7 +5,7 @@
 //! bounded length. Transactions and access specs mean the same after they are translated back.
 
 use crate::input::Input;
-use holdfast_json_api::{Encoder, MessageType, Splitter, decode, route};
+use holdfast_api::json::{Encoder, MessageType, Splitter, decode, route};
 use holdfast_proto::admin::AccessApplyRequest;
 use holdfast_proto::etcdserverpb::TxnRequest;
 use prost::Message;

@@ -12,11 +12,11 @@ mod rights;
 
 use crate::input::Input;
 use bytes::Bytes;
+use holdfast_api::grpc::from_wire;
 use holdfast_auth::{
     AuthChange, AuthState, Caller, Denied, KeyRange, Permission, PermissionKind, RequiredAccess,
     UserId, Verb, policy,
 };
-use holdfast_grpc_api::from_wire;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_state::Command;
 use holdfast_storage::TenantId;

@@ -1,6 +1,6 @@
 //! Finds the JSON objects in a stream of bytes.
 
-use crate::InvalidJson;
+use crate::json::InvalidJson;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The deepest nesting of objects and arrays. It is that of Go's decoder, and matters only for

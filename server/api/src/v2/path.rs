@@ -1,7 +1,7 @@
 //! The paths of nodes.
 
-use crate::error::{Error, ErrorCode};
-use crate::form::unescape;
+use crate::v2::error::{Error, ErrorCode};
+use crate::v2::form::unescape;
 
 /// A write may create all ancestors in one transaction, which has 128 operations by default.
 const DEPTH_MAX: usize = 32;

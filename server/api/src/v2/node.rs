@@ -5,8 +5,8 @@
 //! expiration of an ancestor's lease or `own`. An index of 0 stands for the key's `mod_revision`,
 //! which is unknown before the write. Times are milliseconds since 1970, or 0.
 
-use crate::path::Path;
-use crate::response::json_string;
+use crate::v2::path::Path;
+use crate::v2::response::json_string;
 use bytes::Bytes;
 use holdfast_proto::mvccpb::KeyValue;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,7 +1,7 @@
 //! Converts permissions, roles, users and issuers between their wire format and the types of
 //! `holdfast_auth`. An error names the field at fault.
 
-use crate::status;
+use crate::grpc::status;
 use holdfast_auth::{
     AccessSpec, AuthError, AuthState, Bindings, Issuer, LimitChanges, Permission, PermissionKind,
     Role, UserLimit, UserLimits, UserSpec, check_name, is_administrative, is_built_in,

@@ -3,10 +3,10 @@
 //! The node `/a/b` is the key `<prefix>/a/b/`. So a node and all below it are one range of keys,
 //! for reads, deletes, watches and permissions, and a directory precedes its contents.
 
-use crate::error::{Error, ErrorCode};
-use crate::node::Node;
-use crate::path::Path;
-use crate::store::Store;
+use crate::v2::error::{Error, ErrorCode};
+use crate::v2::node::Node;
+use crate::v2::path::Path;
+use crate::v2::store::Store;
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::mvccpb::KeyValue;

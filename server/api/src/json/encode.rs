@@ -1,7 +1,7 @@
 //! Translates encoded protobuf to JSON as a state machine. The input may be cut at any byte, so a
 //! large response never has to be in memory as a whole.
 
-use crate::schema::{Field, Kind, MessageType, Schema};
+use crate::json::schema::{Field, Kind, MessageType, Schema};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::fmt::Write;

@@ -3,8 +3,8 @@
 //! A node is attached to the lease that ends first: its own, or that of an ancestor. So the expiry
 //! of a directory removes all below it in one revision, without a background task.
 
-use crate::node::{Lease, Node, now_ms, seconds_until};
-use crate::store::Store;
+use crate::v2::node::{Lease, Node, now_ms, seconds_until};
+use crate::v2::store::Store;
 use futures::StreamExt;
 use holdfast_proto::etcdserverpb as pb;
 use tonic::Status;

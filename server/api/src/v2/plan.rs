@@ -1,9 +1,9 @@
 //! Builds the transaction of a write: its changes, and compares of all that they depend on.
 
-use crate::node::{FILE_VALUES_START, Node};
-use crate::path::Path;
-use crate::store::Store;
-use crate::tree::{Tree, operation};
+use crate::v2::node::{FILE_VALUES_START, Node};
+use crate::v2::path::Path;
+use crate::v2::store::Store;
+use crate::v2::tree::{Tree, operation};
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb as pb;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};

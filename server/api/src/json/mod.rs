@@ -4,7 +4,7 @@
 //! direction builds a tree of values. A request therefore takes no more memory than its text, and a
 //! response of any size is translated in pieces.
 //!
-//! This crate must not know sockets, callers or handlers.
+//! This module must not know sockets, callers or handlers.
 
 mod decode;
 mod encode;

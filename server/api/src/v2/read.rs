@@ -1,12 +1,12 @@
 //! Reads a file, or lists a directory.
 
-use crate::error::{Error, ErrorCode};
-use crate::node::{Action, Node, now_ms};
-use crate::path::Path;
-use crate::request::Read;
-use crate::response::{self, Body, Response};
-use crate::store::Store;
-use crate::tree::{Scan, Tree};
+use crate::v2::error::{Error, ErrorCode};
+use crate::v2::node::{Action, Node, now_ms};
+use crate::v2::path::Path;
+use crate::v2::request::Read;
+use crate::v2::response::{self, Body, Response};
+use crate::v2::store::Store;
+use crate::v2::tree::{Scan, Tree};
 use http::StatusCode;
 
 /// The JSON of a listing is built in memory, because the API has no pages.

@@ -1,9 +1,9 @@
 //! Validates a request for `/v2/keys`. The checks are in etcd's order.
 
-use crate::error::{Error, ErrorCode};
-use crate::form::Form;
-use crate::node::Action;
-use crate::path::Path;
+use crate::v2::error::{Error, ErrorCode};
+use crate::v2::form::Form;
+use crate::v2::node::Action;
+use crate::v2::path::Path;
 use bytes::Bytes;
 use http::Method;
 use http::request::Parts;

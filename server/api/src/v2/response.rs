@@ -1,6 +1,6 @@
 //! HTTP responses.
 
-use crate::node::{Action, Node};
+use crate::v2::node::{Action, Node};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use holdfast_proto::etcdserverpb::ResponseHeader;

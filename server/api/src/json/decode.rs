@@ -1,7 +1,7 @@
 //! JSON to protobuf, with the rules and the usual error texts of Go's `protojson`.
 
-use crate::integer;
-use crate::schema::{Field, Kind, MessageType, Schema};
+use crate::json::integer;
+use crate::json::schema::{Field, Kind, MessageType, Schema};
 use base64::Engine;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};

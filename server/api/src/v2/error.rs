@@ -1,7 +1,7 @@
 //! The errors of the v2 API. Clients depend on their numbers, and some on their texts.
 
-use crate::response::{self, Response, json_string};
-use holdfast_grpc_api::status::is_denial;
+use crate::grpc::status::is_denial;
+use crate::v2::response::{self, Response, json_string};
 use http::StatusCode;
 use tonic::{Code, Status};
 

@@ -1,15 +1,15 @@
 //! Waits for changes (`wait=true`), with a v3 watch.
 
-use crate::error::{Error, ErrorCode};
-use crate::node::{Action, Node, now_ms};
-use crate::path::Path;
-use crate::request::Wait;
-use crate::response::{self, Body, Event, Response};
-use crate::store::{Store, WatchStream};
-use crate::tree::Tree;
+use crate::grpc::status::is_compacted;
+use crate::v2::error::{Error, ErrorCode};
+use crate::v2::node::{Action, Node, now_ms};
+use crate::v2::path::Path;
+use crate::v2::request::Wait;
+use crate::v2::response::{self, Body, Event, Response};
+use crate::v2::store::{Store, WatchStream};
+use crate::v2::tree::Tree;
 use bytes::Bytes;
 use futures::StreamExt;
-use holdfast_grpc_api::status::is_compacted;
 use holdfast_proto::etcdserverpb as pb;
 use holdfast_proto::mvccpb::{self, event::EventType};
 use http::StatusCode;

@@ -1,6 +1,6 @@
 //! The fields of a request, from its body and its query.
 
-use crate::error::{Error, ErrorCode};
+use crate::v2::error::{Error, ErrorCode};
 use http::Method;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;

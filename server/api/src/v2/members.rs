@@ -1,8 +1,8 @@
 //! The lists of members, from which clients learn the other endpoints.
 
-use crate::error::Error;
-use crate::response::{self, Response};
-use crate::store::Store;
+use crate::v2::error::Error;
+use crate::v2::response::{self, Response};
+use crate::v2::store::Store;
 use holdfast_proto::etcdserverpb::Member;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! The description of the gateway in OpenAPI 3.1.
 
-use crate::routes::{ROUTES, Route};
-use crate::schema::{Field, Kind, MessageType, Schema};
+use crate::json::routes::{ROUTES, Route};
+use crate::json::schema::{Field, Kind, MessageType, Schema};
 use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 

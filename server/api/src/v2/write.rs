@@ -2,17 +2,17 @@
 //! then sends one v3 transaction that fails if any of them has changed. After such a conflict, the
 //! write starts again.
 
-use crate::error::{Error, ErrorCode};
-use crate::leases::{self, GrantedLeases};
-use crate::node::{Action, Lease, Node, now_ms};
-use crate::path::Path;
-use crate::plan::{REWRITTEN_NODES_MAX, TxnBuilder, written_flags};
-use crate::request::Write;
-use crate::response::{self, Body, Event, Response};
-use crate::store::Store;
-use crate::tree::{Ancestry, Tree};
+use crate::grpc::status::{is_compacted, is_denial, is_out_of_space};
+use crate::v2::error::{Error, ErrorCode};
+use crate::v2::leases::{self, GrantedLeases};
+use crate::v2::node::{Action, Lease, Node, now_ms};
+use crate::v2::path::Path;
+use crate::v2::plan::{REWRITTEN_NODES_MAX, TxnBuilder, written_flags};
+use crate::v2::request::Write;
+use crate::v2::response::{self, Body, Event, Response};
+use crate::v2::store::Store;
+use crate::v2::tree::{Ancestry, Tree};
 use bytes::Bytes;
-use holdfast_grpc_api::status::{is_compacted, is_denial, is_out_of_space};
 use holdfast_proto::etcdserverpb as pb;
 use http::StatusCode;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The paths of the gateway.
 
-use crate::schema::{MessageType, Schema};
+use crate::json::schema::{MessageType, Schema};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 

@@ -3,7 +3,7 @@
 //! [`respond`] takes an HTTP request and calls a [`Store`] for it. `docs/reference/v2-api.md`
 //! describes how nodes are stored, and what differs from etcd.
 //!
-//! This crate must not know sockets, users or the server. The store authorizes every call.
+//! This module must not know sockets, users or the server. The store authorizes every call.
 //!
 //! Nothing runs in the background. A lease is revoked only if it certainly has no keys, so not
 //! after a transaction whose outcome is unknown.

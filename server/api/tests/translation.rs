@@ -5,7 +5,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_json_api::{Encoder, MessageType, Splitter, decode, route};
+use holdfast_api::json::{Encoder, MessageType, Splitter, decode, route};
 use holdfast_proto::{admin, etcdserverpb as pb};
 use prost::Message;
 
