@@ -434,7 +434,7 @@ mod tests {
 
     #[test]
     fn the_server_has_the_errors_that_the_operator_recognises() {
-        let source = include_str!("../../../cluster/bootstrap/src/member.rs");
+        let source = include_str!("../../../server/node/src/bootstrap/member.rs");
         for text in [WIPED_MESSAGE, EMPTIED_MESSAGE] {
             assert!(source.contains(&format!("member {{member:x}}{text}")));
         }

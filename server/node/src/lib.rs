@@ -3,6 +3,7 @@
 
 pub mod admission;
 pub mod audit;
+pub mod bootstrap;
 pub mod cluster;
 pub mod encryption;
 pub mod lifecycle;
@@ -15,10 +16,10 @@ pub mod store;
 pub mod traces;
 pub mod version;
 
+use crate::bootstrap::Identity;
 use admission::Admission;
 use cluster::state::Cluster;
 use encryption::Encryption;
-use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, ProfileSettings};
 use holdfast_state::{Tenant, TenantLimit};
 use lifecycle::Lifecycle;

@@ -2,10 +2,10 @@
 
 use super::errors::BootError;
 use super::keyring::{KeyringKey, open_keyring};
-use holdfast_bootstrap as bootstrap;
-use holdfast_bootstrap::Identity;
 use holdfast_config::{ClusterState, Config, Profile};
 use holdfast_login::seed_file::{SeedFile, SeedKind};
+use holdfast_node::bootstrap;
+use holdfast_node::bootstrap::Identity;
 use holdfast_storage::LogPosition;
 use holdfast_storage::backend::{Opened, Store, StoreOptions};
 use holdfast_storage::datadir::{self, DataDir};

@@ -2,11 +2,11 @@
 
 use super::keyring::UnlockError;
 use crate::security::tls::TlsSetupError;
-use holdfast_bootstrap::BootstrapError;
 use holdfast_config::ConfigError;
 use holdfast_consensus::CoreError;
 use holdfast_login::TokensError;
 use holdfast_login::seed_file::SeedFileError;
+use holdfast_node::bootstrap::BootstrapError;
 use holdfast_state::RestoreError;
 use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};

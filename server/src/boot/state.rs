@@ -2,9 +2,9 @@
 
 use super::disk::{FOUNDING_INDEX, LockedDirectory, RESTORED_POSITION};
 use super::errors::BootError;
-use holdfast_bootstrap::Identity;
 use holdfast_config::{Config, InitialMember, ListenUrl, Profile};
 use holdfast_consensus::CoreError;
+use holdfast_node::bootstrap::Identity;
 use holdfast_node::state::clock::Clock;
 use holdfast_state::{Machine, MachineOptions, Member};
 use holdfast_storage::backend::{Opened, Store};

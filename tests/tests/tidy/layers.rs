@@ -42,7 +42,6 @@ const ARROWS: &[&str] = &[
     "state: auth runtime storage",
     "storage: runtime",
     // cluster/
-    "bootstrap: certs client config peer proto runtime state storage",
     "consensus: runtime storage",
     "health: proto",
     "moves: auth proto state storage",
@@ -53,9 +52,9 @@ const ARROWS: &[&str] = &[
     "connections: certs config http2 runtime",
     "http2:",
     "login: auth certs config peer runtime state storage",
-    "node: api audit auth backup-file bootstrap certs config connections consensus health kms \
+    "node: api audit auth backup-file certs client config connections consensus health kms \
      login moves peer proto replica runtime state storage",
-    "server: api audit auth backup-file bootstrap certs client config connections consensus \
+    "server: api audit auth backup-file certs client config connections consensus \
      continuous-backup health kms login moves node peer proto replica runtime state storage",
     // ctl/
     "console: client proto status",
@@ -92,10 +91,10 @@ const OWNERS: &[&str] = &[
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: api bench bootstrap certs client connections console continuous-backup ctl \
-     endurance fuzz kms login node operator peer runtime server status tests",
-    "tonic: api bootstrap client connections console ctl endurance fuzz kms node operator peer \
-     proto server status tests",
+    "tokio: api bench certs client connections console continuous-backup ctl endurance fuzz kms \
+     login node operator peer runtime server status tests",
+    "tonic: api client connections console ctl endurance fuzz kms node operator peer proto \
+     server status tests",
     "prost: api backup-file bench connections console continuous-backup ctl fuzz kms node peer \
      proto server tests",
 ];

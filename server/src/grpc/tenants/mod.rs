@@ -16,13 +16,13 @@ use crate::calls::writer::TenantWriter;
 use crate::monitoring::health_report;
 use holdfast_api::grpc::status;
 use holdfast_auth::{Caller, Policy};
-use holdfast_bootstrap::Identity;
 use holdfast_config::Config;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::tenant_identity::{
     Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, challenge, uid_host_name,
 };
 use holdfast_login::unix_now;
+use holdfast_node::bootstrap::Identity;
 use holdfast_node::cluster::usage::{LISTED_TENANTS_MAX, local_usage};
 use holdfast_node::state::State;
 use holdfast_proto::{Rpc, admin as pb};

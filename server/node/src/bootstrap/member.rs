@@ -39,10 +39,10 @@ pub enum BootstrapError {
     Identity(#[from] IdentityError),
     /// DNS discovery failed.
     #[error("cannot discover the members of the cluster by DNS: {0}")]
-    Discovery(#[from] crate::discovery::DiscoveryError),
+    Discovery(#[from] crate::bootstrap::discovery::DiscoveryError),
     /// The discovery service does not yield a cluster.
     #[error("cannot create a cluster through the discovery service: {0}")]
-    Service(#[from] crate::service::ServiceError),
+    Service(#[from] crate::bootstrap::service::ServiceError),
     #[error(
         "the members in --initial-cluster belong to different clusters, {0:x} and {1:x}: correct its URLs"
     )]
@@ -124,11 +124,11 @@ pub fn identify(
     let discovered;
     let members = match (&config.discovery_srv, &config.discovery_service) {
         (Some(discovery), _) => {
-            discovered = crate::discovery::members(config, discovery)?;
+            discovered = crate::bootstrap::discovery::members(config, discovery)?;
             &discovered
         }
         (None, Some(service)) => {
-            discovered = crate::service::members(config, service, initial_id(config))?;
+            discovered = crate::bootstrap::service::members(config, service, initial_id(config))?;
             &discovered
         }
         (None, None) => &config.initial_cluster,
@@ -347,7 +347,7 @@ pub fn contacts(
     let discovered;
     let members = match &config.discovery_srv {
         Some(discovery) => {
-            discovered = crate::discovery::members(config, discovery)?;
+            discovered = crate::bootstrap::discovery::members(config, discovery)?;
             &discovered
         }
         None => &config.initial_cluster,

@@ -1,7 +1,7 @@
 //! The resolver with DNS servers on loopback.
 
 use super::*;
-use crate::discovery::tests::responder::{Responder, Zone, ZoneEntry, name, resolver};
+use crate::bootstrap::discovery::tests::responder::{Responder, Zone, ZoneEntry, name, resolver};
 use simple_dns::{Packet, RCODE, TYPE};
 use tokio::net::UdpSocket;
 

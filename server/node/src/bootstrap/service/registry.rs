@@ -179,7 +179,7 @@ impl Registrations {
 }
 
 fn describe(member: &InitialMember) -> String {
-    let urls = crate::texts(&member.peer_urls).join(", ");
+    let urls = crate::bootstrap::texts(&member.peer_urls).join(", ");
     format!("{} at {urls}", member.name)
 }
 

@@ -1,7 +1,7 @@
 //! A DNS server on loopback, over UDP and TCP, with predefined responses.
 
-use crate::discovery::Dns;
-use crate::discovery::resolver::Resolver;
+use crate::bootstrap::discovery::Dns;
+use crate::bootstrap::discovery::resolver::Resolver;
 use hickory_resolver::system_conf::parse_resolv_conf;
 use simple_dns::rdata::{A, CNAME, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, RCODE, ResourceRecord, TYPE};
@@ -21,7 +21,7 @@ const UDP_MAX: usize = 512;
 /// The ID and the name of each query over UDP.
 type Queries = Arc<Mutex<Vec<(u16, String)>>>;
 
-pub(in crate::discovery) enum ZoneEntry {
+pub(in crate::bootstrap::discovery) enum ZoneEntry {
     Data(Vec<RData<'static>>),
     /// A CNAME. With `whole`, the response also has the target's records, as from a recursive
     /// server.
@@ -38,17 +38,22 @@ pub(in crate::discovery) enum ZoneEntry {
 }
 
 #[derive(Clone, Default)]
-pub(in crate::discovery) struct Zone(Arc<HashMap<(Name<'static>, TYPE), ZoneEntry>>);
+pub(in crate::bootstrap::discovery) struct Zone(Arc<HashMap<(Name<'static>, TYPE), ZoneEntry>>);
 
 impl Zone {
-    pub(in crate::discovery) fn with(mut self, owner: &str, kind: TYPE, entry: ZoneEntry) -> Self {
+    pub(in crate::bootstrap::discovery) fn with(
+        mut self,
+        owner: &str,
+        kind: TYPE,
+        entry: ZoneEntry,
+    ) -> Self {
         let records = Arc::get_mut(&mut self.0).expect("is not served yet");
         records.insert((name(owner), kind), entry);
         self
     }
 
     /// Adds SRV records with these targets and ports.
-    pub(in crate::discovery) fn srv(self, owner: &str, targets: &[(&str, u16)]) -> Self {
+    pub(in crate::bootstrap::discovery) fn srv(self, owner: &str, targets: &[(&str, u16)]) -> Self {
         let targets = targets
             .iter()
             .map(|(target, port)| srv(name(target), *port));
@@ -56,12 +61,12 @@ impl Zone {
         self.with(owner, TYPE::SRV, entry)
     }
 
-    pub(in crate::discovery) fn address(self, owner: &str, address: [u8; 4]) -> Self {
+    pub(in crate::bootstrap::discovery) fn address(self, owner: &str, address: [u8; 4]) -> Self {
         let address = RData::A(A::from(Ipv4Addr::from(address)));
         self.with(owner, TYPE::A, ZoneEntry::Data(vec![address]))
     }
 
-    pub(in crate::discovery) fn alias(self, owner: &str, of: &str, whole: bool) -> Self {
+    pub(in crate::bootstrap::discovery) fn alias(self, owner: &str, of: &str, whole: bool) -> Self {
         let of = name(of);
         self.with(owner, TYPE::SRV, ZoneEntry::Alias { of, whole })
     }
@@ -122,11 +127,11 @@ fn response(query: &Packet<'_>) -> Packet<'static> {
     message
 }
 
-pub(in crate::discovery) fn name(text: &str) -> Name<'static> {
+pub(in crate::bootstrap::discovery) fn name(text: &str) -> Name<'static> {
     Name::new(text).expect("a name").into_owned()
 }
 
-pub(in crate::discovery) fn srv(target: Name<'static>, port: u16) -> RData<'static> {
+pub(in crate::bootstrap::discovery) fn srv(target: Name<'static>, port: u16) -> RData<'static> {
     RData::SRV(SRV {
         priority: 0,
         weight: 0,
@@ -136,7 +141,10 @@ pub(in crate::discovery) fn srv(target: Name<'static>, port: u16) -> RData<'stat
 }
 
 /// A resolver that uses these servers, and other settings as in `resolv.conf`.
-pub(in crate::discovery) fn resolver(servers: &[SocketAddr], settings: &str) -> Resolver {
+pub(in crate::bootstrap::discovery) fn resolver(
+    servers: &[SocketAddr],
+    settings: &str,
+) -> Resolver {
     let text = "nameserver 127.0.0.1\n".repeat(servers.len()) + settings;
     let (mut config, options) = parse_resolv_conf(text).expect("valid");
     config.domain = None;
@@ -149,8 +157,8 @@ pub(in crate::discovery) fn resolver(servers: &[SocketAddr], settings: &str) -> 
 }
 
 /// Serves a zone until it is dropped.
-pub(in crate::discovery) struct Responder {
-    pub(in crate::discovery) address: SocketAddr,
+pub(in crate::bootstrap::discovery) struct Responder {
+    pub(in crate::bootstrap::discovery) address: SocketAddr,
     zone: Zone,
     /// Number of queries over TCP.
     over_tcp: Arc<AtomicUsize>,
@@ -159,7 +167,7 @@ pub(in crate::discovery) struct Responder {
 }
 
 impl Responder {
-    pub(in crate::discovery) async fn start(zone: Zone) -> Self {
+    pub(in crate::bootstrap::discovery) async fn start(zone: Zone) -> Self {
         let over_tcp = Arc::new(AtomicUsize::new(0));
         let queried_names = Arc::new(Mutex::new(Vec::new()));
         let (tcp, udp) = loop {
@@ -186,12 +194,12 @@ impl Responder {
     }
 
     /// A resolver that uses only this server, and other settings as in `resolv.conf`.
-    pub(in crate::discovery) fn resolver(&self, settings: &str) -> Resolver {
+    pub(in crate::bootstrap::discovery) fn resolver(&self, settings: &str) -> Resolver {
         resolver(&[self.address], settings)
     }
 
     /// Discovery that uses only this server and the addresses in its zone.
-    pub(in crate::discovery) fn dns(&self, lookup_timeout: Duration) -> Dns {
+    pub(in crate::bootstrap::discovery) fn dns(&self, lookup_timeout: Duration) -> Dns {
         let zone = self.zone.clone();
         Dns {
             resolver: self.resolver("search ."),
@@ -200,12 +208,12 @@ impl Responder {
         }
     }
 
-    pub(in crate::discovery) fn queries_over_tcp(&self) -> usize {
+    pub(in crate::bootstrap::discovery) fn queries_over_tcp(&self) -> usize {
         self.over_tcp.load(Ordering::Relaxed)
     }
 
     /// The queried names in order, without retransmissions.
-    pub(in crate::discovery) fn queried_names(&self) -> Vec<String> {
+    pub(in crate::bootstrap::discovery) fn queried_names(&self) -> Vec<String> {
         let queried_names = self.queried_names.lock().expect("not poisoned");
         queried_names.iter().map(|(_, name)| name.clone()).collect()
     }
