@@ -115,7 +115,7 @@ pub(super) struct Shared {
     /// What this member reports about its health.
     pub(super) report: Mutex<Option<pb::HealthReport>>,
     /// How late the timer of the probes is.
-    pub(super) scheduling: holdfast_health::Stopwatch,
+    pub(super) scheduling: crate::health::Stopwatch,
     handler: OnceLock<Arc<dyn PeerHandler>>,
     /// Links to the other members, ordered by ID.
     pub(super) links: RwLock<Vec<Arc<Link>>>,
@@ -189,7 +189,7 @@ impl PeerNet {
             receiving: Arc::new(Semaphore::new(1)),
             snapshot_offered: Notify::new(),
             report: Mutex::default(),
-            scheduling: holdfast_health::Stopwatch::default(),
+            scheduling: crate::health::Stopwatch::default(),
             handler: OnceLock::new(),
             links: RwLock::default(),
             wake_signal: WakeSignal::default(),

@@ -6,9 +6,9 @@ use super::bounds::{
 };
 use super::clocks::unix_millis;
 use super::frames::frame_batch;
+use crate::health::Stopwatch;
 use crate::metrics::PeerSeries;
 use bytes::Bytes;
-use holdfast_health::Stopwatch;
 use http_body::Frame;
 use parking_lot::Mutex;
 use std::collections::VecDeque;

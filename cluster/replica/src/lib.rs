@@ -10,6 +10,7 @@ mod applier;
 mod checkpointer;
 mod leases;
 mod member_changes;
+pub mod moves;
 mod prune;
 mod publication;
 mod replica;

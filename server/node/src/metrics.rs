@@ -50,7 +50,9 @@ fn add_identity(sampler: &mut Sampler<Node>) {
         ["verdict", "cause"],
         |node| {
             let verdict = node.verdict();
-            let cause = verdict.cause().map_or("", holdfast_health::Cause::name);
+            let cause = verdict
+                .cause()
+                .map_or("", holdfast_peer::health::Cause::name);
             vec![([verdict.name().to_owned(), cause.to_owned()], 1)]
         },
     );

@@ -3,7 +3,7 @@
 //! keep-alives end with a status that clients retry.
 
 use holdfast_connections::metrics::ConnectionMetrics;
-use holdfast_health::{Cause, Verdict};
+use holdfast_peer::health::{Cause, Verdict};
 use holdfast_state::{RequestKind, Tenant};
 use holdfast_storage::TenantId;
 use std::time::Duration;

@@ -7,11 +7,11 @@
 use crate::metrics::problems::ProblemGauges;
 use crate::moves::problems::tenants_with;
 use crate::security::client_ca_expiry::{self, NAMED_MAX, NOTICE_SECS};
-use holdfast_health::Verdict;
 use holdfast_login::unix_now;
-use holdfast_moves::MoveProblem;
 use holdfast_node::Node;
+use holdfast_peer::health::Verdict;
 use holdfast_proto::admin as pb;
+use holdfast_replica::moves::MoveProblem;
 use holdfast_runtime::metrics::Registry;
 use holdfast_state::{AlarmKind, Serving, ServingState, Tenant};
 use holdfast_storage::TenantId;

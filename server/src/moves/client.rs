@@ -2,9 +2,9 @@
 
 use holdfast_certs::{PeerConnector, PeerTls, Target};
 use holdfast_client::ChannelOptions;
-use holdfast_moves::MoveError;
 use holdfast_proto::fleet::fleet_client::FleetClient;
 use holdfast_proto::fleet::{TransferRequest, TransferResponse};
+use holdfast_replica::moves::MoveError;
 use holdfast_runtime::diagnostics::root_cause;
 use std::error::Error;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Implements the `Leader` trait of `holdfast_moves` for this member.
+//! Implements the `Leader` trait of `holdfast_replica::moves` for this member.
 //!
 //! The logic of a move is synchronous, so that the simulator can run it. Here it runs on a blocking
 //! thread. Each proposal or network call is spawned on the runtime of `hf-move`, and the thread
@@ -11,12 +11,12 @@ use crate::security::tls::ListenerTls;
 
 use holdfast_continuous_backup::{Uploader, time_text};
 use holdfast_login::unix_now;
-use holdfast_moves::{
-    Departure, Event, Leader, Link, MoveError, MoveProblem, PendingResponse, check_quarantine,
-};
 use holdfast_node::Node;
 use holdfast_node::raft::propose::ProposeError;
 use holdfast_proto::fleet::{BackupState, Offer, Protections, TransferRequest};
+use holdfast_replica::moves::{
+    Departure, Event, Leader, Link, MoveError, MoveProblem, PendingResponse, check_quarantine,
+};
 use holdfast_state::{Command, Tenant, TenantRecord, TenantUid, Tenants};
 use holdfast_storage::TenantId;
 use std::any::Any;

@@ -101,7 +101,7 @@ impl Fleet for FleetService {
             Status::aborted("this member does not lead; the URLs must lead to all members")
         })?;
         let response = self.0.clone().run(term, |task| {
-            holdfast_moves::receive(task, request.into_inner())
+            holdfast_replica::moves::receive(task, request.into_inner())
         });
         response.await.flatten().map(Response::new).map_err(status)
     }

@@ -3,8 +3,8 @@
 //! After a move, the source keeps asking the target about the tenant. Such an *inquiry* can show
 //! that both clusters serve the tenant, or that the target has lost it.
 
-use holdfast_moves::MoveProblem;
 use holdfast_node::Node;
+use holdfast_replica::moves::MoveProblem;
 use holdfast_state::{RequestKind, Tenant};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,7 +3,7 @@
 
 use super::leader::{MoveContext, MoveTask};
 use super::problems;
-use holdfast_moves::FollowUp;
+use holdfast_replica::moves::FollowUp;
 use holdfast_state::{Move, MovePhase, TenantUid};
 use holdfast_storage::TenantId;
 use std::collections::HashMap;
@@ -54,8 +54,9 @@ pub(super) async fn send_all(context: Arc<MoveContext>) {
                 tasks.extend(previous.extract_if(|old, _| (old.1, old.2) == (uid, id)));
             } else if last_move.phase.is_sending() {
                 let urls = last_move.target_urls.clone();
-                let send =
-                    move |task: &MoveTask| holdfast_moves::send(task, &task.link(&urls), uid, id);
+                let send = move |task: &MoveTask| {
+                    holdfast_replica::moves::send(task, &task.link(&urls), uid, id)
+                };
                 let task = previous
                     .remove(&key)
                     .unwrap_or_else(|| tokio::spawn(context.clone().run(term, send)));

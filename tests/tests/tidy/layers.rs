@@ -43,19 +43,17 @@ const ARROWS: &[&str] = &[
     "storage: runtime",
     // cluster/
     "consensus: runtime storage",
-    "health: proto",
-    "moves: auth proto state storage",
-    "peer: certs health proto runtime",
-    "replica: auth consensus runtime state storage",
+    "peer: certs proto runtime",
+    "replica: auth consensus proto runtime state storage",
     // server/
     "api: auth consensus proto runtime state storage",
     "connections: certs config http2 runtime",
     "http2:",
     "login: auth certs config peer runtime state storage",
-    "node: api audit auth backup-file certs client config connections consensus health kms \
-     login moves peer proto replica runtime state storage",
+    "node: api audit auth backup-file certs client config connections consensus kms login peer \
+     proto replica runtime state storage",
     "server: api audit auth backup-file certs client config connections consensus \
-     continuous-backup health kms login moves node peer proto replica runtime state storage",
+     continuous-backup kms login node peer proto replica runtime state storage",
     // ctl/
     "console: client proto status",
     "ctl: audit backup-file certs client config console proto runtime status",
@@ -67,7 +65,7 @@ const ARROWS: &[&str] = &[
     "endurance: certs proto tests",
     "fuzz: api auth backup-file certs config connections consensus http2 login peer proto \
      simulator state storage tests",
-    "simulator: auth backup-file consensus moves proto replica state storage",
+    "simulator: auth backup-file consensus proto replica state storage",
     "tests: certs client config kms proto storage",
     "xtask:",
 ];

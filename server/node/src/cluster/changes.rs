@@ -315,7 +315,7 @@ impl Node {
             (
                 is_fit,
                 std::cmp::Reverse(self.quarantine_count(it.id)),
-                holdfast_health::rank(report, it.is_disk_low),
+                holdfast_peer::health::rank(report, it.is_disk_low),
             )
         })
     }

@@ -4,7 +4,7 @@ use super::discovered_peers::DiscoveredPeers;
 use crate::audit::PeerAudit;
 use crate::lifecycle::FatalError;
 use holdfast_certs::PeerTls;
-use holdfast_health::Verdict;
+use holdfast_peer::health::Verdict;
 use holdfast_peer::{PeerAddress, PeerNet};
 use holdfast_proto::peer::SettingDigest;
 use holdfast_state::{MachineOptions, Membership};
@@ -174,7 +174,7 @@ pub struct HealthFindings {
     /// Whether the newest backup needs objects that are older than the documented bound.
     pub is_backup_renewal_overdue: bool,
     /// The problems that moves have left behind, each with the time of its last confirmation.
-    pub moves: BTreeMap<TenantId, (holdfast_moves::MoveProblem, Instant)>,
+    pub moves: BTreeMap<TenantId, (holdfast_replica::moves::MoveProblem, Instant)>,
     /// The number of verification steps that this member was asked for. Shows whether the leader
     /// still continues.
     pub(super) verification_steps: u64,

@@ -10,7 +10,7 @@ pub mod worker;
 use crate::state::observer::StateObserver;
 use holdfast_auth::Caller;
 use holdfast_consensus::{Failure, Group, Status, Submission};
-use holdfast_health::Stopwatch;
+use holdfast_peer::health::Stopwatch;
 use holdfast_replica::Applier;
 use holdfast_runtime::traces::MemberActivity;
 use holdfast_state::{Command, CommandResponse, Tenants};

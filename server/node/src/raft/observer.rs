@@ -2,7 +2,7 @@
 
 use super::metrics::RaftMetrics;
 use holdfast_consensus::Observer;
-use holdfast_health::Stopwatch;
+use holdfast_peer::health::Stopwatch;
 use holdfast_runtime::traces::MemberActivity;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

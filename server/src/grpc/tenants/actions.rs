@@ -1,7 +1,7 @@
 //! Describes changes of a tenant for the audit records that the tenant reads.
 
-use holdfast_moves::Risk;
 use holdfast_proto::admin as pb;
+use holdfast_replica::moves::Risk;
 use holdfast_state::{
     ClientCa, DEFAULT_LIMITS, Move, Registration, TenantLimit, TenantLimits, TenantRecord,
     TenantUpdate,

@@ -7,12 +7,12 @@ use crate::calls::call::Call;
 use crate::moves::{Client, MOVES_MAX, departure, status};
 use holdfast_certs::Target;
 use holdfast_connections::response_body::EncodedResponse;
-use holdfast_moves::{
+use holdfast_proto::fleet::{TransferRequest, TransferResponse, transfer_request::Step};
+use holdfast_proto::{Rpc, admin as pb};
+use holdfast_replica::moves::{
     Assessment, FORCED_WARNING, Risk, check_levels, check_movable, confirm_moved, forced_step,
     inquiry,
 };
-use holdfast_proto::fleet::{TransferRequest, TransferResponse, transfer_request::Step};
-use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{
     Command, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, Tenant, TenantChange,
     TenantError, TenantRecord, TenantUid,

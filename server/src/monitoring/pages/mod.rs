@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use holdfast_config::{Allowed, Config};
 use holdfast_connections::headers::{allowed_origin, host_permitted};
-use holdfast_health::Verdict;
+use holdfast_peer::health::Verdict;
 use holdfast_runtime::metrics::fd_limit;
 use holdfast_state::AlarmKind;
 use serde_json::json;

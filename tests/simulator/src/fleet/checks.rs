@@ -10,7 +10,7 @@
 
 use super::cluster::Cluster;
 use super::world::{FencedState, World};
-use holdfast_moves::{MoveProblem, Risk};
+use holdfast_replica::moves::{MoveProblem, Risk};
 use holdfast_state::{KEPT_FOR_EVER, Move, MovePhase, MoveStep};
 
 impl World {

@@ -7,7 +7,7 @@ use super::cluster::{Cluster, founder};
 use super::member::Member;
 use super::world::{NAME, SavedBackup, UID, World};
 use holdfast_auth::Caller;
-use holdfast_moves::{FollowUp, MoveProblem, Risk, forced_step, inquiry};
+use holdfast_replica::moves::{FollowUp, MoveProblem, Risk, forced_step, inquiry};
 use holdfast_state::{Command, Move, MovePhase, MoveStep, TenantChange};
 use holdfast_storage::TenantId;
 use holdfast_storage::level::SECOND_LEVEL;
@@ -124,7 +124,7 @@ impl World {
         };
         if !std::mem::replace(&mut self.side(side).is_sending, true) {
             let member = Member::new(self, side, &cluster);
-            holdfast_moves::send(&member, &member, UID, last.id);
+            holdfast_replica::moves::send(&member, &member, UID, last.id);
             self.side(side).is_sending = false;
         }
     }

@@ -1,10 +1,10 @@
-//! Implements the traits `Leader` and `Link` that `holdfast_moves` needs, with injected faults.
+//! Implements the traits `Leader` and `Link` that `holdfast_replica::moves` needs, with injected faults.
 
 use super::cluster::Cluster;
 use super::world::World;
 use holdfast_auth::Caller;
-use holdfast_moves::{Event, Leader, Link, MoveError, PendingResponse};
 use holdfast_proto::fleet::{BackupState, Offer, Protections, TransferRequest, TransferResponse};
+use holdfast_replica::moves::{Event, Leader, Link, MoveError, PendingResponse};
 use holdfast_state::{Command, Tenant, TenantRecord, TenantUid, Tenants};
 use holdfast_storage::TenantId;
 use std::any::Any;
@@ -16,7 +16,7 @@ const PAUSES_MAX: u32 = 4;
 
 /// Gives a request to a target that has no faults.
 pub fn receive(cluster: &Cluster, request: TransferRequest) -> Result<TransferResponse, MoveError> {
-    holdfast_moves::receive(
+    holdfast_replica::moves::receive(
         &Member {
             cluster,
             simulation: None,
@@ -171,7 +171,7 @@ impl World {
         let Some(target) = self.cluster(to) else {
             return lost("the target");
         };
-        let response = holdfast_moves::receive(&Member::new(self, to, &target), request);
+        let response = holdfast_replica::moves::receive(&Member::new(self, to, &target), request);
         self.interleave();
         if self.is_faulty(4) {
             lost("the response")

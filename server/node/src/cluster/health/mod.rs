@@ -2,14 +2,14 @@
 //!
 //! A member with a slow disk or network still answers heartbeats, so Raft does not replace it. In
 //! each *round*, this module samples the latency of disks, reads and peer connections.
-//! `holdfast-health` turns the samples into a *verdict*: healthy, degraded or unavailable. The last
+//! `holdfast_peer::health` turns the samples into a *verdict*: healthy, degraded or unavailable. The last
 //! two are called *sick*. A sick member transfers its leadership and drains its clients.
 
 mod probes;
 
 use crate::Node;
 use holdfast_config::Profile;
-use holdfast_health::{
+use holdfast_peer::health::{
     HealthEvaluator, Peer, Round, Stopwatch, TransferPolicy, TransferReason, Verdict,
 };
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 //! even without clients.
 
 use crate::Node;
-use holdfast_health::Stopwatch;
+use holdfast_peer::health::Stopwatch;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};

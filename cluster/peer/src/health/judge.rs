@@ -6,9 +6,9 @@
 //! better. For example, a member whose syncs took 400 ms in 6 of the last 10 rounds is degraded if
 //! a majority reports delays below 400 / 4 = 100 ms.
 
-use crate::window::DelayWindow;
-use crate::{Cause, HealthReport, Sample, Verdict};
-use crate::{
+use crate::health::window::DelayWindow;
+use crate::health::{Cause, HealthReport, Sample, Verdict};
+use crate::health::{
     DEGRADED_RATIO, QUIET_ROUNDS, RECOVERY_ROUNDS, REPORT_ROUNDS, VERDICT_ROUNDS, WINDOW_ROUNDS,
 };
 use std::collections::BTreeMap;
@@ -139,7 +139,7 @@ impl HealthEvaluator {
     }
 
     /// Returns the verdict after this round, and the report for the peers.
-    /// [`crate::TransferPolicy::count_round`] fills in the report's fields about leadership.
+    /// [`crate::health::TransferPolicy::count_round`] fills in the report's fields about leadership.
     pub fn evaluate(&mut self, round: &Round) -> (Verdict, HealthReport) {
         self.record(round);
         // After a fault, the member stays degraded for a while, but only if a majority can serve

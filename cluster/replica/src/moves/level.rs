@@ -2,7 +2,7 @@
 //!
 //! Both sides check this: 0.1.0 ignores the level in a request.
 
-use crate::error::{MoveError, refused};
+use crate::moves::error::{MoveError, refused};
 use holdfast_proto::fleet::TransferRequest;
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_storage::level::FIRST_LEVEL;

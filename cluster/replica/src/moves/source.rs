@@ -6,12 +6,12 @@
 //! then sends the rest, and asks the target to *open* the copy for clients.
 //! `docs/internals/moves.md` has the phases.
 
-use crate::error::{MoveError, refused, unavailable};
-use crate::follow_up::KEPT_WITHOUT_BACKUP_SECS;
-use crate::leader::{Event, Leader, Link, commit_step, find};
-use crate::level::check_request;
-use crate::orders::{DISCARDED_KEPT_SECS, check_movable, inquiry};
-use crate::risks::{Assessment, Risk};
+use crate::moves::error::{MoveError, refused, unavailable};
+use crate::moves::follow_up::KEPT_WITHOUT_BACKUP_SECS;
+use crate::moves::leader::{Event, Leader, Link, commit_step, find};
+use crate::moves::level::check_request;
+use crate::moves::orders::{DISCARDED_KEPT_SECS, check_movable, inquiry};
+use crate::moves::risks::{Assessment, Risk};
 use holdfast_auth::{AuthChange, Caller, Revocation, bounds};
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{BackupState, CopyState, Offer, TransferRequest, TransferResponse};
@@ -305,7 +305,7 @@ impl MoveSender<'_> {
         }
     }
 
-    /// Marks the tenant as moved. [`crate::FollowUp`] decides later how long the old copy stays,
+    /// Marks the tenant as moved. [`crate::moves::FollowUp`] decides later how long the old copy stays,
     /// except at format level 1, which cannot record that.
     fn complete(&self) -> Result<(), MoveError> {
         let (_, last) = self.state()?;

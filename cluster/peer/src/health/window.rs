@@ -1,6 +1,6 @@
 //! The samples of the last rounds.
 
-use crate::WINDOW_ROUNDS;
+use crate::health::WINDOW_ROUNDS;
 use std::time::Duration;
 
 /// The longest delay of each of the last rounds.

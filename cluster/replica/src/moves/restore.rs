@@ -3,9 +3,9 @@
 //! The target sees a move with a single round. The sender keeps no state: after an interruption it
 //! begins a copy with a later id, which replaces the unopened one.
 
-use crate::error::{MoveError, refused};
-use crate::orders::inquiry;
-use crate::risks::{Assessment, Risk, origin_of};
+use crate::moves::error::{MoveError, refused};
+use crate::moves::orders::inquiry;
+use crate::moves::risks::{Assessment, Risk, origin_of};
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_proto::fleet::transfer_request::Step;

@@ -1,7 +1,7 @@
 //! Checks an administrator's requests to start, confirm or force-abort a move. Any member can
 //! receive these, so nothing here needs the leader.
 
-use crate::error::{MoveError, refused, unavailable};
+use crate::moves::error::{MoveError, refused, unavailable};
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{CopyState, TransferRequest, TransferResponse};
 use holdfast_state::{Move, MovePhase, MoveStep, Refusal, ServingState, Tenant, TenantUid};

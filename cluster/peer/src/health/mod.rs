@@ -6,7 +6,7 @@
 //! these with the *reports* of its peers, and reaches a [`Verdict`] about itself. A member that is
 //! degraded or unavailable is *sick*. One without a recent fault is *quiet*.
 //!
-//! The crate does no I/O. Because it counts rounds and not seconds, a process that was paused is
+//! The module does no I/O. Because it counts rounds and not seconds, a process that was paused is
 //! not declared sick for the pause.
 
 mod judge;

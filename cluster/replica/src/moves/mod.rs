@@ -4,7 +4,7 @@
 //! the tenant, which stops serving, and sends the last changes. Finally the target *opens* its copy
 //! for clients. At most one side serves at any time.
 //!
-//! The crate is synchronous, and must not know of threads, sockets or settings. It reaches its own
+//! The module is synchronous, and must not know of threads, sockets or settings. It reaches its own
 //! cluster and the time through a [`Leader`], and the other cluster through a [`Link`]. So the
 //! simulator runs the same code as the server.
 

@@ -4,9 +4,9 @@
 //! both clusters may serve it, or neither. So the source's leader keeps polling the target, reports
 //! a [`MoveProblem`], and keeps its old copy until the tenant is safe on the target.
 
-use crate::error::MoveError;
-use crate::leader::{Leader, Link, commit_step, find, serves};
-use crate::orders::inquiry;
+use crate::moves::error::MoveError;
+use crate::moves::leader::{Leader, Link, commit_step, find, serves};
+use crate::moves::orders::inquiry;
 use holdfast_proto::fleet::{BackupState, CopyState, TransferRequest, TransferResponse};
 use holdfast_state::{KEPT_FOR_EVER, Move, MovePhase, MoveStep, TenantRecord, TenantUid};
 use holdfast_storage::level::SECOND_LEVEL;

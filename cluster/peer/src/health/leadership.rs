@@ -4,7 +4,7 @@
 //! higher `--leader-priority`. Raft accepts no proposals during a transfer, and a fault may follow
 //! the leader. So transfers are rate-limited, or the leadership would circle between the members.
 
-use crate::{HealthReport, Peer, QUIET_ROUNDS, RECOVERY_ROUNDS, Verdict, WINDOW_ROUNDS};
+use crate::health::{HealthReport, Peer, QUIET_ROUNDS, RECOVERY_ROUNDS, Verdict, WINDOW_ROUNDS};
 
 /// Orders the candidates for any transfer; the best is the greatest.
 pub fn rank(report: Option<HealthReport>, is_disk_low: bool) -> impl Ord {

@@ -4,7 +4,7 @@
 //! tenant. Each difference that would weaken the tenant's protection, or lock out its clients, is a
 //! [`Risk`]. The move waits until the administrator has accepted each risk with `--accept`.
 
-use crate::error::{MoveError, refused};
+use crate::moves::error::{MoveError, refused};
 use holdfast_auth::AuthState;
 use holdfast_proto::fleet::{Offer, Protections};
 use holdfast_state::{Tenant, TenantLimit, TenantRecord};

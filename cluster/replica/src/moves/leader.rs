@@ -1,7 +1,7 @@
 //! The interfaces through which a move reaches its own cluster ([`Leader`]) and the other one
 //! ([`Link`]). The server and the simulator implement them.
 
-use crate::error::MoveError;
+use crate::moves::error::MoveError;
 use holdfast_auth::RevocationTarget;
 use holdfast_proto::fleet::{BackupState, Offer, Protections, TransferRequest, TransferResponse};
 use holdfast_state::{

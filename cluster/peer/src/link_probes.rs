@@ -2,7 +2,7 @@
 
 use super::bounds::{CHECK_INTERVAL, ROUND_TRIP_INTERVAL};
 use super::net::{PeerNet, Shared};
-use holdfast_health::{HealthReport, Peer, Sample};
+use crate::health::{HealthReport, Peer, Sample};
 use holdfast_proto::peer::SettingDigest;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,11 +1,11 @@
 //! The target of a move. Its leader validates and commits each step that the source sends. All
 //! progress is replicated state, so the leader can change between any two steps.
 
-use crate::error::{MoveError, refused, unavailable};
-use crate::leader::{Event, Leader, commit_step, find, serves};
-use crate::level::check_request;
-use crate::orders::check_quarantine;
-use crate::risks::is_subset;
+use crate::moves::error::{MoveError, refused, unavailable};
+use crate::moves::leader::{Event, Leader, commit_step, find, serves};
+use crate::moves::level::check_request;
+use crate::moves::orders::check_quarantine;
+use crate::moves::risks::is_subset;
 use bytes::Bytes;
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{BackupState, CopyState, Offer, TransferRequest, TransferResponse};
