@@ -30,6 +30,7 @@ mod link;
 mod login;
 mod options;
 mod retry;
+pub mod status;
 
 pub use channel::ChannelOptions;
 pub use client::{Client, DEADLINE_EXCEEDED};

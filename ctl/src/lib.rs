@@ -11,6 +11,7 @@ mod advice;
 pub mod cli;
 mod commands;
 mod connect;
+pub mod console;
 mod dev_cluster;
 mod failover;
 mod failure;

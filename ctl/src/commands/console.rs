@@ -5,7 +5,7 @@ use std::{
     process::Stdio,
 };
 
-use holdfast_console::Console;
+use crate::console::Console;
 use tempfile::NamedTempFile;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -64,7 +64,7 @@ fn user_name(client: &Client<'_>) -> Option<String> {
     let globals = client.globals();
     match &globals.credentials {
         Some(Credentials::Password { name, .. }) => Some(name.clone()),
-        Some(_) => holdfast_console::user_of_token(client.token()?.to_str().ok()?),
+        Some(_) => crate::console::user_of_token(client.token()?.to_str().ok()?),
         None => {
             let chain = status::read_certificates(globals.tls.cert.as_deref());
             Some(chain.into_iter().next()?.user.ok()??.user)

@@ -3,8 +3,8 @@
 use std::{error::Error, path::Path};
 
 use holdfast_certs::CertificateSummary;
+use holdfast_client::status::{Certificate, ClusterStatus, Severity};
 use holdfast_proto::{admin::HealthRequest, etcdserverpb::StatusRequest};
-use holdfast_status::{Certificate, ClusterStatus, Severity};
 use tonic::{Code, Response, Status};
 
 use super::Context;
@@ -41,7 +41,7 @@ pub(super) async fn check_other_tenants(
     let problems = health.platform.into_iter().flat_map(|all| all.problems);
     let found: Vec<String> = problems
         .filter(|problem| kinds.contains(&problem.kind.as_str()))
-        .map(|problem| holdfast_status::describe(&problem))
+        .map(|problem| holdfast_client::status::describe(&problem))
         .collect();
     if found.is_empty() {
         return Ok(());

@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
+use holdfast_client::status::UsageGaps;
 use holdfast_client::{ErrorKind, Outcome};
 use holdfast_proto::admin::{
     Tenant, TenantCreateRequest, TenantDeleteRequest, TenantListRequest, TenantMode,
     TenantRenameRequest, TenantResetRequest, TenantSetModeRequest, TenantUndeleteRequest,
     TenantUpdateRequest,
 };
-use holdfast_status::UsageGaps;
 use tonic::{Code, Response};
 
 use super::{

@@ -1,6 +1,6 @@
 //! The screen of `status`.
 
-use holdfast_status::ClusterStatus;
+use holdfast_client::status::ClusterStatus;
 
 use super::{Format, Style, printable, table};
 

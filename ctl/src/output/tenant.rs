@@ -5,8 +5,8 @@ use std::{
     io::{self, Write},
 };
 
+use holdfast_client::status::format;
 use holdfast_proto::admin::{Move, MovePhase, Tenant, TenantMode, TenantUsage};
-use holdfast_status::format;
 
 use super::{go_json::Object, printable, table, utc};
 

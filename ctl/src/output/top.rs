@@ -62,7 +62,7 @@ fn row(usage: &AccountUsage) -> Vec<String> {
         );
     }
     row.extend(values(usage).map(|(column, _, value)| match column {
-        "memory" => holdfast_status::format::bytes(value as f64),
+        "memory" => holdfast_client::status::format::bytes(value as f64),
         _ => value.to_string(),
     }));
     row

@@ -8,11 +8,11 @@ use std::fs;
 fn each_class_of_the_style_sheet_is_used() {
     let mut sources = String::new();
     for path in tracked_files() {
-        if path.starts_with("ctl/console/src") || path.ends_with("console.js") {
+        if path.starts_with("ctl/src/console") || path.ends_with("console.js") {
             sources += &fs::read_to_string(root().join(path)).unwrap();
         }
     }
-    let sheet = fs::read_to_string(root().join("ctl/console/assets/console.css")).unwrap();
+    let sheet = fs::read_to_string(root().join("ctl/src/console/assets/console.css")).unwrap();
     let unused: Vec<String> = sheet
         .split('.')
         .skip(1)

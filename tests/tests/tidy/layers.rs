@@ -55,9 +55,7 @@ const ARROWS: &[&str] = &[
     "server: api audit auth backup-file certs client config connections consensus \
      continuous-backup kms login node peer proto replica runtime state storage",
     // ctl/
-    "console: client proto status",
-    "ctl: audit backup-file certs client config console proto runtime status",
-    "status: certs client proto runtime",
+    "ctl: audit backup-file certs client config proto runtime",
     // operator/
     "operator: backup-file certs client continuous-backup proto runtime",
     // tests/
@@ -89,12 +87,11 @@ const OWNERS: &[&str] = &[
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: api bench certs client connections console continuous-backup ctl endurance fuzz kms \
-     login node operator peer runtime server status tests",
-    "tonic: api client connections console ctl endurance fuzz kms node operator peer proto \
-     server status tests",
-    "prost: api backup-file bench connections console continuous-backup ctl fuzz kms node peer \
-     proto server tests",
+    "tokio: api bench certs client connections continuous-backup ctl endurance fuzz kms login \
+     node operator peer runtime server tests",
+    "tonic: api client connections ctl endurance fuzz kms node operator peer proto server tests",
+    "prost: api backup-file bench connections continuous-backup ctl fuzz kms node peer proto \
+     server tests",
 ];
 
 /// The name before the colon of each row, and the names after it.

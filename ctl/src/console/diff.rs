@@ -1,0 +1,97 @@
+//! The differences between two values, within limits of time and size.
+
+use std::time::{Duration, Instant};
+
+use maud::{Markup, html};
+use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops};
+
+use crate::console::{
+    html::note,
+    json,
+    names::visible,
+    value::{HEX_LINE_BYTES, MAX_FORMATTED_BYTES, as_text, hex_line},
+};
+
+/// After this time, the differences are correct but not minimal.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(30);
+/// Lines of each value that are compared, from the first difference on.
+const MAX_COMPARED_LINES: usize = 2_000;
+const MAX_SHOWN_LINES: usize = 200;
+const CONTEXT_LINES: usize = 3;
+/// Longer lines are divided, so that the changed part of one is shown.
+const MAX_LINE_BYTES: usize = 240;
+
+/// Shows what changed from `old` to `new`. JSON is compared in its indented form.
+pub(crate) fn show(old: &[u8], new: &[u8]) -> Markup {
+    if old == new {
+        return note("The value is the same.");
+    }
+    let (Some(old_text), Some(new_text)) = (as_text(old), as_text(new)) else {
+        let lines = |value| <[u8]>::chunks(value, HEX_LINE_BYTES);
+        return compare(lines(old), lines(new), |number, line| {
+            hex_line(number * HEX_LINE_BYTES, line)
+        });
+    };
+    let indented = |value| json::indented(value, MAX_FORMATTED_BYTES).map(json::plain);
+    let both = indented(old).zip(indented(new)).filter(|(a, b)| a != b);
+    let (old, new) = both.as_ref().map_or((old_text, new_text), |(a, b)| (a, b));
+    compare(lines(old), lines(new), |_, line| visible(line))
+}
+
+/// The lines of a text, in pieces of at most [`MAX_LINE_BYTES`].
+fn lines(text: &str) -> impl Iterator<Item = &[u8]> + Clone {
+    text.split('\n').flat_map(|line| {
+        let mut rest = Some(line);
+        std::iter::from_fn(move || {
+            let line = rest?;
+            let (piece, after) = line.split_at(line.floor_char_boundary(MAX_LINE_BYTES));
+            rest = Some(after).filter(|after| !after.is_empty());
+            Some(piece.as_bytes())
+        })
+    })
+}
+
+/// Renders a diff of two sequences of lines. `show_line` gets each line with its number.
+fn compare<'a>(
+    old: impl Iterator<Item = &'a [u8]> + Clone,
+    new: impl Iterator<Item = &'a [u8]> + Clone,
+    show_line: impl Fn(usize, &[u8]) -> String,
+) -> Markup {
+    let pairs = old.clone().zip(new.clone());
+    let equal = pairs.take_while(|(a, b)| a == b).count();
+    let skipped = equal.saturating_sub(CONTEXT_LINES);
+    let (mut old_rest, mut new_rest) = (old.skip(skipped), new.skip(skipped));
+    let old: Vec<_> = old_rest.by_ref().take(MAX_COMPARED_LINES).collect();
+    let new: Vec<_> = new_rest.by_ref().take(MAX_COMPARED_LINES).collect();
+    let mut is_truncated = !old_rest.eq(new_rest);
+    let deadline = Some(Instant::now() + DIFF_TIMEOUT);
+    let operations = capture_diff_slices_deadline(Algorithm::Myers, &old, &new, deadline);
+    let mut shown = Vec::new();
+    for group in group_diff_ops(operations, CONTEXT_LINES) {
+        if !shown.is_empty() {
+            shown.push(html! { span.gap { "  ⋯\n" } });
+        }
+        for change in group.iter().flat_map(|op| op.iter_changes(&old, &new)) {
+            if shown.len() >= MAX_SHOWN_LINES {
+                is_truncated = true;
+                break;
+            }
+            let number = change.new_index().or(change.old_index()).unwrap_or(0);
+            let line = show_line(skipped + number, change.value());
+            shown.push(match change.tag() {
+                ChangeTag::Equal => html! { span { "  " (line) "\n" } },
+                ChangeTag::Delete => html! { del { "- " (line) "\n" } },
+                ChangeTag::Insert => html! { ins { "+ " (line) "\n" } },
+            });
+        }
+    }
+    shown.truncate(MAX_SHOWN_LINES);
+    html! {
+        pre.diff tabindex="0" role="region" aria-label="Differences" {
+            @for line in &shown { (line) }
+        }
+        @if is_truncated {
+            (note("Only the first differences are shown. Download both values to compare them."))
+        }
+    }
+}
