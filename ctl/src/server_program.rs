@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use holdfast_backup_file::TemporaryFile;
+use holdfast_backup::file::TemporaryFile;
 use holdfast_config::offline::{JSON_ARGUMENT, OfflineCommand};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{

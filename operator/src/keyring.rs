@@ -133,7 +133,7 @@ mod tests {
     #[tokio::test]
     async fn a_keyring_in_the_format_of_0_2_0_is_found_in_its_archive_and_opens() {
         let url = concat!("file://", env!("CARGO_MANIFEST_DIR"), "/fixtures/archive");
-        let archive = holdfast_continuous_backup::Archive::open(url, None).unwrap();
+        let archive = holdfast_backup::continuous::Archive::open(url, None).unwrap();
         let secret = parse(&"a".repeat(32), "").unwrap();
         let sealed = archive.attachment(&secret.keyring_name("main")).await;
         let keyring = secret.unseal("main", &sealed.unwrap().unwrap()).unwrap();

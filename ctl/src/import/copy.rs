@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use holdfast_backup_file::{Backup, BackupError, HashCheck, Progress, with_progress};
+use holdfast_backup::file::{Backup, BackupError, HashCheck, Progress, with_progress};
 use holdfast_client::ErrorKind;
 use holdfast_proto::admin::{
     ImportBeginRequest, ImportFollowRequest, ImportPhase, ImportRow, ImportStatusResponse,

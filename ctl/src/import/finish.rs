@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use holdfast_backup_file::LeaseTimes;
+use holdfast_backup::file::LeaseTimes;
 use holdfast_proto::{
     admin::{ImportPhase, ImportStatusResponse},
     etcdserverpb::{AuthStatusRequest, AuthStatusResponse},

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_backup_file::LeaseTimes;
+use holdfast_backup::file::LeaseTimes;
 use holdfast_client::ErrorKind;
 use holdfast_proto::{
     admin::{ImportFinishRequest, ImportLeasesRequest},

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use holdfast_backup_file::{Backup, HashCheck};
+use holdfast_backup::file::{Backup, HashCheck};
 use holdfast_client::Outcome;
 use holdfast_proto::{
     admin::{ImportPhase, ImportStatusResponse},

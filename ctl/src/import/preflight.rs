@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use holdfast_backup_file::{
+use holdfast_backup::file::{
     Backup, BackupError, HELD_BYTES_MAX, ROW_OVERHEAD_BYTES, with_progress,
 };
 use holdfast_client::http::Page;

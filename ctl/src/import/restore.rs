@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_backup_file::{Backup, HashCheck, LOST_REVOCATIONS_WARNING};
+use holdfast_backup::file::{Backup, HashCheck, LOST_REVOCATIONS_WARNING};
 use holdfast_proto::admin::ImportPhase;
 
 use super::{

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use holdfast_backup_file::{
+use holdfast_backup::file::{
     Backup, BackupError, HashCheck, LOST_REVOCATIONS_WARNING, ReadAt, TemporaryFile,
     encryption::KeySet, with_progress,
 };
@@ -307,7 +307,7 @@ async fn stage(
             leases.extend(
                 unsent
                     .remove(&key.lease)
-                    .map(|old| holdfast_backup_file::LeaseTimes { id: lease, ..old }),
+                    .map(|old| holdfast_backup::file::LeaseTimes { id: lease, ..old }),
             );
             let mut value = vec![0; key.value_bytes];
             values

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use holdfast_backup_file::{User, Users};
+use holdfast_backup::file::{User, Users};
 use holdfast_client::ErrorKind;
 use holdfast_proto::{
     admin::{AccessApplyRequest, AccessSpec, RevokeRequest, RoleSpec, UserSpec},

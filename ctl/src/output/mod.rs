@@ -19,7 +19,7 @@ mod utc;
 
 use std::io::{self, IsTerminal, Write};
 
-pub use holdfast_backup_file::SnapshotSummary;
+pub use holdfast_backup::file::SnapshotSummary;
 use holdfast_proto::{
     admin::{Limit, ListTokenKeysResponse, RotateTokenKeyResponse, Tenant},
     etcdserverpb::{

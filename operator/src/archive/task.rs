@@ -1,8 +1,8 @@
 //! `holdfast-operator archive`: runs in a Job, and prints its result as one line of JSON. It never
 //! gets the recovery secret, so a keyring is sealed in its arguments and in its log.
 
-use holdfast_backup_file::encryption::KeySet;
-use holdfast_continuous_backup::{Archive, Recovery, Target, time_text, unix_ms};
+use holdfast_backup::continuous::{Archive, Recovery, Target, time_text, unix_ms};
+use holdfast_backup::file::encryption::KeySet;
 use k8s_openapi::{ByteString, jiff::Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

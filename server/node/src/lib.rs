@@ -54,7 +54,7 @@ pub struct Node {
     /// Readiness and shutdown.
     pub lifecycle: Lifecycle,
     /// The keys that encrypt backups.
-    pub backup_keys: Option<holdfast_backup_file::encryption::KeySet>,
+    pub backup_keys: Option<holdfast_backup::file::encryption::KeySet>,
     /// TLS for the other clusters of the fleet, if tenants can move.
     pub fleet_tls: Option<Arc<holdfast_certs::PeerTls>>,
     /// The export of traces, if it is enabled.

@@ -1,6 +1,6 @@
 //! Reads the backup keys, and follows the rotations of their key service on `hf-backup-key`.
 
-use holdfast_backup_file::encryption::{KeyError, KeySet};
+use holdfast_backup::file::encryption::{KeyError, KeySet};
 use holdfast_config::Config;
 use std::error::Error;
 use std::time::Duration;

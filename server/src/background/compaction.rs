@@ -4,7 +4,7 @@
 //! compaction does not delay the small ones of other tenants. A response that is still being built
 //! can *pin* rows, which delays their deletion for a limited time.
 
-use holdfast_continuous_backup::Uploader;
+use holdfast_backup::continuous::Uploader;
 use holdfast_node::Node;
 use holdfast_replica::PRUNE_BATCH_BYTES;
 use holdfast_runtime::shares::{FairQueue, Flow};

@@ -1,12 +1,12 @@
 //! Starts the continuous backup, on the threads `hf-backup` and `hf-backup-marks`.
 
 use futures::future::BoxFuture;
-use holdfast_backup_file::encryption::{KeyError, KeySet};
-use holdfast_config::Config;
-use holdfast_continuous_backup::metrics::BackupMetrics;
-use holdfast_continuous_backup::{
+use holdfast_backup::continuous::metrics::BackupMetrics;
+use holdfast_backup::continuous::{
     Archive, ArchiveError, BackupHealth, Member, Retention, Uploader, UploaderOptions,
 };
+use holdfast_backup::file::encryption::{KeyError, KeySet};
+use holdfast_config::Config;
 use holdfast_node::Node;
 use holdfast_runtime::metrics::Registry;
 use holdfast_runtime::threads::lower_thread_priority;

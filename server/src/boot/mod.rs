@@ -87,7 +87,7 @@ pub(crate) struct Booted {
 pub(crate) fn boot(
     config: Arc<Config>,
     key: Option<KeyringKey>,
-    backup_keys: Option<holdfast_backup_file::encryption::KeySet>,
+    backup_keys: Option<holdfast_backup::file::encryption::KeySet>,
     metrics: &Metrics,
     workers: usize,
     rejection_tx: tokio::sync::mpsc::UnboundedSender<FatalError>,

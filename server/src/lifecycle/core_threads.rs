@@ -8,7 +8,7 @@ use crate::background::idle_tenants::unload_indexes;
 use crate::background::persister::Persister;
 use crate::background::store_repair::StoreRepair;
 use crate::background::{backlogs, spare_segments};
-use holdfast_continuous_backup::Uploader;
+use holdfast_backup::continuous::Uploader;
 use holdfast_node::Node;
 use holdfast_node::lifecycle::FatalError;
 use holdfast_replica::Checkpointer;

@@ -255,7 +255,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
 }
 
 /// Sends the last backups and traces.
-async fn flush(node: &Node, uploader: Option<&holdfast_continuous_backup::Uploader>) {
+async fn flush(node: &Node, uploader: Option<&holdfast_backup::continuous::Uploader>) {
     if let Some(uploader) = uploader {
         uploader.stop().await;
     }

@@ -1,8 +1,8 @@
 //! The page docs/reference/metrics.md is made from the code. `UPDATE_GOLDEN=1` rewrites it.
 
 use super::{Metrics, problems, tenants};
+use holdfast_backup::continuous::metrics::BackupMetrics;
 use holdfast_config::FeatureGates;
-use holdfast_continuous_backup::metrics::BackupMetrics;
 use holdfast_node::admission::metrics::AccountGauges;
 use holdfast_node::traces::TraceMetrics;
 use holdfast_runtime::metrics::{MetricDescription, families_registered_by};

@@ -9,7 +9,7 @@ use super::protections::{departure, protections};
 use super::{admission, problems};
 use crate::security::tls::ListenerTls;
 
-use holdfast_continuous_backup::{Uploader, time_text};
+use holdfast_backup::continuous::{Uploader, time_text};
 use holdfast_login::unix_now;
 use holdfast_node::Node;
 use holdfast_node::raft::propose::ProposeError;

@@ -16,8 +16,8 @@ pub(crate) use client::{Client, status};
 pub(crate) use protections::departure;
 
 use crate::security::tls::ListenerTls;
+use holdfast_backup::continuous::Uploader;
 use holdfast_config::Config;
-use holdfast_continuous_backup::Uploader;
 use holdfast_node::Node;
 use std::io;
 use std::net::TcpListener;

@@ -19,7 +19,7 @@ const CYCLE_SIZE_MAX: &[(&str, usize)] = &[
     ("client", 1),
     ("server", 4),
     ("server/node", 1),
-    ("storage/backup/file", 1),
+    ("storage/backup", 1),
     ("storage/state", 1),
     ("tests/endurance", 1),
 ];

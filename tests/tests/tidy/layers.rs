@@ -36,8 +36,7 @@ const ARROWS: &[&str] = &[
     "audit: runtime",
     "auth: runtime",
     // storage/
-    "backup-file: auth config kms proto runtime state storage",
-    "continuous-backup: auth backup-file runtime state storage",
+    "backup: auth config kms proto runtime state storage",
     "kms: certs config runtime",
     "state: auth runtime storage",
     "storage: runtime",
@@ -50,20 +49,20 @@ const ARROWS: &[&str] = &[
     "connections: certs config http2 runtime",
     "http2:",
     "login: auth certs config peer runtime state storage",
-    "node: api audit auth backup-file certs client config connections consensus kms login peer \
-     proto replica runtime state storage",
-    "server: api audit auth backup-file certs client config connections consensus \
-     continuous-backup kms login node peer proto replica runtime state storage",
+    "node: api audit auth backup certs client config connections consensus kms login peer proto \
+     replica runtime state storage",
+    "server: api audit auth backup certs client config connections consensus kms login node \
+     peer proto replica runtime state storage",
     // ctl/
-    "ctl: audit backup-file certs client config proto runtime",
+    "ctl: audit backup certs client config proto runtime",
     // operator/
-    "operator: backup-file certs client continuous-backup proto runtime",
+    "operator: backup certs client proto runtime",
     // tests/
     "bench: certs proto runtime tests",
     "endurance: certs proto tests",
-    "fuzz: api auth backup-file certs config connections consensus http2 login peer proto \
-     simulator state storage tests",
-    "simulator: auth backup-file consensus proto replica state storage",
+    "fuzz: api auth backup certs config connections consensus http2 login peer proto simulator \
+     state storage tests",
+    "simulator: auth backup consensus proto replica state storage",
     "tests: certs client config kms proto storage",
     "xtask:",
 ];
@@ -82,16 +81,15 @@ const OWNERS: &[&str] = &[
     "fjall: storage",
     "lsm-tree: storage",
     "raft: consensus",
-    "object_store: continuous-backup",
+    "object_store: backup",
     "prometheus: runtime",
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: api bench certs client connections continuous-backup ctl endurance fuzz kms login \
-     node operator peer runtime server tests",
+    "tokio: api backup bench certs client connections ctl endurance fuzz kms login node \
+     operator peer runtime server tests",
     "tonic: api client connections ctl endurance fuzz kms node operator peer proto server tests",
-    "prost: api backup-file bench connections continuous-backup ctl fuzz kms node peer proto \
-     server tests",
+    "prost: api backup bench connections ctl fuzz kms node peer proto server tests",
 ];
 
 /// The name before the colon of each row, and the names after it.

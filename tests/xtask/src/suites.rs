@@ -105,8 +105,8 @@ pub(crate) const SUITES: &[Suite] = &[
         about: "a year of continuous backups with injected time",
         tools: &[],
         action: Ignored(tests(
-            "holdfast-continuous-backup",
-            "tests::year::in_a_year_",
+            "holdfast-backup",
+            "continuous::tests::year::in_a_year_",
         )),
         variable: None,
     },

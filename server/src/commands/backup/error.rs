@@ -2,9 +2,9 @@
 
 use super::downloads;
 use crate::boot::keyring::UnlockError;
-use holdfast_backup_file::{BackupError, BumpError};
+use holdfast_backup::continuous::ArchiveError;
+use holdfast_backup::file::{BackupError, BumpError};
 use holdfast_config::ConfigError;
-use holdfast_continuous_backup::ArchiveError;
 use holdfast_state::{RestoreError, TenantUid};
 use holdfast_storage::backend::{OpenError, PersistError};
 use holdfast_storage::datadir::{DataDirError, IdentityError};
@@ -63,7 +63,7 @@ pub(crate) enum CommandError {
     )]
     ForeignPath { path: PathBuf, part: PathBuf },
     #[error(transparent)]
-    Key(#[from] holdfast_backup_file::encryption::KeyError),
+    Key(#[from] holdfast_backup::file::encryption::KeyError),
     #[error(transparent)]
     Downloads(#[from] downloads::DownloadsError),
     #[error(transparent)]

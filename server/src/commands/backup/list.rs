@@ -1,7 +1,7 @@
 //! `holdfast backup list`: shows the manifests of the archive.
 
 use super::CommandError;
-use holdfast_continuous_backup::{Archive, Manifest, time_text};
+use holdfast_backup::continuous::{Archive, Manifest, time_text};
 use serde_json::{Value, json};
 use std::io;
 
@@ -22,7 +22,7 @@ pub(super) async fn list(
             Err(error) => failures.push(error.to_string()),
         }
     }
-    timelines.sort_by_key(|(_, manifest)| holdfast_continuous_backup::unix_ms(manifest.time()));
+    timelines.sort_by_key(|(_, manifest)| holdfast_backup::continuous::unix_ms(manifest.time()));
     let (mut text, mut all) = (String::new(), Vec::new());
     for (id, manifest) in &timelines {
         let (cluster, chains) = (

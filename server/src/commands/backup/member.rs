@@ -2,7 +2,7 @@
 
 use super::error::{CommandError, failed_at};
 use crate::settings;
-use holdfast_backup_file::encryption::KeySet;
+use holdfast_backup::file::encryption::KeySet;
 use holdfast_config::{Config, Outcome, UNIT_DATA_DIR};
 use std::path::Path;
 

@@ -18,7 +18,7 @@ pub(crate) use lost_site::run as restore_into;
 pub(crate) use recover::{list_archive, restore_archive, stream_tenant, verify_archive};
 
 use error::{CommandError, failed_at};
-use holdfast_backup_file::{
+use holdfast_backup::file::{
     Backup, BumpError, Contents, Format, HashCheck, Progress, SnapshotSummary, with_progress,
 };
 use holdfast_config::offline::{RestoreArgs, RevisionBump, SnapshotAction, SnapshotArgs};

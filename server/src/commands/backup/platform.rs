@@ -4,8 +4,8 @@
 use super::downloads::Downloads;
 use super::{CommandError, failed_at, notes};
 use bytes::Bytes;
-use holdfast_backup_file::encryption::KeySet;
-use holdfast_backup_file::{Backup, BackupError, OtherTenant, Platform, Progress};
+use holdfast_backup::file::encryption::KeySet;
+use holdfast_backup::file::{Backup, BackupError, OtherTenant, Platform, Progress};
 use holdfast_config::Config;
 use holdfast_config::offline::SnapshotArgs;
 use holdfast_state::{
@@ -121,7 +121,7 @@ impl TenantFlags {
         let revision = platform.extract(keys, id, progress, &file);
         let revision = revision.map_err(|error| failed_at(path, error))?;
         // Unlike a rename, a link replaces no file.
-        holdfast_backup_file::append_hash(&file)
+        holdfast_backup::file::append_hash(&file)
             .and_then(|()| file.sync_all())
             .and_then(|()| fs::hard_link(&part, output))
             .map_err(write_error)?;

@@ -7,11 +7,11 @@ use super::list::list;
 use super::restore::{self, RestoredCluster, RowSender};
 use super::{CommandError, checked_bump, failed_at, member};
 use bytes::Bytes;
-use holdfast_backup_file::encryption::KeySet;
-use holdfast_backup_file::{Contents, Progress, with_progress};
+use holdfast_backup::continuous::{Archive, Recovered, Recovery, Restore, Target, time_text};
+use holdfast_backup::file::encryption::KeySet;
+use holdfast_backup::file::{Contents, Progress, with_progress};
 use holdfast_config::offline::{ArchiveArgs, ArchiveRestoreArgs, RestorePoint};
 use holdfast_config::{Config, Profile};
-use holdfast_continuous_backup::{Archive, Recovered, Recovery, Restore, Target, time_text};
 use holdfast_state::{
     Registry, ServingState, TenantMode, TenantRecord, TenantUid, Timeline, registry_record_tenant,
     renumbered_key,

@@ -4,8 +4,8 @@
 //! the cluster id and the revisions.
 
 use super::error::{CommandError, failed_at};
+use holdfast_backup::continuous::time_text;
 use holdfast_config::{Config, Profile};
-use holdfast_continuous_backup::time_text;
 use holdfast_storage::crc32c;
 use std::fs::File;
 use std::path::{Path, PathBuf};

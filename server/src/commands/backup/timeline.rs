@@ -1,6 +1,6 @@
 //! What `holdfast backup restore-into` learns from the timelines after the state that it restores.
 
-use holdfast_continuous_backup::{ArchiveError, Recovery};
+use holdfast_backup::continuous::{ArchiveError, Recovery};
 use holdfast_state::{Registry, TenantRecord, TenantUid};
 use std::fmt::Display;
 

@@ -11,7 +11,7 @@ use crate::calls::writer::TenantWriter;
 use crate::grpc::requirements::PolicyOnly;
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, AuthError, AuthState, Revocation, RevocationTarget, bounds};
-use holdfast_backup_file::revocation_to_wire;
+use holdfast_backup::file::revocation_to_wire;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_login::unix_now;
 use holdfast_node::admission::detached::detached;

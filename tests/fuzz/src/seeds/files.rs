@@ -459,10 +459,7 @@ pub(super) fn backups() -> Vec<(&'static str, Vec<u8>)> {
     use crate::targets::backup::pack;
     macro_rules! file {
         ($name:literal) => {
-            &include_bytes!(concat!(
-                "../../../../storage/backup/file/tests/files/",
-                $name
-            ))[..]
+            &include_bytes!(concat!("../../../../storage/backup/tests/files/", $name))[..]
         };
     }
     vec![

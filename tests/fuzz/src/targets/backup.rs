@@ -5,9 +5,9 @@
 //! zeros left out (see [`pack`]). Mode 2: a file of the log.
 
 use crate::input::Input;
-use holdfast_backup_file::bolt::FileWriter;
-use holdfast_backup_file::wal::WalCheck;
-use holdfast_backup_file::{Backup, BackupError, HashCheck, Progress};
+use holdfast_backup::file::bolt::FileWriter;
+use holdfast_backup::file::wal::WalCheck;
+use holdfast_backup::file::{Backup, BackupError, HashCheck, Progress};
 use holdfast_state::TenantRecords;
 use holdfast_storage::TenantId;
 use std::io::Cursor;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use holdfast_auth::{Caller, ROOT};
-use holdfast_backup_file::encryption::KeySet;
-use holdfast_backup_file::{Backup, HashCheck, Progress};
+use holdfast_backup::file::encryption::KeySet;
+use holdfast_backup::file::{Backup, HashCheck, Progress};
 use holdfast_state::{
     Command, Machine, MachineOptions, Member, Outcome, Refusal, Tenant, TenantChange, TenantRecord,
     TenantUid, Tenants, level_record, registry_record_tenant, reset_to_new_cluster,
@@ -94,7 +94,7 @@ impl Cluster {
     pub fn restored(id: u64, state: &StoreView) -> Loaded {
         let keys = KeySet::parse(&"5a".repeat(32)).ok_or("the backup key is invalid")?;
         let (mut file, progress) = (Cursor::new(Vec::new()), Progress::default());
-        holdfast_backup_file::write(state, TenantId::DEFAULT, 1, Some(&keys), &mut file)?;
+        holdfast_backup::file::write(state, TenantId::DEFAULT, 1, Some(&keys), &mut file)?;
         let backup = Backup::verify(Box::new(file.into_inner()), HashCheck::Skipped, &progress)?;
         let mut platform = backup.platform()?.ok_or("the file has no tenants")?;
         let mut contents = Vec::new();

@@ -1,0 +1,116 @@
+//! Turns the files of a chain into one snapshot.
+//!
+//! The files have every row since the full backup. The snapshot gets only those that the tenant's
+//! store had: none after the target revision, and none that a compaction had removed. So the rows
+//! are read twice, first to find what the compaction keeps, and then to write them.
+
+use crate::continuous::ArchiveError;
+use crate::continuous::file::Download;
+use crate::continuous::manifest::Part;
+use crate::file::{Origin, TemporaryFile};
+use bytes::Bytes;
+use holdfast_state::{CopyPath, TenantRecords, Validator};
+use holdfast_storage::lease::LeaseRecord;
+use holdfast_storage::{Revision, Row, TenantId};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
+
+/// The TTL of a lease that began and ended between two files, so that neither has it.
+const UNKNOWN_LEASE_SECONDS: i64 = 60;
+
+/// The state records after the first files of a chain, ordered by key.
+pub(crate) fn records(files: &[(&Part, Download)]) -> io::Result<Vec<(Bytes, Bytes)>> {
+    let first = files.iter().rposition(|(part, _)| part.has_all_records);
+    scan(&files[first.unwrap_or(0)..], drop)
+}
+
+/// Like [`records`], and passes on all rows of these files in the same pass.
+fn scan(
+    files: &[(&Part, Download)],
+    mut on_row: impl FnMut(Row),
+) -> io::Result<Vec<(Bytes, Bytes)>> {
+    let mut records = BTreeMap::new();
+    for (part, file) in files {
+        if part.has_all_records {
+            records.clear();
+        }
+        file.read(|item| {
+            if !item.is_record() {
+                item.into_row().into_iter().for_each(&mut on_row);
+            } else if let Some(value) = item.value {
+                records.insert(item.key, value);
+            } else {
+                records.remove(&item.key);
+            }
+            Ok(())
+        })?;
+    }
+    Ok(records.into_iter().collect())
+}
+
+/// Writes the snapshot of `revision`, without a SHA-256. Users, roles and the compacted revision
+/// come from `files[records_part]`. Needs memory for all keys. Returns the state records that a
+/// snapshot cannot hold.
+pub(crate) fn merge(
+    files: &[(&Part, Download)],
+    (origin, tenant): (Origin, TenantId),
+    (records_part, revision): (usize, i64),
+    out: &mut TemporaryFile,
+) -> Result<Vec<(Bytes, Bytes)>, ArchiveError> {
+    let compacted = files[records_part].0.compacted;
+    // For each key: the row that the compaction keeps, and its newest lease.
+    let mut keys = HashMap::<Box<[u8]>, (Option<Revision>, i64)>::new();
+    let mut index_row = |row: Row| {
+        if row.revision.main > revision {
+            return;
+        }
+        if row.tombstone && row.revision.main < compacted {
+            keys.remove(&row.key[..]);
+            return;
+        }
+        let (kept, lease) = keys.entry(row.key[..].into()).or_default();
+        *lease = row.lease;
+        if row.revision.main <= compacted {
+            *kept = Some(row.revision);
+        }
+    };
+    let mut stored = scan(&files[..=records_part], &mut index_row)?;
+    scan(&files[records_part + 1..], index_row)?;
+    let (mut head, _) = Validator(CopyPath::Archive).stored_records(tenant, &stored)?;
+    stored.retain(|(key, _)| !CopyPath::EtcdFile.carries(key));
+    (head.revision, head.compacted) = (revision, (compacted > 0).then_some(compacted));
+    // The archive has no rows of an unfinished import.
+    if files[records_part].0.is_importing {
+        // Only a tenant without leases can begin the import again.
+        head.leases.clear();
+    }
+    // If `revision` lies between two parts, its keys may have leases that the earlier part lacks.
+    // Those come from the later part, or else get a default TTL.
+    if files[records_part].0.revision != revision {
+        let mut missing: BTreeSet<i64> = keys.values().map(|(_, lease)| *lease).collect();
+        for id in head.leases.iter().map(|(id, _)| id).chain([&0]) {
+            missing.remove(id);
+        }
+        let later = TenantRecords::decode(&records(files)?, tenant)?.leases;
+        head.leases
+            .extend(later.into_iter().filter(|(id, _)| missing.remove(id)));
+        let unknown = LeaseRecord::nearest(UNKNOWN_LEASE_SECONDS, 0);
+        head.leases
+            .extend(missing.into_iter().map(|id| (id, unknown.clone())));
+    }
+    let is_kept = |row: &Row| {
+        row.revision.main > compacted
+            || keys
+                .get(&row.key[..])
+                .is_some_and(|(kept, _)| *kept == Some(row.revision))
+    };
+    crate::file::write_rows(head, origin, out, |add| {
+        files.iter().try_for_each(|(_, file)| {
+            file.read(|item| match item.into_row() {
+                Some(row) if row.revision.main <= revision && is_kept(&row) => add(row),
+                _ => Ok(()),
+            })
+        })
+    })?;
+    Ok(stored)
+}

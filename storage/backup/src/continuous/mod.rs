@@ -1,0 +1,50 @@
+//! The archive: continuous backups of all tenants in a directory or a bucket
+//! (`docs/operations/backup.md`; `docs/internals/formats.md`, "The archive").
+//!
+//! [`Uploader`] runs in a server and writes them. [`Recovery`] turns them into snapshots of any
+//! revision or second, without a server. This module must not know about clients, members or raft.
+//!
+//! # Terms
+//!
+//! * A *timeline* is one unbroken history of a cluster. A restored cluster begins a new one.
+//!
+//! * A *chain* is a full backup of one tenant with the increments that follow it. Each of these
+//!   files is a *part*. To *renew* a chain is to begin a new one with a full backup.
+//!
+//! * The *manifest* lists the chains of a timeline. In each *round*, the leader uploads what has
+//!   changed, and writes the next manifest.
+//!
+//! * A *mark* records which revision a tenant had at a time, so that any second can be restored.
+//!
+//! An increment lacks no row: compactions report rows to the uploader before the store drops them.
+//! If the rows cannot be saved then, a new chain begins.
+
+mod attachments;
+mod bucket;
+mod clock;
+mod directory;
+mod error;
+mod file;
+mod manifest;
+mod merge;
+pub mod metrics;
+mod recovery;
+mod renewal;
+mod restores;
+mod retention;
+mod salvage;
+mod store;
+mod store_failure;
+mod summaries;
+#[cfg(test)]
+mod tests;
+mod uploader;
+
+pub use clock::{time_text, unix_ms};
+pub use error::ArchiveError;
+pub use manifest::{Chain, History, Manifest, Part};
+pub use recovery::{Recovered, Recovery, Target};
+pub use restores::Restore;
+pub use retention::Retention;
+pub use store::Archive;
+pub use uploader::{BackupHealth, Member, Uploader, UploaderOptions};

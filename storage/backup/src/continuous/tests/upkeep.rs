@@ -1,0 +1,134 @@
+//! Renewals, verifications, and refused deletions.
+
+use super::world::World;
+use super::{ACME, UID, backed_up, chains, disks, revision_at, write};
+use crate::continuous::manifest::{manifest_directory, numbered_name, timeline_name};
+use crate::continuous::{ArchiveError, Manifest, Target};
+use std::fs;
+use std::time::Duration;
+
+async fn manifest(world: &World) -> Manifest {
+    world.open(world.timeline().id).await.unwrap().manifest
+}
+
+#[tokio::test]
+async fn renewals_of_an_idle_tenant_keep_its_seconds_in_two_chains() {
+    let mut world = backed_up().await;
+    let first = Target::Second(world.time_ms() / 1_000);
+    world.options.retention.age = Duration::from_secs(3_600);
+    world.restart();
+    for _ in 0..8 {
+        world.advance_by(8_000);
+        world.round().await;
+    }
+    let written = manifest(&world).await;
+    let newest = written.histories[&UID.to_string()].chains.last().unwrap();
+    assert_eq!(written.time() - newest.first_time, 8_000);
+    assert_eq!(chains(&world).await, 2);
+    assert_eq!(revision_at(&world, first).await, Ok(2));
+}
+
+#[tokio::test]
+async fn overdue_renewals_run_one_at_a_time_and_increments_do_not_wait() {
+    let mut world = backed_up().await;
+    world.advance_by(60_000);
+    world.upkeep_steps = 1;
+    for renewed in 0..=3 {
+        world.put(ACME, 0, 0, 0);
+        world.round().await;
+        world.assert_current().await;
+        let written = manifest(&world).await;
+        let is_renewed = written.present().filter(|(_, it)| it.chains.len() == 2);
+        assert_eq!(is_renewed.count(), renewed);
+        let health = world.uploader().0.health().unwrap();
+        assert_eq!(health.is_renewal_overdue, renewed < 3);
+    }
+}
+
+#[tokio::test]
+async fn all_tenants_are_verified_even_if_each_leader_verifies_only_one() {
+    let mut world = backed_up().await;
+    world.round().await;
+    world.tick().await;
+    for age_ms in [500, 500, 0] {
+        world.elect();
+        for steps in [1, 0] {
+            world.upkeep_steps = steps;
+            world.round().await;
+        }
+        let health = world.uploader().0.health().unwrap();
+        assert_eq!(health.verified_age, Some(Duration::from_millis(age_ms)));
+    }
+}
+
+#[tokio::test]
+async fn a_chain_of_intact_objects_whose_rows_do_not_fit_is_replaced() {
+    let mut world = backed_up().await;
+    for _ in 0..2 {
+        write(&world).await;
+        world.round().await;
+    }
+    // Write a manifest that omits one increment of the chain.
+    let mut wrong = manifest(&world).await;
+    wrong.newest_chain(&UID.to_string()).unwrap().earlier.pop();
+    let name = numbered_name(&manifest_directory(&timeline_name(world.timeline().id)), 99);
+    assert!(world.archive().create(&name, &wrong).await.unwrap());
+    let refusal = revision_at(&world, Target::Newest).await.unwrap_err();
+
+    // The first verification fails and causes a full backup. The second one succeeds.
+    world.elect();
+    for expected in [Some(format!("tenant acme: {refusal}")), None] {
+        world.round().await;
+        world.round().await;
+        world.assert_current().await;
+        assert_eq!(
+            world.uploader().0.health().unwrap().verification_failure,
+            expected
+        );
+        world.advance_by(8_000);
+    }
+}
+
+#[tokio::test]
+async fn a_refused_deletion_stops_neither_backups_nor_other_deletions() {
+    let (mut world, outside) = (backed_up().await, tempfile::tempdir().unwrap());
+    let timeline = world.folder.path().join(timeline_name(world.timeline().id));
+    // Nothing is deleted through a link, so a link stands in for a locked chain.
+    let [locked, unlocked] = ["a", "b"].map(|end| timeline.join(format!("{UID}/0-0-0000000{end}")));
+    std::os::unix::fs::symlink(outside.path(), &locked).unwrap();
+    fs::create_dir(&unlocked).unwrap();
+    for _ in 0..15 {
+        world.round().await;
+    }
+    let [locked, unlocked] = [locked, unlocked].map(|chain| chain.join("0123456789abcdef"));
+    let files = [locked, unlocked, timeline.join("manifest/000000000001")];
+    files.iter().for_each(|file| fs::write(file, "").unwrap());
+    world.advance_by(20_000);
+    for _ in 0..2 {
+        write(&world).await;
+        world.round().await;
+    }
+    world.assert_current().await;
+    assert_eq!(files.map(|file| file.exists()), [true, false, false]);
+    assert_eq!(world.group.lock().failures, 1);
+}
+
+#[tokio::test]
+async fn a_restore_takes_no_revisions_from_the_summary_of_an_unrelated_timeline() {
+    let mut world = backed_up().await;
+    let ((contents, index), first) = (disks(&world), world.timeline().id);
+    write(&world).await;
+    world.round().await;
+    // A child timeline begins, and then an unrelated cluster, which stores a summary of the child.
+    world.start_on_disks(contents, index);
+    world.round().await;
+    let child = numbered_name(&manifest_directory(&timeline_name(world.timeline().id)), 1);
+    world.start_on_disks(Vec::new(), 1);
+    world.round().await;
+    world.round().await;
+    // The child's manifest becomes unreadable, so only that summary remains.
+    fs::write(world.folder.path().join(&child), "archived").unwrap();
+    let recovery = world.open(first).await.unwrap();
+    let refused = recovery.begin_restore("", "a", &["a"], 9).await;
+    assert!(matches!(refused, Err(ArchiveError::Object { name, .. }) if name == child));
+}

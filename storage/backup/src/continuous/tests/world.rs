@@ -1,0 +1,388 @@
+//! A cluster without raft: the real state machine, two uploaders, and a clock that the test moves.
+
+use crate::continuous::uploader::Leader;
+use crate::continuous::{
+    Archive, ArchiveError, BackupHealth, Member, Recovered, Recovery, Retention, Target, Uploader,
+    UploaderOptions,
+};
+use crate::file::encryption::KeySet;
+use crate::file::{BackupError, Progress};
+use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
+use holdfast_auth::Caller;
+use holdfast_state::request::Put;
+use holdfast_state::{
+    Command, Machine, MachineOptions, TenantChange, TenantRecords, TenantUid, Tenants, Timeline,
+};
+use holdfast_storage::backend::{MemoryStore, Store, StoreOptions};
+use holdfast_storage::lease::Millis;
+use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
+use object_store::ObjectStore;
+use object_store::local::LocalFileSystem;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// All that a restore must reproduce of a tenant.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct State {
+    pub(super) revision: i64,
+    pub(super) keys: BTreeMap<Bytes, Row>,
+    pub(super) auth: BTreeMap<Bytes, Bytes>,
+    pub(super) leases: Vec<i64>,
+}
+
+impl State {
+    fn new(records: &TenantRecords, rows: impl IntoIterator<Item = Row>) -> State {
+        let mut keys: BTreeMap<_, _> = rows.into_iter().map(|row| (row.key.clone(), row)).collect();
+        keys.retain(|_, row| !row.tombstone);
+        let leases = records.leases.iter().map(|(id, _)| *id).collect();
+        State {
+            revision: records.revision,
+            keys,
+            auth: records.auth.records().collect(),
+            leases,
+        }
+    }
+
+    pub(super) fn of(recovered: &Recovered) -> State {
+        State::new(&recovered.backup.contents.records, rows_of(recovered))
+    }
+}
+
+pub(super) fn rows_of(recovered: &Recovered) -> Vec<Row> {
+    let mut rows = Vec::new();
+    let each = |row| {
+        rows.push(row);
+        Ok::<_, BackupError>(())
+    };
+    recovered
+        .backup
+        .read_rows(&Progress::default(), each)
+        .unwrap();
+    rows
+}
+
+/// What the two members share: the state machine, the clocks and the counters.
+pub(super) struct Group {
+    pub(super) machine: Machine,
+    /// Member `term % 2` leads.
+    pub(super) term: u64,
+    pub(super) time_ms: u64,
+    pub(super) monotonic_ms: u64,
+    pub(super) uploaded_bytes: u64,
+    pub(super) failures: u64,
+}
+
+impl Group {
+    fn apply(&mut self, tenant: TenantId, command: &Command) -> bool {
+        let (mut entry, mut outcomes) = (Vec::new(), Vec::new());
+        command.encode(tenant, &Caller::Server, &mut entry);
+        let position = LogPosition {
+            index: self.machine.position().index + 1,
+            term: self.term,
+        };
+        self.machine
+            .apply(position, entry.into(), Millis(0), &mut outcomes)
+            .unwrap();
+        // A command of a tenant in quarantine waits, and has no outcome yet.
+        outcomes.first().is_some_and(Result::is_ok)
+    }
+}
+
+/// The shared state, and the member's number: 0 or 1.
+struct TestMember(Arc<Mutex<Group>>, u64);
+
+impl Member for TestMember {
+    fn leading_term(&self) -> Option<u64> {
+        Some(self.0.lock().term).filter(|term| term % 2 == self.1)
+    }
+    fn linearize(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(ready(Ok(())))
+    }
+    fn begin_timeline(&self, _: u64, timeline: Timeline) -> BoxFuture<'_, Result<(), String>> {
+        let command = Command::Tenant(TenantChange::BeginTimeline(timeline));
+        assert!(self.0.lock().apply(TenantId::DEFAULT, &command));
+        self.linearize()
+    }
+    fn time_ms(&self) -> u64 {
+        self.0.lock().time_ms
+    }
+    fn monotonic_ms(&self) -> u64 {
+        self.0.lock().monotonic_ms
+    }
+    fn record_upload(&self, _: bool, bytes: u64) {
+        self.0.lock().uploaded_bytes += bytes;
+    }
+    fn record_failure(&self) {
+        self.0.lock().failures += 1;
+    }
+    fn report(&self, _: Option<BackupHealth>) {}
+}
+
+fn machine(contents: Vec<Change>, index: u64) -> Machine {
+    let (store, _) = Store::in_memory(&MemoryStore::default(), StoreOptions::default()).unwrap();
+    let position = LogPosition { index, term: 1 };
+    store.stage(position, contents);
+    let options = MachineOptions {
+        quota_bytes: None,
+        index_bytes_max: u64::MAX,
+        lease_checkpoint_interval: Millis(300_000),
+        lease_ownership: true,
+        founding: Vec::new(),
+    };
+    Machine::restore(Arc::new(store), position, options, Millis(0)).unwrap()
+}
+
+pub(super) struct World {
+    pub(super) store: Arc<dyn ObjectStore>,
+    pub(super) folder: tempfile::TempDir,
+    is_directory: bool,
+    pub(super) group: Arc<Mutex<Group>>,
+    /// The contents of the key file.
+    pub(super) keys: String,
+    members: Vec<Arc<Uploader>>,
+    pub(super) leader: Option<Leader>,
+    /// For the next restart.
+    pub(super) options: UploaderOptions,
+    /// The renewals and verifications that may follow a round.
+    pub(super) upkeep_steps: usize,
+}
+
+impl World {
+    /// Without `store`, the archive is a directory.
+    pub(super) fn new(store: Option<Arc<dyn ObjectStore>>, keys: String) -> World {
+        let folder = tempfile::tempdir().unwrap();
+        let local = LocalFileSystem::new_with_prefix(folder.path()).unwrap();
+        let group = Group {
+            machine: machine(Vec::new(), 1),
+            term: 1,
+            time_ms: 1_800_000_000_000,
+            monotonic_ms: 0,
+            uploaded_bytes: 0,
+            failures: 0,
+        };
+        let is_directory = store.is_none();
+        let (store, group) = (
+            store.unwrap_or(Arc::new(local)),
+            Arc::new(Mutex::new(group)),
+        );
+        let options = UploaderOptions {
+            cluster_id: 7,
+            directory: folder.path().to_owned(),
+            interval: Duration::from_secs(1),
+            full_interval: Duration::from_secs(8),
+            retention: Retention {
+                age: Duration::from_secs(10),
+                count: 1,
+            },
+        };
+        let mut world = World {
+            store,
+            folder,
+            is_directory,
+            group,
+            keys,
+            members: Vec::new(),
+            leader: None,
+            options,
+            upkeep_steps: usize::MAX,
+        };
+        world.restart();
+        world
+    }
+
+    pub(super) fn archive(&self) -> Archive {
+        Archive {
+            store: Box::new(self.store.clone()),
+            key: KeySet::parse(&self.keys),
+            path: self.is_directory.then(|| self.folder.path().to_owned()),
+            retry_timeout: Default::default(),
+            requests_left: u64::MAX.into(),
+        }
+    }
+
+    pub(super) fn tenants(&self) -> Arc<Tenants> {
+        self.group.lock().machine.tenants().clone()
+    }
+
+    pub(super) fn timeline(&self) -> Timeline {
+        Timeline::read(&self.tenants().store().view()).unwrap()
+    }
+
+    /// Starts all members on other disks.
+    pub(super) fn start_on_disks(&mut self, contents: Vec<Change>, index: u64) {
+        self.group.lock().machine = machine(contents, index);
+        self.restart();
+    }
+
+    pub(super) fn restart(&mut self) {
+        let start = |n| {
+            Uploader::new(
+                self.archive(),
+                self.tenants(),
+                Box::new(TestMember(self.group.clone(), n)),
+                self.options.clone(),
+            )
+        };
+        self.members = (0..2).map(start).collect();
+        self.elect();
+    }
+
+    pub(super) fn elect(&mut self) {
+        self.group.lock().term += 1;
+        self.leader = None;
+    }
+
+    pub(super) fn uploader(&self) -> (Arc<Uploader>, u64) {
+        let term = self.group.lock().term;
+        (self.members[term as usize % 2].clone(), term)
+    }
+
+    /// The age in milliseconds that the leader reports, and whether it reports an error.
+    pub(super) fn health(&self) -> (Option<u128>, bool) {
+        let health = self.uploader().0.health().unwrap();
+        (
+            health.age.map(|age| age.as_millis()),
+            health.failure.is_some(),
+        )
+    }
+
+    /// A round in which the archive fails after some requests. Returns whether it was complete.
+    pub(super) async fn round_within(&mut self, requests: u64) -> bool {
+        let (uploader, term) = self.uploader();
+        *uploader.archive.requests_left.lock() = requests;
+        let result = uploader
+            .round(&mut self.leader, term, Duration::from_secs(3_600))
+            .await;
+        if let Some(leader) = &mut self.leader {
+            leader.finish_upkeep(self.upkeep_steps).await;
+        }
+        result.unwrap_or(false)
+    }
+
+    pub(super) async fn round(&mut self) {
+        assert!(self.round_within(u64::MAX).await);
+    }
+
+    /// Lets half a second pass.
+    pub(super) fn advance(&self) {
+        self.advance_by(500);
+    }
+
+    pub(super) fn advance_by(&self, time_ms: u64) {
+        self.group.lock().time_ms += time_ms;
+        self.group.lock().monotonic_ms += time_ms;
+    }
+
+    /// Lets half a second pass, and then all members read the revisions.
+    pub(super) async fn tick(&self) {
+        self.advance();
+        for member in &self.members {
+            member.mark().await;
+        }
+    }
+
+    pub(super) fn time_ms(&self) -> u64 {
+        self.group.lock().time_ms
+    }
+
+    pub(super) fn apply(&self, tenant: TenantId, command: &Command) -> bool {
+        self.group.lock().apply(tenant, command)
+    }
+
+    pub(super) fn change(&self, change: TenantChange) -> bool {
+        self.apply(TenantId::DEFAULT, &Command::Tenant(change))
+    }
+
+    pub(super) fn create(&self, name: &str, uid: TenantUid) {
+        self.change(TenantChange::Create {
+            name: name.to_owned(),
+            limits: Default::default(),
+            uid,
+            accepts_platform_ca: true,
+            now: self.time_ms() / 1_000,
+            owner: None,
+        });
+    }
+
+    pub(super) fn put(&self, tenant: TenantId, key: u8, value: u64, lease: i64) {
+        let (key, value) = (vec![b'a' + key].into(), value.to_string().into());
+        self.apply(
+            tenant,
+            &Command::Put(Put {
+                key,
+                value,
+                lease,
+                previous: false,
+                keep_value: false,
+                keep_lease: false,
+            }),
+        );
+    }
+
+    pub(super) fn compact(&self, id: TenantId) {
+        let tenant = self.tenants().get(id).unwrap();
+        self.apply(
+            id,
+            &Command::Compact {
+                revision: tenant.revision(),
+            },
+        );
+        let (rows, _) = tenant.index.prune(1_000);
+        for member in &self.members {
+            member.before_drop(&tenant, &rows);
+        }
+        self.group
+            .lock()
+            .machine
+            .drop_rows(&tenant, rows, Default::default());
+    }
+
+    /// The present state of each tenant, by its UID.
+    pub(super) fn states(&self) -> BTreeMap<u128, State> {
+        let tenants = self.tenants();
+        let (view, registry) = (tenants.store().view(), tenants.registry());
+        let state = |id| {
+            let rows = view
+                .scan(id, Revision::first(0), i64::MAX)
+                .map(Result::unwrap);
+            State::new(&TenantRecords::read(&view, id).unwrap(), rows)
+        };
+        registry
+            .iter()
+            .map(|(id, record)| (record.uid.0, state(id)))
+            .collect()
+    }
+
+    pub(super) async fn open(&self, timeline: u128) -> Result<Recovery, ArchiveError> {
+        let name = crate::continuous::manifest::timeline_name(timeline);
+        Recovery::open(self.archive(), Some(&name), self.folder.path().to_owned()).await
+    }
+
+    pub(super) async fn recover(
+        &self,
+        uid: TenantUid,
+        target: Target,
+    ) -> Result<Recovered, ArchiveError> {
+        self.open(self.timeline().id)
+            .await?
+            .recover(uid, target)
+            .await
+    }
+
+    /// Asserts that the newest backup has the present state of all tenants.
+    pub(super) async fn assert_current(&self) {
+        let recovery = self.open(self.timeline().id).await.unwrap();
+        let (registry, _) = recovery.registry(Target::Newest).await.unwrap();
+        assert_eq!(
+            registry.to_records(),
+            self.tenants().registry().to_records()
+        );
+        for (uid, state) in self.states() {
+            let recovered = recovery.recover(TenantUid(uid), Target::Newest).await;
+            assert_eq!(State::of(&recovered.unwrap()), state);
+        }
+    }
+}

@@ -1,0 +1,400 @@
+//! Uploads the changes of all tenants, on the leader.
+//!
+//! No client write waits for the uploader. It reads rows from the store, where they are ordered by
+//! revision. A new leader reads the manifest to find out where to continue.
+
+mod capture;
+mod leader;
+mod spool;
+mod tenant;
+mod verification;
+
+use crate::continuous::clock::{ArchiveClock, READING_INTERVAL_MS, Stamp};
+use crate::continuous::manifest::timeline_name;
+use crate::continuous::renewal::CHAIN_AGE_MAX_INTERVALS;
+use crate::continuous::{Archive, ArchiveError, Retention};
+use crate::file::encryption::KeySet;
+use futures::future::BoxFuture;
+use holdfast_runtime::diagnostics::LogLimiter;
+use holdfast_state::{Tenant, Tenants, Timeline};
+use holdfast_storage::TenantId;
+pub(crate) use leader::Leader;
+use parking_lot::Mutex;
+use spool::Spool;
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{sleep, timeout};
+
+/// Tenants whose increments are uploaded at the same time. Each takes at most 6 MiB of memory.
+const UPLOADS_MAX: usize = 4;
+/// Tenants whose full backups are uploaded at the same time. With two, a large tenant does not
+/// block the first backup of others.
+const FULL_BACKUPS_MAX: usize = 2;
+/// How often a member looks whether it is the leader, or is stopping. A leader starts at most one
+/// renewal and one verification in this time.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a round waits for a quorum, and a manifest for the uploads of its round.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a member tries to upload the last changes when it stops leading.
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Revisions are read this long before each second, so that a mark has no later writes.
+const READING_LEAD_MS: u64 = 20;
+/// How often a follower reads the manifest, if a key service wraps the keys.
+const KEY_FETCH_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum time between two log lines about failures.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What the uploader needs from its member, and tells it.
+pub trait Member: Send + Sync {
+    /// The term in which this member is the leader, if it is.
+    fn leading_term(&self) -> Option<u64>;
+    /// Waits until the member has applied all that was committed before the call.
+    fn linearize(&self) -> BoxFuture<'_, Result<(), String>>;
+    /// Commits a new timeline, if this member still leads in `term`.
+    fn begin_timeline(&self, term: u64, timeline: Timeline) -> BoxFuture<'_, Result<(), String>>;
+    /// Milliseconds since the epoch.
+    fn time_ms(&self) -> u64;
+    /// Milliseconds since any fixed moment, by a clock that cannot be set.
+    fn monotonic_ms(&self) -> u64;
+    /// Counts an uploaded file.
+    fn record_upload(&self, is_full: bool, bytes: u64);
+    /// Counts a failure: a backup failed or was found damaged, or old ones could not be deleted.
+    fn record_failure(&self);
+    /// Called twice a second, with `None` unless this member is the leader.
+    fn report(&self, health: Option<BackupHealth>);
+    /// Called after each written manifest with the time up to which the archive has each tenant's
+    /// changes, in Unix milliseconds by UID.
+    fn report_backup_times(&self, _times: HashMap<String, u64>) {}
+}
+
+/// What a leader knows about the archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupHealth {
+    /// The archive has all changes that are older than this. `None` until this leader has written
+    /// a manifest from which the cluster can be restored.
+    pub age: Option<Duration>,
+    /// The last error, until all tenants have a later backup.
+    pub failure: Option<String>,
+    /// Each tenant's backup was verified within this time. `None` if one never was.
+    pub verified_age: Option<Duration>,
+    /// Why the last verification of a tenant has failed, until one succeeds.
+    pub verification_failure: Option<String>,
+    /// Whether the newest backup needs objects that are older than the documented bound.
+    pub is_renewal_overdue: bool,
+}
+
+/// The results of verifications.
+struct VerificationStatus {
+    /// The oldest of the tenants' last successes, in milliseconds since the epoch.
+    at_ms: Option<u64>,
+    failure: Option<String>,
+}
+
+/// The state of renewals and verifications, as of a leader's last manifest.
+struct UpkeepStatus {
+    term: u64,
+    /// When the oldest of the tenants' newest chains began, in milliseconds since the epoch.
+    oldest_chain_ms: Option<u64>,
+    verified: VerificationStatus,
+}
+
+/// The settings of an [`Uploader`].
+#[derive(Clone, Debug)]
+pub struct UploaderOptions {
+    /// The cluster.
+    pub cluster_id: u64,
+    /// For files that wait for their upload or their verification.
+    pub directory: PathBuf,
+    /// The time between two rounds.
+    pub interval: Duration,
+    /// The time between two full backups of a tenant.
+    pub full_interval: Duration,
+    /// What is kept.
+    pub retention: Retention,
+}
+
+/// Keeps the archive up to date.
+pub struct Uploader {
+    pub(crate) archive: Archive,
+    tenants: Arc<Tenants>,
+    member: Box<dyn Member>,
+    options: UploaderOptions,
+    /// Identifies the manifests of this process.
+    writer: u64,
+    clock: Mutex<ArchiveClock>,
+    /// For each tenant, the rows that compactions have dropped before their upload.
+    spools: Mutex<HashMap<TenantId, Weak<Mutex<Spool>>>>,
+    /// The disk space that all spools share.
+    spool_units: Arc<Semaphore>,
+    uploads: Semaphore,
+    full_backups: Semaphore,
+    verifications: Arc<Semaphore>,
+    upkeep: Mutex<Option<UpkeepStatus>>,
+    /// A term, and the monotonic time up to which its last manifest has all changes.
+    complete_at_ms: Mutex<Option<(u64, i64)>>,
+    /// A term, and [`Uploader::archived_move`] as of its last manifest.
+    moves: Mutex<(u64, HashMap<TenantId, u128>)>,
+    /// The last error, with its monotonic time.
+    failure: Mutex<Option<(i64, String)>>,
+    is_stopping: AtomicBool,
+    stopped: Notify,
+    failure_lines: LogLimiter,
+}
+
+impl Uploader {
+    /// An uploader that does nothing until [`Uploader::run`].
+    pub fn new(
+        archive: Archive,
+        tenants: Arc<Tenants>,
+        member: Box<dyn Member>,
+        options: UploaderOptions,
+    ) -> Arc<Uploader> {
+        Arc::new(Uploader {
+            archive,
+            tenants,
+            member,
+            options,
+            writer: rand::random(),
+            clock: Mutex::default(),
+            spools: Mutex::default(),
+            spool_units: Arc::new(Semaphore::new(spool::UNITS_MAX)),
+            uploads: Semaphore::new(UPLOADS_MAX),
+            full_backups: Semaphore::new(FULL_BACKUPS_MAX),
+            verifications: Arc::new(Semaphore::new(1)),
+            upkeep: Mutex::default(),
+            complete_at_ms: Mutex::default(),
+            failure: Mutex::default(),
+            moves: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+            stopped: Notify::new(),
+            failure_lines: LogLimiter::new(1, LOG_INTERVAL),
+        })
+    }
+
+    /// The id of a tenant's latest move that a restore of the newest backup would know, with the
+    /// tenant's data. `None` if this leader has written no such backup.
+    pub fn archived_move(&self, tenant: TenantId) -> Option<u128> {
+        let (term, moves) = &*self.moves.lock();
+        moves
+            .get(&tenant)
+            .copied()
+            .filter(|_| self.member.leading_term() == Some(*term))
+    }
+
+    /// Advances the archive's clock, and returns the present stamp.
+    fn tick(&self) -> Stamp {
+        let (index, mut clock) = (
+            self.tenants.store().staged_position().index,
+            self.clock.lock(),
+        );
+        clock.tick(self.member.time_ms(), self.member.monotonic_ms(), index)
+    }
+
+    async fn confirm_quorum(&self) -> Result<(), ArchiveError> {
+        let confirmed = timeout(ROUND_TIMEOUT, self.member.linearize()).await;
+        confirmed
+            .unwrap_or_else(|_| Err("no quorum answers".to_owned()))
+            .map_err(ArchiveError::Cluster)
+    }
+
+    /// Records the revisions of each second, and reports the age of the backup, until the member
+    /// stops. Needs a thread of its own with normal priority: a second that it misses cannot be
+    /// restored.
+    pub async fn record_marks(&self) {
+        while !self.is_stopping.load(Relaxed) {
+            self.mark().await;
+            self.member.report(self.health());
+            let elapsed = (self.member.time_ms() + READING_LEAD_MS) % READING_INTERVAL_MS;
+            sleep(Duration::from_millis(READING_INTERVAL_MS - elapsed)).await;
+        }
+    }
+
+    /// Records the present revision of each tenant, unless the linearizable read takes too long. A
+    /// tenant in an import counts as empty, as in its backups.
+    pub(crate) async fn mark(&self) {
+        let (started_at, limit) = (self.tick(), Duration::from_millis(READING_INTERVAL_MS));
+        if let Ok(Ok(())) = timeout(limit, self.member.linearize()).await {
+            let read = |tenant: &Arc<Tenant>| {
+                (
+                    tenant.id,
+                    if tenant.serving.transfers().import.is_some() {
+                        1
+                    } else {
+                        tenant.revision()
+                    },
+                )
+            };
+            // Other members may serve later revisions of a tenant that is in quarantine here.
+            let mut tenants = self.tenants.all();
+            tenants.retain(|tenant| !tenant.quarantine.is_active());
+            let (revisions, now) = (tenants.iter().map(read).collect(), self.tick());
+            if now - started_at <= READING_INTERVAL_MS {
+                self.clock.lock().mark(now, revisions);
+            }
+        }
+    }
+
+    pub(crate) fn health(&self) -> Option<BackupHealth> {
+        let Some(term) = self.member.leading_term() else {
+            *self.failure.lock() = None;
+            return None;
+        };
+        let complete = *self.complete_at_ms.lock();
+        let complete_at = complete.and_then(|(of_term, at)| (of_term == term).then_some(at));
+        let (now, mut failure) = (self.member.monotonic_ms() as i64, self.failure.lock());
+        failure.take_if(|(at, _)| Some(*at) < complete_at);
+        let upkeep = self.upkeep.lock();
+        let upkeep = upkeep.as_ref().filter(|upkeep| upkeep.term == term);
+        let age_of = |at_ms: u64| Duration::from_millis(self.member.time_ms().abs_diff(at_ms));
+        let chain_age = upkeep.and_then(|it| it.oldest_chain_ms).map(age_of);
+        Some(BackupHealth {
+            age: complete_at.map(|at| Duration::from_millis(now.abs_diff(at))),
+            failure: failure.as_ref().map(|(_, error)| error.clone()),
+            verified_age: upkeep.and_then(|it| it.verified.at_ms).map(age_of),
+            verification_failure: upkeep.and_then(|it| it.verified.failure.clone()),
+            is_renewal_overdue: chain_age
+                > Some(self.options.full_interval * CHAIN_AGE_MAX_INTERVALS),
+        })
+    }
+
+    /// Uploads while this member is the leader, until [`Uploader::stop`]. Needs a runtime of its
+    /// own, because it reads files and encrypts them.
+    pub async fn run(self: Arc<Self>) {
+        // A crash may have left downloads, whose keys ended with its process.
+        let _ = std::fs::remove_dir_all(self.download_directory());
+        let mut fetched_at = Instant::now();
+        loop {
+            let was_stopping = self.is_stopping.load(Relaxed);
+            let is_done = match self.member.leading_term() {
+                Some(term) => self.lead(term).await,
+                None => was_stopping,
+            };
+            if is_done {
+                return self.stopped.notify_one();
+            }
+            if fetched_at.elapsed() >= KEY_FETCH_INTERVAL {
+                self.fetch_leaders_key().await;
+                fetched_at = Instant::now();
+            }
+            sleep(LEADER_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Caches the key of the manifest, so that this member can take over while the key service is
+    /// down.
+    async fn fetch_leaders_key(&self) {
+        if !self.archive.key.as_ref().is_some_and(KeySet::is_wrapping) {
+            return;
+        }
+        let Ok(timeline) = Timeline::read(&self.tenants.store().view()) else {
+            return;
+        };
+        // The leader reports the errors of the archive.
+        let _ = timeout(
+            ROUND_TIMEOUT,
+            self.archive.manifest(&timeline_name(timeline.id)),
+        )
+        .await;
+    }
+
+    /// Waits until the last changes are uploaded. Call it when the member takes no more writes.
+    pub async fn stop(&self) {
+        self.is_stopping.store(true, Relaxed);
+        if timeout(LAST_ROUND_TIMEOUT, self.stopped.notified())
+            .await
+            .is_err()
+        {
+            tracing::error!("stopping although --backup-url lacks the last changes");
+        }
+    }
+
+    /// Runs rounds while this member leads in `term`, and then a last one. Returns whether the
+    /// member is stopping.
+    async fn lead(self: &Arc<Self>, term: u64) -> bool {
+        let (mut leader, mut next_round_at) = (None, Instant::now());
+        while self.member.leading_term() == Some(term) && !self.is_stopping.load(Relaxed) {
+            if Instant::now() >= next_round_at && self.confirm_quorum().await.is_ok() {
+                let started_at = Instant::now();
+                match self.round(&mut leader, term, ROUND_TIMEOUT).await {
+                    Err(ArchiveError::Conflict(_)) => {
+                        next_round_at = Instant::now() + LEADER_POLL_INTERVAL
+                    }
+                    _ => next_round_at = started_at + self.options.interval,
+                }
+            }
+            if let Some(leader) = &mut leader {
+                leader.poll_upkeep();
+            }
+            let left = next_round_at.checked_duration_since(Instant::now());
+            sleep(
+                left.unwrap_or(self.options.interval)
+                    .min(LEADER_POLL_INTERVAL),
+            )
+            .await;
+        }
+        // There may be no next leader. The applied state is committed, so this needs no quorum.
+        let is_stopping = self.is_stopping.load(Relaxed);
+        let last_round = async {
+            self.mark().await;
+            loop {
+                match self.round(&mut leader, term, ROUND_TIMEOUT).await {
+                    Ok(true) => return true,
+                    // The next leader has taken over.
+                    Err(ArchiveError::Conflict(_)) if self.member.leading_term() != Some(term) => {
+                        return true;
+                    }
+                    Ok(false) | Err(ArchiveError::Conflict(_)) => sleep(LEADER_POLL_INTERVAL).await,
+                    Err(_) => return false,
+                }
+            }
+        };
+        if timeout(LAST_ROUND_TIMEOUT, last_round).await != Ok(true) {
+            tracing::error!(
+                "--backup-url lacks the last changes until another leader uploads them"
+            );
+        }
+        is_stopping
+    }
+
+    /// See [`Leader::round`]. After a conflict, the next round reads the manifest again.
+    pub(crate) async fn round(
+        self: &Arc<Self>,
+        leader: &mut Option<Leader>,
+        term: u64,
+        upload_timeout: Duration,
+    ) -> Result<bool, ArchiveError> {
+        let round = async {
+            self.archive.key.as_ref().map(KeySet::id).transpose()?;
+            match &mut *leader {
+                Some(leader) => leader.round(upload_timeout).await,
+                none => {
+                    none.insert(Leader::new(self, term).await?)
+                        .round(upload_timeout)
+                        .await
+                }
+            }
+        };
+        let result = Box::pin(round).await;
+        if let Err(ArchiveError::Conflict(_)) = result {
+            *leader = None;
+        }
+        result.inspect_err(|error| self.record_failure("all", error))
+    }
+
+    fn record_failure(&self, tenant: &str, error: &ArchiveError) {
+        // Conflicts are normal at a leader change. If they persist, the age of the backup shows it.
+        if matches!(error, ArchiveError::Conflict(_)) {
+            return tracing::debug!(tenant, %error, "repeating a backup");
+        }
+        self.member.record_failure();
+        let now = self.member.monotonic_ms() as i64;
+        *self.failure.lock() = Some((now, error.to_string()));
+        if self.failure_lines.admit(Instant::now()).is_some() {
+            tracing::error!(tenant, %error, "cannot update the backups at --backup-url; trying again");
+        }
+    }
+}

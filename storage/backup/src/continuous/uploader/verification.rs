@@ -1,0 +1,300 @@
+//! Reads the newest backup of each tenant back, and checks it with the code of a restore.
+//!
+//! A leader verifies all tenants after its election, and again after each interval. It begins with
+//! those whose last verification is oldest. The manifest has these times, so frequent leader
+//! changes starve no tenant.
+
+use super::leader::LeaderContext;
+use super::{Uploader, VerificationStatus};
+use crate::continuous::file::Download;
+use crate::continuous::manifest::{REGISTRY, RESTORES};
+use crate::continuous::recovery::{DOWNLOADS_IN_FLIGHT, download_part};
+use crate::continuous::{ArchiveError, Chain, History, Manifest, Part, merge};
+use crate::file::{Backup, BackupError, HashCheck, Origin, Progress, TemporaryFile, check_room};
+use futures::{StreamExt, TryStreamExt, stream};
+use holdfast_state::{CopyPath, Transfers, Validator};
+use holdfast_storage::TenantId;
+use std::collections::BTreeMap;
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+
+/// How often each tenant is verified, unless full backups are more frequent. The alert
+/// `HoldfastBackupNotVerified` permits four times as long.
+const VERIFICATION_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
+/// The average rate of downloads: 20 MB/s, or 432 GB in an interval.
+const BYTES_PER_MS: u64 = 20_000;
+/// The delay after a failure doubles from this up to the interval. That also limits the full
+/// backups of a tenant whose every backup is damaged.
+const RETRY_DELAY_MIN_MS: u64 = 10_000;
+/// The free disk space that a chain needs, in multiples of its size: for the downloads, for the
+/// snapshot, and as a margin for the uploads of other tenants.
+const DISK_SPACE_FACTOR: u64 = 3;
+
+/// The last verification of a tenant by this leader.
+struct Attempt {
+    /// When the next verification is due, on the monotonic clock.
+    next_at_ms: u64,
+    /// 0 after a success.
+    retry_delay_ms: u64,
+    failure: Option<String>,
+    /// The directory of a chain whose increments did not fit on the disk.
+    oversized_chain: Option<String>,
+}
+
+/// Schedules the verifications of one leader, one at a time.
+#[derive(Default)]
+pub(crate) struct Verifier {
+    /// The last attempt for each tenant, by UID.
+    attempts: BTreeMap<String, Attempt>,
+    /// The UIDs that are due, the most urgent last.
+    queue: Vec<String>,
+    running: JoinSet<(String, Attempt)>,
+    /// The monotonic time at which the rate limit permits the next download.
+    paused_until_ms: u64,
+}
+
+impl Verifier {
+    fn is_due(&self, uid: &str, now_ms: u64) -> bool {
+        self.attempts
+            .get(uid)
+            .is_none_or(|last| last.next_at_ms <= now_ms)
+    }
+
+    /// Whether a chain must be renewed early, so that it can be verified.
+    pub(super) fn is_oversized(&self, uid: &str, chain: &Chain) -> bool {
+        let last = self.attempts.get(uid);
+        last.is_some_and(|last| last.oversized_chain.as_ref() == Some(&chain.directory))
+    }
+
+    /// Queues the tenants that are due, and returns the results so far.
+    pub(super) fn plan(&mut self, uploader: &Uploader, written: &Manifest) -> VerificationStatus {
+        let (time_ms, now_ms) = (uploader.member.time_ms(), uploader.member.monotonic_ms());
+        let age_ms = |at_ms: Option<u64>| at_ms.map_or(u64::MAX, |at| time_ms.abs_diff(at));
+        self.attempts.retain(|uid, _| {
+            written
+                .histories
+                .get(uid)
+                .is_some_and(|it| it.removed.is_none())
+        });
+        let mut due = Vec::from_iter(
+            written
+                .present()
+                .filter(|(uid, _)| self.is_due(uid, now_ms)),
+        );
+        // Retries must not starve other tenants. Among equals, the registry is verified last, so
+        // that the first result covers all tenants.
+        due.sort_by_key(|(uid, history)| {
+            let is_retry = self
+                .attempts
+                .get(*uid)
+                .is_some_and(|last| last.failure.is_some());
+            (!is_retry, age_ms(history.verified_at_ms), *uid != REGISTRY)
+        });
+        self.queue = due.into_iter().map(|(uid, _)| uid.clone()).collect();
+        // New tenants that were not verified yet do not count. Otherwise frequent creations would
+        // keep the result unknown.
+        let is_new = |history: &History| {
+            let created_ms = history.created_at.saturating_mul(1_000);
+            history.verified_at_ms.is_none()
+                && time_ms.abs_diff(created_ms) < uploader.verification_interval_ms()
+        };
+        let counted = written.present().filter(|(_, history)| !is_new(history));
+        let times = counted.map(|(_, history)| history.verified_at_ms);
+        VerificationStatus {
+            at_ms: times.max_by_key(|at_ms| age_ms(*at_ms)).flatten(),
+            failure: self.attempts.values().find_map(|last| last.failure.clone()),
+        }
+    }
+
+    /// Starts the next verification if it may. Returns whether one is running.
+    pub(super) fn poll(&mut self, shared: &Arc<LeaderContext>) -> bool {
+        if let Some(Ok((uid, attempt))) = self.running.try_join_next() {
+            if attempt.oversized_chain.is_some() {
+                // The chain was not downloaded, so it does not count for the rate limit.
+                self.paused_until_ms = 0;
+            }
+            self.attempts.insert(uid, attempt);
+        }
+        let now_ms = shared.uploader.member.monotonic_ms();
+        while self.running.is_empty()
+            && now_ms >= self.paused_until_ms
+            && let Some(uid) = self.queue.pop()
+        {
+            let chain = shared.manifest.lock().newest_chain(&uid).cloned();
+            if let Some(chain) = chain.filter(|it| !it.is_damaged && self.is_due(&uid, now_ms)) {
+                self.paused_until_ms = now_ms + chain.bytes / BYTES_PER_MS;
+                let delay_ms = self
+                    .attempts
+                    .get(&uid)
+                    .map_or(0, |last| last.retry_delay_ms);
+                let shared = shared.clone();
+                self.running.spawn(async move {
+                    let attempt = Box::pin(shared.verify(&uid, chain, delay_ms)).await;
+                    (uid, attempt)
+                });
+            }
+        }
+        !self.running.is_empty()
+    }
+
+    /// Waits for the running verification.
+    #[cfg(test)]
+    pub(super) async fn join(&mut self) {
+        self.attempts
+            .extend(self.running.join_next().await.map(Result::unwrap));
+    }
+}
+
+impl Uploader {
+    fn verification_interval_ms(&self) -> u64 {
+        VERIFICATION_INTERVAL
+            .min(self.options.full_interval)
+            .as_millis() as u64
+    }
+
+    /// The directory for downloads. They cannot be unlinked open files, because a chain may have
+    /// more files than a process can open.
+    pub(super) fn download_directory(&self) -> PathBuf {
+        self.options.directory.join("verification")
+    }
+}
+
+impl LeaderContext {
+    /// Verifies a chain, and notes the result in the next manifest.
+    async fn verify(&self, uid: &str, chain: Chain, last_delay_ms: u64) -> Attempt {
+        let (uploader, interval_ms) = (&self.uploader, self.uploader.verification_interval_ms());
+        let (time_ms, started_ms) = (uploader.member.time_ms(), uploader.member.monotonic_ms());
+        let mut result = self.read_back(uid, &chain).await;
+        let is_damaged = result.as_ref().is_err_and(is_damage);
+        if uid == REGISTRY && result.is_ok() {
+            result = self.update_summaries().await;
+        }
+        if let Some(history) = self.manifest.lock().histories.get_mut(uid) {
+            history.verified_at_ms = result.is_ok().then_some(time_ms).or(history.verified_at_ms);
+            for listed in &mut history.chains {
+                listed.is_damaged |= is_damaged && listed.directory == chain.directory;
+            }
+        }
+        let Err(error) = result else {
+            return Attempt {
+                next_at_ms: started_ms + interval_ms,
+                retry_delay_ms: 0,
+                failure: None,
+                oversized_chain: None,
+            };
+        };
+        let tenant = uploader.tenants.get(TenantId(chain.tenant_id));
+        let name = tenant.as_ref().map(|tenant| tenant.name());
+        uploader.record_failure(name.as_deref().unwrap_or("all"), &error);
+        // If the chain does not fit on the disk but the tenant is much smaller, a new full backup
+        // may fit.
+        let is_oversized = matches!(&error, ArchiveError::Io(it) if it.kind() == io::ErrorKind::StorageFull)
+            && tenant.is_some_and(|tenant| tenant.size_bytes() < chain.bytes / 2);
+        let retry_delay_ms = (2 * last_delay_ms).max(RETRY_DELAY_MIN_MS).min(interval_ms);
+        Attempt {
+            next_at_ms: uploader.member.monotonic_ms() + retry_delay_ms,
+            retry_delay_ms,
+            failure: Some(name.map_or(error.to_string(), |name| format!("tenant {name}: {error}"))),
+            oversized_chain: is_oversized.then_some(chain.directory),
+        }
+    }
+
+    /// Downloads all parts of a chain, and checks that its newest state can be restored.
+    async fn read_back(&self, uid: &str, chain: &Chain) -> Result<(), ArchiveError> {
+        let (archive, directory) = (&self.uploader.archive, self.uploader.download_directory());
+        // The check of an earlier term cannot be cancelled, and may still hold its memory.
+        let permit = self.uploader.verifications.clone().acquire_owned().await;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&directory)?;
+        check_room(&directory, chain.bytes.saturating_mul(DISK_SPACE_FACTOR))?;
+        let parts = archive.parts_of(chain).await?;
+        let download = |at: usize| download_part(archive, chain, &parts[at], &directory);
+        let downloads = stream::iter(0..parts.len()).map(download);
+        let files: Vec<Download> = downloads
+            .buffered(DOWNLOADS_IN_FLIGHT)
+            .try_collect()
+            .await?;
+        let origin = Origin {
+            cluster_id: self.uploader.options.cluster_id,
+            level: self.manifest.lock().level(),
+        };
+        let tenant = (uid != REGISTRY).then_some(TenantId(chain.tenant_id));
+        let check = move || {
+            let _permit = permit;
+            check_contents(
+                parts.iter().zip(files).collect(),
+                origin,
+                tenant,
+                &directory,
+            )
+        };
+        tokio::task::spawn_blocking(check)
+            .await
+            .map_err(io::Error::other)?
+    }
+
+    /// Reads what a restore needs besides chains: the newest manifests, and the last restore.
+    async fn update_summaries(&self) -> Result<(), ArchiveError> {
+        let archive = &self.uploader.archive;
+        let lineage = [self.timeline.clone(), self.manifest.lock().parent.clone()];
+        let mut all = archive.summaries(Some(&lineage[..])).await?;
+        let copy = self.manifest.lock().summaries.get(RESTORES).cloned();
+        match archive.last_restore(copy.as_ref()).await {
+            Ok((0, _)) => {}
+            last => drop(all.insert(
+                RESTORES.to_owned(),
+                last.map(|(number, it)| it.into_summary(number)),
+            )),
+        }
+        let (mut manifest, mut result) = (self.manifest.lock(), Ok(()));
+        manifest.summaries.retain(|name, _| all.contains_key(name));
+        for (name, summary) in all {
+            match summary {
+                Ok(_) if name == self.timeline => {}
+                Ok(summary) => manifest.set_summary(name, summary),
+                // That timeline's cluster ended before its first backup.
+                Err(ArchiveError::NotFound(_)) if name != self.timeline => {}
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+}
+
+/// Checks the newest state in all files of a chain. The registry has no `tenant`.
+fn check_contents(
+    files: Vec<(&Part, Download)>,
+    origin: Origin,
+    tenant: Option<TenantId>,
+    directory: &Path,
+) -> Result<(), ArchiveError> {
+    let Some(tenant) = tenant else {
+        Validator(CopyPath::Archive).registry(&merge::records(&files)?)?;
+        return Ok(());
+    };
+    let (mut snapshot, last) = (TemporaryFile::create(directory)?, files.len() - 1);
+    let state = (last, files[last].0.revision);
+    let other_records = merge::merge(&files, (origin, tenant), state, &mut snapshot)?;
+    drop(files);
+    Transfers::decode(&other_records, tenant)?;
+    Backup::verify(Box::new(snapshot), HashCheck::Skipped, &Progress::default())?;
+    Ok(())
+}
+
+/// Whether the chain is at fault. An outage must not cause full backups.
+fn is_damage(error: &ArchiveError) -> bool {
+    matches!(
+        error,
+        ArchiveError::Object { .. }
+            | ArchiveError::Invalid(_)
+            | ArchiveError::Records(_)
+            | ArchiveError::Contents(BackupError::Record { .. } | BackupError::Contents(_))
+    )
+}

@@ -1,0 +1,45 @@
+//! Backups. Their format is etcd's database file, so that etcd's tools open those of Holdfast, and
+//! Holdfast opens those of etcd (`docs/internals/formats.md`, "Backups").
+//!
+//! [`write`] makes the file of one tenant. [`Backup`] verifies a file, and turns it into the rows
+//! and state records of a store. This module must not know about clients, members or raft.
+//!
+//! A backup is foreign input. It is never mapped into memory, no page is read twice in one pass,
+//! and an error names its page.
+
+pub mod bolt;
+mod buckets;
+mod contents;
+mod elements;
+pub mod encryption;
+mod error;
+mod etcd_directory;
+mod export;
+mod fields;
+mod file;
+mod for_import;
+mod import;
+mod in_order;
+mod key_service;
+mod platform;
+mod progress;
+mod rows;
+mod spare_file;
+mod summary;
+mod temporary_file;
+mod users;
+pub mod wal;
+
+pub use bolt::ReadAt;
+pub use contents::{BumpError, Contents, Format, REVISION_MAX};
+pub use error::BackupError;
+pub use export::{ExportError, Origin, write, write_rows};
+pub use file::{Backup, HashCheck, append_hash};
+pub use for_import::{LOST_REVOCATIONS_WARNING, LeaseTimes, Role, User, Users, revocation_to_wire};
+pub use holdfast_state::{HELD_BYTES_MAX, ROW_OVERHEAD_BYTES};
+pub use in_order::Layout;
+pub use platform::{OtherTenant, Platform, PlatformError};
+pub use progress::{Progress, with_progress};
+pub use spare_file::{SpareFile, check_room};
+pub use summary::SnapshotSummary;
+pub use temporary_file::TemporaryFile;
