@@ -28,22 +28,26 @@
 //! * The *hub* delivers the events of applied commands to watches. The *inbox* is its queue.
 
 mod command;
+mod group_state;
 mod kv;
 mod leases;
 mod machine;
 mod membership;
 mod records;
-mod registry;
 pub mod request;
 mod serving;
-mod tenant;
-mod tenants;
+mod tenant_registry;
+mod tenant_state;
 mod transfer;
 pub mod watch;
 
 pub use command::{
     Command, DecodeError, MAX_TXN_DEPTH, SUBJECT_BYTES_MAX, caller_bytes, caller_from_bytes,
 };
+pub use group_state::Tenants;
+pub use group_state::hash::KvHash;
+pub use group_state::purged::PurgedData;
+pub use group_state::verification::{TenantHashes, Verification};
 pub use kv::bounds::{APPLIED_ROWS_MAX, RESPONSE_BYTES_MAX, ROW_OVERHEAD_BYTES};
 pub use kv::own_puts::TxnPuts;
 pub use leases::owners::GrantReservation;
@@ -67,13 +71,6 @@ pub use records::renumbered_key;
 pub use records::stored_tenant::StoredTenant;
 pub use records::tenant_records::{TenantRecords, stored_revision};
 pub use records::timeline::Timeline;
-pub use registry::{
-    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, InvalidOwner,
-    KEPT_FOR_EVER, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, REGISTRY_ID,
-    Registration, Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError,
-    TenantLimit, TenantLimits, TenantMode, TenantOwner, TenantRecord, TenantUid, TenantUpdate,
-    registry_record_tenant,
-};
 pub use request::response::{
     ALARMS_MAX, Alarm, AlarmKind, CommandResponse, DeferredResponse, DeleteResponse, PutResponse,
     RangeResponse, Refusal, ResponseSize, StepResponse, TxnResponse,
@@ -81,23 +78,26 @@ pub use request::response::{
 pub use request::validate::{validate_put, validate_txn};
 pub use serving::state::ServingState;
 pub use serving::table::RequestKind;
-pub use tenant::Tenant;
-pub use tenant::admission::KeyReservation;
-pub use tenant::alarms::Alarms;
-pub use tenant::index::{IndexPin, TenantIndex};
-pub use tenant::key_bytes::KeyBytesReservation;
-pub use tenant::lag::Lag;
-pub use tenant::quarantine::{Quarantine, QuarantineCause, QuarantineReport};
-pub use tenant::quota::{
+pub use tenant_registry::{
+    CLIENT_CA_BYTES_MAX, CLIENT_CAS_MAX, ClientCa, DEFAULT_LIMITS, DEFAULT_TENANT, InvalidOwner,
+    KEPT_FOR_EVER, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, REGISTRY_ID,
+    Registration, Registry, TENANT_NAME_BYTES_MAX, TENANTS_MAX, TenantChange, TenantError,
+    TenantLimit, TenantLimits, TenantMode, TenantOwner, TenantRecord, TenantUid, TenantUpdate,
+    registry_record_tenant,
+};
+pub use tenant_state::Tenant;
+pub use tenant_state::admission::KeyReservation;
+pub use tenant_state::alarms::Alarms;
+pub use tenant_state::index::{IndexPin, TenantIndex};
+pub use tenant_state::key_bytes::KeyBytesReservation;
+pub use tenant_state::lag::Lag;
+pub use tenant_state::quarantine::{Quarantine, QuarantineCause, QuarantineReport};
+pub use tenant_state::quota::{
     LEASE_QUOTA_BYTES, SpaceRefusal, SpaceReservation, put_quota_bytes, txn_quota_bytes,
 };
-pub use tenant::serving::Serving;
-pub use tenant::space::RowBytes;
-pub use tenant::watches::Watches;
-pub use tenants::Tenants;
-pub use tenants::hash::KvHash;
-pub use tenants::purged::PurgedData;
-pub use tenants::verification::{TenantHashes, Verification};
+pub use tenant_state::serving::Serving;
+pub use tenant_state::space::RowBytes;
+pub use tenant_state::watches::Watches;
 pub use transfer::export::Export;
 pub use transfer::import::{
     HELD_BYTES_MAX, HeldRows, IMPORT_ITEMS_MAX, IMPORT_SOURCE_BYTES_MAX, ImportError,

@@ -2,7 +2,7 @@
 //! upgrade, a command must not be proposed before all members can decode it.
 
 use super::Command;
-use crate::registry::{Move, MoveStep, TenantChange, TenantLimit, TenantUpdate};
+use crate::tenant_registry::{Move, MoveStep, TenantChange, TenantLimit, TenantUpdate};
 use crate::transfer::import::ImportStep;
 use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::AuthChange;

@@ -17,9 +17,9 @@ pub(crate) use import::{
 
 use crate::membership::MemberVersion;
 use crate::membership::token_key::TokenKeyRecord;
-use crate::registry::{Registration, TenantChange};
 use crate::request::response::Alarm;
 use crate::request::{DeleteRange, Put, Txn};
+use crate::tenant_registry::{Registration, TenantChange};
 use crate::transfer::import::ImportStep;
 use crate::transfer::rollback::RollbackStep;
 use bytes::Bytes;

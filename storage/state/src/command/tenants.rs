@@ -4,7 +4,7 @@ use super::DecodeError;
 use super::callers::{decode_revocations, encode_revocations, take_text};
 use super::codec::take_list;
 use crate::records::timeline::Timeline;
-use crate::registry::{
+use crate::tenant_registry::{
     ClientCa, Move, MovePhase, MoveStep, Registration, TenantChange, TenantLimit, TenantLimits,
     TenantMode, TenantOwner, TenantRecord, TenantUid, TenantUpdate, record,
 };

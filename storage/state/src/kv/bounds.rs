@@ -20,7 +20,7 @@ pub(crate) const VALUES_BYTES_MAX: u64 = 1 << 30;
 pub(crate) const KEPT_BYTES_MAX: u64 = 16 << 20;
 
 /// Maximum rows that a command reads for its response while it is applied. Further rows are
-/// *deferred*: they are read afterwards (`tenants/deferred.rs`).
+/// *deferred*: they are read afterwards (`group_state/deferred.rs`).
 pub const APPLIED_ROWS_MAX: u64 = 32;
 
 /// A command also defers further rows once its response has this many bytes.

@@ -5,10 +5,10 @@
 //! each tenant may hold only a weighted *share* of that limit, and each owner a share of its
 //! tenant's. A share shrinks as the others hold more; [`Threshold`] has the formula.
 
-use crate::registry::TenantLimit;
 use crate::request::response::{AlarmKind, Refusal};
 use crate::serving::table::RequestKind;
-use crate::tenant::Tenant;
+use crate::tenant_registry::TenantLimit;
+use crate::tenant_state::Tenant;
 use bytes::Bytes;
 use holdfast_auth::{Caller, UserId};
 use holdfast_runtime::shares::{Flow, Threshold, Weight};

@@ -8,7 +8,7 @@
 use crate::command::Command;
 use crate::request::response::Refusal;
 use crate::request::{Op, Put, Txn};
-use crate::tenant::Tenant;
+use crate::tenant_state::Tenant;
 use bytes::Bytes;
 use holdfast_storage::lease::LeaseTable;
 use std::collections::{HashMap, HashSet};

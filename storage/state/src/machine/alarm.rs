@@ -1,10 +1,10 @@
 //! Alarms: raising and clearing them.
 
 use super::executor::{Executor, Outcome};
+use crate::group_state::Tenants;
 use crate::records::{BY_QUOTA, alarm_key};
 use crate::request::response::{ALARMS_MAX, Alarm, AlarmKind, Refusal};
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
+use crate::tenant_state::Tenant;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::Change;

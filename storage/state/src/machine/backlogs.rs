@@ -12,9 +12,9 @@
 use super::executor::{Applied, ApplyError, Executor, unless_quarantined};
 use super::panic_context::PanicContext;
 use super::queued::{CommandPosition, QueuedCommand};
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
-use crate::tenants::verification::TenantScan;
+use crate::group_state::Tenants;
+use crate::group_state::verification::TenantScan;
+use crate::tenant_state::Tenant;
 use futures::channel::oneshot;
 use holdfast_storage::TenantId;
 use holdfast_storage::lease::Millis;

@@ -3,11 +3,11 @@
 use crate::command::Command;
 use crate::leases::reservation::collect_leases;
 use crate::leases::rules::LeaseUse;
-use crate::registry::TenantChange;
 use crate::request::Txn;
 use crate::request::response::{AlarmKind, Refusal};
-use crate::tenant::Tenant;
-use crate::tenant::alarms::Alarms;
+use crate::tenant_registry::TenantChange;
+use crate::tenant_state::Tenant;
+use crate::tenant_state::alarms::Alarms;
 use crate::transfer::import::ImportStep;
 use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::{Access, Caller, Denied, Policy};

@@ -4,14 +4,14 @@
 
 use super::inline::{self, LONG_COST};
 use crate::command::Command;
+use crate::group_state::Tenants;
 use crate::kv::bounds::ROW_COST;
 use crate::kv::read;
 use crate::kv::read::ResponseLimit;
 use crate::kv::read_cost::{CountedKeys, TxnReads, VISITS_PER_COST, changed_keys, keys};
 use crate::leases::reservation::attached_leases;
 use crate::request::{Op, Operand, Put, Txn};
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
+use crate::tenant_state::Tenant;
 use crate::transfer::import::{IMPORT_ITEMS_MAX, ImportStep};
 use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::{AuthChange, Caller, KeyRange};

@@ -8,7 +8,7 @@ use crate::records::tenant_records::TenantRecords;
 use crate::records::{auth_key, lease_key, record_key};
 use crate::request::response::{CommandResponse, Refusal};
 use crate::serving::state::ServingState;
-use crate::tenant::Tenant;
+use crate::tenant_state::Tenant;
 use crate::transfer::import::{
     HELD_BYTES_MAX, HeldRows, ImportError, ImportProgress, ImportSource, ImportStep,
 };

@@ -10,7 +10,7 @@ use crate::command::Command;
 use crate::kv::read;
 use crate::kv::read_cost::keys;
 use crate::request::{Op, Operand, Txn};
-use crate::tenant::Tenant;
+use crate::tenant_state::Tenant;
 use holdfast_auth::KeyRange;
 use std::sync::atomic::Ordering;
 

@@ -9,11 +9,11 @@
 use super::Machine;
 use super::queued::QueuedCommand;
 use super::restore::{StoredCopy, StoredState};
+use crate::group_state::Tenants;
 use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
 use crate::records::error::RestoreError;
-use crate::tenant::{Tenant, TenantState};
-use crate::tenants::Tenants;
+use crate::tenant_state::{Tenant, TenantState};
 use crate::watch::{AuthNotice, Message, PermissionChange};
 use holdfast_storage::backend::{IncomingStore, ReplaceError};
 use holdfast_storage::lease::Millis;

@@ -3,7 +3,7 @@
 use super::executor::{Executor, Outcome};
 use crate::records::{lease_key, record_key};
 use crate::request::response::{CommandResponse, Refusal};
-use crate::tenant::Tenant;
+use crate::tenant_state::Tenant;
 use bytes::Bytes;
 use holdfast_auth::Caller;
 use holdfast_storage::lease::{Millis, Owner};

@@ -38,12 +38,12 @@ pub use queued::CommandPosition;
 pub use repair::{Repair, RepairError, RepairedState};
 
 use crate::command::Command;
-use crate::registry::TenantError;
+use crate::group_state::Tenants;
+use crate::group_state::verification::TenantScan;
 use crate::request::response::{CommandResponse, Refusal};
-use crate::tenant::Tenant;
-use crate::tenant::space::RowBytes;
-use crate::tenants::Tenants;
-use crate::tenants::verification::TenantScan;
+use crate::tenant_registry::TenantError;
+use crate::tenant_state::Tenant;
+use crate::tenant_state::space::RowBytes;
 use backlogs::{Responder, Work};
 use bytes::Bytes;
 use executor::{Executor, unless_quarantined};

@@ -1,6 +1,6 @@
 //! Lets the report of a panic name the tenant whose command caused it.
 
-use crate::tenant::Tenant;
+use crate::tenant_state::Tenant;
 use std::cell::Cell;
 use std::sync::Arc;
 

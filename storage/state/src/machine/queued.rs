@@ -5,13 +5,13 @@
 //! state.
 
 use crate::command::Command;
+use crate::group_state::Tenants;
 use crate::records::error::{RestoreError, damaged};
 use crate::records::{Records, record_key, with_prefix};
-use crate::registry::TenantLimit;
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
+use crate::tenant_registry::TenantLimit;
+use crate::tenant_state::Tenant;
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_storage::{RecordKind, TenantId};
 

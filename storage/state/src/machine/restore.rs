@@ -6,6 +6,7 @@ use super::cost::INLINE_COST_MAX;
 use super::executor::Executor;
 use super::members::{stored_abandoned_term, stored_members, stored_or_founding};
 use super::queued::{CommandPosition, QueuedCommand};
+use crate::group_state::Tenants;
 use crate::machine::options::MachineOptions;
 use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
@@ -16,12 +17,11 @@ use crate::records::{
     ABANDONED_GROUP, LEVEL, MEMBER, REMOVED, Records, TIMELINE, TOKEN_KEY, record_key,
     revision_record, with_prefix,
 };
-use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
-use crate::tenant::index::{Index, Indexes, attach_keys, build_index};
-use crate::tenant::quarantine::QuarantineCause;
-use crate::tenant::space::RowBytes;
-use crate::tenant::{Shared, Tenant, TenantState};
-use crate::tenants::Tenants;
+use crate::tenant_registry::{LAST_TENANT, LIMITS, Registry, TENANT};
+use crate::tenant_state::index::{Index, Indexes, attach_keys, build_index};
+use crate::tenant_state::quarantine::QuarantineCause;
+use crate::tenant_state::space::RowBytes;
+use crate::tenant_state::{Shared, Tenant, TenantState};
 use crate::transfer::reset::initial_users;
 use crate::transfer::rollback::STAGING_BIT;
 use crate::transfer::transfers::Transfers;

@@ -11,7 +11,7 @@ use crate::records::error::RestoreError;
 use crate::records::record_key;
 use crate::request::response::Refusal;
 use crate::request::{DeleteRange, Put};
-use crate::tenant::Tenant;
+use crate::tenant_state::Tenant;
 use crate::transfer::import::{ImportError, ImportSource};
 use crate::transfer::rollback::{
     PARTS_MAX, Rollback, RollbackPart, RollbackPhase as Phase, RollbackStep, staging_id,

@@ -2,16 +2,16 @@
 
 use super::{Machine, Outcome};
 use crate::command::Command;
+use crate::group_state::purged::PurgedData;
 use crate::records::{auth_key, record_key};
-use crate::registry::{
-    Registration, TenantChange, TenantEffect, TenantError, TenantLimits, TenantRecord,
-};
 use crate::request::response::{CommandResponse, Refusal};
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
-use crate::tenant::index::Index;
-use crate::tenant::{Tenant, TenantState};
-use crate::tenants::purged::PurgedData;
+use crate::tenant_registry::{
+    Registration, TenantChange, TenantEffect, TenantError, TenantLimits, TenantRecord,
+};
+use crate::tenant_state::index::Index;
+use crate::tenant_state::{Tenant, TenantState};
 use crate::transfer::import::{ImportSource, ImportStep};
 use crate::transfer::reset::{ResetTenant, initial_users};
 use crate::watch::{AuthNotice, Message, PermissionChange};

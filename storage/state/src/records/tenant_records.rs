@@ -6,8 +6,8 @@ use crate::records::{
     BY_QUOTA, Records, alarm_bit, alarm_key, auth_key, key_suffix, lease_key, record_key,
     revision_record, with_prefix,
 };
-use crate::registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use crate::request::response::{Alarm, AlarmKind};
+use crate::tenant_registry::{LAST_TENANT, LIMITS, Registry, TENANT};
 use bytes::Bytes;
 use holdfast_auth::AuthState;
 use holdfast_storage::backend::StoreView;

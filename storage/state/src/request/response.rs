@@ -3,7 +3,7 @@
 use crate::kv::bounds::row_bytes;
 use crate::kv::row_pins::RowPin;
 use crate::membership::Membership;
-use crate::registry::{TenantError, TenantRecord};
+use crate::tenant_registry::{TenantError, TenantRecord};
 use crate::transfer::import::ImportError;
 use holdfast_auth::{AuthError, Denied};
 use holdfast_storage::backend::ReadError;

@@ -4,9 +4,9 @@
 //! rows for them. Changing such a row needs a new format level.
 
 use crate::command::Command;
-use crate::registry::TenantError;
 use crate::request::response::Refusal;
 use crate::serving::state::ServingState;
+use crate::tenant_registry::TenantError;
 use crate::transfer::import::{ImportError, ImportStep};
 use crate::transfer::rollback::RollbackStep;
 use holdfast_auth::{AuthChange, Caller};

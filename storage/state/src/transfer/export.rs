@@ -1,13 +1,13 @@
 //! Reads a tenant for a move: the steps that copy it, and the checksums that compare both copies.
 
+use crate::group_state::Tenants;
 use crate::kv::row_pins::RowPin;
 use crate::membership::stored_level;
 use crate::records::contents::CopyPath;
 use crate::records::stored_tenant::StoredTenant;
 use crate::records::tenant_records::TenantRecords;
 use crate::request::response::Refusal;
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
+use crate::tenant_state::Tenant;
 use crate::transfer::import::ImportStep;
 use crate::transfer::steps::{RowHash, RowSteps, encode_records, final_steps};
 use crate::transfer::validator::{InvalidContents, Validator};

@@ -8,9 +8,9 @@
 use crate::records::contents::CopyPath;
 use crate::records::error::RestoreError;
 use crate::records::tenant_records::TenantRecords;
-use crate::registry::{Registry, TenantRecord, check_name};
 use crate::request::response::ALARMS_MAX;
 use crate::serving::state::ServingState;
+use crate::tenant_registry::{Registry, TenantRecord, check_name};
 use crate::transfer::import::{HELD_BYTES_MAX, IMPORT_SOURCE_BYTES_MAX, ImportStep};
 use crate::transfer::transfers::Transfers;
 use bytes::Bytes;

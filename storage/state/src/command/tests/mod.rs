@@ -5,8 +5,8 @@ mod strategies;
 use super::entry::COMPACT;
 use super::*;
 use crate::AlarmKind;
-use crate::registry::{TenantLimit, TenantMode};
 use crate::request::{Compare, Op, Operand, Order, Range, Relation, RevisionFilter, SortTarget};
+use crate::tenant_registry::{TenantLimit, TenantMode};
 use crate::{ClientCa, TenantUid};
 use holdfast_auth::Caller;
 use holdfast_auth::{

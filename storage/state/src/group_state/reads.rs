@@ -1,14 +1,14 @@
 //! The reads of clients.
 
 use crate::command::Command;
+use crate::group_state::Tenants;
 use crate::kv::bounds::KEPT_BYTES_MAX;
 use crate::kv::read;
 use crate::kv::read::Rows;
 use crate::kv::txn;
 use crate::request::response::{RangeResponse, Refusal, TxnResponse};
 use crate::request::{Order, Range, Txn};
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
+use crate::tenant_state::Tenant;
 use holdfast_auth::KeyRange;
 use holdfast_storage::mvcc::Snapshot;
 use holdfast_storage::{Revision, TenantId};

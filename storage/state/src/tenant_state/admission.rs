@@ -3,10 +3,10 @@
 use crate::command::Command;
 use crate::kv::read_cost::{CountedKeys, changed_keys, check_visits, keys};
 use crate::leases::reservation::{LeaseReservation, attached_leases};
-use crate::registry::TenantLimit;
 use crate::request::response::Refusal;
 use crate::request::{Op, Put, Txn};
-use crate::tenant::Tenant;
+use crate::tenant_registry::TenantLimit;
+use crate::tenant_state::Tenant;
 use crate::transfer::import::ImportStep;
 use bytes::Bytes;
 use holdfast_auth::Caller;

@@ -3,8 +3,8 @@
 //! The backup uploads a tenant's users, leases and other records only after a change. Comparing a
 //! log index saves it from reading the records of all tenants.
 
+use crate::group_state::Tenants;
 use crate::records::stored_tenant::tenant_of_backed_up_record;
-use crate::tenants::Tenants;
 use holdfast_storage::{Change, TenantId};
 
 impl Tenants {

@@ -1,12 +1,12 @@
 //! The rows of applied entries, for readers and the watch hub, even while another entry is being
 //! applied.
 
+use crate::group_state::Tenants;
 use crate::kv::read::{ResponseLimit, Rows};
 use crate::kv::txn;
-use crate::registry::TenantLimit;
 use crate::request::response::Refusal;
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
+use crate::tenant_registry::TenantLimit;
+use crate::tenant_state::Tenant;
 use crate::watch::{History, may_watch};
 use holdfast_auth::{Caller, Denied, KeyRange};
 use holdfast_storage::{Revision, Row, TenantId};

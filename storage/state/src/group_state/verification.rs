@@ -6,9 +6,9 @@
 use crate::kv::etcd_row::encode_as_etcd;
 use crate::records::error::RestoreError;
 use crate::records::tenant_records::TenantRecords;
-use crate::tenant::index::build_index;
-use crate::tenant::quarantine::QuarantineCause;
-use crate::tenant::{Tenant, hash_of_auth};
+use crate::tenant_state::index::build_index;
+use crate::tenant_state::quarantine::QuarantineCause;
+use crate::tenant_state::{Tenant, hash_of_auth};
 use futures::channel::oneshot;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::mvcc::{Mvcc, Snapshot};

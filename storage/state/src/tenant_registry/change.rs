@@ -6,7 +6,7 @@ use super::{
     TenantOwner, TenantRecord, TenantUid, check_name, record,
 };
 use crate::records::timeline::Timeline;
-use crate::registry::{AppliedChange, TenantEffect};
+use crate::tenant_registry::{AppliedChange, TenantEffect};
 use holdfast_auth::Revocation;
 use holdfast_storage::{Change, TenantId};
 use std::sync::Arc;

@@ -2,10 +2,10 @@
 //! data, however much compacted data each has removed. It is computed like etcd's, so the same
 //! history has the same hash there.
 
+use crate::group_state::Tenants;
 use crate::kv::etcd_row::encode_as_etcd;
 use crate::request::response::Refusal;
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
+use crate::tenant_state::Tenant;
 use holdfast_storage::mvcc::{KeySpan, View};
 use holdfast_storage::{Revision, Row};
 

@@ -1,6 +1,6 @@
 //! Finds the data that removed tenants have left in the store.
 
-use crate::tenants::Tenants;
+use crate::group_state::Tenants;
 use holdfast_storage::backend::ReadError;
 use holdfast_storage::{Change, TenantId};
 

@@ -15,17 +15,17 @@ pub(crate) mod space;
 
 use crate::leases::TenantLeases;
 use crate::leases::shares::LeaseTotals;
-use crate::registry::{
+use crate::request::response::Alarm;
+use crate::tenant_registry::{
     DEFAULT_TENANT, LimitsInUse, TenantLimit, TenantLimits, TenantRecord, TenantUid,
 };
-use crate::request::response::Alarm;
-use crate::tenant::alarms::Alarms;
-use crate::tenant::index::{Index, Indexes, TenantIndex};
-use crate::tenant::lag::Lag;
-use crate::tenant::quarantine::{Quarantine, Quarantines};
-use crate::tenant::serving::Serving;
-use crate::tenant::space::{RowBytes, Space};
-use crate::tenant::watches::Watches;
+use crate::tenant_state::alarms::Alarms;
+use crate::tenant_state::index::{Index, Indexes, TenantIndex};
+use crate::tenant_state::lag::Lag;
+use crate::tenant_state::quarantine::{Quarantine, Quarantines};
+use crate::tenant_state::serving::Serving;
+use crate::tenant_state::space::{RowBytes, Space};
+use crate::tenant_state::watches::Watches;
 use crate::transfer::transfers::Transfers;
 use bytes::Bytes;
 use holdfast_auth::AuthState;

@@ -4,13 +4,13 @@
 //! tenants are dropped, the least recently used first, and the next request rebuilds them from the
 //! store.
 
+use crate::group_state::Tenants;
 use crate::request::response::Refusal;
 use crate::serving::state::ServingState;
 use crate::serving::table::RequestKind;
-use crate::tenant::Tenant;
-use crate::tenant::index::{Index, IndexSummary, attach_keys, build_index};
-use crate::tenant::quarantine::QuarantineCause;
-use crate::tenants::Tenants;
+use crate::tenant_state::Tenant;
+use crate::tenant_state::index::{Index, IndexSummary, attach_keys, build_index};
+use crate::tenant_state::quarantine::QuarantineCause;
 use holdfast_storage::TenantId;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::mvcc::{Mvcc, Snapshot};

@@ -9,13 +9,13 @@ pub(crate) mod reads;
 pub(crate) mod verification;
 
 use crate::command::Command;
+use crate::group_state::verification::{TenantScan, Verification};
 use crate::membership::Membership;
 use crate::membership::token_key::TokenKeyRecord;
-use crate::registry::Registry;
 use crate::request::response::Refusal;
-use crate::tenant::quarantine::QuarantineCause;
-use crate::tenant::{Shared, Tenant};
-use crate::tenants::verification::{TenantScan, Verification};
+use crate::tenant_registry::Registry;
+use crate::tenant_state::quarantine::QuarantineCause;
+use crate::tenant_state::{Shared, Tenant};
 use crate::watch::Inbox;
 use futures::channel::oneshot;
 use holdfast_auth::Caller;

@@ -8,7 +8,7 @@ use crate::kv::read;
 use crate::kv::row_pins::{RowPin, RowPins};
 use crate::records::error::RestoreError;
 use crate::request::response::Refusal;
-use crate::tenant::space::RowBytes;
+use crate::tenant_state::space::RowBytes;
 use holdfast_auth::KeyRange;
 use holdfast_storage::backend::{RowHeaders, Store};
 use holdfast_storage::lease::LeaseTable;

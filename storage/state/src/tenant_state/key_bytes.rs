@@ -4,10 +4,10 @@
 //! the limit is checked before a command enters the log, and never when it is applied.
 
 use crate::command::Command;
-use crate::registry::TenantLimit;
 use crate::request::response::Refusal;
-use crate::tenant::Tenant;
-use crate::tenant::admission::visit_puts;
+use crate::tenant_registry::TenantLimit;
+use crate::tenant_state::Tenant;
+use crate::tenant_state::admission::visit_puts;
 use crate::transfer::import::ImportStep;
 use crate::transfer::rollback::{RollbackPart, RollbackStep};
 use holdfast_storage::mvcc::KeySpan;

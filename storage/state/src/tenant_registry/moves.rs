@@ -5,9 +5,9 @@
 //! writes.
 
 use super::{Registry, TenantError, TenantRecord, TenantUid, check_name, record};
-use crate::registry::move_state::{Move, MovePhase};
-use crate::registry::{AppliedChange, KEPT_FOR_EVER, TenantEffect, TenantMode};
 use crate::serving::state::ServingState;
+use crate::tenant_registry::move_state::{Move, MovePhase};
+use crate::tenant_registry::{AppliedChange, KEPT_FOR_EVER, TenantEffect, TenantMode};
 use MovePhase::{Aborted, Aborting, Copying, Fenced, Following, Moved, Received, Receiving};
 use holdfast_storage::TenantId;
 use holdfast_storage::planted::{Defect, is_planted};

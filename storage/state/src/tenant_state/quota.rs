@@ -9,10 +9,10 @@
 //! that is 10 MB on each.
 
 use crate::command::Command;
+use crate::group_state::Tenants;
 use crate::kv::bounds::KEPT_BYTES_MAX;
 use crate::request::{Op, Put, Txn};
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
+use crate::tenant_state::Tenant;
 use holdfast_auth::Caller;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

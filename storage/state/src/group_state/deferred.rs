@@ -5,10 +5,10 @@
 //! the revisions of the rest. The member that serves the client reads those *deferred* rows
 //! afterwards. A pin keeps them from being pruned until then.
 
+use crate::group_state::Tenants;
 use crate::kv::read::Rows;
 use crate::request::response::{CommandResponse, DeferredResponse, Refusal, StepResponse};
-use crate::tenant::Tenant;
-use crate::tenants::Tenants;
+use crate::tenant_state::Tenant;
 use holdfast_storage::Row;
 
 impl Tenants {
