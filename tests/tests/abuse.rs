@@ -6,11 +6,11 @@ use crate::http2::{
     frames::{Attacker, grpc, unary},
     target::{Cost, Target},
 };
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Server, ServerOptions, holdfast_only,
     wire::{get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::Duration;
 
 /// After this time without progress, an attacker continues with its next stream.

@@ -11,7 +11,7 @@ use crate::{
     },
     kubernetes::BUILD_FLAGS,
 };
-use holdfast_tests::{go_build, holdfast_only};
+use holdfast_harness::{go_build, holdfast_only};
 use std::{env, fs, path::Path};
 
 const PAGE: &str = "docs/tutorials/connect-an-application.md";

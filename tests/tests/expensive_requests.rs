@@ -2,13 +2,13 @@
 //! clients.
 
 use crate::tenants::limits::limit;
-use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, peak_rss_bytes, put_delay,
     soon, unread_response,
     wire::{CompareOperand, IntoOp, b, cmp, del_range, get, put, txn},
     within,
 };
+use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use prost::Message;
 use std::time::Duration;
 use tonic::Code;

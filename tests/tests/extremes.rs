@@ -1,11 +1,11 @@
 //! Extreme values that normal clients do not send: each gets a response, and none crashes the
 //! server.
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Server, holdfast_only, soon,
     wire::{self, get, range},
 };
+use holdfast_proto::etcdserverpb as pb;
 
 async fn in_time<F: Future>(call: F) -> F::Output {
     soon("a response", call).await

@@ -1,7 +1,7 @@
 //! Short runs of the commands of `holdfast-bench`, which checks the responses and events of its
 //! loads. `hostile` runs a few small attacks, and with `HOLDFAST_FULL=1` all of them.
 
-use holdfast_tests::{
+use holdfast_harness::{
     Server,
     cluster::{Cluster, ClusterOptions, Tenant},
     full_size, holdfast_only, reference_etcd, server_binary, wire,

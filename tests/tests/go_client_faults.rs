@@ -5,7 +5,7 @@
 //! that is checked. Speed is a matter for `holdfast-bench faults`.
 
 use crate::go_clients::GoClients;
-use holdfast_tests::{
+use holdfast_harness::{
     cluster::{Cluster, ClusterOptions, Link, Tenant},
     fault_disk::{Fault, FaultDisk, Injected},
     go_build, holdfast_only,

@@ -7,7 +7,7 @@
 //! spare CPU time. With `HOLDFAST_TEST_SERVER=/usr/bin/etcd`, the test runs on a real etcd (3.6 or
 //! later), and its report is printed but not checked.
 
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, Log, PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, full_size, go_build, is_reference, password_of,

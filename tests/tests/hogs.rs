@@ -7,14 +7,14 @@ use crate::http2::{
     target::{Cost, Target},
 };
 use futures::StreamExt;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, RawWatch, Server, ServerOptions, cpu_time, eventually, holdfast_only, http_get,
     put_delay,
     security::sample,
     soon, watch_key,
     wire::{IntoOp, always, get, put, range},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::Duration;
 
 const TXN: &str = "/etcdserverpb.KV/Txn";

@@ -8,7 +8,7 @@
 //! `KUBE_APISERVER_BIN` names a real `kube-apiserver` to use instead.
 
 use holdfast_certs::testing::{TestCa, TestLeaf};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, PATIENCE, Proxy, Route, Running, Server, ServerOptions,
     access::{binding, merging, trusting},
     bad_token, denied, eventually, free_port, go_build, holdfast_only, outcome, reference_etcd,

@@ -1,6 +1,6 @@
 //! Black-box tests of the real programs. CONTRIBUTING.md, "Build and test", describes the tiers.
 //!
-//! The harness is the crate `holdfast_tests` in `tests/src`. Its documentation introduces the
+//! The harness is the crate `holdfast_harness` in `tests/support/harness/src`. Its documentation introduces the
 //! servers, clients and tenants that all modules use.
 
 #![expect(

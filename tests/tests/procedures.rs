@@ -9,7 +9,7 @@ use crate::handbook::{
     page::{MACHINES, Step},
     site::Site,
 };
-use holdfast_tests::{full_size, holdfast_only};
+use holdfast_harness::{full_size, holdfast_only};
 use std::{
     collections::BTreeSet,
     fs,

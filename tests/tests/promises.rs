@@ -11,7 +11,7 @@ fn read(path: &str) -> String {
 fn exists(line: &str) -> bool {
     if let Some((test, suite)) = line.split_once(" (") {
         let field = format!("name: {:?},", suite.trim_end_matches(')'));
-        return read("tests/xtask/src/suites.rs").contains(&field) && exists(test);
+        return read("tests/support/xtask/src/suites.rs").contains(&field) && exists(test);
     }
     match line.split_once("::") {
         Some((file, name)) => tests_of(&root().join(file)).contains(name),

@@ -1,12 +1,12 @@
 //! Reads the keys of a data directory with the root key of the harness.
 
 use holdfast_config::KeySource;
+use holdfast_harness::encryption_key_flag;
 use holdfast_kms::RootKeys;
 use holdfast_storage::{
     disk::RealDisk,
     keyring::{KEYRING_FILES, KeyOwner, Keyring, LockedKeyring},
 };
-use holdfast_tests::encryption_key_flag;
 use std::{fs, path::Path};
 
 /// Opens a copy of the keyring, so that the member may keep running. `None` if the directory is not

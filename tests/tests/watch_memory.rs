@@ -1,13 +1,13 @@
 //! Watches with previous values. A small delete can cause very large responses, a separate one for
 //! each watch.
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_proto::mvccpb::{Event, event::EventType};
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, RawWatch, Server, ServerOptions, holdfast_only, peak_rss_bytes, put_delay, rss_bytes,
     watch_prefix,
     wire::{get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::mvccpb::{Event, event::EventType};
 use std::time::Duration;
 
 const MIB: u64 = 1 << 20;

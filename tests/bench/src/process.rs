@@ -22,7 +22,7 @@ impl Usage {
             let kibibytes = field(*pid, "smaps_rollup", "Pss:")
                 .with_context(|| format!("process {pid} has exited, or belongs to another user"))?;
             sum.memory_bytes += kibibytes << 10;
-            sum.cpu += holdfast_tests::cpu_time(*pid);
+            sum.cpu += holdfast_harness::cpu_time(*pid);
         }
         Ok(sum)
     }

@@ -1,7 +1,7 @@
 //! The command line.
 
 use anyhow::{Result, bail};
-use holdfast_tests::security::jwt::now;
+use holdfast_harness::security::jwt::now;
 use std::{path::PathBuf, time::Duration};
 
 /// Runs two clusters under traffic, faults and operations, and checks what clients see.

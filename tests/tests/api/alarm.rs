@@ -7,11 +7,11 @@
 )]
 
 use etcd_client::{AlarmAction, AlarmType};
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, Server, ServerOptions, http_get, is_reference, refused, refused_by,
     wire::{IntoOp, always, del, del_range, everything, exists, get, put, revision, txn},
 };
+use holdfast_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction as Action;
 use tonic::Code;
 

@@ -1,12 +1,12 @@
 //! Compaction (docs/internals/etcd-behaviour.md §3.6).
 
 use etcd_client::{CompactionOptions, GetOptions, WatchOptions};
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     RawWatch, Server, ServerOptions, SharedServer, event_text, eventually, refused, refused_by,
     watch_key,
     wire::{del, everything, get, keys, put, revision, values},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::Duration;
 use tonic::Code;
 

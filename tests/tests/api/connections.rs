@@ -6,11 +6,11 @@
 )]
 
 use bytes::Bytes;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, ServerOptions, eventually, free_port, holdfast_only, http_get, rss_bytes,
     wire::{get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
 use http::HeaderValue;
 use prost::Message;
 use std::time::Duration;

@@ -6,12 +6,12 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, RawWatch, Server, ServerOptions, eventually, free_port, http_get, http_request,
     watch_key,
     wire::{get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::collections::BTreeMap;
 
 #[tokio::test]
@@ -300,7 +300,7 @@ async fn the_metrics_listener_serves_metrics_and_health_pages() {
 
 #[tokio::test]
 async fn requests_log_writes_hashes_and_compactions_are_measured() {
-    holdfast_tests::holdfast_only!();
+    holdfast_harness::holdfast_only!();
     let server = Server::platform();
     let raw = server.raw().await;
     for value in ["1", "2"] {

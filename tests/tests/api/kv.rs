@@ -6,11 +6,11 @@
 )]
 
 use etcd_client::{DeleteOptions, GetOptions, LeaseGrantOptions, PutOptions, Txn, TxnOp};
-use holdfast_proto::etcdserverpb::{self as pb};
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, Server, SharedServer, peak_rss_bytes, refused,
     wire::{IntoOp, always, del, del_range, everything, get, keys, put, range, revision, values},
 };
+use holdfast_proto::etcdserverpb::{self as pb};
 use tonic::{Code, codec::CompressionEncoding};
 
 async fn fill(raw: &Raw, pairs: &[(&str, &str)]) {

@@ -1,8 +1,7 @@
 //! Leases (docs/internals/etcd-behaviour.md §3.8).
 
 use etcd_client::{LeaseGrantOptions, LeaseTimeToLiveOptions, PutOptions};
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Server, ServerOptions, event_text, eventually, holdfast_only, refused,
     refused_by,
     security::Site,
@@ -10,6 +9,7 @@ use holdfast_tests::{
     wire::{IntoOp, always, everything, get, keys, put, put_leased, revision},
     within,
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

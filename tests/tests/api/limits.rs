@@ -10,13 +10,13 @@
 )]
 
 use bytes::Bytes;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Server, ServerOptions, cpu_time, eventually, full_size, holdfast_only,
     http_get, is_reference, peak_rss_bytes, put_delay, rss_bytes, watch_key, watch_prefix,
     wire::{IntoOp, always, everything, get, put},
     within,
 };
+use holdfast_proto::etcdserverpb as pb;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -7,17 +7,17 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
+use holdfast_harness::{
+    PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually,
+    history::History,
+    is_reference, refused, soon, watch_prefix,
+    wire::{IntoOp, always, del, del_range, everything, get, put, put_leased, revision},
+};
 use holdfast_proto::{
     etcdserverpb as pb,
     health::{
         HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
     },
-};
-use holdfast_tests::{
-    PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually,
-    history::History,
-    is_reference, refused, soon, watch_prefix,
-    wire::{IntoOp, always, del, del_range, everything, get, put, put_leased, revision},
 };
 use sha2::{Digest, Sha256};
 use tonic::Code;

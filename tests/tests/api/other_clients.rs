@@ -6,13 +6,13 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::security::{Dial, Site, get as page};
-use holdfast_tests::{
+use holdfast_harness::security::{Dial, Site, get as page};
+use holdfast_harness::{
     AuthServer, Kind, PATIENCE, Raw, Server, ServerOptions, denied, free_port, holdfast_only,
     password_of, require_program,
     wire::{get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
 use prost::Message;
 use std::{
     collections::HashMap,

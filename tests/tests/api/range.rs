@@ -7,13 +7,13 @@
 
 use bytes::Bytes;
 use etcd_client::{GetOptions, GetResponse, PutOptions, SortOrder, SortTarget};
+use holdfast_harness::{
+    Raw, SharedServer, refused,
+    wire::{b, del_range, everything, keys, put, revision, values},
+};
 use holdfast_proto::{
     etcdserverpb::{self as pb, range_request as order},
     mvccpb::KeyValue,
-};
-use holdfast_tests::{
-    Raw, SharedServer, refused,
-    wire::{b, del_range, everything, keys, put, revision, values},
 };
 use tonic::Code;
 

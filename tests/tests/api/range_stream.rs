@@ -6,11 +6,11 @@
 )]
 
 use etcd_client::GetOptions;
-use holdfast_proto::etcdserverpb::{self as pb, range_request as order};
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, Server, SharedServer, refused,
     wire::{IntoOp, always, everything, get, keys, put, range, revision},
 };
+use holdfast_proto::etcdserverpb::{self as pb, range_request as order};
 use tonic::Code;
 
 /// Merges the chunks of a stream into one response.

@@ -8,14 +8,14 @@
 )]
 
 use etcd_client::{Compare, CompareOp, GetOptions, PutOptions, Txn, TxnOp, TxnOpResponse};
-use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, RawWatch, SharedServer, event_text, refused, watch_prefix,
     wire::{
         CompareOperand, IntoOp, always, b, cmp, del, del_range, deleted, everything, exists, get,
         keys, nested, put, put_leased, put_response, range, range_response, revision, txn, values,
     },
 };
+use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use tonic::Code;
 
 const RESULTS: [CompareResult; 4] = [

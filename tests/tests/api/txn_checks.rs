@@ -5,14 +5,14 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
-use holdfast_tests::{
+use holdfast_harness::{
     RawWatch, Server, ServerOptions, SharedServer, event_text, refused, watch_prefix,
     wire::{
         CompareOperand, IntoOp, always, cmp, del, del_range, deleted, everything, exists, get,
         keys, put, put_leased, range_response, revision, txn, values,
     },
 };
+use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use tonic::Code;
 
 const DUPLICATE: &str = "etcdserver: duplicate key given in txn request";

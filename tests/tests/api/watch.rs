@@ -7,13 +7,13 @@
 
 use bytes::Bytes;
 use etcd_client::{EventType, WatchFilterType, WatchOptions};
+use holdfast_harness::{
+    Raw, RawWatch, Server, SharedServer, event_text, watch_key, watch_prefix,
+    wire::{b, del, put, revision},
+};
 use holdfast_proto::{
     etcdserverpb::{self as pb},
     mvccpb::Event,
-};
-use holdfast_tests::{
-    Raw, RawWatch, Server, SharedServer, event_text, watch_key, watch_prefix,
-    wire::{b, del, put, revision},
 };
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";

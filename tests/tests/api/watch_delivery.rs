@@ -6,13 +6,13 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
+use holdfast_harness::{
+    Raw, RawWatch, Server, SharedServer, event_text, eventually, watch_key, watch_prefix,
+    wire::{IntoOp, always, b, del, del_range, get, put, put_leased, revision},
+};
 use holdfast_proto::{
     etcdserverpb::{self as pb, watch_create_request::FilterType},
     mvccpb::Event,
-};
-use holdfast_tests::{
-    Raw, RawWatch, Server, SharedServer, event_text, eventually, watch_key, watch_prefix,
-    wire::{IntoOp, always, b, del, del_range, get, put, put_leased, revision},
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -343,7 +343,7 @@ async fn a_watch_that_starts_amid_writes_misses_nothing() {
     }
     writer.await.unwrap();
     for reader in readers {
-        holdfast_tests::within(Duration::from_secs(60), "a reader is complete", reader)
+        holdfast_harness::within(Duration::from_secs(60), "a reader is complete", reader)
             .await
             .unwrap();
     }

@@ -6,11 +6,11 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     RawWatch, Server, ServerOptions, SharedServer, event_text, watch_key,
     wire::{CompareOperand, IntoOp, cmp, del, get, put, revision, txn},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::Duration;
 
 /// Sends progress requests until one gets a response, which has the watch id -1. Returns its
@@ -246,7 +246,7 @@ async fn the_list_and_watch_pattern_of_kubernetes_works() {
         assert!(raw.txn(create(name, "1")).await.unwrap().succeeded);
     }
     let list = pb::RangeRequest {
-        range_end: holdfast_tests::wire::prefix_end(prefix.as_bytes()),
+        range_end: holdfast_harness::wire::prefix_end(prefix.as_bytes()),
         limit: 500,
         ..get(prefix)
     };
@@ -271,7 +271,7 @@ async fn the_list_and_watch_pattern_of_kubernetes_works() {
     let mut seen = Vec::new();
     let mut progressed = 0;
     while progressed < 7 {
-        let response = holdfast_tests::soon("an answer", stream.message())
+        let response = holdfast_harness::soon("an answer", stream.message())
             .await
             .unwrap()
             .unwrap();

@@ -4,11 +4,7 @@
 //! not name, and a `pruning` request deletes them.
 
 use crate::{data::random, tenants::limits::limit};
-use holdfast_proto::{
-    admin::{AccessApplyRequest, AccessSpec},
-    etcdserverpb::LeaseGrantRequest,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite},
     PATIENCE, Raw, RawWatch, Server,
@@ -19,6 +15,10 @@ use holdfast_tests::{
     security::{AuditFile, audit::AuditedServer},
     watch_key,
     wire::{get, put},
+};
+use holdfast_proto::{
+    admin::{AccessApplyRequest, AccessSpec},
+    etcdserverpb::LeaseGrantRequest,
 };
 use rand::RngExt;
 use std::{

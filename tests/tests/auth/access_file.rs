@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, CTL_TIMEOUTS, Kind, ROOT_PASSWORD, Running, Server, holdfast_only, password_of,
     security::holdfastctl, wire::put,
 };

@@ -4,15 +4,15 @@ use super::{
     rpc_table::{Need, refusable},
     rpcs::{call, permitted, with_code},
 };
-use holdfast_proto::{
-    admin::{AccessApplyRequest, HealthResponse, SetLimitsRequest, admin_client::AdminClient},
-    etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
-};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, Raw, ServerOptions,
     access::{merging, spec, user},
     denied, holdfast_only,
     security::audit::AuditedServer,
+};
+use holdfast_proto::{
+    admin::{AccessApplyRequest, HealthResponse, SetLimitsRequest, admin_client::AdminClient},
+    etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
 };
 use prost::Message;
 use tonic::Status;

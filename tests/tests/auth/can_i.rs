@@ -1,12 +1,7 @@
 //! The results of `CanI` and `WhoCan` must agree with the authorization of real requests.
 
 use crate::data::random;
-use holdfast_proto::{
-    DENIED_HEADER,
-    admin::{AccessSpec, CanIResponse},
-    authpb,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Call,
     Kind::{self, Read, Readwrite, Write},
     Permission, Raw,
@@ -14,6 +9,11 @@ use holdfast_tests::{
     cluster::{Cluster, ClusterOptions},
     denied, full_size, holdfast_only,
     wire::{del_range, get, put, range},
+};
+use holdfast_proto::{
+    DENIED_HEADER,
+    admin::{AccessSpec, CanIResponse},
+    authpb,
 };
 use rand::{RngExt, rngs::StdRng};
 

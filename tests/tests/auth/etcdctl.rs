@@ -6,7 +6,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::{AuthServer, Server, ServerOptions, require_program};
+use holdfast_harness::{AuthServer, Server, ServerOptions, require_program};
 use std::{
     env,
     io::Write,

@@ -1,14 +1,14 @@
 //! Authentication of requests: tokens in metadata, logins, and what users can read about themselves
 //! (docs/internals/etcd-behaviour.md §1.2, §3.13).
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite},
     ROOT_PASSWORD, bad_token, denied, denied_or_bad_token, holdfast_only, is_reference, refused,
     unidentified,
     wire::{get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
 /// Every failed login returns the same error.

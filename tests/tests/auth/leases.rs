@@ -7,13 +7,13 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},
     PATIENCE, Raw, denied, eventually, holdfast_only, refused, soon, unidentified,
     wire::{IntoOp, always, everything, get, keys, put, put_leased},
 };
+use holdfast_proto::etcdserverpb as pb;
 use tokio_stream::{StreamExt, iter};
 use tonic::{Code, Status};
 
@@ -86,7 +86,7 @@ async fn revoking_and_keeping_alive_need_write_on_all_attached_keys() {
         root.put(put_leased(key, "1", 10)).await.unwrap();
     }
     let user = auth_server.user("u", &[]).await;
-    let too_little: [&[holdfast_tests::Permission<'_>]; 4] = [
+    let too_little: [&[holdfast_harness::Permission<'_>]; 4] = [
         &[],
         &[(Read, "a", "d")],
         &[(Write, "a", ""), (Write, "b", "")],
@@ -180,7 +180,7 @@ async fn cve_2023_32082_time_to_live_does_not_tell_keys_without_read() {
         ["open", "secret"]
     );
     // Deleted keys are neither listed nor checked.
-    root.delete(holdfast_tests::wire::del("secret"))
+    root.delete(holdfast_harness::wire::del("secret"))
         .await
         .unwrap();
     root.role_revoke("u", "secret", "").await.unwrap();
@@ -291,7 +291,7 @@ async fn in_profile_strict_a_recreated_user_does_not_own_the_old_users_lease() {
     lease(&user, 10).await;
     lease(root, 11).await;
     root.user_delete("u").await.unwrap();
-    root.user_add("u", &holdfast_tests::password_of("u"))
+    root.user_add("u", &holdfast_harness::password_of("u"))
         .await
         .unwrap();
     let user = auth_server.login("u").await;
@@ -313,7 +313,7 @@ async fn in_profile_strict_lease_ownership_survives_a_restart() {
     auth_server.server.kill();
     auth_server.server.restart();
     let raw = auth_server.server.raw().await;
-    let password = holdfast_tests::password_of;
+    let password = holdfast_harness::password_of;
     let user = raw.login("u", &password("u")).await.unwrap();
     let other = raw.login("v", &password("v")).await.unwrap();
     denied(other.revoke(10).await);
@@ -332,5 +332,5 @@ async fn reading_a_leased_key_needs_no_permission_on_the_lease() {
     let response = user.range(get("a")).await.unwrap();
     assert_eq!(response.kvs[0].lease, 10);
     // Deleting a key needs only the permission on the key.
-    user.delete(holdfast_tests::wire::del("a")).await.unwrap();
+    user.delete(holdfast_harness::wire::del("a")).await.unwrap();
 }

@@ -1,6 +1,6 @@
 //! Logins: which passwords are valid, and what happens while they are hashed.
 
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, ServerOptions, holdfast_only, password_of, refused,
     wire::{get, put},
 };
@@ -77,7 +77,7 @@ async fn short_passwords_are_accepted_as_in_etcd() {
     let root = &auth_server.root;
     root.user_add("u", "p").await.unwrap();
     let user = root.login("u", "p").await.unwrap();
-    holdfast_tests::denied(user.range(get("a")).await);
+    holdfast_harness::denied(user.range(get("a")).await);
     root.put(put("a", "1")).await.unwrap();
 }
 

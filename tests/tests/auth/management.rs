@@ -2,11 +2,11 @@
 //! (docs/internals/etcd-behaviour.md §3.13).
 
 use bytes::Bytes;
-use holdfast_proto::{authpb, etcdserverpb as pb};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, ROOT_PASSWORD, Server, ServerOptions, denied, holdfast_only, refused,
     wire::{b, get, put, revision},
 };
+use holdfast_proto::{authpb, etcdserverpb as pb};
 use tonic::{Code, Status};
 
 /// Asserts the error `FailedPrecondition`.

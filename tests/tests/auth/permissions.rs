@@ -7,8 +7,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Call,
     Kind::{Read, Readwrite, Write},
     Permission, denied, holdfast_only, watch_key, watch_prefix, watch_range,
@@ -17,6 +16,7 @@ use holdfast_tests::{
         range, txn, values,
     },
 };
+use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 
 /// A request and the exact permissions that it needs, each as kind, key and range end. As in etcd,
 /// the end `""` means one key, and `"\0"` means all keys from there on.

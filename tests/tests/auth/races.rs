@@ -5,13 +5,13 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::mvccpb::Event;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite},
     Raw, RawWatch, bad_token, denied, full_size, holdfast_only, reason, watch_key, watch_refusal,
     wire::{get, put, revision},
 };
+use holdfast_proto::mvccpb::Event;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},

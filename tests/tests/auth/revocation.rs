@@ -7,14 +7,14 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::{etcdserverpb as pb, mvccpb};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},
     Raw, RawWatch, Server, ServerOptions, denied, denied_or_bad_token, eventually, full_size,
     holdfast_only, is_reference, reason, soon, unidentified, watch_key, watch_range,
     wire::{IntoOp, always, b, everything, put, revision},
 };
+use holdfast_proto::{etcdserverpb as pb, mvccpb};
 use std::{
     sync::{
         Arc,

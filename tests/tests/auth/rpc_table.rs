@@ -1,14 +1,14 @@
 //! A valid request for every RPC, and who may send it.
 
 use bytes::Bytes;
-use holdfast_proto::{
-    admin, authpb, etcdserverpb as pb, health, v3electionpb as election, v3lockpb as lock,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     Kind,
     access::{merging, permission, spec, user},
     is_reference, watch_key,
     wire::{IntoOp, always, b, del, get, put},
+};
+use holdfast_proto::{
+    admin, authpb, etcdserverpb as pb, health, v3electionpb as election, v3lockpb as lock,
 };
 use prost::Message;
 
@@ -203,7 +203,7 @@ pub(super) fn rows() -> Vec<Row> {
             Nothing,
             pb::AuthenticateRequest {
                 name: "u".to_owned(),
-                password: holdfast_tests::password_of("u"),
+                password: holdfast_harness::password_of("u"),
             },
         ),
         row(

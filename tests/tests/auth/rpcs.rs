@@ -7,10 +7,10 @@
 )]
 
 use super::rpc_table::{Need, REFLECTION, Row, observe, refusable, rows};
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, Raw, all_methods, bad_token, denied, is_reference, reason, unidentified,
 };
+use holdfast_proto::etcdserverpb as pb;
 use prost::Message;
 use std::collections::BTreeSet;
 use tonic::{Code, Status};

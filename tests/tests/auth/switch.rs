@@ -6,12 +6,12 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::authpb;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, ROOT_PASSWORD, Raw, Server, ServerOptions, bad_token, denied, holdfast_only,
     refused, server_binary, unidentified,
     wire::{get, put, revision},
 };
+use holdfast_proto::authpb;
 use std::os::unix::fs::MetadataExt;
 use tonic::{Code, Status};
 
@@ -289,7 +289,7 @@ async fn the_owner_of_the_data_directory_can_recover_root_access() {
     let run = async |arguments: &[&str]| {
         let holdfastctl = server_binary().with_file_name("holdfastctl");
         let output = tokio::process::Command::new(holdfastctl)
-            .envs(holdfast_tests::CTL_TIMEOUTS)
+            .envs(holdfast_harness::CTL_TIMEOUTS)
             .args(arguments)
             .output();
         let output = output.await.unwrap();
@@ -333,7 +333,7 @@ async fn the_owner_of_the_data_directory_can_recover_root_access() {
     let log = auth_server.server.log();
     let printed = "removed an expired request for the recovery socket";
     assert!(
-        log.wait_after(0, printed, holdfast_tests::PATIENCE)
+        log.wait_after(0, printed, holdfast_harness::PATIENCE)
             .is_some()
     );
     // The command fails if no server uses the directory.

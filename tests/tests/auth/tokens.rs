@@ -5,7 +5,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},
     ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, bad_token, copy_folder, denied,
@@ -141,7 +141,7 @@ async fn issue_19828_a_change_of_its_own_user_ends_a_token_at_once() {
             if change == 0 {
                 let watch = RawWatch::open(token).create(watch_key("a")).await;
                 assert!(watch.canceled);
-                bad_token(holdfast_tests::watch_refusal(&watch));
+                bad_token(holdfast_harness::watch_refusal(&watch));
             } else {
                 // Clients must log in and reopen the stream.
                 let stream = token.watch.clone().watch(tokio_stream::empty()).await;

@@ -7,13 +7,13 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::{etcdserverpb as pb, mvccpb::KeyValue};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{self, Read, Readwrite, Write},
     Permission, Raw, denied, full_size,
     wire::{IntoOp, always, b, del, del_range, exists, get, put, put_leased, range, txn},
 };
+use holdfast_proto::{etcdserverpb as pb, mvccpb::KeyValue};
 use pb::response_op::Response;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::collections::BTreeSet;

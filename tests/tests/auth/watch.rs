@@ -1,13 +1,13 @@
 //! Watches of authenticated users: the checks at their creation
 //! (docs/internals/etcd-behaviour.md §3.7, §3.13).
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},
     RawWatch, bad_token, event_text, is_reference, watch_key, watch_prefix, watch_range,
     wire::{b, get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
 
 /// The reason is a gRPC status as Go prints it, which is what etcd sends.
 #[tokio::test]

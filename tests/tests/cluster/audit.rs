@@ -1,13 +1,13 @@
 //! Every member returns the audit records of all members.
 
-use holdfast_proto::admin::{TenantAuditRequest, UnansweredMember, tenants_client::TenantsClient};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions, Tenant},
     denied, eventually, holdfast_only,
     security::{AuditFile, holdfastctl},
     wire::get,
 };
+use holdfast_proto::admin::{TenantAuditRequest, UnansweredMember, tenants_client::TenantsClient};
 use serde_json::Value;
 use std::process::Command;
 use tonic::{Code, Status};

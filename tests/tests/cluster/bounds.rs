@@ -1,6 +1,6 @@
 //! Large requests and concurrent changes must not block the cluster.
 
-use holdfast_tests::{
+use holdfast_harness::{
     Raw,
     cluster::{Cluster, ClusterOptions, Link},
     eventually,

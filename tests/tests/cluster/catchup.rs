@@ -6,13 +6,13 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, PATIENCE, RawWatch,
     cluster::{Cluster, ClusterOptions, Link},
     event_text, eventually, holdfast_only, is_reference, soon, watch_prefix,
     wire::{everything, get, put, put_leased, random_value, revision, values},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::Duration;
 
 /// Number of writes while a member is down: much more than the log keeps.

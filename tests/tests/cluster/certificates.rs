@@ -6,7 +6,7 @@
 )]
 
 use holdfast_certs::{DevCa, LeafRequest};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, RawWatch,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, watch_key,

@@ -2,16 +2,16 @@
 
 use crate::damage::ctl;
 use holdfast_certs::testing::TestLeaf;
-use holdfast_proto::admin::{
-    HealthRequest, TenantCertificatesRequest, admin_client::AdminClient,
-    tenants_client::TenantsClient,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, access,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, holdfast_only,
     security::{self, Dial},
     wire::get,
+};
+use holdfast_proto::admin::{
+    HealthRequest, TenantCertificatesRequest, admin_client::AdminClient,
+    tenants_client::TenantsClient,
 };
 use serde_json::Value;
 use std::time::{Duration, SystemTime};

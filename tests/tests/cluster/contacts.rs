@@ -6,7 +6,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only,

@@ -6,7 +6,7 @@
 )]
 
 use super::{holdfastctl, restore::restore};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     copy_folder, holdfast_only,

@@ -6,13 +6,13 @@
 )]
 
 use super::holdfastctl;
-use holdfast_proto::etcdserverpb::{RequestOp, request_op::Request};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, PATIENCE, Proxy, Raw, Route, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     holdfast_only, password_of, reference_etcd,
     wire::{always, get, keys, put, range, values},
 };
+use holdfast_proto::etcdserverpb::{RequestOp, request_op::Request};
 use std::path::Path;
 
 const WAITING: &str = "waiting for the other members";

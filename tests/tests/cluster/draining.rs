@@ -6,15 +6,15 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_proto::v3lockpb::{LockRequest, lock_client::LockClient};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions},
     event_text, eventually, holdfast_only, refused, soon, watch_key,
     wire::{b, get, put, revision, values},
     within,
 };
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::v3lockpb::{LockRequest, lock_client::LockClient};
 use std::time::Duration;
 use tonic::Code;
 

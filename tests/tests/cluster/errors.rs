@@ -6,16 +6,16 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_proto::health::{
-    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, SmallDisk,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, refused, watch_key, watch_prefix,
     wire::{IntoOp, always, del, get, put, values},
     within,
+};
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_proto::health::{
+    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 use std::time::Duration;
 use tonic::{Code, Status};

@@ -8,7 +8,7 @@
 )]
 
 use super::holdfastctl;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions, Link},
     eventually, free_port, holdfast_only,

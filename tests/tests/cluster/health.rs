@@ -7,15 +7,15 @@
 
 use super::{corruption::different_backups, restore::restore};
 use crate::damage::{ctl, repaired};
-use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
-use holdfast_proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     access::{merging, spec, user},
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, holdfast_only,
     wire::{get, put, random_value, values},
 };
+use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
+use holdfast_proto::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
 use std::{fs, os::unix::fs::FileExt, path::Path};
 
 fn options() -> ClusterOptions {

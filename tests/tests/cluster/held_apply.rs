@@ -4,11 +4,7 @@
 
 use super::catchup::{assert_got_snapshot, cut};
 use crate::tenants::limits::limit;
-use holdfast_proto::{
-    admin::{self, TenantMode, tenants_client::TenantsClient},
-    etcdserverpb::{LeaseGrantRequest, RangeRequest},
-};
-use holdfast_tests::{
+use holdfast_harness::{
     ApplyBarrier, Call, PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions, Tenant},
     event_text, eventually, holdfast_only,
@@ -17,6 +13,10 @@ use holdfast_tests::{
     wire::{
         IntoOp, always, del_range, get, keys, put, put_leased, range, range_response, revision,
     },
+};
+use holdfast_proto::{
+    admin::{self, TenantMode, tenants_client::TenantsClient},
+    etcdserverpb::{LeaseGrantRequest, RangeRequest},
 };
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};

@@ -6,14 +6,14 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions, Link, Stop},
     event_text, eventually, holdfast_only, refused, watch_prefix,
     wire::{get, keys, put_leased, revision},
     within,
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::{Duration, Instant};
 use tonic::Code;
 

@@ -7,8 +7,7 @@
 
 use crate::tenants::limits::limit;
 use futures::future::join_all;
-use holdfast_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest};
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, RawWatch,
     cluster::{Cluster, ClusterOptions, Tenant},
     event_text, holdfast_only, peak_rss_bytes, watch_key, watch_prefix,
@@ -17,6 +16,7 @@ use holdfast_tests::{
     },
     within,
 };
+use holdfast_proto::etcdserverpb::{LeaseGrantRequest, RangeRequest};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 

@@ -5,7 +5,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::{
+use holdfast_harness::{
     Exit, PATIENCE,
     cluster::{Cluster, ClusterOptions},
     holdfast_only,

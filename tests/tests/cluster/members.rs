@@ -7,8 +7,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions, Tenant},
     copy_folder, eventually, holdfast_only, is_reference, refused,
@@ -16,6 +15,7 @@ use holdfast_tests::{
     watch_key,
     wire::{del, get, put, revision, values},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::{
     collections::BTreeSet,
     sync::{

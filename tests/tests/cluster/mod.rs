@@ -29,7 +29,7 @@ mod store_repair;
 #[cfg(target_os = "linux")]
 mod verdicts;
 
-use holdfast_tests::{
+use holdfast_harness::{
     cluster::{Cluster, Tenant},
     server_binary,
 };

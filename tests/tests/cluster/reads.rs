@@ -1,7 +1,6 @@
 //! Every RPC works on each of three members, and all members return the same data.
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, bad_token,
     cluster::{Cluster, ClusterOptions, Link},
     event_text, eventually, holdfast_only, refused,
@@ -12,6 +11,7 @@ use holdfast_tests::{
         revision, txn, values,
     },
 };
+use holdfast_proto::etcdserverpb as pb;
 use pb::compare::CompareResult;
 use tonic::Code;
 

@@ -1,6 +1,6 @@
 //! An old copy of a member's data is restored, and committed entries are replaced.
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},
     copy_folder, holdfast_only,

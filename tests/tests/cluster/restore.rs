@@ -6,12 +6,12 @@
 )]
 
 use super::{holdfastctl, holdfastctl_in};
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
-use holdfast_tests::wire::{get, put, put_leased, revision};
-use holdfast_tests::{
+use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
+use holdfast_harness::wire::{get, put, put_leased, revision};
+use holdfast_harness::{
     ROOT_PASSWORD, Raw, RawWatch, holdfast_only, require_root, soon, unidentified, watch_key,
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;

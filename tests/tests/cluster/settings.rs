@@ -1,7 +1,7 @@
 //! Settings from installers, and mistakes in the settings of members.
 
 use crate::damage::ctl;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Proxy, Route, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions, Tenant},
     copy_folder, eventually, holdfast_only,

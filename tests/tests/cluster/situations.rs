@@ -5,14 +5,14 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Kind::Readwrite,
     PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions},
     holdfast_only, password_of, watch_prefix,
     wire::{get, put, put_leased},
 };
+use holdfast_proto::etcdserverpb as pb;
 use pb::watch_request::RequestUnion;
 use std::{collections::HashMap, time::Duration};
 use tokio::sync::mpsc;

@@ -1,7 +1,7 @@
 //! The behaviour of a member between its start and readiness.
 
 use holdfast_certs::LeafRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, http_get,

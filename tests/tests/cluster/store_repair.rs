@@ -6,12 +6,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::admin::{
-    HealthRequest, TenantDeleteRequest, admin_client::AdminClient, tenants_client::TenantsClient,
-};
-use holdfast_storage::Change;
-use holdfast_storage::backend::{Store, StoreOptions};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually,
@@ -19,6 +14,11 @@ use holdfast_tests::{
     holdfast_only,
     wire::{get, put, values},
 };
+use holdfast_proto::admin::{
+    HealthRequest, TenantDeleteRequest, admin_client::AdminClient, tenants_client::TenantsClient,
+};
+use holdfast_storage::Change;
+use holdfast_storage::backend::{Store, StoreOptions};
 use std::path::{Path, PathBuf};
 use std::{fs, os::unix::fs::FileExt, time::Duration};
 
@@ -257,7 +257,7 @@ async fn early_log_damage_and_invalid_records_are_repaired_but_late_log_damage_i
 
     // Third case: the store is replaced by an earlier copy, so it needs the damaged entry.
     cluster.terminate(0);
-    holdfast_tests::copy_folder(&data.join("store"), &data.join("copy"));
+    holdfast_harness::copy_folder(&data.join("store"), &data.join("copy"));
     cluster.restart(0);
     write(&cluster, 0, "Xv5%Jk7&").await;
     write(&cluster, 0, "last").await;
@@ -300,7 +300,7 @@ async fn an_erasure_leaves_only_the_segments_of_quarantined_tenants_in_a_damaged
     cluster.terminate(0);
     let data = cluster.member(0).data_dir().to_owned();
     let damaged = data.join(DAMAGED_STORE_DIR);
-    holdfast_tests::copy_folder(&data.join("store"), &damaged);
+    holdfast_harness::copy_folder(&data.join("store"), &damaged);
     cluster.restart_with(0, "--quarantine-tenants=inside");
     remove_neighbour(&cluster, 0).await;
     wait_logged(&cluster, 0, "erased a removed tenant");
@@ -321,7 +321,7 @@ fn a_store_stops_writing_after_a_read_has_met_damage_in_its_catalog() {
     let record = |n: u32| {
         Change::PutMeta(
             n.to_string().into(),
-            holdfast_tests::wire::random_value(1000),
+            holdfast_harness::wire::random_value(1000),
         )
     };
     store.stage_between_entries((0..500).map(record).collect());

@@ -8,7 +8,7 @@
 )]
 
 use super::holdfastctl_in;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, RawWatch,
     cluster::{Cluster, ClusterOptions, Link, Tenant},
     eventually,

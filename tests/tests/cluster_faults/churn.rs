@@ -1,6 +1,6 @@
 //! Continuous changes of users, roles and permissions.
 
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, Raw,
     cluster::{Cluster, Tenant},
     wire::put,
@@ -109,7 +109,7 @@ async fn change(clients: Vec<Raw>, done: Arc<AtomicBool>) -> Vec<GuestEvent> {
 
 /// Attempts writes as `guest` that are authorized like any write but have no effect.
 async fn attempt(clients: Vec<Raw>, done: Arc<AtomicBool>) -> Vec<GuestEvent> {
-    use holdfast_tests::wire::{CompareOperand, IntoOp, cmp, txn};
+    use holdfast_harness::wire::{CompareOperand, IntoOp, cmp, txn};
     let mut seen = Vec::new();
     for round in 0_usize.. {
         if done.load(Ordering::Relaxed) {

@@ -1,7 +1,7 @@
 //! Temporary faults of a cluster.
 
 use super::traffic::Load;
-use holdfast_tests::{
+use holdfast_harness::{
     SmallDisk,
     cluster::{Cluster, Link},
     fault_disk::{self, FaultDisk},

@@ -11,8 +11,7 @@ mod faults;
 pub(crate) mod traffic;
 
 use faults::Fault;
-use holdfast_proto::{authpb, etcdserverpb as pb};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, SmallDisk,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually,
@@ -25,6 +24,7 @@ use holdfast_tests::{
     wire::{everything, get, revision},
     within,
 };
+use holdfast_proto::{authpb, etcdserverpb as pb};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,6 @@
 //! The client workload.
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw,
     cluster::{Cluster, Tenant},
     observed::{Observer, Outcome, Recorder, Request},
@@ -9,6 +8,7 @@ use holdfast_tests::{
         CompareOperand, IntoOp, b, cmp, del, get, prefix_end, put, put_leased, range_response, txn,
     },
 };
+use holdfast_proto::etcdserverpb as pb;
 use pb::compare::CompareResult::{Equal, Greater};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{

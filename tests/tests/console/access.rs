@@ -1,13 +1,13 @@
 //! What the console learns from the Access service: the caller, its ranges, and token issuers.
 
 use super::{Browser, Console, put};
-use holdfast_proto::admin::{
-    AccessApplyRequest, AccessSpec, IssuerSpec, RoleBinding, access_client::AccessClient,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind,
     cluster::{Cluster, ClusterOptions},
     holdfast_only,
+};
+use holdfast_proto::admin::{
+    AccessApplyRequest, AccessSpec, IssuerSpec, RoleBinding, access_client::AccessClient,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

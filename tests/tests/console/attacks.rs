@@ -1,7 +1,7 @@
 //! Attacks on the console from other origins, with wrong tokens and with hostile stored data.
 
 use super::{Browser, Console, between, kinds, open_as_root, put, root, stored};
-use holdfast_tests::{AuthServer, Kind, PATIENCE, ROOT_PASSWORD, ServerOptions, eventually};
+use holdfast_harness::{AuthServer, Kind, PATIENCE, ROOT_PASSWORD, ServerOptions, eventually};
 use std::{
     fs,
     io::{BufRead, BufReader, Write},

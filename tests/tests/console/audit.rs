@@ -2,12 +2,12 @@
 //! console's own reads.
 
 use super::{Browser, Console, Session, put};
-use holdfast_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, PATIENCE, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, wire,
 };
+use holdfast_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 use std::fs;
 
 fn puts(keys: &[&str]) -> Vec<RequestOp> {

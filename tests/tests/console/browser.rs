@@ -1,7 +1,7 @@
 //! Drives Chromium over the DevTools protocol, on a pair of pipes.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use holdfast_tests::{PATIENCE, require_program};
+use holdfast_harness::{PATIENCE, require_program};
 use serde_json::{Value, json};
 use std::{
     env, fs,

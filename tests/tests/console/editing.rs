@@ -1,7 +1,7 @@
 //! Editing a key in the console preserves its bytes and lease, and detects concurrent changes.
 
 use super::{Browser, grant_lease, kinds, open_as_root, put, stored};
-use holdfast_tests::{Raw, wire::put_leased};
+use holdfast_harness::{Raw, wire::put_leased};
 
 #[tokio::test]
 #[ignore = "needs Chromium and etcd"]

@@ -1,12 +1,12 @@
 //! What the console does when something is wrong with the cluster, the login or the browser.
 
 use super::{Browser, Console, ServerKind, etcd, holdfast, kinds, open_as_root, put, root};
-use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, PATIENCE, ROOT_PASSWORD,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, free_port, outcome, rss_bytes,
 };
+use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use std::{
     io::{BufRead, BufReader, Write},
     net::TcpStream,

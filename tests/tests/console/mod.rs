@@ -16,13 +16,13 @@ mod tour;
 
 use browser::Browser;
 use bytes::Bytes;
-use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, PATIENCE, ROOT_PASSWORD, Raw, Running, Server, ServerOptions,
     cluster::{Cluster, Tenant},
     reference_etcd,
     security::holdfastctl,
 };
+use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
 use std::{
     io::{Read, Write},
     net::TcpStream,

@@ -1,7 +1,7 @@
 //! Walks each page, on both servers: as root, and as a user with one range.
 
 use super::{Browser, Console, grant_lease, kinds, open_as_root, put, root, stored};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, Raw, ServerOptions, password_of,
     wire::{del, put_leased},
 };

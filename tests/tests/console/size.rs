@@ -5,7 +5,7 @@
 
 use super::{Console, ServerKind, between, etcd, holdfast, put};
 use futures::{StreamExt, stream};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, full_size,
     wire::{self, IntoOp, always},
 };

@@ -3,12 +3,12 @@
 use super::{Browser, Console, put};
 use crate::damage::ctl;
 use futures::{StreamExt, stream};
-use holdfast_proto::admin::{TenantCreateRequest, tenants_client::TenantsClient};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, holdfast_only,
 };
+use holdfast_proto::admin::{TenantCreateRequest, tenants_client::TenantsClient};
 use serde_json::Value;
 
 /// A script that returns the number of rows in the table, and the name of the first tenant.
@@ -82,7 +82,7 @@ async fn usage_covers_the_clients_of_other_members_and_names_a_member_that_is_do
     let traffic = tokio::spawn(async move {
         loop {
             for client in &clients {
-                let _ = client.range(holdfast_tests::wire::get("key")).await;
+                let _ = client.range(holdfast_harness::wire::get("key")).await;
             }
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }

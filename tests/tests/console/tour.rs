@@ -2,7 +2,7 @@
 //! busiest users. This test makes the pictures of the documentation.
 
 use super::{Browser, Console, TIMEOUTS, browser::wants_screenshots, put};
-use holdfast_tests::{
+use holdfast_harness::{
     Raw,
     cluster::{Cluster, ClusterOptions},
     holdfast_only, outcome,
@@ -50,7 +50,7 @@ fn ctl(cluster: &Cluster, folder: &Path, user: &str, arguments: &str) -> Command
 async fn load(raw: Raw) {
     for step in 0_u32.. {
         let key = format!("/shop/carts/{}", step % 40);
-        let _ = raw.put(holdfast_tests::wire::put(&key, "{}")).await;
+        let _ = raw.put(holdfast_harness::wire::put(&key, "{}")).await;
         let pause = 40.0 + 25.0 * (f64::from(step) / 25.0).sin();
         tokio::time::sleep(Duration::from_millis(pause as u64)).await;
     }

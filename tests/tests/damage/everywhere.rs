@@ -2,7 +2,7 @@
 
 use super::flip_last;
 use crate::data::ctl;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     access::serial,
     cluster::{Cluster, ClusterOptions, Tenant},

@@ -2,13 +2,13 @@
 //! `HOLDFAST_SEED` repeats the choices.
 
 use super::{REPAIRED, file_prefix, logged, options, repaired, segment};
-use holdfast_proto::etcdserverpb::compare::CompareResult;
-use holdfast_tests::cluster::{Cluster, Tenant};
-use holdfast_tests::fault_disk::{Fault, FaultDisk};
-use holdfast_tests::wire::{
+use holdfast_harness::cluster::{Cluster, Tenant};
+use holdfast_harness::fault_disk::{Fault, FaultDisk};
+use holdfast_harness::wire::{
     CompareOperand, IntoOp, always, b, cmp, everything, put, revision, txn, values,
 };
-use holdfast_tests::{Raw, holdfast_only};
+use holdfast_harness::{Raw, holdfast_only};
+use holdfast_proto::etcdserverpb::compare::CompareResult;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rustix::io::Errno;
 use std::os::unix::fs::FileExt;

@@ -6,8 +6,8 @@ mod faults;
 mod moves;
 mod repair;
 
-use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
-use holdfast_tests::{eventually, security::holdfastctl};
+use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
+use holdfast_harness::{eventually, security::holdfastctl};
 use std::path::PathBuf;
 use std::{fs, process::Command, time::Duration};
 

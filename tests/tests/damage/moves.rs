@@ -4,10 +4,10 @@ use super::{flip_last, options, repaired};
 use crate::moves::gate::{Rule, record};
 use crate::moves::side::{Side, succeeds};
 use holdfast_certs::testing::TestCa;
+use holdfast_harness::cluster::Tenant;
+use holdfast_harness::wire::{del, everything, keys, put};
+use holdfast_harness::{PATIENCE, eventually, holdfast_only};
 use holdfast_proto::etcdserverpb::CompactionRequest;
-use holdfast_tests::cluster::Tenant;
-use holdfast_tests::wire::{del, everything, keys, put};
-use holdfast_tests::{PATIENCE, eventually, holdfast_only};
 
 /// A source and a target. The source's leader is member 0, which has the keys `a` and `b` only in
 /// its files.

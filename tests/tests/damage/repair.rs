@@ -1,12 +1,12 @@
 //! Single cases of quarantine and repair.
 
 use super::{REPAIR_TIMEOUT, ctl, flip_last, logged, options, repaired, wait_for_status};
+use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
+use holdfast_harness::wire::{CompareOperand, IntoOp, b, cmp, get, put, put_leased, txn, values};
+use holdfast_harness::{RawWatch, eventually, holdfast_only, watch_key};
+use holdfast_harness::{outcome, security::holdfastctl};
 use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
 use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
-use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
-use holdfast_tests::wire::{CompareOperand, IntoOp, b, cmp, get, put, put_leased, txn, values};
-use holdfast_tests::{RawWatch, eventually, holdfast_only, watch_key};
-use holdfast_tests::{outcome, security::holdfastctl};
 use std::process::Command;
 use tonic::Code;
 

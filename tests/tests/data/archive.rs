@@ -2,15 +2,15 @@
 //! *chains*: a full backup, followed by the later changes.
 
 use super::{all_keys, ctl, import::Importer};
-use holdfast_proto::admin::{ImportFenceRequest, import_client::ImportClient};
-use holdfast_proto::mvccpb::KeyValue;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, ServerOptions, encryption_key_flag, eventually, free_port, holdfast_only,
     http_get, outcome, require_root,
     security::holdfastctl,
     server_binary,
     wire::{del, put, revision},
 };
+use holdfast_proto::admin::{ImportFenceRequest, import_client::ImportClient};
+use holdfast_proto::mvccpb::KeyValue;
 use serde_json::Value;
 use std::{
     fs,

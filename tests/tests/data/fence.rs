@@ -1,14 +1,14 @@
 //! The checks before a migration, and the fence that stops writes to the source at its end.
 
 use super::{all_keys, ctl, ctl_of, etcd, run};
-use holdfast_proto::etcdserverpb::LeaseGrantRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Running, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, holdfast_only, outcome, require_program,
     security::Site,
     wire::{IntoOp, always, del_range, get, put, put_leased},
 };
+use holdfast_proto::etcdserverpb::LeaseGrantRequest;
 use std::process::Command;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,12 +1,12 @@
 //! Random writes, and a watcher that records them. Both outlast restarts of their servers.
 
+use holdfast_harness::{
+    Raw, RawWatch, eventually, watch_key,
+    wire::{IntoOp, always, del, del_range, put, put_leased, revision},
+};
 use holdfast_proto::{
     etcdserverpb as pb,
     mvccpb::{Event, KeyValue, event::EventType},
-};
-use holdfast_tests::{
-    Raw, RawWatch, eventually, watch_key,
-    wire::{IntoOp, always, del, del_range, put, put_leased, revision},
 };
 use rand::RngExt;
 use std::{

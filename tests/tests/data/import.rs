@@ -1,14 +1,14 @@
 //! The `Import` service, including calls by a tenant's root that violate its protocol.
 
 use super::{all_keys, local_state};
-use holdfast_proto::{
-    admin::{self as pb, ImportRow, import_client::ImportClient},
-    etcdserverpb::LeaseGrantRequest,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     MetadataChannel, PATIENCE, Raw, RawWatch, Server, ServerOptions, cpu_time, eventually,
     holdfast_only, watch_prefix,
     wire::{get, put},
+};
+use holdfast_proto::{
+    admin::{self as pb, ImportRow, import_client::ImportClient},
+    etcdserverpb::LeaseGrantRequest,
 };
 use prost::Message;
 use tonic::Code;
@@ -229,7 +229,7 @@ async fn held_rows_count_for_the_limit_of_keys() {
         "--endpoints={} tenant update default --limit=keys=3",
         server.endpoint()
     );
-    holdfast_tests::outcome(&mut super::ctl(server.folder(), &limit)).unwrap();
+    holdfast_harness::outcome(&mut super::ctl(server.folder(), &limit)).unwrap();
     let mut import = Importer::begin(&server.raw().await).await.unwrap();
     // Four new keys are held back in an incomplete transaction. The request that completes the
     // transaction has deletions at an old revision, which must not offset those keys.

@@ -1,7 +1,7 @@
 //! A save or restore that is interrupted by a signal must leave no partial result.
 
 use super::ctl;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Running, Server, ServerOptions, eventually, free_port, holdfast_only, outcome,
     require_root, server_binary,
 };

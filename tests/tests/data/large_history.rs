@@ -1,7 +1,7 @@
 //! Limits for new requests do not apply to imported history.
 
 use super::{all_keys, ctl, ctl_of, etcd, run};
-use holdfast_tests::{
+use holdfast_harness::{
     Running, Server, holdfast_only, outcome,
     security::Site,
     wire::{del, del_range, put},

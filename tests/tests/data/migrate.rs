@@ -5,14 +5,14 @@ use super::{
     history::{Load, Watcher},
     random, run,
 };
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, PATIENCE, Raw, Running, Server,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, outcome, require_program,
     security::Site,
     wire::{IntoOp, always, del_range, get, put, put_leased},
 };
+use holdfast_proto::etcdserverpb as pb;
 use rand::RngExt;
 use serde_json::Value;
 use std::time::Duration;

@@ -16,14 +16,14 @@ mod stores;
 mod tenants;
 mod unattended;
 
-use holdfast_proto::{
-    etcdserverpb::{RangeRequest, RangeResponse},
-    mvccpb::KeyValue,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, ServerOptions, outcome, reference_etcd,
     security::{Site, TlsServer, holdfastctl},
     wire::everything,
+};
+use holdfast_proto::{
+    etcdserverpb::{RangeRequest, RangeResponse},
+    mvccpb::KeyValue,
 };
 use std::{path::Path, process::Command};
 
@@ -31,7 +31,7 @@ use std::{path::Path, process::Command};
 pub(crate) fn ctl(directory: &Path, arguments: &str) -> Command {
     let mut command = Command::new(holdfastctl());
     command
-        .envs(holdfast_tests::CTL_TIMEOUTS)
+        .envs(holdfast_harness::CTL_TIMEOUTS)
         .current_dir(directory)
         .args(arguments.split_whitespace());
     command

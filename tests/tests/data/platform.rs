@@ -8,7 +8,7 @@ use super::{
     tenants::{fill, observe},
 };
 use holdfast_certs::testing::{TestCa, TestLeaf};
-use holdfast_tests::{
+use holdfast_harness::{
     Server, encryption_key_flag, holdfast_only, outcome, reference_etcd, register_ca,
     require_program,
     security::{Site, TlsServer, holds},

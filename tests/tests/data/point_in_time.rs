@@ -7,12 +7,12 @@ use super::{
     history::{Load, Watcher, Write, keys_at},
     random,
 };
-use holdfast_proto::mvccpb::Event;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Proxy, Route, Running,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, free_port, full_size, holdfast_only, http_get, outcome, require_program,
 };
+use holdfast_proto::mvccpb::Event;
 use rand::RngExt;
 use std::{
     fs,

@@ -4,14 +4,14 @@ use super::{
     archive::{files, timeline},
     ctl, ctl_of, run,
 };
-use holdfast_proto::etcdserverpb::WatchCreateRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, RawWatch, Server, ServerOptions, eventually, holdfast_only, outcome, reference_etcd,
     require_program,
     security::{Site, TlsServer},
     server_binary, soon, watch_key,
     wire::put,
 };
+use holdfast_proto::etcdserverpb::WatchCreateRequest;
 use std::{fs, process::Command};
 
 const SNAPSHOT: &str = "snapshot restore all.db --backup-key-file=backup.key";

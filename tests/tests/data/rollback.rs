@@ -7,17 +7,17 @@ use super::{
     archive::{list, wait_for_revision},
     ctl, ctl_of, run,
 };
-use holdfast_proto::{
-    admin::{self, import_client::ImportClient},
-    etcdserverpb::LeaseGrantRequest,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, RawWatch,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, holdfast_only, outcome,
     security::{Site, jwt::write_private},
     watch_prefix,
     wire::{everything, put, put_leased},
+};
+use holdfast_proto::{
+    admin::{self, import_client::ImportClient},
+    etcdserverpb::LeaseGrantRequest,
 };
 use prost::Message;
 

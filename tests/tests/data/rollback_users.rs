@@ -1,7 +1,7 @@
 //! `holdfastctl tenant rollback --with-users` replaces keys and users together, or neither.
 
 use super::{ctl_of, run};
-use holdfast_tests::{PATIENCE, Running, eventually, holdfast_only, outcome, security::Site};
+use holdfast_harness::{PATIENCE, Running, eventually, holdfast_only, outcome, security::Site};
 use std::fs;
 
 const ROLLBACK: &str = "tenant rollback acme --snapshot=acme.db --with-users";

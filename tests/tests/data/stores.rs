@@ -7,12 +7,12 @@ use super::{
 };
 use aws_lc_rs::hmac;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use holdfast_proto::etcdserverpb::PutRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     Bucket, PATIENCE, Running, Server, ServerOptions, eventually, free_port, holdfast_only,
     outcome, require_program,
     wire::{get, put, random_value},
 };
+use holdfast_proto::etcdserverpb::PutRequest;
 use std::{fs, process::Command};
 
 /// With so many values of 1 MiB, a full backup has three parts.

@@ -4,7 +4,7 @@ use super::{
     archive::{files, list, timeline, wait_for_revision},
     ctl_of, run,
 };
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Running, encryption_key_flag, eventually, holdfast_only, outcome,
     security::{Site, TlsServer, sample},
     wire::{IntoOp, always, put},

@@ -2,7 +2,7 @@
 
 use super::{archive::files, ctl, import::Importer};
 use crate::damage::wait_for_status;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, outcome,
@@ -51,7 +51,7 @@ async fn a_leader_without_the_backup_url_is_critical_and_no_follower_claims_an_a
         cluster.restart_with(2, flag);
         assert_eq!(cluster.metric(2, NO_URL).await, problems, "{flag}");
     }
-    let mut check = std::process::Command::new(holdfast_tests::server_binary());
+    let mut check = std::process::Command::new(holdfast_harness::server_binary());
     outcome(check.args(["--backup-url=off", "--backup-interval=2s", "--print-config"])).unwrap();
 }
 

@@ -2,14 +2,14 @@
 
 use super::interpreter::run;
 use super::program::{Step, program};
-use holdfast_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, holdfast_only, reference_etcd,
     require_program,
     security::{holdfastctl, snapshot},
     watch_key,
     wire::{IntoOp, always, get, put, put_leased, revision},
 };
+use holdfast_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use serde_json::Value;
 use std::{
     fs,

@@ -4,11 +4,11 @@
 //! etcd before 3.6 or 3.7 are listed in [`EtcdVersion`].
 
 use super::program::{LEASES, Step, resolve, resolve_range, resolve_txn};
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Server, event_text,
     wire::{put, revision},
 };
+use holdfast_proto::etcdserverpb as pb;
 use pb::response_op::Response;
 use std::{
     fmt::Debug,

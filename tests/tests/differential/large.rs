@@ -4,17 +4,17 @@ use super::{
     interpreter::{Mismatch, run},
     program::{LEASES, RELATIVE_BASE, Step},
 };
-use holdfast_proto::etcdserverpb::{
-    self as pb,
-    compare::CompareResult,
-    range_request::{SortOrder, SortTarget},
-};
-use holdfast_tests::{
+use holdfast_harness::{
     Server, ServerOptions, reference_etcd, watch_key, watch_prefix,
     wire::{
         CompareOperand, IntoOp, always, b, cmp, del_range, get, in_groups, numbered, put,
         put_leased, range, txn,
     },
+};
+use holdfast_proto::etcdserverpb::{
+    self as pb,
+    compare::CompareResult,
+    range_request::{SortOrder, SortTarget},
 };
 
 const KEYS_PER_TXN: usize = 4_096;

@@ -9,7 +9,7 @@ mod interpreter;
 mod large;
 mod program;
 
-use holdfast_tests::{Server, ServerOptions, reference_etcd};
+use holdfast_harness::{Server, ServerOptions, reference_etcd};
 use interpreter::{Mismatch, run};
 use program::{Step, program};
 use std::{env, path::Path};

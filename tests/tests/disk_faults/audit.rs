@@ -1,7 +1,7 @@
 //! The audit log on a disk of its own that loses power, fails, runs full or hangs.
 
 use crate::data::{ctl_of, run};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, eventually,
     fault_disk::{Fault, FaultDisk},
     holdfast_only, outcome,
@@ -28,7 +28,10 @@ fn start<'a>(site: &'a Site, disk: &FaultDisk, deadline: &str) -> (TlsServer<'a>
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 fn each_acknowledged_change_has_a_record_after_a_power_loss() {
     holdfast_only!();
     let (site, disk) = (Site::new(), FaultDisk::new());
@@ -128,7 +131,10 @@ async fn check_failure(fail: impl Fn(&FaultDisk)) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_broken_audit_disk_refuses_grants_but_no_keys_leases_logins_or_revocations() {
     holdfast_only!();
     check_failure(|disk| {
@@ -149,7 +155,10 @@ async fn a_full_or_hung_audit_disk_acts_like_a_broken_one() {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 fn a_member_starts_with_a_broken_audit_disk() {
     holdfast_only!();
     let (site, disk) = (Site::new(), FaultDisk::new());

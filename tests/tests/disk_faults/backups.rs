@@ -1,6 +1,6 @@
 //! A snapshot is saved to, and restored on, a disk that fails or loses power.
 
-use holdfast_tests::{
+use holdfast_harness::{
     Server, encryption_key_flag,
     fault_disk::{Fault, FaultDisk},
     outcome,
@@ -35,7 +35,10 @@ fn save(server: &Server, file: &Path) -> Command {
 }
 
 #[tokio::test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_save_fails_if_one_of_its_syncs_does() {
     let disk = FaultDisk::new();
     let (server, file) = (server_with(4).await, disk.data());

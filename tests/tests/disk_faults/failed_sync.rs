@@ -1,6 +1,6 @@
 //! A single sync fails. The server restarts and continues, and much later there is a power cut.
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, Server, eventually,
     fault_disk::{Fault, FaultDisk},
     wire::{put, range, values},
@@ -76,14 +76,20 @@ async fn a_failed_sync_of_the_stores_catalog_loses_nothing_later() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_failed_sync_of_the_log_loses_nothing_later() {
     survives_a_failed_sync("/log/").await;
 }
 
 /// Raft would panic if it used the log after the failure.
 #[tokio::test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_failed_sync_during_log_truncation_stops_the_server_without_a_panic() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options().idle_neighbour().flag(SNAPSHOT_COUNT));

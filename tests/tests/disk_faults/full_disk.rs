@@ -2,14 +2,14 @@
 //! is space again.
 
 use super::log_bytes;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, Server, ServerOptions, SmallDisk, eventually,
     fault_disk::{Fault, FaultDisk},
     free_port,
     security::{Dial, get as get_page, sample},
     wire::{CompareOperand, IntoOp, b, cmp, del, get, put, txn},
 };
+use holdfast_proto::etcdserverpb as pb;
 use pb::compare::CompareResult::Equal;
 use rand::RngExt;
 use rustix::io::Errno;
@@ -91,7 +91,7 @@ async fn assert_recovers(server: &Server, accepted: &[String]) {
         keys_only: true,
         ..get("k/")
     };
-    let found = holdfast_tests::wire::keys(&raw.range(request).await.unwrap());
+    let found = holdfast_harness::wire::keys(&raw.range(request).await.unwrap());
     for key in accepted {
         assert!(found.contains(key), "{key} was acknowledged");
     }
@@ -178,7 +178,10 @@ async fn a_disk_without_free_inodes_is_handled_like_a_full_disk() {
 
 /// The marker for a missing snapshot record in the Raft log is removed once there is space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_member_with_a_new_snapshot_starts_on_a_full_disk() {
     let disk = FaultDisk::new();
     let mut server = Server::start_with(disk.options());
@@ -202,7 +205,10 @@ async fn a_member_with_a_new_snapshot_starts_on_a_full_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_member_with_a_full_disk_accepts_deletes_and_compactions() {
     let disk = FaultDisk::new();
     let (server, _) = start_full(&disk).await;
@@ -219,7 +225,10 @@ async fn a_member_with_a_full_disk_accepts_deletes_and_compactions() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_full_disk_needs_no_restart_when_there_is_space_again() {
     let disk = FaultDisk::new();
     let (server, accepted) = start_full(&disk).await;
@@ -228,7 +237,10 @@ async fn a_full_disk_needs_no_restart_when_there_is_space_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_member_starts_on_a_full_disk_and_accepts_deletes() {
     let disk = FaultDisk::new();
     let audit = disk.data().join("audit/audit.log");

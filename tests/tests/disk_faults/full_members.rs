@@ -1,14 +1,14 @@
 //! Members with nearly full disks. A single one does not affect the cluster, but with two of three,
 //! writes are refused on all members. Before that, only the largest tenants are refused.
 
-use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually,
     fault_disk::FaultDisk,
     wire::{del, put},
 };
+use holdfast_proto::admin::{HealthRequest, admin_client::AdminClient};
 use rand::distr::{Alphanumeric, SampleString};
 use std::time::{Duration, Instant};
 use tonic::Code;
@@ -90,7 +90,10 @@ fn leave_spare(disk: &FaultDisk, bytes: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn the_largest_tenant_is_refused_first_through_every_member() {
     let disks = [FaultDisk::new(), FaultDisk::new()];
     let options = ClusterOptions::new().steady().idle_neighbour();

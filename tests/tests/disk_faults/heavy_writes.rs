@@ -1,6 +1,6 @@
 //! Faults under writes that are so heavy that the store makes checkpoints.
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, Server,
     fault_disk::{Fault, FaultDisk},
     wire::{get, put},

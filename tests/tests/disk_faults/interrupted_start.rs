@@ -1,6 +1,6 @@
 //! An interrupted recovery at startup must not prevent the next start.
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server,
     cluster::{Cluster, ClusterOptions},
     eventually,
@@ -83,7 +83,10 @@ async fn a_member_can_join_a_cluster_after_its_own_bootstrap_was_interrupted() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn an_interrupted_first_start_with_force_new_cluster_can_be_repeated() {
     let disk = FaultDisk::new();
     let options = ClusterOptions::new().steady().disk(0, &disk).missing(3);

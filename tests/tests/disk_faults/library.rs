@@ -1,7 +1,7 @@
 //! Tests of the fault injection itself: a child process with the preload library runs scripted file
 //! operations.
 
-use holdfast_tests::fault_disk::{Fault, FaultDisk};
+use holdfast_harness::fault_disk::{Fault, FaultDisk};
 use rustix::io::Errno;
 use std::{
     env,
@@ -233,7 +233,10 @@ fn truncated_data_does_not_return_after_a_power_cut() {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 fn writes_beyond_the_configured_capacity_fail() {
     let disk = FaultDisk::new();
     disk.set_capacity(1 << 20);
@@ -265,7 +268,10 @@ fn writes_beyond_the_configured_capacity_fail() {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 fn preallocated_zeros_still_use_space_after_a_power_cut() {
     let disk = FaultDisk::new();
     let steps = ["zeros a 2000000", "sync a", "sync ."];
@@ -278,7 +284,10 @@ fn preallocated_zeros_still_use_space_after_a_power_cut() {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 fn a_change_that_bypasses_the_library_is_detected() {
     let disk = FaultDisk::new();
     run(&disk, &["write a 0 9000 a", "sync a", "write b 0 9000 b"]);
@@ -292,7 +301,10 @@ fn a_change_that_bypasses_the_library_is_detected() {
 }
 
 #[test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 fn a_hung_call_succeeds_when_the_disk_is_healed() {
     for fault in [Fault::hung_write(""), Fault::hung_sync("")] {
         let disk = FaultDisk::new();

@@ -2,12 +2,12 @@
 
 use super::log_bytes;
 use bytes::Bytes;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, PATIENCE, Raw, Server, eventually,
     fault_disk::FaultDisk,
     wire::{CompareOperand, IntoOp, always, cmp, put, txn},
 };
+use holdfast_proto::etcdserverpb as pb;
 use pb::compare::CompareResult::Equal;
 use std::{
     future::ready,

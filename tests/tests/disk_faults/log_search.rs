@@ -9,13 +9,13 @@ use super::{
     random::number,
 };
 use bytes::Bytes;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, Raw, eventually,
     fault_disk::FaultDisk,
     password_of,
     wire::{CompareOperand, IntoOp, cmp, del, get, put, txn},
 };
+use holdfast_proto::etcdserverpb as pb;
 use pb::compare::CompareResult::{Equal, Greater, Less};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::time::{Duration, Instant};

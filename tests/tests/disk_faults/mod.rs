@@ -1,4 +1,4 @@
-//! Tests of the real server on disks that fail, run full and lose power (`tests/src/fault_disk`).
+//! Tests of the real server on disks that fail, run full and lose power (`tests/support/harness/src/fault_disk`).
 
 mod audit;
 mod backups;
@@ -17,7 +17,7 @@ mod slow_receiver;
 mod small_disks;
 mod thin_volume;
 
-use holdfast_tests::fault_disk::FaultDisk;
+use holdfast_harness::fault_disk::FaultDisk;
 use std::{fs, os::unix::fs::MetadataExt};
 
 /// Disk space used by the Raft log, including spare segments.

@@ -1,7 +1,7 @@
 //! Another disk with the data of another node is mounted over the data directory of a running
 //! member.
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, ServerOptions, SmallDisk, copy_folder,
     wire::{get, put},
 };

@@ -4,13 +4,13 @@
 //! `HOLDFAST_FAULT_SECONDS` sets the duration in seconds (20; 600 with `HOLDFAST_FULL=1`).
 //! `HOLDFAST_SEED` repeats a run.
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, Server,
     crash_load::{CrashModel, tenants_of},
     fault_disk::{Fault, FaultDisk},
     full_size,
 };
+use holdfast_proto::etcdserverpb as pb;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use rustix::io::Errno;
 use std::{

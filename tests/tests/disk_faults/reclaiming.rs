@@ -1,16 +1,16 @@
 //! Deleted data leaves the store's files, and its space returns: on a full disk, and across kills.
 
 use futures::future::join_all;
-use holdfast_proto::{
-    admin::{TenantDeleteRequest, tenants_client::TenantsClient},
-    etcdserverpb as pb,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, Server, ServerOptions, SmallDisk,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually,
     fault_disk::{Fault, FaultDisk},
     wire::{IntoOp, always, del, del_range, get, put, revision},
+};
+use holdfast_proto::{
+    admin::{TenantDeleteRequest, tenants_client::TenantsClient},
+    etcdserverpb as pb,
 };
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::{fs, path::Path, sync::LazyLock, time::Duration};
@@ -191,7 +191,7 @@ async fn kills_and_power_cuts_during_reclaiming_lose_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn defragment_and_the_removal_of_a_tenant_erase_its_data_on_each_member() {
-    holdfast_tests::holdfast_only!();
+    holdfast_harness::holdfast_only!();
     const SECRETS: [&str; 4] = ["Zq8#Lw2!", "Xv5%Jk7&", "Hb3@Nm9$", "Tc6*Yd4^"];
     let cluster = Cluster::start(3, ClusterOptions::new().idle_neighbour().unencrypted());
     let stored = |member| {

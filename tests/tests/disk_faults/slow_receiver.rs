@@ -1,7 +1,7 @@
 //! A follower receives its snapshot slowly. The old data that the leader's store must keep for it
 //! must not fill the leader's disk.
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},
     eventually,

@@ -4,13 +4,13 @@
 //! `HOLDFAST_FAULT_SECONDS` sets the duration in seconds (40; 600 with `HOLDFAST_FULL=1`).
 
 use super::random::number;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, SmallDisk,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, full_size,
     wire::{get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::{
     collections::HashMap,
     sync::{

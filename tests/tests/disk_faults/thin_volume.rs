@@ -1,7 +1,7 @@
 //! Failed write-back on a real kernel, without the preload library: ext4 on a thin volume that is
 //! temporarily full. Only root can mount one.
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, ServerOptions, ThinDisk,
     wire::{get, put, random_value},
 };

@@ -1,7 +1,7 @@
 //! With `--audit-hash-key-file`, audit records have keyed hashes instead of key names.
 
 use crate::data::{ctl, ctl_of, run};
-use holdfast_tests::{
+use holdfast_harness::{
     holdfast_only, outcome,
     security::{AuditFile, Site, holds},
 };

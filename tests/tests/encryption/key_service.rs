@@ -1,7 +1,7 @@
 //! What the tests of Vault and of KMS plugins share.
 
 use crate::data::{ctl_of, run};
-use holdfast_tests::{
+use holdfast_harness::{
     Log, outcome,
     security::{Site, TlsServer},
 };

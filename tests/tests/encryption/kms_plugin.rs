@@ -2,7 +2,7 @@
 
 use super::key_service::{Member, wait_until};
 use crate::kubernetes::BUILD_FLAGS;
-use holdfast_tests::{Running, go_build, holdfast_only, security::Site};
+use holdfast_harness::{Running, go_build, holdfast_only, security::Site};
 use std::{os::unix::net::UnixStream, process::Command};
 
 /// Starts a plugin that encrypts with the first of `key_ids`, and decrypts with all of them.

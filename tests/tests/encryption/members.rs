@@ -1,10 +1,10 @@
 //! Encryption in a cluster, and `holdfastctl encryption`.
 
 use super::{KeyFile, VALUE, check_value, files};
-use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
-use holdfast_tests::security::{holdfastctl, holds};
-use holdfast_tests::wire::put;
-use holdfast_tests::{CTL_TIMEOUTS, PATIENCE, eventually, holdfast_only};
+use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
+use holdfast_harness::security::{holdfastctl, holds};
+use holdfast_harness::wire::put;
+use holdfast_harness::{CTL_TIMEOUTS, PATIENCE, eventually, holdfast_only};
 use std::process::Command;
 
 /// Runs `holdfastctl encryption` with only the first member's endpoint. Returns all its output.

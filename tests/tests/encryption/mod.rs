@@ -10,9 +10,9 @@ mod unlocking;
 mod vault;
 mod wrapped_backups;
 
+use holdfast_harness::wire::{get, put, values};
+use holdfast_harness::{Raw, Server, ServerOptions};
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
-use holdfast_tests::wire::{get, put, values};
-use holdfast_tests::{Raw, Server, ServerOptions};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! Changes of the keyring while a member runs.
 
 use super::{KeyFile, check_value, files, start_with_value, status};
+use holdfast_harness::{PATIENCE, Raw, ServerOptions, eventually, holdfast_only, http_get};
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient, tenants_client::TenantsClient};
-use holdfast_tests::{PATIENCE, Raw, ServerOptions, eventually, holdfast_only, http_get};
 use tonic::Status;
 
 async fn rotate(admin: &Raw) -> Result<pb::RotateRootKeyResponse, Status> {

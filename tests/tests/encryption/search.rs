@@ -4,15 +4,15 @@ use crate::{
     cluster::catchup::{assert_got_snapshot, cut},
     stolen_keys::{keyring, seed},
 };
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_storage::keyring::{KeyId, KeyOwner};
-use holdfast_tests::{
+use holdfast_harness::{
     CTL_TIMEOUTS, Kind, PATIENCE, ROOT_KEY, Raw, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions, Tenant},
     copy_folder, eventually, holdfast_only, outcome,
     security::{holdfastctl, holds, snapshot},
     wire::{put, revision},
 };
+use holdfast_proto::etcdserverpb as pb;
+use holdfast_storage::keyring::{KeyId, KeyOwner};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

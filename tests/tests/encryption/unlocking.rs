@@ -4,8 +4,8 @@ use super::{KeyFile, VALUE, check_value, files, start_with_value, status};
 use aws_lc_rs::encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::rsa::{KeySize, PrivateDecryptingKey};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use holdfast_tests::security::{holdfastctl, holds, snapshot};
-use holdfast_tests::{
+use holdfast_harness::security::{holdfastctl, holds, snapshot};
+use holdfast_harness::{
     PATIENCE, Running, Server, ServerOptions, eventually, free_port, holdfast_only, outcome,
     server_binary,
 };

@@ -2,7 +2,7 @@
 
 use super::key_service::{assert_has, wait_until};
 use crate::data::ctl;
-use holdfast_tests::{
+use holdfast_harness::{
     free_port, holdfast_only, outcome,
     security::{Site, Vault},
     wire::put,

@@ -4,11 +4,11 @@
 mod catalogue;
 
 use catalogue::{CATALOGUE, Coverage};
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, refused, watch_key,
     wire::{IntoOp, always, b, del, get, put, put_leased},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::collections::BTreeSet;
 use tonic::{Code, Status, metadata::AsciiMetadataValue};
 use tonic_prost::ProstCodec;
@@ -182,7 +182,7 @@ async fn txn(produced: &mut ProducedErrors) {
         produced.take("txn", expected, raw.txn(always(vec![op])).await);
     }
     let compare = pb::Compare::default();
-    let request = holdfast_tests::wire::txn(vec![compare], vec![], vec![]);
+    let request = holdfast_harness::wire::txn(vec![compare], vec![], vec![]);
     produced.take("compare", "key is not provided", raw.txn(request).await);
 }
 

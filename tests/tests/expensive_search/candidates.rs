@@ -2,11 +2,11 @@
 
 use super::{Keys, Request};
 use bytes::Bytes;
-use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
-use holdfast_tests::{
+use holdfast_harness::{
     Call, all_methods,
     wire::{CompareOperand, IntoOp, always, b, cmp, del, del_range, put, range, txn},
 };
+use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 /// A transaction with `outer` nested transactions, of which number n has the operations `ops(n)`.

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use candidates::{
     Generator, empty_fields, known, nested, old_revision_reads, writes_with_old_reads,
 };
-use holdfast_proto::{Rpc, etcdserverpb as pb};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Call, Kind, Permission, ROOT_PASSWORD, Raw, RawWatch, ServerOptions, eventually,
     full_size, holdfast_only, password_of, peak_rss_bytes, put_delay, watch_range,
     wire::{IntoOp, always, del_range, get, put_leased, range},
 };
+use holdfast_proto::{Rpc, etcdserverpb as pb};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::env;
 use std::sync::Arc;

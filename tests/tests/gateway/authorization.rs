@@ -6,7 +6,7 @@ use super::{
     paths::{Need, Row, rows},
     token_of,
 };
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},
     ServerOptions, bad_token, denied, denied_or_bad_token, holdfast_only, is_reference, refused,

@@ -6,7 +6,7 @@ use super::{
     floods::{MemoryWatch, flood},
     pair, start_with,
 };
-use holdfast_tests::{ServerOptions, holdfast_only, soon};
+use holdfast_harness::{ServerOptions, holdfast_only, soon};
 use tonic::Code;
 
 /// Sends each body in both versions of HTTP, and checks that the status is one of those given.

@@ -4,7 +4,7 @@ use super::{
     client::{Client, Transport, json_of, outcome},
     site_with_server_named, start_with,
 };
-use holdfast_tests::{ServerOptions, holdfast_only};
+use holdfast_harness::{ServerOptions, holdfast_only};
 use serde_json::Value;
 
 /// Checks all rows. `prefix` replaces `/v3/`.

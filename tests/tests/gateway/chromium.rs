@@ -1,7 +1,7 @@
 //! The attacks of `attack.html`, from a real browser.
 
 use super::{origins::OPEN_STRICT, start_with};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Running, ServerOptions, is_reference, require_program,
     wire::{everything, keys, put},
     within,

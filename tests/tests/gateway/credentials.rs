@@ -9,7 +9,7 @@ use super::{
     site_with_server_named, token_of, watch,
 };
 use holdfast_certs::testing::{TestCa, TestCrl, TestLeaf};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::Readwrite,
     ServerOptions, bad_token, denied, holdfast_only, is_reference, password_of, refused,

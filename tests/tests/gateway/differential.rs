@@ -10,7 +10,7 @@ use super::{
     pair,
     random_requests::Generator,
 };
-use holdfast_tests::{Server, ServerOptions, full_size, reference_etcd};
+use holdfast_harness::{Server, ServerOptions, full_size, reference_etcd};
 use serde_json::{Value, json};
 use std::{cell::RefCell, path::Path};
 

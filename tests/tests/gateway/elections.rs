@@ -1,15 +1,15 @@
 //! The Election service over gRPC.
 
 use super::locks::{NO_LEASE, Waiter, etcdctl, grant, interrupt, until_queued};
-use holdfast_proto::{
-    mvccpb::KeyValue,
-    v3electionpb::{self as pb, LeaderKey, election_client::ElectionClient},
-};
-use holdfast_tests::{
+use holdfast_harness::{
     MetadataChannel, Raw, Server,
     cluster::{Cluster, ClusterOptions},
     refused, soon,
     wire::{b, get, revision, values},
+};
+use holdfast_proto::{
+    mvccpb::KeyValue,
+    v3electionpb::{self as pb, LeaderKey, election_client::ElectionClient},
 };
 use tokio::{sync::mpsc, task::JoinHandle};
 use tonic::{Code, Status};

@@ -1,7 +1,7 @@
 //! How JSON spells each type of field, in requests and in responses.
 
 use super::{b64, client::Client, key, pair, start, start_with};
-use holdfast_tests::{ServerOptions, is_reference};
+use holdfast_harness::{ServerOptions, is_reference};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -257,5 +257,5 @@ async fn responses_have_the_names_and_types_of_the_proto_files() {
     assert_eq!(raised["alarms"], alarms);
     let full = "etcdserver: mvcc: database space exceeded";
     let put = client.call("kv/put", &pair("a", "1")).await;
-    holdfast_tests::refused(put, Code::ResourceExhausted, full);
+    holdfast_harness::refused(put, Code::ResourceExhausted, full);
 }

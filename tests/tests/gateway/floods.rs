@@ -11,7 +11,7 @@ use super::{
     watch,
 };
 use futures::future::join_all;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, ServerOptions, eventually, full_size, holdfast_only, peak_rss_bytes,
     rss_bytes,
     security::Dial,

@@ -3,15 +3,15 @@
 //! A call creates the key `<name>/<lease in hex>`, and waits until no older key with that prefix
 //! exists.
 
-use holdfast_proto::{
-    etcdserverpb as pb,
-    v3lockpb::{LockRequest, LockResponse, UnlockRequest, lock_client::LockClient},
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, Running, Server,
     cluster::{Cluster, ClusterOptions},
     eventually, is_reference, refused, require_program, soon,
     wire::{b, del, get, keys, put, range, revision, values},
+};
+use holdfast_proto::{
+    etcdserverpb as pb,
+    v3lockpb::{LockRequest, LockResponse, UnlockRequest, lock_client::LockClient},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use std::{fmt::Debug, process::Command, time::Duration};
@@ -168,7 +168,7 @@ async fn waiters_get_the_lock_in_the_order_of_their_arrival() {
     let mut third = queue(&raw, "m", 7).await;
     let mut fourth = queue(&raw, "m", 1).await;
     // A new value does not move the holder to the end, and a compaction changes nothing.
-    let rewrite = holdfast_tests::wire::put_leased("m/9", "x", 9);
+    let rewrite = holdfast_harness::wire::put_leased("m/9", "x", 9);
     let rewritten = revision(&raw.put(rewrite).await.unwrap().header);
     // In etcd, a compaction can end a call that has just begun to wait.
     if !is_reference() {

@@ -6,7 +6,7 @@ use super::{
     paths::rows,
     start_with, watch,
 };
-use holdfast_tests::{HttpResponse, ServerOptions, holdfast_only, security::Site};
+use holdfast_harness::{HttpResponse, ServerOptions, holdfast_only, security::Site};
 
 /// Profile `strict` on a plaintext port without authentication, so that only the checks of
 /// `Origin` and `Host` protect it.
@@ -214,11 +214,11 @@ async fn with_all_origins_permitted_a_page_cannot_use_the_browsers_certificate()
     pages.push(page.header("Cookie", "token="));
     for client in pages.iter().flat_map(Client::transports) {
         let mut stream = client.open("kv/put", &pair("a", "1")).await;
-        let _ = holdfast_tests::soon("an answer", stream.receiver.piece()).await;
+        let _ = holdfast_harness::soon("an answer", stream.receiver.piece()).await;
         assert_eq!(root.revision().await, 1, "{:?}", client.transport);
     }
     let grpc = root.with_metadata(&[("origin", FOREIGN[0])]);
-    grpc.put(holdfast_tests::wire::put("a", "1"))
+    grpc.put(holdfast_harness::wire::put("a", "1"))
         .await
         .unwrap_err();
     for client in [program.transports(), page.token(&token).transports()].concat() {

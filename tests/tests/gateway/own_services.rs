@@ -1,7 +1,7 @@
 //! The paths of the services that etcd does not have.
 
 use super::{client::Client, tenants::Tenant};
-use holdfast_tests::{holdfast_only, security::Site};
+use holdfast_harness::{holdfast_only, security::Site};
 use serde_json::json;
 
 #[tokio::test]

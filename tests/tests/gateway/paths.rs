@@ -4,7 +4,7 @@ use super::{
     client::{Client, json_of},
     start,
 };
-use holdfast_tests::{all_methods, free_port, holdfast_only, is_reference};
+use holdfast_harness::{all_methods, free_port, holdfast_only, is_reference};
 use serde_json::Value;
 use std::collections::BTreeSet;
 

@@ -8,14 +8,14 @@ use super::{
     token_of, watch,
 };
 use bytes::Bytes;
-use holdfast_proto::{etcdserverpb as pb, v3lockpb::LockRequest};
-use holdfast_tests::{
+use holdfast_harness::{
     Kind::Readwrite,
     PATIENCE, ServerOptions, holdfast_only, http_get,
     security::{audit::AuditedServer, holds},
     watch_key,
     wire::{IntoOp, always, b, del, get, put},
 };
+use holdfast_proto::{etcdserverpb as pb, v3lockpb::LockRequest};
 use prost::Message;
 use serde_json::json;
 use std::{collections::BTreeSet, time::Instant};

@@ -5,7 +5,7 @@ use super::{
     client::{http1, http2, json_of, outcome},
     key, pair, start,
 };
-use holdfast_tests::{holdfast_only, is_reference, refused};
+use holdfast_harness::{holdfast_only, is_reference, refused};
 use tonic::Code;
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use super::{
     streams::wait_for_gauge,
     watch,
 };
-use holdfast_tests::{
+use holdfast_harness::{
     ServerOptions, cpu_time, holdfast_only, soon,
     wire::{del_range, put, put_leased},
 };

@@ -5,7 +5,7 @@
 
 use super::{b64, client::Client, key, pair, tenants::Tenant, watch};
 use holdfast_certs::testing::TestLeaf;
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, PATIENCE, Raw, eventually, holdfast_only,
     security::{Dial, Site, TlsServer},
     wire::get,

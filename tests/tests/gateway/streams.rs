@@ -5,7 +5,7 @@ use super::{
     client::{Client, Transport, json_of},
     key, pair, start, start_with, watch,
 };
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, is_reference, refused,

@@ -12,12 +12,12 @@ use super::{
     watch,
 };
 use holdfast_certs::testing::{TestCa, TestLeaf};
-use holdfast_proto::admin::{self as pb, admin_client::AdminClient, tenants_client::TenantsClient};
-use holdfast_tests::{
+use holdfast_harness::{
     MetadataChannel, PATIENCE, Raw, denied, eventually, holdfast_only, refused,
     security::{Site, TlsServer},
     wire::{get, put},
 };
+use holdfast_proto::admin::{self as pb, admin_client::AdminClient, tenants_client::TenantsClient};
 use tonic::Code;
 
 const TOO_MANY: &str = "etcdserver: too many requests";
@@ -45,7 +45,7 @@ impl Tenant {
             ..Default::default()
         };
         service.tenant_create(request).await.unwrap();
-        holdfast_tests::register_ca(&server.root().await, name, &ca)
+        holdfast_harness::register_ca(&server.root().await, name, &ca)
             .await
             .unwrap();
         let root = ca.issue(&TestLeaf::client("root")).unwrap();
@@ -160,7 +160,7 @@ async fn credentials_and_host_names_of_one_tenant_open_no_other() {
     )
     .await;
     for client in nobody.token(token).transports() {
-        holdfast_tests::bad_token(client.call("kv/put", &pair("k", "v")).await);
+        holdfast_harness::bad_token(client.call("kv/put", &pair("k", "v")).await);
     }
     // The certificate of the platform's root identifies no user in `a`.
     let platform = Client::tls(&site, server.port, &site.client("root"));

@@ -7,12 +7,7 @@ use super::{
     locks::{Waiter, grant, lock, queue, unlock, until_exists, until_queued},
     streams::wait_for_gauge,
 };
-use holdfast_proto::{
-    etcdserverpb::LeaseGrantRequest,
-    v3electionpb::LeaderKey,
-    v3lockpb::{LockRequest, lock_client::LockClient},
-};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},
     Raw, Server, ServerOptions,
@@ -24,6 +19,11 @@ use holdfast_tests::{
         wait_until_rejected,
     },
     wire::{IntoOp, always, b, del, get, put, values},
+};
+use holdfast_proto::{
+    etcdserverpb::LeaseGrantRequest,
+    v3electionpb::LeaderKey,
+    v3lockpb::{LockRequest, lock_client::LockClient},
 };
 use serde_json::json;
 use std::time::Duration;
@@ -351,8 +351,8 @@ async fn hundreds_of_waiters_hold_no_threads_and_all_get_their_turn() {
         unlock(&raw, "m/holder").await.unwrap();
     };
     let all = futures::future::join_all((1..=WAITERS).map(take_turn));
-    let limit = 3 * holdfast_tests::PATIENCE;
-    holdfast_tests::within(limit, "all turns", futures::future::join(all, release)).await;
+    let limit = 3 * holdfast_harness::PATIENCE;
+    holdfast_harness::within(limit, "all turns", futures::future::join(all, release)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use super::{
     },
     key, pair, start,
 };
-use holdfast_tests::{holdfast_only, refused};
+use holdfast_harness::{holdfast_only, refused};
 use tonic::Code;
 
 #[tokio::test]

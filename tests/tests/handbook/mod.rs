@@ -8,7 +8,7 @@ mod output;
 pub(crate) mod page;
 pub(crate) mod site;
 
-use holdfast_tests::{full_size, holdfast_only, require_program};
+use holdfast_harness::{full_size, holdfast_only, require_program};
 use page::{Block, Page, Runner};
 use std::{
     env, fs,

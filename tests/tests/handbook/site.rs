@@ -5,7 +5,7 @@ use super::{
     page::{Page, Step},
     root,
 };
-use holdfast_tests::{security::holdfastctl, server_binary};
+use holdfast_harness::{security::holdfastctl, server_binary};
 use std::{
     env, fs,
     io::{BufRead, BufReader, Read, Seek},

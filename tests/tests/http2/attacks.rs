@@ -12,7 +12,7 @@ use super::{
     },
     target::{Cost, Target},
 };
-use holdfast_tests::{ServerOptions, holdfast_only, soon, wire::get};
+use holdfast_harness::{ServerOptions, holdfast_only, soon, wire::get};
 use std::time::{Duration, Instant};
 
 /// The steps of an attack that are sent in one write.

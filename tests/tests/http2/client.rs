@@ -4,8 +4,8 @@ use super::frames::{
     ACK, Attacker, CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PING, RST_STREAM,
     SETTINGS, WINDOW_UPDATE, call_headers, frame, unary,
 };
+use holdfast_harness::{soon, wire::get};
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{soon, wire::get};
 use prost::Message;
 use std::time::Duration;
 use tokio::{

@@ -1,6 +1,6 @@
 //! Raw HTTP/2 frames for attacks, without flow control or state.
 
-use holdfast_tests::PATIENCE;
+use holdfast_harness::PATIENCE;
 use prost::Message;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

@@ -4,7 +4,7 @@ use super::client::{Client, RANGE};
 use super::frames::{
     DATA, END_HEADERS, END_STREAM, HEADERS, call_headers, data, field, frame, unary,
 };
-use holdfast_tests::{Server, holdfast_only, wire::get};
+use holdfast_harness::{Server, holdfast_only, wire::get};
 
 #[tokio::test]
 async fn a_later_call_overtakes_a_message_of_empty_blocks() {

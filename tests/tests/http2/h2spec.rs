@@ -1,6 +1,6 @@
 //! The conformance suite h2spec, in its strict mode. `tests/h2spec` names its version.
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, ServerOptions, free_port, go_build, holdfast_only, security::Site,
 };
 use std::process::Command;

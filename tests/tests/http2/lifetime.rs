@@ -4,7 +4,7 @@ use super::{
     client::{Client, Frame, GOAWAY, NO_ERROR, RANGE, WATCH, open},
     frames::{ACK, HEADERS, PING, data, frame, grpc},
 };
-use holdfast_tests::{PATIENCE, Server, ServerOptions, holdfast_only, wire::get};
+use holdfast_harness::{PATIENCE, Server, ServerOptions, holdfast_only, wire::get};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@ use super::{
     },
     target::{Cost, MIB, Target},
 };
-use holdfast_tests::{ServerOptions, holdfast_only};
+use holdfast_harness::{ServerOptions, holdfast_only};
 
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// A keep-alive for lease 1, with gRPC's prefix.

@@ -11,11 +11,11 @@ use super::{
     },
 };
 use bytes::Bytes;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     RawWatch, Server, holdfast_only, soon, watch_key,
     wire::{get, put, range, values},
 };
+use holdfast_proto::etcdserverpb as pb;
 use pb::watch_request::RequestUnion;
 use std::time::Duration;
 use tokio::{net::TcpStream, task::JoinSet};

@@ -1,6 +1,6 @@
 //! A server under attack, and the limits of what the attack may cost.
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, Server, ServerOptions, cpu_time, eventually, peak_rss_bytes, rss_bytes, soon,
     wire::{get, put, values},
 };

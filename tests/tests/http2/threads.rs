@@ -4,7 +4,7 @@ use super::{
     client::{Client, stream_id},
     frames::{HEADERS, INITIAL_WINDOW_SIZE, unary},
 };
-use holdfast_tests::{
+use holdfast_harness::{
     Server, ServerOptions, holdfast_only, soon,
     wire::{IntoOp, always, put, range},
 };

@@ -1,7 +1,7 @@
 //! The continuous backup of one side, which a test can make fail.
 
 use super::side::{Side, pair_with};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{ClusterOptions, Tenant},
     eventually, outcome,

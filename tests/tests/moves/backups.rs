@@ -5,13 +5,13 @@ use super::{
     side::{Side, pair_with, succeeds},
 };
 use crate::data::{ctl, run};
-use holdfast_proto::admin::MovePhase;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{ClusterOptions, Tenant},
     encryption_key_flag, eventually, holdfast_only, outcome,
     security::Site,
 };
+use holdfast_proto::admin::MovePhase;
 use serde_json::Value;
 use std::{fs, process::Command};
 

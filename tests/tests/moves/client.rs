@@ -4,11 +4,11 @@ use super::side::Side;
 use crate::data::ctl;
 use bytes::Bytes;
 use holdfast_certs::{ClientTls, ClientTlsSettings, Issued};
+use holdfast_harness::{MetadataChannel, PATIENCE, Raw, eventually, security::Dial, wire::b};
 use holdfast_proto::{
     admin::{self as pb, import_client::ImportClient},
     etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction},
 };
-use holdfast_tests::{MetadataChannel, PATIENCE, Raw, eventually, security::Dial, wire::b};
 use prost::Message;
 use std::{path::PathBuf, process::Command};
 

@@ -6,15 +6,15 @@ use super::{
     traffic::Traffic,
 };
 use crate::data::history::Watcher;
+use holdfast_harness::{
+    cluster::{ClusterOptions, Tenant},
+    holdfast_only,
+    wire::{del, everything, in_groups, numbered, put, put_leased, revision},
+};
 use holdfast_proto::{
     admin::MovePhase,
     etcdserverpb::LeaseGrantRequest,
     mvccpb::{Event, KeyValue},
-};
-use holdfast_tests::{
-    cluster::{ClusterOptions, Tenant},
-    holdfast_only,
-    wire::{del, everything, in_groups, numbered, put, put_leased, revision},
 };
 use serde_json::Value;
 

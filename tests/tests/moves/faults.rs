@@ -6,8 +6,8 @@ use super::{
     traffic::Traffic,
 };
 use holdfast_certs::testing::TestCa;
+use holdfast_harness::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only, wire::put};
 use holdfast_proto::admin::MovePhase::{Aborting, Copying, Fenced, Following, Received, Receiving};
-use holdfast_tests::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only, wire::put};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits for the retries of five moves"]

@@ -2,8 +2,8 @@
 //!
 //! The proxies read the phase before they forward any bytes, so no timing is involved.
 
+use holdfast_harness::{PATIENCE, Raw, eventually};
 use holdfast_proto::admin::{MovePhase, Tenant, TenantListRequest, tenants_client::TenantsClient};
-use holdfast_tests::{PATIENCE, Raw, eventually};
 use std::{io, sync::Arc};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

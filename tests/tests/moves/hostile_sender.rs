@@ -4,12 +4,12 @@
 use super::{client::Client, side::Side};
 use bytes::{BufMut, Bytes};
 use holdfast_certs::testing::TestCa;
-use holdfast_proto::fleet::{
-    CopyState, Offer, TransferRequest, fleet_client::FleetClient, transfer_request::Step,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     cluster::{ClusterOptions, Tenant},
     fails, holdfast_only,
+};
+use holdfast_proto::fleet::{
+    CopyState, Offer, TransferRequest, fleet_client::FleetClient, transfer_request::Step,
 };
 use prost::encoding::encode_varint;
 use tonic::{Code, Status};

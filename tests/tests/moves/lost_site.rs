@@ -9,14 +9,14 @@ use super::{
     side::{Side, succeeds},
 };
 use holdfast_certs::{Issued, testing::TestCa};
-use holdfast_proto::etcdserverpb::WatchCreateRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Running,
     access::serial,
     cluster::{ClusterOptions, Tenant},
     eventually, holdfast_only, outcome, watch_prefix,
     wire::{get, put, revision},
 };
+use holdfast_proto::etcdserverpb::WatchCreateRequest;
 use std::fs;
 
 /// Expects a failure, with `text` in either output.

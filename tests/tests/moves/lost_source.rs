@@ -5,8 +5,8 @@ use super::{
     gate::{Rule, phase_at, record},
     side::{Side, succeeds},
 };
+use holdfast_harness::{PATIENCE, Running, cluster::Tenant, eventually, holdfast_only};
 use holdfast_proto::admin::MovePhase;
-use holdfast_tests::{PATIENCE, Running, cluster::Tenant, eventually, holdfast_only};
 
 const LATER_MOVES: &str = "Warning: if a tenant has moved to another cluster after this backup";
 

@@ -6,13 +6,13 @@ use super::{
     gate::{Rule, record},
     side::{Side, fails_with, pair, pair_with, succeeds},
 };
-use holdfast_proto::{admin::MovePhase, etcdserverpb::WatchCreateRequest};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, RawWatch,
     cluster::{ClusterOptions, Tenant},
     eventually, holdfast_only, watch_prefix,
     wire::{everything, keys, revision},
 };
+use holdfast_proto::{admin::MovePhase, etcdserverpb::WatchCreateRequest};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The removal time of a copy that has none: the end of the year 9999.

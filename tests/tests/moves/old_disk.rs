@@ -4,11 +4,11 @@ use super::{
     gate::{Rule, record},
     side::{Side, fails_with, pair, succeeds},
 };
-use holdfast_proto::admin::MovePhase;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, copy_folder, eventually, holdfast_only,
     wire::{get, put, revision},
 };
+use holdfast_proto::admin::MovePhase;
 use tempfile::TempDir;
 
 /// Holds a move, and returns a copy of the source's data directory.

@@ -4,7 +4,7 @@ use super::archive::Archive;
 use super::side::{Side, pair, succeeds};
 use crate::tenants::owners::{owner, owner_of, set_owner};
 use holdfast_certs::testing::TestCa;
-use holdfast_tests::{cluster::Tenant, holdfast_only};
+use holdfast_harness::{cluster::Tenant, holdfast_only};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_changes_during_a_move_arrives_and_survives_a_rollback() {

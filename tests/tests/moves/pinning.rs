@@ -4,15 +4,15 @@ use super::{
     client::{OTHER_STORE, fence, import_revision, import_status, importer, raise_alarm},
     side::{Side, pair, succeeds},
 };
-use holdfast_proto::{
-    admin::{ImportFinishRequest, ImportFollowRequest, ImportPhase, ImportStatusResponse},
-    etcdserverpb::AlarmType,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::Tenant,
     eventually, holdfast_only,
     wire::{everything, keys, put},
+};
+use holdfast_proto::{
+    admin::{ImportFinishRequest, ImportFollowRequest, ImportPhase, ImportStatusResponse},
+    etcdserverpb::AlarmType,
 };
 
 /// Suspends, moves and resumes the tenant. Returns its import status on the target, which must

@@ -6,7 +6,7 @@ use super::{
     side::{Side, fails_with, pair, pair_with, succeeds},
 };
 use holdfast_certs::LeafRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     access::{merging, trusting},
     cluster::{ClusterOptions, Tenant},

@@ -5,17 +5,17 @@ use super::{
     side::{Side, fails_with, pair, pair_with, succeeds},
 };
 use holdfast_certs::testing::TestCa;
-use holdfast_proto::admin::{
-    ImportFenceRequest, MoveAction, MovePhase, TenantMoveRequest, import_client::ImportClient,
-    tenants_client::TenantsClient,
-};
-use holdfast_proto::etcdserverpb::LeaseGrantRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw,
     cluster::{ClusterOptions, Tenant},
     denied, fails, holdfast_only, outcome,
     wire::put,
 };
+use holdfast_proto::admin::{
+    ImportFenceRequest, MoveAction, MovePhase, TenantMoveRequest, import_client::ImportClient,
+    tenants_client::TenantsClient,
+};
+use holdfast_proto::etcdserverpb::LeaseGrantRequest;
 use tonic::{Code, Status};
 
 async fn request(caller: &Raw, action: MoveAction, target: &Side) -> Result<(), Status> {

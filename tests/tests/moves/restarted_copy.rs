@@ -4,16 +4,16 @@ use super::{
     gate::{Rule, record},
     side::{Side, pair_with},
 };
-use holdfast_proto::admin::{
-    MoveAction, MovePhase, TenantMoveRequest, tenants_client::TenantsClient,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::ClusterOptions,
     eventually,
     fault_disk::{Fault, FaultDisk},
     holdfast_only,
     wire::put,
+};
+use holdfast_proto::admin::{
+    MoveAction, MovePhase, TenantMoveRequest, tenants_client::TenantsClient,
 };
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use holdfast_certs::{
     Issued,
     testing::{TestCa, TestCrl, TestLeaf},
 };
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, RawWatch,
     access::serial,
     cluster::{ClusterOptions, Tenant},

@@ -3,13 +3,13 @@
 use super::gate::{Gate, Rule, phase_at, record};
 use crate::data::ctl;
 use holdfast_certs::testing::{TestCa, TestLeaf};
-use holdfast_proto::admin::MovePhase;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, Running,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, free_port, outcome,
     wire::{get, put},
 };
+use holdfast_proto::admin::MovePhase;
 use std::{fs, future::ready, path::PathBuf, process::Command, time::Instant};
 use tempfile::TempDir;
 

@@ -2,13 +2,13 @@
 
 use super::side::Side;
 use crate::data::history::{Load, Watcher, keys_at};
-use holdfast_proto::etcdserverpb::LeaseGrantRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw,
     cluster::Tenant,
     eventually,
     wire::{everything, put, revision},
 };
+use holdfast_proto::etcdserverpb::LeaseGrantRequest;
 use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},

@@ -1,8 +1,8 @@
 //! Members with different clocks, and clock changes while a server runs.
 
 use holdfast_certs::testing::TestLeaf;
-use holdfast_tests::security::Site;
-use holdfast_tests::{
+use holdfast_harness::security::Site;
+use holdfast_harness::{
     AuthServer, FakeClock, PATIENCE, ROOT_PASSWORD, RawWatch, ServerOptions, bad_token,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, soon, watch_key,

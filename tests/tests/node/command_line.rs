@@ -1,7 +1,7 @@
 //! The usability of both programs: help that fits the terminal, suggestions for mistyped arguments,
 //! and errors for addresses that are in use.
 
-use holdfast_tests::{
+use holdfast_harness::{
     SCREEN_WIDTHS, Screen, Server, ServerOptions, free_port, holdfast_only, outcome,
     security::holdfastctl, server_binary,
 };

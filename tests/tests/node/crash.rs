@@ -4,7 +4,7 @@
 //! `HOLDFAST_CRASH_ROUNDS` sets the number of rounds (8; 200 with `HOLDFAST_FULL=1`).
 //! `HOLDFAST_SEED` repeats a run.
 
-use holdfast_tests::{
+use holdfast_harness::{
     Server,
     crash_load::{CrashModel, tenants_of},
     full_size,

@@ -3,12 +3,12 @@
 //!
 //! The disk is a tmpfs of 160 MiB, which only root can mount.
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Server, ServerOptions, SmallDisk,
     history::History,
     wire::{b, put, revision},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +48,7 @@ async fn a_full_disk_stops_writes_and_loses_nothing() {
     if server.wait_exit(Duration::from_millis(500)).is_none() {
         let local = pb::RangeRequest {
             serializable: true,
-            ..holdfast_tests::wire::get("k/0000")
+            ..holdfast_harness::wire::get("k/0000")
         };
         let _ = raw.range(local).await;
         server.kill();
@@ -64,7 +64,7 @@ async fn a_full_disk_stops_writes_and_loses_nothing() {
     let request = pb::RangeRequest {
         range_end: b("k0"),
         keys_only: true,
-        ..holdfast_tests::wire::get("k/")
+        ..holdfast_harness::wire::get("k/")
     };
     let all = raw.range(request).await.unwrap();
     assert_eq!(all.count, current - 1);

@@ -1,7 +1,7 @@
 //! Exit codes distinguish permanent failures from transient ones, after which a restart may help.
 
+use holdfast_harness::{Server, ServerOptions, free_port, holdfast_only, security::Site};
 use holdfast_proto::ServerExit;
-use holdfast_tests::{Server, ServerOptions, free_port, holdfast_only, security::Site};
 use std::fs;
 
 #[test]

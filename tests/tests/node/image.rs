@@ -1,6 +1,6 @@
 //! `ETCD_ROOT_PASSWORD` of the container image. tests/drills/packages tests the image itself.
 
-use holdfast_tests::{Server, ServerOptions, fails, holdfast_only, unidentified, wire::put};
+use holdfast_harness::{Server, ServerOptions, fails, holdfast_only, unidentified, wire::put};
 use tonic::Code;
 
 fn with_password(password: &str) -> ServerOptions {

@@ -16,13 +16,13 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::mvccpb::Event;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, RawWatch, Server, ServerOptions, copy_folder, full_size,
     history::History,
     holdfast_only, watch_key,
     wire::{IntoOp, always, b, del, everything, put, revision},
 };
+use holdfast_proto::mvccpb::Event;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{
     env, fs,
@@ -203,7 +203,7 @@ async fn outcome(
     if is_segment(relative) && raw.hash_kv(0).await.is_err() {
         let logged = server
             .log()
-            .wait_after(0, "is damaged", holdfast_tests::PATIENCE);
+            .wait_after(0, "is damaged", holdfast_harness::PATIENCE);
         return logged
             .filter(|line| names(line, relative, exactly))
             .map(|_| Outcome::Refused)

@@ -7,7 +7,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::{
+use holdfast_harness::{
     Exit, Log, PATIENCE, Server, ServerOptions, free_port, holdfast_only, http_get, is_reference,
     require_root, server_binary,
     wire::{get, put, values},
@@ -243,11 +243,12 @@ async fn open_streams_do_not_delay_the_shutdown() {
     holdfast_only!();
     let mut server = Server::etcd();
     let raw = server.raw().await;
-    let (mut watch, _) = holdfast_tests::RawWatch::on(&raw, holdfast_tests::watch_key("a")).await;
+    let (mut watch, _) =
+        holdfast_harness::RawWatch::on(&raw, holdfast_harness::watch_key("a")).await;
     let silent = std::net::TcpStream::connect(("127.0.0.1", server.port())).unwrap();
     let exit = server.terminate();
     assert!(exit.status.is_some_and(|it| it.success()), "{exit:?}");
-    let end = holdfast_tests::soon("the end of the stream", watch.message()).await;
+    let end = holdfast_harness::soon("the end of the stream", watch.message()).await;
     assert!(
         end.is_err()
             || end
@@ -266,7 +267,10 @@ async fn a_restart_keeps_everything() {
             .await
             .unwrap();
     }
-    let before = raw.range(holdfast_tests::wire::everything()).await.unwrap();
+    let before = raw
+        .range(holdfast_harness::wire::everything())
+        .await
+        .unwrap();
     let hash = raw.hash_kv(0).await.unwrap().hash;
     for kill in [true, false, true, true] {
         if kill {
@@ -276,7 +280,10 @@ async fn a_restart_keeps_everything() {
         }
         server.restart();
         let raw = server.raw().await;
-        let after = raw.range(holdfast_tests::wire::everything()).await.unwrap();
+        let after = raw
+            .range(holdfast_harness::wire::everything())
+            .await
+            .unwrap();
         assert_eq!((after.kvs, after.count), (before.kvs.clone(), 50));
         assert_eq!(raw.revision().await, 501);
         assert_eq!(raw.hash_kv(0).await.unwrap().hash, hash);

@@ -5,14 +5,14 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::admin as pb;
-use holdfast_proto::{admin::admin_client::AdminClient, etcdserverpb::LeaseGrantRequest};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions},
     denied, eventually, holdfast_only, server_binary,
     wire::{get, put, values},
 };
+use holdfast_proto::admin as pb;
+use holdfast_proto::{admin::admin_client::AdminClient, etcdserverpb::LeaseGrantRequest};
 use std::path::Path;
 
 async fn upgrade(raw: &Raw, check_only: bool) -> pb::UpgradeProfileResponse {
@@ -86,7 +86,7 @@ async fn a_cluster_becomes_strict_member_by_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_is_refused_with_the_settings_that_prevent_it() {
     holdfast_only!();
-    let options = holdfast_tests::ServerOptions::etcd();
+    let options = holdfast_harness::ServerOptions::etcd();
     let auth_server = AuthServer::start_with(options.flag("--profile=etcd")).await;
     let refused = upgrade(&auth_server.root, false).await;
     assert!(!refused.is_strict);
@@ -102,7 +102,7 @@ async fn the_upgrade_check_names_members_whose_endpoint_is_missing() {
     cluster.wait_healthy().await;
     let check = async |endpoints: String| {
         let check = tokio::process::Command::new(server_binary().with_file_name("holdfastctl"))
-            .envs(holdfast_tests::CTL_TIMEOUTS)
+            .envs(holdfast_harness::CTL_TIMEOUTS)
             .args(["--endpoints", &endpoints, "profile", "upgrade", "--check"])
             .output()
             .await

@@ -5,7 +5,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, SCREEN_WIDTHS, Screen, free_port, holdfast_only, outcome, require_program,
     require_root, security::holdfastctl, server_binary,
 };

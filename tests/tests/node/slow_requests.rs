@@ -5,11 +5,11 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::cluster::{Cluster, ClusterOptions};
-use holdfast_tests::fault_disk::{Fault, FaultDisk};
-use holdfast_tests::security::audit::AuditedServer;
-use holdfast_tests::wire::{del_range, get, put, range};
-use holdfast_tests::{Kind::Readwrite, Log, PATIENCE, Server, eventually, holdfast_only};
+use holdfast_harness::cluster::{Cluster, ClusterOptions};
+use holdfast_harness::fault_disk::{Fault, FaultDisk};
+use holdfast_harness::security::audit::AuditedServer;
+use holdfast_harness::wire::{del_range, get, put, range};
+use holdfast_harness::{Kind::Readwrite, Log, PATIENCE, Server, eventually, holdfast_only};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -54,7 +54,10 @@ fn millis(line: &Value, name: &str) -> f64 {
 }
 
 #[tokio::test]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_slow_disk_is_named_also_when_the_client_gives_up() {
     holdfast_only!();
     let disk = FaultDisk::new();

@@ -1,7 +1,7 @@
 //! Configuration by supervisors and existing unit files, and notifications to them
 //! (docs/internals/etcd-behaviour.md §4.1, §6).
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, ServerOptions, eventually, free_port, server_binary,
     wire::{get, put},
 };
@@ -63,15 +63,18 @@ async fn the_server_can_be_configured_by_environment_variables_alone() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let log = holdfast_tests::Log::default();
+    let log = holdfast_harness::Log::default();
     log.follow(child.stderr.take().unwrap());
     let ready = log.wait_after(0, "ready to serve client requests", Duration::from_secs(60));
     let outcome = match ready {
         None => Err(log.tail(30)),
         Some(_) => {
-            let raw = holdfast_tests::Raw::connect(&format!("http://127.0.0.1:{client}")).await;
+            let raw = holdfast_harness::Raw::connect(&format!("http://127.0.0.1:{client}")).await;
             let ops =
-                holdfast_tests::wire::always(vec![holdfast_tests::wire::IntoOp::op(get("a")); 4]);
+                holdfast_harness::wire::always(vec![
+                    holdfast_harness::wire::IntoOp::op(get("a"));
+                    4
+                ]);
             Ok((
                 raw.put(put("a", "1")).await.is_ok(),
                 raw.txn(ops).await.is_err(),
@@ -110,7 +113,7 @@ async fn the_server_can_be_configured_by_a_config_file_alone() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let log = holdfast_tests::Log::default();
+    let log = holdfast_harness::Log::default();
     log.follow(child.stderr.take().unwrap());
     let ready = log.wait_after(0, "ready to serve client requests", Duration::from_secs(60));
     child.kill().unwrap();

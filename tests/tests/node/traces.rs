@@ -6,12 +6,12 @@
 )]
 
 use bytes::Bytes;
-use holdfast_proto::otlp::{ExportTraceServiceRequest, KeyValue, Span, any_value::Value};
-use holdfast_tests::security::{Dial, get as get_page, sample};
-use holdfast_tests::wire::{get, put};
-use holdfast_tests::{
+use holdfast_harness::security::{Dial, get as get_page, sample};
+use holdfast_harness::wire::{get, put};
+use holdfast_harness::{
     AuthServer, Kind, PATIENCE, Server, ServerOptions, eventually, holdfast_only, password_of,
 };
+use holdfast_proto::otlp::{ExportTraceServiceRequest, KeyValue, Span, any_value::Value};
 use prost::Message;
 use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;

@@ -6,17 +6,17 @@
 )]
 
 use holdfast_certs::testing::TestLeaf;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::security::{
+use holdfast_harness::security::{
     AuditFile, Site,
     audit::{AuditedServer, grant_lease},
     snapshot,
 };
-use holdfast_tests::{
+use holdfast_harness::{
     Kind::Readwrite,
     RawWatch, ServerOptions, denied, holdfast_only, password_of, unidentified, watch_key,
     wire::{IntoOp, always, b, get, put, put_leased, range},
 };
+use holdfast_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn every_call_is_recorded_with_its_caller_address_and_outcome() {
     user.range(get("a")).await.unwrap();
     assert_eq!(file.end_of("KV/Range", "alice").await["class"], "ok");
     // Refused calls, of a user and of an anonymous client.
-    denied(user.delete(holdfast_tests::wire::del("b")).await);
+    denied(user.delete(holdfast_harness::wire::del("b")).await);
     let refused = file.end_of("KV/DeleteRange", "alice").await;
     assert_eq!(refused["class"], "denied");
     assert_eq!(refused["outcome"], "PermissionDenied");

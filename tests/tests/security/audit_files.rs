@@ -6,11 +6,11 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_tests::security::{
+use holdfast_harness::security::{
     self, AuditFile,
     audit::{AuditedServer, grant_lease},
 };
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, PATIENCE, Raw, ServerOptions, eventually, holdfast_only, soon,
     wire::{get, put},
 };
@@ -40,7 +40,7 @@ async fn is_refused(root: &Raw) {
 
 async fn value_of(root: &Raw, key: &str) -> String {
     let response = root.range(get(key)).await.unwrap();
-    holdfast_tests::wire::values(&response).join(",")
+    holdfast_harness::wire::values(&response).join(",")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,7 +70,7 @@ async fn strict_delivery_refuses_requests_while_the_audit_file_fails() {
         grant_lease(root, "best effort").await;
         assert_eq!(value_of(root, "a").await, "seen");
     }
-    let page = holdfast_tests::http_get(audited.auth_server.server.port(), "/metrics")
+    let page = holdfast_harness::http_get(audited.auth_server.server.port(), "/metrics")
         .await
         .body;
     let refused = security::sample(&page, "holdfast_audit_refused_requests_total");
@@ -247,7 +247,7 @@ async fn the_hash_chain_continues_across_restarts_and_sigkill() {
     audited.auth_server.server.restart();
     let raw = audited.auth_server.server.raw().await;
     let root = raw
-        .login("root", holdfast_tests::ROOT_PASSWORD)
+        .login("root", holdfast_harness::ROOT_PASSWORD)
         .await
         .unwrap();
     // Kill the server during writes. Every acknowledged request must be in the log.
@@ -402,7 +402,7 @@ async fn logs_that_others_could_write_or_that_are_no_files_are_refused() {
         },
     ] {
         make(&path);
-        let exit = holdfast_tests::Server::refusal(ServerOptions::new().flag(flag.clone()));
+        let exit = holdfast_harness::Server::refusal(ServerOptions::new().flag(flag.clone()));
         assert!(exit.failed() && exit.logged("audit.log"), "{exit:#?}");
         if path.is_dir() && !path.is_symlink() {
             fs::remove_dir(&path).unwrap();

@@ -6,14 +6,14 @@
 )]
 
 use holdfast_certs::testing::TestLeaf;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::security::{Dial, Site, TlsServer, ask};
-use holdfast_tests::{
+use holdfast_harness::security::{Dial, Site, TlsServer, ask};
+use holdfast_harness::{
     AuthServer,
     Kind::Readwrite,
     Server, ServerOptions, holdfast_only, password_of,
     wire::{b, get, put, put_leased},
 };
+use holdfast_proto::etcdserverpb as pb;
 use prost::Message;
 use std::net::Ipv4Addr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

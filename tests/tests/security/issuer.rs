@@ -5,26 +5,26 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
-use holdfast_tests::security::{
+use holdfast_harness::security::{
     TokenKey,
     jwt::{decode_parts, message, now, sign_hs256, with},
     wait_until_rejected,
 };
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite},
     PATIENCE, Raw, RawWatch, ServerOptions, bad_token, denied, holdfast_only, password_of, soon,
     watch_key,
     wire::{get, put},
 };
+use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::{fs, path::Path, time::Duration};
 use tempfile::TempDir;
 use tonic::Status;
 
-type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::MetadataChannel>;
+type Admin = admin_pb::admin_client::AdminClient<holdfast_harness::MetadataChannel>;
 
 /// A server that accepts tokens of an external issuer, and the key of that issuer.
 struct IssuerSetup {

@@ -8,15 +8,15 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::security::{Dial, holds, sample, snapshot};
-use holdfast_tests::{
+use holdfast_harness::security::{Dial, holds, sample, snapshot};
+use holdfast_harness::{
     AuthServer,
     Kind::Readwrite,
     PATIENCE, ROOT_PASSWORD, Raw, Server, ServerOptions, cpu_time, eventually, holdfast_only,
     http_get, password_of, peak_rss_bytes, put_delay, refused, rss_bytes,
     wire::{get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};

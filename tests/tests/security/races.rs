@@ -6,15 +6,15 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::security::audit::AuditedServer;
-use holdfast_tests::{
+use holdfast_harness::security::audit::AuditedServer;
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite},
     PATIENCE, Raw, RawWatch, Server, ServerOptions, denied, denied_or_bad_token, holdfast_only,
     password_of, soon, unidentified, unread_response, watch_key, watch_prefix, watch_refusal,
     wire::{IntoOp, always, get, put, put_leased, range, revision},
 };
+use holdfast_proto::etcdserverpb as pb;
 use serde_json::Value;
 use std::{
     collections::BTreeSet,
@@ -162,7 +162,7 @@ async fn a_canceled_call_is_recorded_in_the_audit_log() {
     // them.
     root.put(put("/last", "v")).await.unwrap();
     let stored = root.range(range("/put/", "/put0")).await.unwrap();
-    let stored: BTreeSet<_> = holdfast_tests::wire::keys(&stored).into_iter().collect();
+    let stored: BTreeSet<_> = holdfast_harness::wire::keys(&stored).into_iter().collect();
     eprintln!(
         "{canceled} given up after at most {usual:?}, {} carried out",
         stored.len()

@@ -5,18 +5,18 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
-use holdfast_tests::security::{
+use holdfast_harness::security::{
     TokenKey,
     jwt::{decode_parts, now},
 };
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::Readwrite,
     PATIENCE, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, bad_token, denied, eventually,
     holdfast_only, password_of, soon, watch_key,
     wire::{get, put},
 };
+use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
@@ -29,7 +29,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::MetadataChannel>;
+type Admin = admin_pb::admin_client::AdminClient<holdfast_harness::MetadataChannel>;
 
 const YEAR_SECONDS: i64 = 365 * 24 * 60 * 60;
 

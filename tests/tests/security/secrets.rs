@@ -12,16 +12,16 @@ use base64::{
     Engine,
     engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD},
 };
-use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
-use holdfast_tests::security::{
+use holdfast_harness::security::{
     AuditFile, Site, TlsServer, TokenKey, get as page, holds, snapshot,
 };
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::Readwrite,
     PATIENCE, Raw, RawWatch, ServerOptions, eventually, holdfast_only, watch_key,
     wire::{get, put},
 };
+use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
 use rustix::process::Signal;
 use std::{
     fs,
@@ -29,7 +29,7 @@ use std::{
 };
 use tonic::Status;
 
-type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::MetadataChannel>;
+type Admin = admin_pb::admin_client::AdminClient<holdfast_harness::MetadataChannel>;
 
 /// A secret, and the only file that may contain it.
 struct Secret {
@@ -469,7 +469,7 @@ async fn files_with_keys_are_named_in_errors_and_never_quoted() {
         format!("-----BEGIN PRIVATE KEY-----\n{body}"),
     ] {
         fs::write(&jwt_key, &damaged).unwrap();
-        let exit = holdfast_tests::Server::refusal(ServerOptions::new().flag(flag.clone()));
+        let exit = holdfast_harness::Server::refusal(ServerOptions::new().flag(flag.clone()));
         assert!(exit.failed() && exit.logged("jwt.key"), "{exit:#?}");
         assert!(!exit.logged(&body[..20]), "{exit:#?}");
     }
@@ -479,7 +479,7 @@ async fn files_with_keys_are_named_in_errors_and_never_quoted() {
         "hunter2hunter2",
         "simple,hunter2hunter2",
     ] {
-        let exit = holdfast_tests::Server::refusal(
+        let exit = holdfast_harness::Server::refusal(
             ServerOptions::new().flag(format!("--auth-token={value}")),
         );
         assert!(exit.failed(), "{value}");

@@ -6,14 +6,14 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::{authpb, etcdserverpb as pb};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},
     PATIENCE, ROOT_PASSWORD, Raw, RawWatch, Server, eventually, holdfast_only, password_of,
     watch_key,
     wire::{IntoOp, always, exists, get, put, range, txn},
 };
+use holdfast_proto::{authpb, etcdserverpb as pb};
 use std::{
     fs,
     os::unix::fs::PermissionsExt,

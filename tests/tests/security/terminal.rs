@@ -1,7 +1,7 @@
 //! What clients have stored cannot control the terminal of an administrator.
 
-use holdfast_tests::security::holdfastctl;
-use holdfast_tests::{CTL_TIMEOUTS, Kind, Screen, Server, holdfast_only, wire::put};
+use holdfast_harness::security::holdfastctl;
+use holdfast_harness::{CTL_TIMEOUTS, Kind, Screen, Server, holdfast_only, wire::put};
 use std::process::Command;
 
 /// A key with both forms of the escape sequence that clears the screen.

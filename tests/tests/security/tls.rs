@@ -10,8 +10,8 @@ use holdfast_certs::{
     Issued,
     testing::{TestCa, TestCrl, TestLeaf},
 };
-use holdfast_tests::security::{self, Dial, Site, TlsServer, dial};
-use holdfast_tests::{
+use holdfast_harness::security::{self, Dial, Site, TlsServer, dial};
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, require_program,
     soon, watch_key, watch_prefix, wire::put,
 };
@@ -527,7 +527,7 @@ async fn cve_2026_73500_stalled_tls_handshakes_do_not_lock_out_other_clients() {
     // No timeout may make room for the good client.
     let tls_server = site.etcd(&["--profile=etcd", "--tls-handshake-timeout=10m"]);
     let good = site.client("root");
-    let before = holdfast_tests::rss_bytes(tls_server.server.pid());
+    let before = holdfast_harness::rss_bytes(tls_server.server.pid());
     let hello = hello_of_tls_1_2();
     let mut silent = Vec::new();
     for index in 0..SOCKETS {
@@ -544,7 +544,7 @@ async fn cve_2026_73500_stalled_tls_handshakes_do_not_lock_out_other_clients() {
         let raw = soon("a connection", tls_server.raw(&good)).await;
         raw.put(put("a", &round.to_string())).await.unwrap();
     }
-    let grown = holdfast_tests::peak_rss_bytes(tls_server.server.pid()).saturating_sub(before);
+    let grown = holdfast_harness::peak_rss_bytes(tls_server.server.pid()).saturating_sub(before);
     eprintln!("2,000 silent sockets: {} MiB more", grown / MIB);
     assert!(grown < 128 * MIB, "{} MiB", grown / MIB);
     drop((silent, tls_server));

@@ -9,7 +9,7 @@ use holdfast_certs::{
     Issued,
     testing::{TestCa, TestCrl, TestLeaf},
 };
-use holdfast_tests::{
+use holdfast_harness::{
     Running, Server, ServerOptions, free_port, holdfast_only,
     security::{Site, holdfastctl},
 };
@@ -38,7 +38,7 @@ fn check_one(site: &Site, endpoint: &str, flags: &str, command: &str, advice: &s
     let mut running = Running::start(&mut client);
     let output = running
         .errors
-        .wait_after(0, advice, holdfast_tests::PATIENCE);
+        .wait_after(0, advice, holdfast_harness::PATIENCE);
     assert!(
         output.is_some(),
         "{endpoint} {flags} {command}: no {advice:?}"

@@ -5,18 +5,18 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_proto::admin as admin_pb;
-use holdfast_tests::security::{
+use holdfast_harness::security::{
     TokenKey,
     jwt::{decode_parts, message, now, sign_hs256, with},
     wait_until_rejected,
 };
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite},
     Raw, Server, ServerOptions, bad_token, denied, denied_or_bad_token, holdfast_only, password_of,
     wire::{get, put},
 };
+use holdfast_proto::admin as admin_pb;
 use serde_json::{Value, json};
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 use tempfile::TempDir;
@@ -366,7 +366,7 @@ async fn a_token_expires_even_on_an_open_connection() {
     }
 }
 
-type Admin = admin_pb::admin_client::AdminClient<holdfast_tests::MetadataChannel>;
+type Admin = admin_pb::admin_client::AdminClient<holdfast_harness::MetadataChannel>;
 
 #[tokio::test]
 async fn a_retired_key_is_refused_after_the_overlap_and_not_before() {

@@ -8,14 +8,14 @@ use h2::{
 use holdfast_certs::{
     ChannelBinding, ClientTls, ClientTlsSettings, Issued, LeafRequest, MemberKey, MemberStatement,
 };
-use holdfast_proto::peer as pb;
-use holdfast_tests::security::{Dial, dial::Io, sample};
-use holdfast_tests::{
+use holdfast_harness::security::{Dial, dial::Io, sample};
+use holdfast_harness::{
     PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions},
     eventually, soon,
     wire::{get, put},
 };
+use holdfast_proto::peer as pb;
 use http::{HeaderMap, Request};
 use prost::Message;
 use std::{

@@ -2,8 +2,8 @@
 
 use super::attacker::{PeerConnection, Target, frame};
 use super::messages::{command, varint};
+use holdfast_harness::holdfast_only;
 use holdfast_proto::peer as pb;
-use holdfast_tests::holdfast_only;
 
 /// The member whose key was stolen.
 const STOLEN: usize = 2;

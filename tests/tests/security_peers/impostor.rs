@@ -4,8 +4,8 @@
 use super::attacker::{Target, frame};
 use bytes::Bytes;
 use holdfast_certs::{ServerTls, ServerTlsSettings, accept};
+use holdfast_harness::{cluster::ClusterOptions, holdfast_only};
 use holdfast_proto::peer as pb;
-use holdfast_tests::{cluster::ClusterOptions, holdfast_only};
 use http::{HeaderMap, HeaderValue, Response};
 use std::{sync::Arc, time::Duration};
 use tokio::{net::TcpListener, task::JoinHandle};

@@ -4,8 +4,8 @@
 
 use super::attacker::{Target, frame, framed};
 use holdfast_certs::Issued;
+use holdfast_harness::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only};
 use holdfast_proto::peer as pb;
-use holdfast_tests::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only};
 use prost::Message;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -264,7 +264,7 @@ async fn connections_from_and_to_an_impostor_fail() {
     for (index, mark) in marks.into_iter().enumerate() {
         let log = target.cluster.member(index).log().clone();
         for output in ["rejected a member on peer endpoint", "rejected the member"] {
-            let wait = move |log: holdfast_tests::Log| log.wait_after(mark, output, PATIENCE);
+            let wait = move |log: holdfast_harness::Log| log.wait_after(mark, output, PATIENCE);
             let log = log.clone();
             let line = tokio::task::spawn_blocking(move || wait(log))
                 .await

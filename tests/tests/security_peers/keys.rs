@@ -5,11 +5,11 @@
 use super::attacker::{PeerConnection, Target, frame};
 use super::messages::{command, varint};
 use holdfast_certs::{Issued, MemberKey};
+use holdfast_harness::raft_message::forward;
+use holdfast_harness::security::AuditFile;
+use holdfast_harness::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only, wire::put};
 use holdfast_proto::etcdserverpb as pb_rpc;
 use holdfast_proto::peer as pb;
-use holdfast_tests::raft_message::forward;
-use holdfast_tests::security::AuditFile;
-use holdfast_tests::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only, wire::put};
 
 /// The command type for changes of users and roles.
 const AUTH: u8 = 10;

@@ -3,9 +3,9 @@
 
 use super::attacker::{PeerCall, Target, frame, framed};
 use bytes::Bytes;
+use holdfast_harness::raft_message::{Entry, Raft, configuration, forward, origin, refused};
+use holdfast_harness::{PATIENCE, eventually, holdfast_only, peak_rss_bytes, wire::put};
 use holdfast_proto::peer as pb;
-use holdfast_tests::raft_message::{Entry, Raft, configuration, forward, origin, refused};
-use holdfast_tests::{PATIENCE, eventually, holdfast_only, peak_rss_bytes, wire::put};
 
 // The message types in `Raft::kind`, numbered as in the peer protocol.
 const APPEND: u8 = 0;

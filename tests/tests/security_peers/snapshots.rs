@@ -3,12 +3,12 @@
 //! A refusal has the gRPC code 3 (`InvalidArgument`) or 9 (`FailedPrecondition`).
 
 use super::attacker::{PeerResponse, Target, frame};
-use holdfast_proto::peer as pb;
-use holdfast_tests::raft_message::{Raft, configuration};
-use holdfast_tests::{
+use holdfast_harness::raft_message::{Raft, configuration};
+use holdfast_harness::{
     PATIENCE, holdfast_only,
     wire::{get, put},
 };
+use holdfast_proto::peer as pb;
 
 /// The member whose key was stolen.
 const STOLEN: usize = 2;

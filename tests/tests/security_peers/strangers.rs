@@ -5,9 +5,9 @@ use holdfast_certs::{
     Issued, LeafRequest,
     testing::{TestCa, TestLeaf},
 };
+use holdfast_harness::security::Dial;
+use holdfast_harness::{PATIENCE, eventually, holdfast_only};
 use holdfast_proto::peer as pb;
-use holdfast_tests::security::Dial;
-use holdfast_tests::{PATIENCE, eventually, holdfast_only};
 use std::{path::Path, time::Duration};
 use tokio::io::AsyncReadExt;
 
@@ -93,7 +93,7 @@ async fn the_peer_port_refuses_plaintext() {
     assert_handshake_refused(&target, &dial, "plaintext").await;
     // Browsers and clients of other peer protocols are refused too.
     for path in ["/version", "/raft", "/members", "/metrics", "/"] {
-        let response = holdfast_tests::security::get(&dial, path).await;
+        let response = holdfast_harness::security::get(&dial, path).await;
         assert!(response.is_err(), "{path}: {response:?}");
     }
     // An idle connection is closed after a timeout.

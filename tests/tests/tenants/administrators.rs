@@ -3,8 +3,7 @@
 
 use super::{create, get_tenant};
 use futures::{StreamExt, stream::FuturesUnordered};
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, Raw,
     cluster::{Cluster, ClusterOptions, Link},
     denied,
@@ -12,6 +11,7 @@ use holdfast_tests::{
     watch_key,
     wire::{get, put},
 };
+use holdfast_proto::etcdserverpb as pb;
 use std::time::Duration;
 
 const ROLE: &str = "holdfast:platform-admin";
@@ -23,7 +23,7 @@ async fn may_read_nothing(raw: &Raw) {
     denied(raw.hash_kv(0).await);
     let snapshot = pb::SnapshotRequest::default();
     denied(raw.maintenance.clone().snapshot(snapshot).await);
-    let mut watch = holdfast_tests::RawWatch::open(raw);
+    let mut watch = holdfast_harness::RawWatch::open(raw);
     assert!(watch.create(watch_key("k")).await.canceled);
 }
 

@@ -4,14 +4,14 @@
 use super::fair_shares::user;
 use super::{create, get_tenant};
 use futures::future::join_all;
-use holdfast_proto::etcdserverpb::{Compare, LeaseGrantRequest, compare::CompareResult};
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions, Link},
     eventually,
     security::Site,
     wire::{CompareOperand, IntoOp, always, cmp, del_range, exists, put, put_leased, range, txn},
 };
+use holdfast_proto::etcdserverpb::{Compare, LeaseGrantRequest, compare::CompareResult};
 use std::time::Duration;
 use tonic::Code;
 

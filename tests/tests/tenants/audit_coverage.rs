@@ -3,7 +3,7 @@
 
 use crate::data::{ctl_of, run};
 use crate::moves::side::pair;
-use holdfast_tests::{
+use holdfast_harness::{
     cluster::{Cluster, ClusterOptions, Tenant},
     holdfast_only, outcome,
     security::{AuditFile, Site},

@@ -1,12 +1,12 @@
 //! A flood of audit records must not rotate away the important records of other callers.
 
 use super::{create, metrics::records};
-use holdfast_proto::admin::TenantAuditRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, denied, eventually,
     security::{AuditFile, Site, holdfastctl},
     wire::{IntoOp, always, get, put},
 };
+use holdfast_proto::admin::TenantAuditRequest;
 use std::{fs, process::Command};
 
 const RULES: &str = "rules: [{rpc: KV/Put, level: keys, delivery: strict}, {level: keys}]";

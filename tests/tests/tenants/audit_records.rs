@@ -4,15 +4,15 @@ use super::{Owner, create, metrics::records, own, set_cas, uri};
 use crate::data::{ctl_of, run};
 use crate::moves::side::{pair, succeeds};
 use holdfast_certs::{CaCertificate, ca_fingerprint};
-use holdfast_proto::admin::TenantAuditRequest;
-use holdfast_proto::v3lockpb::{LockRequest, lock_client::LockClient};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw,
     cluster::Tenant,
     denied, eventually, holdfast_only, outcome,
     security::{AuditFile, Site, audit::AuditedServer},
     wire::{IntoOp, exists, get, in_groups, numbered, put, txn},
 };
+use holdfast_proto::admin::TenantAuditRequest;
+use holdfast_proto::v3lockpb::{LockRequest, lock_client::LockClient};
 use serde_json::{Value, json};
 use std::{fs, time::SystemTime};
 

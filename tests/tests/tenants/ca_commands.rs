@@ -3,8 +3,8 @@
 //! tenant `t` with UID 7 in cluster 1. The last field is above 0 once the tenant is in use.
 
 use super::{Owner, get_tenant, is_served, uri};
-use holdfast_tests::security::{Site, TlsServer, holdfastctl};
-use holdfast_tests::{CTL_TIMEOUTS, PATIENCE, eventually};
+use holdfast_harness::security::{Site, TlsServer, holdfastctl};
+use holdfast_harness::{CTL_TIMEOUTS, PATIENCE, eventually};
 use std::process::{Command, Output};
 
 /// A folder with the files of the platform's `root`, and of the CAs `a` and `b`.

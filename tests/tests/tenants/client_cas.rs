@@ -5,8 +5,7 @@ use super::{
 };
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_certs::{ClientTls, ClientTlsSettings};
-use holdfast_proto::admin as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions},
     eventually, register_ca,
@@ -14,6 +13,7 @@ use holdfast_tests::{
     watch_key,
     wire::{get, put},
 };
+use holdfast_proto::admin as pb;
 use std::cell::Cell;
 use std::error::Error;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,7 +1,7 @@
 //! `holdfastctl` as the administrators and jobs of a tenant use it.
 
-use holdfast_tests::security::{Site, TlsServer, holdfastctl};
-use holdfast_tests::{CTL_TIMEOUTS, holdfast_only, outcome};
+use holdfast_harness::security::{Site, TlsServer, holdfastctl};
+use holdfast_harness::{CTL_TIMEOUTS, holdfast_only, outcome};
 use std::process::Command;
 
 /// A caller is the path of its certificate and key, without their extensions.

@@ -1,15 +1,15 @@
 //! Tenants take turns when compacted rows are removed, and each has its own automatic compaction.
 
 use super::{create, get_tenant, limits::limit, tenants};
-use holdfast_proto::{
-    admin::TenantDeleteRequest,
-    etcdserverpb::{CompactionRequest, RangeRequest},
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, eventually,
     security::Site,
     soon,
     wire::{IntoOp, always, get, put},
+};
+use holdfast_proto::{
+    admin::TenantDeleteRequest,
+    etcdserverpb::{CompactionRequest, RangeRequest},
 };
 
 async fn compact_physically(raw: &Raw) {

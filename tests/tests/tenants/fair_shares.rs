@@ -3,6 +3,12 @@
 
 use super::{Owner, create, get_tenant, tenants};
 use futures::future::join_all;
+use holdfast_harness::{
+    PATIENCE, Raw, RawWatch, denied, eventually,
+    security::{Site, TlsServer},
+    watch_key, watch_prefix,
+    wire::{CompareOperand, IntoOp, always, cmp, del, get, in_groups, put, put_leased, range, txn},
+};
 use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
 use holdfast_proto::authpb::permission::Type::Readwrite;
 use holdfast_proto::etcdserverpb::{
@@ -10,12 +16,6 @@ use holdfast_proto::etcdserverpb::{
     WatchCreateRequest,
     compare::CompareResult,
     range_request::{SortOrder, SortTarget},
-};
-use holdfast_tests::{
-    PATIENCE, Raw, RawWatch, denied, eventually,
-    security::{Site, TlsServer},
-    watch_key, watch_prefix,
-    wire::{CompareOperand, IntoOp, always, cmp, del, get, in_groups, put, put_leased, range, txn},
 };
 use tonic::{Code, Status};
 

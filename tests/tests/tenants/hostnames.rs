@@ -2,9 +2,8 @@
 
 use super::{Owner, create, own, set_cas, tenants, uri};
 use holdfast_certs::{Issued, testing::TestLeaf};
-use holdfast_proto::admin as pb;
-use holdfast_tests::security::provider::{Provider, claims};
-use holdfast_tests::{
+use holdfast_harness::security::provider::{Provider, claims};
+use holdfast_harness::{
     Kind, PATIENCE, Raw, RawWatch,
     access::{merging, trusting},
     bad_token, denied, eventually, fails, refused,
@@ -14,6 +13,7 @@ use holdfast_tests::{
     soon, unidentified, watch_key,
     wire::{get, put},
 };
+use holdfast_proto::admin as pb;
 use serde_json::json;
 use tonic::{Code, Status};
 
@@ -500,7 +500,7 @@ async fn the_recovery_socket_serves_the_default_tenant() {
     let folder = server.server.data_dir();
     let run = async |arguments: &[&str]| {
         let output = tokio::process::Command::new(holdfastctl())
-            .envs(holdfast_tests::CTL_TIMEOUTS)
+            .envs(holdfast_harness::CTL_TIMEOUTS)
             .args(arguments)
             .output();
         let output = output.await.unwrap();

@@ -2,13 +2,13 @@
 
 use super::{create, get_tenant};
 use futures::future::join_all;
-use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, eventually,
     security::{Site, TlsServer, sample},
     watch_key,
     wire::{IntoOp, always, everything, get, put, put_leased, values},
 };
+use holdfast_proto::etcdserverpb as pb;
 
 /// A quarter of the smallest memory budget.
 const INDEX_BYTES_MAX: f64 = (4 << 20) as f64;

@@ -2,12 +2,12 @@
 
 use super::{create, get_tenant, set_cas, tenants, uri};
 use holdfast_certs::testing::TestLeaf;
-use holdfast_proto::{admin, etcdserverpb as pb};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, denied, eventually, fails,
     security::{Site, snapshot},
     wire::{everything, get, put},
 };
+use holdfast_proto::{admin, etcdserverpb as pb};
 use tonic::Code;
 
 /// Both tenants use the same keys, user names, lease ids and revisions.
@@ -66,7 +66,7 @@ async fn a_tenants_root_has_no_rights_outside_its_tenant() {
         .await
         .unwrap();
     a_root.role_add("all").await.unwrap();
-    let all = (holdfast_tests::Kind::Readwrite, "\0", "\0");
+    let all = (holdfast_harness::Kind::Readwrite, "\0", "\0");
     a_root.role_grant("all", all).await.unwrap();
     a_root.user_grant_role("alice", "all").await.unwrap();
     a.raw(&server, "alice")
@@ -115,7 +115,9 @@ async fn a_tenants_root_has_no_rights_outside_its_tenant() {
     assert_eq!(page.status, 403);
     let metrics = server.metrics_http(Some(&a.client("root")));
     for (path, status) in [("/metrics", 200), ("/debug/vars", 403), ("/health", 200)] {
-        let page = holdfast_tests::security::get(&metrics, path).await.unwrap();
+        let page = holdfast_harness::security::get(&metrics, path)
+            .await
+            .unwrap();
         assert_eq!(page.status, status, "{path}");
     }
 
@@ -149,9 +151,9 @@ async fn a_token_is_valid_in_one_tenant() {
     // In its own tenant the token is valid, and only the permission is missing.
     denied(of_a.with_token(&tokens[0]).range(get("k")).await);
     for (raw, token) in [(&of_a, &tokens[1]), (&of_b, &tokens[0])] {
-        holdfast_tests::bad_token(raw.with_token(token).range(get("k")).await);
+        holdfast_harness::bad_token(raw.with_token(token).range(get("k")).await);
     }
-    holdfast_tests::bad_token(
+    holdfast_harness::bad_token(
         server
             .raw(&site.nobody())
             .await

@@ -5,10 +5,7 @@ use super::{
     limits::{NO_SPACE, limit},
 };
 use futures::future::join_all;
-use holdfast_proto::etcdserverpb::{
-    self as pb, alarm_request::AlarmAction, compare::CompareResult,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Server, eventually, holdfast_only, refused,
     security::Site,
     watch_key,
@@ -17,6 +14,9 @@ use holdfast_tests::{
         revision, txn, values,
     },
     within,
+};
+use holdfast_proto::etcdserverpb::{
+    self as pb, alarm_request::AlarmAction, compare::CompareResult,
 };
 use std::cell::Cell;
 use tonic::Code;

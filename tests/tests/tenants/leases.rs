@@ -2,13 +2,13 @@
 
 use super::create;
 use futures::{StreamExt, future::join_all, stream};
-use holdfast_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, eventually, full_size, refused,
     security::Site,
     watch_prefix,
     wire::{get, put, put_leased},
 };
+use holdfast_proto::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 

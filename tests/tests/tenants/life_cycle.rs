@@ -3,13 +3,13 @@
 use super::{
     Owner, create, create_request, create_with, get_tenant, is_served, set_cas, tenants, uri,
 };
-use holdfast_proto::{admin as pb, etcdserverpb::LeaseGrantRequest};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, denied, eventually, refused,
     security::Site,
     watch_key,
     wire::{get, put, put_leased},
 };
+use holdfast_proto::{admin as pb, etcdserverpb::LeaseGrantRequest};
 use std::time::Duration;
 use tonic::{Code, Status};
 
@@ -122,7 +122,7 @@ async fn each_tenant_has_its_own_quota_and_alarm() {
     .await;
     assert!(b.status().await.unwrap().errors.is_empty());
     assert!(admin.status().await.unwrap().errors.is_empty());
-    a.delete(holdfast_tests::wire::del("1")).await.unwrap();
+    a.delete(holdfast_harness::wire::del("1")).await.unwrap();
     // The error for a misspelled limit lists the known limits.
     let request = pb::TenantUpdateRequest {
         name: "a".to_owned(),

@@ -1,13 +1,13 @@
 //! Each limit of a tenant applies only to that tenant, and takes effect at once.
 
 use super::{create, get_tenant, tenants};
-use holdfast_proto::{admin as pb, etcdserverpb::LeaseGrantRequest};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, RawWatch, eventually, refused,
     security::Site,
     watch_key,
     wire::{IntoOp, always, del, get, put, txn},
 };
+use holdfast_proto::{admin as pb, etcdserverpb::LeaseGrantRequest};
 use tonic::{Code, Status};
 
 /// Sets limits of the tenant `name`, and returns the tenant.

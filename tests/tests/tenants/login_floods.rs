@@ -1,11 +1,11 @@
 //! Floods of logins and of new passwords do not keep others from logging in.
 
 use super::create;
-use holdfast_proto::etcdserverpb::AuthUserAddRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, eventually,
     security::{Site, sample},
 };
+use holdfast_proto::etcdserverpb::AuthUserAddRequest;
 use std::time::Instant;
 use tokio::task::JoinSet;
 
@@ -66,7 +66,7 @@ async fn root_and_other_tenants_log_in_ahead_of_floods() {
 async fn a_caller_changes_a_password_only_once_at_a_time() {
     use crate::http2::client::{Client, stream_id};
     use crate::http2::frames::{DATA, unary};
-    let server = holdfast_tests::Server::start();
+    let server = holdfast_harness::Server::start();
     server.raw().await.user_add("bob", PASSWORD).await.unwrap();
     let change = holdfast_proto::etcdserverpb::AuthUserChangePasswordRequest {
         name: "bob".to_owned(),

@@ -2,14 +2,14 @@
 
 use super::create;
 use super::limits::{NO_SPACE, limit};
-use holdfast_proto::{
-    LIMIT_HEADER,
-    etcdserverpb::{DefragmentRequest, PutRequest},
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, eventually, peak_rss_bytes, refused, rss_bytes,
     security::Site,
     wire::{IntoOp, always, del_range, get, put},
+};
+use holdfast_proto::{
+    LIMIT_HEADER,
+    etcdserverpb::{DefragmentRequest, PutRequest},
 };
 use rand::RngExt;
 use tonic::Code;
@@ -39,7 +39,7 @@ async fn a_tenant_has_the_default_of_total_key_bytes_unless_it_has_its_own() {
 async fn deleting_and_loading_long_keys_does_not_copy_them_all() {
     const KEYS: u64 = 1_600;
     const KEY_BYTES: u64 = 64 << 10;
-    holdfast_tests::holdfast_only!();
+    holdfast_harness::holdfast_only!();
     let mut server = Server::start();
     let mut raw = server.raw().await;
     let empty = rss_bytes(server.pid());

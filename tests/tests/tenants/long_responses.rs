@@ -1,13 +1,13 @@
 //! The response to a write shows the keys as they were when the write was applied, although the
 //! server reads most of them later.
 
-use holdfast_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
-use holdfast_proto::mvccpb::KeyValue;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw,
     cluster::{Cluster, ClusterOptions},
     wire::{IntoOp, always, del_range, deleted, nested, put, put_response, range, range_response},
 };
+use holdfast_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
+use holdfast_proto::mvccpb::KeyValue;
 use std::cell::Cell;
 
 const KEYS: usize = 500;

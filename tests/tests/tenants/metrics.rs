@@ -1,12 +1,12 @@
 //! Who sees which metrics and audit records of tenants.
 
 use super::{create, tenants};
-use holdfast_proto::admin::TenantAuditRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, denied, eventually,
     security::{Site, sample},
     wire::put,
 };
+use holdfast_proto::admin::TenantAuditRequest;
 use serde_json::Value;
 use tonic::Status;
 

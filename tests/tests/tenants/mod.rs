@@ -33,8 +33,8 @@ mod user_limits;
 
 use holdfast_certs::Issued;
 use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_harness::{MetadataChannel, Raw, register_ca, security::TlsServer, wire::get};
 use holdfast_proto::admin::{self as pb, tenants_client::TenantsClient};
-use holdfast_tests::{MetadataChannel, Raw, register_ca, security::TlsServer, wire::get};
 use tonic::Status;
 
 /// Clients of the service for tenants.

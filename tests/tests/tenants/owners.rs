@@ -3,11 +3,11 @@
 use super::{create, get_tenant, own, tenants};
 use crate::data::run;
 use futures::future::join_all;
-use holdfast_proto::admin as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, denied, fails, holdfast_only,
     security::{AuditFile, Site},
 };
+use holdfast_proto::admin as pb;
 use tonic::{Code, Status};
 
 const DATA: &str = "opaque-data";

@@ -1,14 +1,14 @@
 //! gRPC reflection for the users of a tenant.
 
 use super::{create, tenants};
+use holdfast_harness::security::{Site, audit::AuditFile};
+use holdfast_harness::{Raw, all_methods, denied_or_bad_token, holdfast_only, soon};
 use holdfast_proto::admin::TenantUpdateRequest;
 use holdfast_proto::reflection::{
     ServerReflectionRequest, ServerReflectionResponse,
     server_reflection_client::ServerReflectionClient, server_reflection_request::MessageRequest,
     server_reflection_response::MessageResponse,
 };
-use holdfast_tests::security::{Site, audit::AuditFile};
-use holdfast_tests::{Raw, all_methods, denied_or_bad_token, holdfast_only, soon};
 use prost::Message;
 use prost_types::FileDescriptorProto;
 use std::collections::BTreeSet;

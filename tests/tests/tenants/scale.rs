@@ -2,12 +2,12 @@
 
 use super::{Owner, create, get_tenant, tenants};
 use futures::future::join_all;
-use holdfast_proto::admin as pb;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw, cpu_time, full_size, put_delay, rss_bytes,
     security::{Site, TlsServer},
     wire::{IntoOp, always, get, put},
 };
+use holdfast_proto::admin as pb;
 use std::time::Duration;
 
 const KEYS: usize = 100;

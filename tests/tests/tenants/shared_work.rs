@@ -3,10 +3,10 @@
 
 use super::create;
 use crate::disk_faults::reclaiming::contains;
+use holdfast_harness::cluster::{Cluster, ClusterOptions};
+use holdfast_harness::wire::{IntoOp, always, del_range, everything, put, revision};
+use holdfast_harness::{ApplyBarrier, PATIENCE, Raw, eventually, holdfast_only, security::Site};
 use holdfast_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest};
-use holdfast_tests::cluster::{Cluster, ClusterOptions};
-use holdfast_tests::wire::{IntoOp, always, del_range, everything, put, revision};
-use holdfast_tests::{ApplyBarrier, PATIENCE, Raw, eventually, holdfast_only, security::Site};
 use std::time::{Duration, Instant};
 
 /// Removes a key's present value from the store's files, which needs a checkpoint.

@@ -2,9 +2,9 @@
 //! another client is waiting for one.
 
 use super::create;
+use holdfast_harness::security::{Site, snapshot};
+use holdfast_harness::{soon, wire::put};
 use holdfast_proto::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
-use holdfast_tests::security::{Site, snapshot};
-use holdfast_tests::{soon, wire::put};
 use std::time::Duration;
 
 #[tokio::test]

@@ -3,17 +3,17 @@
 use super::create;
 use super::limits::{NO_SPACE, limit};
 use futures::future::join_all;
-use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
-use holdfast_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, LeaseGrantRequest, PutRequest,
-    alarm_request::AlarmAction,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, PATIENCE, Permission, ROOT_PASSWORD, Raw, ServerOptions,
     cluster::{Cluster, ClusterOptions},
     denied, eventually, refused,
     security::{Site, holdfastctl, snapshot},
     wire::{IntoOp, always, del, exists, get, put, txn},
+};
+use holdfast_proto::admin::{self as pb, admin_client::AdminClient};
+use holdfast_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, LeaseGrantRequest, PutRequest,
+    alarm_request::AlarmAction,
 };
 use tonic::{Code, Status};
 

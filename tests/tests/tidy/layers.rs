@@ -58,12 +58,13 @@ const ARROWS: &[&str] = &[
     // operator/
     "operator: backup certs client proto runtime",
     // tests/
-    "bench: certs proto runtime tests",
-    "endurance: certs proto tests",
-    "fuzz: api auth backup certs config connections consensus http2 login peer proto simulator \
-     state storage tests",
+    "bench: certs harness proto runtime",
+    "endurance: certs harness proto",
+    "fuzz: api auth backup certs config connections consensus harness http2 login peer proto \
+     simulator state storage",
+    "harness: certs proto",
     "simulator: auth backup consensus proto replica state storage",
-    "tests: certs client config kms proto storage",
+    "tests: certs client config harness kms proto storage",
     "xtask:",
 ];
 
@@ -86,10 +87,11 @@ const OWNERS: &[&str] = &[
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: api backup bench certs client connections ctl endurance fuzz kms login node \
+    "tokio: api backup bench certs client connections ctl endurance fuzz harness kms login node \
      operator peer runtime server tests",
-    "tonic: api client connections ctl endurance fuzz kms node operator peer proto server tests",
-    "prost: api backup bench connections ctl fuzz kms node peer proto server tests",
+    "tonic: api client connections ctl endurance fuzz harness kms node operator peer proto \
+     server tests",
+    "prost: api backup bench connections ctl fuzz harness kms node peer proto server tests",
 ];
 
 /// The name before the colon of each row, and the names after it.

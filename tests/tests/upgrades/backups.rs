@@ -4,14 +4,14 @@ use super::{
     Release::{self, New, Old},
     assert_fails, ctl, finalize, is_finalized,
 };
-use holdfast_storage::level::{TEST_LEVEL, first_release};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only, outcome,
     security::Site,
     wire::{everything, put},
 };
+use holdfast_storage::level::{TEST_LEVEL, first_release};
 use std::{fs, process::Command};
 
 /// The archive, the snapshots and the backup key of one cluster.

@@ -5,7 +5,7 @@ use super::{
     Release::{New, Old},
     finalize,
 };
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server,
     cluster::{Cluster, ClusterOptions},
     eventually,
@@ -26,7 +26,10 @@ fn conversion_times(data: &Path) -> Option<[SystemTime; 2]> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[cfg_attr(not(fault_disk), ignore = "needs Linux with glibc")]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn members_convert_their_catalogs_in_the_order_of_their_ids() {
     holdfast_only!();
     let disks = [FaultDisk::new(), FaultDisk::new(), FaultDisk::new()];
@@ -69,7 +72,7 @@ async fn members_convert_their_catalogs_in_the_order_of_their_ids() {
 async fn a_full_disk_or_a_power_cut_during_the_conversion_loses_nothing() {
     // Each round fails a later sync, until a conversion completes. The first 40 syncs only create
     // the empty database, so few of them are tried.
-    let step = if holdfast_tests::full_size() { 1 } else { 5 };
+    let step = if holdfast_harness::full_size() { 1 } else { 5 };
     for syncs in (0..40).step_by(13 * step).chain((40..).step_by(step)) {
         let disk = FaultDisk::new();
         disk.inject(&Fault::failed_write(

@@ -5,14 +5,14 @@ use super::{
     Release::{New, Old},
     assert_fails, ctl, finalize, is_finalized, wait_connected,
 };
-use holdfast_proto::admin::{FinalizeUpgradeRequest, admin_client::AdminClient};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},
     eventually,
     fault_disk::{Fault, FaultDisk},
     holdfast_only,
 };
+use holdfast_proto::admin::{FinalizeUpgradeRequest, admin_client::AdminClient};
 use std::{
     collections::BTreeMap,
     fs,

@@ -2,8 +2,8 @@
 
 use super::Release::{New, Old};
 use holdfast_client::{Client, Options, Target};
-use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
-use holdfast_tests::{PATIENCE, eventually, holdfast_only};
+use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
+use holdfast_harness::{PATIENCE, eventually, holdfast_only};
 use std::collections::BTreeSet;
 
 async fn wait_for_peers(cluster: &Cluster, member: usize, expected: &[u64]) {

@@ -14,13 +14,13 @@ mod moves;
 mod owners;
 mod under_load;
 
-use holdfast_proto::admin::{UpgradeStatusRequest, admin_client::AdminClient};
-use holdfast_storage::level::{TEST_LEVEL, TEST_LEVEL_VARIABLE};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, outcome, server_binary,
 };
+use holdfast_proto::admin::{UpgradeStatusRequest, admin_client::AdminClient};
+use holdfast_storage::level::{TEST_LEVEL, TEST_LEVEL_VARIABLE};
 use std::{env, path::PathBuf, process::Command};
 
 /// For the new release, adding this role needs the new format level.
@@ -116,7 +116,7 @@ async fn finalize(cluster: &Cluster, through: usize) {
 /// Whether a member of the new release has applied its level, after a linearizable read.
 async fn is_finalized(cluster: &Cluster, index: usize) -> bool {
     let admin = cluster.admin(index);
-    let read = async || admin.range(holdfast_tests::wire::get("a")).await.ok();
+    let read = async || admin.range(holdfast_harness::wire::get("a")).await.ok();
     eventually(PATIENCE, "a linearizable read", read).await;
     cluster.metric(index, "holdfast_format_level").await == f64::from(TEST_LEVEL)
 }

@@ -8,13 +8,13 @@ use crate::moves::{
     gate::{Rule, record},
     side::{Side, fails_with, pair_with, succeeds},
 };
-use holdfast_proto::admin::MovePhase;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::ClusterOptions,
     eventually, holdfast_only,
     wire::{everything, put},
 };
+use holdfast_proto::admin::MovePhase;
 
 /// An upgraded cluster with the tenant, which is not finalized, and one of the old release.
 async fn new_and_old() -> (Side, Side) {

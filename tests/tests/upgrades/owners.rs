@@ -4,8 +4,8 @@ use super::Release::{New, Old};
 use super::finalize;
 use crate::tenants::owners::{owner, owner_of};
 use holdfast_client::{Client, ErrorKind, Options, Target};
-use holdfast_tests::cluster::{Cluster, ClusterOptions, Tenant};
-use holdfast_tests::holdfast_only;
+use holdfast_harness::cluster::{Cluster, ClusterOptions, Tenant};
+use holdfast_harness::holdfast_only;
 
 /// Whether the cluster has stored the owner. Asserts that the client reports the same.
 async fn stores_owner(cluster: &Cluster, name: &str) -> bool {

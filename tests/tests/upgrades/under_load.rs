@@ -7,7 +7,7 @@ use super::{
     finalize, is_finalized,
 };
 use crate::cluster_faults::{Work, number, snapshots, stop_and_check_all, traffic::Kind};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     cluster::{Cluster, ClusterOptions},
     eventually, holdfast_only,

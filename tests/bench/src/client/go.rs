@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, ensure};
 use hdrhistogram::Histogram;
 use holdfast_certs::ClientTlsSettings;
-use holdfast_tests::{Log, PATIENCE};
+use holdfast_harness::{Log, PATIENCE};
 use std::{
     ops::Range,
     path::Path,

@@ -2,9 +2,9 @@
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
+pub(crate) use holdfast_harness::wire::get;
+use holdfast_harness::wire::prefix_end;
 use holdfast_proto::etcdserverpb::{self as pb, request_op::Request, watch_request::RequestUnion};
-pub(crate) use holdfast_tests::wire::get;
-use holdfast_tests::wire::prefix_end;
 use rand::Rng;
 use std::time::Duration;
 

@@ -17,7 +17,7 @@ use crate::{
     servers::{Deployment, Identity, Program},
 };
 use anyhow::Result;
-use holdfast_tests::peak_rss_bytes;
+use holdfast_harness::peak_rss_bytes;
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     thread,

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{arguments::seconds, client::thread::ClientThread, process::Usage};
 use anyhow::Result;
-use holdfast_tests::cpu_time;
+use holdfast_harness::cpu_time;
 use std::{
     ops::Range,
     process,

@@ -12,11 +12,11 @@ use crate::client::{
 };
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use holdfast_harness::wire::{self, CompareOperand, IntoOp};
 use holdfast_proto::{
     etcdserverpb::{self as pb, compare::CompareResult},
     mvccpb::KeyValue,
 };
-use holdfast_tests::wire::{self, CompareOperand, IntoOp};
 use prost::Message;
 use std::{
     cell::{Cell, RefCell},

@@ -10,7 +10,7 @@ use crate::{
 };
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
-use holdfast_tests::go_build;
+use holdfast_harness::go_build;
 use std::{
     path::Path,
     thread::sleep,

@@ -17,8 +17,8 @@ use crate::{
     servers::{Deployment, Scratch, ServerArguments},
 };
 use anyhow::{Context, Result, ensure};
+use holdfast_harness::{peak_rss_bytes, rss_bytes};
 use holdfast_proto::etcdserverpb as pb;
-use holdfast_tests::{peak_rss_bytes, rss_bytes};
 use std::{
     ops::Range,
     thread,

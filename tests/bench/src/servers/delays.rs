@@ -4,7 +4,7 @@
 use super::Program;
 use crate::arguments::milliseconds;
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::cluster::{ClusterOptions, Link};
+use holdfast_harness::cluster::{ClusterOptions, Link};
 use std::{
     fs::{self, File},
     io::Write,

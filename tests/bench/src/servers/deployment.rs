@@ -19,14 +19,14 @@ use holdfast_certs::{
     ClientTls, ClientTlsSettings, backup_key_in,
     testing::{TestCa, TestLeaf},
 };
-use holdfast_proto::admin::{TenantCreateRequest, tenants_client::TenantsClient};
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions},
     eventually, register_ca,
     security::Dial,
     wire,
 };
+use holdfast_proto::admin::{TenantCreateRequest, tenants_client::TenantsClient};
 use std::{fs, path::Path, process::Command};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;

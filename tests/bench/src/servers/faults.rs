@@ -2,7 +2,7 @@
 
 use super::{Deployment, delays::link};
 use anyhow::{Context, Result};
-use holdfast_tests::cluster::Link;
+use holdfast_harness::cluster::Link;
 use std::time::Duration;
 
 const SLOW_SYNC: Duration = Duration::from_millis(300);

@@ -8,7 +8,7 @@
 use super::Deployment;
 use crate::{client::requests::with_timeout, disk};
 use anyhow::{Context, Result};
-use holdfast_tests::{cluster::Member, eventually};
+use holdfast_harness::{cluster::Member, eventually};
 use std::time::{Duration, Instant};
 
 /// The timeouts of the harness are too short for gigabytes of data.

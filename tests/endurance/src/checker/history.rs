@@ -1,13 +1,13 @@
 //! The recent revisions of a tenant, as a watch of all its keys has reported them.
 
 use bytes::Bytes;
+use holdfast_harness::{
+    history::is_delete,
+    observed::{Model, Request, covers},
+};
 use holdfast_proto::{
     etcdserverpb::request_op::Request as Op,
     mvccpb::{Event, KeyValue},
-};
-use holdfast_tests::{
-    history::is_delete,
-    observed::{Model, Request, covers},
 };
 use std::{collections::BTreeMap, time::Instant};
 

@@ -1,7 +1,7 @@
 //! Checks that leases last as long as their grants and renewals have promised.
 
 use anyhow::{Result, bail};
-use holdfast_tests::observed::{Operation, Outcome, Request};
+use holdfast_harness::observed::{Operation, Outcome, Request};
 use std::{
     collections::HashMap,
     time::{Duration, Instant},

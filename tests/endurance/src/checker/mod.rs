@@ -1,6 +1,6 @@
 //! Checks what the clients of one tenant see, while they run.
 //!
-//! The rules are those of `holdfast_tests::observed::check_order`, which needs a complete history.
+//! The rules are those of `holdfast_harness::observed::check_order`, which needs a complete history.
 //! Revisions define the order, so no search is needed. One watch of all keys supplies the history,
 //! and everything else is compared with it:
 //!
@@ -22,12 +22,12 @@ pub(crate) mod text;
 use anyhow::{Error, Result, anyhow, ensure};
 use bytes::Bytes;
 use history::History;
-use holdfast_proto::mvccpb::{Event, KeyValue};
-use holdfast_tests::{
+use holdfast_harness::{
     history::{is_delete, mod_revision},
     observed::{Operation, Outcome, Request, without_headers},
     wire::prefix_end,
 };
+use holdfast_proto::mvccpb::{Event, KeyValue};
 use leases::Leases;
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,9 +1,9 @@
 use super::*;
-use holdfast_proto::etcdserverpb::{self as pb, response_op::Response};
-use holdfast_tests::{
+use holdfast_harness::{
     observed::Model,
     wire::{IntoOp, b, exists, get, put, put_leased, txn},
 };
+use holdfast_proto::etcdserverpb::{self as pb, response_op::Response};
 
 const LOCK: &str = "/locks/leader/7";
 

@@ -1,10 +1,10 @@
 //! Short descriptions of calls and events. The first bytes of a value identify it.
 
+use holdfast_harness::observed::{Operation, Outcome, Request, without_headers};
 use holdfast_proto::{
     etcdserverpb::{request_op::Request as Op, response_op::Response},
     mvccpb::{Event, KeyValue},
 };
-use holdfast_tests::observed::{Operation, Outcome, Request, without_headers};
 
 fn pair(key: &[u8], value: &[u8]) -> String {
     let head = String::from_iter(value.iter().take(4).map(|byte| format!("{byte:02x}")));

@@ -3,13 +3,13 @@
 use crate::{checker::text, tenant::Tenant, world::World};
 use anyhow::{Error, Result};
 use holdfast_certs::ClientCa;
-use holdfast_proto::etcdserverpb::LeaseGrantRequest;
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Raw,
     observed::{Operation, Outcome, Request, is_refusal, send_request},
     security::{Dial, jwt::write_private},
     wire::get,
 };
+use holdfast_proto::etcdserverpb::LeaseGrantRequest;
 use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng};
 use std::{

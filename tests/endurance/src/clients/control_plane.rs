@@ -1,11 +1,11 @@
 //! The requests of a Kubernetes API server. Sizes and rates of the tenants follow Zipf's law.
 
 use super::client::Client;
-use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
-use holdfast_tests::{
+use holdfast_harness::{
     observed::{Outcome, Request},
     wire::{CompareOperand, IntoOp, b, cmp, del, get, numbered, prefix_end, random_value, txn},
 };
+use holdfast_proto::etcdserverpb::{self as pb, compare::CompareResult};
 use std::time::Instant;
 
 pub(super) const PODS: &str = "/registry/pods/";

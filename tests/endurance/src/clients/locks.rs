@@ -3,13 +3,13 @@
 use super::{client::Client, control_plane::random_put};
 use crate::checker::{LOCK_PREFIX, Observation};
 use anyhow::Result;
+use holdfast_harness::{
+    observed::{Outcome, Request},
+    wire::{CompareOperand, IntoOp, b, cmp, del, get, put_leased, revision, txn},
+};
 use holdfast_proto::{
     etcdserverpb::compare::CompareResult,
     v3lockpb::{LockRequest, lock_client::LockClient},
-};
-use holdfast_tests::{
-    observed::{Outcome, Request},
-    wire::{CompareOperand, IntoOp, b, cmp, del, get, put_leased, revision, txn},
 };
 use std::time::{Duration, Instant};
 use tokio::{sync::oneshot, time::timeout};

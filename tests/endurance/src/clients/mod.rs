@@ -16,7 +16,7 @@ use anyhow::{Context, Error, Result, anyhow, ensure};
 use client::{Client, Login, PASSWORD, SCHEDULER};
 use control_plane::{POD_BYTES, PODS, random_put};
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, Raw,
     access::{binding, merging, role, spec, trusting, user},
     observed::{Outcome, Request},

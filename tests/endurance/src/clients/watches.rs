@@ -6,15 +6,15 @@ use super::{
 };
 use crate::checker::{Observation, text};
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_proto::{
-    etcdserverpb::{self as pb, watch_request::RequestUnion},
-    mvccpb::Event,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE,
     history::mod_revision,
     watch_prefix,
     wire::{b, everything, get, revision},
+};
+use holdfast_proto::{
+    etcdserverpb::{self as pb, watch_request::RequestUnion},
+    mvccpb::Event,
 };
 use std::time::{Duration, Instant};
 use tokio::{sync::mpsc, time::timeout};

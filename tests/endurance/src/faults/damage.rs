@@ -13,8 +13,8 @@ use crate::{
 };
 use anyhow::{Context, Result, ensure};
 use bytes::Buf;
+use holdfast_harness::security::sample;
 use holdfast_proto::etcdserverpb::SnapshotRequest;
-use holdfast_tests::security::sample;
 use rand::{RngExt, seq::IndexedRandom};
 use rustix::process::Signal;
 use std::{

@@ -4,7 +4,7 @@ use super::draw::{duration, names, one_of, shuffled_members, victims};
 use crate::activity::{Activity, Outcome};
 use crate::world::Member;
 use anyhow::Result;
-use holdfast_tests::fault_disk::Fault;
+use holdfast_harness::fault_disk::Fault;
 use rand::RngExt;
 use rustix::io::Errno;
 use std::{

@@ -4,7 +4,7 @@ use super::draw::{duration, one_of, shuffled_members};
 use crate::activity::{Activity, Outcome};
 use crate::world::{ServiceLink, World};
 use anyhow::Result;
-use holdfast_tests::{Route, cluster::Link};
+use holdfast_harness::{Route, cluster::Link};
 use rand::RngExt;
 use tokio::time::sleep;
 

@@ -2,7 +2,7 @@
 
 use crate::{retry::retry, world::World};
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Running, free_port, require_program};
+use holdfast_harness::{Running, free_port, require_program};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fs, process::Command, time::Duration};
 

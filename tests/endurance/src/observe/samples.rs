@@ -1,7 +1,7 @@
 //! Measures the members and the clients' requests.
 
 use crate::{latency::Requests, world::Member};
-use holdfast_tests::{anonymous_rss_bytes, security::sample};
+use holdfast_harness::{anonymous_rss_bytes, security::sample};
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 use tokio::{task::block_in_place, time::timeout};
 

@@ -12,7 +12,7 @@ use crate::{
     world::{Cluster, Release, World, url},
 };
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{cluster::lazy_client, free_port, wire};
+use holdfast_harness::{cluster::lazy_client, free_port, wire};
 use std::{collections::BTreeSet, fs::File, sync::Arc};
 use tokio::process::{Child, Command};
 

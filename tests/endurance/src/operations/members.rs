@@ -8,7 +8,7 @@ use crate::{
 };
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_certs::new_key_line;
-use holdfast_tests::security::jwt::write_private;
+use holdfast_harness::security::jwt::write_private;
 use rand::RngExt;
 use rustix::process::Signal;
 use std::{fs, path::Path};

@@ -12,7 +12,7 @@ use crate::{
 use anyhow::Result;
 use futures::future::select_ok;
 use holdfast_certs::{ClientCa, utc};
-use holdfast_tests::cluster::lazy_client;
+use holdfast_harness::cluster::lazy_client;
 use rand::RngExt;
 use std::{
     fs,

@@ -10,7 +10,7 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
 use holdfast_certs::ClientTls;
-use holdfast_tests::{
+use holdfast_harness::{
     Raw, RawWatch,
     cluster::lazy_client,
     watch_prefix,

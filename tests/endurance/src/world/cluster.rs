@@ -8,7 +8,7 @@ use super::{
 use crate::{journal::Journal, options::Options, retry::retry};
 use anyhow::Result;
 use holdfast_certs::{ClientTls, ClientTlsSettings};
-use holdfast_tests::{
+use holdfast_harness::{
     Raw,
     cluster::{Link, Network, lazy_client},
     security::sample,

@@ -3,7 +3,7 @@
 use super::programs::Release;
 use crate::journal::Journal;
 use anyhow::{Context, Result, anyhow, ensure};
-use holdfast_tests::{
+use holdfast_harness::{
     cluster::Network,
     fault_disk::{Fault, FaultDisk},
     free_port,

@@ -1,7 +1,7 @@
 //! The outside services that both clusters use: a bucket, a key service and an issuer of tokens.
 
 use anyhow::{Context, Result};
-use holdfast_tests::{
+use holdfast_harness::{
     Bucket, Proxy, Route, free_port,
     security::{
         Vault,

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use holdfast_tests::{Server, ServerOptions, soon};
+use holdfast_harness::{Server, ServerOptions, soon};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

@@ -1,7 +1,7 @@
 //! Unmodified clients of the v2 API, with a password.
 
 use super::client::options;
-use holdfast_tests::{AuthServer, ROOT_PASSWORD, holdfast_only, outcome, require_program};
+use holdfast_harness::{AuthServer, ROOT_PASSWORD, holdfast_only, outcome, require_program};
 use std::process::Command;
 
 #[tokio::test]

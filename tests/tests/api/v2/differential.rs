@@ -3,7 +3,7 @@
 //! `HOLDFAST_SEED` repeats one program. `HOLDFAST_DIFFERENTIAL_PROGRAMS` sets their number.
 
 use super::client::{OpenResponse, V2, V2Response, options, start};
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Server, eventually, holdfast_only, http_get, on_path, outcome, reference_etcd,
 };
 use rand::rngs::StdRng;

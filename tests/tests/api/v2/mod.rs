@@ -13,7 +13,7 @@ mod security;
 
 use client::{V2, start};
 use futures::future::join_all;
-use holdfast_tests::{Server, ServerOptions, holdfast_only, http_get};
+use holdfast_harness::{Server, ServerOptions, holdfast_only, http_get};
 use serde_json::{Value, json};
 
 /// The v3 keys with their values, as text.
@@ -48,7 +48,7 @@ async fn the_v2_api_is_served_only_if_enabled_and_only_on_client_listeners() {
         http_get(Server::start().port(), "/v2/keys").await.status,
         404
     );
-    let metrics = holdfast_tests::free_port();
+    let metrics = holdfast_harness::free_port();
     let options = ServerOptions::new()
         .flag("--experimental-enable-v2v3=/old/")
         .flag(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"));

@@ -2,7 +2,7 @@
 
 use super::action_and_key;
 use super::client::{V2, options};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, ROOT_PASSWORD, Server, ServerOptions, holdfast_only, http_get, password_of,
 };
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! `cert` for a cluster. `procedures.rs` runs three members with these files.
 
 use super::{Ctl, failure, mode};
-use holdfast_tests::{PATIENCE, Running, free_port, holdfast_only, outcome, server_binary};
+use holdfast_harness::{PATIENCE, Running, free_port, holdfast_only, outcome, server_binary};
 use std::{fs, path::Path, process::Command};
 
 fn cert(dir: &Path, line: &str) -> Command {

@@ -2,7 +2,7 @@
 //! accepted here. The command's unit test checks the thresholds.
 
 use super::{Ctl, Programs, exit_code, failure, signal, wait_for};
-use holdfast_tests::Server;
+use holdfast_harness::Server;
 use rustix::process::Signal;
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Tests of `holdfastctl lock` and `holdfastctl elect`.
 
 use super::{Ctl, Programs, exit_code, failure, signal, wait_for};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, PATIENCE, Running, Server,
     cluster::{Cluster, ClusterOptions, Tenant},
     eventually, password_of,

@@ -1,7 +1,7 @@
 //! Tests of `holdfastctl member`, `move-leader` and `defrag --cluster`.
 
 use super::{Ctl, Programs, failure};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, ROOT_PASSWORD, Server,
     cluster::{Cluster, ClusterOptions},
     outcome,

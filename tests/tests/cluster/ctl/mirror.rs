@@ -1,7 +1,7 @@
 //! Tests of `holdfastctl make-mirror`, which copies keys and their changes to another cluster.
 
 use super::{Ctl, Programs, exit_code, failure};
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, Kind, PATIENCE, Running, Server, ServerOptions, password_of,
     wire::{self, IntoOp, put},
 };

@@ -12,7 +12,7 @@ mod members;
 mod mirror;
 mod support_bundle;
 
-use holdfast_tests::{
+use holdfast_harness::{
     PATIENCE, Running, Server, ServerOptions, eventually, outcome, reference_etcd, require_program,
     server_binary,
 };

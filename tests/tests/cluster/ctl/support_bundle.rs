@@ -2,7 +2,7 @@
 
 use super::{Ctl, Programs, failure, mode};
 use holdfast_certs::ClientCa;
-use holdfast_tests::{
+use holdfast_harness::{
     AuthServer, ROOT_PASSWORD, Running, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions, Tenant},
     holdfast_only, outcome, password_of, require_program, require_root, server_binary,

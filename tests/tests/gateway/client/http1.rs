@@ -1,7 +1,7 @@
 //! HTTP/1.1, with the boundaries of chunks preserved.
 
 use super::{Client, Receiver, Sender, Stream, target, text_of};
-use holdfast_tests::{HttpResponse, security::dial::Io};
+use holdfast_harness::{HttpResponse, security::dial::Io};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, ReadHalf, WriteHalf};
 
 /// What is left of the body of a response.
@@ -123,7 +123,7 @@ pub(crate) async fn next_response(receiver: &mut Receiver) -> HttpResponse {
     if let Receiver::Http1(reader) = receiver {
         reader.advance();
     }
-    let response = holdfast_tests::soon("a response", receiver.response());
+    let response = holdfast_harness::soon("a response", receiver.response());
     response.await.unwrap()
 }
 

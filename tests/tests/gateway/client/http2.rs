@@ -3,7 +3,7 @@
 use super::{Client, Receiver, Sender, Stream, target, text_of};
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
-use holdfast_tests::HttpResponse;
+use holdfast_harness::HttpResponse;
 
 /// A connection for any number of requests. It closes after the last of them.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ impl Connection {
         let mut stream = self.begin("POST", path).await.unwrap();
         // The response shows whether the server has refused the request before its body.
         let _ = stream.sender.send_all(body.as_bytes()).await;
-        let response = holdfast_tests::soon(path, stream.receiver.response());
+        let response = holdfast_harness::soon(path, stream.receiver.response());
         response.await.unwrap()
     }
 }

@@ -8,7 +8,7 @@ pub(crate) mod websocket;
 pub(crate) use stream::{Receiver, Sender, Stream, outcome};
 
 use holdfast_certs::Issued;
-use holdfast_tests::{
+use holdfast_harness::{
     HttpResponse, is_reference,
     security::{Dial, Site},
     soon,

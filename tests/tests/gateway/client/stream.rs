@@ -2,7 +2,7 @@
 
 use super::{http1, http2, json_of, text_of, websocket};
 use bytes::Bytes;
-use holdfast_tests::{HttpResponse, is_reference, reason, security::dial::Io, soon};
+use holdfast_harness::{HttpResponse, is_reference, reason, security::dial::Io, soon};
 use serde_json::Value;
 use tokio::io::{AsyncWriteExt, WriteHalf};
 use tonic::{Code, Status};

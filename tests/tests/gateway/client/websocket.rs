@@ -75,7 +75,7 @@ pub(crate) async fn next_frame(stream: &mut Stream) -> Result<(u8, Vec<u8>), Str
     let Receiver::WebSocket(reader) = &mut stream.receiver else {
         panic!("not a WebSocket");
     };
-    holdfast_tests::soon("a frame", read_frame(reader)).await
+    holdfast_harness::soon("a frame", read_frame(reader)).await
 }
 
 /// The next text message; `None` after a close frame.

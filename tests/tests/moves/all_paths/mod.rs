@@ -10,7 +10,7 @@ use super::{
 };
 use crate::cluster::catchup::{assert_got_snapshot, cut};
 use holdfast_certs::testing::TestCa;
-use holdfast_tests::{Running, cluster::ClusterOptions, holdfast_only};
+use holdfast_harness::{Running, cluster::ClusterOptions, holdfast_only};
 use sample::{ISSUER, Location, Observation, Sample, create_tenant};
 use std::collections::BTreeMap;
 

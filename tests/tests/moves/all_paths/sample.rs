@@ -6,18 +6,18 @@ use crate::moves::{
 };
 use crate::tenants::owners::{owner, owner_of, set_owner};
 use holdfast_certs::testing::{TestCa, TestLeaf};
-use holdfast_proto::{
-    admin::{self as pb, admin_client::AdminClient, tenants_client::TenantsClient},
-    etcdserverpb::{
-        AlarmRequest, AlarmType, LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest,
-    },
-};
-use holdfast_tests::{
+use holdfast_harness::{
     Kind, Raw,
     access::{merging, role, serial, trusting, user},
     cluster::Tenant,
     outcome, register_ca,
     wire::{del, everything, keys, put, put_leased, revision, values},
+};
+use holdfast_proto::{
+    admin::{self as pb, admin_client::AdminClient, tenants_client::TenantsClient},
+    etcdserverpb::{
+        AlarmRequest, AlarmType, LeaseGrantRequest, LeaseTimeToLiveRequest, RangeRequest,
+    },
 };
 
 pub(super) const ISSUER: &str = "https://issuer.test";

@@ -7,12 +7,7 @@ mod real_issuers;
 mod vault;
 
 use holdfast_certs::testing::{TestCa, TestLeaf};
-use holdfast_proto::{
-    DENIED_HEADER, FIELD_HEADER,
-    admin::{AccessSpec, RevocationTarget, TenantCreateRequest, tenants_client::TenantsClient},
-    etcdserverpb::LeaseGrantRequest,
-};
-use holdfast_tests::{
+use holdfast_harness::{
     CTL_TIMEOUTS, PATIENCE, Raw, RawWatch,
     access::{binding, merging, pruning, trusting, user},
     cluster::{Cluster, ClusterOptions, Tenant},
@@ -24,6 +19,11 @@ use holdfast_tests::{
     },
     watch_key,
     wire::{get, put, put_leased},
+};
+use holdfast_proto::{
+    DENIED_HEADER, FIELD_HEADER,
+    admin::{AccessSpec, RevocationTarget, TenantCreateRequest, tenants_client::TenantsClient},
+    etcdserverpb::LeaseGrantRequest,
 };
 use serde_json::json;
 use std::{fs, io::ErrorKind, net::TcpListener, process::Command};

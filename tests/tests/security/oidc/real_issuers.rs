@@ -1,8 +1,8 @@
 //! Key sets and tokens as real providers write them, and their rotations and outages.
 
 use super::{apply, bearer, client_of, read, start};
-use holdfast_tests::security::provider::{CLOSE, KEYS, Provider, claims, ok};
-use holdfast_tests::{
+use holdfast_harness::security::provider::{CLOSE, KEYS, Provider, claims, ok};
+use holdfast_harness::{
     PATIENCE, RawWatch,
     access::{merging, trusting},
     bad_token,

@@ -1,7 +1,7 @@
 //! The identity tokens of a real Vault.
 
 use super::{apply, flags, read, start};
-use holdfast_tests::{
+use holdfast_harness::{
     RawWatch,
     access::trusting,
     bad_token,

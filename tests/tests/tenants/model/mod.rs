@@ -19,11 +19,11 @@ use crate::data::random;
 use crate::moves::side::succeeds;
 use holdfast_certs::Issued;
 use holdfast_certs::testing::{TestCa, TestLeaf};
-use holdfast_proto::admin::{self as pb, access_client::AccessClient};
-use holdfast_tests::security::provider::{Provider, claims};
-use holdfast_tests::{
+use holdfast_harness::security::provider::{Provider, claims};
+use holdfast_harness::{
     PATIENCE, access::serial, eventually, full_size, holdfast_only, security::jwt::with,
 };
+use holdfast_proto::admin::{self as pb, access_client::AccessClient};
 use platform::{MARK, PASSWORD, Platform, TenantCopy};
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, rngs::StdRng};

@@ -5,9 +5,8 @@ use crate::moves::side::Side;
 use crate::tenants::{create_with, get_tenant, tenants};
 use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_certs::{ClientTls, ClientTlsSettings, Issued};
-use holdfast_proto::admin as pb;
-use holdfast_tests::security::provider::Provider;
-use holdfast_tests::{
+use holdfast_harness::security::provider::Provider;
+use holdfast_harness::{
     PATIENCE, Raw,
     access::{merging, trusting, user},
     cluster::{ClusterOptions, Tenant},
@@ -15,6 +14,7 @@ use holdfast_tests::{
     security::{Dial, Site},
     wire::{get, put},
 };
+use holdfast_proto::admin as pb;
 use std::{fs, rc::Rc};
 use tempfile::TempDir;
 

@@ -6,8 +6,8 @@ use crate::http2::frames::{
     ACK, DATA, END_STREAM, HEADERS, INITIAL_WINDOW_SIZE, PING, SETTINGS, WINDOW_UPDATE, field,
     frame,
 };
-use holdfast_tests::security::{Dial, Io};
-use holdfast_tests::soon;
+use holdfast_harness::security::{Dial, Io};
+use holdfast_harness::soon;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufStream};

@@ -16,13 +16,13 @@ use super::create;
 use attacks::{Attack, Front};
 use caller::{Caller, Calls};
 use holdfast_certs::Issued;
-use holdfast_proto::etcdserverpb::LeaseGrantRequest;
-use holdfast_tests::security::{self, Dial, Site};
-use holdfast_tests::wire::{get, put, put_leased, values};
-use holdfast_tests::{
+use holdfast_harness::security::{self, Dial, Site};
+use holdfast_harness::wire::{get, put, put_leased, values};
+use holdfast_harness::{
     Kind, PATIENCE, Raw, Server, eventually, free_port, full_size, holdfast_only, peak_rss_bytes,
     server_binary, soon,
 };
+use holdfast_proto::etcdserverpb::LeaseGrantRequest;
 use requests::{Api, LEASE};
 use std::os::unix::fs::PermissionsExt;
 use std::{env, fs};

@@ -1,6 +1,6 @@
 //! What a process uses, according to `/proc`.
 
-use holdfast_tests::rss_bytes;
+use holdfast_harness::rss_bytes;
 use std::fs::{self, DirEntry};
 use std::time::{Duration, Instant};
 

@@ -15,7 +15,7 @@ mod group;
 
 use crate::input::Input;
 use group::{Contents, Group};
-use holdfast_tests::raft_message::{self, Entry, Raft, ReceiverState};
+use holdfast_harness::raft_message::{self, Entry, Raft, ReceiverState};
 
 /// The malicious member.
 const ROGUE: u64 = 3;

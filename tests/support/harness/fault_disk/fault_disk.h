@@ -1,7 +1,7 @@
 /*
  * Disk fault injection with LD_PRELOAD. Operations on files below one directory are executed on the
  * real files. In addition, the library records what would be left after a power cut.
- * `tests/src/fault_disk` enables the faults and simulates the power cuts.
+ * `tests/support/harness/src/fault_disk` enables the faults and simulates the power cuts.
  *
  * FAULT_DISK_ROOT is the directory. FAULT_DISK_STATE is another one, which outlives the process:
  *
@@ -47,7 +47,7 @@ enum {
 
 enum operation { NO_OPERATION, SYNC, WRITE, SHORT_WRITE, READ };
 
-/* A fault. The tests write it as bytes (`tests/src/fault_disk/control.rs`): little endian, no
+/* A fault. The tests write it as bytes (`tests/support/harness/src/fault_disk/control.rs`): little endian, no
  * padding. */
 struct rule {
     /* An `enum operation`. The tests write this field last. */

@@ -1,5 +1,5 @@
 //! The shared file through which tests control the preload library: `struct control` of
-//! `tests/fault_disk/fault_disk.h`.
+//! `tests/support/harness/fault_disk/fault_disk.h`.
 
 use rustix::io::Errno;
 use std::{

@@ -13,7 +13,7 @@ use std::{
 };
 
 pub(super) const PAGE_BYTES: u64 = 4096;
-/// The same values as in `tests/fault_disk/fault_disk.h`.
+/// The same values as in `tests/support/harness/fault_disk/fault_disk.h`.
 const WRITTEN: u8 = 1;
 const CUT_OFF: u8 = 2;
 const LOST: u8 = 4;

@@ -1,6 +1,6 @@
 //! Measures the write downtime of a three-member cluster after its leader stops.
 //!
-//! `cargo run -p holdfast-tests --example failover -- <server binary> [kill|terminate] [rounds]
+//! `cargo run -p holdfast-harness --example failover -- <server binary> [kill|terminate] [rounds]
 //! [clients] [tls]`. The binary can be etcd or Holdfast. Prints each gap, then the median and the
 //! maximum, in milliseconds.
 
@@ -11,7 +11,7 @@
     reason = "a measurement that fails has no result"
 )]
 
-use holdfast_tests::cluster::{Cluster, ClusterOptions, Stop, failover_gap};
+use holdfast_harness::cluster::{Cluster, ClusterOptions, Stop, failover_gap};
 use std::{env, time::Duration};
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]

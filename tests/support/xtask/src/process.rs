@@ -9,7 +9,7 @@ use std::{
 
 pub(crate) fn root() -> &'static Path {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
-    package.ancestors().nth(2).unwrap_or(package)
+    package.ancestors().nth(3).unwrap_or(package)
 }
 
 pub(crate) fn target_dir() -> PathBuf {

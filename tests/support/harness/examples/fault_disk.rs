@@ -1,6 +1,6 @@
 //! Runs a program on a disk with injected faults, for manual tests.
 //!
-//! `cargo run -p holdfast-tests --example fault_disk -- <folder> <command>`, where the command is
+//! `cargo run -p holdfast-harness --example fault_disk -- <folder> <command>`, where the command is
 //! one of
 //!
 //! * `run <program> [arguments]`: runs a program whose files below `<folder>/disk` are on the
@@ -19,7 +19,7 @@
     reason = "a wrong command line has no result"
 )]
 
-use holdfast_tests::fault_disk::{Fault, FaultDisk};
+use holdfast_harness::fault_disk::{Fault, FaultDisk};
 use std::{env, os::unix::process::CommandExt, path::Path, process::Command, time::Duration};
 
 fn main() {

@@ -33,7 +33,10 @@ fn main() {
         .arg("-ldl")
         .status()
         .unwrap_or_else(|error| panic!("{} does not run: {error}", compiler.display()));
-    assert!(status.success(), "tests/fault_disk does not compile");
+    assert!(
+        status.success(),
+        "tests/support/harness/fault_disk does not compile"
+    );
     println!("cargo::rustc-cfg=fault_disk");
     println!("cargo::rustc-env=FAULT_DISK_LIBRARY={}", library.display());
 }
