@@ -1,7 +1,7 @@
 // Command kubernetes-client uses the Kubernetes API servers of two tenants, whose objects have the
 // same names, and checks that neither tenant notices the other.
 //
-// tests/tests/kubernetes.rs starts the servers. The API server of the first tenant compacts every
+// tests/blackbox/clients/kubernetes.rs starts the servers. The API server of the first tenant compacts every
 // few seconds; that of the second one does not compact before the test has ended. With one tenant,
 // it checks that an informer does not notice a migration of the store.
 package main

@@ -1,4 +1,4 @@
-//! The black-box tests in `tests/tests/encryption/` use a real Vault and a real plugin.
+//! The black-box tests in `tests/blackbox/encryption/` use a real Vault and a real plugin.
 
 use super::*;
 use aws_lc_rs::encoding::AsDer;

@@ -1,4 +1,4 @@
-// A KMS v2 plugin for tests/tests/encryption/kms_plugin.rs. It is in this module to share its
+// A KMS v2 plugin for tests/blackbox/encryption/kms_plugin.rs. It is in this module to share its
 // compiled packages.
 //
 // Usage: kms-plugin SOCKET KEY_ID...

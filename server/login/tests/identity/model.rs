@@ -4,7 +4,7 @@
 //! The attackers know all certificates and proofs, and get any URI from the platform's CA. They
 //! lack only the keys of the honest CAs and of the platform's. All CAs have the same subject.
 //!
-//! `tests/tests/tenants/model/` has the steps that need running clusters.
+//! `tests/blackbox/tenants/model/` has the steps that need running clusters.
 
 use super::*;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};

@@ -157,14 +157,14 @@ pub(crate) const SUITES: &[Suite] = &[
         name: "clients/go",
         about: "etcd's Go client during maintenance of a cluster",
         tools: &[&[GO]],
-        action: Ignored(blackbox("go_clients::")),
+        action: Ignored(blackbox("clients::go::")),
         variable: fault_seconds("60"),
     },
     Suite {
         name: "clients/go-faults",
         about: "etcd's Go client while one member has a bad disk or bad links",
         tools: &[&[GO]],
-        action: Ignored(blackbox("go_client_faults::")),
+        action: Ignored(blackbox("clients::go_faults::")),
         variable: None,
     },
     Suite {
@@ -206,7 +206,7 @@ pub(crate) const SUITES: &[Suite] = &[
         name: "kubernetes/api-server",
         about: "API servers in tenants, their tokens, and their migration from etcd",
         tools: &[&[ETCD, GO, KUBERNETES]],
-        action: Ignored(blackbox("kubernetes::")),
+        action: Ignored(blackbox("clients::kubernetes::")),
         variable: None,
     },
     Suite {
@@ -248,14 +248,14 @@ pub(crate) const SUITES: &[Suite] = &[
         name: "attacks/hostile",
         about: "every attack of `holdfast-bench hostile`, at a small scale",
         tools: &[],
-        action: Repeat(blackbox("fleet::a_hostile_")),
+        action: Repeat(blackbox("benchmark::a_hostile_")),
         variable: FULL_SIZE,
     },
     Suite {
         name: "attacks/search",
         about: "a search for the request that delays others the most",
         tools: &[],
-        action: Ignored(blackbox("expensive_search::no_single_request_")),
+        action: Ignored(blackbox("overload::expensive_search::no_single_request_")),
         variable: Some(("HOLDFAST_SEARCH_SECONDS", "60")),
     },
     Suite {
@@ -283,7 +283,7 @@ pub(crate) const SUITES: &[Suite] = &[
         name: "procedures",
         about: "the operating procedures, with limits for their gaps in writes",
         tools: &[TIER_2],
-        action: Repeat(blackbox("procedures::")),
+        action: Repeat(blackbox("handbook::procedures::")),
         variable: FULL_SIZE,
     },
     Suite {

@@ -1,10 +1,11 @@
 //! Checks that `docs/internals/security-cases.md` covers each known security case and names
 //! existing tests for it.
 
+use super::root;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 /// The cases. Each entry of the document begins with one of them.
@@ -184,10 +185,6 @@ const CASES: &[&str] = &[
     "Move: two writable copies",
 ];
 
-pub(crate) fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
-
 fn page() -> String {
     fs::read_to_string(root().join("docs/internals/security-cases.md")).unwrap()
 }
@@ -268,7 +265,7 @@ fn every_case_has_a_black_box_test() {
     // together.
     let missing: Vec<_> = entries(&page())
         .into_iter()
-        .filter(|(_, tests)| !tests.iter().any(|test| test.starts_with("tests/tests/")))
+        .filter(|(_, tests)| !tests.iter().any(|test| test.starts_with("tests/blackbox/")))
         .map(|(case, _)| case)
         .collect();
     assert!(missing.is_empty(), "{missing:?}");

@@ -35,8 +35,8 @@ const PAGES: [&str; 10] = [
     "docs/operations/root-access.md",
 ];
 /// Directives that assign blocks to this test. The test `handbook` runs the other blocks.
-const BLOCK_DIRECTIVE: &str = "<!-- test: run by tests/tests/procedures.rs -->";
-const PAGE_DIRECTIVE: &str = "<!-- test: page run by tests/tests/procedures.rs -->";
+const BLOCK_DIRECTIVE: &str = "<!-- test: run by tests/blackbox/handbook/procedures.rs -->";
+const PAGE_DIRECTIVE: &str = "<!-- test: page run by tests/blackbox/handbook/procedures.rs -->";
 /// The first page creates the last three.
 const TENANTS: [&str; 4] = ["default", "acme", "globex", "umbrella"];
 const PATIENCE: Duration = Duration::from_secs(60);

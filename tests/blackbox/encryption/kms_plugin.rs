@@ -1,7 +1,7 @@
 //! Root keys of a plugin that is built on Kubernetes' own module.
 
 use super::key_service::{Member, wait_until};
-use crate::kubernetes::BUILD_FLAGS;
+use crate::clients::kubernetes::BUILD_FLAGS;
 use holdfast_harness::{Running, go_build, holdfast_only, security::Site};
 use std::{os::unix::net::UnixStream, process::Command};
 

@@ -2,6 +2,12 @@
 //!
 //! Reads only the manifests and the tracked files; runs no server.
 
+#![expect(
+    clippy::panic,
+    clippy::unwrap_used,
+    reason = "test code: a panic is the report of a failure"
+)]
+
 mod clients;
 mod console_styles;
 mod guards;
@@ -9,7 +15,9 @@ mod imports;
 mod layers;
 mod pages;
 mod profiles;
+mod promises;
 mod references;
+mod security_cases;
 mod shared_code;
 
 use serde_json::Value;

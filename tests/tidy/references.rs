@@ -13,7 +13,7 @@ use std::{
 };
 
 /// This file, whose tests contain invalid references on purpose.
-const SELF: &str = "tests/tests/tidy/references.rs";
+const SELF: &str = "tests/tidy/references.rs";
 
 /// Standards with numbered sections. A section number after one of these words is not checked.
 const STANDARDS: &[&str] = &["RFC", "SPIFFE", "SVID"];

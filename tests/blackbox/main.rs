@@ -10,9 +10,10 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-mod abuse;
 mod api;
 mod auth;
+mod benchmark;
+mod clients;
 mod cluster;
 mod cluster_faults;
 mod console;
@@ -21,29 +22,13 @@ mod data;
 mod differential;
 mod disk_faults;
 mod encryption;
-mod errors;
-mod examples;
-mod expensive_requests;
-mod expensive_search;
-mod extremes;
 mod fixtures;
-mod fleet;
 mod gateway;
-mod go_client_faults;
-mod go_clients;
 mod handbook;
-mod hogs;
 mod http2;
-mod kubernetes;
 mod moves;
 mod node;
-mod procedures;
-mod promises;
+mod overload;
 mod security;
-mod security_cases;
-mod security_peers;
-mod stolen_keys;
 mod tenants;
-mod tidy;
 mod upgrades;
-mod watch_memory;

@@ -3,6 +3,7 @@
 mod alarm;
 mod compaction;
 mod connections;
+mod errors;
 mod http;
 mod kv;
 mod lease;

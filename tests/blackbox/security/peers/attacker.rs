@@ -327,7 +327,8 @@ impl Target {
     pub(crate) async fn connect_as(&self, from: usize, to: usize) -> PeerConnection {
         let certificate = self.member_certificate(from);
         let mut connection = self.connect(to, &certificate).await.unwrap();
-        let seed = crate::stolen_keys::seed(self.cluster.member(from).data_dir(), "member-key");
+        let seed =
+            crate::security::stolen_keys::seed(self.cluster.member(from).data_dir(), "member-key");
         let key = MemberKey::from_seed(&seed).unwrap();
         let proven = connection.prove(&self.hello(from, to), &key).await;
         assert_eq!(proven.code, 0, "{proven:?}");

@@ -2,7 +2,7 @@
 
 use crate::{
     cluster::catchup::{assert_got_snapshot, cut},
-    stolen_keys::{keyring, seed},
+    security::stolen_keys::{keyring, seed},
 };
 use holdfast_harness::{
     CTL_TIMEOUTS, Kind, PATIENCE, ROOT_KEY, Raw, Server, ServerOptions,

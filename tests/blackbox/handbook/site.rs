@@ -1,4 +1,4 @@
-//! The throw-away machines on which the commands of one page run. `tests/handbook/site` makes them.
+//! The throw-away machines on which the commands of one page run. `tests/blackbox/handbook/scripts/site` makes them.
 
 use super::{
     output::is_as_shown,
@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/handbook");
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/blackbox/handbook/scripts");
 /// The argument of `timeout` for one step.
 const STEP_TIMEOUT: &str = "300s";
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,6 +1,7 @@
 //! Checks that each promise in `docs/internals/testing.md` names existing tests and suites.
 
-use crate::security_cases::{entries, root, tests_of};
+use super::root;
+use crate::security_cases::{entries, tests_of};
 use std::fs;
 
 fn read(path: &str) -> String {
@@ -35,8 +36,8 @@ fn every_promise_names_tests_that_exist() {
 
 #[test]
 fn a_missing_file_test_or_suite_is_noticed() {
-    assert!(exists("tests/tests/promises.rs (upgrade)"));
-    assert!(!exists("tests/tests/missing.rs (upgrade)"));
-    assert!(!exists("tests/tests/promises.rs::exists"));
-    assert!(!exists("tests/tests/promises.rs (missing)"));
+    assert!(exists("tests/tidy/promises.rs (upgrade)"));
+    assert!(!exists("tests/blackbox/missing.rs (upgrade)"));
+    assert!(!exists("tests/tidy/promises.rs::exists"));
+    assert!(!exists("tests/tidy/promises.rs (missing)"));
 }

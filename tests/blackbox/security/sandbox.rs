@@ -37,7 +37,7 @@ fn require_landlock() {
 }
 
 fn build_probe(library: &Path) {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/security/sandbox_probe.c");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("blackbox/security/sandbox_probe.c");
     outcome(
         Command::new("cc")
             .args(["-shared", "-fPIC", "-o"])

@@ -4,19 +4,19 @@
 //! outside, and shell functions replace `go run` and `cargo run`.
 
 use crate::{
+    clients::kubernetes::BUILD_FLAGS,
     handbook::{
         page::{MACHINES, Page, Step},
         require, root,
         site::Site,
     },
-    kubernetes::BUILD_FLAGS,
 };
 use holdfast_harness::{go_build, holdfast_only};
 use std::{env, fs, path::Path};
 
 const PAGE: &str = "docs/tutorials/connect-an-application.md";
 /// Keeps the test `handbook` from running the page.
-const DIRECTIVE: &str = "<!-- test: page run by tests/tests/examples.rs -->";
+const DIRECTIVE: &str = "<!-- test: page run by tests/blackbox/clients/examples.rs -->";
 const SETUP: &str = r#"
 ln -s "$REPOSITORY/docs" docs
 ln -s /run/handbook/python venv

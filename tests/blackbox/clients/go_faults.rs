@@ -4,7 +4,7 @@
 //! and no watch misses an event. In addition, calls must stop failing. The fault lasts until all of
 //! that is checked. Speed is a matter for `holdfast-bench faults`.
 
-use crate::go_clients::GoClients;
+use crate::clients::go::GoClients;
 use holdfast_harness::{
     cluster::{Cluster, ClusterOptions, Link, Tenant},
     fault_disk::{Fault, FaultDisk, Injected},

@@ -6,6 +6,7 @@
 
 mod output;
 pub(crate) mod page;
+mod procedures;
 pub(crate) mod site;
 
 use holdfast_harness::{full_size, holdfast_only, require_program};
