@@ -22,7 +22,7 @@ updates:
         patterns: ["*"]
 
   - package-ecosystem: gomod
-    directories: [/docs/examples/go, /tests/go-clients, /tests/kubernetes-client]
+    directories: [/docs/examples/go, /tests/clients/go-clients, /tests/clients/kubernetes-client]
     schedule: {interval: monthly}
     commit-message: {prefix: tests}
     groups:

@@ -17,7 +17,7 @@ url() { echo "https://$1.holdfast.svc.cluster.local:2379"; }
 
 # fill TENANT -megabytes=N|-leases=N
 fill() { "$work/continuity" -secret "$@"; }
-# start_checker TENANT [FLAG…]: see tests/go-clients/continuity.
+# start_checker TENANT [FLAG…]: see tests/clients/go-clients/continuity.
 start_checker() {
     : >checker.out
     "$work/continuity" -secret "$@" >checker.out &

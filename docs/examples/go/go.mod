@@ -1,4 +1,4 @@
-// The versions are those of tests/kubernetes-client, so that the tests compile gRPC only once.
+// The versions are those of tests/clients/kubernetes-client, so that the tests compile gRPC only once.
 module example
 
 go 1.26.0

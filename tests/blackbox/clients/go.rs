@@ -1,4 +1,4 @@
-//! Many clients of etcd's official Go library (`tests/go-clients`) run during maintenance of a
+//! Many clients of etcd's official Go library (`tests/clients/go-clients`) run during maintenance of a
 //! cluster. No watch may end, no event may be missed, and no lease may expire.
 //!
 //! The test belongs to the long suite `clients`. It runs for `HOLDFAST_FAULT_SECONDS` (60), or
@@ -301,7 +301,7 @@ fn time_of_day() -> String {
 async fn go_clients_keep_their_watches_and_leases_during_maintenance() {
     let size = Size::wanted();
     let folder = tempfile::tempdir().unwrap();
-    go_build("go-clients", &["."], folder.path());
+    go_build("clients/go-clients", &["."], folder.path());
     let program = folder.path().join("go-clients");
     let options = ClusterOptions::new().short_log(50);
     // With the default bcrypt cost, etcd would use all CPU time of a small machine for hashing.

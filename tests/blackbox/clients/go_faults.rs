@@ -1,6 +1,6 @@
 //! Clients of etcd's Go library have all endpoints, while one member has a bad disk or bad links.
 //!
-//! `tests/go-clients` checks that no acknowledged write is lost, no read is stale, no lease expires
+//! `tests/clients/go-clients` checks that no acknowledged write is lost, no read is stale, no lease expires
 //! and no watch misses an event. In addition, calls must stop failing. The fault lasts until all of
 //! that is checked. Speed is a matter for `holdfast-bench faults`.
 
@@ -54,7 +54,7 @@ impl MemberFault {
 async fn check(choose_member: impl AsyncFn(&Cluster) -> usize, fault: MemberFault) {
     holdfast_only!();
     let folder = tempfile::tempdir().unwrap();
-    go_build("go-clients", &["."], folder.path());
+    go_build("clients/go-clients", &["."], folder.path());
     let disks = [(); 3].map(|()| FaultDisk::new());
     let mut options = ClusterOptions::new().links().idle_neighbour();
     for (member, disk) in disks.iter().enumerate() {

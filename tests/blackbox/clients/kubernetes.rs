@@ -1,5 +1,5 @@
 //! Kubernetes API servers in two tenants, connected with nothing but the files that `holdfastctl
-//! tenant create --out` has written. `tests/kubernetes-client` uses both of them, and checks that
+//! tenant create --out` has written. `tests/clients/kubernetes-client` uses both of them, and checks that
 //! neither notices the other, even while one compacts and while Holdfast restarts. A further
 //! API server moves from a real etcd to Holdfast, and its informer notices nothing.
 //!
@@ -54,7 +54,7 @@ impl Kubernetes {
         if complete.is_none() {
             arguments.push(API_SERVER);
         }
-        go_build("kubernetes-client", &arguments, folder.path());
+        go_build("clients/kubernetes-client", &arguments, folder.path());
         let ca = TestCa::new("Kubernetes").unwrap();
         ca.write_cert(folder.path(), "ca").unwrap();
         let administrator = TestLeaf {

@@ -22,7 +22,7 @@ fn a_member_survives_outages_of_its_plugin_and_rotates_to_its_new_key() {
     holdfast_only!();
     let site = Site::new();
     let arguments = [&BUILD_FLAGS[..], &["./kms-plugin"]].concat();
-    go_build("kubernetes-client", &arguments, &site.path(""));
+    go_build("clients/kubernetes-client", &arguments, &site.path(""));
     let plugin = start_plugin(&site, &["old"]);
     let flag = format!("--encryption-key=kms:{}", site.path("kms.sock").display());
     let mut member = Member::start(&site, &[&flag]);

@@ -1,4 +1,4 @@
-//! The conformance suite h2spec, in its strict mode. `tests/h2spec` names its version.
+//! The conformance suite h2spec, in its strict mode. `tests/clients/h2spec` names its version.
 
 use holdfast_harness::{
     PATIENCE, Server, ServerOptions, free_port, go_build, holdfast_only, security::Site,
@@ -20,7 +20,7 @@ fn options() -> ServerOptions {
 fn run(port: u16, arguments: &[&str]) {
     let folder = tempfile::tempdir().unwrap();
     let package = "github.com/summerwind/h2spec/cmd/h2spec";
-    go_build("h2spec", &[package], folder.path());
+    go_build("clients/h2spec", &[package], folder.path());
     let output = Command::new(folder.path().join("h2spec"))
         .args(["--strict", "--host=127.0.0.1", "--path", PATH])
         .arg(format!("--port={port}"))

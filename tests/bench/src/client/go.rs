@@ -1,4 +1,4 @@
-//! Runs etcd's Go client (`tests/go-clients/latency`), whose balancer decides what an application
+//! Runs etcd's Go client (`tests/clients/go-clients/latency`), whose balancer decides what an application
 //! notices of a sick member.
 
 use anyhow::{Context, Result, ensure};

@@ -56,7 +56,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<bool> {
     let comparison = Comparison::new(&arguments.comparison)?;
     let directory = TempDir::new()?;
     let client = directory.path().join("latency");
-    go_build("go-clients", &["./latency"], &client);
+    go_build("clients/go-clients", &["./latency"], &client);
     let faults = match arguments.faults.as_slice() {
         [] => Fault::value_variants(),
         selected => selected,

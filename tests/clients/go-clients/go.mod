@@ -1,4 +1,4 @@
-module holdfast/tests/go-clients
+module holdfast/tests/clients/go-clients
 
 go 1.26
 

@@ -1,5 +1,5 @@
 // Only names h2spec and the versions of its libraries: it has no go.mod of its own.
-module holdfast/tests/h2spec
+module holdfast/tests/clients/h2spec
 
 go 1.26.0
 

@@ -1,4 +1,4 @@
-module holdfast/tests/kubernetes-client
+module holdfast/tests/clients/kubernetes-client
 
 go 1.26.0
 
