@@ -488,7 +488,7 @@ impl ServerCertVerifier for AnyServer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{TestCa, TestLeaf};
+    use crate::test_ca::{TestCa, TestLeaf};
 
     #[test]
     fn a_pinned_server_certificate_cannot_issue_other_certificates() {

@@ -29,9 +29,9 @@ const MAX_COMMON_NAME_BYTES: usize = 256;
 /// The holder of a verified certificate: a client, or another member on either side of a
 /// connection.
 ///
-/// Only [`crate::accept`] and [`crate::PeerTls::connect`] create one, after verifying the
-/// certificate and the possession of its key (the feature `testing` can omit that). Its names have
-/// no control characters, and are bounded in number and length.
+/// [`crate::accept`] and [`crate::PeerTls::connect`] create one after verifying the certificate and
+/// the possession of its key. Only such an identity authenticates a caller. Its names have no
+/// control characters, and are bounded in number and length.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateIdentity {
@@ -72,6 +72,27 @@ pub struct CertificateIdentity {
     pub(crate) dialled_host: Option<ServerName<'static>>,
 }
 
+impl CertificateIdentity {
+    /// Reads the identity that a chain (DER, leaf first) claims. Nothing is verified, so the result
+    /// names no CA and must not authenticate a caller.
+    ///
+    /// # Errors
+    ///
+    /// The chain is empty, or the leaf cannot be parsed or has invalid names.
+    pub fn unverified(chain: &[impl AsRef<[u8]>]) -> Result<Self, CertRejection> {
+        let chain = borrowed_chain(chain);
+        let leaf = chain.first().ok_or_else(|| malformed("empty chain"))?;
+        let names = LeafNames::parse(leaf)?;
+        let issuers = Issuers::unknown(names.not_after);
+        Ok(names.into_identity(&chain, issuers))
+    }
+}
+
+/// Certificates in DER as the type that rustls takes.
+pub(crate) fn borrowed_chain(chain: &[impl AsRef<[u8]>]) -> Vec<CertificateDer<'_>> {
+    chain.iter().map(|der| der.as_ref().into()).collect()
+}
+
 /// The CAs on the verified path above a leaf.
 pub(crate) struct Issuers {
     /// The first expiry among them.
@@ -87,7 +108,7 @@ pub(crate) struct Issuers {
 
 impl Issuers {
     /// For certificates that are not verified, or will be later.
-    pub(crate) fn unknown(not_after: SystemTime) -> Self {
+    fn unknown(not_after: SystemTime) -> Self {
         Self {
             not_after,
             keys: Vec::new(),

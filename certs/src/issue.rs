@@ -114,7 +114,6 @@ impl LeafRequest {
 
 /// A fresh certificate with its private key.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Issued {
     /// The certificate in PEM.
     pub cert_pem: String,

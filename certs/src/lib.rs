@@ -72,8 +72,6 @@ mod sources;
 mod stream;
 mod summary;
 mod target;
-#[cfg(any(test, feature = "testing"))]
-pub mod testing;
 mod trust;
 mod verifier;
 
@@ -116,3 +114,16 @@ pub use stream::{MaybeTls, TcpOrUnix};
 pub use summary::CertificateSummary;
 pub use target::{Target, TargetError};
 pub use trust::TrustDigests;
+
+// The unit tests include the source of the test CA, because `holdfast-doubles` depends on another
+// build of this crate, whose types differ.
+#[cfg(test)]
+extern crate self as holdfast_certs;
+#[cfg(test)]
+#[path = "../../tests/support/doubles/src/certs/ca.rs"]
+#[expect(
+    dead_code,
+    unreachable_pub,
+    reason = "the file belongs to another crate"
+)]
+mod test_ca;

@@ -464,7 +464,7 @@ fn authority_key_id<'a>(cert: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{CaCertificate, testing::TestCa};
+    use crate::{CaCertificate, test_ca::TestCa};
 
     fn contents(cas: &OwnedCas) -> (Vec<IssuerEntry>, BTreeSet<(KeyHash, u32)>, usize) {
         let index = cas.index.read();

@@ -16,7 +16,7 @@ use std::{
 use parking_lot::Mutex;
 
 use crate::error::{CertRejection, CertificateHolder};
-use crate::identity::{CertificateIdentity, Issuers, LeafNames};
+use crate::identity::CertificateIdentity;
 use crate::key_material::{parse, system_time};
 use crate::trust::TrustStore;
 use rustls_pki_types::{CertificateDer, ServerName};
@@ -199,17 +199,14 @@ pub(crate) fn own_identity(
     chain: &[CertificateDer<'_>],
     as_server: bool,
 ) -> Option<CertificateIdentity> {
-    let names = LeafNames::parse(chain.first()?).ok()?;
-    let host = if as_server {
-        let dns = names.dns_sans.iter().find(|name| !name.contains('*'));
-        let address = names.ip_sans.first().map(ToString::to_string);
+    let mut identity = CertificateIdentity::unverified(chain).ok()?;
+    identity.dialled_host = if as_server {
+        let dns = identity.dns_sans.iter().find(|name| !name.contains('*'));
+        let address = identity.ip_sans.first().map(ToString::to_string);
         let name = dns.cloned().or(address)?;
         Some(ServerName::try_from(name).ok()?)
     } else {
         None
     };
-    let not_after = names.not_after;
-    let mut identity = names.into_identity(chain, Issuers::unknown(not_after));
-    identity.dialled_host = host;
     Some(identity)
 }

@@ -25,11 +25,12 @@ use crate::cipher_suites;
 use crate::client::{any_server, client_config};
 use crate::crl::Crls;
 use crate::error::{CertRejection, TlsError, Warning};
-use crate::identity::CertificateIdentity;
-use crate::key_material::{self, Side};
+use crate::identity::{CertificateIdentity, borrowed_chain};
+use crate::key_material::{self, Side, unix_time};
 use crate::owned_cas::OwnedCas;
 use crate::peer_certificates::{self, PeerCertificates};
 use crate::provider::provider;
+use crate::role::HolderRole;
 use crate::settings::{ClientAuth, ServerTlsSettings, TlsVersion};
 use crate::source_file::FileFingerprint;
 use crate::sources::{Digest, ListenerFiles, ListenerSpec, PeerListenerSpec, fingerprints};
@@ -280,6 +281,24 @@ impl ServerTls {
                 }
             }
             Err(error) => ReloadOutcome::Failed(error),
+        }
+    }
+
+    /// Verifies a client's chain (DER, leaf first) as a handshake at the time `now` would. Unlike
+    /// [`crate::accept`], this does not prove that the client has the certificate's key.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the handshake would be refused.
+    pub fn verify_client_chain(
+        &self,
+        chain: &[impl AsRef<[u8]>],
+        now: SystemTime,
+    ) -> Result<CertificateIdentity, CertRejection> {
+        let chain = borrowed_chain(chain);
+        match &self.loaded.load().clients {
+            Some(clients) => clients.verify(&chain, HolderRole::Client, unix_time(now)),
+            None => Err(CertRejection::NoClientAuth),
         }
     }
 

@@ -17,6 +17,10 @@ const LAYERS: &[&[&str]] = &[
     &["tests"],
 ];
 
+/// The only crate that lower layers may use against the order of [`LAYERS`], and only for their
+/// tests.
+const DOUBLES: &str = "doubles";
+
 /// Maximum visible top-level folders, so that a reader can tell them apart.
 const FOLDERS_MAX: usize = 14;
 
@@ -42,29 +46,30 @@ const ARROWS: &[&str] = &[
     "storage: runtime",
     // cluster/
     "consensus: runtime storage",
-    "peer: certs proto runtime",
+    "peer: certs doubles proto runtime",
     "replica: auth consensus proto runtime state storage",
     // server/
     "api: auth consensus proto runtime state storage",
     "connections: certs config http2 runtime",
     "http2:",
-    "login: auth certs config peer runtime state storage",
+    "login: auth certs config doubles peer runtime state storage",
     "node: api audit auth backup certs client config connections consensus kms login peer proto \
      replica runtime state storage",
-    "server: api audit auth backup certs client config connections consensus kms login node \
-     peer proto replica runtime state storage",
+    "server: api audit auth backup certs client config connections consensus doubles kms login \
+     node peer proto replica runtime state storage",
     // ctl/
     "ctl: audit backup certs client config proto runtime",
     // operator/
     "operator: backup certs client proto runtime",
     // tests/
-    "bench: certs harness proto runtime",
+    "bench: certs doubles harness proto runtime",
+    "doubles: certs",
     "endurance: certs harness proto",
-    "fuzz: api auth backup certs config connections consensus harness http2 login peer proto \
-     simulator state storage",
-    "harness: certs proto",
+    "fuzz: api auth backup certs config connections consensus doubles harness http2 login peer \
+     proto simulator state storage",
+    "harness: certs doubles proto",
     "simulator: auth backup consensus proto replica state storage",
-    "tests: certs client config harness kms proto storage",
+    "tests: certs client config doubles harness kms proto storage",
     "xtask:",
 ];
 
@@ -76,8 +81,8 @@ const OWNERS: &[&str] = &[
     "rustls-pki-types: certs",
     "rustls-webpki: certs",
     "tokio-rustls: certs",
-    "rcgen: certs",
-    "x509-parser: certs",
+    "rcgen: certs doubles",
+    "x509-parser: certs doubles",
     // Each of these can be replaced in one place.
     "fjall: storage",
     "lsm-tree: storage",
@@ -87,8 +92,8 @@ const OWNERS: &[&str] = &[
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: api backup bench certs client connections ctl endurance fuzz harness kms login node \
-     operator peer runtime server tests",
+    "tokio: api backup bench certs client connections ctl doubles endurance fuzz harness kms login \
+     node operator peer runtime server tests",
     "tonic: api client connections ctl endurance fuzz harness kms node operator peer proto \
      server tests",
     "prost: api backup bench connections ctl fuzz harness kms node peer proto server tests",
@@ -111,6 +116,10 @@ fn dependencies(package: &Value) -> impl Iterator<Item = &Value> {
 
 fn workspace_dependencies(package: &Value) -> impl Iterator<Item = &Value> {
     dependencies(package).filter(|used| used["path"].is_string())
+}
+
+fn is_dev_dependency(used: &Value) -> bool {
+    used["kind"] == "dev"
 }
 
 fn differences(row: &str, listed: &BTreeSet<&str>, actual: &BTreeSet<&str>) -> Vec<String> {
@@ -160,12 +169,30 @@ fn crates_use_only_their_own_folder_and_lower_layers() {
         let (folder, layer) = layer_of(text(package, "manifest_path"));
         for used in workspace_dependencies(package) {
             let (used_folder, used_layer) = layer_of(text(used, "path"));
-            if used_folder != folder && used_layer >= layer {
+            let is_exempt = short_name(used) == DOUBLES && is_dev_dependency(used);
+            if used_folder != folder && used_layer >= layer && !is_exempt {
                 wrong.push(format!("{} -> {}", short_name(package), short_name(used)));
             }
         }
     }
     none("dependencies against the order of LAYERS", &wrong);
+}
+
+#[test]
+fn no_crate_of_the_tests_is_compiled_into_the_programs() {
+    let is_in_tests = |path: &str| layer_of(path).0 == "tests";
+    let mut wrong = Vec::new();
+    for package in &packages() {
+        if is_in_tests(text(package, "manifest_path")) {
+            continue;
+        }
+        for used in workspace_dependencies(package) {
+            if is_in_tests(text(used, "path")) && !is_dev_dependency(used) {
+                wrong.push(format!("{} -> {}", short_name(package), short_name(used)));
+            }
+        }
+    }
+    none("product crates that depend on a crate of tests/", &wrong);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! resources, which is a Go module that can be built on its own.
 //! `KUBE_APISERVER_BIN` names a real `kube-apiserver` to use instead.
 
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
     AuthServer, PATIENCE, Proxy, Route, Running, Server, ServerOptions,
     access::{binding, merging, trusting},

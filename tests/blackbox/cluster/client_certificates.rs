@@ -1,7 +1,7 @@
 //! The client certificates in use: `cert list`, and the warnings before their expiry.
 
 use crate::damage::ctl;
-use holdfast_certs::testing::TestLeaf;
+use holdfast_doubles::TestLeaf;
 use holdfast_harness::{
     PATIENCE, access,
     cluster::{Cluster, ClusterOptions, Tenant},

@@ -3,7 +3,7 @@
 use super::{flip_last, options, repaired};
 use crate::moves::gate::{Rule, record};
 use crate::moves::side::{Side, succeeds};
-use holdfast_certs::testing::TestCa;
+use holdfast_doubles::TestCa;
 use holdfast_harness::cluster::Tenant;
 use holdfast_harness::wire::{del, everything, keys, put};
 use holdfast_harness::{PATIENCE, eventually, holdfast_only};

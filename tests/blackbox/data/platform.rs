@@ -7,7 +7,7 @@ use super::{
     run,
     tenants::{fill, observe},
 };
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
     Server, encryption_key_flag, holdfast_only, outcome, reference_etcd, register_ca,
     require_program,

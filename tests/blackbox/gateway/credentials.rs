@@ -8,7 +8,7 @@ use super::{
     paths::{Need, rows},
     site_with_server_named, token_of, watch,
 };
-use holdfast_certs::testing::{TestCa, TestCrl, TestLeaf};
+use holdfast_doubles::{TestCa, TestCrl, TestLeaf};
 use holdfast_harness::{
     AuthServer,
     Kind::Readwrite,

@@ -29,7 +29,7 @@ mod websocket;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use client::Client;
-use holdfast_certs::testing::TestLeaf;
+use holdfast_doubles::TestLeaf;
 use holdfast_harness::{
     AuthServer, ROOT_PASSWORD, Server, ServerOptions, password_of, security::Site,
 };

@@ -4,7 +4,7 @@
 //! counts for its user.
 
 use super::{b64, client::Client, key, pair, tenants::Tenant, watch};
-use holdfast_certs::testing::TestLeaf;
+use holdfast_doubles::TestLeaf;
 use holdfast_harness::{
     Kind, PATIENCE, Raw, eventually, holdfast_only,
     security::{Dial, Site, TlsServer},

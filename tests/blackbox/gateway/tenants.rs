@@ -11,7 +11,7 @@ use super::{
     paths::{Need, rows},
     watch,
 };
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
     MetadataChannel, PATIENCE, Raw, denied, eventually, holdfast_only, refused,
     security::{Site, TlsServer},

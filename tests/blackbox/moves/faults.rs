@@ -5,7 +5,7 @@ use super::{
     side::{Side, fails_with, pair, succeeds},
     traffic::Traffic,
 };
-use holdfast_certs::testing::TestCa;
+use holdfast_doubles::TestCa;
 use holdfast_harness::{PATIENCE, cluster::ClusterOptions, eventually, holdfast_only, wire::put};
 use holdfast_proto::admin::MovePhase::{Aborting, Copying, Fenced, Following, Received, Receiving};
 

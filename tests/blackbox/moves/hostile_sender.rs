@@ -3,7 +3,7 @@
 
 use super::{client::Client, side::Side};
 use bytes::{BufMut, Bytes};
-use holdfast_certs::testing::TestCa;
+use holdfast_doubles::TestCa;
 use holdfast_harness::{
     cluster::{ClusterOptions, Tenant},
     fails, holdfast_only,

@@ -8,7 +8,8 @@ use super::{
     revocations::{assert_revoked, create_acme, root_of, run},
     side::{Side, succeeds},
 };
-use holdfast_certs::{Issued, testing::TestCa};
+use holdfast_certs::Issued;
+use holdfast_doubles::TestCa;
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Running,
     access::serial,

@@ -3,7 +3,7 @@
 use super::archive::Archive;
 use super::side::{Side, pair, succeeds};
 use crate::tenants::owners::{owner, owner_of, set_owner};
-use holdfast_certs::testing::TestCa;
+use holdfast_doubles::TestCa;
 use holdfast_harness::{cluster::Tenant, holdfast_only};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,7 @@ use super::{
     gate::{Rule, record},
     side::{Side, fails_with, pair, pair_with, succeeds},
 };
-use holdfast_certs::testing::TestCa;
+use holdfast_doubles::TestCa;
 use holdfast_harness::{
     Raw,
     cluster::{ClusterOptions, Tenant},

@@ -4,10 +4,8 @@ use super::{
     client::Client,
     side::{Side, pair_with, succeeds},
 };
-use holdfast_certs::{
-    Issued,
-    testing::{TestCa, TestCrl, TestLeaf},
-};
+use holdfast_certs::Issued;
+use holdfast_doubles::{TestCa, TestCrl, TestLeaf};
 use holdfast_harness::{
     PATIENCE, RawWatch,
     access::serial,

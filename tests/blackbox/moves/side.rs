@@ -2,7 +2,7 @@
 
 use super::gate::{Gate, Rule, phase_at, record};
 use crate::data::ctl;
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
     PATIENCE, Raw, Running,
     cluster::{Cluster, ClusterOptions, Tenant},

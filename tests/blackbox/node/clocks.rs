@@ -1,6 +1,6 @@
 //! Members with different clocks, and clock changes while a server runs.
 
-use holdfast_certs::testing::TestLeaf;
+use holdfast_doubles::TestLeaf;
 use holdfast_harness::security::Site;
 use holdfast_harness::{
     AuthServer, FakeClock, PATIENCE, ROOT_PASSWORD, RawWatch, ServerOptions, bad_token,

@@ -5,7 +5,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_certs::testing::TestLeaf;
+use holdfast_doubles::TestLeaf;
 use holdfast_harness::security::{Dial, Site, TlsServer, ask};
 use holdfast_harness::{
     AuthServer,

@@ -1,6 +1,6 @@
 //! The users identified by certificates, and the combination of certificates and tokens.
 
-use holdfast_certs::testing::{TestCrl, TestLeaf};
+use holdfast_doubles::{TestCrl, TestLeaf};
 use holdfast_harness::security::{Site, jwt};
 use holdfast_harness::{
     PATIENCE, bad_token, denied, eventually, holdfast_only, refused, unidentified,

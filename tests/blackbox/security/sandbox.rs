@@ -9,7 +9,7 @@
 )]
 
 use crate::data::ctl_of;
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
     PATIENCE, Running, Screen, Server, ServerOptions, eventually, free_port, holdfast_only,
     outcome, require_root, security::Site, server_binary,

@@ -6,10 +6,8 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_certs::{
-    Issued,
-    testing::{TestCa, TestCrl, TestLeaf},
-};
+use holdfast_certs::Issued;
+use holdfast_doubles::{TestCa, TestCrl, TestLeaf};
 use holdfast_harness::security::{self, Dial, Site, TlsServer, dial};
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually, holdfast_only, require_program,

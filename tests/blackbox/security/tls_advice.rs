@@ -5,10 +5,8 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_certs::{
-    Issued,
-    testing::{TestCa, TestCrl, TestLeaf},
-};
+use holdfast_certs::Issued;
+use holdfast_doubles::{TestCa, TestCrl, TestLeaf};
 use holdfast_harness::{
     Running, Server, ServerOptions, free_port, holdfast_only,
     security::{Site, holdfastctl},

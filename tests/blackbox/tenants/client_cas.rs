@@ -3,8 +3,8 @@
 use super::{
     Owner, create, create_request, create_with, get_tenant, is_served, own, set_cas, tenants, uri,
 };
-use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_certs::{ClientTls, ClientTlsSettings};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
     PATIENCE, Raw, RawWatch,
     cluster::{Cluster, ClusterOptions},

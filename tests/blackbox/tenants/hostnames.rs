@@ -1,7 +1,8 @@
 //! Tenants that are chosen by the host name to which a client connects (`--tenant-domain`).
 
 use super::{Owner, create, own, set_cas, tenants, uri};
-use holdfast_certs::{Issued, testing::TestLeaf};
+use holdfast_certs::Issued;
+use holdfast_doubles::TestLeaf;
 use holdfast_harness::security::provider::{Provider, claims};
 use holdfast_harness::{
     Kind, PATIENCE, Raw, RawWatch,

@@ -1,7 +1,7 @@
 //! What one tenant does is not seen in another one.
 
 use super::{create, get_tenant, set_cas, tenants, uri};
-use holdfast_certs::testing::TestLeaf;
+use holdfast_doubles::TestLeaf;
 use holdfast_harness::{
     PATIENCE, denied, eventually, fails,
     security::{Site, snapshot},

@@ -32,7 +32,7 @@ mod slow_snapshots;
 mod user_limits;
 
 use holdfast_certs::Issued;
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{MetadataChannel, Raw, register_ca, security::TlsServer, wire::get};
 use holdfast_proto::admin::{self as pb, tenants_client::TenantsClient};
 use tonic::Status;

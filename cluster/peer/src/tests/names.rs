@@ -1,7 +1,7 @@
 use super::*;
 use crate::resolve::{Origin, Resolver};
 use holdfast_certs::PeerPolicy;
-use holdfast_certs::testing::TestLeaf;
+use holdfast_doubles::TestLeaf;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

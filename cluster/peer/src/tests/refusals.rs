@@ -1,7 +1,7 @@
 use super::*;
 use crate::bounds::HELLO_DEADLINE;
 use crate::dial::SERVICE;
-use holdfast_certs::testing::TestLeaf;
+use holdfast_doubles::TestLeaf;
 use holdfast_proto::peer as pb;
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -4,8 +4,8 @@
 mod model;
 
 use holdfast_auth::Caller;
-use holdfast_certs::testing::{TestCa, TestLeaf, verify_client_chain};
 use holdfast_certs::{ProofError, ServerTls, ServerTlsSettings};
+use holdfast_doubles::{TestCa, TestLeaf, verify_client_chain};
 use holdfast_login::tenant_identity::{
     Applicant, RegistrationCheck, RegistrationError, RegistrationRequest, certified_tenant,
     challenge, owned_ca,

@@ -1,6 +1,6 @@
 use super::*;
-use holdfast_certs::testing::{TestCa, TestLeaf, TestPeers};
 use holdfast_certs::{CaCertificate, Issued, OwnedCas};
+use holdfast_doubles::{TestCa, TestLeaf, TestPeers};
 use std::time::{Duration, SystemTime};
 
 /// The expiry times of these certificates in the metrics; `None` if missing.

@@ -15,10 +15,8 @@ use crate::client::{
     thread::runtime,
 };
 use anyhow::{Context, Result, ensure};
-use holdfast_certs::{
-    ClientTls, ClientTlsSettings, backup_key_in,
-    testing::{TestCa, TestLeaf},
-};
+use holdfast_certs::{ClientTls, ClientTlsSettings, backup_key_in};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
     Kind, PATIENCE, Raw,
     cluster::{Cluster, ClusterOptions},

@@ -9,7 +9,7 @@ use super::{
     side::{Side, fails_with, pair_with, succeeds},
 };
 use crate::cluster::catchup::{assert_got_snapshot, cut};
-use holdfast_certs::testing::TestCa;
+use holdfast_doubles::TestCa;
 use holdfast_harness::{Running, cluster::ClusterOptions, holdfast_only};
 use sample::{ISSUER, Location, Observation, Sample, create_tenant};
 use std::collections::BTreeMap;

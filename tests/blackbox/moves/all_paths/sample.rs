@@ -5,7 +5,7 @@ use crate::moves::{
     side::Side,
 };
 use crate::tenants::owners::{owner, owner_of, set_owner};
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
     Kind, Raw,
     access::{merging, role, serial, trusting, user},

@@ -6,7 +6,7 @@
 mod real_issuers;
 mod vault;
 
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::{
     CTL_TIMEOUTS, PATIENCE, Raw, RawWatch,
     access::{binding, merging, pruning, trusting, user},

@@ -1,10 +1,8 @@
 //! Clients without a peer certificate.
 
 use super::attacker::{PeerConnection, Target};
-use holdfast_certs::{
-    Issued, LeafRequest,
-    testing::{TestCa, TestLeaf},
-};
+use holdfast_certs::{Issued, LeafRequest};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::security::Dial;
 use holdfast_harness::{PATIENCE, eventually, holdfast_only};
 use holdfast_proto::peer as pb;

@@ -18,7 +18,7 @@ use super::metrics::records;
 use crate::data::random;
 use crate::moves::side::succeeds;
 use holdfast_certs::Issued;
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::security::provider::{Provider, claims};
 use holdfast_harness::{
     PATIENCE, access::serial, eventually, full_size, holdfast_only, security::jwt::with,

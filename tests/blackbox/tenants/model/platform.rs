@@ -3,8 +3,8 @@
 use crate::data::ctl;
 use crate::moves::side::Side;
 use crate::tenants::{create_with, get_tenant, tenants};
-use holdfast_certs::testing::{TestCa, TestLeaf};
 use holdfast_certs::{ClientTls, ClientTlsSettings, Issued};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_harness::security::provider::Provider;
 use holdfast_harness::{
     PATIENCE, Raw,

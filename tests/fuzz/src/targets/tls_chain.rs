@@ -14,7 +14,8 @@ use crate::certificate::{FOR_CLIENTS, authority, certificate};
 use crate::input::Input;
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use holdfast_certs::testing::ClientChainVerifier;
+use holdfast_certs::{ServerTls, ServerTlsSettings};
+use holdfast_doubles::{TestCa, TestLeaf};
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
@@ -25,11 +26,20 @@ const MAX_CERTIFICATES: usize = 10;
 
 static CA: LazyLock<Ed25519KeyPair> = LazyLock::new(|| pair(&[44; 32]));
 static UNTRUSTED_CA: LazyLock<Ed25519KeyPair> = LazyLock::new(|| pair(&[45; 32]));
-static VERIFIER: LazyLock<ClientChainVerifier> = LazyLock::new(|| {
+/// Trusts only `CA`. Every policy has its strictest value; there are no revocation lists.
+static LISTENER: LazyLock<ServerTls> = LazyLock::new(|| {
     let der = authority(CA.public_key().as_ref(), |content| sign(&CA, content));
     let text = STANDARD.encode(der);
     let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
-    ClientChainVerifier::of(&pem).expect("a CA")
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = |name| dir.path().join(name);
+    std::fs::write(path("ca.crt"), pem).expect("the CA's file");
+    TestCa::new("server CA")
+        .and_then(|ca| ca.issue(&TestLeaf::server(&["localhost"])))
+        .and_then(|server| server.write(dir.path(), "server"))
+        .expect("a server certificate");
+    let settings = ServerTlsSettings::new(path("server.crt"), path("server.key"));
+    ServerTls::load(settings.with_client_ca(path("ca.crt"))).expect("a listener")
 });
 
 fn pair(seed: &[u8; 32]) -> Ed25519KeyPair {
@@ -63,7 +73,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
             sign(&UNTRUSTED_CA, content)
         })],
     };
-    let Ok(identity) = VERIFIER.verify(&chain, SystemTime::UNIX_EPOCH + NOW) else {
+    let Ok(identity) = LISTENER.verify_client_chain(&chain, SystemTime::UNIX_EPOCH + NOW) else {
         return false;
     };
     assert_ne!(mode, 2, "signed by a stranger");
@@ -73,7 +83,9 @@ pub(crate) fn run(data: &[u8]) -> bool {
     assert!(identity.uri_sans.len() <= 1, "several URIs");
     assert!(identity.not_after > SystemTime::UNIX_EPOCH + NOW);
     assert!(
-        VERIFIER.verify(&chain, SystemTime::UNIX_EPOCH).is_err(),
+        LISTENER
+            .verify_client_chain(&chain, SystemTime::UNIX_EPOCH)
+            .is_err(),
         "before its time"
     );
     check_bounds(&identity);

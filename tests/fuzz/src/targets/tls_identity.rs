@@ -8,7 +8,6 @@
 
 use crate::certificate::certificate;
 use crate::input::Input;
-use holdfast_certs::testing::unverified_identity;
 use holdfast_certs::{CertificateIdentity, NameSource};
 
 pub(crate) fn run(data: &[u8]) -> bool {
@@ -24,7 +23,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
     } else {
         certificate(&mut input, |_| vec![0; 64])
     };
-    let Ok(identity) = unverified_identity(&der) else {
+    let Ok(identity) = CertificateIdentity::unverified(&[der]) else {
         return false;
     };
     check_bounds(&identity);

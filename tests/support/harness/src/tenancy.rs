@@ -10,7 +10,7 @@ use crate::{
     security::{Dial, Site},
     wire::{del_range, everything, put_leased},
 };
-use holdfast_certs::testing::{TestCa, TestLeaf};
+use holdfast_doubles::{TestCa, TestLeaf};
 use holdfast_proto::{
     admin::{
         Tenant, TenantCreateRequest, TenantListRequest, TenantRegisterClientCasRequest,

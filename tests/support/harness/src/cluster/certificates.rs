@@ -7,8 +7,8 @@ use crate::{
 };
 use holdfast_certs::{
     ClientTls, ClientTlsSettings, DevCa, Issued, LeafRequest, Target, TlsConnector,
-    testing::TestLeaf,
 };
+use holdfast_doubles::TestLeaf;
 use std::{
     collections::HashMap,
     path::{Path, PathBuf},

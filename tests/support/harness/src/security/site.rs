@@ -2,10 +2,8 @@
 
 use super::{Dial, PageResponse, get};
 use crate::{FakeClock, Kind, Raw, Server, ServerOptions, free_port};
-use holdfast_certs::{
-    ClientTls, ClientTlsSettings, Issued,
-    testing::{TestCa, TestCrl, TestLeaf},
-};
+use holdfast_certs::{ClientTls, ClientTlsSettings, Issued};
+use holdfast_doubles::{TestCa, TestCrl, TestLeaf};
 use std::{
     path::PathBuf,
     sync::atomic::{AtomicUsize, Ordering},

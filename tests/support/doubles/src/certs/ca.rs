@@ -1,49 +1,35 @@
 //! A CA for tests, which also issues invalid certificates: expired, for the wrong purpose, with
-//! contradicting names. Only with the feature `testing`. Files are written only where a caller says
-//! so.
+//! contradicting names. Files are written only where a caller says so.
+//!
+//! The unit tests of `holdfast-certs` include this file, so it has no tests and uses no other file
+//! of this crate.
 
-use crate::key_material::unix_time;
-use crate::role::HolderRole;
 use std::fmt;
+use std::fs::{self, OpenOptions};
+use std::io::Write;
 use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use holdfast_certs::{IssueError, Issued};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    RevokedCertParams, SanType, SerialNumber,
+    PKCS_ECDSA_P256_SHA256, RevokedCertParams, SanType, SerialNumber,
 };
-use rustls_pki_types::CertificateDer;
 use time::OffsetDateTime;
-
-use crate::anchors::Anchors;
-use crate::durable_file::{self, PUBLIC_MODE};
-use crate::error::{CertRejection, IssueError, TlsError};
-use crate::identity::{CertificateIdentity, Issuers, LeafNames};
-use crate::issue::{Issued, generate, invalid_name_error, new_key, parse_serial};
-use crate::provider::provider;
-use crate::settings::ServerTlsSettings;
-use crate::source_file::SourceFile;
-use crate::trust::TrustStore;
-
-mod peers;
-mod registration;
-
-pub use peers::TestPeers;
-pub use registration::verify_client_chain;
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A CA in memory (ECDSA P-256).
 pub struct TestCa {
-    key: KeyPair,
-    params: CertificateParams,
-    cert_pem: String,
+    pub(super) key: KeyPair,
+    pub(super) params: CertificateParams,
+    pub(super) cert_pem: String,
     /// The chain to present behind a certificate of this CA; empty for a root CA.
-    chain_pem: String,
+    pub(super) chain_pem: String,
 }
 
 /// The content of a certificate. Nothing is checked or added: empty fields are absent.
@@ -152,60 +138,6 @@ impl TestLeaf {
             not_after: later(now, DAY),
             ..self
         }
-    }
-}
-
-/// The names in a client certificate (DER), without verification: for the fuzz target of the
-/// parser.
-///
-/// # Errors
-///
-/// The certificate cannot be parsed, or has invalid names.
-pub fn unverified_identity(leaf: &[u8]) -> Result<CertificateIdentity, CertRejection> {
-    let chain = [CertificateDer::from(leaf)];
-    let names = LeafNames::parse(leaf)?;
-    let issuers = Issuers::unknown(later(SystemTime::now(), DAY));
-    Ok(names.into_identity(&chain, issuers))
-}
-
-/// Verifies client certificates without a listener: for the fuzz target of untrusted certificates.
-#[derive(Debug)]
-pub struct ClientChainVerifier(TrustStore);
-
-impl ClientChainVerifier {
-    /// Trusts the CAs of this PEM text. Every policy has its strictest value; there are no
-    /// revocation lists.
-    ///
-    /// # Errors
-    ///
-    /// The text is not PEM, or has a certificate that cannot be a CA.
-    pub fn of(ca_pem: &str) -> Result<Self, TlsError> {
-        let file = SourceFile {
-            path: PathBuf::from("ca.crt"),
-            bytes: ca_pem.as_bytes().to_vec(),
-            mode: 0o600,
-        };
-        let mut cas = Anchors::default();
-        cas.add(&file, SystemTime::now(), &mut Vec::new())?;
-        let settings = ServerTlsSettings::new("", "");
-        TrustStore::new(&settings, None, cas, Arc::default(), None, &mut Vec::new()).map(Self)
-    }
-
-    /// The result of a handshake at this time with these certificates (DER), leaf first.
-    ///
-    /// # Errors
-    ///
-    /// The handshake would be refused.
-    pub fn verify(
-        &self,
-        chain: &[Vec<u8>],
-        now: SystemTime,
-    ) -> Result<CertificateIdentity, CertRejection> {
-        let chain: Vec<_> = chain
-            .iter()
-            .map(|der| CertificateDer::from(der.as_slice()))
-            .collect();
-        self.0.verify(&chain, HolderRole::Client, unix_time(now))
     }
 }
 
@@ -457,7 +389,7 @@ impl fmt::Debug for TestCa {
     }
 }
 
-fn ca_params(
+pub(super) fn ca_params(
     common_name: &str,
     not_before: OffsetDateTime,
     not_after: OffsetDateTime,
@@ -475,7 +407,7 @@ fn ca_params(
     Ok(params)
 }
 
-/// Unlike [`Issued::new`], this accepts certificates with misleading names.
+/// Does not parse the certificate, which may have invalid names.
 fn issued(cert_pem: String, key: &KeyPair, params: &CertificateParams) -> Issued {
     let serial = params.serial_number.as_ref();
     let serial_hex = hex::encode(serial.map(SerialNumber::to_bytes).unwrap_or_default());
@@ -490,16 +422,14 @@ fn issued(cert_pem: String, key: &KeyPair, params: &CertificateParams) -> Issued
 /// Random, so that certificates with the same key differ.
 fn new_serial() -> Result<SerialNumber, IssueError> {
     let mut bytes = [0; 16];
-    provider()
-        .secure_random
-        .fill(&mut bytes)
+    aws_lc_rs::rand::fill(&mut bytes)
         .map_err(|_| IssueError::Generate("no random numbers".to_owned()))?;
     // Positive and of one length.
     bytes[0] = 0x40 | (bytes[0] & 0x3f);
     Ok(SerialNumber::from_slice(&bytes))
 }
 
-fn date(at: SystemTime) -> Result<OffsetDateTime, IssueError> {
+pub(super) fn date(at: SystemTime) -> Result<OffsetDateTime, IssueError> {
     let seconds = match at.duration_since(SystemTime::UNIX_EPOCH) {
         Ok(since) => i64::try_from(since.as_secs()).ok(),
         Err(before) => i64::try_from(before.duration().as_secs()).ok().map(|s| -s),
@@ -517,175 +447,38 @@ fn later(at: SystemTime, by: Duration) -> SystemTime {
     at.checked_add(by).unwrap_or(at)
 }
 
-fn write(dir: &Path, name: &str, pem: &str) -> Result<PathBuf, IssueError> {
-    durable_file::write(dir, name, pem.as_bytes(), PUBLIC_MODE)?;
-    Ok(dir.join(name))
+/// The bytes of a serial number in hexadecimal without leading zeros.
+fn parse_serial(text: &str) -> Result<Vec<u8>, IssueError> {
+    let width = text.len().next_multiple_of(2);
+    hex::decode(format!("{text:0>width$}"))
+        .map_err(|_| IssueError::Request(format!("serial number {text:?} is not hexadecimal")))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        CertRejection, CertificateIdentity, ClientTls, ClientTlsSettings, HandshakeError,
-        ServerTls, ServerTlsSettings, accept, connect,
-    };
+fn new_key() -> Result<KeyPair, IssueError> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(generate)
+}
 
-    struct Fixture {
-        dir: tempfile::TempDir,
-        ca: TestCa,
-    }
+fn generate(error: rcgen::Error) -> IssueError {
+    IssueError::Generate(error.to_string())
+}
 
-    impl Fixture {
-        fn new() -> Self {
-            let dir = tempfile::tempdir().unwrap();
-            let ca = TestCa::new("test CA").unwrap();
-            ca.write_cert(dir.path(), "ca").unwrap();
-            let server = ca.issue(&TestLeaf::server(&["localhost"])).unwrap();
-            server.write(dir.path(), "server").unwrap();
-            Self { dir, ca }
-        }
+fn invalid_name_error(what: &str, name: &str) -> IssueError {
+    IssueError::Request(format!("{what} {name:?} cannot be used in a certificate"))
+}
 
-        fn path(&self, name: &str) -> PathBuf {
-            self.dir.path().join(name)
-        }
-
-        fn settings(&self) -> ServerTlsSettings {
-            ServerTlsSettings::new(self.path("server.crt"), self.path("server.key"))
-                .with_client_ca(self.path("ca.crt"))
-        }
-
-        /// The server's result for this certificate.
-        async fn handshake(
-            &self,
-            settings: ServerTlsSettings,
-            client: &Issued,
-        ) -> Result<CertificateIdentity, CertRejection> {
-            client.write(self.dir.path(), "client").unwrap();
-            let tls = ServerTls::load(settings).unwrap();
-            let client = ClientTls::load(&ClientTlsSettings {
-                ca_file: Some(self.path("ca.crt")),
-                cert_file: Some(self.path("client.crt")),
-                key_file: Some(self.path("client.key")),
-                ..ClientTlsSettings::default()
-            })
-            .unwrap();
-            let (near, far) = tokio::io::duplex(1 << 16);
-            let dial = async { connect(&client, near, "localhost").await.map(drop) };
-            match tokio::join!(accept(&tls, far), dial).0 {
-                Ok((_, peer)) => Ok(peer.unwrap()),
-                Err(HandshakeError::Certificate(invalid)) => Err(invalid),
-                Err(other) => panic!("{other}"),
-            }
-        }
-
-        async fn handshake_with(
-            &self,
-            leaf: &TestLeaf,
-        ) -> Result<CertificateIdentity, CertRejection> {
-            let leaf = self.ca.issue(leaf).unwrap();
-            self.handshake(self.settings(), &leaf).await
-        }
-    }
-
-    #[tokio::test]
-    async fn test_certificates_are_accepted_or_refused_as_intended() {
-        let fixture = Fixture::new();
-        let alice = TestLeaf::client("alice");
-        let peer = fixture.handshake_with(&alice).await.unwrap();
-        assert_eq!(peer.common_name.as_deref(), Some("alice"));
-        let uri = "spiffe://td/tenant/a/user/b";
-        let peer = fixture
-            .handshake_with(&TestLeaf::client_uri(uri))
-            .await
-            .unwrap();
-        assert_eq!((peer.common_name, peer.uri_sans), (None, vec![uri.into()]));
-        let below = fixture.ca.intermediate("below").unwrap();
-        let leaf = below.issue(&alice).unwrap();
-        fixture.handshake(fixture.settings(), &leaf).await.unwrap();
-        let deep = below.intermediate("deep").unwrap().issue(&alice).unwrap();
-        fixture.handshake(fixture.settings(), &deep).await.unwrap();
-
-        // Each defective certificate is refused for its own reason.
-        let ca = TestLeaf {
-            is_ca: true,
-            ..alice.clone()
-        };
-        let server_only = TestLeaf {
-            client_auth: false,
-            server_auth: true,
-            ..alice.clone()
-        };
-        let no_usage = TestLeaf {
-            client_auth: false,
-            ..alice.clone()
-        };
-        let two_uris = TestLeaf {
-            uris: vec![uri.to_owned(), "spiffe://td/x".to_owned()],
-            ..alice.clone()
-        };
-        let two_names = TestLeaf {
-            second_common_name: "root".to_owned(),
-            ..alice.clone()
-        };
-        for (leaf, label) in [
-            (alice.clone().expired(), "expired"),
-            (alice.clone().not_yet_valid(), "not_yet_valid"),
-            (ca, "ca_as_leaf"),
-            (server_only, "wrong_purpose"),
-            (no_usage, "wrong_purpose"),
-            (two_uris, "several_uris"),
-            (two_names, "malformed"),
-        ] {
-            let refused = fixture.handshake_with(&leaf).await.map(drop);
-            assert_eq!(refused.map_err(|invalid| invalid.label()), Err(label));
-        }
-        // An untrusted CA is refused, even with the name of the trusted one.
-        for (untrusted, expected) in [
-            ("another CA", CertRejection::UnknownIssuer),
-            ("test CA", CertRejection::BadSignature),
-        ] {
-            let untrusted = TestCa::new(untrusted).unwrap().issue(&alice).unwrap();
-            let refused = fixture
-                .handshake(fixture.settings(), &untrusted)
-                .await
-                .map(drop);
-            assert_eq!(refused, Err(expected));
-        }
-        let refused = fixture
-            .handshake(fixture.settings(), &fixture.ca.itself())
-            .await;
-        assert_eq!(refused.map(drop), Err(CertRejection::CaAsLeaf));
-    }
-
-    #[tokio::test]
-    async fn test_revocation_lists_revoke_and_expire() {
-        let fixture = Fixture::new();
-        let first = fixture.ca.issue(&TestLeaf::client("alice")).unwrap();
-        // The same holder with the same key: only the certificate is revoked.
-        let second = TestLeaf {
-            key_pem: Some(first.key_pem.clone()),
-            ..TestLeaf::client("alice")
-        };
-        let second = fixture.ca.issue(&second).unwrap();
-        assert_ne!(first.serial_hex, second.serial_hex);
-        let mut settings = fixture.settings();
-        let list = TestCrl::of(&[&first]);
-        let file = fixture
-            .ca
-            .write_revocation_list(fixture.dir.path(), "list", &list);
-        settings.crl_file = Some(file.unwrap());
-        let refused = fixture.handshake(settings.clone(), &first).await.map(drop);
-        assert_eq!(refused, Err(CertRejection::Revoked));
-        let peer = fixture.handshake(settings.clone(), &second).await.unwrap();
-        assert_eq!(peer.serial_hex, second.serial_hex);
-        let list = list.outdated();
-        let file = fixture
-            .ca
-            .write_revocation_list(fixture.dir.path(), "list", &list);
-        assert_eq!(settings.crl_file, Some(file.unwrap()));
-        assert!(matches!(
-            fixture.handshake(settings, &second).await,
-            Err(CertRejection::CrlExpired { .. })
-        ));
+/// Replaces the file atomically, because a server may reload it at any moment.
+fn write(dir: &Path, name: &str, pem: &str) -> Result<PathBuf, IssueError> {
+    let (path, temporary) = (dir.join(name), dir.join(format!(".{name}.tmp")));
+    let written = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o644)
+        .open(&temporary)
+        .and_then(|mut file| file.write_all(pem.as_bytes()))
+        .and_then(|()| fs::rename(&temporary, &path));
+    match written {
+        Ok(()) => Ok(path),
+        Err(source) => Err(IssueError::Write { path, source }),
     }
 }

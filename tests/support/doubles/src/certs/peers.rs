@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{TestCa, TestLeaf};
-use crate::{error::IssueError, issue::Issued, peer_settings::PeerTlsSettings};
+use holdfast_certs::{IssueError, Issued, PeerTlsSettings};
 
 /// A CA for members, with the files of some of them: `peer-ca.crt`, and for each
 /// `member-<name>.crt` and `.key`.
@@ -61,26 +61,5 @@ impl TestPeers {
     pub fn settings(&self, name: &str) -> PeerTlsSettings {
         let (cert, key) = self.pair(name);
         PeerTlsSettings::named(cert, key, self.ca_cert(), name)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{PeerTls, Warning};
-
-    #[test]
-    fn the_certificate_of_a_test_member_names_that_member() {
-        let dir = tempfile::tempdir().unwrap();
-        let peers = TestPeers::new(dir.path(), &["m1", "m2"]).unwrap();
-        let load = |name: &str| PeerTls::load(peers.settings(name)).unwrap();
-        for name in ["m1", "m2"] {
-            assert_eq!(load(name).listener().report().warnings, []);
-        }
-        peers.add("m1", &TestLeaf::member("m2")).unwrap();
-        assert!(matches!(
-            load("m1").listener().report().warnings[..],
-            [Warning::NamesAnotherMember { .. }]
-        ));
     }
 }

@@ -1,21 +1,18 @@
 //! What tests of the registration of client CAs need: proofs, renewals and forgeries.
 
-use crate::role::HolderRole;
 use std::error::Error;
 use std::time::SystemTime;
 
 use aws_lc_rs::{
     agreement::{ECDH_P256, PrivateKey},
+    digest::{SHA256, digest},
     encoding::{AsBigEndian, EcPrivateKeyBin},
 };
 use rcgen::KeyPair;
-use rustls_pki_types::{CertificateDer, pem::PemObject};
-use x509_parser::{asn1_rs::Any, num_bigint::BigUint, prelude::FromDer};
+use x509_parser::{asn1_rs::Any, num_bigint::BigUint, parse_x509_certificate, prelude::FromDer};
 
-use super::{TestCa, TestLeaf, ca_params, date};
-use crate::key_material::{is_signed_by, parse, unix_time};
-use crate::provider::sha256;
-use crate::{
+use super::ca::{TestCa, TestLeaf, ca_params, date};
+use holdfast_certs::{
     CaCertificate, CertRejection, CertificateIdentity, Consent, ServerTls, certificate_pem,
 };
 
@@ -32,15 +29,10 @@ pub fn verify_client_chain(
     pem: &str,
     now: SystemTime,
 ) -> Result<CertificateIdentity, CertRejection> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
-        .flatten()
-        .collect();
-    let trust = tls
-        .loaded()
-        .clients
-        .clone()
-        .ok_or(CertRejection::NoClientAuth)?;
-    trust.verify(&chain, HolderRole::Client, unix_time(now))
+    let blocks = pem::parse_many(pem).map_err(|e| CertRejection::Malformed(e.to_string()))?;
+    let certificates = blocks.iter().filter(|block| block.tag() == "CERTIFICATE");
+    let chain: Vec<_> = certificates.map(pem::Pem::contents).collect();
+    tls.verify_client_chain(&chain, now)
 }
 
 impl TestCa {
@@ -95,10 +87,10 @@ impl TestCa {
     /// This CA has not issued the certificate.
     pub fn with_key_computed_from(&self, leaf_pem: &str) -> Result<String, Box<dyn Error>> {
         let leaf = pem::parse(leaf_pem)?;
-        let leaf = parse(leaf.contents())?;
+        let (_, leaf) = parse_x509_certificate(leaf.contents())?;
         let (_, signature) = Any::from_der(&leaf.signature_value.data)?;
         let r = BigUint::from_bytes_be(Any::from_der(signature.data)?.1.data);
-        let z = BigUint::from_bytes_be(sha256(leaf.tbs_certificate.as_ref()).as_ref());
+        let z = BigUint::from_bytes_be(digest(&SHA256, leaf.tbs_certificate.as_ref()).as_ref());
         let n = BigUint::parse_bytes(ORDER, 16).ok_or("the order is no number")?;
         let own = PrivateKey::from_private_key_der(&ECDH_P256, self.key.serialized_der())?;
         let own: EcPrivateKeyBin<'_> = own.as_be_bytes()?;
@@ -115,7 +107,8 @@ impl TestCa {
         );
         let at = der.windows(first.len()).position(|part| part == first);
         der[at.ok_or("the CA lacks its key")?..][..first.len()].copy_from_slice(second.as_ref());
-        if !is_signed_by(&leaf, parse(&der)?.public_key().raw) {
+        let (_, forged) = parse_x509_certificate(&der)?;
+        if leaf.verify_signature(Some(forged.public_key())).is_err() {
             return Err("the CA has not issued the certificate".into());
         }
         Ok(certificate_pem(&der))
