@@ -33,3 +33,16 @@ fn quick_or_full<T>(quick: T, full: T) -> T {
         _ => quick,
     }
 }
+
+// The unit tests include the source of the doubles, because `holdfast-doubles` depends on another
+// build of this crate, whose types differ.
+#[cfg(test)]
+extern crate self as holdfast_storage;
+#[cfg(test)]
+#[path = "../../tests/support/doubles/src/disk.rs"]
+#[expect(
+    dead_code,
+    unreachable_pub,
+    reason = "the file belongs to another crate"
+)]
+mod memory_disk;

@@ -43,9 +43,9 @@ const ARROWS: &[&str] = &[
     "backup: auth config kms proto runtime state storage",
     "kms: certs config runtime",
     "state: auth runtime storage",
-    "storage: runtime",
+    "storage: doubles runtime",
     // cluster/
-    "consensus: runtime storage",
+    "consensus: doubles runtime storage",
     "peer: certs doubles proto runtime",
     "replica: auth consensus proto runtime state storage",
     // server/
@@ -63,12 +63,12 @@ const ARROWS: &[&str] = &[
     "operator: backup certs client proto runtime",
     // tests/
     "bench: certs doubles harness proto runtime",
-    "doubles: certs",
+    "doubles: certs storage",
     "endurance: certs harness proto",
     "fuzz: api auth backup certs config connections consensus doubles harness http2 login peer \
      proto simulator state storage",
     "harness: certs doubles proto",
-    "simulator: auth backup consensus proto replica state storage",
+    "simulator: auth backup consensus doubles proto replica state storage",
     "tests: certs client config doubles harness kms proto storage",
     "xtask:",
 ];

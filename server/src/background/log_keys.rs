@@ -70,7 +70,7 @@ impl LogKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_storage::disk::MemDisk;
+    use holdfast_doubles::MemDisk;
 
     #[test]
     fn a_key_expires_after_an_erasure_or_after_use_but_not_while_idle() {

@@ -1,16 +1,14 @@
 //! The file operations on which the durable formats are built. With them the raft log runs
 //! unchanged on a real directory ([`RealDisk`]) and on an in-memory disk that can lose unsynced
-//! data ([`MemDisk`]).
+//! data (`MemDisk` of `holdfast-doubles`).
 //!
 //! A [`Disk`] is one flat directory. Both kinds promise only what POSIX does. A write is durable
 //! after [`DiskFile::sync_data`] returned. A name (created, renamed, removed) is durable after
 //! [`Disk::sync_dir`] returned. After a failed sync, the state is unknown.
 
-mod memory;
 mod real;
 mod space;
 
-pub use memory::{MemDisk, MemFile};
 pub use real::{RealDisk, RealFile, space_at};
 pub use space::{DiskSpace, Purpose, is_disk_full};
 

@@ -160,7 +160,7 @@ pub(crate) fn check_fingerprint(
 pub(crate) fn for_test() -> Arc<Keyring> {
     Arc::new(
         Keyring::create(
-            crate::disk::MemDisk::new(),
+            crate::memory_disk::MemDisk::new(),
             Secret::default(),
             Wrapping::default(),
         )

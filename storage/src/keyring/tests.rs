@@ -1,7 +1,7 @@
 //! Failed writes, full disks, kills and power failures at each step of a change.
 
 use super::*;
-use crate::disk::MemDisk;
+use crate::memory_disk::MemDisk;
 use proptest::prelude::*;
 
 /// A keyring key that is its own wrapping.

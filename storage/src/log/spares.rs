@@ -308,7 +308,7 @@ pub(super) fn temporary_name(number: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::MemDisk;
+    use crate::memory_disk::MemDisk;
     use std::{cell::Cell, sync::mpsc, thread};
 
     const SEGMENT_BYTES: u32 = 4096;

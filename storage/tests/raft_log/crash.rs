@@ -5,7 +5,7 @@ use super::view::{
     TestRng, View, at, batch, blank_entry, entry, hard_state, new_keyring, open, open_with,
 };
 use bytes::Bytes;
-use holdfast_storage::disk::MemDisk;
+use holdfast_doubles::MemDisk;
 use holdfast_storage::keyring::Keyring;
 use holdfast_storage::log::{Entry, LogBatch, LogError, RaftLog};
 use proptest::prelude::*;

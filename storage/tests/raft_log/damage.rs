@@ -4,7 +4,8 @@
 
 use super::view::{TestRng, View, at, batch, entries, hard_state, open, segment_names};
 use bytes::Bytes;
-use holdfast_storage::disk::{Disk, MemDisk};
+use holdfast_doubles::MemDisk;
+use holdfast_storage::disk::Disk;
 use holdfast_storage::log::{HeaderFault, LogBatch, LogError, RaftLog, scan_segment};
 
 const SYNCED_FILE: &str = "synced";

@@ -1,7 +1,8 @@
 //! Both disks keep the same contract. The in-memory one also loses what the contract allows to
 //! lose.
 
-use holdfast_storage::disk::{Disk, DiskFile, MemDisk, RealDisk};
+use holdfast_doubles::MemDisk;
+use holdfast_storage::disk::{Disk, DiskFile, RealDisk};
 use std::io::ErrorKind;
 
 fn keeps_the_contract<D: Disk>(disk: &D) {

@@ -2,7 +2,7 @@
 
 use super::view::{View, at, batch, entries, new_keyring, open, open_with};
 use bytes::Bytes;
-use holdfast_storage::disk::MemDisk;
+use holdfast_doubles::MemDisk;
 use holdfast_storage::keyring::{KeyId, KeyOwner};
 use holdfast_storage::log::{LogError, RaftLog};
 

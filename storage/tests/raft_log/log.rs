@@ -2,7 +2,8 @@
 
 use super::view::{View, at, batch, entries, entry, hard_state, open, options, segment_names};
 use bytes::Bytes;
-use holdfast_storage::disk::{Disk, MemDisk, RealDisk};
+use holdfast_doubles::MemDisk;
+use holdfast_storage::disk::{Disk, RealDisk};
 use holdfast_storage::log::{LogBatch, LogError, LogOptions, RaftLog};
 use std::io::ErrorKind;
 

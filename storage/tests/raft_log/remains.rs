@@ -4,7 +4,8 @@
 
 use super::view::{View, batch, blank_entry, entry, hard_state, open, options, segment_names};
 use bytes::Bytes;
-use holdfast_storage::disk::{Disk, DiskFile, DiskSpace, MemDisk, MemFile};
+use holdfast_doubles::{MemDisk, MemFile};
+use holdfast_storage::disk::{Disk, DiskFile, DiskSpace};
 use holdfast_storage::log::{HardState, LogBatch, LogError, RaftLog};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind};

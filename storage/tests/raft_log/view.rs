@@ -1,8 +1,9 @@
 //! The state of a log as one value to compare, and helpers to build logs.
 
 use bytes::Bytes;
+use holdfast_doubles::MemDisk;
 use holdfast_storage::LogPosition;
-use holdfast_storage::disk::{Disk, MemDisk};
+use holdfast_storage::disk::Disk;
 use holdfast_storage::keyring::Keyring;
 use holdfast_storage::log::{Entry, HardState, LogBatch, LogError, LogOptions, RaftLog, Recovered};
 use std::sync::Arc;

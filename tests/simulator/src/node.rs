@@ -14,6 +14,7 @@ use futures::channel::oneshot;
 use holdfast_consensus::{
     Completed, CoreOptions, Io, LogJob, MemberChange, Members, Observer, Outgoing, Ticket,
 };
+use holdfast_doubles::MemDisk;
 use holdfast_replica::{
     Applier, DiskRoom, LeaseExpiry, Renewal, Replica, ReplicaHooks, ReplicaOptions, to_raft_members,
 };
@@ -22,7 +23,7 @@ use holdfast_state::{
     Applied, Dispatched, INLINE_COST_MAX, Machine, MachineOptions, Member, Refusal, Tenant,
 };
 use holdfast_storage::backend::{MemoryStore, ReadError, Store, StoreOptions, StoreView};
-use holdfast_storage::disk::{DiskSpace, MemDisk};
+use holdfast_storage::disk::DiskSpace;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use holdfast_storage::snapshot::SnapshotReader;

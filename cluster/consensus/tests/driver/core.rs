@@ -5,8 +5,9 @@ use bytes::Bytes;
 use holdfast_consensus::{
     Completed, Core, CoreError, Done, Failure, Io, LogAllowance, Status, Ticket,
 };
+use holdfast_doubles::MemDisk;
 use holdfast_storage::LogPosition;
-use holdfast_storage::disk::{Disk, MemDisk};
+use holdfast_storage::disk::Disk;
 use holdfast_storage::keyring::{KeyOwner, Keyring, Secret, Wrapping};
 use holdfast_storage::log::{LogError, LogOptions, RaftLog};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use crate::machine::{LogCounter, Machine, State, core_options};
 use bytes::Bytes;
 use holdfast_consensus::{Core, CoreError, CoreOptions, Io, Outgoing, Ticket};
-use holdfast_storage::disk::MemDisk;
+use holdfast_doubles::MemDisk;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -3,8 +3,8 @@
 use super::damage::files_in;
 use super::reclaiming::{SECRET, finish_erasures, has_secret, put_secret};
 use super::*;
-use crate::disk::MemDisk;
 use crate::keyring::{self, LockedKeyring};
+use crate::memory_disk::MemDisk;
 use crate::snapshot::SnapshotReader;
 use std::{fs, io::ErrorKind};
 

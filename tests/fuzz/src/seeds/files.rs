@@ -6,12 +6,12 @@ use holdfast_auth::{
     AuthChange, AuthState, Caller, KeyRange, PasswordHash, Permission, PermissionKind, TokenEpochs,
     UserId,
 };
+use holdfast_doubles::MemDisk;
 use holdfast_state::request::{
     Compare, DeleteRange, Op, Operand, Order, Put, Range, Relation, RevisionFilter, SortTarget, Txn,
 };
 use holdfast_state::{Alarm, AlarmKind, Command, MemberVersion, TokenKeyRecord};
 use holdfast_storage::TenantId;
-use holdfast_storage::disk::MemDisk;
 use holdfast_storage::log::{Entry, HardState, LogBatch, LogOptions, RaftLog};
 
 const ARGON2: &str = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21lc2FsdA$MTIzNDU2Nzg5MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTI";

@@ -11,5 +11,7 @@
 //!   and `cargo test` share one build.
 
 mod certs;
+mod disk;
 
 pub use certs::{TestCa, TestCrl, TestLeaf, TestPeers, verify_client_chain};
+pub use disk::{MemDisk, MemFile};

@@ -6,7 +6,7 @@ use holdfast_consensus::{
     Completed, Core, CoreError, CoreOptions, Done, Io, LogAllowance, MemberChange, Outgoing,
     StateMachine, Ticket,
 };
-use holdfast_storage::disk::MemDisk;
+use holdfast_doubles::MemDisk;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

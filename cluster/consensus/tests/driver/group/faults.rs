@@ -3,8 +3,8 @@
 use super::{Collector, DEADLINE, check_outcomes, group, hold, options, spawn, submission};
 use bytes::Bytes;
 use holdfast_consensus::{CoreError, Failure, GroupOptions, LogAllowance, Submission, Ticket};
+use holdfast_doubles::MemDisk;
 use holdfast_storage::LogPosition;
-use holdfast_storage::disk::MemDisk;
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;

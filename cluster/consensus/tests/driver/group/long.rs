@@ -3,8 +3,8 @@
 use super::{Collector, DEADLINE, TestGroup, group_of, options, spawn};
 use crate::machine::LONG;
 use holdfast_consensus::{Submission, Ticket};
+use holdfast_doubles::MemDisk;
 use holdfast_storage::LogPosition;
-use holdfast_storage::disk::MemDisk;
 use std::sync::Arc;
 use std::thread::{self, ThreadId};
 use std::time::Instant;

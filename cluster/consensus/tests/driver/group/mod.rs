@@ -8,8 +8,8 @@ use holdfast_consensus::{
     Completions, Core, CoreError, Done, Failure, Group, GroupOptions, Io, Outgoing, Peers,
     Submission, Ticket,
 };
+use holdfast_doubles::MemDisk;
 use holdfast_storage::LogPosition;
-use holdfast_storage::disk::MemDisk;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashMap;

@@ -7,9 +7,9 @@ use holdfast_consensus::{
     Admission, Completed, Core, CoreError, CoreOptions, Io, LogAllowance, Members, Observer,
     Outgoing, StateMachine, Ticket,
 };
+use holdfast_doubles::MemDisk;
 use holdfast_harness::raft_message::ReceiverState;
 use holdfast_storage::LogPosition;
-use holdfast_storage::disk::MemDisk;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

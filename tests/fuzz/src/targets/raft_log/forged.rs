@@ -4,8 +4,8 @@
 //! flag), then frames (type, length, payload). Type 0 ends the batch, type 255 the segment.
 
 use crate::input::Input;
+use holdfast_doubles::MemDisk;
 use holdfast_storage::crc32c;
-use holdfast_storage::disk::MemDisk;
 
 const SEGMENT_BYTES: usize = 4096;
 const BATCH_HEADER_BYTES: usize = 40;

@@ -4,8 +4,9 @@
 use super::{View, check_usable, open};
 use crate::input::Input;
 use bytes::Bytes;
+use holdfast_doubles::MemDisk;
 use holdfast_storage::LogPosition;
-use holdfast_storage::disk::{Disk, MemDisk};
+use holdfast_storage::disk::Disk;
 use holdfast_storage::log::{Entry, HardState, LogBatch, LogError, RaftLog};
 
 /// Limits the time per input; more steps find no additional bugs.

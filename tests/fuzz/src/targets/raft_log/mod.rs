@@ -16,8 +16,9 @@ mod history;
 
 use crate::input::Input;
 use bytes::Bytes;
+use holdfast_doubles::MemDisk;
 use holdfast_storage::LogPosition;
-use holdfast_storage::disk::{Disk, MemDisk};
+use holdfast_storage::disk::Disk;
 use holdfast_storage::log::{Entry, HardState, LogBatch, LogError, LogOptions, RaftLog, Recovered};
 
 pub(crate) fn run(data: &[u8]) -> bool {

@@ -1,7 +1,10 @@
 //! An in-memory disk for tests and the simulator. It reproducibly injects the worst failures that a
 //! real disk may have: lost and torn writes, failed syncs, and lack of space.
+//!
+//! The unit tests of `holdfast-storage` include this file, so it has no tests and uses no other
+//! file of this crate.
 
-use super::{Disk, DiskFile, DiskSpace};
+use holdfast_storage::disk::{Disk, DiskFile, DiskSpace};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
