@@ -46,3 +46,11 @@ extern crate self as holdfast_storage;
     reason = "the file belongs to another crate"
 )]
 mod memory_disk;
+#[cfg(test)]
+#[path = "../../tests/support/doubles/src/store.rs"]
+#[expect(
+    dead_code,
+    unreachable_pub,
+    reason = "the file belongs to another crate"
+)]
+mod memory_store;

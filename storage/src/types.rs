@@ -17,7 +17,7 @@ impl TenantId {
     pub const STAGING_BIT: u32 = 1 << 31;
 
     /// The numbers under which this tenant can have rows, ascending.
-    pub(crate) fn with_staging(self) -> [TenantId; 2] {
+    pub fn with_staging(self) -> [TenantId; 2] {
         [self, TenantId(self.0 | TenantId::STAGING_BIT)]
     }
 

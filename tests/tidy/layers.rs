@@ -40,9 +40,9 @@ const ARROWS: &[&str] = &[
     "audit: runtime",
     "auth: runtime",
     // storage/
-    "backup: auth config kms proto runtime state storage",
+    "backup: auth config doubles kms proto runtime state storage",
     "kms: certs config runtime",
-    "state: auth runtime storage",
+    "state: auth doubles runtime storage",
     "storage: doubles runtime",
     // cluster/
     "consensus: doubles runtime storage",

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use holdfast_auth::token::Claims;
 use holdfast_auth::{AuthChange, Caller, Denied};
 use holdfast_config::{Config, Outcome, Profile};
+use holdfast_doubles::MemoryStore;
 use holdfast_login::{ConnectionIdentity, TokenScope, Tokens, unix_now};
 use holdfast_peer::MemberClocks;
 use holdfast_state::{
     Command, Machine, MachineOptions, Member, Tenant, TenantChange, TenantLimits, TenantUid,
 };
-use holdfast_storage::backend::{MemoryStore, Store, StoreOptions};
+use holdfast_storage::backend::StoreOptions;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, TenantId};
 use http::{HeaderMap, HeaderValue};
@@ -34,7 +35,9 @@ fn config(data_dir: &Path) -> Config {
 }
 
 fn machine() -> Machine {
-    let (store, _) = Store::in_memory(&MemoryStore::default(), StoreOptions::default()).unwrap();
+    let (store, _) = MemoryStore::default()
+        .open(StoreOptions::default())
+        .unwrap();
     let options = MachineOptions {
         quota_bytes: None,
         index_bytes_max: u64::MAX,

@@ -236,8 +236,10 @@ fn rows_do_not_keep_their_pages_in_memory() {
 #[test]
 fn a_platforms_snapshot_has_a_rollback_with_its_parts_from_the_commit_on() {
     use holdfast_state::{self as tenant, Command, ImportStep, RollbackStep};
-    use holdfast_storage::{LogPosition, TenantId, backend, lease::Millis};
-    let (store, _) = backend::Store::in_memory(&Default::default(), Default::default()).unwrap();
+    use holdfast_storage::{LogPosition, TenantId, lease::Millis};
+    let (store, _) = holdfast_doubles::MemoryStore::default()
+        .open(Default::default())
+        .unwrap();
     let (store, id) = (std::sync::Arc::new(store), TenantId(2));
     let options = tenant::MachineOptions {
         quota_bytes: None,

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use holdfast_backup::file::bolt::{Database, FileWriter};
 use holdfast_backup::file::encryption::KeySet;
 use holdfast_backup::file::{Backup, BackupError, HashCheck, Layout, Progress};
+use holdfast_doubles::MemoryStore;
 use holdfast_state::{Registry, TenantRecords};
-use holdfast_storage::backend::{MemoryStore, Store, StoreOptions};
+use holdfast_storage::backend::StoreOptions;
 use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Write};
@@ -77,7 +78,9 @@ fn save(tenants: u8) -> Vec<Vec<u8>> {
         changes.push(Change::PutRow(id, row));
     }
     changes.push(Change::PutMeta(registry[1].0.clone(), last.into()));
-    let (store, _) = Store::in_memory(&MemoryStore::default(), StoreOptions::default()).unwrap();
+    let (store, _) = MemoryStore::default()
+        .open(StoreOptions::default())
+        .unwrap();
     store.stage(LogPosition { index: 1, term: 1 }, changes);
     let (view, keys, mut out) = (store.view(), keys("a"), Pieces(Vec::new()));
     let layout = Layout::of(&view, TenantId::DEFAULT, 7, Some(&keys), &[]).unwrap();

@@ -17,7 +17,7 @@ impl Store {
         let persister = &mut *self.persister.lock();
         match &mut persister.writer {
             Writer::Files(writer) => writer.convert_catalog(persister.persisted),
-            Writer::Memory(_) => Ok(()),
+            Writer::External(_) => Ok(()),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Creates, switches and removes the generations of a store, in a directory or in memory.
+//! Creates, switches and removes the generations of a store, in a directory or externally.
 //!
 //! A generation is one complete version of the store's contents. A received snapshot is written as
 //! a new generation beside the one in use (see [`super::generations`]).
@@ -6,8 +6,8 @@
 use super::{
     StoreOptions,
     anchor::{DirectoryAnchor, real_path},
-    engine::{MemoryStore, OpenToken, memory_path},
     errors::OpenError,
+    external::ExternalStorage,
     files,
     generations::{self, CurrentGeneration, NotSwitched},
     persist::Writer,
@@ -15,7 +15,6 @@ use super::{
 use crate::disk::Purpose;
 use parking_lot::Mutex;
 use std::{
-    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -37,10 +36,7 @@ enum Location {
         dir: PathBuf,
         anchor: Arc<DirectoryAnchor>,
     },
-    Memory {
-        store: MemoryStore,
-        holder: Arc<OpenToken>,
-    },
+    External(Box<dyn ExternalStorage>),
 }
 
 impl GenerationStorage {
@@ -59,13 +55,12 @@ impl GenerationStorage {
         }
     }
 
-    pub(super) fn memory(
-        store: MemoryStore,
-        holder: Arc<OpenToken>,
+    pub(super) fn external(
+        storage: Box<dyn ExternalStorage>,
         newest_generation: u64,
     ) -> GenerationStorage {
         GenerationStorage {
-            location: Location::Memory { store, holder },
+            location: Location::External(storage),
             newest_generation: AtomicU64::new(newest_generation),
             incoming: Mutex::new(0),
         }
@@ -75,12 +70,12 @@ impl GenerationStorage {
     pub(super) fn path(&self) -> PathBuf {
         match &self.location {
             Location::Directory { dir, .. } => real_path(dir),
-            Location::Memory { .. } => memory_path(),
+            Location::External(storage) => storage.path(),
         }
     }
 
-    pub(super) fn is_memory(&self) -> bool {
-        matches!(self.location, Location::Memory { .. })
+    pub(super) fn is_external(&self) -> bool {
+        matches!(self.location, Location::External(_))
     }
 
     /// Reserves the number of a new generation.
@@ -108,9 +103,9 @@ impl GenerationStorage {
                 writer.purpose = Purpose::Accepted;
                 Ok(Writer::Files(Box::new(writer)))
             }
-            Location::Memory { store, holder } => {
-                let (engine, _) = store.generation(generation, holder);
-                Ok(Writer::Memory(engine))
+            Location::External(storage) => {
+                let (engine, _) = storage.open(generation);
+                Ok(Writer::External(engine))
             }
         }
     }
@@ -119,13 +114,11 @@ impl GenerationStorage {
     pub(super) fn switch(&self, current: CurrentGeneration) -> Result<(), NotSwitched> {
         match &self.location {
             Location::Directory { dir, .. } => current.write(dir),
-            Location::Memory { store, holder } => {
-                store.switch(current, holder).map_err(|reason| NotSwitched {
-                    path: memory_path(),
-                    source: io::Error::other(reason),
-                    may_have_switched: false,
-                })
-            }
+            Location::External(storage) => storage.switch(current).map_err(|source| NotSwitched {
+                path: storage.path(),
+                source,
+                may_have_switched: false,
+            }),
         }
     }
 
@@ -133,7 +126,7 @@ impl GenerationStorage {
     pub(super) fn discard(&self, generation: u64) {
         match &self.location {
             Location::Directory { dir, .. } => generations::discard(dir, generation),
-            Location::Memory { store, holder } => store.remove(generation, holder),
+            Location::External(storage) => storage.discard(generation),
         }
     }
 }

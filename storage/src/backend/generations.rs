@@ -19,12 +19,13 @@ const CURRENT_FILE: &str = "current";
 const CURRENT_FILE_NEW: &str = "current.new";
 const DIR_PREFIX: &str = "generation-";
 
-/// The content of the file `current`.
+/// Which contents of a store are in use. The file engine keeps this in the file `current`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct CurrentGeneration {
-    pub(super) generation: u64,
+pub struct CurrentGeneration {
+    /// The number of the contents. A received snapshot has a higher one than what it replaces.
+    pub generation: u64,
     /// The contents came as a snapshot that the raft log may not have recorded.
-    pub(super) installed: bool,
+    pub installed: bool,
 }
 
 /// Why `current` could not be read.

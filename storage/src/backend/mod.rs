@@ -12,8 +12,8 @@
 //! A member that is too far behind receives a snapshot. [`Store::incoming`] writes it beside the
 //! present contents, and [`Store::install`] replaces them by it.
 //!
-//! Simulated members use the same store with an in-memory engine ([`Store::in_memory`]), a
-//! [`MemoryStore`] that can crash.
+//! Simulated members use the same store with an engine in memory that can crash; see
+//! [`Store::open_external`].
 
 mod anchor;
 mod batch;
@@ -21,6 +21,7 @@ mod cache;
 mod conversion;
 mod engine;
 mod errors;
+mod external;
 mod files;
 mod generation_storage;
 mod generations;
@@ -35,17 +36,19 @@ mod staged;
 #[cfg(test)]
 mod tests;
 
-pub use engine::MemoryStore;
+pub use batch::Batch;
 pub use errors::{ConversionError, Damage, OpenError, PersistError, ReadError};
+pub use external::{ExternalEngine, ExternalRows, ExternalSnapshot, ExternalStorage};
 pub(crate) use files::segment_owner;
 pub use files::{Defragmentation, Reclaimed, StoreSpace};
+pub use generations::CurrentGeneration;
 pub use persist::Persisted;
-pub use record::RowHeader;
+pub use record::{RowHeader, encode as encode_record};
 pub use repair::RepairError;
 pub use replace::{IncomingStore, ReplaceError};
 pub use scan::{RowHeaders, RowScan, StoreView};
 
-pub(crate) use record::{decode as decode_record, encode as encode_record};
+pub(crate) use record::decode as decode_record;
 pub(crate) use replace::IncomingGeneration;
 
 use crate::keyring::{KeyOwner, Keyring};
@@ -148,29 +151,6 @@ impl Store {
         Ok((store, opened))
     }
 
-    /// Opens the store on `memory`, which is empty if it is new. It uses no threads, clocks or
-    /// random numbers; of the options, only `cache_bytes` and `max_batch_bytes` have an effect.
-    ///
-    /// # Errors
-    /// [`OpenError::Locked`] while another store that did not crash has it open.
-    pub fn in_memory(
-        memory: &MemoryStore,
-        options: StoreOptions,
-    ) -> Result<(Store, Opened), OpenError> {
-        let holder = memory.hold()?;
-        let current = memory.current();
-        let (engine, applied) = memory.generation(current.generation, &holder);
-        let generation_storage =
-            GenerationStorage::memory(memory.clone(), holder, current.generation);
-        let opened = Opened {
-            applied,
-            installed: current.installed,
-        };
-        let writer = Writer::Memory(engine);
-        let store = Store::assemble(Arc::new(generation_storage), writer, &opened, options);
-        Ok((store, opened))
-    }
-
     fn assemble(
         generation_storage: Arc<GenerationStorage>,
         writer: Writer,
@@ -186,7 +166,7 @@ impl Store {
             cache: RowCache::new(
                 options.cache_bytes,
                 options.grown_cache_bytes,
-                generation_storage.is_memory(),
+                generation_storage.is_external(),
             ),
             persister: Mutex::new(Persister {
                 persisted: opened.applied,

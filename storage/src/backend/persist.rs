@@ -4,14 +4,15 @@ use super::{
     StoreOptions,
     batch::Batch,
     cache::RowCache,
-    engine::{Engine, MemoryBatch, MemoryEngine},
+    engine::Engine,
     errors::PersistError,
+    external::ExternalEngine,
     files::{FileWriter, KEY_BYTES_MAX},
     record,
     staged::{Chunk, StagedChanges},
 };
 use crate::planted::{Defect, is_planted};
-use crate::types::{LogPosition, Revision};
+use crate::types::LogPosition;
 use std::sync::Arc;
 
 /// The rows of a larger batch are cached only if the cache has grown. They would evict all other
@@ -45,7 +46,7 @@ pub(super) struct Persister {
 /// The writing side of an [`Engine`].
 pub(super) enum Writer {
     Files(Box<FileWriter>),
-    Memory(Arc<MemoryEngine>),
+    External(Arc<dyn ExternalEngine>),
 }
 
 impl<'a> Batch<'a> {
@@ -93,14 +94,14 @@ impl Writer {
     pub(super) fn engine(&self) -> Engine {
         match self {
             Writer::Files(writer) => Engine::Files(Arc::clone(&writer.engine)),
-            Writer::Memory(engine) => Engine::Memory(Arc::clone(engine)),
+            Writer::External(engine) => Engine::External(Arc::clone(engine)),
         }
     }
 
     fn check_running(&mut self) -> Result<(), PersistError> {
         match self {
             Writer::Files(writer) => writer.check_running(),
-            Writer::Memory(_) => Ok(()),
+            Writer::External(_) => Ok(()),
         }
     }
 
@@ -111,8 +112,8 @@ impl Writer {
                 writer.stop(reason);
             }
             // Only a switch of generations with an unknown result stops a writer, which cannot
-            // happen in memory.
-            Writer::Memory(_) => {}
+            // happen with an external engine.
+            Writer::External(_) => {}
         }
     }
 
@@ -120,7 +121,7 @@ impl Writer {
         batch.check()?;
         match self {
             Writer::Files(writer) => writer.write(batch, options),
-            Writer::Memory(engine) => write_to_memory(engine, batch),
+            Writer::External(engine) => engine.write(batch),
         }
     }
 
@@ -137,39 +138,10 @@ impl Writer {
     pub(super) fn checkpoint(&mut self, persisted: LogPosition) -> Result<(), PersistError> {
         match self {
             Writer::Files(writer) => writer.checkpoint(persisted),
-            Writer::Memory(_) if is_planted(Defect::CutBeyondCheckpoint) => Ok(()),
-            Writer::Memory(engine) => engine.sync(),
+            Writer::External(_) if is_planted(Defect::CutBeyondCheckpoint) => Ok(()),
+            Writer::External(engine) => engine.sync(),
         }
     }
-}
-
-fn write_to_memory(engine: &MemoryEngine, batch: &Batch<'_>) -> Result<(), PersistError> {
-    let mut rows: Vec<_> = batch
-        .rows
-        .iter()
-        .map(|(tenant, row)| ((*tenant, row.revision), Some(record::encode(row))))
-        .collect();
-    rows.extend(batch.drops.iter().map(|key| (*key, None)));
-    for tenant in batch.erased.iter().flat_map(|tenant| tenant.with_staging()) {
-        let contents = engine.contents();
-        let keys = contents
-            .rows
-            .range((tenant, Revision::first(0))..)
-            .map(|(key, _)| *key);
-        rows.extend(
-            keys.take_while(|key| key.0 == tenant)
-                .map(|key| (key, None)),
-        );
-    }
-    engine.write(MemoryBatch {
-        rows,
-        meta: batch
-            .meta
-            .iter()
-            .map(|(key, value)| ((*key).clone(), (*value).clone()))
-            .collect(),
-        position: batch.position,
-    })
 }
 
 impl Persister {
@@ -235,7 +207,7 @@ impl Persister {
         self.writer.checkpoint(self.persisted)?;
         Ok(match &self.writer {
             Writer::Files(writer) => writer.checkpoint_position(),
-            Writer::Memory(_) => self.persisted,
+            Writer::External(_) => self.persisted,
         })
     }
 }

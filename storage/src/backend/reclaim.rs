@@ -1,12 +1,12 @@
 //! Frees the disk space of dropped rows, and erases removed tenants. Only the persister thread may
-//! call these methods, except [`Store::space`] and [`Store::pending_erasures`]. They do nothing in
-//! an in-memory store.
+//! call these methods, except [`Store::space`] and [`Store::pending_erasures`]. They do nothing
+//! with an external engine.
 
 use super::{Defragmentation, PersistError, Reclaimed, Store, StoreSpace, persist::Writer};
 use crate::types::TenantId;
 
 impl Store {
-    /// How the store uses its disk. All sizes are 0 for an in-memory store.
+    /// How the store uses its disk. All sizes are 0 with an external engine.
     pub fn space(&self) -> StoreSpace {
         self.staged.engine().space()
     }
@@ -19,7 +19,7 @@ impl Store {
     pub fn reclaim(&self) -> Result<Reclaimed, PersistError> {
         match &mut self.persister.lock().writer {
             Writer::Files(writer) => writer.reclaim(),
-            Writer::Memory(_) => Ok(Reclaimed::Done),
+            Writer::External(_) => Ok(Reclaimed::Done),
         }
     }
 
@@ -35,7 +35,7 @@ impl Store {
         }
         match &mut persister.writer {
             Writer::Files(writer) => writer.defragment(job),
-            Writer::Memory(_) => Ok(Reclaimed::Done),
+            Writer::External(_) => Ok(Reclaimed::Done),
         }
     }
 
@@ -48,7 +48,7 @@ impl Store {
     pub fn checkpoint_syncs(&self) -> u64 {
         match &self.persister.lock().writer {
             Writer::Files(writer) => writer.checkpoint_syncs(),
-            Writer::Memory(_) => 0,
+            Writer::External(_) => 0,
         }
     }
 

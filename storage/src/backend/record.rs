@@ -56,7 +56,8 @@ impl RowHeader {
     }
 }
 
-pub(crate) fn encode(row: &Row) -> Bytes {
+/// The stored form of a row, without its revision.
+pub fn encode(row: &Row) -> Bytes {
     let numbers = [
         row.create_revision as u64,
         row.version as u64,

@@ -49,7 +49,7 @@ impl Store {
     pub fn damage(&self) -> Vec<Damage> {
         match self.staged.engine() {
             Engine::Files(engine) => engine.damage(),
-            Engine::Memory(_) => Vec::new(),
+            Engine::External(_) => Vec::new(),
         }
     }
 
@@ -79,13 +79,6 @@ impl Store {
             writer.forget_damage(tenant)?;
         }
         Ok(())
-    }
-
-    /// For simulations: makes the chosen persisted rows of a store in memory invalid. Returns
-    /// whether it could.
-    pub fn inject_damage(&self, tenant: TenantId, is_hit: impl FnMut(Revision) -> bool) -> bool {
-        self.cache.clear();
-        matches!(self.staged.engine(), Engine::Memory(engine) if engine.damage(tenant, is_hit).is_ok())
     }
 
     /// A number that changes whenever a snapshot replaces the contents.
@@ -136,7 +129,9 @@ impl Store {
         persister.persist(&self.staged, &self.cache, &self.options)?;
         match (&mut persister.writer, &copy.writer) {
             (Writer::Files(own), Writer::Files(copy)) => own.adopt(tenant, copy, &records)?,
-            (Writer::Memory(own), Writer::Memory(copy)) => own.adopt(tenant, copy, records)?,
+            (Writer::External(own), Writer::External(copy)) => {
+                own.adopt(tenant, copy.snapshot(), records)?
+            }
             _ => return Err(RepairError::Replaced),
         }
         self.cache.clear();

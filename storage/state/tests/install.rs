@@ -3,12 +3,12 @@
 use crate::replica::{received, replica, store_options};
 use bytes::Bytes;
 use holdfast_auth::{AuthChange, Caller, KeyRange};
+use holdfast_doubles::MemoryStore;
 use holdfast_state::request::{DeleteRange, Order, Put, Range, RevisionFilter};
 use holdfast_state::{
     Alarm, AlarmKind, Command, CommandResponse, DeferredResponse, InstallFault, Machine,
     MachineOptions, Member, Outcome, Refusal, Tenant,
 };
-use holdfast_storage::backend::{MemoryStore, Store};
 use holdfast_storage::lease::{Millis, NotPrimary};
 use holdfast_storage::{LogPosition, TenantId};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ fn options(founding: Vec<Member>) -> MachineOptions {
 }
 
 fn open(disk: &MemoryStore) -> Machine {
-    let (store, opened) = Store::in_memory(disk, store_options()).unwrap();
+    let (store, opened) = disk.open(store_options()).unwrap();
     Machine::restore(
         Arc::new(store),
         opened.applied,
@@ -233,7 +233,7 @@ fn an_old_snapshot_or_one_without_members_is_refused() {
         let refused = machine.install(incoming, Millis(0));
         assert!(matches!(refused, Err(InstallFault::Old { applied: 2, .. })));
     }
-    let (store, _) = Store::in_memory(&MemoryStore::default(), store_options()).unwrap();
+    let (store, _) = MemoryStore::default().open(store_options()).unwrap();
     let nobody = options(Vec::new());
     let mut nobody =
         Machine::restore(Arc::new(store), LogPosition::default(), nobody, Millis(0)).unwrap();

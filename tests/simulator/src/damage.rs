@@ -41,7 +41,7 @@ impl World {
             return;
         };
         // The first member is rarely damaged, so that a good copy usually exists.
-        self.damage_and_detect(&mut process, if slot == 0 { 1 } else { 20 });
+        self.damage_and_detect(slot, &mut process, if slot == 0 { 1 } else { 20 });
         process.repair = match process.repair.take() {
             None => self.begin_repair(&mut process),
             Some(attempt) if self.random.percent(40) => Some(attempt),
@@ -73,14 +73,13 @@ impl World {
 
     /// Damages each neighbour with a chance of `percent`. Sometimes also scrubs a neighbour, and
     /// quarantines it if the scrub finds damage.
-    fn damage_and_detect(&mut self, process: &mut Process, percent: u64) {
+    fn damage_and_detect(&mut self, slot: usize, process: &mut Process, percent: u64) {
+        let disk = self.nodes[slot].store.clone();
         let tenants = process.replica.tenants.clone();
         let may_damage = !self.faults_ended && tenants.members().level() >= SECOND_LEVEL;
         for tenant in sorted(&tenants).into_iter().skip(1) {
             if may_damage && self.random.percent(percent) {
-                let is_done = tenants
-                    .store()
-                    .inject_damage(tenant.id, |_| self.random.percent(50));
+                let is_done = disk.damage(tenants.store(), tenant.id, |_| self.random.percent(50));
                 self.oracle().counters.damages += u64::from(is_done);
             }
             // Otherwise the damage is detected later, by a command or when the index is loaded.

@@ -15,6 +15,7 @@ use holdfast_consensus::{
     Completed, CoreOptions, Io, LogJob, MemberChange, Members, Observer, Outgoing, Ticket,
 };
 use holdfast_doubles::MemDisk;
+use holdfast_doubles::MemoryStore;
 use holdfast_replica::{
     Applier, DiskRoom, LeaseExpiry, Renewal, Replica, ReplicaHooks, ReplicaOptions, to_raft_members,
 };
@@ -22,7 +23,7 @@ use holdfast_state::watch::{HubLimits, Wake};
 use holdfast_state::{
     Applied, Dispatched, INLINE_COST_MAX, Machine, MachineOptions, Member, Refusal, Tenant,
 };
-use holdfast_storage::backend::{MemoryStore, ReadError, Store, StoreOptions, StoreView};
+use holdfast_storage::backend::{ReadError, StoreOptions, StoreView};
 use holdfast_storage::disk::DiskSpace;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::log::{LogOptions, RaftLog};
@@ -511,7 +512,9 @@ impl Node {
             reserve_bytes: Some(0),
             ..StoreOptions::default()
         };
-        let (store, opened) = Store::in_memory(&self.store, options)
+        let (store, opened) = self
+            .store
+            .open(options)
             .map_err(|error| format!("the store cannot be opened: {error}"))?;
         let options = MachineOptions {
             quota_bytes: None,

@@ -23,7 +23,7 @@ fn rows_of(store: &Store, tenant: u32) -> Vec<Row> {
 
 /// A store that received `last` rows of each tenant.
 fn filled(location: &StoreLocation, last: i64) -> Store {
-    let (source, _) = Store::in_memory(&MemoryStore::default(), small()).unwrap();
+    let (source, _) = MemoryStore::default().open(small()).unwrap();
     for main in 1..=last {
         let rows = (0..TENANTS).map(|t| Change::PutRow(TenantId(t), large(t, main)));
         source.stage(at(main as u64), rows.collect());

@@ -5,7 +5,7 @@ use super::*;
 /// A store after the end of its process: transactions 2 to 40, one batch each, with a checkpoint at
 /// 20.
 fn fill_and_kill(memory: &MemoryStore) {
-    let (store, _) = Store::in_memory(memory, small()).unwrap();
+    let (store, _) = memory.open(small()).unwrap();
     for main in 2..=40 {
         stage(&store, main..=main);
         store.persist().unwrap();
@@ -20,7 +20,7 @@ fn fill_and_kill(memory: &MemoryStore) {
 fn a_killed_process_loses_only_staged_changes() {
     let memory = MemoryStore::default();
     fill_and_kill(&memory);
-    let (store, opened) = Store::in_memory(&memory, small()).unwrap();
+    let (store, opened) = memory.open(small()).unwrap();
     assert_eq!(opened.applied, at(40));
     check(&store, 40);
 }
@@ -37,14 +37,14 @@ fn a_power_cut_keeps_a_prefix_of_the_batches_since_the_checkpoint() {
             kept
         });
         assert_eq!(asked, [21]);
-        let (store, opened) = Store::in_memory(&memory, small()).unwrap();
+        let (store, opened) = memory.open(small()).unwrap();
         assert_eq!(opened.applied, at(20 + kept));
         check(&store, 20 + kept as i64);
         // What survived is durable now, even through another crash.
         stage(&store, 21 + kept as i64..=50);
         store.persist().unwrap();
         memory.crash(&mut |_| 0);
-        let (store, opened) = Store::in_memory(&memory, small()).unwrap();
+        let (store, opened) = memory.open(small()).unwrap();
         assert_eq!(opened.applied, at(20 + kept));
         check(&store, 20 + kept as i64);
     }
@@ -53,15 +53,15 @@ fn a_power_cut_keeps_a_prefix_of_the_batches_since_the_checkpoint() {
 #[test]
 fn a_store_that_was_open_in_a_power_cut_can_read_but_not_write() {
     let memory = MemoryStore::default();
-    let (old, _) = Store::in_memory(&memory, small()).unwrap();
+    let (old, _) = memory.open(small()).unwrap();
     assert!(matches!(
-        Store::in_memory(&memory.clone(), small()),
+        memory.clone().open(small()),
         Err(OpenError::Locked { .. })
     ));
     stage(&old, 2..=10);
     old.persist().unwrap();
     memory.crash(&mut |_| 0);
-    let (new, opened) = Store::in_memory(&memory, small()).unwrap();
+    let (new, opened) = memory.open(small()).unwrap();
     assert_eq!(opened, Opened::default());
     stage(&old, 11..=12);
     assert!(matches!(old.persist(), Err(PersistError::Stopped { .. })));
@@ -74,14 +74,14 @@ fn a_store_that_was_open_in_a_power_cut_can_read_but_not_write() {
     new.persist().unwrap();
     new.checkpoint().unwrap();
     drop((old, new));
-    let (store, _) = Store::in_memory(&memory, small()).unwrap();
+    let (store, _) = memory.open(small()).unwrap();
     check(&store, 5);
 }
 
 #[test]
 fn injected_failures_leave_everything_staged_and_a_retry_succeeds() {
     let memory = MemoryStore::default();
-    let (store, _) = Store::in_memory(&memory, small()).unwrap();
+    let (store, _) = memory.open(small()).unwrap();
     stage(&store, 2..=30);
     let no_space = |result: Result<LogPosition, PersistError>| {
         assert!(matches!(result, Err(PersistError::NoSpace { .. })));
@@ -106,6 +106,6 @@ fn injected_failures_leave_everything_staged_and_a_retry_succeeds() {
     assert_eq!(memory.unsynced_batches(), 1);
     assert_eq!(store.checkpoint().unwrap(), at(32));
     memory.crash(&mut |_| 0);
-    let (store, _) = Store::in_memory(&memory, small()).unwrap();
+    let (store, _) = memory.open(small()).unwrap();
     check(&store, 32);
 }

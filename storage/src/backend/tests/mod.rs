@@ -12,6 +12,7 @@ mod replacing;
 mod threads;
 
 use super::*;
+use crate::memory_store::MemoryStore;
 use crate::types::{LogPosition, Revision};
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -37,7 +38,7 @@ impl StoreLocation {
             StoreLocation::Directory(dir) => {
                 Store::open(&dir.path().join("deep").join("store"), options)
             }
-            StoreLocation::Memory(memory) => Store::in_memory(memory, options),
+            StoreLocation::Memory(memory) => memory.open(options),
         }
     }
 

@@ -14,7 +14,7 @@ const CLUSTER: u64 = 7;
 /// The snapshot stream of a store with transactions 2 to `last`, a value of `tag` in each row, at
 /// log index 1000 + `tag`.
 fn stream(last: i64, tag: u64) -> Vec<Bytes> {
-    let (source, _) = Store::in_memory(&MemoryStore::default(), small()).unwrap();
+    let (source, _) = MemoryStore::default().open(small()).unwrap();
     let rows = (2..=last).map(|main| Change::PutRow(T1, tagged(main, tag)));
     source.stage(at(1000 + tag), rows.collect());
     SnapshotReader::new(source.view(), CLUSTER)
@@ -169,7 +169,7 @@ fn a_snapshot_that_is_not_installed_is_removed() {
             StoreLocation::Memory(memory) => {
                 memory.crash(&mut |n| n - 1);
                 assert!(store.install(whole).is_err());
-                let (store, opened) = Store::in_memory(memory, small()).unwrap();
+                let (store, opened) = memory.open(small()).unwrap();
                 assert_eq!((opened.applied, opened.installed), (at(40), false));
                 check(&store, 40);
             }
@@ -441,14 +441,14 @@ fn every_read_at_the_switch_sees_the_old_or_the_new() {
 #[test]
 fn an_installed_snapshot_survives_a_power_cut() {
     let memory = MemoryStore::default();
-    let (store, _) = Store::in_memory(&memory, small()).unwrap();
+    let (store, _) = memory.open(small()).unwrap();
     stage(&store, 2..=40);
     sync(&store);
     store.install(receive(&store, &stream(30, 5))).unwrap();
     store.stage(at(1006), vec![Change::PutRow(T1, tagged(31, 5))]);
     store.persist().unwrap();
     memory.crash(&mut |_| 0);
-    let (store, opened) = Store::in_memory(&memory, small()).unwrap();
+    let (store, opened) = memory.open(small()).unwrap();
     assert_eq!((opened.applied, opened.installed), (at(1005), true));
     check_tagged(&store, 30, 5);
 }

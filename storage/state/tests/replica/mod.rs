@@ -1,7 +1,8 @@
 //! Another member's machine, and the transfer of its state.
 
+use holdfast_doubles::MemoryStore;
 use holdfast_state::Machine;
-use holdfast_storage::backend::{IncomingStore, MemoryStore, Store, StoreOptions};
+use holdfast_storage::backend::{IncomingStore, Store, StoreOptions};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::snapshot::SnapshotReader;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ pub(crate) fn store_options() -> StoreOptions {
 
 /// A machine that has applied the same entries.
 pub(crate) fn replica(machine: &Machine) -> Machine {
-    let (store, _) = Store::in_memory(&MemoryStore::default(), store_options()).unwrap();
+    let (store, _) = MemoryStore::default().open(store_options()).unwrap();
     store
         .install(received(&store, machine.tenants().store()))
         .unwrap();

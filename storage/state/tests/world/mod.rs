@@ -10,10 +10,10 @@ use crate::model::{AuthModel, Model};
 use applier::{Applier, Entry, Gap, PlannedAction};
 use bytes::Bytes;
 use holdfast_auth::{Caller, KeyRange};
+use holdfast_doubles::MemoryStore;
 use holdfast_state::request::{DeleteRange, Put};
 use holdfast_state::watch::{Hub, HubLimits, Inbox, Message, StreamId, Wake, WatchRequest};
 use holdfast_state::{Command, Machine, MachineOptions, Tenant};
-use holdfast_storage::backend::{MemoryStore, Store};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{LogPosition, Row, TenantId};
 use parking_lot::{Mutex, MutexGuard};
@@ -116,7 +116,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(streams: usize) -> World {
         let options = crate::replica::store_options();
-        let (store, opened) = Store::in_memory(&MemoryStore::default(), options).unwrap();
+        let (store, opened) = MemoryStore::default().open(options).unwrap();
         let options = MachineOptions {
             quota_bytes: None,
             index_bytes_max: u64::MAX,

@@ -4,11 +4,12 @@ use bytes::Bytes;
 use holdfast_auth::{Caller, ROOT};
 use holdfast_backup::file::encryption::KeySet;
 use holdfast_backup::file::{Backup, HashCheck, Progress};
+use holdfast_doubles::MemoryStore;
 use holdfast_state::{
     Command, Machine, MachineOptions, Member, Outcome, Refusal, Tenant, TenantChange, TenantRecord,
     TenantUid, Tenants, level_record, registry_record_tenant, reset_to_new_cluster,
 };
-use holdfast_storage::backend::{MemoryStore, Store, StoreOptions, StoreView};
+use holdfast_storage::backend::{StoreOptions, StoreView};
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
 use std::cell::{RefCell, RefMut};
@@ -58,7 +59,7 @@ impl Cluster {
             reserve_bytes: Some(0),
             ..StoreOptions::default()
         };
-        let (store, _) = Store::in_memory(&MemoryStore::default(), options)?;
+        let (store, _) = MemoryStore::default().open(options)?;
         reset_to_new_cluster(&store, position, &[founder()])?;
         store.stage(position, contents);
         store.persist()?;

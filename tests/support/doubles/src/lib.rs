@@ -12,6 +12,8 @@
 
 mod certs;
 mod disk;
+mod store;
 
 pub use certs::{TestCa, TestCrl, TestLeaf, TestPeers, verify_client_chain};
 pub use disk::{MemDisk, MemFile};
+pub use store::MemoryStore;

@@ -10,11 +10,12 @@ use crate::file::{BackupError, Progress};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use holdfast_auth::Caller;
+use holdfast_doubles::MemoryStore;
 use holdfast_state::request::Put;
 use holdfast_state::{
     Command, Machine, MachineOptions, TenantChange, TenantRecords, TenantUid, Tenants, Timeline,
 };
-use holdfast_storage::backend::{MemoryStore, Store, StoreOptions};
+use holdfast_storage::backend::StoreOptions;
 use holdfast_storage::lease::Millis;
 use holdfast_storage::{Change, LogPosition, Revision, Row, TenantId};
 use object_store::ObjectStore;
@@ -122,7 +123,9 @@ impl Member for TestMember {
 }
 
 fn machine(contents: Vec<Change>, index: u64) -> Machine {
-    let (store, _) = Store::in_memory(&MemoryStore::default(), StoreOptions::default()).unwrap();
+    let (store, _) = MemoryStore::default()
+        .open(StoreOptions::default())
+        .unwrap();
     let position = LogPosition { index, term: 1 };
     store.stage(position, contents);
     let options = MachineOptions {

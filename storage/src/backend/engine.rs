@@ -1,32 +1,22 @@
-//! The storage engine below the staged changes: files in a directory, or memory for the simulator.
+//! The storage engine below the staged changes: files in a directory, or an external engine.
 //!
 //! This is an enum, not a trait object: the engine is known when the store is opened, and every
 //! read passes through here.
 
-mod memory;
-
-pub use memory::MemoryStore;
-pub(super) use memory::{
-    Contents, MemoryBatch, MemoryEngine, OpenToken, display_path as memory_path,
-};
-
 use super::{
     errors::ReadError,
+    external::{ExternalEngine, ExternalRows, ExternalSnapshot},
     files::{self, FileEngine, SegmentScan, StoreSpace},
 };
 use crate::types::{Revision, TenantId};
 use bytes::Bytes;
-use std::{
-    collections::BTreeMap,
-    ops::Bound::{Excluded, Included},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// A handle on one generation of a store's contents.
 #[derive(Clone)]
 pub(super) enum Engine {
     Files(Arc<FileEngine>),
-    Memory(Arc<MemoryEngine>),
+    External(Arc<dyn ExternalEngine>),
 }
 
 impl Engine {
@@ -34,7 +24,7 @@ impl Engine {
     pub(super) fn generation(&self) -> u64 {
         match self {
             Engine::Files(engine) => engine.generation,
-            Engine::Memory(engine) => engine.generation(),
+            Engine::External(engine) => engine.generation(),
         }
     }
 
@@ -46,7 +36,7 @@ impl Engine {
     ) -> Result<Option<Bytes>, ReadError> {
         match self {
             Engine::Files(engine) => engine.get(tenant, revision),
-            Engine::Memory(engine) => Ok(engine.get(tenant, revision)),
+            Engine::External(engine) => Ok(engine.get(tenant, revision)),
         }
     }
 
@@ -55,14 +45,14 @@ impl Engine {
             Engine::Files(engine) => {
                 Snapshot::Files(engine.contents.read().clone(), Arc::clone(engine))
             }
-            Engine::Memory(engine) => Snapshot::Memory(engine.contents()),
+            Engine::External(engine) => Snapshot::External(engine.snapshot()),
         }
     }
 
     pub(super) fn space(&self) -> StoreSpace {
         match self {
             Engine::Files(engine) => *engine.space.lock(),
-            Engine::Memory(_) => StoreSpace::default(),
+            Engine::External(_) => StoreSpace::default(),
         }
     }
 
@@ -70,7 +60,7 @@ impl Engine {
     pub(super) fn handles(&self) -> usize {
         match self {
             Engine::Files(engine) => Arc::strong_count(engine),
-            Engine::Memory(engine) => Arc::strong_count(engine),
+            Engine::External(engine) => Arc::strong_count(engine),
         }
     }
 }
@@ -79,7 +69,7 @@ impl Engine {
 #[derive(Clone)]
 pub(super) enum Snapshot {
     Files(Arc<files::Contents>, Arc<FileEngine>),
-    Memory(Arc<Contents>),
+    External(Arc<dyn ExternalSnapshot>),
 }
 
 impl Snapshot {
@@ -89,11 +79,9 @@ impl Snapshot {
             Snapshot::Files(contents, engine) => {
                 RowIter::Files(SegmentScan::new(engine, contents, tenant, from, through))
             }
-            Snapshot::Memory(contents) => RowIter::Memory {
-                next: (from <= through).then_some(Included((tenant, from))),
-                last: (tenant, through),
-                contents: Arc::clone(contents),
-            },
+            Snapshot::External(contents) => {
+                RowIter::External(Arc::clone(contents).rows(tenant, from, through))
+            }
         }
     }
 
@@ -101,7 +89,7 @@ impl Snapshot {
     pub(super) fn meta(&self, prefix: &[u8]) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
         match self {
             Snapshot::Files(contents, _) => contents.meta(prefix),
-            Snapshot::Memory(contents) => Ok(contents.meta(prefix)),
+            Snapshot::External(contents) => Ok(contents.meta(prefix)),
         }
     }
 
@@ -109,7 +97,7 @@ impl Snapshot {
     pub(super) fn next_tenant(&self, from: TenantId) -> Option<TenantId> {
         match self {
             Snapshot::Files(contents, _) => contents.next_tenant(from),
-            Snapshot::Memory(contents) => contents.next_tenant(from),
+            Snapshot::External(contents) => contents.next_tenant(from),
         }
     }
 }
@@ -117,12 +105,7 @@ impl Snapshot {
 /// Rows of one tenant in revision order.
 pub(super) enum RowIter {
     Files(SegmentScan),
-    Memory {
-        contents: Arc<Contents>,
-        /// Where to continue; `None` at the end.
-        next: Option<std::ops::Bound<(TenantId, Revision)>>,
-        last: (TenantId, Revision),
-    },
+    External(ExternalRows),
 }
 
 impl RowIter {
@@ -134,22 +117,7 @@ impl RowIter {
         match self {
             RowIter::Files(scan) if with_value => scan.next_row(),
             RowIter::Files(scan) => scan.next_header(),
-            RowIter::Memory {
-                contents,
-                next,
-                last,
-            } => {
-                let Some(from) = *next else {
-                    return Ok(None);
-                };
-                let found = contents.rows.range((from, Included(*last))).next();
-                // A range that begins after its last key would be invalid.
-                *next = found
-                    .map(|(key, _)| *key)
-                    .filter(|key| key < last)
-                    .map(Excluded);
-                Ok(found.map(|(key, record)| (key.1, record.clone())))
-            }
+            RowIter::External(rows) => Ok(rows.next()),
         }
     }
 }

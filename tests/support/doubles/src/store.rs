@@ -1,28 +1,31 @@
 //! An in-memory store with a simulated disk, which survives the end of the process. A power failure
 //! loses the last of the batches written since the last checkpoint, as on a real disk. There are no
 //! threads, clocks or random numbers.
+//!
+//! The unit tests of `holdfast-storage` include this file, so it has no tests and uses no other
+//! file of this crate.
 
-use super::super::{
-    errors::{OpenError, PersistError},
-    generations::CurrentGeneration,
-};
-use crate::planted::{Defect, is_planted};
-use crate::types::{LogPosition, Revision, TenantId};
 use bytes::Bytes;
+use holdfast_storage::backend::{
+    Batch, CurrentGeneration, ExternalEngine, ExternalRows, ExternalSnapshot, ExternalStorage,
+    OpenError, Opened, PersistError, Store, StoreOptions, encode_record,
+};
+use holdfast_storage::planted::{Defect, is_planted};
+use holdfast_storage::{LogPosition, Revision, TenantId};
 use parking_lot::{Mutex, RwLock};
 use std::{
     collections::BTreeMap,
-    fmt,
-    ops::Bound::{Included, Unbounded},
+    fmt, io, iter,
+    ops::Bound::{Excluded, Included, Unbounded},
     path::PathBuf,
     sync::{Arc, Weak},
 };
 
 /// The simulated disk of an in-memory store. Clones share it, and it outlives the
-/// [`super::super::Store`] opened on it.
+/// [`Store`] opened on it.
 ///
-/// What [`super::super::Store::persist`] writes survives when the store is dropped (the process
-/// ended). [`MemoryStore::crash`] may lose it until [`super::super::Store::checkpoint`] returns.
+/// What [`Store::persist`] writes survives when the store is dropped (the process
+/// ended). [`MemoryStore::crash`] may lose it until [`Store::checkpoint`] returns.
 #[derive(Clone, Default)]
 pub struct MemoryStore {
     disk: Arc<Mutex<Disk>>,
@@ -46,6 +49,8 @@ struct Disk {
     generations: BTreeMap<u64, StoredGeneration>,
     /// The store that has it open.
     holder: Weak<OpenToken>,
+    /// The generations that were opened, for [`MemoryStore::damage`].
+    engines: BTreeMap<u64, Weak<MemoryEngine>>,
     full: bool,
     /// The number of batches so far. `failing_persist` is the number of the one that will fail, and
     /// checkpoints are counted likewise.
@@ -58,7 +63,7 @@ struct Disk {
 
 /// Shows that the disk is open. The open store, incoming snapshots and their readers hold a
 /// reference to it.
-pub(in crate::backend) struct OpenToken;
+struct OpenToken;
 
 #[derive(Default)]
 struct StoredGeneration {
@@ -119,21 +124,33 @@ impl StoredGeneration {
 
 /// Rows, records and the applied position of one generation.
 #[derive(Clone, Default)]
-pub(in crate::backend) struct Contents {
-    pub(in crate::backend) rows: BTreeMap<(TenantId, Revision), Bytes>,
+struct Contents {
+    rows: BTreeMap<(TenantId, Revision), Bytes>,
     meta: BTreeMap<Bytes, Bytes>,
     applied: LogPosition,
 }
 
 /// The changes of one atomic write. `None` removes.
 #[derive(Clone)]
-pub(in crate::backend) struct MemoryBatch {
-    pub(in crate::backend) rows: Vec<((TenantId, Revision), Option<Bytes>)>,
-    pub(in crate::backend) meta: Vec<(Bytes, Option<Bytes>)>,
-    pub(in crate::backend) position: LogPosition,
+struct MemoryBatch {
+    rows: Vec<((TenantId, Revision), Option<Bytes>)>,
+    meta: Vec<(Bytes, Option<Bytes>)>,
+    position: LogPosition,
 }
 
 impl MemoryStore {
+    /// Opens a store on this disk, which is empty if it is new.
+    ///
+    /// # Errors
+    /// [`OpenError::Locked`] while another store that did not crash has it open.
+    pub fn open(&self, options: StoreOptions) -> Result<(Store, Opened), OpenError> {
+        let storage = OpenDisk {
+            store: self.clone(),
+            holder: self.hold()?,
+        };
+        Ok(Store::open_external(Box::new(storage), options))
+    }
+
     /// Simulates a power failure: only the first of the batches since the last checkpoint survive.
     /// `pick(n)` is called once and returns how many, a number below `n` (more counts as all). A
     /// store that was open can still be read, but no longer writes, and no longer prevents another
@@ -197,8 +214,27 @@ impl MemoryStore {
         disk.lost_checkpoint = Some(disk.checkpoints + nth);
     }
 
+    /// Corrupts those persisted rows of a tenant for which `is_hit` returns true. `store` is the
+    /// store that has this disk open. Returns whether the disk accepted the write.
+    pub fn damage(
+        &self,
+        store: &Store,
+        tenant: TenantId,
+        is_hit: impl FnMut(Revision) -> bool,
+    ) -> bool {
+        store.clear_cache();
+        let generation = store.generation();
+        let engine = self
+            .disk
+            .lock()
+            .engines
+            .get(&generation)
+            .and_then(Weak::upgrade);
+        engine.is_some_and(|engine| engine.damage(tenant, is_hit).is_ok())
+    }
+
     /// Opens the disk for a new store. Fails while another store has it open.
-    pub(in crate::backend) fn hold(&self) -> Result<Arc<OpenToken>, OpenError> {
+    fn hold(&self) -> Result<Arc<OpenToken>, OpenError> {
         let mut disk = self.disk.lock();
         if disk.holder.strong_count() > 0 {
             return Err(OpenError::Locked {
@@ -213,18 +249,25 @@ impl MemoryStore {
             .retain(|generation, _| *generation == current);
         Ok(holder)
     }
+}
 
-    pub(in crate::backend) fn current(&self) -> CurrentGeneration {
-        self.disk.lock().current
+/// The disk as one open store uses it.
+struct OpenDisk {
+    store: MemoryStore,
+    holder: Arc<OpenToken>,
+}
+
+impl ExternalStorage for OpenDisk {
+    fn path(&self) -> PathBuf {
+        display_path()
     }
 
-    /// Opens a generation, or creates an empty one.
-    pub(in crate::backend) fn generation(
-        &self,
-        generation: u64,
-        holder: &Arc<OpenToken>,
-    ) -> (Arc<MemoryEngine>, LogPosition) {
-        let mut disk = self.disk.lock();
+    fn current(&self) -> CurrentGeneration {
+        self.store.disk.lock().current
+    }
+
+    fn open(&self, generation: u64) -> (Arc<dyn ExternalEngine>, LogPosition) {
+        let mut disk = self.store.disk.lock();
         let stored = disk.generations.entry(generation).or_default();
         stored.write_again();
         let mut contents = stored.durable.clone();
@@ -232,32 +275,29 @@ impl MemoryStore {
             contents.apply(&written.batch);
         }
         let applied = contents.applied;
-        let engine = MemoryEngine {
-            store: self.clone(),
-            holder: Arc::clone(holder),
+        let engine = Arc::new(MemoryEngine {
+            store: self.store.clone(),
+            holder: Arc::clone(&self.holder),
             generation,
             contents: RwLock::new(Arc::new(contents)),
-        };
-        (Arc::new(engine), applied)
+        });
+        disk.engines.insert(generation, Arc::downgrade(&engine));
+        (engine, applied)
     }
 
-    /// Durably makes `current` the generation to open. Fails if the holder crashed.
-    pub(in crate::backend) fn switch(
-        &self,
-        current: CurrentGeneration,
-        holder: &Arc<OpenToken>,
-    ) -> Result<(), &'static str> {
-        let mut disk = self.disk.lock();
-        if !disk.is_held_by(holder) {
-            return Err(CRASHED_REASON);
+    /// Fails if the disk has crashed since it was opened.
+    fn switch(&self, current: CurrentGeneration) -> io::Result<()> {
+        let mut disk = self.store.disk.lock();
+        if !disk.is_held_by(&self.holder) {
+            return Err(io::Error::other(CRASHED_REASON));
         }
         disk.current = current;
         Ok(())
     }
 
-    pub(in crate::backend) fn remove(&self, generation: u64, holder: &Arc<OpenToken>) {
-        let mut disk = self.disk.lock();
-        if disk.is_held_by(holder) && disk.current.generation != generation {
+    fn discard(&self, generation: u64) {
+        let mut disk = self.store.disk.lock();
+        if disk.is_held_by(&self.holder) && disk.current.generation != generation {
             disk.generations.remove(&generation);
         }
     }
@@ -299,7 +339,7 @@ fn count(calls: &mut u64, failing: &mut Option<u64>) -> Result<(), PersistError>
 }
 
 /// The path that messages show.
-pub(in crate::backend) fn display_path() -> PathBuf {
+fn display_path() -> PathBuf {
     PathBuf::from("(memory)")
 }
 
@@ -309,8 +349,25 @@ impl Contents {
         change(&mut self.meta, &batch.meta);
         self.applied = batch.position;
     }
+}
 
-    pub(super) fn meta(&self, prefix: &[u8]) -> BTreeMap<Bytes, Bytes> {
+impl ExternalSnapshot for Contents {
+    fn rows(self: Arc<Self>, tenant: TenantId, from: Revision, through: Revision) -> ExternalRows {
+        let last = (tenant, through);
+        // Where to continue; `None` at the end.
+        let mut next = (from <= through).then_some(Included((tenant, from)));
+        Box::new(iter::from_fn(move || {
+            let found = self.rows.range((next?, Included(last))).next();
+            // A range that begins after its last key would be invalid.
+            next = found
+                .map(|(key, _)| *key)
+                .filter(|key| *key < last)
+                .map(Excluded);
+            found.map(|(key, record)| (key.1, record.clone()))
+        }))
+    }
+
+    fn meta(&self, prefix: &[u8]) -> BTreeMap<Bytes, Bytes> {
         self.meta
             .range::<[u8], _>((Included(prefix), Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix))
@@ -318,7 +375,7 @@ impl Contents {
             .collect()
     }
 
-    pub(super) fn next_tenant(&self, from: TenantId) -> Option<TenantId> {
+    fn next_tenant(&self, from: TenantId) -> Option<TenantId> {
         let start = (from, Revision::first(i64::MIN));
         self.rows
             .range(start..)
@@ -337,7 +394,7 @@ fn change<K: Ord + Clone>(map: &mut BTreeMap<K, Bytes>, changes: &[(K, Option<By
 }
 
 /// One open generation: what is durable, and what was written since.
-pub(in crate::backend) struct MemoryEngine {
+struct MemoryEngine {
     store: MemoryStore,
     holder: Arc<OpenToken>,
     generation: u64,
@@ -346,20 +403,12 @@ pub(in crate::backend) struct MemoryEngine {
 }
 
 impl MemoryEngine {
-    pub(in crate::backend) fn generation(&self) -> u64 {
-        self.generation
-    }
-
-    pub(super) fn get(&self, tenant: TenantId, revision: Revision) -> Option<Bytes> {
-        self.contents.read().rows.get(&(tenant, revision)).cloned()
-    }
-
-    pub(in crate::backend) fn contents(&self) -> Arc<Contents> {
+    fn contents(&self) -> Arc<Contents> {
         Arc::clone(&self.contents.read())
     }
 
     /// Writes a batch: visible to all later reads, but not yet durable.
-    pub(in crate::backend) fn write(&self, batch: MemoryBatch) -> Result<(), PersistError> {
+    fn append(&self, batch: MemoryBatch) -> Result<(), PersistError> {
         let mut disk = self.store.disk.lock();
         let disk = &mut *disk;
         disk.check(&self.holder)?;
@@ -373,28 +422,8 @@ impl MemoryEngine {
         Ok(())
     }
 
-    /// Replaces a tenant's rows by those of `copy`, and changes `records`, in one batch.
-    pub(in crate::backend) fn adopt(
-        &self,
-        tenant: TenantId,
-        copy: &MemoryEngine,
-        records: BTreeMap<Bytes, Option<Bytes>>,
-    ) -> Result<(), PersistError> {
-        let (own, copy) = (self.contents(), copy.contents());
-        let old = own.rows.keys().map(|key| (*key, None));
-        let new = copy.rows.iter().map(|(key, row)| (*key, Some(row.clone())));
-        self.write(MemoryBatch {
-            rows: old
-                .chain(new)
-                .filter(|((id, _), _)| id.owner() == tenant)
-                .collect(),
-            meta: records.into_iter().collect(),
-            position: own.applied,
-        })
-    }
-
     /// Corrupts those rows of a tenant for which `is_hit` returns true.
-    pub(in crate::backend) fn damage(
+    fn damage(
         &self,
         tenant: TenantId,
         mut is_hit: impl FnMut(Revision) -> bool,
@@ -404,15 +433,77 @@ impl MemoryEngine {
             .rows
             .keys()
             .filter(|(id, revision)| *id == tenant && is_hit(*revision));
-        self.write(MemoryBatch {
+        self.append(MemoryBatch {
             rows: hit.map(|key| (*key, Some(Bytes::new()))).collect(),
             meta: Vec::new(),
             position: contents.applied,
         })
     }
+}
 
-    /// Makes all written batches durable.
-    pub(in crate::backend) fn sync(&self) -> Result<(), PersistError> {
+impl ExternalEngine for MemoryEngine {
+    fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    fn get(&self, tenant: TenantId, revision: Revision) -> Option<Bytes> {
+        self.contents.read().rows.get(&(tenant, revision)).cloned()
+    }
+
+    fn snapshot(&self) -> Arc<dyn ExternalSnapshot> {
+        self.contents()
+    }
+
+    fn write(&self, batch: &Batch<'_>) -> Result<(), PersistError> {
+        let mut rows: Vec<_> = batch
+            .rows
+            .iter()
+            .map(|(tenant, row)| ((*tenant, row.revision), Some(encode_record(row))))
+            .collect();
+        rows.extend(batch.drops.iter().map(|key| (*key, None)));
+        for tenant in batch.erased.iter().flat_map(|tenant| tenant.with_staging()) {
+            let contents = self.contents();
+            let keys = contents
+                .rows
+                .range((tenant, Revision::first(0))..)
+                .map(|(key, _)| *key);
+            rows.extend(
+                keys.take_while(|key| key.0 == tenant)
+                    .map(|key| (key, None)),
+            );
+        }
+        self.append(MemoryBatch {
+            rows,
+            meta: batch
+                .meta
+                .iter()
+                .map(|(key, value)| ((*key).clone(), (*value).clone()))
+                .collect(),
+            position: batch.position,
+        })
+    }
+
+    fn adopt(
+        &self,
+        tenant: TenantId,
+        copy: Arc<dyn ExternalSnapshot>,
+        records: BTreeMap<Bytes, Option<Bytes>>,
+    ) -> Result<(), PersistError> {
+        let (own, ids) = (self.contents(), tenant.with_staging());
+        let old = own.rows.keys().filter(|(id, _)| ids.contains(id));
+        let new = ids.into_iter().flat_map(|id| {
+            let (from, through) = (Revision::first(i64::MIN), Revision::last(i64::MAX));
+            let rows = Arc::clone(&copy).rows(id, from, through);
+            rows.map(move |(revision, record)| ((id, revision), Some(record)))
+        });
+        self.append(MemoryBatch {
+            rows: old.map(|key| (*key, None)).chain(new).collect(),
+            meta: records.into_iter().collect(),
+            position: own.applied,
+        })
+    }
+
+    fn sync(&self) -> Result<(), PersistError> {
         let mut disk = self.store.disk.lock();
         let disk = &mut *disk;
         disk.check(&self.holder)?;
