@@ -3,7 +3,8 @@
 //! It needs no Hello, because a new member makes it before it knows its own ID.
 
 use super::bounds;
-use super::dial::{CallError, Connection, KeepAlive as Pings, RequestSender};
+use super::call_error::CallError;
+use super::dial::{Connection, KeepAlive as Pings, RequestSender};
 use super::frames::{FrameError, check_repeated_len};
 use super::handler::Description;
 use super::hello::{KnownMember, PROTOCOL_VERSION};

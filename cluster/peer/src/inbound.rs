@@ -5,54 +5,23 @@ use super::clocks::unix_millis;
 use super::frames::{self, Body, Frames, frame, respond, trailers};
 use super::handler::PeerHandler;
 use super::hello::Refusal;
-use super::serve::{InboundConnection, read_first_message};
+use super::inbound_connection::{InboundConnection, read_first_message};
 use bytes::Bytes;
 use holdfast_proto::peer as pb;
 use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
-use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::task::Poll;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 /// Maximum unsent acks. Members request one at a time. A member that requests more without reading
 /// them loses some.
 const UNSENT_ACKS_MAX: usize = 8;
-
-/// The incoming message streams, one per member.
-#[derive(Default)]
-pub(super) struct Streams {
-    /// For each member, the signal that ends its current stream.
-    newest: Mutex<HashMap<u64, Arc<Notify>>>,
-}
-
-impl Streams {
-    /// Registers a new stream of a member. It replaces the previous one.
-    fn replace(&self, member: u64) -> Arc<Notify> {
-        let end = Arc::new(Notify::new());
-        let before = self.newest.lock().insert(member, end.clone());
-        if let Some(before) = before {
-            before.notify_one();
-        }
-        end
-    }
-
-    fn remove(&self, member: u64, end: &Arc<Notify>) {
-        let mut newest = self.newest.lock();
-        if newest
-            .get(&member)
-            .is_some_and(|newest| Arc::ptr_eq(newest, end))
-        {
-            newest.remove(&member);
-        }
-    }
-}
 
 type Acks = mpsc::Sender<Result<Frame<Bytes>, io::Error>>;
 

@@ -1,7 +1,8 @@
 //! Probes the links. Each response carries the other member's report about its health.
 
 use super::bounds::{CHECK_INTERVAL, ROUND_TRIP_INTERVAL};
-use super::net::{PeerNet, Shared};
+use super::net::PeerNet;
+use super::shared::Shared;
 use crate::health::{HealthReport, Peer, Sample};
 use holdfast_proto::peer::SettingDigest;
 use std::sync::Arc;

@@ -1,24 +1,26 @@
 //! Traffic with all other members, and its thread.
 
 use super::bounds::OUTGOING_SNAPSHOTS_MAX;
+use super::call_error::CallError;
 use super::clocks::MemberClocks;
 use super::connection_limits::Connections;
 use super::describe::{ask_for_members, describe_one};
-use super::dial::{CallError, KeepAlive as Pings};
+use super::dial::KeepAlive as Pings;
 use super::handler::{
     ChangeMembers, Description, HashAt, Hashes, KeepAlive, LeaseTimes, PeerHandler, SnapshotPieces,
     TimeToLive, VerifiedTenants,
 };
 use super::handshakes::Handshakes;
 use super::hello::{LocalMember, Refusal};
-use super::inbound::Streams;
-use super::keys::{self, LearnedKeys};
+use super::inbound_streams::Streams;
+use super::keys::LearnedKeys;
 use super::link::Link;
 use super::notices::Notices;
 use super::outbox::WakeSignal;
 use super::security::Security;
-use super::snapshot;
-use super::{bounds, serve};
+use super::serve::{self, PeerListener};
+use super::shared::Shared;
+use super::{bounds, key_proof, snapshot};
 use crate::metrics::PeerMetrics;
 use bytes::Bytes;
 use holdfast_certs::{MemberPublicKey, Target};
@@ -32,7 +34,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{Notify, Semaphore};
-use tonic::Status;
 
 /// Threads for blocking work: outgoing snapshots, the incoming one, a hash, and a page of audit
 /// records. One more is needed because the reader of an aborted snapshot ends a little later. DNS
@@ -57,15 +58,6 @@ pub struct PeerOptions {
     pub metrics: PeerMetrics,
 }
 
-/// A listening socket for other members.
-#[derive(Debug)]
-pub struct PeerListener {
-    /// The socket, listening and in non-blocking mode.
-    pub socket: std::net::TcpListener,
-    /// Whether the listener uses TLS.
-    pub tls: bool,
-}
-
 /// The addresses of another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
@@ -88,74 +80,6 @@ enum Thread {
     Prepared(Box<Runtime>),
     Running(JoinHandle<()>),
     Stopped,
-}
-
-/// State shared by all parts of this crate.
-pub(super) struct Shared {
-    pub(super) me: LocalMember,
-    pub(super) security: Security,
-    pub(super) keep_alive: Pings,
-    pub(super) write_timeout: Duration,
-    pub(super) late_after: Duration,
-    pub(super) request_timeout: Duration,
-    pub(super) metrics: PeerMetrics,
-    pub(super) connections: Connections,
-    pub(super) streams: Streams,
-    pub(super) notices: Notices,
-    pub(super) learned_keys: LearnedKeys,
-    pub(super) clocks: MemberClocks,
-    /// Host names in the URLs of all members.
-    pub(super) hosts: RwLock<Arc<[String]>>,
-    /// Permits for outgoing snapshots.
-    pub(super) sending: Arc<Semaphore>,
-    /// The single permit for an incoming snapshot.
-    pub(super) receiving: Arc<Semaphore>,
-    /// Notified when a member offers a snapshot, which needs that permit.
-    pub(super) snapshot_offered: Notify,
-    /// What this member reports about its health.
-    pub(super) report: Mutex<Option<pb::HealthReport>>,
-    /// How late the timer of the probes is.
-    pub(super) scheduling: crate::health::Stopwatch,
-    handler: OnceLock<Arc<dyn PeerHandler>>,
-    /// Links to the other members, ordered by ID.
-    pub(super) links: RwLock<Vec<Arc<Link>>>,
-    wake_signal: WakeSignal,
-    stop: Notify,
-}
-
-impl Shared {
-    /// The handler for requests of other members.
-    ///
-    /// # Errors
-    /// The node is still starting.
-    pub(super) fn handler(&self) -> Result<&Arc<dyn PeerHandler>, Status> {
-        self.handler
-            .get()
-            .ok_or_else(|| Status::unavailable("the member is starting"))
-    }
-
-    pub(super) fn link(&self, id: u64) -> Option<Arc<Link>> {
-        let links = self.links.read();
-        let found = links.binary_search_by_key(&id, |link| link.id).ok()?;
-        links.get(found).cloned()
-    }
-
-    /// Handles wake signals for queued messages.
-    async fn handle_wakeups(self: Arc<Shared>, handler: Arc<dyn PeerHandler>) {
-        loop {
-            self.wake_signal.wait().await;
-            let mut overflowed = Vec::new();
-            for link in self.links.read().iter() {
-                if link.outbox.handle_wakeups() {
-                    overflowed.push(link.id);
-                }
-            }
-            for id in overflowed {
-                tracing::warn!("remote-peer-id" = %format_args!("{id:x}"), "send queue full: dropped messages to a member that reads too slowly");
-                handler.on_messages_lost(id);
-            }
-        }
-    }
 }
 
 impl PeerNet {
@@ -584,7 +508,7 @@ impl PeerNet {
             if described.cluster != own_cluster {
                 return Err(CallError::Refused(Refusal::OtherCluster));
             }
-            let proving = keys::verify_described(&shared, &mut connection, &described);
+            let proving = key_proof::verify_described(&shared, &mut connection, &described);
             let proven = tokio::time::timeout(bounds::HELLO_DEADLINE, Box::pin(proving)).await;
             let key = proven.unwrap_or(Err(CallError::Deadline))?;
             Ok((described, key))

@@ -1,68 +1,19 @@
-//! The calls with which members repair a tenant. A copy has a separate connection, as a snapshot
-//! has.
+//! Makes the calls with which members repair a tenant. A copy has a separate connection, as a
+//! snapshot has.
 
-use super::bounds::{HELLO_BYTES_MAX, HELLO_DEADLINE, MEMBERS_MAX, PIECE_BYTES_MAX, PIECES_AHEAD};
-use super::dial::CallError;
-use super::frames::{Body, Frames, respond, unary_body, unary_response};
-use super::net::{PeerNet, Shared};
-use super::serve::{InboundConnection, read_single_message};
-use super::snapshot::{self, ReadEnd, SnapshotBody};
+use super::bounds::{HELLO_BYTES_MAX, HELLO_DEADLINE, PIECE_BYTES_MAX, PIECES_AHEAD};
+use super::call_error::CallError;
+use super::frames::unary_body;
+use super::net::PeerNet;
+use super::shared::Shared;
+use super::snapshot::{self, ReadEnd};
 use bytes::Bytes;
 use holdfast_proto::peer as pb;
-use http::Response;
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tonic::Status;
-
-/// Serves the calls for repairs, and refuses unknown methods.
-pub(super) async fn serve(
-    served: &InboundConnection,
-    method: Option<&str>,
-    frames: Frames<Incoming>,
-) -> Result<Response<Body>, Status> {
-    let handler = served.shared.handler()?;
-    match method {
-        Some("Quarantines") => {
-            let message: pb::QuarantinesRequest = read_single_message(frames).await?;
-            served.authenticate_hello(message.hello).await?;
-            let tenants = handler.quarantines();
-            Ok(unary_response(&pb::QuarantinesResponse { tenants }))
-        }
-        Some("ReportDivergence") => {
-            let message: pb::DivergenceRequest = read_single_message(frames).await?;
-            let from = served.authenticate_hello(message.hello).await?.from;
-            if !(1..=MEMBERS_MAX).contains(&message.majority.len()) {
-                return Err(Status::invalid_argument("invalid number of members"));
-            }
-            handler.repair_diverged(from, message.tenant, message.majority)?;
-            Ok(unary_response(&pb::DivergenceResponse {}))
-        }
-        Some("CopyTenant") => {
-            let message: pb::CopyTenantRequest = read_single_message(frames).await?;
-            let from = served.authenticate_hello(message.hello).await?.from;
-            let permit = served.shared.sending.clone().try_acquire_owned();
-            let permit =
-                permit.map_err(|_| Status::resource_exhausted("it is sending other snapshots"))?;
-            served.transfer_began.notify_one();
-            let pieces = handler
-                .copy_tenant(from, message.tenant, message.min_index)
-                .await?;
-            // The closure owns the permit, so that it is released only when the transfer ends.
-            let pieces = pieces.inspect(move |_| {
-                let _held_while_read = &permit;
-            });
-            Ok(respond(
-                SnapshotBody::read(None, Box::new(pieces)).boxed_unsync(),
-            ))
-        }
-        _ => Err(Status::unimplemented("unknown method")),
-    }
-}
 
 /// The snapshot of one tenant while it arrives. Dropping it ends the transfer.
 pub struct TenantCopy {

@@ -1,7 +1,7 @@
 //! Plaintext and TLS connections between members, and the validity of their certificates.
 
 use super::bounds::CHECK_INTERVAL;
-use super::dial::CallError;
+use super::call_error::CallError;
 use super::hello::KnownMember;
 use super::resolve::{Origin, Resolver};
 use holdfast_certs::{

@@ -5,13 +5,14 @@ use super::bounds::{
     HELLO_BYTES_MAX, HELLO_DEADLINE, PIECE_BYTES_MAX, PIECES_AHEAD, SNAPSHOT_RESULT_TIMEOUT,
     SNAPSHOT_STALL_TIMEOUT,
 };
-use super::dial::{CallError, Connection};
+use super::call_error::CallError;
+use super::dial::Connection;
 use super::frames::{Body, FrameError, Frames, frame, unary_response};
 use super::handler::{PeerHandler, SnapshotPieces, snapshot_message};
-use super::keys::{self, ProofError};
+use super::inbound_connection::{InboundConnection, read_first_message};
+use super::key_proof::{self, ProofError};
 use super::link::Link;
-use super::net::Shared;
-use super::serve::{InboundConnection, read_first_message};
+use super::shared::Shared;
 use bytes::Bytes;
 use holdfast_proto::peer as pb;
 use http::Response;
@@ -222,7 +223,7 @@ pub(super) async fn connect_proven(
     link: &Link,
 ) -> Result<Connection, CallError> {
     let mut connection = connect(shared, link).await?;
-    let proving = keys::exchange(shared, handler, &mut connection, link.id);
+    let proving = key_proof::exchange(shared, handler, &mut connection, link.id);
     let proven = tokio::time::timeout(HELLO_DEADLINE, Box::pin(proving)).await;
     proven
         .map_err(|_| CallError::Deadline)?

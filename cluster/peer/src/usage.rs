@@ -1,6 +1,6 @@
 //! The call with which a member collects the usage of tenants from the others.
 
-use super::dial::CallError;
+use super::call_error::CallError;
 use super::net::PeerNet;
 use holdfast_proto::peer as pb;
 use std::time::Duration;
