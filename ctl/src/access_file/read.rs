@@ -11,8 +11,8 @@ use holdfast_proto::{
 
 use super::yaml::{Node, Value};
 use crate::{
-    commands::kv::prefix_range,
     go_syntax::{parse_size, quote},
+    key_range::prefix_range,
 };
 
 pub(super) struct InvalidNode {

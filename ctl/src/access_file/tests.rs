@@ -8,7 +8,7 @@ use holdfast_proto::{
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::{AccessFile, write};
-use crate::commands::kv::prefix_range;
+use crate::key_range::prefix_range;
 
 const NORMAL_FORM: &str = r#"roles:
   empty: {}

@@ -8,7 +8,7 @@ use holdfast_proto::{
     authpb::Permission,
 };
 
-use crate::{Exit, Failure, commands::kv::prefix_range, go_syntax::quote};
+use crate::{Exit, Failure, go_syntax::quote, key_range::prefix_range};
 
 /// YAML limits a key to 1,024 characters, unless it follows `?`.
 const MAX_IMPLICIT_KEY_BYTES: usize = 1000;

@@ -16,13 +16,14 @@ use holdfast_proto::etcdserverpb::{
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 
-use super::{Context, bad_arguments, kv::prefix_range};
+use super::{Context, bad_arguments};
 use crate::{
     Exit, Failure,
     cli::CheckPerfArgs,
     connect::{Link, Retry},
     failure::{DEADLINE, status_text},
     go_syntax::quote,
+    key_range::prefix_range,
     output, shell,
     signals::Signals,
 };

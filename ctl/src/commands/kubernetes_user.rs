@@ -11,11 +11,11 @@ use holdfast_proto::{
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
-use super::kv::{FIRST_KEY, OPEN_END};
 use crate::{
     Exit, Failure,
     cli::Globals,
     connect::{Client, Link, Retry},
+    key_range::{FIRST_KEY, OPEN_END},
 };
 
 /// The name of the user and of its role.

@@ -16,13 +16,10 @@ use crate::{
     cli::{DelArgs, GetArgs, KeyRange, PutArgs},
     connect::Retry,
     go_syntax::{parse_int, quote},
+    key_range::{FIRST_KEY, OPEN_END, prefix_range},
     output::{self, CommandOutput, Format, Style},
 };
 
-/// The `range_end` of a range without an upper bound.
-pub(super) const OPEN_END: Bytes = Bytes::from_static(b"\0");
-/// The smallest key, because etcd does not allow an empty key.
-pub(super) const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 /// How long `del` waits before it deletes a range, so that the user can interrupt it.
 const RANGE_DELETE_PAUSE: Duration = Duration::from_secs(2);
 
@@ -212,21 +209,6 @@ fn range(args: &KeyRange) -> Result<(Bytes, Bytes), Failure> {
     })
 }
 
-/// The range of all keys that start with `prefix`.
-pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
-    let Some(last) = prefix.iter().rposition(|byte| *byte < 0xff) else {
-        let first = if prefix.is_empty() {
-            FIRST_KEY
-        } else {
-            Bytes::copy_from_slice(prefix)
-        };
-        return (first, OPEN_END);
-    };
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    (Bytes::copy_from_slice(prefix), end.into())
-}
-
 fn sort(args: &GetArgs) -> Result<(SortTarget, SortOrder), Failure> {
     let unknown = |what: &str, value: &str| {
         Err(Failure::new(
@@ -265,22 +247,4 @@ fn revisions(min: i64, max: i64, what: &str) -> Result<(i64, i64), Failure> {
         ));
     }
     Ok((min.max(0), max.max(0)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_prefix_ends_at_its_successor() {
-        for (prefix, end) in [
-            (&b"foo"[..], &b"fop"[..]),
-            (b"a\xff\xff", b"b"),
-            (b"\xff\xff", b"\0"),
-        ] {
-            let range = prefix_range(prefix);
-            assert_eq!((&range.0[..], &range.1[..]), (prefix, end));
-        }
-        assert_eq!(prefix_range(b""), (FIRST_KEY, OPEN_END));
-    }
 }

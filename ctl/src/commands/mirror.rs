@@ -13,13 +13,14 @@ use holdfast_proto::{
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::{Context, bad_arguments, kv::prefix_range};
+use super::{Context, bad_arguments};
 use crate::{
     Exit, Failure,
     cli::MirrorArgs,
     connect::{Client, Link},
     failover::{Failover, RETRY_DELAY},
     go_syntax::quote,
+    key_range::prefix_range,
     output,
 };
 

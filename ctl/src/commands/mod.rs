@@ -43,7 +43,7 @@ mod watch_order;
 use holdfast_proto::etcdserverpb::{MemberListRequest, MemberListResponse, ResponseHeader};
 
 pub(crate) use self::lock::{START_WHEN_ARMED, start_when_armed, watchdog};
-pub(crate) use self::support_bundle::{RUN_AS, http::HttpClient, run_as};
+pub(crate) use self::support_bundle::{RUN_AS, run_as};
 use crate::{
     Exit, Failure,
     cli::{

@@ -14,12 +14,12 @@ use holdfast_proto::{
 
 use super::{
     Context, bad_arguments, changed,
-    kv::{FIRST_KEY, OPEN_END, prefix_range},
     limit::{self, Owner},
 };
 use crate::{
     Failure,
     cli::{GrantArgs, KeyRange, PermissionArgs, RoleCommand},
+    key_range::{FIRST_KEY, OPEN_END, prefix_range},
     output::CommandOutput,
 };
 

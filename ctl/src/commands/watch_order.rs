@@ -5,8 +5,8 @@ use std::{ffi::OsString, os::unix::ffi::OsStringExt};
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::WatchCreateRequest;
 
-use super::{bad_arguments, kv::prefix_range};
-use crate::{Failure, cli::WatchArgs, go_syntax::quote};
+use super::bad_arguments;
+use crate::{Failure, cli::WatchArgs, go_syntax::quote, key_range::prefix_range};
 
 /// A watch request, and the command to run for each event; empty for no command.
 #[derive(Debug)]

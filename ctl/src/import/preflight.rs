@@ -13,7 +13,7 @@ use super::{failed, keys::KeyMap, print_line, rows::BATCH_ROWS, side::ImportClie
 use crate::{
     Failure,
     cli::{Globals, StartArgs},
-    commands::HttpClient,
+    http_client::HttpClient,
 };
 
 /// The lowest value of each limit that permits the data, by the names in the target's status.

@@ -7,7 +7,7 @@ use holdfast_proto::{
     etcdserverpb::AuthRoleGetResponse,
 };
 
-use crate::commands::kv::prefix_range;
+use crate::key_range::prefix_range;
 
 pub(super) fn role(
     name: &str,

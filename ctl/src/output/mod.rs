@@ -4,6 +4,7 @@ mod access;
 mod audit;
 pub(crate) mod certificates;
 pub(crate) mod encryption;
+mod escape;
 mod fields;
 mod go_json;
 mod json;
@@ -33,6 +34,7 @@ use holdfast_proto::{
 
 pub(crate) use self::tenant::move_text;
 pub use audit::Verified;
+pub(crate) use escape::printable;
 pub(crate) use migration::MigrationStatus;
 pub(crate) use utc::text as utc_text;
 
@@ -323,19 +325,6 @@ fn write(mut out: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
 /// Writes a control sequence without escaping it. An error shows at the next write of text.
 pub(crate) fn write_control(mut terminal: impl Write, sequence: &'static [u8]) {
     let _ = terminal.write_all(sequence);
-}
-
-/// Escapes control characters, so that text from a server or a file cannot control the terminal.
-pub(crate) fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() {
-            shown.extend(c.escape_unicode());
-        } else {
-            shown.push(c);
-        }
-    }
-    shown
 }
 
 /// etcd's name of an alarm, or the number of an unknown alarm.

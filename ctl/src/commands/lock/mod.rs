@@ -3,6 +3,7 @@
 
 mod child;
 mod session;
+mod signal_target;
 pub(crate) mod watchdog;
 
 use std::{ffi::OsString, os::unix::ffi::OsStrExt};
@@ -15,11 +16,12 @@ use holdfast_proto::etcdserverpb::{
 
 pub(crate) use self::child::{START_WHEN_ARMED, start_when_armed};
 use self::session::{Session, read, wait_for_change};
-use super::{Context, bad_arguments, kv::prefix_range};
+use super::{Context, bad_arguments};
 use crate::{
     Exit, Failure,
     cli::{ElectArgs, LockArgs},
     failover::Failover,
+    key_range::prefix_range,
     output::CommandOutput,
     signals::Signals,
 };

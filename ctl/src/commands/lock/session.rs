@@ -22,9 +22,9 @@ use tonic::{Code, Response, Status};
 
 use crate::{
     Exit, Failure,
-    commands::kv::prefix_range,
     connect::Link,
     failover::{Failover, RETRY_DELAY},
+    key_range::prefix_range,
 };
 
 /// etcd's longest TTL. It keeps a server's number from overflowing the clock.

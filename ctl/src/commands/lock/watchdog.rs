@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::child::SignalTarget;
+use super::signal_target::SignalTarget;
 use crate::{Exit, Failure, signals::Signals};
 
 /// The first argument that makes this program call [`run`].

@@ -8,12 +8,13 @@ use holdfast_proto::etcdserverpb::{
 };
 use tonic::{Response, Status};
 
-use super::{BundleFile, file_name, http::HttpClient, redact::Redactor};
+use super::{BundleFile, file_name, redact::Redactor};
 use crate::{
     Failure,
     cli::{Globals, SupportBundleArgs},
     connect::{Client, Link},
     failure::status_text,
+    http_client::HttpClient,
     output::{self, CommandOutput, EndpointResponse, Format, Style},
 };
 

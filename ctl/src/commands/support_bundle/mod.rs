@@ -2,7 +2,6 @@
 //! user, and what this user can read on this machine. It reads no keys of the store.
 
 mod cluster;
-pub(super) mod http;
 mod local;
 mod process;
 mod redact;
@@ -23,12 +22,13 @@ use super::bad_arguments;
 use crate::{
     Exit, Failure,
     cli::{Credentials, Globals, SupportBundleArgs},
+    http_client::PAGE_BYTES_MAX,
     new_files::{Access, NewFiles},
     output::{self, Format, Style},
 };
 
 /// The limit of one file of the archive. A longer log loses its beginning.
-const MAX_FILE_BYTES: usize = 16 << 20;
+const MAX_FILE_BYTES: usize = PAGE_BYTES_MAX;
 
 /// A file of the archive: its name, and its text or why that is missing.
 type BundleFile = (String, Result<String, String>);

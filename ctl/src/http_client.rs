@@ -9,8 +9,10 @@ use holdfast_client::{
 };
 use tokio::time::timeout;
 
-use super::MAX_FILE_BYTES;
 use crate::{cli::Globals, failure::DEADLINE};
+
+/// The maximum length of a page.
+pub(crate) const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// An HTTP client with the user's certificate.
 pub(crate) struct HttpClient {
@@ -57,7 +59,7 @@ impl HttpClient {
     ) -> Result<Page, BoxError> {
         let target = Target::parse(endpoint, self.is_tls_default)?;
         let tls = target.is_tls().then(|| self.tls.clone()).transpose()?;
-        let page = http::get(tls, &target, path, token, MAX_FILE_BYTES);
+        let page = http::get(tls, &target, path, token, PAGE_BYTES_MAX);
         timeout(self.limit, page).await.map_err(|_| DEADLINE)?
     }
 }
