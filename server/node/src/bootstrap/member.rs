@@ -8,6 +8,7 @@
 //! cluster knows another instance for a member, that member has lost its data, and is refused: it
 //! could vote twice in a term, or lack entries that it has acknowledged.
 
+use super::urls::texts;
 use holdfast_config::{ClusterState, Config, ConfigError, InitialMember, ListenUrl, Profile};
 use holdfast_peer::{self, CallError, Description, PeerAddress, Security};
 use holdfast_state::Member;
@@ -501,11 +502,6 @@ pub fn profile_name(profile: Profile) -> &'static str {
 
 fn fresh_instance() -> u64 {
     rand::random::<u64>().max(1)
-}
-
-/// Converts URLs to the text that members publish.
-pub fn texts(urls: &[ListenUrl]) -> Vec<String> {
-    urls.iter().map(ToString::to_string).collect()
 }
 
 /// Computes a member ID. As in etcd, it is derived from the peer URLs and the token, so all members

@@ -4,10 +4,12 @@
 mod discovery;
 mod member;
 mod service;
+mod urls;
 
 pub use discovery::{DiscoveryError, SrvLookupFailure};
 pub use member::{
     Bootstrap, BootstrapError, Identity, alone, contacts, identify, member_id, profile_name,
-    restored, texts, warn_if_initial_cluster_changed,
+    restored, warn_if_initial_cluster_changed,
 };
 pub use service::ServiceError;
+pub use urls::texts;

@@ -1,7 +1,7 @@
 //! Connections to a discovery service: TLS, login, timeouts, and which errors are retried.
 
+use super::error::{ServiceError, sanitize};
 use super::registry::REGISTRATION_BYTES_MAX;
-use super::{ServiceError, sanitize};
 use holdfast_certs::{ClientTls, ClientTlsSettings, Target, TlsConnector, TlsVersion};
 use holdfast_client::{ChannelOptions, ErrorKind};
 use holdfast_config::{Config, DiscoveryService, MAX_MEMBERS, Profile};

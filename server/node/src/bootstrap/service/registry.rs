@@ -1,6 +1,6 @@
 //! The keys of one token at a discovery service, in etcd's layout. All contents are untrusted.
 
-use super::{ServiceError, sanitize};
+use super::error::{ServiceError, sanitize};
 use holdfast_config::{InitialMember, ListenUrl, MAX_MEMBERS};
 use holdfast_proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
