@@ -1,7 +1,7 @@
 //! Writes a tenant's next full backup or increment to a temporary file. The file and its
 //! description for the manifest come from one view of the store, so they always agree.
 
-use super::leader::LeaderContext;
+use super::leader_context::LeaderContext;
 use super::spool::{Spool, copy_rows};
 use crate::continuous::clock::RevisionMark;
 use crate::continuous::file::{PartItem, PartWriter};

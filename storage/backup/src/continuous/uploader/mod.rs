@@ -4,7 +4,9 @@
 //! revision. A new leader reads the manifest to find out where to continue.
 
 mod capture;
+mod compaction;
 mod leader;
+mod leader_context;
 mod spool;
 mod tenant;
 mod verification;

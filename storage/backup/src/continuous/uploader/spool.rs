@@ -1,21 +1,19 @@
-//! Saves the rows that a compaction would remove before they are uploaded.
+//! Holds the rows that a compaction would remove before they are uploaded.
 //!
 //! The uploader reads rows from the store, and a compaction does not wait for it. So rows that are
 //! not uploaded yet are first copied to the tenant's *spool*, a temporary file that becomes the
 //! start of its next increment. If they do not fit, the tenant needs a full backup.
 
-use super::Uploader;
 use crate::continuous::ArchiveError;
 use crate::continuous::file::{PartItem, PartWriter};
 use holdfast_runtime::threads::CpuYielder;
-use holdfast_state::Tenant;
 use holdfast_storage::backend::StoreView;
 use holdfast_storage::{Revision, TenantId};
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Disk space is reserved in these units, so that they also limit the open files.
-const UNIT_BYTES: u64 = 4 << 20;
+pub(super) const UNIT_BYTES: u64 = 4 << 20;
 /// The units that all tenants share: 1 GiB. A tenant has at most two files.
 pub(super) const UNITS_MAX: usize = 256;
 /// A file may take another unit while `4 × held < free`. For example, the first large file stops at
@@ -23,7 +21,7 @@ pub(super) const UNITS_MAX: usize = 256;
 const FREE_PER_HELD_UNIT: usize = 4;
 
 /// Adds a unit to those of a file, if the threshold permits it.
-fn reserve(free: &Arc<Semaphore>, held: &mut Vec<OwnedSemaphorePermit>) -> bool {
+pub(super) fn reserve(free: &Arc<Semaphore>, held: &mut Vec<OwnedSemaphorePermit>) -> bool {
     held.len() * FREE_PER_HELD_UNIT < free.available_permits()
         && free
             .clone()
@@ -36,7 +34,7 @@ fn reserve(free: &Arc<Semaphore>, held: &mut Vec<OwnedSemaphorePermit>) -> bool 
 #[derive(Default)]
 pub(super) struct Spool {
     /// The revision through which rows are in files, uploaded or not. `None` without a chain.
-    through: Option<i64>,
+    pub(super) through: Option<i64>,
     /// The store has all rows after this revision.
     pub(super) dropped_through: i64,
     pub(super) writer: Option<PartWriter>,
@@ -84,53 +82,6 @@ pub(super) fn copy_rows(
         yielder.tick();
     }
     Ok(is_contiguous && last == through)
-}
-
-impl Uploader {
-    /// Must be called before the store drops rows of a compaction. If the next increment needs some
-    /// of them, they are saved. If there is no room for them, the next backup is a full one.
-    pub fn before_drop(&self, tenant: &Tenant, rows: &[Revision]) {
-        let known = self
-            .spools
-            .lock()
-            .get(&tenant.id)
-            .and_then(std::sync::Weak::upgrade);
-        let (Some(spool), Some(newest)) = (known, rows.iter().map(|row| row.main).max()) else {
-            return;
-        };
-        let mut spool = spool.lock();
-        if let Some(after) = spool.continues_after().filter(|after| *after < newest) {
-            let saved = self.save(tenant.id, (after, newest), &mut spool);
-            match saved.inspect_err(|error| self.record_failure(&tenant.name(), error)) {
-                Ok(true) => spool.through = Some(newest),
-                _ => drop(spool.restart(None)),
-            }
-        }
-        spool.dropped_through = spool.dropped_through.max(newest);
-    }
-
-    /// Appends the rows in `revisions` to the spool. Returns `false` if they have a gap or do not
-    /// fit.
-    fn save(
-        &self,
-        tenant: TenantId,
-        revisions: (i64, i64),
-        spool: &mut Spool,
-    ) -> Result<bool, ArchiveError> {
-        let writer = match &mut spool.writer {
-            Some(writer) => writer,
-            none => none.insert(PartWriter::create(&self.options.directory)?),
-        };
-        copy_rows(&self.tenants.store().view(), tenant, revisions, |row| {
-            writer.add(row)?;
-            while writer.bytes > spool.units.len() as u64 * UNIT_BYTES {
-                if !reserve(&self.spool_units, &mut spool.units) {
-                    return Ok(false);
-                }
-            }
-            Ok(true)
-        })
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Uploads the next files of one tenant, and adds them to the leader's manifest.
 
 use super::capture::{BackupSource, CapturedPart};
-use super::leader::LeaderContext;
+use super::leader_context::LeaderContext;
 use super::spool::Spool;
 use crate::continuous::clock::Stamp;
 use crate::continuous::manifest::{LISTED_PARTS_MAX, REGISTRY};

@@ -4,7 +4,7 @@
 //! those whose last verification is oldest. The manifest has these times, so frequent leader
 //! changes starve no tenant.
 
-use super::leader::LeaderContext;
+use super::leader_context::LeaderContext;
 use super::{Uploader, VerificationStatus};
 use crate::continuous::file::Download;
 use crate::continuous::manifest::{REGISTRY, RESTORES};
