@@ -15,8 +15,10 @@ const CYCLE_SIZE_MAX: &[(&str, usize)] = &[
     ("auth/audit", 1),
     ("certs", 1),
     ("cluster/consensus", 4),
+    ("cluster/peer", 1),
     ("config", 1),
     ("client", 1),
+    ("ctl", 1),
     ("server", 4),
     ("server/node", 1),
     ("storage/backup", 1),
@@ -58,6 +60,10 @@ impl Modules {
         let folder = &Path::new(folder).join("src");
         let files = tracked_files().into_iter();
         let files = files.filter(|file| file.strip_prefix(folder).is_ok_and(|it| !is_test(it)));
+        // Beside a library, `main.rs` is a separate crate, and must not hide the re-exports of
+        // `lib.rs`.
+        let has_library = root().join(folder).join("lib.rs").exists();
+        let files = files.filter(|file| !has_library || *file != folder.join("main.rs"));
         let texts = files.filter_map(|file| {
             let module = file.strip_prefix(folder).ok()?.to_str()?;
             let module = module.strip_suffix(".rs")?.replace('/', "::");
