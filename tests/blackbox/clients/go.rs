@@ -2,10 +2,9 @@
 //! cluster. No watch may end, no event may be missed, and no lease may expire.
 //!
 //! The test belongs to the long suite `clients`. It runs for `HOLDFAST_FAULT_SECONDS` (60), or
-//! with `HOLDFAST_FULL=1` for ten minutes with more clients. Use `--release`, because a debug build
-//! needs five times as long to hash a password. Hashing has a low priority, so the machine must have
-//! spare CPU time. With `HOLDFAST_TEST_SERVER=/usr/bin/etcd`, the test runs on a real etcd (3.6 or
-//! later), and its report is printed but not checked.
+//! with `HOLDFAST_FULL=1` for ten minutes with more clients. With
+//! `HOLDFAST_TEST_SERVER=/usr/bin/etcd`, the test runs on a real etcd (3.6 or later),
+//! and its report is printed but not checked.
 
 use holdfast_harness::{
     Kind, Log, PATIENCE, Raw,

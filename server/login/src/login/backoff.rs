@@ -156,7 +156,9 @@ impl FailureCounter {
 #[derive(Debug)]
 struct BackoffState {
     failure_counter: FailureCounter,
-    blocked_until: Instant,
+    /// `None` unless a failure has imposed a wait. Callers read the clock before they get the lock,
+    /// so a time that means "no wait" would block an attempt that was slow to get the lock.
+    blocked_until: Option<Instant>,
     /// Attempts being hashed. They count as failures until they end, so that concurrent guesses
     /// gain nothing.
     pending: u32,
@@ -164,7 +166,7 @@ struct BackoffState {
 
 impl BackoffState {
     fn decision(&self, now: Instant, rule: BackoffRule, by: BlockedBy) -> BackoffDecision {
-        if now < self.blocked_until {
+        if self.blocked_until.is_some_and(|until| now < until) {
             return BackoffDecision::Blocked(by);
         }
         let failures = self.failure_counter.count(now, FAILURE_EXPIRY_INTERVAL);
@@ -181,7 +183,9 @@ impl BackoffState {
         self.failure_counter
             .add(now, FAILURE_EXPIRY_INTERVAL, rule.max_failures());
         let wait = rule.wait(self.failure_counter.count(now, FAILURE_EXPIRY_INTERVAL));
-        self.blocked_until = self.blocked_until.max(now + wait);
+        if !wait.is_zero() {
+            self.blocked_until = self.blocked_until.max(Some(now + wait));
+        }
     }
 }
 
@@ -241,7 +245,7 @@ impl TableEntry for BackoffState {
     fn new(now: Instant) -> BackoffState {
         BackoffState {
             failure_counter: FailureCounter { until: now },
-            blocked_until: now,
+            blocked_until: None,
             pending: 0,
         }
     }
@@ -372,6 +376,16 @@ impl Backoff {
 
     /// Whether the attempt may be made now.
     pub(super) fn decision(&self, attempt: &Attempt, now: Instant) -> BackoffDecision {
+        self.decision_for(attempt, self.is_known(attempt, now), now)
+    }
+
+    /// Like [`Backoff::decision`], but the caller says whether the source is known.
+    pub(super) fn decision_for(
+        &self,
+        attempt: &Attempt,
+        is_known: bool,
+        now: Instant,
+    ) -> BackoffDecision {
         let pair = self
             .pairs
             .get(attempt.pair)
@@ -379,7 +393,7 @@ impl Backoff {
                 pair.decision(now, PAIR_RULE, BlockedBy::User)
             });
         // The limit of the pair always applies. A known source is exempt from the other two limits.
-        let others = if self.is_known(attempt, now) {
+        let others = if is_known {
             [BackoffDecision::Allowed; 2]
         } else {
             let user = self.users.get(attempt.user);
@@ -411,24 +425,29 @@ impl Backoff {
     }
 
     /// Like [`Backoff::decision`]. After `Allowed`, the attempt counts as a failure until
-    /// [`Backoff::record_failure`] or [`Backoff::record_success`] ends it.
+    /// [`Backoff::record_failure`], [`Backoff::record_success`] or [`Backoff::release`] ends it.
     pub(super) fn begin(&mut self, attempt: &Attempt, now: Instant) -> BackoffDecision {
         let decision = self.decision(attempt, now);
         if decision == BackoffDecision::Allowed {
-            *self
-                .pairs
-                .entry(attempt.tenant, attempt.pair, now)
-                .pending() += 1;
-            *self
-                .users
-                .entry(attempt.tenant, attempt.user, now)
-                .pending() += 1;
-            *self
-                .sources
-                .entry(attempt.tenant, attempt.source, now)
-                .pending() += 1;
+            self.add_pending(attempt, now);
         }
         decision
+    }
+
+    /// Counts an attempt as a failure until it ends.
+    pub(super) fn add_pending(&mut self, attempt: &Attempt, now: Instant) {
+        for pending in self.pending_counts(attempt, now) {
+            *pending += 1;
+        }
+    }
+
+    fn pending_counts(&mut self, attempt: &Attempt, now: Instant) -> [&mut u32; 3] {
+        let tenant = attempt.tenant;
+        [
+            self.pairs.entry(tenant, attempt.pair, now).pending(),
+            self.sources.entry(tenant, attempt.source, now).pending(),
+            self.users.entry(tenant, attempt.user, now).pending(),
+        ]
     }
 
     /// Ends an attempt: the password was wrong, or the user does not exist.
@@ -447,19 +466,10 @@ impl Backoff {
         }
     }
 
-    /// Ends an attempt with a wrong password that has already been counted.
-    pub(super) fn record_repeated_failure(&mut self, attempt: &Attempt, now: Instant) {
-        for pending in [
-            self.pairs
-                .entry(attempt.tenant, attempt.pair, now)
-                .pending(),
-            self.sources
-                .entry(attempt.tenant, attempt.source, now)
-                .pending(),
-            self.users
-                .entry(attempt.tenant, attempt.user, now)
-                .pending(),
-        ] {
+    /// Ends an attempt without counting it: its wrong password has already been counted, or it has
+    /// no result.
+    pub(super) fn release(&mut self, attempt: &Attempt, now: Instant) {
+        for pending in self.pending_counts(attempt, now) {
             *pending = pending.saturating_sub(1);
         }
     }
@@ -471,7 +481,7 @@ impl Backoff {
         let pair = self.pairs.entry(attempt.tenant, attempt.pair, now);
         pair.pending = pair.pending.saturating_sub(1);
         pair.failure_counter.until = now;
-        pair.blocked_until = now;
+        pair.blocked_until = None;
         let source = self.sources.entry(attempt.tenant, attempt.source, now);
         source.pending = source.pending.saturating_sub(1);
         let user = self.users.entry(attempt.tenant, attempt.user, now);

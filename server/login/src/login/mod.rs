@@ -106,6 +106,11 @@ pub struct Logins {
 /// State shared by all jobs.
 struct LoginState {
     backoff: Mutex<Backoff>,
+    /// Counts the passwords that a paused thread did not find in the cache, and that left the queue
+    /// without being hashed. They may be right, so they are no failed logins. But a guesser learns
+    /// from the missing response that they are not the cached password. So the same rules limit
+    /// them here, with a milder effect: the next attempt waits until a thread may hash.
+    unhashed: Mutex<Backoff>,
     result_cache: ResultCache,
     params: HashParams,
     /// Memory for one hash with the configured cost.
@@ -170,6 +175,7 @@ impl Logins {
         })?;
         let shared = Arc::new(LoginState {
             backoff: Mutex::new(Backoff::new(backoff::ENTRIES_MAX)),
+            unhashed: Mutex::new(Backoff::new(backoff::ENTRIES_MAX)),
             result_cache: ResultCache::new(Instant::now())?,
             params: options.params,
             hash_memory_bytes,
@@ -301,7 +307,7 @@ impl Logins {
             account_path,
             password,
             memory_bytes,
-            is_admitted: false,
+            is_postponed: false,
             task: task(responder),
         }));
         // The channel closes without a response if the job's thread panicked.
@@ -377,7 +383,7 @@ impl LoginState {
                 (PasswordCheck::Right { upgrade: None }, Duration::ZERO)
             }
             CachedResult::Wrong { took } => {
-                backoff.record_repeated_failure(attempt, now);
+                backoff.release(attempt, now);
                 self.counts.wrong.fetch_add(1, Ordering::Relaxed);
                 (PasswordCheck::Wrong, took)
             }
@@ -445,8 +451,8 @@ struct Job {
     account_path: AccountPath,
     password: Zeroizing<Vec<u8>>,
     memory_bytes: u64,
-    /// The attempt has been counted by the back-off.
-    is_admitted: bool,
+    /// The attempt is pending in both back-offs: see [`LoginState::unhashed`].
+    is_postponed: bool,
     task: Task,
 }
 
@@ -479,17 +485,30 @@ impl PoolJob for Job {
         }
     }
 
-    fn begin(&mut self, now: Instant) -> JobAdmission {
-        match &self.task {
-            Task::Check { attempt, .. } => match self.shared.backoff.lock().begin(attempt, now) {
-                BackoffDecision::Allowed => {
-                    self.is_admitted = true;
-                    JobAdmission::Now
-                }
-                BackoffDecision::Later => JobAdmission::Later,
-                BackoffDecision::Blocked(by) => JobAdmission::Refused(LoginError::Blocked(by)),
-            },
-            Task::Hash { .. } => JobAdmission::Now,
+    fn begin(&mut self, now: Instant, is_paused: bool) -> JobAdmission {
+        let Task::Check { attempt, .. } = &self.task else {
+            return JobAdmission::Now;
+        };
+        let mut backoff = self.shared.backoff.lock();
+        if is_paused {
+            let is_known = backoff.is_known(attempt, now);
+            let unhashed = self.shared.unhashed.lock();
+            if unhashed.decision_for(attempt, is_known, now) != BackoffDecision::Allowed {
+                return JobAdmission::Later;
+            }
+        }
+        match backoff.begin(attempt, now) {
+            BackoffDecision::Allowed => JobAdmission::Now,
+            BackoffDecision::Later => JobAdmission::Later,
+            BackoffDecision::Blocked(by) => JobAdmission::Refused(LoginError::Blocked(by)),
+        }
+    }
+
+    fn postpone(&mut self) {
+        if let Task::Check { attempt, .. } = &self.task {
+            self.is_postponed = true;
+            let mut unhashed = self.shared.unhashed.lock();
+            unhashed.add_pending(attempt, Instant::now());
         }
     }
 
@@ -532,6 +551,9 @@ impl PoolJob for Job {
                 stored,
                 responder,
             } => {
+                if self.is_postponed {
+                    shared.unhashed.lock().release(&attempt, started_at);
+                }
                 let cached = shared.lookup_cached(&attempt, &self.password, stored.as_ref());
                 let checked = cached.unwrap_or_else(|| {
                     let (password, stored) = (&self.password, stored.as_ref());
@@ -554,13 +576,11 @@ impl PoolJob for Job {
 
     fn refuse(self: Box<Self>, error: LoginError) {
         if let Task::Check { attempt, .. } = &self.task
-            && self.is_admitted
+            && self.is_postponed
         {
-            // The password was compared with the cached ones, so it counts as a guess.
-            self.shared
-                .backoff
-                .lock()
-                .record_failure(attempt, Instant::now());
+            let now = Instant::now();
+            self.shared.backoff.lock().release(attempt, now);
+            self.shared.unhashed.lock().record_failure(attempt, now);
         }
         if !self.is_wanted() {
             return;

@@ -1,9 +1,12 @@
-//! A small pool of low-priority threads for hashing, with a memory budget and a short queue that is
-//! fair between tenants, sources and users.
+//! A small pool of threads for hashing, with a memory budget and a short queue that is fair
+//! between tenants, sources and users.
 //!
 //! Any client can cause a password hash, which is expensive by design. So each thread has a CPU
 //! budget, and *pauses* when that is used up. A paused thread does not hash, but still responds to
 //! jobs whose result is cached. Otherwise a flood of guesses would delay clients that log in again.
+//!
+//! The budget is the only limit: the threads have the priority of those that serve requests. With a
+//! lower one, a busy member would answer logins so late that clients lose their leases.
 
 use super::LoginError;
 use super::schedule::{self, AccountPath, Schedule, WITHIN_CLASS};
@@ -29,8 +32,10 @@ pub(super) trait PoolJob: Send {
     /// Whether the result is still wanted.
     fn is_wanted(&self) -> bool;
     /// Whether the job may run now. After [`JobAdmission::Now`], it is always run, refused, or
-    /// completed from the cache.
-    fn begin(&mut self, now: Instant) -> JobAdmission;
+    /// completed from the cache. `is_paused` says that only the cache would be tried.
+    fn begin(&mut self, now: Instant, is_paused: bool) -> JobAdmission;
+    /// Notes that a paused thread found no result in the cache, and returns the job to the queue.
+    fn postpone(&mut self) {}
     /// Reports the result if no hashing is needed; otherwise returns the job. Called after
     /// [`JobAdmission::Now`].
     fn respond_from_cache(self: Box<Self>, waited: Duration) -> Option<Box<dyn PoolJob>>;
@@ -58,9 +63,8 @@ pub(super) struct PoolLimits {
     pub(super) queue: usize,
     /// Maximum time in the queue.
     pub(super) queue_timeout: Duration,
-    /// Share of a core that each thread may use in the long run. Niceness alone is not enough:
-    /// hashing also uses memory bandwidth and the other hyper-thread of a core, even while no
-    /// request needs the core itself.
+    /// Share of a core that each thread may use in the long run. It also applies while a core is
+    /// idle, because hashing uses memory bandwidth and the core's other hyper-thread.
     pub(super) share: f64,
 }
 
@@ -251,7 +255,6 @@ impl PoolShared {
 
     /// Main loop of a thread.
     fn run_thread(&self, thread_time: fn() -> Duration) {
-        holdfast_runtime::threads::lower_thread_priority();
         let mut cpu_budget = CpuBudget::new(self.limits.share, Instant::now());
         let mut paused_until = Instant::now();
         loop {
@@ -279,8 +282,9 @@ impl PoolShared {
             };
             // Hash the password. A paused thread must not, and returns the job to the queue.
             let mut postponed = None;
-            if let Some(job) = uncached {
+            if let Some(mut job) = uncached {
                 if Instant::now() < paused_until {
+                    job.postpone();
                     postponed = Some(QueuedJob {
                         job,
                         queued_at,
@@ -393,7 +397,7 @@ impl PoolState {
             }
             let begin = match waiting.is_admitted {
                 true => JobAdmission::Now,
-                false => waiting.job.begin(now),
+                false => waiting.job.begin(now, is_paused),
             };
             if matches!(begin, JobAdmission::Later) {
                 continue;

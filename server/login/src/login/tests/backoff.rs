@@ -370,3 +370,17 @@ fn a_tenant_that_fills_the_tables_evicts_its_own_entries() {
         BackoffDecision::Blocked(BlockedBy::User)
     );
 }
+
+/// A thread reads the clock, and is descheduled before it gets the lock. Meanwhile another thread
+/// ends an attempt at a later time.
+#[test]
+fn an_attempt_with_an_older_time_is_not_blocked_by_one_that_imposed_no_wait() {
+    for right in [true, false] {
+        let mut fixture = Fixture::new();
+        let read_at = fixture.now;
+        fixture.now += SECOND;
+        fixture.try_password("ann", 1, right);
+        fixture.now = read_at;
+        assert_eq!(fixture.log_in("ann", 1), BackoffDecision::Allowed);
+    }
+}

@@ -11,6 +11,17 @@ use holdfast_runtime::threads::thread_time;
 /// Longer than any operation here takes on a busy machine.
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// CPU time after which a thread makes its longest pause, which is a minute.
+const EXHAUSTING_CPU_TIME: Duration = Duration::from_secs(3600);
+
+const ONE_THREAD: PoolLimits = PoolLimits {
+    threads: 1,
+    memory_bytes: 1,
+    queue: 64,
+    queue_timeout: LONG_TIMEOUT,
+    share: 0.2,
+};
+
 fn address(number: u32) -> SocketAddr {
     SocketAddr::from((number.to_be_bytes(), 2379))
 }
@@ -280,4 +291,61 @@ async fn a_flood_leaves_room_for_others() {
             Ok(true)
         );
     }
+}
+
+/// Logins whose only thread has used up its CPU budget, on a login of `ann` with `hash`.
+async fn paused_logins(hash: &PasswordHash) -> Arc<Logins> {
+    thread_local!(static TIME: std::cell::Cell<Duration> = Default::default());
+    let clock = || TIME.replace(TIME.get() + EXHAUSTING_CPU_TIME);
+    let mut logins = logins();
+    Arc::get_mut(&mut logins).unwrap().pool = Pool::with_clock(ONE_THREAD, clock).unwrap();
+    let first = try_password(&logins, "ann", 1, "right", Some(hash.clone())).await;
+    assert_eq!(first, Ok(true));
+    logins
+}
+
+/// Starts a login from address 2, and cancels it after the paused thread has had its turn. Returns
+/// the result, if there was one by then.
+async fn login_that_times_out(
+    logins: &Logins,
+    user: &str,
+    text: &str,
+    hash: &PasswordHash,
+) -> Option<Result<bool, LoginError>> {
+    // The thread examines the oldest job first, so it answers the cached login afterwards.
+    tokio::select! {
+        biased;
+        result = try_password(logins, user, 2, text, Some(hash.clone())) => Some(result),
+        cached = try_password(logins, "ann", 1, "right", Some(hash.clone())) => {
+            assert_eq!(cached, Ok(true));
+            None
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_login_that_times_out_in_the_queue_is_no_failed_login() {
+    let hash = stored();
+    let logins = paused_logins(&hash).await;
+    for _ in 0..4 * PAIR_RULE.free_failures {
+        let result = login_that_times_out(&logins, "bob", "right", &hash).await;
+        assert_eq!(result, None);
+    }
+    assert_eq!(logins.stats().blocked_user, 0);
+}
+
+/// A paused thread answers only a right password, so no answer reveals a wrong guess.
+#[tokio::test]
+async fn cancelled_guesses_are_not_compared_with_the_cache_without_limit() {
+    let hash = stored();
+    let logins = paused_logins(&hash).await;
+    let started_at = Instant::now();
+    for number in 0..PAIR_RULE.free_failures {
+        let guess = format!("wrong {number}");
+        let result = login_that_times_out(&logins, "ann", &guess, &hash).await;
+        assert_eq!(result, None);
+    }
+    let lucky_guess = login_that_times_out(&logins, "ann", "right", &hash).await;
+    // The back-off permits the next guess after a second.
+    assert!(lucky_guess.is_none() || started_at.elapsed() >= Duration::from_secs(1));
 }

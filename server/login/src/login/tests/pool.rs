@@ -4,9 +4,6 @@ use std::cell::Cell;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc;
 
-/// CPU time after which a thread makes its longest pause, which is a minute.
-const EXHAUSTING_CPU_TIME: Duration = Duration::from_secs(3600);
-
 thread_local! {
     /// The simulated CPU time of a pool's thread.
     static THREAD_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -55,7 +52,7 @@ impl PoolJob for TestJob {
         self.wanted
     }
 
-    fn begin(&mut self, _: Instant) -> JobAdmission {
+    fn begin(&mut self, _: Instant, _: bool) -> JobAdmission {
         if self.ready.load(Ordering::SeqCst) {
             JobAdmission::Now
         } else {
@@ -343,13 +340,7 @@ fn a_new_job_does_not_wait_for_a_paused_thread() {
 
 /// A pool with one thread, which is charged `cpu_time` when the returned sender is dropped.
 fn with_an_expensive_job(cpu_time: Duration) -> (TestPool, mpsc::Sender<()>) {
-    let fixture = TestPool::with(PoolLimits {
-        threads: 1,
-        memory_bytes: 1,
-        queue: 64,
-        queue_timeout: LONG_TIMEOUT,
-        share: 0.2,
-    });
+    let fixture = TestPool::with(ONE_THREAD);
     let mut expensive = fixture.job("tiring", 1, 1);
     expensive.cpu_time = cpu_time;
     let hold = fixture.hold_job(expensive);
@@ -455,4 +446,23 @@ fn floods_of_many_tenants_displace_no_login_and_leave_room() {
         assert_eq!(seen, JobEvent::Refused("flood", LoginError::Busy));
     }
     fixture.pool.stop();
+}
+
+/// The CPU budget limits hashing. With a lower priority, a busy member would not even get that.
+#[test]
+fn passwords_are_hashed_at_the_priority_of_requests() {
+    static NICENESS: Mutex<Option<i32>> = Mutex::new(None);
+    fn niceness() -> Option<i32> {
+        Some(rustix::process::getpriority_process(None).unwrap())
+    }
+    let mut fixture = TestPool::new(1, 100, 64, LONG_TIMEOUT);
+    // The pool reads this clock on its own thread, before each job.
+    let clock = || {
+        *NICENESS.lock() = niceness();
+        Duration::ZERO
+    };
+    fixture.pool = Pool::with_clock(ONE_THREAD, clock).unwrap();
+    fixture.submit("login", 1);
+    assert_eq!(fixture.ran(), "login");
+    assert_eq!(*NICENESS.lock(), niceness());
 }
