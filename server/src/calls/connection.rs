@@ -360,6 +360,19 @@ impl Connection {
         threads: Resource,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
+        let (sender, result) = tokio::sync::oneshot::channel();
+        // The receiver is gone if the call was cancelled.
+        let work = Box::new(move || drop(sender.send(work())));
+        self.run_boxed(threads, work).await?;
+        result.await.map_err(|_| background_failed())
+    }
+
+    /// Not generic, because tokio compiles much code for each type of task.
+    async fn run_boxed(
+        &self,
+        threads: Resource,
+        work: Box<dyn FnOnce() + Send>,
+    ) -> Result<(), Status> {
         enter(Phase::Queue, Instant::now());
         let timeline = Timeline::current().unwrap_or_else(|| Timeline::start(false));
         let work = || {
