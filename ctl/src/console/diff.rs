@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use maud::{Markup, html};
-use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops};
+use similar::algorithms::{Capture, Compact, Replace, myers};
+use similar::{ChangeTag, DiffOp, group_diff_ops};
 
 use crate::console::{
     html::note,
@@ -51,6 +52,15 @@ fn lines(text: &str) -> impl Iterator<Item = &[u8]> + Clone {
     })
 }
 
+/// The edits that turn `old` into `new`. `similar::capture_diff` selects its algorithm at run time,
+/// so all six would be compiled.
+fn operations(old: &[&[u8]], new: &[&[u8]]) -> Vec<DiffOp> {
+    let deadline = Some(Instant::now() + DIFF_TIMEOUT);
+    let mut hook = Compact::new(Replace::new(Capture::new()), old, new);
+    let Ok(()) = myers::diff_deadline(&mut hook, old, 0..old.len(), new, 0..new.len(), deadline);
+    hook.into_inner().into_inner().into_ops()
+}
+
 /// Renders a diff of two sequences of lines. `show_line` gets each line with its number.
 fn compare<'a>(
     old: impl Iterator<Item = &'a [u8]> + Clone,
@@ -64,10 +74,8 @@ fn compare<'a>(
     let old: Vec<_> = old_rest.by_ref().take(MAX_COMPARED_LINES).collect();
     let new: Vec<_> = new_rest.by_ref().take(MAX_COMPARED_LINES).collect();
     let mut is_truncated = !old_rest.eq(new_rest);
-    let deadline = Some(Instant::now() + DIFF_TIMEOUT);
-    let operations = capture_diff_slices_deadline(Algorithm::Myers, &old, &new, deadline);
     let mut shown = Vec::new();
-    for group in group_diff_ops(operations, CONTEXT_LINES) {
+    for group in group_diff_ops(operations(&old, &new), CONTEXT_LINES) {
         if !shown.is_empty() {
             shown.push(html! { span.gap { "  ⋯\n" } });
         }
