@@ -21,7 +21,7 @@ async fn fill(raw: &Raw, pairs: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn a_fresh_store_is_at_revision_1_and_the_first_write_gets_2() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     let empty = client.get("a", None).await.unwrap();
     assert_eq!(empty.header().unwrap().revision(), 1);
@@ -40,7 +40,7 @@ async fn a_fresh_store_is_at_revision_1_and_the_first_write_gets_2() {
 
 #[tokio::test]
 async fn headers_name_cluster_member_and_term() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let written = raw.put(put("a", "1")).await.unwrap().header.unwrap();
     let read = raw.range(get("a")).await.unwrap().header.unwrap();
@@ -93,7 +93,7 @@ async fn versions_and_create_revisions_follow_the_life_of_a_key() {
 
 #[tokio::test]
 async fn a_request_that_changes_nothing_does_not_raise_the_revision() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     client.put("a", "1", None).await.unwrap();
     let nothing = client.delete("missing", None).await.unwrap();
@@ -184,7 +184,7 @@ async fn previous_values_are_returned_on_request() {
 
 #[tokio::test]
 async fn a_serializable_read_of_a_sole_member_sees_acknowledged_writes() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     for round in 0..50 {
         client.put("a", round.to_string(), None).await.unwrap();
@@ -350,7 +350,7 @@ async fn a_put_is_checked_in_etcds_order() {
 async fn concurrent_writers_share_one_history() {
     const WRITERS: usize = 16;
     const PUTS: usize = 25;
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut writers = Vec::new();
     for writer in 0..WRITERS {
         let raw = server.raw().await;
@@ -397,7 +397,7 @@ async fn concurrent_writers_share_one_history() {
 
 #[tokio::test]
 async fn a_read_after_a_write_sees_it_from_any_connection() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let (writer, reader) = (server.raw().await, server.raw().await);
     for round in 0..100 {
         writer.put(put("a", &round.to_string())).await.unwrap();

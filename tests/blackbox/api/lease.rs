@@ -2,8 +2,8 @@
 
 use etcd_client::{LeaseGrantOptions, LeaseTimeToLiveOptions, PutOptions};
 use holdfast_harness::{
-    PATIENCE, Raw, RawWatch, Server, ServerOptions, event_text, eventually, holdfast_only, refused,
-    refused_by,
+    PATIENCE, Raw, RawWatch, Server, ServerOptions, SharedServer, event_text, eventually,
+    holdfast_only, refused, refused_by,
     security::Site,
     soon, watch_prefix,
     wire::{IntoOp, always, everything, get, keys, put, put_leased, revision},
@@ -23,7 +23,7 @@ fn grant(ttl: i64, id: i64) -> pb::LeaseGrantRequest {
 
 #[tokio::test]
 async fn a_grant_assigns_an_id_and_refuses_duplicate_ids_and_excessive_ttls() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     let lease = client.lease_grant(60, None).await.unwrap();
     assert!(lease.id() > 0, "a random positive id");
@@ -66,7 +66,7 @@ async fn a_grant_assigns_an_id_and_refuses_duplicate_ids_and_excessive_ttls() {
 
 #[tokio::test]
 async fn a_ttl_below_the_minimum_is_raised() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for ttl in [1, 0, -1, i64::MIN] {
         assert_eq!(raw.grant(grant(ttl, 0)).await.unwrap().ttl, 2, "of {ttl}");
@@ -76,7 +76,7 @@ async fn a_ttl_below_the_minimum_is_raised() {
 
 #[tokio::test]
 async fn leases_are_listed_by_remaining_time() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for (ttl, id) in [(500, 1), (100, 2), (900, 3), (300, 4)] {
         raw.grant(grant(ttl, id)).await.unwrap();
@@ -86,7 +86,7 @@ async fn leases_are_listed_by_remaining_time() {
 
 #[tokio::test]
 async fn revoking_deletes_the_keys_in_one_revision() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.grant(grant(600, 5)).await.unwrap();
     let (mut watch, _) = RawWatch::on(&raw, watch_prefix("k/")).await;
@@ -119,7 +119,7 @@ async fn revoking_deletes_the_keys_in_one_revision() {
 
 #[tokio::test]
 async fn time_to_live_returns_the_ttl_and_optionally_the_attached_keys() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     let id = client.lease_grant(600, None).await.unwrap().id();
     for key in ["b", "a"] {
@@ -167,7 +167,7 @@ async fn time_to_live_returns_the_ttl_and_optionally_the_attached_keys() {
 
 #[tokio::test]
 async fn keep_alive_responses_have_the_order_of_their_requests() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.grant(grant(600, 1)).await.unwrap();
     raw.grant(grant(300, 2)).await.unwrap();
@@ -213,7 +213,7 @@ async fn keep_alive_responses_have_the_order_of_their_requests() {
 async fn an_expired_lease_deletes_its_keys() {
     // Long enough to write the keys of the lease.
     const TTL: u64 = 5;
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     // Measured from before the grant, so that the measured time is never shorter than the TTL.
     let started = Instant::now();
@@ -239,7 +239,7 @@ async fn an_expired_lease_deletes_its_keys() {
 async fn a_renewed_lease_outlives_its_ttl() {
     // Long enough to write the keys, and for the delay between two renewals.
     const TTL: i64 = 5;
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let mut client = server.client().await;
     // The renewed lease is the older one, so without renewals it would expire first.
     let kept = client.lease_grant(TTL, None).await.unwrap().id();
@@ -269,7 +269,7 @@ async fn a_renewed_lease_outlives_its_ttl() {
 
 #[tokio::test]
 async fn a_txn_attaches_keys_to_leases_and_a_later_put_moves_them() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.grant(grant(600, 1)).await.unwrap();
     raw.grant(grant(600, 2)).await.unwrap();
@@ -401,7 +401,7 @@ async fn the_remaining_time_survives_a_restart() {
 async fn a_lease_is_reported_as_expired_only_after_its_keys_are_deleted() {
     // Long enough to write the key of the lease.
     const TTL: i64 = 5;
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     // Start at different times within the interval of half a second between two expiry checks.
     let mut services = tokio::task::JoinSet::new();

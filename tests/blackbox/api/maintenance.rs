@@ -8,7 +8,7 @@
 )]
 
 use holdfast_harness::{
-    PATIENCE, Raw, RawWatch, Server, ServerOptions, eventually,
+    PATIENCE, Raw, RawWatch, Server, ServerOptions, SharedServer, eventually,
     history::History,
     is_reference, refused, soon, watch_prefix,
     wire::{IntoOp, always, del, del_range, everything, get, put, put_leased, revision},
@@ -24,7 +24,7 @@ use tonic::Code;
 
 #[tokio::test]
 async fn status_has_the_fields_that_tools_read() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let before = raw.status().await.unwrap();
     assert_eq!(before.version, "3.7.1");
@@ -119,7 +119,7 @@ async fn identity_survives_a_restart() {
 
 #[tokio::test]
 async fn health_serves_the_empty_service_only() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let mut health = HealthClient::new(raw.channel.clone());
     let of = |service: &str| HealthCheckRequest {
@@ -162,7 +162,7 @@ async fn a_defragment_response_has_a_header_and_a_move_leader_response_has_none(
 
 #[tokio::test]
 async fn snapshots_end_with_their_checksum() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for index in 0..200 {
         raw.put(put(&format!("k{index}"), &"v".repeat(5_000)))
@@ -245,7 +245,7 @@ async fn history(raw: &Raw) -> History {
 
 #[tokio::test]
 async fn hash_kv_matches_the_model() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let empty = raw.hash_kv(0).await.unwrap();
     assert_eq!(empty.hash, History::default().hash_kv(1, -1));
@@ -304,7 +304,7 @@ async fn hash_kv_matches_the_model() {
 
 #[tokio::test]
 async fn hash_kv_matches_the_model_after_all_keys_are_deleted() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("a", "1")).await.unwrap();
     raw.put(put("b", "1")).await.unwrap();
@@ -352,7 +352,7 @@ async fn hash_kv_is_the_same_on_another_server_and_after_a_restart() {
 
 #[tokio::test]
 async fn hash_changes_with_the_content() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let ask = || async {
         raw.maintenance

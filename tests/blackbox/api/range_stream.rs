@@ -7,7 +7,7 @@
 
 use etcd_client::GetOptions;
 use holdfast_harness::{
-    Raw, Server, SharedServer, refused,
+    Raw, SharedServer, refused,
     wire::{IntoOp, always, everything, get, keys, put, range, revision},
 };
 use holdfast_proto::etcdserverpb::{self as pb, range_request as order};
@@ -109,7 +109,7 @@ async fn the_merged_chunks_of_a_stream_equal_the_range_response() {
 
 #[tokio::test]
 async fn large_values_come_in_bounded_messages() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for index in 0..64 {
         raw.put(put(&format!("k{index:02}"), &"v".repeat(200_000)))
@@ -130,7 +130,7 @@ async fn large_values_come_in_bounded_messages() {
 
 #[tokio::test]
 async fn the_revision_is_pinned_when_the_stream_opens() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     fill(&raw, 3_000).await;
     let before = raw.revision().await;

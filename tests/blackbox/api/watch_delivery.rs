@@ -56,7 +56,7 @@ async fn nothing_is_sent_when_filters_leave_nothing() {
 
 #[tokio::test]
 async fn previous_values_are_those_of_the_revision_before() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let request = |start_revision| pb::WatchCreateRequest {
         prev_kv: true,
@@ -137,7 +137,7 @@ async fn all_events_of_a_revision_come_in_one_response() {
 #[tokio::test]
 async fn catch_up_responses_have_the_current_revision_in_their_header() {
     const WRITES: i64 = 2_500;
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let mut puts = tokio::task::JoinSet::new();
     for lane in 0..25 {
@@ -187,7 +187,7 @@ async fn catch_up_responses_have_the_current_revision_in_their_header() {
 #[tokio::test]
 async fn fragments_split_large_responses_only_on_request() {
     const LIMIT: usize = 1_572_864 + 512 * 1024;
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     // With previous values, the events of the second revision exceed the maximum request size.
     for letter in ["v", "w"] {
@@ -296,7 +296,7 @@ async fn watches_get_the_same_events_on_one_stream_and_on_separate_streams() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_that_starts_amid_writes_misses_nothing() {
     const WRITES: i64 = 1_000;
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let writer = {
         let raw = server.raw().await;

@@ -91,7 +91,7 @@ async fn progress_waits_for_a_start_in_the_future() {
 #[tokio::test]
 async fn progress_never_overtakes_a_replay() {
     const WRITES: i64 = 3_000;
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let mut puts = tokio::task::JoinSet::new();
     for _ in 0..30 {
@@ -135,7 +135,7 @@ async fn progress_never_overtakes_a_replay() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn progress_never_overtakes_the_events_of_concurrent_writes() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let writer = {
         let raw = server.raw().await;

@@ -139,7 +139,7 @@ async fn of_two_changing_applies_on_one_revision_one_is_refused() {
 #[tokio::test]
 async fn only_changed_users_lose_their_tokens_watches_and_leases() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let (root, rights) = (&auth_server.root, [(Readwrite, "a", "")]);
     let (mut clients, mut watches) = (Vec::new(), Vec::new());
     for (id, name) in (1..).zip(["kept", "narrowed", "revoked", "pruned"]) {
@@ -182,7 +182,7 @@ async fn only_changed_users_lose_their_tokens_watches_and_leases() {
 #[tokio::test]
 async fn an_apply_that_locks_out_root_or_the_caller_is_refused() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     auth_server.add_user("boss", &[]).await;
     root.user_grant_role("boss", "root").await.unwrap();

@@ -167,7 +167,7 @@ async fn can_i_and_who_can_agree_with_real_requests() {
 #[tokio::test]
 async fn who_can_lists_the_backup_role_and_readers_of_a_part() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let users = vec![
         user("backup", &["holdfast:backup"]),
         user("one", &["one-key"]),
@@ -201,7 +201,7 @@ async fn who_can_lists_the_backup_role_and_readers_of_a_part() {
 #[tokio::test]
 async fn a_denial_keeps_its_message_and_has_a_header_with_the_reason() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let alice = auth_server.user("alice", &[(Read, "x", "")]).await;
     for (response, expected) in [
         (

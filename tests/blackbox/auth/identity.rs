@@ -23,7 +23,7 @@ fn login_failed<T: std::fmt::Debug>(response: Result<T, Status>) {
 
 #[tokio::test]
 async fn a_token_is_accepted_in_the_token_and_authorization_headers() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     auth_server.add_user("u", &[(Read, "a", "")]).await;
     let raw = auth_server.anonymous();
     let token = raw.authenticate("u", "the password of u").await.unwrap();
@@ -59,7 +59,7 @@ async fn a_token_is_accepted_in_the_token_and_authorization_headers() {
 
 #[tokio::test]
 async fn tokens_are_needed_for_each_call_and_not_for_the_connection() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let raw = auth_server.anonymous();
     let user = auth_server.user("u", &[(Readwrite, "u", "")]).await;
     let other = auth_server.user("v", &[(Readwrite, "v", "")]).await;
@@ -88,7 +88,7 @@ async fn tokens_are_needed_for_each_call_and_not_for_the_connection() {
 
 #[tokio::test]
 async fn an_altered_token_is_invalid() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     auth_server.add_user("u", &[(Read, "a", "")]).await;
     let raw = auth_server.anonymous();
     let token = raw.authenticate("u", "the password of u").await.unwrap();
@@ -117,7 +117,7 @@ async fn an_altered_token_is_invalid() {
 
 #[tokio::test]
 async fn the_token_of_a_deleted_user_is_refused() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
     user.put(put("a", "1")).await.unwrap();
     auth_server.root.user_delete("u").await.unwrap();
@@ -131,7 +131,7 @@ async fn the_token_of_a_deleted_user_is_refused() {
 
 #[tokio::test]
 async fn all_failed_logins_return_the_same_error() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     auth_server.add_user("u", &[(Read, "a", "")]).await;
     let raw = auth_server.anonymous();
@@ -157,7 +157,7 @@ async fn all_failed_logins_return_the_same_error() {
 #[tokio::test]
 async fn a_login_as_a_user_without_password_fails_like_a_wrong_password() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     auth_server
         .root
         .user_add_without_password("w")
@@ -170,7 +170,7 @@ async fn a_login_as_a_user_without_password_fails_like_a_wrong_password() {
 
 #[tokio::test]
 async fn a_user_can_read_only_its_own_roles_and_their_permissions() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     auth_server.add_user("v", &[(Read, "v", "")]).await;
     auth_server.add_user("u", &[(Read, "a", "b")]).await;
@@ -196,7 +196,7 @@ async fn a_user_can_read_only_its_own_roles_and_their_permissions() {
 
 #[tokio::test]
 async fn an_ordinary_user_is_denied_all_administration() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     auth_server.add_user("v", &[]).await;
     let user = auth_server.user("u", &[(Readwrite, "\0", "\0")]).await;
@@ -226,7 +226,7 @@ async fn an_ordinary_user_is_denied_all_administration() {
 #[tokio::test]
 async fn permission_is_checked_before_a_request_is_validated() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
     let mut cluster = user.cluster.clone();
     let peer_ur_ls = vec!["no URL".to_owned()];
@@ -244,7 +244,7 @@ async fn permission_is_checked_before_a_request_is_validated() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_cannot_prevent_a_reset_of_its_password() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     for round in 0..5 {
         let name = format!("u{round}");
         let user = auth_server.user(&name, &[(Readwrite, "a", "")]).await;
@@ -258,7 +258,7 @@ async fn a_user_cannot_prevent_a_reset_of_its_password() {
 #[tokio::test]
 async fn a_user_changes_its_own_password() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
     let before = auth_server.root.auth_revision().await;
     user.change_password("u", "a password of my own")

@@ -79,7 +79,7 @@ async fn any_user_may_use_a_lease_without_keys_as_in_etcd() {
 
 #[tokio::test]
 async fn revoking_and_keeping_alive_need_write_on_all_attached_keys() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     lease(root, 10).await;
     for key in ["a", "b", "c"] {
@@ -151,7 +151,7 @@ async fn attaching_needs_write_on_all_keys_that_are_attached_already() {
 
 #[tokio::test]
 async fn a_denied_put_does_not_reveal_whether_its_lease_exists() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let user = auth_server.user("u", &[(Write, "u", "")]).await;
     denied(user.put(put_leased("a", "1", 404)).await);
     refused(
@@ -208,7 +208,7 @@ async fn the_list_of_leases_needs_read_on_every_attached_key() {
 
 #[tokio::test]
 async fn a_lease_expires_regardless_of_its_creators_permissions() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[(Write, "u", "")]).await;
     // Long enough to write the keys of the lease.
@@ -227,7 +227,7 @@ async fn a_lease_expires_regardless_of_its_creators_permissions() {
 
 #[tokio::test]
 async fn a_stream_of_keep_alives_checks_each_lease_by_itself() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[(Write, "u", "")]).await;
     for (id, key) in [(10, "u"), (11, "foreign")] {
@@ -247,7 +247,7 @@ async fn a_stream_of_keep_alives_checks_each_lease_by_itself() {
 #[tokio::test]
 async fn in_profile_strict_a_lease_belongs_to_its_creator() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let owner = auth_server.user("owner", &[(Readwrite, "o", "p")]).await;
     let other = auth_server
@@ -285,7 +285,7 @@ async fn in_profile_strict_a_lease_belongs_to_its_creator() {
 #[tokio::test]
 async fn in_profile_strict_a_recreated_user_does_not_own_the_old_users_lease() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[]).await;
     lease(&user, 10).await;
@@ -323,7 +323,7 @@ async fn in_profile_strict_lease_ownership_survives_a_restart() {
 
 #[tokio::test]
 async fn reading_a_leased_key_needs_no_permission_on_the_lease() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     lease(root, 10).await;
     root.put(put_leased("a", "1", 10)).await.unwrap();

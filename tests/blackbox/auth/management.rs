@@ -335,7 +335,7 @@ async fn lists_are_in_order_of_names() {
 
 #[tokio::test]
 async fn granting_a_range_again_replaces_its_kind() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[(Kind::Read, "a", "c")]).await;
     user.range(get("a")).await.unwrap();
@@ -390,7 +390,7 @@ async fn a_role_lists_its_permissions_in_order_of_keys() {
 
 #[tokio::test]
 async fn one_key_can_have_several_ranges_each_revoked_by_itself() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let ranges = [("a", ""), ("a", "b"), ("a", "c"), ("a", "\0")];
     let user = auth_server.user("u", &[]).await;
@@ -409,7 +409,7 @@ async fn one_key_can_have_several_ranges_each_revoked_by_itself() {
 
 #[tokio::test]
 async fn deleting_a_role_permanently_revokes_it_from_its_users() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let grants = [(Kind::Readwrite, "a", "")];
     auth_server.add_user("u", &grants).await;
@@ -442,7 +442,7 @@ async fn deleting_a_role_permanently_revokes_it_from_its_users() {
 
 #[tokio::test]
 async fn deleting_a_user_leaves_its_roles() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     auth_server.add_user("u", &[(Kind::Read, "a", "")]).await;
     root.user_delete("u").await.unwrap();
@@ -458,7 +458,7 @@ async fn deleting_a_user_leaves_its_roles() {
 
 #[tokio::test]
 async fn a_user_without_password_cannot_log_in() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     root.user_add_without_password("w").await.unwrap();
     // A password sent together with `no_password` is ignored.
@@ -479,7 +479,7 @@ async fn a_user_without_password_cannot_log_in() {
 
 #[tokio::test]
 async fn a_password_hash_from_a_client_is_not_trusted() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     // A bcrypt hash of "somebody else's", as etcd's own API layer would send it.
     let hash = "JDJhJDA0JHhKUWxhbWNtV3kxYjVxWmtzY1VxQ3VVcW14Y0xJSWpyLkxPTWRvYWp0WTVYWGM3QjhScTVL";
@@ -507,7 +507,7 @@ async fn a_password_hash_from_a_client_is_not_trusted() {
 
 #[tokio::test]
 async fn a_changed_password_replaces_the_old_one() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     auth_server.add_user("u", &[(Kind::Read, "a", "")]).await;
     root.change_password("u", "another long password")
@@ -522,7 +522,7 @@ async fn a_changed_password_replaces_the_old_one() {
 
 #[tokio::test]
 async fn concurrent_changes_each_count_once() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let before = root.auth_revision().await;
     let mut tasks = Vec::new();

@@ -393,7 +393,7 @@ async fn watching_needs_read_on_all_of_the_range() {
 /// GHSA-xg4h-6gfc-h4m8: the range end of an open-ended watch was rewritten before it was checked.
 #[tokio::test]
 async fn cve_2026_73499_an_open_end_is_not_read_as_one_key() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     root.put(put("c", "mine")).await.unwrap();
     root.put(put("z", "secret")).await.unwrap();
@@ -442,7 +442,7 @@ async fn cve_2026_73499_an_open_end_is_not_read_as_one_key() {
 #[tokio::test]
 async fn a_range_that_ends_at_or_before_its_key_reveals_nothing() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     for key in ["a", "b", "c"] {
         root.put(put(key, "1")).await.unwrap();
@@ -465,7 +465,7 @@ async fn a_range_that_ends_at_or_before_its_key_reveals_nothing() {
 
 #[tokio::test]
 async fn adjacent_and_overlapping_permissions_cover_a_range_together() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[]).await;
     let reads = [
@@ -512,7 +512,7 @@ async fn adjacent_and_overlapping_permissions_cover_a_range_together() {
 
 #[tokio::test]
 async fn the_permissions_of_all_roles_of_a_user_are_combined() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     auth_server.add_user("u", &[(Read, "b", "d")]).await;
     auth_server.add_user("v", &[(Readwrite, "d", "h")]).await;
@@ -537,7 +537,7 @@ async fn the_permissions_of_all_roles_of_a_user_are_combined() {
 
 #[tokio::test]
 async fn permissions_compare_keys_as_bytes() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     root.role_add("bytes").await.unwrap();
     let permission = holdfast_proto::authpb::Permission {
@@ -574,7 +574,7 @@ async fn permissions_compare_keys_as_bytes() {
 
 #[tokio::test]
 async fn a_refused_call_changes_nothing_and_shows_nothing() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     root.put(put("secret", "value")).await.unwrap();
     let user = auth_server.user("u", &[(Readwrite, "u", "")]).await;

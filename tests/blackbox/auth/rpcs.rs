@@ -83,7 +83,7 @@ fn every_method_of_the_wire_protocol_has_a_row() {
 
 #[tokio::test]
 async fn cve_2026_33413_only_public_rpcs_are_served_without_credentials() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     auth_server.add_user("u", &[]).await;
     let nobody = auth_server.anonymous();
     let before = auth_server.root.auth_revision().await;
@@ -102,7 +102,7 @@ async fn cve_2026_33413_only_public_rpcs_are_served_without_credentials() {
 
 #[tokio::test]
 async fn an_invalid_token_is_refused_by_every_protected_rpc() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     auth_server.add_user("u", &[]).await;
     let raw = auth_server.root.with_token("garbage");
     for row in refusable().iter().filter(|row| row.need != Need::Nothing) {
@@ -119,7 +119,7 @@ async fn an_invalid_token_is_refused_by_every_protected_rpc() {
 
 #[tokio::test]
 async fn a_user_without_permissions_may_call_only_the_rpcs_for_all_users() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let user = auth_server.user("u", &[]).await;
     let before = auth_server.root.auth_revision().await;
     for row in refusable() {
@@ -137,7 +137,7 @@ async fn a_user_without_permissions_may_call_only_the_rpcs_for_all_users() {
 
 #[tokio::test]
 async fn access_to_all_keys_does_not_permit_the_rpcs_of_root() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let everything = [(Kind::Readwrite, "\0", "\0")];
     let user = auth_server.user("u", &everything).await;
     let before = auth_server.root.auth_revision().await;
@@ -168,7 +168,7 @@ async fn root_may_call_everything() {
 /// The fix of CVE-2026-33413 in etcd denied requests that kube-apiserver needs.
 #[tokio::test]
 async fn issue_21466_status_alarms_and_members_are_for_any_user() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let user = auth_server.user("u", &[]).await;
     assert!(user.status().await.unwrap().leader != 0);
     let get_alarms = pb::AlarmRequest::default();
@@ -183,7 +183,7 @@ async fn issue_21466_status_alarms_and_members_are_for_any_user() {
 #[tokio::test]
 async fn only_root_raises_and_clears_alarms() {
     use pb::alarm_request::AlarmAction::{Activate, Deactivate, Get};
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let everything = [(Kind::Readwrite, "\0", "\0")];
     let user = auth_server.user("u", &everything).await;
     let request = |action: pb::alarm_request::AlarmAction| pb::AlarmRequest {

@@ -186,7 +186,7 @@ async fn root_cannot_be_deleted_or_demoted_while_auth_is_enabled() {
 
 #[tokio::test]
 async fn disabling_auth_needs_root_and_invalidates_every_token() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[(Kind::Readwrite, "a", "")]).await;
     let nobody = auth_server.anonymous();

@@ -73,7 +73,7 @@ async fn a_token_from_before_a_data_rollback_is_invalid() {
 /// In etcd, each of these changes invalidated all JWTs.
 #[tokio::test]
 async fn issue_13300_unrelated_changes_leave_tokens_alive() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
     let second = auth_server.login("u").await;
@@ -94,7 +94,7 @@ async fn issue_13300_unrelated_changes_leave_tokens_alive() {
 
 #[tokio::test]
 async fn issue_19828_changed_permissions_apply_to_existing_tokens() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[(Read, "a", "")]).await;
     for _ in 0..5 {
@@ -113,7 +113,7 @@ async fn issue_19828_changed_permissions_apply_to_existing_tokens() {
 #[tokio::test]
 async fn issue_19828_a_change_of_its_own_user_ends_a_token_at_once() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     auth_server.add_user("other", &[(Read, "b", "")]).await;
     auth_server.add_user("u", &[(Readwrite, "a", "")]).await;
@@ -157,7 +157,7 @@ async fn issue_19828_a_change_of_its_own_user_ends_a_token_at_once() {
 /// user.
 #[tokio::test]
 async fn setting_the_same_password_again_invalidates_the_users_tokens() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let user = auth_server.user("u", &[(Readwrite, "a", "")]).await;
     let same = "the password of u";
     auth_server.root.change_password("u", same).await.unwrap();
@@ -172,7 +172,7 @@ async fn setting_the_same_password_again_invalidates_the_users_tokens() {
 
 #[tokio::test]
 async fn the_token_of_a_deleted_user_is_invalid_for_a_new_user_of_that_name() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let grants = [(Readwrite, "a", "")];
     let old = auth_server.user("u", &grants).await;

@@ -12,7 +12,7 @@ use holdfast_proto::etcdserverpb as pb;
 /// The reason is a gRPC status as Go prints it, which is what etcd sends.
 #[tokio::test]
 async fn a_denied_watch_is_canceled_with_a_reason_in_gos_status_format() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let user = auth_server
         .user("u", &[(Write, "a", ""), (Read, "b", "")])
         .await;
@@ -44,7 +44,7 @@ async fn a_denied_watch_is_canceled_with_a_reason_in_gos_status_format() {
 
 #[tokio::test]
 async fn a_denied_watch_does_not_end_the_other_watches_of_its_stream() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[(Readwrite, "u", "v")]).await;
     let (mut watch, _) = RawWatch::on(&user, watch_prefix("u")).await;
@@ -63,7 +63,7 @@ async fn a_denied_watch_does_not_end_the_other_watches_of_its_stream() {
 /// Clients use one stream for all their watches, with the token from when it was opened.
 #[tokio::test]
 async fn an_open_stream_can_create_watches_after_its_token_becomes_invalid() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[(Readwrite, "u", "v")]).await;
     let (mut watch, _) = RawWatch::on(&user, watch_key("u1")).await;
@@ -88,7 +88,7 @@ async fn an_open_stream_can_create_watches_after_its_token_becomes_invalid() {
 
 #[tokio::test]
 async fn responses_come_in_the_order_of_the_requests() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let user = auth_server.user("u", &[(Readwrite, "u", "v")]).await;
     let mut watch = RawWatch::open(&user);
     for _ in 0..100 {
@@ -103,7 +103,7 @@ async fn responses_come_in_the_order_of_the_requests() {
 
 #[tokio::test]
 async fn replayed_events_and_previous_values_have_only_readable_keys() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     for key in ["s", "u", "s", "u"] {
         root.put(put(key, &format!("of {key}"))).await.unwrap();
@@ -126,7 +126,7 @@ async fn replayed_events_and_previous_values_have_only_readable_keys() {
 
 #[tokio::test]
 async fn root_watches_everything() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let (mut watch, _) = RawWatch::on(root, watch_range("\0", "\0")).await;
     root.put(put("a", "1")).await.unwrap();
@@ -136,7 +136,7 @@ async fn root_watches_everything() {
 
 #[tokio::test]
 async fn a_key_can_be_watched_once_its_permission_is_granted() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[]).await;
     let mut watch = RawWatch::open(&user);

@@ -2,7 +2,7 @@
 
 use super::locks::{NO_LEASE, Waiter, etcdctl, grant, interrupt, until_queued};
 use holdfast_harness::{
-    MetadataChannel, Raw, Server,
+    MetadataChannel, Raw, Server, SharedServer,
     cluster::{Cluster, ClusterOptions},
     refused, soon,
     wire::{b, get, revision, values},
@@ -117,7 +117,7 @@ impl Drop for Observer {
 
 #[tokio::test]
 async fn a_campaign_writes_its_value_and_a_second_one_replaces_it() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     refused(
         leader(&raw, "e").await,
@@ -155,7 +155,7 @@ async fn a_campaign_writes_its_value_and_a_second_one_replaces_it() {
 
 #[tokio::test]
 async fn proclaim_and_resign_need_the_create_revision_of_the_key() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     grant(&raw, [1, 2]).await;
     let first = win(&raw, "e", 1, "A").await;
@@ -227,7 +227,7 @@ async fn observe_an_election([one, other, observing]: [&Raw; 3]) {
 
 #[tokio::test]
 async fn an_observer_sees_each_leader_and_each_of_its_values() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     observe_an_election([&raw; 3]).await;
 }

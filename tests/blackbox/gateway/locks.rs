@@ -4,7 +4,7 @@
 //! exists.
 
 use holdfast_harness::{
-    PATIENCE, Raw, Running, Server,
+    PATIENCE, Raw, Running, Server, SharedServer,
     cluster::{Cluster, ClusterOptions},
     eventually, is_reference, refused, require_program, soon,
     wire::{b, del, get, keys, put, range, revision, values},
@@ -114,7 +114,7 @@ pub(crate) async fn until_queued(raw: &Raw, name: &str, count: i64) {
 
 #[tokio::test]
 async fn the_key_of_a_lock_is_its_name_and_its_lease() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for (name, lease, key) in [
         ("m", 1234, "m/4d2"),
@@ -135,7 +135,7 @@ async fn the_key_of_a_lock_is_its_name_and_its_lease() {
 
 #[tokio::test]
 async fn without_a_lease_the_server_grants_one_and_an_unknown_one_is_an_error() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     refused(lock(&raw, "m", 404).await, Code::Unknown, NO_LEASE);
     assert_eq!(raw.revision().await, 1);
@@ -149,7 +149,7 @@ async fn without_a_lease_the_server_grants_one_and_an_unknown_one_is_an_error() 
 
 #[tokio::test]
 async fn unlock_deletes_any_key_and_a_missing_one_is_no_error() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     raw.put(put("plain", "1")).await.unwrap();
     assert_eq!(unlock(&raw, "plain").await.unwrap(), 3);
@@ -160,7 +160,7 @@ async fn unlock_deletes_any_key_and_a_missing_one_is_no_error() {
 
 #[tokio::test]
 async fn waiters_get_the_lock_in_the_order_of_their_arrival() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     grant(&raw, [9, 3, 7, 1]).await;
     lock(&raw, "m", 9).await.unwrap();
@@ -190,7 +190,7 @@ async fn waiters_get_the_lock_in_the_order_of_their_arrival() {
 
 #[tokio::test]
 async fn every_older_key_below_the_name_blocks_and_no_other() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     grant(&raw, [1, 2]).await;
     // Only `m/x` and `m/sub/1` are both below `m/` and older than the waiter's key.
@@ -208,7 +208,7 @@ async fn every_older_key_below_the_name_blocks_and_no_other() {
 
 #[tokio::test]
 async fn the_lock_passes_on_when_the_holders_lease_expires() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     grant(&raw, [2]).await;
     let short = pb::LeaseGrantRequest { ttl: 5, id: 1 };

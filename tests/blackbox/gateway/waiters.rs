@@ -10,7 +10,7 @@ use super::{
 use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite, Write},
-    Raw, Server, ServerOptions,
+    Raw, Server, ServerOptions, SharedServer,
     cluster::{Cluster, ClusterOptions},
     holdfast_only, refused,
     security::{
@@ -78,7 +78,7 @@ async fn the_key_of_a_canceled_waiter_is_deleted_and_its_lease_stays() {
 #[tokio::test]
 async fn calls_that_are_canceled_at_any_moment_leave_no_key() {
     holdfast_only!();
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     grant(&raw, 1..=100).await;
     lock(&raw, "m", 1).await.unwrap();
@@ -95,7 +95,7 @@ async fn calls_that_are_canceled_at_any_moment_leave_no_key() {
 
 #[tokio::test]
 async fn a_waiter_that_has_lost_its_key_does_not_get_the_lock() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     grant(&raw, 1..=2).await;
     lock(&raw, "m", 1).await.unwrap();
@@ -108,7 +108,7 @@ async fn a_waiter_that_has_lost_its_key_does_not_get_the_lock() {
 #[tokio::test]
 async fn a_waiter_fails_at_once_when_its_lease_or_key_is_deleted() {
     holdfast_only!();
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     grant(&raw, 1..=4).await;
     raw.put(put("m/holder", "")).await.unwrap();
@@ -150,7 +150,7 @@ async fn a_waiter_fails_at_once_when_its_lease_or_key_is_deleted() {
 
 #[tokio::test]
 async fn the_services_need_the_permissions_of_their_keys() {
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     grant(root, [1]).await;
     let held = win(root, "m", 1, "a secret").await;
@@ -230,7 +230,7 @@ impl Queued {
 #[tokio::test]
 async fn a_waiter_and_an_observer_fail_at_once_when_their_permission_is_revoked() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     for loss in ["permission", "role", "password", "user"] {
         eprintln!("{loss}");
@@ -267,7 +267,7 @@ async fn a_waiter_and_an_observer_fail_at_once_when_their_permission_is_revoked(
 #[tokio::test]
 async fn role_changes_that_keep_the_permission_do_not_end_waiters() {
     holdfast_only!();
-    let auth_server = AuthServer::start().await;
+    let auth_server = AuthServer::join().await;
     let root = &auth_server.root;
     let user = auth_server.user("u", &[(Readwrite, "a", "c")]).await;
     let queued = Queued::behind(root, &user).await;

@@ -5,7 +5,8 @@ mod catalogue;
 
 use catalogue::{CATALOGUE, Coverage};
 use holdfast_harness::{
-    AuthServer, Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, refused, watch_key,
+    AuthServer, Kind, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, SharedServer, refused,
+    watch_key,
     wire::{IntoOp, always, b, del, get, put, put_leased},
 };
 use holdfast_proto::etcdserverpb as pb;
@@ -308,7 +309,7 @@ async fn auth(produced: &mut ProducedErrors) {
 
 #[tokio::test]
 async fn a_message_above_the_receive_limit_is_refused_with_grpcs_text() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let value = "v".repeat(2_200_000);
     let status = raw.put(put("a", &value)).await.unwrap_err();
@@ -353,7 +354,7 @@ async fn call(raw: &Raw, path: &'static str) -> Result<(), Status> {
 
 #[tokio::test]
 async fn unknown_calls_are_unimplemented() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     for path in [
         "/etcdserverpb.KV/Nothing",
@@ -371,7 +372,7 @@ async fn unknown_calls_are_unimplemented() {
 
 #[tokio::test]
 async fn a_refused_call_leaves_the_connection_and_its_streams_alone() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     let (mut watch, _) = RawWatch::on(&raw, watch_key("a")).await;
     for _ in 0..50 {
@@ -394,7 +395,7 @@ async fn a_refused_call_leaves_the_connection_and_its_streams_alone() {
 
 #[tokio::test]
 async fn garbage_in_a_message_is_refused() {
-    let server = Server::start();
+    let server = SharedServer::join().await;
     let raw = server.raw().await;
     // A field with the wrong wire type, sent with a message type that has a bytes field there.
     let mut client = tonic::client::Grpc::new(raw.channel.clone());

@@ -15,7 +15,7 @@
 //!
 //! * [`Raw`] has the gRPC clients of one connection, and [`wire`] builds requests for it.
 //!
-//! * [`AuthServer`] is a server with password authentication.
+//! * [`AuthServer`] is a server or a shared tenant with password authentication.
 //!
 //! * [`security::Site`] is a temporary directory with a CA, for tests that choose certificates.
 

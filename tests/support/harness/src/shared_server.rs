@@ -1,11 +1,15 @@
 //! Lets concurrent tests share one server.
 
-use crate::{Raw, Server};
+use crate::{AuthServer, Raw, Server, ServerOptions};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+/// A server gets no further tenants after this many. It hashes about 250 passwords at full speed,
+/// and then only ten a second, for which the later tests would wait.
+const TENANTS_MAX: usize = 16;
+
 /// A new tenant on a server that runs as long as any test uses it. It is for light tests that
-/// depend only on their tenant. A test of timing, logins, or the server's memory, log or metrics
-/// needs its own [`Server`].
+/// depend only on their tenant. A test of timing, of limits on logins, or of the server's memory,
+/// log or metrics needs its own [`Server`].
 pub struct SharedServer {
     _server: Arc<Server>,
     endpoint: String,
@@ -14,19 +18,31 @@ pub struct SharedServer {
 impl SharedServer {
     /// Creates a tenant on the running server, or starts one. A real etcd is never shared.
     pub async fn join() -> Self {
-        static RUNNING: Mutex<Weak<Server>> = Mutex::new(Weak::new());
-        let (server, is_first) = {
-            let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
-            let found = running.upgrade().filter(|server| server.tenancy.is_some());
-            let is_first = found.is_none();
-            let server = found.unwrap_or_else(|| Arc::new(Server::start()));
-            *running = Arc::downgrade(&server);
-            (server, is_first)
+        Self::join_with(true).await
+    }
+
+    /// Without `has_users`, see [`ServerOptions::without_users`].
+    pub(crate) async fn join_with(has_users: bool) -> Self {
+        /// The newest server, and how many tests have joined it.
+        static NEWEST: Mutex<(Weak<Server>, usize)> = Mutex::new((Weak::new(), 0));
+        let server = {
+            let mut newest = NEWEST.lock().unwrap_or_else(PoisonError::into_inner);
+            let has_room =
+                |server: &Arc<Server>| server.tenancy.is_some() && newest.1 < TENANTS_MAX;
+            let server = newest.0.upgrade().filter(has_room).unwrap_or_else(|| {
+                let server = Arc::new(Server::start_with(
+                    AuthServer::options(ServerOptions::new()),
+                ));
+                *newest = (Arc::downgrade(&server), 0);
+                server
+            });
+            newest.1 += 1;
+            server
         };
         let name = format!("test-{:x}", rand::random::<u64>());
         let port = match &server.tenancy {
-            Some(tenancy) if !is_first => tenancy.add_tenant(&name).await,
-            _ => server.port(),
+            Some(tenancy) => tenancy.add_tenant(&name, has_users).await,
+            None => server.port(),
         };
         Self {
             _server: server,

@@ -138,8 +138,8 @@ impl Tenancy {
     }
 
     /// Creates another tenant, and returns the port of a proxy that leads into it. The proxy ends
-    /// with the caller's runtime.
-    pub(crate) async fn add_tenant(&self, name: &str) -> u16 {
+    /// with the caller's runtime. Without `has_users`, see [`ServerOptions::without_users`].
+    pub(crate) async fn add_tenant(&self, name: &str, has_users: bool) -> u16 {
         let (admin, ca) = (self.admin().await, TestCa::new(name).unwrap());
         let request = TenantCreateRequest {
             name: name.to_owned(),
@@ -150,11 +150,9 @@ impl Tenancy {
         tenants.tenant_create(request).await.unwrap();
         register_ca(&admin, name, &ca).await.unwrap();
         let host = format!("{name}.tenants.test");
-        let dials = ["h2", "http/1.1"].map(|alpn| self.dial(&ca, "root", alpn).to(&host));
-        eventually(PATIENCE, "the tenant", async || {
-            dials[0].raw().await.ok()?.auth_status().await.ok()
-        })
-        .await;
+        prepare_tenant(&self.dial(&ca, "root", "h2").to(&host), has_users).await;
+        let user = if has_users { "root" } else { "" };
+        let dials = ["h2", "http/1.1"].map(|alpn| self.dial(&ca, user, alpn).to(&host));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(forward(listener, Arc::new(dials)));
@@ -163,19 +161,23 @@ impl Tenancy {
 
     /// Creates the tenants, unless the data directory has them.
     async fn create(&self) {
-        if !create_tenants(&self.admin().await).await.unwrap() {
-            return;
+        if create_tenants(&self.admin().await).await.unwrap() {
+            prepare_tenant(&self.dial_own("root", "h2"), self.has_users).await;
         }
-        let root = eventually(PATIENCE, "the tenant", async || {
-            let raw = self.dial_own("root", "h2").raw().await.ok()?;
-            raw.auth_status().await.ok().map(|_| raw)
-        })
-        .await;
-        if !self.has_users {
-            root.disable_auth().await.unwrap();
-            root.user_delete("root").await.unwrap();
-            root.role_delete("root").await.unwrap();
-        }
+    }
+}
+
+/// Waits until a new tenant serves its `root`. Without `has_users`, makes it like a new etcd.
+async fn prepare_tenant(root: &Dial, has_users: bool) {
+    let root = eventually(PATIENCE, "the tenant", async || {
+        let raw = root.raw().await.ok()?;
+        raw.auth_status().await.ok().map(|_| raw)
+    })
+    .await;
+    if !has_users {
+        root.disable_auth().await.unwrap();
+        root.user_delete("root").await.unwrap();
+        root.role_delete("root").await.unwrap();
     }
 }
 

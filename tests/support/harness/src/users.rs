@@ -1,6 +1,6 @@
 //! Users, roles and permissions: the Auth service, and a server with authentication enabled.
 
-use crate::{Raw, Server, ServerOptions, is_reference, raw::unary};
+use crate::{Raw, Server, ServerOptions, SharedServer, is_reference, raw::unary};
 use bytes::Bytes;
 use holdfast_proto::{authpb, etcdserverpb as pb};
 use tonic::Status;
@@ -293,9 +293,9 @@ impl Raw {
 }
 
 /// A server with authentication enabled, and a client authenticated as `root`.
-pub struct AuthServer {
+pub struct AuthServer<S = Server> {
     /// The server.
-    pub server: Server,
+    pub server: S,
     /// A client authenticated as `root` with a password.
     pub root: Raw,
 }
@@ -325,14 +325,7 @@ impl AuthServer {
     pub async fn start_with(options: ServerOptions) -> Self {
         let server = Server::start_with(Self::options(options.without_users()));
         let raw = server.raw().await;
-        raw.user_add("root", ROOT_PASSWORD).await.expect("root");
-        raw.user_grant_role("root", "root").await.expect("its role");
-        raw.enable_auth().await.expect("auth can be enabled");
-        let root = raw
-            .login("root", ROOT_PASSWORD)
-            .await
-            .expect("root logs in");
-        Self { server, root }
+        Self::enable(server, &raw).await
     }
 
     /// Adds options for fast password hashing, where the server has them.
@@ -342,6 +335,29 @@ impl AuthServer {
         } else {
             options
         }
+    }
+}
+
+impl AuthServer<SharedServer> {
+    /// Like [`AuthServer::start`], in a new tenant of a [`SharedServer`].
+    pub async fn join() -> Self {
+        let server = SharedServer::join_with(false).await;
+        let raw = server.raw().await;
+        Self::enable(server, &raw).await
+    }
+}
+
+impl<S> AuthServer<S> {
+    /// Adds `root` through `raw`, and enables authentication.
+    async fn enable(server: S, raw: &Raw) -> Self {
+        raw.user_add("root", ROOT_PASSWORD).await.expect("root");
+        raw.user_grant_role("root", "root").await.expect("its role");
+        raw.enable_auth().await.expect("auth can be enabled");
+        let root = raw
+            .login("root", ROOT_PASSWORD)
+            .await
+            .expect("root logs in");
+        Self { server, root }
     }
 
     /// Adds a user with a role of the same name and these permissions, and logs in on the same
