@@ -92,10 +92,10 @@ const OWNERS: &[&str] = &[
     "kube: operator",
     // Core crates are synchronous and do not use wire types, so that tests can run them in a single
     // thread with a seed.
-    "tokio: api backup bench certs client connections ctl doubles endurance fuzz harness kms login \
-     node operator peer runtime server tests",
-    "tonic: api client connections ctl endurance fuzz harness kms node operator peer proto \
-     server tests",
+    "tokio: api backup bench certs client connections ctl doubles endurance fuzz harness kms \
+     login node operator peer runtime server tests",
+    "tonic: api client connections ctl endurance harness kms node operator peer proto server \
+     tests",
     "prost: api backup bench connections ctl fuzz harness kms node peer proto server tests",
 ];
 
