@@ -3,7 +3,7 @@
 //! Data flows in one direction: [`cli`] parses the command line and the environment into an
 //! invocation, `commands` turns it into requests, `holdfast-client` sends them, and
 //! [`output`] prints the responses. This crate must not know the server: it uses the wire types of
-//! `holdfast-proto`, reads audit files with `holdfast-audit` and snapshots with `holdfast_backup::file`,
+//! `holdfast-proto`, reads audit files with `holdfast-audit` and snapshots with `holdfast-backup`,
 //! and starts the server binary (`server_program`) for the commands of `holdfast_config::offline`.
 
 mod access_file;

@@ -1,9 +1,9 @@
 //! Checks which crates depend on which (`docs/internals/architecture.md`, "Layers"). The tables
 //! name crates without the prefix `holdfast-`, and include dev-dependencies.
 
-use super::{none, packages, root, text, tracked_files};
+use super::{none, packages, root, rust_files, text, tracked_files};
 use serde_json::Value;
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 /// The top-level folders with crates, lowest first. A crate uses its own folder and lower layers.
 const LAYERS: &[&[&str]] = &[
@@ -97,6 +97,24 @@ const OWNERS: &[&str] = &[
     "tonic: api client connections ctl endurance harness kms node operator peer proto server \
      tests",
     "prost: api backup bench connections ctl fuzz harness kms node peer proto server tests",
+];
+
+/// Layers inside of crates: a folder, and the names that its code must not use.
+const UNKNOWN_IN_FOLDER: &[&str] = &[
+    // The simulator runs these in one thread, with its own clock and without metrics.
+    "auth/src: holdfast_runtime::metrics holdfast_runtime::streams holdfast_runtime::traces",
+    "storage/src: holdfast_runtime::metrics holdfast_runtime::streams holdfast_runtime::traces",
+    "storage/state: holdfast_runtime::metrics holdfast_runtime::streams holdfast_runtime::traces",
+    "cluster/consensus: holdfast_runtime::metrics holdfast_runtime::streams holdfast_runtime::traces",
+    "cluster/replica: holdfast_runtime::metrics holdfast_runtime::streams holdfast_runtime::traces",
+    "runtime/src/shares: tokio prometheus",
+    "storage/backup/src/file: tokio object_store crate::continuous",
+    "cluster/peer/src/health: tokio holdfast_certs holdfast_runtime",
+    // These know only the wire format.
+    "server/api/src/json: crate::grpc holdfast_auth holdfast_consensus holdfast_state holdfast_storage",
+    "server/api/src/v2: holdfast_auth holdfast_consensus holdfast_state holdfast_storage",
+    "ctl/src/console: crate::cli crate::commands holdfast_audit holdfast_backup holdfast_config",
+    "server/node/src/bootstrap: crate::raft holdfast_consensus holdfast_replica",
 ];
 
 /// The name before the colon of each row, and the names after it.
@@ -205,6 +223,20 @@ fn only_the_listed_crates_depend_on_restricted_libraries() {
         wrong.extend(differences(library, &owners, &users.collect()));
     }
     none("OWNERS differs from the manifests", &wrong);
+}
+
+#[test]
+fn modules_do_not_use_the_layers_above_them() {
+    let (files, mut wrong) = (rust_files(), Vec::new());
+    for (folder, names) in rows(UNKNOWN_IN_FOLDER) {
+        assert!(root().join(folder).is_dir(), "{folder} does not exist");
+        for file in files.iter().filter(|file| file.starts_with(folder)) {
+            let source = fs::read_to_string(root().join(file)).unwrap();
+            let used = names.iter().filter(|name| source.contains(*name));
+            wrong.extend(used.map(|name| format!("{}: {name}", file.display())));
+        }
+    }
+    none("names that UNKNOWN_IN_FOLDER forbids", &wrong);
 }
 
 #[test]

@@ -8,6 +8,8 @@
 //! with a [`Hello`]. Before anything else, both sides check version, cluster, members, data
 //! directory, certificate and key. All resources that another member can occupy are limited
 //! (`bounds.rs`). Invalid data causes an error, never a panic.
+//!
+//! [`health`] has the rule for sick members, whose reports travel with the probes of the links.
 
 pub mod bounds;
 mod call_error;

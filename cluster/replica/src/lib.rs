@@ -1,4 +1,5 @@
 //! Connects the raft driver to the tenants' state machine, for the server and for the simulator.
+//! [`moves`] has the decisions of a tenant's move between clusters.
 //!
 //! The crate is synchronous. The time is a parameter or comes from an [`Observer`]. The user of the
 //! crate provides threads, sockets and metrics.

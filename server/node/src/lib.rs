@@ -1,5 +1,5 @@
 //! One member: the state that its request handlers share, the batches of its commands, and its part
-//! in the cluster. It runs no listener and serves no RPC.
+//! in the cluster. It runs no listener and serves no RPC. [`bootstrap`] is its first start.
 
 pub mod admission;
 pub mod audit;
