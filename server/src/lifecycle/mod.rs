@@ -78,6 +78,9 @@ pub(crate) fn run(mut config: Config) -> ExitCode {
         allow_plaintext = config.allow_plaintext,
         "starting"
     );
+    if cfg!(debug_assertions) {
+        tracing::warn!("this is a slow debug build: for real use, build with --release");
+    }
     if config.unsafe_no_fsync {
         tracing::warn!(
             "the log is not synced (--unsafe-no-fsync): a power cut loses acknowledged writes"

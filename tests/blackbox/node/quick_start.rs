@@ -101,7 +101,13 @@ fn the_printed_lines_fit_the_terminal_and_work_in_any_directory() {
         match columns {
             Some(_) => {
                 let text = quick.screen.fitting_text();
-                assert!(text.starts_with("\nHoldfast serves"), "noise in {text}");
+                let (logged, _) = text.split_once("\nHoldfast serves").unwrap();
+                // The first word is the time. A release build logs nothing.
+                let words: Vec<_> = logged.split_whitespace().skip(1).collect();
+                let warning =
+                    "warn: this is a slow debug build: for real use, build with --release";
+                let expected = if cfg!(debug_assertions) { warning } else { "" };
+                assert_eq!(words.join(" "), expected, "noise in {text}");
             }
             None => {
                 let ready = r#""msg":"ready to serve client requests""#;
