@@ -15,6 +15,6 @@ fn the_page_of_commands_is_current() {
     }
     assert!(
         fs::read_to_string(path).unwrap() == page,
-        "{path} is stale: run UPDATE_GOLDEN=1 cargo test --workspace reference"
+        "{path} is stale: run UPDATE_GOLDEN=1 cargo test reference"
     );
 }

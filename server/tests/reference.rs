@@ -27,7 +27,7 @@ fn assert_page_is_current(name: &str, page: &str) {
     }
     assert!(
         fs::read_to_string(path).unwrap() == page,
-        "{name} is stale: run UPDATE_GOLDEN=1 cargo test --workspace reference"
+        "{name} is stale: run UPDATE_GOLDEN=1 cargo test reference"
     );
 }
 

@@ -69,7 +69,7 @@ const ARROWS: &[&str] = &[
      proto simulator state storage",
     "harness: certs doubles proto",
     "simulator: auth backup consensus doubles proto replica state storage",
-    "tests: certs client config doubles harness kms proto storage",
+    "tests: certs client config doubles harness kms proto simulator storage",
     "xtask:",
 ];
 

@@ -8,13 +8,13 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
+mod builds;
 mod clients;
 mod console_styles;
 mod guards;
 mod imports;
 mod layers;
 mod pages;
-mod profiles;
 mod promises;
 mod references;
 mod security_cases;
@@ -49,17 +49,24 @@ fn root() -> PathBuf {
         .to_owned()
 }
 
-/// The packages of the workspace, from `cargo metadata`.
-fn packages() -> Vec<Value> {
+/// The output of a cargo command that only reads the manifests.
+fn cargo(arguments: &[&str]) -> String {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
         .current_dir(root())
-        .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
+        .args(arguments)
+        .args(["--offline", "--color=never"])
         .stderr(Stdio::inherit())
         .output()
         .unwrap();
-    assert!(output.status.success(), "cargo metadata failed");
-    let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(output.status.success(), "cargo {arguments:?} failed");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The packages of the workspace, from `cargo metadata`.
+fn packages() -> Vec<Value> {
+    let metadata = cargo(&["metadata", "--no-deps", "--format-version=1"]);
+    let metadata: Value = serde_json::from_str(&metadata).unwrap();
     let packages = metadata["packages"].as_array().unwrap().clone();
     assert!(packages.len() > 1, "{packages:?}");
     packages

@@ -37,7 +37,7 @@ mod tests {
         }
         assert!(
             fs::read_to_string(&file).is_ok_and(|found| found == expected),
-            "the chart's CRDs are outdated: run UPDATE_GOLDEN=1 cargo test --workspace reference"
+            "the chart's CRDs are outdated: run UPDATE_GOLDEN=1 cargo xtask test reference"
         );
     }
 }

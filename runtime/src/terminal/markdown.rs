@@ -33,6 +33,6 @@ pub fn item(markdown: &str) -> String {
 pub fn generated_page(title: &str) -> String {
     format!(
         "# {title}\n\n\
-         <!-- Made from the code. To update it: UPDATE_GOLDEN=1 cargo test --workspace reference -->\n\n"
+         <!-- Made from the code. To update it: UPDATE_GOLDEN=1 cargo test reference -->\n\n"
     )
 }

@@ -65,7 +65,7 @@ fn the_reference_page_of_metrics_is_current() {
     }
     assert!(
         fs::read_to_string(path).unwrap() == page,
-        "the page is stale: run UPDATE_GOLDEN=1 cargo test --workspace reference"
+        "the page is stale: run UPDATE_GOLDEN=1 cargo test reference"
     );
 }
 

@@ -5,7 +5,7 @@ use std::{env, fs, path::Path};
 
 const HEAD: &str = "# What a copy of a tenant contains
 
-<!-- Made from the code. To update it: UPDATE_GOLDEN=1 cargo test --workspace reference -->
+<!-- Made from the code. To update it: UPDATE_GOLDEN=1 cargo test reference -->
 
 Eight paths copy a tenant. The *etcd file* is a tenant's own snapshot, the *platform file* is that of `default` with a backup key, and
 the *archive* is the continuous backup. Audit records and the platform's settings stay with their cluster.
@@ -31,6 +31,6 @@ fn the_page_shows_the_table_of_contents() {
     }
     assert!(
         fs::read_to_string(path).unwrap() == page,
-        "the page is stale: run UPDATE_GOLDEN=1 cargo test --workspace reference"
+        "the page is stale: run UPDATE_GOLDEN=1 cargo test reference"
     );
 }

@@ -1,30 +1,52 @@
 //! Tests with several members.
 
+#[cfg(feature = "all")]
 mod audit;
+#[cfg(feature = "all")]
 mod bounds;
 pub(crate) mod catchup;
+#[cfg(feature = "all")]
 mod certificates;
+#[cfg(feature = "all")]
 mod client_certificates;
+#[cfg(feature = "all")]
 mod contacts;
+#[cfg(feature = "all")]
 mod corruption;
+#[cfg(feature = "all")]
 mod ctl;
+#[cfg(feature = "all")]
 mod discovery;
+#[cfg(feature = "all")]
 mod draining;
+#[cfg(feature = "all")]
 mod errors;
+#[cfg(feature = "all")]
 mod force;
+#[cfg(feature = "all")]
 mod health;
+#[cfg(feature = "all")]
 #[cfg(target_os = "linux")]
 mod held_apply;
 mod leases;
+#[cfg(feature = "all")]
 mod long_apply;
+#[cfg(feature = "all")]
 mod lost_data;
+#[cfg(feature = "all")]
 mod members;
 mod reads;
+#[cfg(feature = "all")]
 mod replaced_history;
+#[cfg(feature = "all")]
 mod restore;
+#[cfg(feature = "all")]
 mod settings;
+#[cfg(feature = "all")]
 mod situations;
+#[cfg(feature = "all")]
 mod start;
+#[cfg(feature = "all")]
 mod store_repair;
 #[cfg(target_os = "linux")]
 mod verdicts;

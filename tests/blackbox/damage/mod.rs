@@ -2,7 +2,9 @@
 //! others, and repairs it with a copy from another member.
 
 mod everywhere;
+#[cfg(feature = "all")]
 mod faults;
+#[cfg(feature = "all")]
 mod moves;
 mod repair;
 

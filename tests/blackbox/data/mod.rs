@@ -4,16 +4,26 @@ mod archive;
 mod fence;
 pub(crate) mod history;
 mod import;
+#[cfg(feature = "all")]
 mod interruptions;
+#[cfg(feature = "all")]
 mod large_history;
+#[cfg(feature = "all")]
 mod migrate;
+#[cfg(feature = "all")]
 mod platform;
+#[cfg(feature = "all")]
 mod point_in_time;
+#[cfg(feature = "all")]
 mod restores;
 mod rollback;
+#[cfg(feature = "all")]
 mod rollback_users;
+#[cfg(feature = "all")]
 mod stores;
+#[cfg(feature = "all")]
 mod tenants;
+#[cfg(feature = "all")]
 mod unattended;
 
 use holdfast_harness::{

@@ -1,20 +1,34 @@
 //! Tests of the real server on disks that fail, run full and lose power (`tests/support/harness/src/fault_disk`).
 
 mod audit;
+#[cfg(feature = "all")]
 mod backups;
 mod failed_sync;
+#[cfg(feature = "all")]
 mod full_disk;
+#[cfg(feature = "all")]
 mod full_members;
+#[cfg(feature = "all")]
 mod heavy_writes;
+#[cfg(feature = "all")]
 mod interrupted_start;
+#[cfg(feature = "all")]
 mod library;
+#[cfg(feature = "all")]
 mod log_growth;
+#[cfg(feature = "all")]
 mod log_search;
+#[cfg(feature = "all")]
 mod other_disk;
+#[cfg(feature = "all")]
 mod random;
+#[cfg(feature = "all")]
 pub(crate) mod reclaiming;
+#[cfg(feature = "all")]
 mod slow_receiver;
+#[cfg(feature = "all")]
 mod small_disks;
+#[cfg(feature = "all")]
 mod thin_volume;
 
 use holdfast_harness::fault_disk::FaultDisk;

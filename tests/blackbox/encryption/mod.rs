@@ -1,13 +1,21 @@
 //! Encryption at rest.
 
+#[cfg(feature = "all")]
 mod audit_hashes;
+#[cfg(feature = "all")]
 mod key_service;
+#[cfg(feature = "all")]
 mod kms_plugin;
+#[cfg(feature = "all")]
 mod members;
+#[cfg(feature = "all")]
 mod rotation;
 mod search;
+#[cfg(feature = "all")]
 mod unlocking;
+#[cfg(feature = "all")]
 mod vault;
+#[cfg(feature = "all")]
 mod wrapped_backups;
 
 use holdfast_harness::wire::{get, put, values};

@@ -3,28 +3,48 @@
 //! The expected responses are those of etcd 3.7, against which these tests also run
 //! (`HOLDFAST_TEST_SERVER`). `HOLDFAST_FULL=1` makes the floods longer.
 
+#[cfg(feature = "all")]
 mod authorization;
+#[cfg(feature = "all")]
 mod bombs;
+#[cfg(feature = "all")]
 mod checklist;
+#[cfg(feature = "all")]
 mod chromium;
 mod client;
+#[cfg(feature = "all")]
 mod credentials;
+#[cfg(feature = "all")]
 mod differential;
+#[cfg(feature = "all")]
 mod elections;
+#[cfg(feature = "all")]
 mod encoding;
+#[cfg(feature = "all")]
 mod floods;
 mod locks;
+#[cfg(feature = "all")]
 mod origins;
+#[cfg(feature = "all")]
 mod own_services;
+#[cfg(feature = "all")]
 mod paths;
+#[cfg(feature = "all")]
 mod random_requests;
+#[cfg(feature = "all")]
 mod records;
 mod requests;
+#[cfg(feature = "all")]
 mod retention;
+#[cfg(feature = "all")]
 mod shared_address;
+#[cfg(feature = "all")]
 mod streams;
+#[cfg(feature = "all")]
 mod tenants;
+#[cfg(feature = "all")]
 mod waiters;
+#[cfg(feature = "all")]
 mod websocket;
 
 use base64::{Engine, engine::general_purpose::STANDARD};

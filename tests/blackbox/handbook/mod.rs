@@ -6,6 +6,7 @@
 
 mod output;
 pub(crate) mod page;
+#[cfg(feature = "all")]
 mod procedures;
 pub(crate) mod site;
 

@@ -1,34 +1,60 @@
 //! Tenants of one server: each is an etcd of its own, chosen by the client's certificate or by the
 //! host name to which it connects.
 
+#[cfg(feature = "all")]
 mod administrators;
+#[cfg(feature = "all")]
 mod admission;
+#[cfg(feature = "all")]
 mod audit_coverage;
+#[cfg(feature = "all")]
 mod audit_floods;
+#[cfg(feature = "all")]
 mod audit_records;
+#[cfg(feature = "all")]
 mod ca_commands;
+#[cfg(feature = "all")]
 mod client_cas;
+#[cfg(feature = "all")]
 mod command_line;
+#[cfg(feature = "all")]
 mod compaction;
+#[cfg(feature = "all")]
 mod fair_shares;
+#[cfg(feature = "all")]
 mod hostnames;
+#[cfg(feature = "all")]
 mod idle;
 mod isolation;
+#[cfg(feature = "all")]
 mod large_requests;
+#[cfg(feature = "all")]
 mod leases;
+#[cfg(feature = "all")]
 mod life_cycle;
 pub(crate) mod limits;
+#[cfg(feature = "all")]
 mod login_floods;
+#[cfg(feature = "all")]
 mod long_keys;
+#[cfg(feature = "all")]
 mod long_responses;
+#[cfg(feature = "all")]
 mod metrics;
+#[cfg(feature = "all")]
 mod model;
 pub(crate) mod owners;
+#[cfg(feature = "all")]
 mod reflection;
+#[cfg(feature = "all")]
 mod resources;
+#[cfg(feature = "all")]
 mod scale;
+#[cfg(feature = "all")]
 mod shared_work;
+#[cfg(feature = "all")]
 mod slow_snapshots;
+#[cfg(feature = "all")]
 mod user_limits;
 
 use holdfast_certs::Issued;

@@ -6,12 +6,18 @@
 //! The new release is this build with the format level for tests. The old one is this build without
 //! that level, except in the suite `upgrade`, which names the real previous release.
 
+#[cfg(feature = "all")]
 mod backups;
+#[cfg(feature = "all")]
 mod catalog;
 mod finalization;
+#[cfg(feature = "all")]
 mod health;
+#[cfg(feature = "all")]
 mod moves;
+#[cfg(feature = "all")]
 mod owners;
+#[cfg(feature = "all")]
 mod under_load;
 
 use holdfast_harness::{

@@ -44,7 +44,7 @@ pub fn holdfastctl() -> PathBuf {
     env::var_os("HOLDFASTCTL_BIN").map_or_else(beside_server, PathBuf::from)
 }
 
-/// The folder of the workspace's programs, after cargo has brought them up to date. `cargo test`
+/// The folder of the server and the client, after cargo has brought them up to date. `cargo test`
 /// builds only the programs of the packages whose tests it runs.
 fn built_programs() -> &'static Path {
     static FOLDER: OnceLock<Option<PathBuf>> = OnceLock::new();
@@ -64,10 +64,9 @@ fn built_programs() -> &'static Path {
                 cargo.env_remove(name);
             }
         }
-        // With other packages than those of the test command, dependencies get other features.
         cargo
-            .current_dir(env!("CARGO_MANIFEST_DIR"))
-            .args(["build", "--quiet", "--workspace", "--bins", "--profile"])
+            .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../.."))
+            .args(["build", "--quiet", "--profile"])
             .arg(profile.unwrap_or("dev".as_ref()))
             .arg("--target-dir")
             .arg(folder.parent()?);

@@ -20,6 +20,7 @@ pub fn fails<T: std::fmt::Debug>(response: Result<T, Status>, code: Code) -> Sta
 }
 
 /// Like [`refused`], for requests through the `etcd-client` crate.
+#[cfg(feature = "all")]
 #[track_caller]
 pub fn refused_by<T: std::fmt::Debug>(
     response: Result<T, etcd_client::Error>,

@@ -27,7 +27,7 @@
 )]
 
 mod anything;
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "all", target_os = "linux"))]
 mod apply_barrier;
 mod binary;
 mod bucket;
@@ -65,7 +65,7 @@ pub mod security;
 pub mod wire;
 
 pub use anything::all_methods;
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "all", target_os = "linux"))]
 pub use apply_barrier::ApplyBarrier;
 pub use binary::{is_reference, reference_etcd, server_binary};
 pub use bucket::Bucket;
@@ -73,9 +73,9 @@ pub use calls::{Call, reason, watch_range, watch_refusal};
 pub use clock::FakeClock;
 pub use cpu::{cpu_time, put_delay};
 pub use disk::{SmallDisk, ThinDisk, copy_folder};
-pub use errors::{
-    bad_token, denied, denied_or_bad_token, fails, refused, refused_by, unidentified,
-};
+#[cfg(feature = "all")]
+pub use errors::refused_by;
+pub use errors::{bad_token, denied, denied_or_bad_token, fails, refused, unidentified};
 pub use go::go_build;
 pub use http::{HttpResponse, http_get, http_request};
 pub use log::Log;

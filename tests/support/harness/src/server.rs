@@ -157,6 +157,7 @@ impl Server {
     }
 
     /// A client of the `etcd-client` crate with a new connection.
+    #[cfg(feature = "all")]
     pub async fn client(&self) -> etcd_client::Client {
         etcd_client::Client::connect([self.endpoint()], None)
             .await

@@ -51,6 +51,7 @@ impl SharedServer {
     }
 
     /// See [`Server::client`].
+    #[cfg(feature = "all")]
     pub async fn client(&self) -> etcd_client::Client {
         etcd_client::Client::connect([self.endpoint.clone()], None)
             .await

@@ -4,13 +4,20 @@
 #![expect(clippy::print_stdout, reason = "a program for the command line")]
 
 mod nextest;
+mod packages;
 mod process;
 mod releases;
 mod suites;
 mod tools;
 
-use process::{command, run, target_dir};
-use std::{env, path::PathBuf, process::ExitCode, time::Instant};
+use packages::Packages;
+use process::{command, output, run, target_dir};
+use std::{
+    env,
+    path::PathBuf,
+    process::{Command, ExitCode},
+    time::Instant,
+};
 use suites::{Action, SUITES, Suite};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -20,6 +27,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   install            install the programs that .ci/run needs
   advisories         check the dependencies for known vulnerabilities; needs the network
   book               build the documentation in target/book, and check its links
+  build              build all programs: also the operator, the benchmark and the endurance suite
+  test [ARGUMENT...] `cargo test` for what it does not build by itself, such as all black-box tests
   tier2 [FILTER...]  run the tests of tier 2, or those whose names contain a FILTER
   list               list the long suites
   suite NAME...      run long suites: one (faults/cluster), a group (faults), or all";
@@ -41,6 +50,8 @@ fn main() -> ExitCode {
         ),
         ["advisories"] => check_advisories(),
         ["book"] => build_book(),
+        ["build"] => packages::build_programs(),
+        ["test", arguments @ ..] => extra_tests().and_then(|mut tests| run(tests.args(arguments))),
         ["tier2", filters @ ..] => run_tier_2(filters),
         ["list"] => {
             let line = |suite: &Suite| format!("{:<24}{}\n", suite.name, suite.about);
@@ -70,11 +81,41 @@ fn build_book() -> Result {
     ))
 }
 
+/// `cargo test` for the packages that it does not select by itself.
+fn extra_tests() -> Result<Command> {
+    let mut tests = command(&format!("cargo test {}", Packages::Extra.flags()));
+    tests.env("HOLDFAST_BIN", server()?);
+    Ok(tests)
+}
+
+/// Runs all parts of tier 2, also after one has failed.
 fn run_tier_2(filters: &[&str]) -> Result {
     tools::install([&tools::NEXTEST].into_iter().chain(tools::TIER_2))?;
-    run(nextest::tier_2()
-        .args(filters)
-        .env("HOLDFAST_BIN", server()?))
+    // These run in one process for each executable, so that they can share servers.
+    let mut not_ignored = extra_tests()?;
+    not_ignored.args(["--no-fail-fast", "--"]).args(filters);
+    if filters.is_empty() {
+        // Leave out what tier 1 has run.
+        let listed = output(&mut command(
+            "cargo test --test blackbox --test simulator --test tidy -- --list",
+        ))?;
+        let listed = String::from_utf8(listed)?;
+        let names = listed
+            .lines()
+            .filter_map(|line| line.strip_suffix(": test"));
+        not_ignored.arg("--exact");
+        not_ignored.args(names.flat_map(|name| ["--skip", name]));
+    }
+    let mut results = vec![run(&mut not_ignored).map_err(|_| "cargo test has failed".into())];
+    let server = server()?;
+    for packages in [Packages::Default, Packages::Extra] {
+        let mut ignored = nextest::tier_2(packages);
+        if !filters.is_empty() {
+            ignored.arg("--no-tests=warn").args(filters);
+        }
+        results.push(run(ignored.env("HOLDFAST_BIN", &server)));
+    }
+    results.into_iter().collect()
 }
 
 /// Runs all selected suites, also after one has failed.
@@ -134,6 +175,6 @@ fn server() -> Result<PathBuf> {
     if let Some(path) = env::var_os("HOLDFAST_BIN") {
         return Ok(path.into());
     }
-    run(&mut command("cargo build --workspace --bins"))?;
+    packages::build_programs()?;
     Ok(target_dir().join("debug/holdfast"))
 }

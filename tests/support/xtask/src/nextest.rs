@@ -2,15 +2,21 @@
 
 use crate::{
     Result,
+    packages::Packages,
     process::{command, output},
     suites::{Action, MANUAL_TESTS, SUITES, Tests},
     tools,
 };
 use std::process::Command;
 
-/// All ignored tests, except those of long suites and the manual ones.
-pub(crate) fn tier_2() -> Command {
-    nextest("run --no-tests=fail", "only", &tiers_1_and_2())
+/// The ignored tests of `packages`, except those of long suites and the manual ones.
+pub(crate) fn tier_2(packages: Packages) -> Command {
+    let filter = match packages {
+        // Both builds have black-box tests, and the other one has all of them.
+        Packages::Default => format!("not package(=holdfast-tests) & {}", tiers_1_and_2()),
+        Packages::Extra => tiers_1_and_2(),
+    };
+    nextest("run", packages, "only", &filter)
 }
 
 /// The ignored ones among `tests`.
@@ -33,10 +39,12 @@ pub(crate) fn of_all_tiers(tests: Tests) -> Result<Command> {
 /// would otherwise silently drop out of their suite.
 fn select(tests: Tests, ignored: &str, within: &str) -> Result<Command> {
     tools::install([&tools::NEXTEST])?;
+    let packages = Packages::containing(tests.package);
     for prefixes in tests.prefixes.split(' ') {
         let filter = format!("{} & {within}", filterset(Tests { prefixes, ..tests }));
         let mut list = nextest(
             "list --cargo-quiet --message-format=oneline",
+            packages,
             ignored,
             &filter,
         );
@@ -50,6 +58,7 @@ fn select(tests: Tests, ignored: &str, within: &str) -> Result<Command> {
     let filter = format!("{} & {within}", filterset(tests));
     Ok(nextest(
         "run --no-tests=fail --profile=long",
+        packages,
         ignored,
         &filter,
     ))
@@ -73,9 +82,8 @@ fn filterset(tests: Tests) -> String {
     format!("(package(={}) & test(/^({prefixes})/))", tests.package)
 }
 
-fn nextest(action: &str, ignored: &str, filter: &str) -> Command {
-    // With fewer packages than in tier 1, dependencies would be rebuilt with other features.
-    let mut nextest = command(&format!("cargo nextest {action} --workspace"));
+fn nextest(action: &str, packages: Packages, ignored: &str, filter: &str) -> Command {
+    let mut nextest = command(&format!("cargo nextest {action} {}", packages.flags()));
     nextest.args(["--run-ignored", ignored, "-E", filter]);
     nextest
 }

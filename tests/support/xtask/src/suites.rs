@@ -290,7 +290,7 @@ pub(crate) const SUITES: &[Suite] = &[
         name: "models",
         about: "model tests and the simulator with more random cases",
         tools: &[],
-        action: Script("cargo test --workspace --lib --test integration --test log --test runs"),
+        action: Script("cargo test --lib --test integration --test log --test simulator"),
         variable: FULL_SIZE,
     },
     Suite {
