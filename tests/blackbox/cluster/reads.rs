@@ -22,7 +22,6 @@ fn start_three() -> (Cluster, Vec<Raw>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: starts a cluster for one more case"]
 async fn every_member_reads_a_write_that_any_member_has_acknowledged() {
     let (_cluster, members) = start_three();
     for round in 0..20 {

@@ -161,7 +161,10 @@ async fn a_member_with_lossy_links_refuses_clients_if_it_is_set_to() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: waits for verdicts"]
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    ignore = "needs Linux with glibc"
+)]
 async fn a_member_whose_disk_hangs_refuses_clients_and_returns() {
     holdfast_only!();
     Box::pin(hang_each_disk(1)).await;

@@ -241,7 +241,6 @@ async fn search_cluster(is_encrypted: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: waits for a compaction of the log and for backups"]
 async fn no_file_of_a_cluster_or_its_backups_and_restores_has_plaintext() {
     holdfast_only!();
     search_cluster(true).await;
