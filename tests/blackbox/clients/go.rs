@@ -1,5 +1,5 @@
-//! Many clients of etcd's official Go library (`tests/clients/go-clients`) run during maintenance of a
-//! cluster. No watch may end, no event may be missed, and no lease may expire.
+//! Many clients of etcd's official Go library (`tests/clients/go-clients`) run during maintenance
+//! of a cluster. No watch may end, no event may be missed, and no lease may expire.
 //!
 //! The test belongs to the long suite `clients`. It runs for `HOLDFAST_FAULT_SECONDS` (60), or
 //! with `HOLDFAST_FULL=1` for ten minutes with more clients. With

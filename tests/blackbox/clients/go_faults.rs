@@ -1,8 +1,8 @@
 //! Clients of etcd's Go library have all endpoints, while one member has a bad disk or bad links.
 //!
-//! `tests/clients/go-clients` checks that no acknowledged write is lost, no read is stale, no lease expires
-//! and no watch misses an event. In addition, calls must stop failing. The fault lasts until all of
-//! that is checked. Speed is a matter for `holdfast-bench faults`.
+//! `tests/clients/go-clients` checks that no acknowledged write is lost, no read is stale, no lease
+//! expires and no watch misses an event. In addition, calls must stop failing. The fault lasts
+//! until all of that is checked. Speed is a matter for `holdfast-bench faults`.
 
 use crate::clients::go::GoClients;
 use holdfast_harness::{

@@ -1,7 +1,7 @@
 //! Kubernetes API servers in two tenants, connected with nothing but the files that `holdfastctl
-//! tenant create --out` has written. `tests/clients/kubernetes-client` uses both of them, and checks that
-//! neither notices the other, even while one compacts and while Holdfast restarts. A further
-//! API server moves from a real etcd to Holdfast, and its informer notices nothing.
+//! tenant create --out` has written. `tests/clients/kubernetes-client` uses both of them, and
+//! checks that neither notices the other, even while one compacts and while Holdfast restarts. A
+//! further API server moves from a real etcd to Holdfast, and its informer notices nothing.
 //!
 //! The test takes minutes, because it compiles a Kubernetes API server: the one for custom
 //! resources, which is a Go module that can be built on its own.

@@ -1,4 +1,5 @@
-//! Tests of the real server on disks that fail, run full and lose power (`tests/support/harness/src/fault_disk`).
+//! Tests of the real server on disks that fail, run full and lose power
+//! (`tests/support/harness/src/fault_disk`).
 
 mod audit;
 #[cfg(feature = "all")]

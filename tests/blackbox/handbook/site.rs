@@ -1,4 +1,5 @@
-//! The throw-away machines on which the commands of one page run. `tests/blackbox/handbook/scripts/site` makes them.
+//! The throw-away machines on which the commands of one page run.
+//! `tests/blackbox/handbook/scripts/site` makes them.
 
 use super::{
     output::is_as_shown,

@@ -1,4 +1,4 @@
-//! Runs all targets on the committed inputs and on mutations of them, with `cargo test` and without
+//! Runs all targets on the committed inputs and on mutations of them, in tier 2 and without
 //! libFuzzer. `HOLDFAST_FULL=1` makes more mutations.
 
 #![expect(

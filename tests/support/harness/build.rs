@@ -13,14 +13,13 @@ const SOURCES: [&str; 4] = ["clock.c", "files.c", "hooks.c", "names.c"];
 fn main() {
     println!("cargo::rerun-if-changed=fault_disk");
     println!("cargo::rerun-if-env-changed=CC");
-    println!("cargo::rustc-check-cfg=cfg(fault_disk)");
     let folder = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it"));
     let library = folder.join("fault_disk.so");
     let target = |name: &str| env::var(format!("CARGO_CFG_TARGET_{name}")).unwrap_or_default();
     let suits =
         target("OS") == "linux" && target("ENV") == "gnu" && target("POINTER_WIDTH") == "64";
     if !suits {
-        // Tests that need the library are ignored, by `cfg(not(fault_disk))`.
+        // Tests that need the library are ignored on such a target.
         println!("cargo::rustc-env=FAULT_DISK_LIBRARY=");
         return;
     }
@@ -37,6 +36,5 @@ fn main() {
         status.success(),
         "tests/support/harness/fault_disk does not compile"
     );
-    println!("cargo::rustc-cfg=fault_disk");
     println!("cargo::rustc-env=FAULT_DISK_LIBRARY={}", library.display());
 }

@@ -305,8 +305,8 @@ impl MoveSender<'_> {
         }
     }
 
-    /// Marks the tenant as moved. [`crate::moves::FollowUp`] decides later how long the old copy stays,
-    /// except at format level 1, which cannot record that.
+    /// Marks the tenant as moved. [`crate::moves::FollowUp`] decides later how long the old copy
+    /// stays, except at format level 1, which cannot record that.
     fn complete(&self) -> Result<(), MoveError> {
         let (_, last) = self.state()?;
         self.commit(MoveStep::Complete(match self.level() {

@@ -4,8 +4,8 @@
 //! charged to a path of four nested *accounts*: tenant, client class, user or source, and the pair
 //! of both. At each level, the account that has recently used the least CPU time goes first.
 //!
-//! This is start-time fair queueing, like [`holdfast_runtime::shares::FairQueue`]. It has more levels and
-//! does not hold the jobs, because the pool must skip, expire and return them.
+//! This is start-time fair queueing, like [`holdfast_runtime::shares::FairQueue`]. It has more
+//! levels and does not hold the jobs, because the pool must skip, expire and return them.
 
 use holdfast_storage::TenantId;
 use std::collections::{HashMap, HashSet};

@@ -1,5 +1,5 @@
-//! Runs etcd's Go client (`tests/clients/go-clients/latency`), whose balancer decides what an application
-//! notices of a sick member.
+//! Runs etcd's Go client (`tests/clients/go-clients/latency`), whose balancer decides what an
+//! application notices of a sick member.
 
 use anyhow::{Context, Result, ensure};
 use hdrhistogram::Histogram;

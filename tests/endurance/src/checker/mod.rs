@@ -1,8 +1,8 @@
 //! Checks what the clients of one tenant see, while they run.
 //!
-//! The rules are those of `holdfast_harness::observed::check_order`, which needs a complete history.
-//! Revisions define the order, so no search is needed. One watch of all keys supplies the history,
-//! and everything else is compared with it:
+//! The rules are those of `holdfast_harness::observed::check_order`, which needs a complete
+//! history. Revisions define the order, so no search is needed. One watch of all keys supplies the
+//! history, and everything else is compared with it:
 //!
 //! * A call is not ordered before a revision that any client had seen when the call began.
 //! * A response is that of the model at its revision, and a write has exactly the model's events.

@@ -1,4 +1,5 @@
-//! Implements the traits `Leader` and `Link` that `holdfast_replica::moves` needs, with injected faults.
+//! Implements the traits `Leader` and `Link` that `holdfast_replica::moves` needs, with injected
+//! faults.
 
 use super::cluster::Cluster;
 use super::world::World;

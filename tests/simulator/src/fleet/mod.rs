@@ -1,9 +1,10 @@
 //! Simulates two clusters that move one tenant back and forth, from one seed.
 //!
-//! The state machine, store, backup file and the crate `holdfast_replica::moves` are real. The log is
+//! The state machine, store, backup file and `holdfast_replica::moves` are real. The log is
 //! idealised, because the single-cluster simulation covers Raft: a proposal is committed, lost, or
 //! committed without a response, and a deposed leader keeps a stale state. Whenever
-//! `holdfast_replica::moves` waits for its cluster or the network, other events run inside that call.
+//! `holdfast_replica::moves` waits for its cluster or the network, other events run inside that
+//! call.
 //!
 //! Clients write, import, fence and roll back. Administrators start, finish and abort moves, also
 //! by force. Either cluster (a *side*, 0 or 1) can be lost, and restored from any of its backups.

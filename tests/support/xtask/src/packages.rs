@@ -1,8 +1,8 @@
 //! The two builds of the workspace.
 //!
 //! Cargo chooses the features of a library from all packages of one command. The operator and some
-//! tests enable features that the programs do not have. So they are built by a command of their own,
-//! and the programs under test are always those of `cargo build`.
+//! tests enable features that the programs do not have. So they are built by a command of their
+//! own, and the programs under test are always those of `cargo build`.
 
 use crate::{
     Result,

@@ -2,8 +2,8 @@
 //!
 //! A member with a slow disk or network still answers heartbeats, so Raft does not replace it. In
 //! each *round*, this module samples the latency of disks, reads and peer connections.
-//! `holdfast_peer::health` turns the samples into a *verdict*: healthy, degraded or unavailable. The last
-//! two are called *sick*. A sick member transfers its leadership and drains its clients.
+//! `holdfast_peer::health` turns the samples into a *verdict*: healthy, degraded or unavailable.
+//! The last two are called *sick*. A sick member transfers its leadership and drains its clients.
 
 mod probes;
 

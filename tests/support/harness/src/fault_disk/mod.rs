@@ -1,9 +1,9 @@
 //! Injects disk faults into the real server binary: failed syncs, failed writes, a full disk and
 //! power cuts.
 //!
-//! A library loaded with `LD_PRELOAD` (`tests/support/harness/fault_disk`) intercepts the server's file operations.
-//! It records on disk what was synced, so that the record survives a restart between a fault and
-//! the power cut.
+//! A library loaded with `LD_PRELOAD` (`tests/support/harness/fault_disk`) intercepts the server's
+//! file operations. It records on disk what was synced, so that the record survives a restart
+//! between a fault and the power cut.
 
 mod control;
 mod medium;

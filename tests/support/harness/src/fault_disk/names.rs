@@ -1,4 +1,5 @@
-//! The file names on the disk, from the recorded changes (`tests/support/harness/fault_disk/names.c`).
+//! The file names on the disk, from the recorded changes
+//! (`tests/support/harness/fault_disk/names.c`).
 
 use std::collections::BTreeMap;
 
