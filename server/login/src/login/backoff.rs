@@ -14,9 +14,9 @@
 //! exist. One exception: clients behind the address of a known source can tell from the waits that
 //! a user logged in there.
 //!
-//! Each table is bounded. Only attempts that are hashed create entries, so filling a table costs as
-//! many hashes as it has entries. A full table evicts from the tenants that have the most, and
-//! there the entries that would expire first. Eviction therefore does not help an attacker:
+//! Each table is bounded. Only attempts that these limits permit create entries, and only failures
+//! and successes keep them. A full table evicts from the tenants that have the most, and there the
+//! entries that would expire first. Eviction therefore does not help an attacker:
 //!
 //! * A pair with one failure is kept for a minute, and a pair that must wait for at least five. To
 //!   evict the latter, an attacker needs hundreds of hashes per second, each from a source that is
