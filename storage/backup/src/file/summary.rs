@@ -1,7 +1,7 @@
 //! What `snapshot status` shows.
 
 use crate::file::error::BackupError;
-use crate::file::file::{Backup, HashCheck};
+use crate::file::open::{Backup, HashCheck};
 use crate::file::progress::with_progress;
 use std::path::Path;
 
