@@ -103,6 +103,10 @@ impl Snapshot {
 }
 
 /// Rows of one tenant in revision order.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost each scan an allocation"
+)]
 pub(super) enum RowIter {
     Files(SegmentScan),
     External(ExternalRows),
