@@ -88,26 +88,11 @@ fn extra_tests() -> Result<Command> {
     Ok(tests)
 }
 
-/// Runs all parts of tier 2, also after one has failed.
+/// Runs all parts of tier 2, also after one has failed. The ignored tests are first: they mostly
+/// wait, and leave the CPU to the lints that `.ci/run` starts beside them.
 fn run_tier_2(filters: &[&str]) -> Result {
     tools::install([&tools::NEXTEST].into_iter().chain(tools::TIER_2))?;
-    // These run in one process for each executable, so that they can share servers.
-    let mut not_ignored = extra_tests()?;
-    not_ignored.args(["--no-fail-fast", "--"]).args(filters);
-    if filters.is_empty() {
-        // Leave out what tier 1 has run.
-        let listed = output(&mut command(
-            "cargo test --test blackbox --test simulator --test tidy -- --list",
-        ))?;
-        let listed = String::from_utf8(listed)?;
-        let names = listed
-            .lines()
-            .filter_map(|line| line.strip_suffix(": test"));
-        not_ignored.arg("--exact");
-        not_ignored.args(names.flat_map(|name| ["--skip", name]));
-    }
-    let mut results = vec![run(&mut not_ignored).map_err(|_| "cargo test has failed".into())];
-    let server = server()?;
+    let (server, mut results) = (server()?, Vec::new());
     for packages in [Packages::Default, Packages::Extra] {
         let mut ignored = nextest::tier_2(packages);
         if !filters.is_empty() {
@@ -115,7 +100,28 @@ fn run_tier_2(filters: &[&str]) -> Result {
         }
         results.push(run(ignored.env("HOLDFAST_BIN", &server)));
     }
+    // Unlike nextest, `cargo test` runs many tests in one process, so that they can share servers.
+    let mut others = extra_tests()?;
+    others.args(["--no-fail-fast", "--"]).args(filters);
+    if filters.is_empty() {
+        others.arg("--exact");
+        for name in selection_of_tier_1()? {
+            others.args(["--skip", &name]);
+        }
+    }
+    // The error would show the whole command, with hundreds of names.
+    results.push(run(&mut others).map_err(|_| "`cargo test` has failed in tier 2".into()));
     results.into_iter().collect()
+}
+
+/// The names of the tests that both builds have.
+fn selection_of_tier_1() -> Result<Vec<String>> {
+    let list = "cargo test --test blackbox --test simulator --test tidy -- --list";
+    let listed = String::from_utf8(output(&mut command(list))?)?;
+    let names = listed
+        .lines()
+        .filter_map(|line| line.strip_suffix(": test"));
+    Ok(names.map(str::to_owned).collect())
 }
 
 /// Runs all selected suites, also after one has failed.
