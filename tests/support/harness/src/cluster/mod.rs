@@ -395,15 +395,12 @@ impl Cluster {
     /// Like [`Self::same_hash`], in one tenant.
     pub async fn same_hash_in(&self, tenant: Tenant) -> pb::HashKvResponse {
         let first = self.client(tenant, self.running()[0], "root");
-        let revision = first.range(wire::get("a")).await.expect("a range");
-        let revision = wire::revision(&revision.header);
+        let revision = caught_up_revision(&first).await;
         let mut hashes = Vec::new();
         for index in self.running() {
             let raw = self.client(tenant, index, "root");
             // The member must also have applied the last compaction, which takes no revision.
-            raw.range(wire::get("a"))
-                .await
-                .expect("a linearizable read");
+            caught_up_revision(&raw).await;
             let hash = async || raw.hash_kv(revision).await.ok();
             let hash = eventually(PATIENCE, "a hash at the revision of the others", hash).await;
             hashes.push((index, hash));
@@ -418,6 +415,17 @@ impl Cluster {
         }
         hashes.swap_remove(0).1
     }
+}
+
+/// The revision of a linearizable read. Waits while the member is still applying a rollback that
+/// another member has completed. Any other error fails the test.
+async fn caught_up_revision(raw: &Raw) -> i64 {
+    let read = async || match raw.range(wire::get("a")).await {
+        Err(status) if status.message().contains("is being rolled back") => None,
+        response => Some(response.expect("a linearizable read")),
+    };
+    let response = eventually(PATIENCE, "the end of the rollback", read).await;
+    wire::revision(&response.header)
 }
 
 /// Waits at most 2 s for a response.
