@@ -1,4 +1,4 @@
-//! Settings of the export of traces. The traces crate checks the address.
+//! Settings of the export of traces. `holdfast_runtime::traces` checks the address.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,6 @@
 //! Moves tenants between clusters, on the thread `hf-move` (`docs/internals/moves.md`).
 //!
-//! The crate `holdfast_replica::moves` has the logic. This module gives it threads, connections and
+//! `holdfast_replica::moves` has the logic. This module gives it threads, connections and
 //! settings. The *source* is the cluster that a tenant leaves, the *target* the one that receives
 //! it, and the *fleet* all clusters that trust each other for moves.
 
