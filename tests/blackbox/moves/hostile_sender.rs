@@ -18,8 +18,6 @@ use tonic::{Code, Status};
 const IMPORT_COMMAND: u8 = 21;
 const ROWS: u8 = 2;
 const FOLLOW: u8 = 3;
-/// The last step is `ADOPT` for a source with format level 1, and `ADOPT_ALL` for level 2.
-const ADOPT: u8 = 11;
 const ADOPT_ALL: u8 = 12;
 
 fn offer(uid: u8) -> Offer {
@@ -64,8 +62,8 @@ fn state_records(auth_revision: u64) -> Step {
     import(&[step, records].concat())
 }
 
-/// Sends steps until one fails. Returns the state of the copy.
-async fn send(target: &Side, uid: u8, steps: Vec<Step>) -> Result<CopyState, Status> {
+/// Sends steps as a source at format `level`, until one fails. Returns the state of the copy.
+async fn send(target: &Side, uid: u8, level: u32, steps: Vec<Step>) -> Result<CopyState, Status> {
     let (_, port) = target.gate.urls[0].rsplit_once(':').unwrap();
     let client = Client {
         port: port.parse().unwrap(),
@@ -77,6 +75,7 @@ async fn send(target: &Side, uid: u8, steps: Vec<Step>) -> Result<CopyState, Sta
         let request = TransferRequest {
             tenant_uid: vec![uid; 16].into(),
             move_id: Bytes::copy_from_slice(&1_u128.to_be_bytes()),
+            level,
             step: Some(step),
             ..Default::default()
         };
@@ -85,12 +84,12 @@ async fn send(target: &Side, uid: u8, steps: Vec<Step>) -> Result<CopyState, Sta
     Ok(state)
 }
 
-fn whole_move(uid: u8, auth_revision: u64, last_step: u8) -> Vec<Step> {
+fn whole_move(uid: u8, auth_revision: u64) -> Vec<Step> {
     vec![
         Step::Offer(offer(uid)),
         import(&[FOLLOW, 0]),
         state_records(auth_revision),
-        import(&[last_step]),
+        import(&[ADOPT_ALL]),
         Step::Open(offer(uid)),
     ]
 }
@@ -100,29 +99,29 @@ async fn a_tenant_with_the_highest_auth_revision_never_opens_and_the_target_rest
     holdfast_only!();
     let ca = TestCa::new("fleet").unwrap();
     let mut target = Side::start(1, ClusterOptions::new(), &[&ca]).await;
-    // `honest` and `hostile` are the bytes from which the UIDs of two tenants are made.
-    for (honest, hostile, last_step, reason) in [
-        (1, 2, ADOPT, "its auth revision is 9223372036854775807"),
-        (3, 4, ADOPT_ALL, "the state records of a move are invalid"),
-    ] {
-        // This shows that the encoding is right.
-        let sent = send(&target, honest, whole_move(honest, 7, last_step)).await;
-        assert_eq!(sent.unwrap(), CopyState::Open);
+    // The UIDs of three tenants are made from these bytes.
+    let (honest, outdated, hostile) = (1, 2, 3);
+    // This shows that the encoding is right.
+    let sent = send(&target, honest, 2, whole_move(honest, 7)).await;
+    assert_eq!(sent.unwrap(), CopyState::Open);
 
-        let steps = whole_move(hostile, i64::MAX as u64, last_step);
-        let error = fails(
-            send(&target, hostile, steps).await,
-            Code::FailedPrecondition,
-        );
-        assert!(error.message().contains(reason), "{error}");
-        // After a shutdown, the member reads the copy from its store instead of its log.
-        target.cluster.terminate(0);
-        target.cluster.restart(0);
-        target.serves().await;
-        match send(&target, hostile, vec![Step::Open(offer(hostile))]).await {
-            Ok(state) => assert_eq!(state, CopyState::Following),
-            Err(error) => assert!(error.message().contains(reason), "{error}"),
-        }
-        target.run(Tenant::Inside, "put still served");
+    // A source cannot avoid the checks of level 2 by naming a lower level.
+    let sent = send(&target, outdated, 1, whole_move(outdated, 7)).await;
+    let error = fails(sent, Code::FailedPrecondition);
+    let remedy = "upgrade the source to Holdfast 0.2.0";
+    assert!(error.message().contains(remedy), "{error}");
+
+    let sent = send(&target, hostile, 2, whole_move(hostile, i64::MAX as u64)).await;
+    let error = fails(sent, Code::FailedPrecondition);
+    let reason = "the state records of a move are invalid";
+    assert!(error.message().contains(reason), "{error}");
+    // After a shutdown, the member reads the copy from its store instead of its log.
+    target.cluster.terminate(0);
+    target.cluster.restart(0);
+    target.serves().await;
+    match send(&target, hostile, 2, vec![Step::Open(offer(hostile))]).await {
+        Ok(state) => assert_eq!(state, CopyState::Following),
+        Err(error) => assert!(error.message().contains(reason), "{error}"),
     }
+    target.run(Tenant::Inside, "put still served");
 }

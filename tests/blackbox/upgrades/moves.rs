@@ -19,9 +19,7 @@ use holdfast_proto::admin::MovePhase;
 /// An upgraded cluster with the tenant, which is not finalized, and one of the old release.
 async fn new_and_old() -> (Side, Side) {
     let options = Old.with(ClusterOptions::new());
-    let (mut new, mut old) = pair_with(1, options.clone(), options).await;
-    // 0.1.0 does not tell its settings.
-    old.flags = " --accept=unknown";
+    let (mut new, old) = pair_with(1, options.clone(), options).await;
     New.roll_out(&mut new.cluster, &[0]);
     (new, old)
 }

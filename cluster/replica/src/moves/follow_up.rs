@@ -9,7 +9,6 @@ use crate::moves::leader::{Leader, Link, commit_step, find, serves};
 use crate::moves::orders::inquiry;
 use holdfast_proto::fleet::{BackupState, CopyState, TransferRequest, TransferResponse};
 use holdfast_state::{KEPT_FOR_EVER, Move, MovePhase, MoveStep, TenantRecord, TenantUid};
-use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::planted::{Defect, is_planted};
 
 /// How long the source keeps its old copy once the target's backup has the tenant. Meanwhile the
@@ -17,7 +16,7 @@ use holdfast_storage::planted::{Defect, is_planted};
 const KEPT_AFTER_BACKUP_SECS: u64 = 3_600;
 /// How long the source keeps its old copy if the target has no backup: the default grace period of
 /// a deletion.
-pub(crate) const KEPT_WITHOUT_BACKUP_SECS: u64 = 86_400;
+const KEPT_WITHOUT_BACKUP_SECS: u64 = 86_400;
 
 /// What a source can find out about a move that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +81,7 @@ impl FollowUp {
         self.problem = (!is_open).then_some(MoveProblem::LostOnTarget);
         // A removal time in the past was set by an administrator's `--grace 0s`, and is not
         // changed.
-        if until != from && from > now && leader.tenants().members().level() >= SECOND_LEVEL {
+        if until != from && from > now {
             commit_step(leader, uid, last_move.id, MoveStep::Keep { from, until })?;
         }
         Ok(())

@@ -1,15 +1,21 @@
 //! A move sends commands and records as they are, so the target needs the source's format level.
 //!
-//! Both sides check this: 0.1.0 ignores the level in a request.
+//! Both sides check this, because each can run an older release than the other.
 
 use crate::moves::error::{MoveError, refused};
-use holdfast_proto::fleet::TransferRequest;
 use holdfast_proto::fleet::transfer_request::Step;
-use holdfast_storage::level::FIRST_LEVEL;
+use holdfast_proto::fleet::{Protections, TransferRequest, TransferResponse};
+use holdfast_storage::level::SECOND_LEVEL;
 
-/// Refuses a target whose level is below the source's.
+/// Refuses a side whose level this release does not support, and a target whose level is below the
+/// source's.
 pub fn check_levels(source: u32, target: u32) -> Result<(), MoveError> {
-    let target = target.max(FIRST_LEVEL);
+    if source < SECOND_LEVEL {
+        return Err(unsupported_level("source"));
+    }
+    if target < SECOND_LEVEL {
+        return Err(unsupported_level("target"));
+    }
     if source <= target {
         return Ok(());
     }
@@ -25,5 +31,66 @@ pub(crate) fn check_request(request: &TransferRequest, target: u32) -> Result<()
     match request.step {
         None | Some(Step::DiscardSeconds(_)) => Ok(()),
         Some(_) => check_levels(request.level, target),
+    }
+}
+
+/// The protections in the target's response to a request with `wants_protections`.
+///
+/// # Errors
+/// The target's release is too old to report them.
+pub fn target_protections(response: &TransferResponse) -> Result<&Protections, MoveError> {
+    let protections = response.protections.as_ref();
+    protections.ok_or_else(|| unsupported_level("target"))
+}
+
+fn unsupported_level(side: &str) -> MoveError {
+    refused(format!(
+        "the {side} has format level 1, which this release does not support: upgrade the {side} \
+         to Holdfast 0.2.0, and run `holdfastctl upgrade finalize` there"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_side_at_level_1_or_without_a_level_is_refused_with_the_remedy() {
+        for old in [0, 1] {
+            for (source, target, side) in [(old, 2, "source"), (2, old, "target")] {
+                let error = check_levels(source, target).unwrap_err().to_string();
+                let remedy = format!("upgrade the {side} to Holdfast 0.2.0");
+                assert!(error.contains(&remedy), "{error}");
+            }
+        }
+        let response = TransferResponse::default();
+        assert_eq!(
+            target_protections(&response),
+            Err(unsupported_level("target"))
+        );
+    }
+
+    #[test]
+    fn a_target_needs_at_least_the_level_of_the_source() {
+        assert_eq!(check_levels(2, 2).and(check_levels(2, 3)), Ok(()));
+        let error = check_levels(3, 2).unwrap_err().to_string();
+        assert!(error.contains("but the target only 2"), "{error}");
+    }
+
+    #[test]
+    fn a_source_at_level_1_can_still_abort_its_move() {
+        let check = |step| {
+            let request = TransferRequest {
+                level: 1,
+                step: Some(step),
+                ..TransferRequest::default()
+            };
+            check_request(&request, 2)
+        };
+        assert_eq!(check(Step::DiscardSeconds(0)), Ok(()));
+        assert_eq!(
+            check(Step::HashState(true)),
+            Err(unsupported_level("source"))
+        );
     }
 }

@@ -21,7 +21,7 @@ mod target;
 pub use error::MoveError;
 pub use follow_up::{FollowUp, MoveProblem};
 pub use leader::{Departure, Event, Leader, Link, PendingResponse};
-pub use level::check_levels;
+pub use level::{check_levels, target_protections};
 pub use orders::{
     FORCED_WARNING, check_movable, check_quarantine, confirm_moved, forced_step, inquiry,
 };

@@ -4,8 +4,7 @@
 use crate::moves::error::{MoveError, refused, unavailable};
 use holdfast_proto::fleet::transfer_request::Step;
 use holdfast_proto::fleet::{CopyState, TransferRequest, TransferResponse};
-use holdfast_state::{Move, MovePhase, MoveStep, Refusal, ServingState, Tenant, TenantUid};
-use holdfast_storage::level::SECOND_LEVEL;
+use holdfast_state::{Move, MovePhase, MoveStep, ServingState, Tenant, TenantUid};
 use holdfast_storage::planted::{Defect, is_planted};
 
 /// How long the target remembers a discarded copy. During this time it can confirm the abort again,
@@ -29,23 +28,15 @@ pub fn check_quarantine(tenant: &Tenant) -> Result<(), MoveError> {
     }
 }
 
-/// Refuses a damaged tenant, and one whose migration a move at this format level cannot carry.
-pub fn check_movable(tenant: &Tenant, level: u32) -> Result<(), MoveError> {
+/// Refuses a tenant that is damaged, or was reset after damage.
+pub fn check_movable(tenant: &Tenant) -> Result<(), MoveError> {
     check_quarantine(tenant)?;
-    match tenant.serving.transfers().serving_state() {
-        ServingState::AwaitingRollback => Err(refused(
+    if tenant.serving.is(ServingState::AwaitingRollback) {
+        return Err(refused(
             "the tenant was reset, and must be rolled back first",
-        )),
-        ServingState::Copying | ServingState::Following | ServingState::FencedForMigration
-            if level < SECOND_LEVEL =>
-        {
-            let advice = MoveError::from(Refusal::NotFinalized(SECOND_LEVEL));
-            Err(refused(format!(
-                "the tenant would move during a migration or import, and {advice}"
-            )))
-        }
-        _ => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 /// Builds the request that asks the target for the state of its copy. Any cluster at the target's
@@ -72,7 +63,6 @@ pub fn inquiry(uid: TenantUid, last_move: &Move) -> TransferRequest {
 /// The target has the tenant.
 pub fn forced_step(
     last_move: &Move,
-    level: u32,
     response: Option<&TransferResponse>,
 ) -> Result<(MoveStep, bool), MoveError> {
     let is_aborting = last_move.phase == MovePhase::Aborting;
@@ -94,8 +84,6 @@ pub fn forced_step(
         {
             Ok((MoveStep::Reopen, false))
         }
-        // Without a confirmation, the revision should rise, which format level 1 cannot do.
-        _ if is_aborting && level < SECOND_LEVEL => Ok((MoveStep::Reopen, true)),
         _ => Ok((MoveStep::ForceOpen(last_move.phase), true)),
     }
 }

@@ -4,6 +4,7 @@
 //! begins a copy with a later id, which replaces the unopened one.
 
 use crate::moves::error::{MoveError, refused};
+use crate::moves::level::{check_levels, target_protections};
 use crate::moves::orders::inquiry;
 use crate::moves::risks::{Assessment, Risk, origin_of};
 use bytes::Bytes;
@@ -14,7 +15,6 @@ use holdfast_state::{
     Command, ImportStep, Move, RowHash, RowSteps, TenantRecord, TenantRecords, TenantUid,
     final_steps,
 };
-use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::{Row, TenantId};
 
 const NO_PLATFORM_CA: &str = "the tenant's certificates from the lost platform's CA would not \
@@ -78,6 +78,7 @@ impl SiteRestore<'_> {
 
     /// Copies a tenant, and opens it on the target.
     pub fn send(&self, tenant: &ArchivedTenant<'_>) -> Result<(), MoveError> {
+        check_levels(tenant.level, self.target.level)?;
         let result = self.transfer(tenant, self.offer(tenant)?);
         if let Err(MoveError::Refused(_)) = result {
             // If this fails, the next attempt replaces the copy.
@@ -108,11 +109,7 @@ impl SiteRestore<'_> {
     /// accepted. A backup lacks the lost cluster's settings, so they are taken to equal the
     /// target's, except for what the backup's contents show.
     fn offer(&self, tenant: &ArchivedTenant<'_>) -> Result<Offer, MoveError> {
-        let target = self
-            .target
-            .protections
-            .as_ref()
-            .ok_or_else(|| refused("the target runs Holdfast 0.1.0: upgrade it first"))?;
+        let target = target_protections(self.target)?;
         let auth = &tenant.records.auth;
         let source = Protections {
             backs_up: true,
@@ -129,7 +126,7 @@ impl SiteRestore<'_> {
             last_move: Some(Box::new(self.as_move())),
             ..tenant.record.clone()
         };
-        let mut found = Assessment::without_size(auth, &record, &source, Some(target));
+        let mut found = Assessment::without_size(auth, &record, &source, target);
         for (risk, text) in &mut found.risks {
             // The advice for a move needs a running source.
             if matches!(risk, Risk::LockOut | Risk::PlatformCa) {
@@ -148,14 +145,9 @@ impl SiteRestore<'_> {
     }
 
     fn transfer(&self, tenant: &ArchivedTenant<'_>, offer: Offer) -> Result<(), MoveError> {
-        // A move at level 1 would drop the fence of a migration.
-        let level = match tenant.other_records.is_empty() {
-            true => tenant.level,
-            false => tenant.level.max(SECOND_LEVEL),
-        };
         let run = |step| {
             let copy = (self.call)(&TransferRequest {
-                level,
+                level: tenant.level,
                 step: Some(step),
                 ..self.request(tenant.record.uid)
             })?;
@@ -194,7 +186,7 @@ impl SiteRestore<'_> {
         let mut records = tenant.other_records.clone();
         records.extend(tenant.records.encode(TenantId::DEFAULT));
         records.sort_unstable();
-        final_steps(&records, revision, level)
+        final_steps(&records, revision, tenant.level)
             .into_iter()
             .try_for_each(import)?;
         match run(Step::Open(offer))?.state() {

@@ -9,14 +9,12 @@ use holdfast_auth::AuthState;
 use holdfast_proto::fleet::{Offer, Protections};
 use holdfast_state::{Tenant, TenantLimit, TenantRecord};
 
-/// A kind of loss that an administrator must accept. The position of a variant is its bit in
-/// [`holdfast_state::Move::accepted_risks`].
+/// A kind of loss that an administrator must accept. The number of a variant is its bit in
+/// [`holdfast_state::Move::accepted_risks`]. Bit 0 is reserved, because stored moves may have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Risk {
-    /// The target runs a release that does not tell its settings.
-    Unknown,
     /// The target encrypts less.
-    Encryption,
+    Encryption = 1,
     /// The target has no audit log, or other rules for it.
     Audit,
     /// The target has no continuous backup, or does not sync its log.
@@ -39,8 +37,7 @@ pub enum Risk {
 
 impl Risk {
     /// The names for `--accept`, in the order of the variants.
-    const NAMES: [&str; 11] = [
-        "unknown",
+    const NAMES: [&str; 10] = [
         "encryption",
         "audit",
         "backup",
@@ -55,7 +52,7 @@ impl Risk {
 
     /// Its name for `--accept`.
     pub fn name(self) -> &'static str {
-        Risk::NAMES[self as usize]
+        Risk::NAMES[self as usize - 1]
     }
 
     /// The bits of the risks with these names.
@@ -65,7 +62,7 @@ impl Risk {
     pub fn parse_all(names: &[String]) -> Result<u32, MoveError> {
         names.iter().try_fold(0, |bits, name| {
             match Risk::NAMES.iter().position(|known| known == name) {
-                Some(position) => Ok(bits | 1 << position),
+                Some(position) => Ok(bits | 1 << (position + 1)),
                 None => Err(refused(format!(
                     "unknown risk {:.64}: the risks are {}",
                     name.escape_debug().to_string(),
@@ -77,7 +74,7 @@ impl Risk {
 
     /// The inverse of [`Risk::parse_all`], with commas.
     pub fn names(bits: u32) -> String {
-        let set = (0..)
+        let set = (1..)
             .zip(Risk::NAMES)
             .filter(|(position, _)| bits >> position & 1 != 0);
         Vec::from_iter(set.map(|(_, name)| name)).join(",")
@@ -107,12 +104,12 @@ pub(crate) fn is_subset<T: PartialEq>(part: &[T], whole: &[T]) -> bool {
 }
 
 impl Assessment {
-    /// Compares the clusters. `target` is `None` for 0.1.0.
+    /// Compares the clusters.
     pub fn new(
         tenant: &Tenant,
         record: &TenantRecord,
         source: &Protections,
-        target: Option<&Protections>,
+        target: &Protections,
     ) -> Assessment {
         let mut found = Assessment::without_size(&tenant.auth_copy(), record, source, target);
         found.offer.bytes = tenant.size_bytes();
@@ -125,36 +122,26 @@ impl Assessment {
         auth: &AuthState,
         record: &TenantRecord,
         source: &Protections,
-        target: Option<&Protections>,
+        target: &Protections,
     ) -> Assessment {
-        let mut risks = match target {
-            Some(target) => [
-                data_risks(source, target),
-                client_risks(auth, record, source, target),
-                limit_risks(record, source, target),
-            ]
-            .concat(),
-            None => vec![(
-                Risk::Unknown,
-                "the target runs Holdfast 0.1.0, which does not tell its settings".to_owned(),
-            )],
-        };
+        let mut risks = [
+            data_risks(source, target),
+            client_risks(auth, record, source, target),
+            limit_risks(record, source, target),
+        ]
+        .concat();
         let mut sent = record.clone();
         if record.accepts_platform_ca {
             // The tenant trusts the keys of the source's platform CAs. The holder of any other key
             // could issue a certificate for the tenant's root.
-            let (own, other) = (
-                &source.platform_ca_keys,
-                target.map(|it| &it.platform_ca_keys),
-            );
-            sent.accepts_platform_ca = other.is_some_and(|other| is_subset(other, own));
+            let (own, other) = (&source.platform_ca_keys, &target.platform_ca_keys);
+            sent.accepts_platform_ca = is_subset(other, own);
             if !sent.accepts_platform_ca && record.client_cas.is_empty() {
                 let text = "the tenant accepts only the platform's CA, and the target may trust \
                             another one, so no certificate will ever work there: its root should \
                             first give it a CA of its own with `holdfastctl tenant set-client-ca`";
                 risks.push((Risk::LockOut, text.to_owned()));
-            } else if !sent.accepts_platform_ca || other.is_some_and(|other| !is_subset(own, other))
-            {
+            } else if !sent.accepts_platform_ca || !is_subset(own, other) {
                 let text = "the target has other platform CAs, so the tenant's certificates from \
                             those of the source stop working";
                 risks.push((Risk::PlatformCa, text.to_owned()));
@@ -331,4 +318,22 @@ fn limit_risks(
     lower.sort_unstable();
     let describe = |(name, max)| (Risk::Limits, format!("the target's {name} is only {max}"));
     lower.into_iter().map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_risk_keeps_the_bit_that_moves_have_stored() {
+        for (risk, name, bit) in [
+            (Risk::Encryption, "encryption", 1 << 1),
+            (Risk::SourceBackup, "source-backup", 1 << 9),
+            (Risk::LockOut, "lock-out", 1 << 10),
+        ] {
+            assert_eq!((risk.name(), risk.bit()), (name, bit));
+            assert_eq!(Risk::parse_all(&[name.to_owned()]), Ok(bit));
+            assert_eq!(Risk::names(bit | 1), name);
+        }
+    }
 }

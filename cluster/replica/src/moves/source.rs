@@ -7,9 +7,8 @@
 //! `docs/internals/moves.md` has the phases.
 
 use crate::moves::error::{MoveError, refused, unavailable};
-use crate::moves::follow_up::KEPT_WITHOUT_BACKUP_SECS;
 use crate::moves::leader::{Event, Leader, Link, commit_step, find};
-use crate::moves::level::check_request;
+use crate::moves::level::{check_request, target_protections};
 use crate::moves::orders::{DISCARDED_KEPT_SECS, check_movable, inquiry};
 use crate::moves::risks::{Assessment, Risk};
 use holdfast_auth::{AuthChange, Caller, Revocation, bounds};
@@ -20,7 +19,6 @@ use holdfast_state::{
     ServingState, Tenant, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
-use holdfast_storage::level::FIRST_LEVEL;
 use holdfast_storage::planted::{Defect, is_planted};
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +64,7 @@ pub fn send(leader: &dyn Leader, link: &dyn Link, uid: TenantUid, id: u128) {
     {
         let result = match last.phase {
             MovePhase::Aborting => sender.confirm_abort(),
-            // A restore by 0.1.0 has left the move running.
+            // Only the cluster that began a move may continue it.
             _ if last.source_cluster != leader.cluster_id() => {
                 Err(refused("the source was restored from a backup"))
             }
@@ -121,10 +119,6 @@ impl MoveSender<'_> {
             MovePhase::Copying | MovePhase::Following | MovePhase::Fenced => Ok(last),
             _ => Err(unavailable("the move is being aborted")),
         }
-    }
-
-    fn level(&self) -> u32 {
-        self.leader.tenants().members().level()
     }
 
     /// Runs the move: copies the history, follows new writes, fences the tenant, compares both
@@ -306,13 +300,10 @@ impl MoveSender<'_> {
     }
 
     /// Marks the tenant as moved. [`crate::moves::FollowUp`] decides later how long the old copy
-    /// stays, except at format level 1, which cannot record that.
+    /// stays.
     fn complete(&self) -> Result<(), MoveError> {
         let (_, last) = self.state()?;
-        self.commit(MoveStep::Complete(match self.level() {
-            FIRST_LEVEL => self.leader.unix_now() + KEPT_WITHOUT_BACKUP_SECS,
-            _ => KEPT_FOR_EVER,
-        }))?;
+        self.commit(MoveStep::Complete(KEPT_FOR_EVER))?;
         self.leader
             .notify(&self.tenant, Event::Left(&last.target_urls));
         Ok(())
@@ -335,7 +326,7 @@ impl MoveSender<'_> {
     /// The tenant with all commands that this member has dispatched.
     fn export(&self) -> Result<Export, MoveError> {
         self.leader.linearize(self.uid)?;
-        check_movable(&self.tenant, self.level())?;
+        check_movable(&self.tenant)?;
         if self.tenant.serving.is(ServingState::RollingBack) {
             return Err(unavailable("waiting for the end of a rollback"));
         }
@@ -361,11 +352,11 @@ impl MoveSender<'_> {
             self.state()?,
             self.leader.departure(&self.tenant).protections,
         );
-        let found = Assessment::new(&self.tenant, &record, &own, target.protections.as_ref());
+        let found = Assessment::new(&self.tenant, &record, &own, target_protections(&target)?);
         // A target that has the tenant refuses in any case. The abort then leads to its report.
-        let accepted = last.accepted_risks.filter(|_| !target.serves());
-        Ok(accepted
-            .and_then(|risks| found.objection(risks))
+        let objection = found.objection(last.accepted_risks.unwrap_or(0));
+        Ok(objection
+            .filter(|_| !target.serves())
             .map_or(Ok(found.offer), Err))
     }
 
@@ -396,7 +387,7 @@ impl MoveSender<'_> {
         let (_, last) = self.state()?;
         Ok(TransferRequest {
             cluster_id: last.target_cluster,
-            level: self.level(),
+            level: self.leader.tenants().members().level(),
             step,
             ..inquiry(self.uid, &last)
         })

@@ -202,13 +202,10 @@ impl TransferCall<'_> {
     }
 
     fn import(&self, tenant: &Tenant, mut encoded: Bytes) -> Result<(), MoveError> {
-        use ImportStep::{Adopt, AdoptAll, Follow, Rows};
+        use ImportStep::{AdoptAll, Follow, Rows};
         self.leader.make_room(tenant, encoded.len() as u64)?;
-        let Ok(Some((
-            _,
-            _,
-            Command::Import(step @ (Rows { .. } | Follow { .. } | Adopt | AdoptAll)),
-        ))) = Command::decode_next(&mut encoded)
+        let Ok(Some((_, _, Command::Import(step @ (Rows { .. } | Follow { .. } | AdoptAll))))) =
+            Command::decode_next(&mut encoded)
         else {
             return Err(unreadable());
         };
@@ -248,8 +245,7 @@ impl TransferCall<'_> {
         {
             return Err(refused(
                 "the tenant accepts the platform's CA, and the source has not shown that it is \
-                 the same as here: upgrade the source, or let the tenant accept only CAs of its \
-                 own",
+                 the same as here: let the tenant accept only CAs of its own",
             ));
         }
         let copy = self.copy().map(|(_, tenant)| tenant);

@@ -11,14 +11,13 @@ use holdfast_proto::fleet::{TransferRequest, TransferResponse, transfer_request:
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_replica::moves::{
     Assessment, FORCED_WARNING, Risk, check_levels, check_movable, confirm_moved, forced_step,
-    inquiry,
+    inquiry, target_protections,
 };
 use holdfast_state::{
     Command, MOVE_TEXT_BYTES_MAX, MOVE_URLS_MAX, Move, MovePhase, MoveStep, Tenant, TenantChange,
     TenantError, TenantRecord, TenantUid,
 };
 use holdfast_storage::TenantId;
-use holdfast_storage::level::SECOND_LEVEL;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Status};
@@ -131,9 +130,8 @@ impl TenantsService<'_> {
                 _ => Ok(aborted),
             };
         }
-        // Record risks that the move has not accepted yet. A move without stored risks counts as
-        // accepting all but `SourceBackup`.
-        if accepted & !last.accepted_risks.unwrap_or(!Risk::SourceBackup.bit()) != 0 {
+        // Record risks that the move has not accepted yet.
+        if accepted & !last.accepted_risks.unwrap_or(0) != 0 {
             commit(MoveStep::Accept(accepted)).await?;
         }
         let mut response = commit(if wire.action() == Finish {
@@ -170,12 +168,7 @@ impl TenantsService<'_> {
         last: &Move,
     ) -> Result<pb::TenantMoveResponse, Status> {
         let target_state = self.query_target(record.uid, last).await;
-        let (step, is_forced) = forced_step(
-            last,
-            self.state.tenants.members().level(),
-            target_state.as_ref(),
-        )
-        .map_err(status)?;
+        let (step, is_forced) = forced_step(last, target_state.as_ref()).map_err(status)?;
         let mut response = self.commit_step(call, record.uid, last.id, step).await?;
         if is_forced {
             tracing::warn!(tenant = record.name, "{FORCED_WARNING}");
@@ -194,17 +187,14 @@ impl TenantsService<'_> {
     ) -> Result<pb::TenantMoveResponse, Status> {
         let (node, tenant) = (self.connection.node(), self.check_start(id, wire)?);
         let level = self.state.tenants.members().level();
-        check_movable(&tenant, level).map_err(status)?;
+        check_movable(&tenant).map_err(status)?;
         let mut new_move = Move {
             id: crate::moves::new_move_id(),
             source_cluster: self.identity.cluster,
             hold: wire.hold,
             reference: wire.reference.clone(),
             target_urls: wire.target_urls.clone(),
-            // Below format level 2, store the accepted risks only if they include the source's
-            // backup: the leader must learn not to wait for it.
-            accepted_risks: (level >= SECOND_LEVEL || Risk::SourceBackup.is_in(accepted))
-                .then_some(accepted),
+            accepted_risks: Some(accepted),
             ..Move::default()
         };
         let mut client = Client::new(node.fleet_tls.clone(), &new_move.target_urls);
@@ -229,7 +219,7 @@ impl TenantsService<'_> {
             &tenant,
             record,
             &source_protections,
-            target.protections.as_ref(),
+            target_protections(&target).map_err(status)?,
         );
         let mut response = pb::TenantMoveResponse::default();
         // A dry run only asks whether the target would take the tenant. A real start is refused for

@@ -34,7 +34,6 @@ pub(super) async fn move_tenant(activity: &mut Activity) -> Result<Outcome> {
 
     let mut start = format!("--to={}", target.urls(|ports| ports.fleet));
     start.extend(holds.then_some(" --hold"));
-    start.extend((!world.is_finalized()).then_some(" --accept=unknown"));
     let command = |record: &Value, flags| format!("tenant move {} {flags}", text(&record["name"]));
     let earlier = retry(|| subject.record()).await?;
     let has_started =

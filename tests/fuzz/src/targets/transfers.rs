@@ -1,8 +1,8 @@
 //! Moves, imports and rollbacks from a hostile sender. If a cluster accepts the input, it must
 //! still be able to write to the tenant, restart, and save and restore a backup.
 //!
-//! Input: the format level, and steps. Each has a kind and bytes with their length: a tenant's
-//! record, the body of a command of an import, or the state records of a move.
+//! The input is a list of steps. Each has a kind and bytes with their length: a tenant's record,
+//! the body of a command of an import, or the state records of a move.
 
 use crate::input::Input;
 use crate::seeds::long;
@@ -17,6 +17,7 @@ use holdfast_state::{
     TenantChange, TenantError, TenantMode, TenantUid, Validator,
 };
 use holdfast_storage::lease::LeaseRecord;
+use holdfast_storage::level::newest_level;
 use holdfast_storage::{Revision, Row, TenantId};
 
 const MOVED: TenantUid = TenantUid(7);
@@ -43,7 +44,7 @@ fn with_head(body: &[u8]) -> Bytes {
     let length = (body.len() + HEAD_BYTES - 4) as u32;
     [
         &length.to_le_bytes(),
-        &encoded(ImportStep::Adopt)[4..HEAD_BYTES],
+        &encoded(ImportStep::AdoptAll)[4..HEAD_BYTES],
         body,
     ]
     .concat()
@@ -76,7 +77,7 @@ fn put(key: Bytes, lease: i64) -> Command {
 
 pub(crate) fn run(data: &[u8]) -> bool {
     let mut input = Input::new(data);
-    let cluster = Cluster::new(1, 1 + u32::from(input.u8() % 2)).expect("a new cluster");
+    let cluster = Cluster::new(1).expect("a new cluster");
     cluster.create("imported", IMPORTED).expect("a new tenant");
     let mut is_accepted = !input.is_empty();
     while !input.is_empty() {
@@ -141,6 +142,7 @@ fn feed(cluster: &Cluster, kind: u8, bytes: &[u8]) -> bool {
         TransferRequest {
             tenant_uid: id.clone(),
             move_id: id,
+            level: newest_level(),
             step: Some(step),
             ..TransferRequest::default()
         },
@@ -226,8 +228,8 @@ fn input_of(kind: u8, step: ImportStep) -> Vec<u8> {
 }
 
 /// The input that moves a tenant after these commands.
-fn move_after(level: u8, commands: &[Command]) -> Vec<u8> {
-    let source = Cluster::new(2, level.into()).expect("a new cluster");
+fn move_after(commands: &[Command]) -> Vec<u8> {
+    let source = Cluster::new(2).expect("a new cluster");
     source.create("moved", MOVED).expect("a new tenant");
     let (tenant, record) = source.find(MOVED).expect("the tenant");
     for command in commands {
@@ -236,7 +238,7 @@ fn move_after(level: u8, commands: &[Command]) -> Vec<u8> {
             .expect("a valid command");
     }
     let export = source.tenants.export(&tenant).expect("an export");
-    let mut input = [vec![level - 1, OFFER], long(&record.encode())].concat();
+    let mut input = [vec![OFFER], long(&record.encode())].concat();
     let rows = export.row_steps(1).flatten().chain([ImportStep::Follow {
         compacted: export.compacted,
     }]);
@@ -318,22 +320,18 @@ pub(crate) fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         }),
     ];
     let of_client = |steps: &[ImportStep]| {
-        [1].into_iter()
-            .chain(
-                steps
-                    .iter()
-                    .flat_map(|step| input_of(CLIENT_STEP, step.clone())),
-            )
+        steps
+            .iter()
+            .flat_map(|step| input_of(CLIENT_STEP, step.clone()))
             .collect()
     };
     vec![
         ("import", of_client(&import)),
         ("rollback", of_client(&rollback.map(ImportStep::Rollback))),
-        ("move", move_after(1, &used[..5])),
-        ("move_with_fence", move_after(2, &used)),
+        ("move_with_fence", move_after(&used)),
         (
             "move_with_import",
-            move_after(2, &import.map(Command::Import)[..2]),
+            move_after(&import.map(Command::Import)[..2]),
         ),
     ]
 }

@@ -120,7 +120,6 @@ impl World {
     /// Lets both leaders work until nothing is left to do.
     fn quiesce(&self) {
         for side in [0, 1].repeat(4) {
-            self.finalize(side);
             self.upkeep(side);
             self.order(side, MoveStep::Finish);
             self.save(side);

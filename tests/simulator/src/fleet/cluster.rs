@@ -11,6 +11,7 @@ use holdfast_state::{
 };
 use holdfast_storage::backend::{StoreOptions, StoreView};
 use holdfast_storage::lease::Millis;
+use holdfast_storage::level::newest_level;
 use holdfast_storage::{Change, LogPosition, Revision, TenantId};
 use std::cell::{RefCell, RefMut};
 use std::error::Error;
@@ -29,7 +30,7 @@ pub struct Cluster {
     machine: RefCell<Machine>,
 }
 
-pub(super) fn founder() -> Member {
+fn founder() -> Member {
     Member {
         id: 1,
         name: "n1".to_owned(),
@@ -44,12 +45,12 @@ fn put_record((key, value): (Bytes, Bytes)) -> Change {
 }
 
 impl Cluster {
-    /// A new cluster at a format level.
-    pub fn new(id: u64, level: u32) -> Loaded {
+    /// A new cluster at the newest format level.
+    pub fn new(id: u64) -> Loaded {
         Cluster::load(
             id,
             FIRST_POSITION,
-            Vec::from_iter(level_record(level).map(put_record)),
+            Vec::from_iter(level_record(newest_level()).map(put_record)),
         )
     }
 

@@ -3,14 +3,13 @@
 //! `side` is the number of a cluster, 0 or 1. A side's *lineage* identifies the history of its copy
 //! of the tenant. Two sides with the same lineage must never both accept writes.
 
-use super::cluster::{Cluster, founder};
+use super::cluster::Cluster;
 use super::member::Member;
 use super::world::{NAME, SavedBackup, UID, World};
 use holdfast_auth::Caller;
 use holdfast_replica::moves::{FollowUp, MoveProblem, Risk, forced_step, inquiry};
 use holdfast_state::{Command, Move, MovePhase, MoveStep, TenantChange};
 use holdfast_storage::TenantId;
-use holdfast_storage::level::SECOND_LEVEL;
 use std::error::Error;
 use std::rc::Rc;
 
@@ -40,12 +39,11 @@ impl World {
                 let delayed = self.side(side).delayed.pop();
                 drop(delayed.map(|request| self.call(side, request)));
             }
-            182..187 => {
+            182..188 => {
                 if let Some(old) = self.cluster(side) {
                     self.replace(side, old.restarted());
                 }
             }
-            187 => self.finalize(side),
             188 | 189 => {
                 self.trace(side, || "is lost".to_owned());
                 self.side(side).leader = None;
@@ -180,16 +178,6 @@ impl World {
         }
     }
 
-    /// Raises the format level of a side to 2.
-    pub(super) fn finalize(&self, side: usize) {
-        drop(self.apply(
-            side,
-            TenantId::DEFAULT,
-            &Caller::Server,
-            &founder().publish_level(SECOND_LEVEL),
-        ));
-    }
-
     /// `tenant delete --force --grace 0s`.
     pub(super) fn delete(&self, side: usize) {
         self.order(side, MoveStep::Abort("ordered".to_owned()));
@@ -220,12 +208,11 @@ impl World {
             return;
         };
         let risks = u32::from(skips_backup) * Risk::SourceBackup.bit();
-        let accepted_risks = (source.tenants.members().level() >= SECOND_LEVEL).then_some(risks);
         let new = Move {
             source_cluster: source.id,
             target_cluster: target.id,
             hold,
-            accepted_risks,
+            accepted_risks: Some(risks),
             ..Move::default()
         };
         self.order_for(
@@ -239,17 +226,11 @@ impl World {
     pub(super) fn force(&self, side: usize) {
         self.order(side, MoveStep::Abort("forced".to_owned()));
         let is_closed = |last: &Move| matches!(last.phase, MovePhase::Aborting | MovePhase::Moved);
-        let Some((cluster, last)) = self
-            .cluster(side)
-            .zip(self.last_move(side).filter(is_closed))
-        else {
+        let Some(last) = self.last_move(side).filter(is_closed) else {
             return;
         };
-        let (response, level) = (
-            self.call(1 - side, inquiry(UID, &last)).ok(),
-            cluster.tenants.members().level(),
-        );
-        let Ok((step, warns)) = forced_step(&last, level, response.as_ref()) else {
+        let response = self.call(1 - side, inquiry(UID, &last)).ok();
+        let Ok((step, warns)) = forced_step(&last, response.as_ref()) else {
             return;
         };
         self.require(
@@ -271,7 +252,7 @@ impl World {
             self.side(side).lineage = lineage;
         } else if warns {
             self.counters.borrow_mut().forced_aborts += 1;
-            let is_exempt = level < SECOND_LEVEL || tenant.serving.transfers().import.is_some();
+            let is_exempt = tenant.serving.transfers().import.is_some();
             self.require(
                 is_exempt || tenant.compacted() > revision + 1_000_000,
                 "a forced abort repeats revisions that the target may have used",

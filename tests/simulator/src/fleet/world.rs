@@ -96,10 +96,9 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, traces: bool) -> World {
         let mut random = Random::new(seed);
-        let level = if random.percent(15) { 1 } else { 2 };
         let sides = [1, 2].map(|id| {
             RefCell::new(Side {
-                leader: Cluster::new(id, level).ok().map(Rc::new),
+                leader: Cluster::new(id).ok().map(Rc::new),
                 has_continuous_backup: random.percent(80),
                 ..Side::default()
             })
