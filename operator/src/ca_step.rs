@@ -34,8 +34,8 @@ impl CaStep {
         CaStep(generation.saturating_sub(1) * STEPS_PER_GENERATION)
     }
 
-    /// Secrets of 0.1.0 have no entry, and are at the first step. `kubectl apply` of such a Secret
-    /// keeps a newer entry, so the entry counts only for the keys with which it was written.
+    /// A Secret without the entry is at the first step. `kubectl apply` of such a Secret keeps a
+    /// newer entry, so the entry counts only for the keys with which it was written.
     pub(crate) fn of(secret: &Secret) -> CaStep {
         let entry = text(secret, ENTRY).unwrap_or_default();
         let number = entry.strip_suffix(&keys_suffix(secret));

@@ -179,9 +179,8 @@ async fn control(client: Client, settings: Settings, metrics: Metrics) -> &'stat
     };
     let bound_tenants = |cluster: &str| fleet.bound_tenants(cluster);
     let tenants_without = |cas: &str| fleet.tenants_without(cas);
-    let has_bindings = |cluster: &_| fleet.has_bindings(cluster);
     tokio::select! {
-        () = cluster::run(context.clone(), bound_tenants, tenants_without, has_bindings) => {}
+        () = cluster::run(context.clone(), bound_tenants, tenants_without) => {}
         () = tenant::run(fleet.clone()) => {}
         () = moves::run(fleet.clone()) => {}
         () = fleet_cas::keep_current(&context) => {}

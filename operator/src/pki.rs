@@ -49,7 +49,7 @@ impl FleetCas {
 }
 
 /// The fleet key is derived from the first fleet CA, and stored when that CA is replaced. So every
-/// copy of the Secret gives the same key, even one that was exported from 0.1.0.
+/// copy of the Secret gives the same key, even one without the stored entry.
 fn fleet_key(secret: &Secret) -> Result<String> {
     if CaStep::of(secret) > CaStep(0) {
         return Ok(text(secret, FLEET_KEY_ENTRY)?.to_owned());

@@ -126,17 +126,15 @@ is_in() { field ".status.cluster == \"$2\"" tenant "$1" -n apps; }
 
 # order_move TENANT TARGET [FIELDS]: sets $move. The cluster `second` has no backup.
 order_move() {
-    local accept='accept: [backup],'
-    [[ $release == current ]] || accept= # 0.1.0 lacks the field.
     move=tenantmove/$1-$SRANDOM
-    apply TenantMove holdfast "${move#*/}" "tenant: {namespace: apps, name: $1}, targetCluster: $2, $accept ${3:-}"
+    apply TenantMove holdfast "${move#*/}" "tenant: {namespace: apps, name: $1}, targetCluster: $2, accept: [backup], ${3:-}"
 }
 await_phase() { eventually prints "^($1)\$" field .status.phase "$move"; }
 # Waits until the tenant's Service leads only to this cluster.
 await_route() {
     eventually is_in "$1" "$2"
     eventually field "[.items[].endpoints[]?.targetRef.name] | sort == [\"$2-\(range(3))\"]" \
-        endpointslices -l "kubernetes.io/service-name=$(field '.status | .serviceName // .tenantName' tenant "$1" -n apps)"
+        endpointslices -l "kubernetes.io/service-name=$(field .status.serviceName tenant "$1" -n apps)"
 }
 
 # Prints the blocks of these pages that are marked for tests/operator/run.

@@ -10,8 +10,6 @@ use std::collections::BTreeMap;
 
 /// The maximum number of members of a cluster.
 pub(crate) const MEMBERS_MAX: u32 = 7;
-/// The format level from which a cluster stores each tenant's binding, as its owner.
-pub(crate) const OWNER_LEVEL: u32 = 2;
 /// The condition of a cluster that has a quorum.
 pub(crate) const AVAILABLE: &str = "Available";
 /// The `serviceType` of a load balancer that has the cluster's `service.internalAnnotations`.
@@ -295,7 +293,7 @@ pub(crate) struct PodOptions {
     /// As in a pod.
     pub(crate) affinity: Object,
     /// Whether each member needs a node of its own. Set false for a trial with fewer nodes than
-    /// members. The default is true, except in clusters that release 0.1.0 has founded.
+    /// members. The default is true, except in a cluster that already runs without this rule.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) distinct_nodes: Option<bool>,
     /// As in a pod. By default, members must be spread over nodes, and should be over zones.
@@ -374,11 +372,9 @@ impl HoldfastCluster {
         conditions.find(|condition| condition.type_ == kind && condition.status == "True")
     }
 
-    /// The last observed format level, or else the first.
+    /// The last observed format level, or 0 if none was observed.
     pub(crate) fn format_level(&self) -> u32 {
-        self.status
-            .as_ref()
-            .map_or(1, |status| status.format_level.max(1))
+        self.status.as_ref().map_or(0, |status| status.format_level)
     }
 }
 

@@ -9,7 +9,6 @@ use super::{
     secrets,
     step::{ClusterView, ProcessState},
 };
-use crate::api::cluster::OWNER_LEVEL;
 use crate::ca_step::{CaPhase, CaStep};
 use crate::error::{Error, Result};
 use crate::keyring::{RECOVERY_SECRET, RecoverySecret};
@@ -135,9 +134,6 @@ impl Reconciliation<'_> {
         } else if !self.is_backed_up() {
             Err(not_backed_up())
         } else {
-            let level = self.cluster.format_level();
-            let was_recoverable = status::is_true(&self.status.conditions, RECOVERABLE);
-            check_bindings(level, self.has_bindings, was_recoverable)?;
             Ok("the recovery secret and the backup suffice to restore this cluster".to_owned())
         }
     }
@@ -193,22 +189,6 @@ fn not_backed_up() -> Error {
     Error::blocked("NotBackedUp", "see the condition BackedUp")
 }
 
-/// Fails while only Secrets have some bindings. The operator stores them in the cluster some time
-/// after the finalization. After its own restart, it does not know at first whether it has done so.
-fn check_bindings(level: u32, has_bindings: Option<bool>, was_recoverable: bool) -> Result<()> {
-    let (reason, event) = if level < OWNER_LEVEL {
-        ("NotFinalized", "the upgrade is finalized")
-    } else if !has_bindings.unwrap_or(was_recoverable) {
-        ("AwaitingBindings", "the cluster has stored them all")
-    } else {
-        return Ok(());
-    };
-    let message = format!(
-        "the backup lacks the Tenants' bindings until {event}: keep a copy of their Secrets"
-    );
-    Err(Error::blocked(reason, message))
-}
-
 /// The condition `CAsCurrent`. `tenants` are those whose Secrets lack the present server CAs.
 fn ca_progress(
     step: CaStep,
@@ -259,20 +239,6 @@ fn ca_progress(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_finalized_cluster_is_recoverable_only_when_it_has_all_bindings() {
-        let reason = |level, has_bindings, was_recoverable| {
-            check_bindings(level, has_bindings, was_recoverable)
-                .map_or_else(|it| it.reason(), |()| "")
-        };
-        assert_eq!(reason(1, Some(false), false), "NotFinalized");
-        assert_eq!(reason(2, Some(false), false), "AwaitingBindings");
-        assert_eq!(reason(2, Some(false), true), "AwaitingBindings");
-        assert_eq!(reason(2, Some(true), false), "");
-        assert_eq!(reason(2, None, false), "AwaitingBindings");
-        assert_eq!(reason(2, None, true), "");
-    }
 
     #[test]
     fn clients_are_asked_to_reload_only_when_members_and_secrets_have_the_new_cas() {

@@ -21,6 +21,7 @@ mod resources;
 mod secrets;
 mod spread;
 mod step;
+mod supported_level;
 mod upgrade;
 
 use crate::api::cluster::{AVAILABLE, HoldfastCluster, HoldfastClusterStatus};
@@ -44,14 +45,24 @@ use step::{ClusterView, Step};
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const BUSY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Why the operator changes no member of a cluster, for the condition `Ready`.
+#[derive(Debug, PartialEq)]
+struct Pause {
+    reason: &'static str,
+    message: &'static str,
+}
+
+const PAUSED: Pause = Pause {
+    reason: "Paused",
+    message: "the operator changes no member until you remove spec.paused",
+};
+
 /// `bound_tenants` counts the tenants that are in a cluster or moving to it.
 /// `tenants_without` names the Tenants whose Secrets lack a bundle of server CAs.
-/// `has_bindings` says whether a cluster has the bindings of all its tenants, if that is known.
 pub(crate) async fn run(
     context: Arc<Context>,
     bound_tenants: impl Fn(&str) -> usize,
     tenants_without: impl Fn(&str) -> Vec<String>,
-    has_bindings: impl Fn(&HoldfastCluster) -> Option<bool>,
 ) {
     let clusters = Api::<Checked<HoldfastCluster>>::all(context.client.clone());
     let labelled = watcher::Config::default().labels(CLUSTER_LABEL);
@@ -65,8 +76,7 @@ pub(crate) async fn run(
     controller::run(watches, context.clone(), READY, |cached| {
         let tenants = bound_tenants(&cached.name_any());
         let without_cas = tenants_without(&context.cas().server_bundle);
-        let has_bindings = has_bindings(&cached);
-        reconcile(context.clone(), cached, tenants, without_cas, has_bindings)
+        reconcile(context.clone(), cached, tenants, without_cas)
     })
     .await;
 }
@@ -76,7 +86,6 @@ async fn reconcile(
     cached: Arc<HoldfastCluster>,
     tenants: usize,
     tenants_without_cas: Vec<String>,
-    has_bindings: Option<bool>,
 ) -> Result<Action> {
     let namespace = &context.settings.namespace;
     if cached.metadata.namespace.as_ref() != Some(namespace) {
@@ -106,7 +115,6 @@ async fn reconcile(
         status: cluster.status.clone().unwrap_or_default(),
         tenants_left: 0,
         tenants_without_cas,
-        has_bindings,
     };
     let inventory = Inventory::read(&context, &cluster.name_any()).await?;
     if is_deleted && !cluster.spec.paused {
@@ -119,11 +127,16 @@ async fn reconcile(
             return Box::pin(finalize(&context, &cluster, &inventory)).await;
         }
     }
-    let result = match cluster.spec.paused {
-        true => Box::pin(pass.observe_paused(&inventory)).await,
-        false => Box::pin(pass.converge(&inventory)).await,
+    let pause = if cluster.spec.paused {
+        Some(PAUSED)
+    } else {
+        Box::pin(pass.check_level(&inventory)).await
     };
-    if cluster.spec.paused || matches!(result, Err(Error::Blocked { .. })) {
+    let result = match &pause {
+        Some(pause) => Box::pin(pass.observe_paused(&inventory, pause)).await,
+        None => Box::pin(pass.converge(&inventory)).await,
+    };
+    if pause.is_some() || matches!(result, Err(Error::Blocked { .. })) {
         pass.set_keys_unchecked();
     }
     match &result {
@@ -168,8 +181,6 @@ struct Reconciliation<'a> {
     tenants_left: usize,
     /// The Tenants of the fleet whose Secrets lack the present server CAs.
     tenants_without_cas: Vec<String>,
-    /// Whether the cluster has the bindings of all its tenants, if that is known.
-    has_bindings: Option<bool>,
 }
 
 impl Reconciliation<'_> {
@@ -260,10 +271,9 @@ impl Reconciliation<'_> {
 
     /// Reports the state of a paused cluster. Its record, certificates and Services are still
     /// maintained, so that a forgotten pause causes no outage.
-    async fn observe_paused(&mut self, inventory: &Inventory) -> Result<Action> {
+    async fn observe_paused(&mut self, inventory: &Inventory, pause: &Pause) -> Result<Action> {
         let (context, cluster) = (self.context, self.cluster);
-        let mut parts =
-            vec!["the operator changes no member until you remove spec.paused".to_owned()];
+        let mut parts = vec![pause.message.to_owned()];
         let stored = BootstrapRecord::load(context, &inventory.cluster).await?;
         let serial = resources::record_serial(context, &inventory.cluster).await?;
         let count = inventory.ordinal_count();
@@ -274,9 +284,13 @@ impl Reconciliation<'_> {
             self.follow_pods(&mut record, inventory).await?;
             let renewed = secrets::ensure_certificates(context, cluster).await;
             let applied = resources::apply_services(context, cluster, record.replicas).await;
-            let (view, _) = inventory
+            let (mut view, _) = inventory
                 .observe(context, &cluster.spec, &record, None)
                 .await?;
+            // The template of a paused cluster is not known.
+            for slot in &mut view.slots {
+                slot.is_outdated = false;
+            }
             self.set_observed(&view);
             self.set_backed_up(&view).await;
             self.set_spread(inventory, &view).await;
@@ -285,12 +299,12 @@ impl Reconciliation<'_> {
         } else {
             self.set_observed(&ClusterView::default());
         }
-        self.set_ready("Paused", &parts.join("; "), true).await;
+        self.set_ready(pause.reason, &parts.join("; "), true).await;
         Ok(Action::requeue(IDLE_POLL_INTERVAL))
     }
 
-    /// Completes the record from the pods. It may be of 0.1.0, or restored from an old copy, whose
-    /// lower number of pods would stop members.
+    /// Completes the record from the pods. It may be restored from an old copy, whose lower number
+    /// of pods would stop members.
     async fn follow_pods(&self, record: &mut BootstrapRecord, inventory: &Inventory) -> Result<()> {
         let before = record.clone();
         let default = spread::distinct_by_default(record.is_founded, &inventory.pods);

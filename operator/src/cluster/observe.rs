@@ -119,8 +119,6 @@ impl Inventory {
         for (ordinal, (response, report)) in (0..).zip(&probes) {
             let url = names::peer_url(&names::pod(&self.cluster, ordinal), &context.settings);
             let mut slot = self.slot(ordinal, cluster_id, revision);
-            // The template of a paused cluster is not known.
-            slot.is_outdated &= !spec.paused;
             if let Some(report) = report {
                 apply_report(&mut slot, report);
             }

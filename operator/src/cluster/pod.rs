@@ -259,8 +259,8 @@ fn server(
         &mut container["env"],
         client.map(|(name, value)| json!({"name": name, "value": value})),
     );
-    // A degraded member may refuse clients, because the Services lead them to the others. This is a
-    // variable, because 0.1.0 would reject an unknown flag.
+    // A degraded member may refuse clients, because the Services lead them to the others. Existing
+    // pods have this as a variable, so a change to a flag would restart all members.
     if !cluster
         .spec
         .settings

@@ -10,11 +10,11 @@ use crate::checked::Checked;
 use crate::error::Result;
 use crate::status::{self, EventType, READY, set_condition};
 use holdfast_client::Client;
-use holdfast_proto::admin::{FinalizeUpgradeRequest, UpgradeStatusRequest, UpgradeStatusResponse};
+use holdfast_proto::admin::{FinalizeUpgradeRequest, UpgradeStatusRequest};
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::{ResourceExt, api::ListParams};
 use std::time::Duration;
-use tonic::Code;
 
 /// The type of the condition, and its reason if it holds.
 const FINALIZED: &str = "Finalized";
@@ -80,7 +80,7 @@ impl ImageHistory {
 }
 
 impl Reconciliation<'_> {
-    fn wanted_image(&self) -> &String {
+    pub(super) fn wanted_image(&self) -> &String {
         self.cluster
             .spec
             .image
@@ -100,12 +100,8 @@ impl Reconciliation<'_> {
         }
         let images = &mut record.images;
         if images.current.is_empty() && record.is_founded {
-            // Derive the history from the pods. The record was lost, or is of 0.1.0.
-            let specs = inventory.pods.iter().filter_map(|pod| pod.spec.as_ref());
-            let servers = specs
-                .flat_map(|spec| &spec.containers)
-                .filter(|it| it.name == names::CONTAINER);
-            let running = Vec::from_iter(servers.filter_map(|it| it.image.clone()));
+            // The record was lost, so derive the history from the pods.
+            let running = Vec::from_iter(inventory.pods.iter().filter_map(server_image).cloned());
             images.healthy = running
                 .iter()
                 .find(|it| *it != wanted)
@@ -200,15 +196,7 @@ impl Reconciliation<'_> {
         view: &ClusterView,
         client: &Client,
     ) -> Result<(&'static str, String)> {
-        let found = match client.upgrade_status(&UpgradeStatusRequest {}).await {
-            // The members run 0.1.0.
-            Err(error) if error.code() == Code::Unimplemented => UpgradeStatusResponse {
-                level: 1,
-                target_level: 1,
-                ..UpgradeStatusResponse::default()
-            },
-            result => result?,
-        };
+        let found = client.upgrade_status(&UpgradeStatusRequest {}).await?;
         self.status.format_level = found.level;
         let (level, options) = (found.target_level, &self.cluster.spec.upgrade);
         let done = format!("the cluster has format level {level}");
@@ -244,6 +232,13 @@ impl Reconciliation<'_> {
         .await;
         Ok((FINALIZED, done))
     }
+}
+
+/// The image of the container that runs the server.
+pub(super) fn server_image(pod: &Pod) -> Option<&String> {
+    let mut containers = pod.spec.as_ref()?.containers.iter();
+    let server = containers.find(|it| it.name == names::CONTAINER)?;
+    server.image.as_ref()
 }
 
 /// How long all members have been healthy. The age of their processes counts, too, because one may

@@ -64,7 +64,7 @@ pub(super) async fn reconcile(fleet: &Fleet, cached: &TenantMove) -> Result<Acti
         fleet.save(binding).await?;
     }
     finalizer::set(&api, &mut object, false).await?;
-    // The move was withdrawn before it began, or has run under 0.1.0.
+    // The move was withdrawn before it began.
     if let (Some(binding), Some(order)) = (&mut binding, order(&object))
         && object.metadata.deletion_timestamp.is_none()
         && binding.ownership.move_target(&order).is_none()

@@ -31,7 +31,8 @@ pub(crate) struct Binding {
     /// The Secret that caches the binding.
     #[serde(default)]
     pub(crate) secret_name: String,
-    /// False for a tenant that 0.1.0 has created, whose Service is named like the tenant.
+    /// If false, the Service is named like the tenant. New bindings have true, and stored ones keep
+    /// their value, because clients know the address.
     #[serde(default)]
     pub(crate) has_derived_address: bool,
     #[serde(flatten)]
@@ -290,7 +291,7 @@ pub(crate) fn digest(text: &str) -> String {
 }
 
 /// The name of a new tenant's Service: `tenant--NAMESPACE--NAME`, or with a digest if that would be
-/// ambiguous or no DNS label. No name of 0.1.0 begins with `tenant--`.
+/// ambiguous or no DNS label. No tenant's name begins with `tenant--`.
 pub(super) fn derived_name(namespace: &str, name: &str) -> String {
     let readable = format!("tenant--{namespace}--{name}");
     if readable.len() > DNS_LABEL_MAX_BYTES || namespace.contains("--") || name.contains('.') {

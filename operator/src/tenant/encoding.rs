@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_binding_of_0_1_0_keeps_its_secret_address_and_ca() {
+    fn a_binding_without_the_optional_fields_keeps_its_secret_address_and_ca() {
         let json = r#"{"namespace":"a","namespaceUid":"1","name":"b",
             "tenantName":"tenant-a-b-0000000000000001","cluster":"main","uid":"7",
             "reserved":{"bytes":1,"connections":2},"namespaceLabels":{},"clusterSelector":{},

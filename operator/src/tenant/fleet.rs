@@ -53,8 +53,6 @@ pub(super) struct Platform {
 pub(super) struct Listing {
     pub(super) availability: Availability,
     pub(super) tenants: BTreeMap<String, ListedTenant>,
-    /// Whether the cluster could store owners, and each of its tenants with a binding had one.
-    pub(super) has_bindings: bool,
 }
 
 pub(super) struct ListedTenant {
@@ -138,7 +136,7 @@ impl Fleet {
         if let Some(known) = known {
             self.saved.lock().remove(&name);
             self.save(&known).await?;
-            // 0.1.0 has stored a binding under another name when it was rebound.
+            // A copy under another name would bring the binding back after its removal.
             if known.secret_name != listed.secret_name {
                 objects::delete(&api, &listed.secret_name).await?;
             }
@@ -228,12 +226,6 @@ impl Fleet {
             .available_cluster(cluster)
             .is_ok_and(|it| !self.is_listed(&it));
         self.known_tenants(cluster).max(is_unknown.into())
-    }
-
-    /// Whether a cluster has the bindings of all its tenants. `None` until it is listed.
-    pub(crate) fn has_bindings(&self, cluster: &HoldfastCluster) -> Option<bool> {
-        let has_bindings = self.listings.lock().get(&cluster.name_any())?.has_bindings;
-        self.is_listed(cluster).then_some(has_bindings)
     }
 
     /// Whether another tenant has the same address, until a Tenant chooses between them.
@@ -371,8 +363,8 @@ impl Fleet {
         found.map(|(cluster, _)| cluster.clone()).collect()
     }
 
-    /// The listed tenants that seem to be those of this Tenant. At format level 1, only the name
-    /// tells.
+    /// The listed tenants that seem to be those of this Tenant. A tenant without an owner is
+    /// recognised by its name.
     pub(super) fn listed_tenants_of(&self, namespace: &str, name: &str) -> Vec<String> {
         let (path, prefix) = (
             format!("{namespace}/{name}"),

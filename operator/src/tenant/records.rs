@@ -3,9 +3,7 @@
 use super::binding::Binding;
 use super::encoding;
 use super::fleet::{Fleet, now_unix};
-use crate::api::cluster::OWNER_LEVEL;
 use crate::error::{Error, Result};
-use holdfast_client::ErrorKind;
 use holdfast_proto::admin::{self as pb, MovePhase};
 use kube::ResourceExt;
 use tonic::Code;
@@ -129,25 +127,24 @@ impl Fleet {
         Ok(copies)
     }
 
-    /// Stores a binding whose ownership has changed: first in the record, if that can take it.
+    /// Stores a binding whose ownership has changed: first in the record, if that is present.
     pub(crate) async fn commit(&self, binding: &Binding) -> Result<()> {
         let record = self.record(&binding.cluster, binding).await?;
         if let Some(record) = record.filter(is_present) {
-            let owner = encoding::to_owner(&self.context, binding, &record)?;
+            let request = pb::TenantUpdateRequest {
+                owner: Some(encoding::to_owner(&self.context, binding, &record)?),
+                name: record.name,
+                ..Default::default()
+            };
             let client = self.context.cluster_client(&binding.cluster).await?;
-            match client.tenant_set_owner(&record.name, owner).await {
-                Err(error) if error.kind() == ErrorKind::NotFinalized => {}
-                result => drop(result?),
-            }
+            client.tenant_update(&request).await?;
         }
         self.save(binding).await
     }
 
-    /// Whether the record could have the binding as its owner, but has none or another.
+    /// Whether the record has no owner, or another one than this binding.
     pub(super) fn owner_differs(&self, binding: &Binding, record: &pb::Tenant) -> bool {
-        let cluster = self.cluster(&binding.cluster);
-        (record.owner.is_some() || cluster.is_ok_and(|it| it.format_level() >= OWNER_LEVEL))
-            && encoding::from_record(&self.context, record) != Some(encoding::durable_part(binding))
+        encoding::from_record(&self.context, record) != Some(encoding::durable_part(binding))
     }
 }
 

@@ -4,7 +4,7 @@
 use super::binding::{Binding, TENANT_LABEL};
 use super::fleet::{Fleet, ListedTenant, Listing, Platform, availability, now_unix};
 use super::{bind, encoding, placement, provision, records, restore, service};
-use crate::api::cluster::{HoldfastCluster, OWNER_LEVEL};
+use crate::api::cluster::HoldfastCluster;
 use crate::error::{Error, Result};
 use crate::objects::{self, Object};
 use crate::roster;
@@ -153,13 +153,11 @@ async fn list(
         ..Default::default()
     };
     let mut tenants = BTreeMap::new();
-    let mut has_bindings = cluster.format_level() >= OWNER_LEVEL;
     loop {
         let page = client.tenant_list(&request).await?;
         for record in &page.tenants {
             request.after.clone_from(&record.name);
             let known = fleet.bindings.lock().get(&record.name).cloned();
-            let is_bound = known.as_ref().is_some_and(|it| it.cluster == name);
             match known {
                 None => rebuild(fleet, &name, record).await?,
                 Some(binding) if binding.cluster == name && agrees(fleet, &binding, record) => {
@@ -170,9 +168,6 @@ async fn list(
             let is_present = records::is_present(record);
             if (is_present || records::is_elsewhere(record)) && !records::is_unused(record) {
                 let owner = record.owner.as_ref().map(|owner| owner.name.clone());
-                if is_bound && is_present && owner.is_none() {
-                    has_bindings = false;
-                }
                 tenants.insert(record.name.clone(), ListedTenant { owner, is_present });
             }
         }
@@ -183,7 +178,6 @@ async fn list(
     let listing = Listing {
         availability: availability(cluster),
         tenants,
-        has_bindings,
     };
     fleet.listings.lock().insert(name, listing);
     Ok(())

@@ -68,10 +68,7 @@ pub(super) fn decide(bindings: &[Binding], wishes: Wishes<'_>) -> Decision {
     let is_settled = |it: &Binding| {
         it.ownership.is_set_aside
             || wishes.start_empty.contains(&&*it.id())
-            || own.is_some_and(|own| {
-                // 0.1.0 has started empty beside released tenants, without recording that.
-                it.is_deleted() || (it.is_released && !bindings[own].has_derived_address)
-            })
+            || (own.is_some() && it.is_deleted())
     };
     let open = select(&|it| {
         it.serves(wishes.namespace_uid)
@@ -224,14 +221,5 @@ mod tests {
         assert_eq!(open_traces(Vec::new(), Some("a.0"), NONE), ["a.0"]);
         assert_eq!(open_traces(Vec::new(), Some("a.1"), EMPTY), ["a.1"]);
         assert!(open_traces(vec!["a".to_owned()], Some("a.0"), EMPTY).is_empty());
-    }
-
-    #[test]
-    fn a_tenant_that_0_1_0_has_started_empty_stays_ready() {
-        let mut all = tenants(&["old", "new"]);
-        all[0].is_released = true;
-        assert_eq!(decide(&all[..1], NONE), wait(None));
-        all[1].has_derived_address = false;
-        assert_eq!(decide(&all, NONE), Keep(1));
     }
 }

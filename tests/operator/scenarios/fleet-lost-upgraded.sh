@@ -6,11 +6,9 @@ new_tenant shop
 use_release current
 apply_crds
 configure
-await_condition Finalized 'False Reversible'
+await_condition Finalized True
 await_condition Recoverable 'False NoRecoverySecret'
 k create secret generic holdfast-recovery --from-file=secret="$work/recovery-secret"
-await_condition Recoverable 'False NotFinalized'
-configure --set clusters.main.upgrade.finalizeLevel=2
 await_condition Recoverable True
 eventually prints apps/shop on main-0 tenant get "$(name_of shop)"
 as shop put owner of-shop

@@ -1,5 +1,5 @@
-# A fleet of the previous release keeps its data, addresses and placement under this operator. After
-# the finalization, its tenants have owners, and it returns from the bucket.
+# A fleet of the previous release keeps its data, addresses and placement under this operator, and
+# returns from the bucket.
 use_release previous
 use_clusters --set "$(single_members main),$(single_members second)" \
     --set clusters.second.backup.url=s3://backups/second,clusters.second.backup.credentialsSecret=s3 \
@@ -30,13 +30,10 @@ await_image 0.2.0
 check_tenants
 diff <(echo "$resources_before") <(resources)
 
-configure --set clusters.main.upgrade.finalizeLevel=2,clusters.second.upgrade.finalizeLevel=2
 for cluster in main second; do await_condition Recoverable True "$cluster"; done
-# The condition must suffice: an administrator discards the copy of the Secrets when it holds.
 prints apps/stayed on main-0 tenant get "$(name_of stayed)"
 prints apps/moved on second-0 tenant get "$(name_of moved)"
-check_tenants
-for tenant in "${tenants[@]}"; do as "$tenant" put finalized yes; done
+for tenant in "${tenants[@]}"; do as "$tenant" put upgraded yes; done
 eventually is_backed_up stayed
 eventually prints 'with 2 keys' on second-0 backup verify --tenant="$(name_of moved)" \
     --backup-url=s3://backups/second --backup-key-file=/etc/holdfast/backup.key
@@ -48,4 +45,4 @@ for tenant in "${tenants[@]}"; do order_tenant "$tenant"; done
 commands_of "$recovery_page" | grep adopt-into | type_commands
 wait_for_clusters
 check_tenants
-for tenant in "${tenants[@]}"; do prints yes as "$tenant" get finalized; done
+for tenant in "${tenants[@]}"; do prints yes as "$tenant" get upgraded; done

@@ -243,7 +243,7 @@ spec:
                   distinctNodes:
                     description: |-
                       Whether each member needs a node of its own. Set false for a trial with fewer nodes than
-                      members. The default is true, except in clusters that release 0.1.0 has founded.
+                      members. The default is true, except in a cluster that already runs without this rule.
                     nullable: true
                     type: boolean
                   env:
