@@ -1,9 +1,9 @@
 //! The typed calls. Each knows whether its RPC may be repeated. The files in `proto/proto/`
 //! describe the fields, and the permissions that each RPC needs.
 
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
-use crate::{client::Client, error::Error, error_kind::ErrorKind, http, link::Link, retry::Retry};
+use crate::{client::Client, error::Error, link::Link, retry::Retry};
 
 /// The messages of Holdfast's own API and of etcd's.
 mod pb {
@@ -140,33 +140,6 @@ impl Client {
         Safe lease.lease_leases(LeaseLeasesRequest) -> LeaseLeasesResponse;
     }
 
-    /// Replaces the owner of a tenant. An empty `owner` removes it. Below format level 2, the error
-    /// is [`ErrorKind::NotFinalized`], also from a member of 0.1.0, which ignores the owner.
-    pub async fn tenant_set_owner(
-        &self,
-        name: &str,
-        owner: pb::TenantOwner,
-    ) -> Result<pb::Tenant, Error> {
-        let expects_owner = owner != pb::TenantOwner::default();
-        let request = pb::TenantUpdateRequest {
-            name: name.to_owned(),
-            owner: Some(owner),
-            ..Default::default()
-        };
-        let tenant = self
-            .tenant_update(&request)
-            .await?
-            .tenant
-            .unwrap_or_default();
-        if expects_owner && tenant.owner.is_none() {
-            let text = "the member has ignored the owner: upgrade all members, and run \
-                        `holdfastctl upgrade finalize`";
-            let status = ErrorKind::NotFinalized.status(Code::FailedPrecondition, text.to_owned());
-            return Err(status.into());
-        }
-        Ok(tenant)
-    }
-
     /// Creates, replaces or deletes users, roles and issuers of the caller's tenant, all or none.
     pub async fn access_apply(
         &self,
@@ -186,28 +159,13 @@ impl Client {
     }
 
     /// One member's report about all tenants and its peers, for those who monitor the platform.
-    /// Unlike [`Client::health`], this also fills `connected_peers` for a member of 0.1.0.
     pub async fn platform_health(&self) -> Result<pb::PlatformHealth, Error> {
         let send = |link: Link| async move {
             let response = link.admin().health(pb::HealthRequest {}).await?;
             let denied = || Status::permission_denied("the user may not monitor the platform");
-            let mut report = response.into_inner().platform.ok_or_else(denied)?;
-            if report.release.is_empty() {
-                report.connected_peers = self.peers_from_metrics(&link).await?;
-            }
+            let report = response.into_inner().platform.ok_or_else(denied)?;
             Ok(Response::new(report))
         };
         self.call(Retry::Safe, send).await
-    }
-
-    /// Release 0.1.0 reports its connected peers only in this metric of etcd.
-    async fn peers_from_metrics(&self, link: &Link) -> Result<Vec<u64>, Status> {
-        let page = self.get_metrics(link.target()).await;
-        let text = (page.and_then(http::Page::into_text))
-            .map_err(|error| Status::unavailable(format!("cannot read /metrics: {error}")))?;
-        let peers = http::parse_metrics(&text)
-            .filter(|series| series.name == "etcd_network_active_peers" && series.value > 0.0)
-            .filter_map(|series| u64::from_str_radix(series.label("Remote")?, 16).ok());
-        Ok(peers.collect())
     }
 }

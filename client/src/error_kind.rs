@@ -1,7 +1,7 @@
 //! Maps the errors of a server to types.
 //!
 //! etcd's protocol tells errors apart only by their messages, which all of its clients compare.
-//! Holdfast 0.1.0 added a few messages of its own. So the texts here are part of the wire protocol,
+//! Holdfast adds a few messages of its own. So the texts here are part of the wire protocol,
 //! and the server must not reword them.
 
 use std::{error::Error, sync::Arc};

@@ -114,8 +114,3 @@ pub const DENIED_HEADER: &str = "holdfast-denied";
 
 /// The header of an error of `AccessApply` with the path of the invalid field.
 pub const FIELD_HEADER: &str = "holdfast-field";
-
-/// The version of Holdfast in a member's field `release`, which only 0.1.0 leaves empty.
-pub fn reported_release(field: &str) -> &str {
-    if field.is_empty() { "0.1.0" } else { field }
-}

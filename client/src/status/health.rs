@@ -203,10 +203,6 @@ fn advice_for(kind: &str) -> (&'static str, &'static str) {
             "The tenant is not served. This shows what its move waits for:",
             "holdfastctl tenant get NAME",
         ),
-        "issuer_without_uid" => (
-            "Then set `require-uid: true` for the issuer in the access file, and run:",
-            "holdfastctl access apply -f FILE",
-        ),
         "second_copy" => (
             "This can outlast a deletion by a minute. If both clusters still list it, run on one:",
             "holdfastctl tenant delete NAME --force",
@@ -264,7 +260,7 @@ fn report_warnings(sample: &Sample) -> Vec<Warning> {
             // other members serve.
             is_critical: (own.contains(&problem)
                 && !problem.kind.starts_with("member_")
-                && !matches!(&*problem.kind, "quarantined" | "issuer_without_uid"))
+                && problem.kind != "quarantined")
                 || matches!(&*problem.kind, "damaged" | "second_copy" | "no_good_copy")
                 || (problem.kind == "backup_fails" && backup_age_seconds(sample).is_none()),
             reported: Some(problem.clone()),

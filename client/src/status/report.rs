@@ -1,8 +1,8 @@
 //! One sample with its problems, for `holdfastctl status`.
 
 use crate::{Client, Link, Retry};
+use holdfast_proto::admin::WhoAmIRequest;
 use holdfast_proto::etcdserverpb::{AuthStatusRequest, AuthUserListRequest};
-use holdfast_proto::{admin::WhoAmIRequest, reported_release};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
@@ -124,7 +124,7 @@ fn pending_erasures(sample: &Sample) -> String {
 }
 
 fn release(member: &Member) -> Option<String> {
-    Some(escape::shown(reported_release(&member.platform()?.release)))
+    Some(escape::shown(&member.platform()?.release))
 }
 
 fn row(sample: &Sample, member: &Member) -> Vec<String> {

@@ -178,7 +178,7 @@ impl Sample {
     }
 
     /// The quota of the user's own tenant. etcd has it in its status since 3.6.
-    pub fn own_quota_bytes(&self) -> Option<f64> {
+    pub(crate) fn own_quota_bytes(&self) -> Option<f64> {
         (self.statuses().map(|status| status.db_size_quota as f64))
             .chain(self.metrics().filter_map(|metrics| metrics.quota_bytes))
             .filter(|quota| *quota > 0.0)

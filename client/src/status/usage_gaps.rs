@@ -19,8 +19,6 @@ impl UsageGaps {
         let mut gaps = Self::default();
         for tenant in tenants {
             let Some(cluster) = &tenant.cluster_usage else {
-                let note = "The member that responded runs 0.1.0, and counts only its own clients.";
-                gaps.notes.extend(tenant.usage.map(|_| note.to_owned()));
                 continue;
             };
             for member in &cluster.missing_members {

@@ -145,8 +145,9 @@ fn check_target(status: &ImportStatusResponse, args: &RollbackArgs) -> Result<()
             "--with-users would delete your own user. Run it as root",
         ));
     } else if args.with_users && status.auth_revision == 0 {
+        // A commit without an auth revision would restore only the keys.
         return Err(failed(
-            "--with-users needs format level 2: a platform administrator must upgrade all members, and run `holdfastctl upgrade finalize`",
+            "the cluster has format level 1, which this release does not support: a platform administrator must upgrade it to Holdfast 0.2.0, and run `holdfastctl upgrade finalize`",
         ));
     }
     Ok(())

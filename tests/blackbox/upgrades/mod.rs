@@ -16,8 +16,6 @@ mod health;
 #[cfg(feature = "all")]
 mod moves;
 #[cfg(feature = "all")]
-mod owners;
-#[cfg(feature = "all")]
 mod under_load;
 
 use holdfast_harness::{

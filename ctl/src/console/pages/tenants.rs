@@ -49,9 +49,6 @@ const SORT_ORDERS: [(&str, &str); 9] = [
 struct DefaultLimits {
     /// The record of the default limits, which only the platform's users may read.
     record: Option<Tenant>,
-    /// The tenant of the console's user, and its quota according to the latest sample.
-    own_tenant: String,
-    own_quota: Option<f64>,
 }
 
 impl DefaultLimits {
@@ -60,12 +57,7 @@ impl DefaultLimits {
             true => get_tenant(context, DEFAULT_LIMITS.to_owned()).await.ok(),
             false => None,
         };
-        let history = context.app.samples.history(Default::default()).await;
-        Self {
-            record,
-            own_tenant: rights.tenant().unwrap_or(DEFAULT_TENANT).to_owned(),
-            own_quota: history.latest().and_then(|sample| sample.own_quota_bytes()),
-        }
+        Self { record }
     }
 
     /// A tenant's own limits, and the defaults for the others. The tenant `default` inherits none.
@@ -77,19 +69,12 @@ impl DefaultLimits {
             .map(|(name, value)| (name.as_str(), *value))
             .collect()
     }
+}
 
-    fn quota(&self, tenant: &Tenant) -> Option<f64> {
-        if let Some(cluster) = &tenant.cluster_usage {
-            return cluster
-                .quota_bytes
-                .filter(|bytes| *bytes > 0)
-                .map(|bytes| bytes as f64);
-        }
-        // Members of 0.1.0 do not report the quota in effect.
-        let quota = self.limits(tenant).get("bytes").map(|bytes| *bytes as f64);
-        let own = self.own_quota.filter(|_| tenant.name == self.own_tenant);
-        quota.or(own).filter(|quota| *quota > 0.0)
-    }
+/// The quota that is in effect for a tenant.
+fn quota(tenant: &Tenant) -> Option<f64> {
+    let bytes = tenant.cluster_usage.as_ref()?.quota_bytes?;
+    (bytes > 0).then_some(bytes as f64)
 }
 
 fn is_platform(rights: &Rights) -> bool {
@@ -117,7 +102,7 @@ async fn get_tenant(context: &Context, name: String) -> Result<Tenant, Problem> 
 }
 
 /// A tenant's rank in one of [`SORT_ORDERS`]. The lowest comes first; names break ties.
-fn rank(order: &str, tenant: &Tenant, defaults: &DefaultLimits) -> i64 {
+fn rank(order: &str, tenant: &Tenant) -> i64 {
     let usage = tenant.usage.unwrap_or_default();
     let millionths = |quota: f64| (usage.bytes as f64 / quota * 1e6) as i64;
     let amount: i64 = match order {
@@ -125,7 +110,7 @@ fn rank(order: &str, tenant: &Tenant, defaults: &DefaultLimits) -> i64 {
         "state" => i64::from(tenant.mode() != TenantMode::Active || tenant.purged_at_unix != 0),
         "keys" => usage.keys,
         "bytes" => usage.bytes,
-        "quota" => defaults.quota(tenant).map_or(0, millionths),
+        "quota" => quota(tenant).map_or(0, millionths),
         "leases" => usage.leases,
         "users" => usage.users,
         "connections" => usage.connections,
@@ -146,7 +131,7 @@ struct SearchPage {
 }
 
 /// The server lists tenants only by name. So this reads all, and keeps those of one page.
-async fn search(context: &Context, defaults: &DefaultLimits) -> Result<SearchPage, Status> {
+async fn search(context: &Context) -> Result<SearchPage, Status> {
     let filter = context.text("filter").trim().to_lowercase();
     // The sort key of the last tenant on the previous page.
     let previous = (
@@ -170,10 +155,7 @@ async fn search(context: &Context, defaults: &DefaultLimits) -> Result<SearchPag
                 continue;
             }
             found.matches += 1;
-            let sort_key = (
-                rank(context.text("order"), &tenant, defaults),
-                tenant.name.clone(),
-            );
+            let sort_key = (rank(context.text("order"), &tenant), tenant.name.clone());
             if sort_key > previous {
                 found.page.insert(sort_key, tenant);
             }
@@ -205,7 +187,7 @@ async fn tenants(context: &Context) -> Result<Markup, Problem> {
         let own = read!(context.cluster(), tenants.tenant_get_own, request).await?;
         return Ok(details(&own.tenant.unwrap_or_default(), &defaults));
     }
-    let found = search(context, &defaults).await.map_err(explain_error)?;
+    let found = search(context).await.map_err(explain_error)?;
     let (filter, order) = (context.text("filter"), context.text("order"));
     let last = found.page.keys().next_back();
     let next = last.filter(|_| found.has_next_page).map(|(rank, name)| {
@@ -308,13 +290,13 @@ fn gap_notes<'a>(tenants: impl IntoIterator<Item = &'a Tenant>) -> Markup {
     html! { @for text in &UsageGaps::of(tenants).notes { (note(&message(text))) } }
 }
 
-fn data(tenant: &Tenant, defaults: &DefaultLimits) -> Markup {
+fn data(tenant: &Tenant) -> Markup {
     let Some(bytes) = tenant.usage.map(|usage| usage.bytes as f64) else {
         return html! { (UNKNOWN) };
     };
     html! {
         (format::bytes(bytes))
-        @if let Some(quota) = defaults.quota(tenant) {
+        @if let Some(quota) = quota(tenant) {
             " of " (format::bytes(quota)) (html::bar(bytes / quota))
         }
     }
@@ -338,7 +320,7 @@ fn row(tenant: &Tenant, defaults: &DefaultLimits) -> Markup {
             th scope="row" { a href=(page) { (shown(&tenant.name)) } }
             td { (state(tenant)) }
             td.number { (count(usage.map(|usage| usage.keys))) }
-            td { (data(tenant, defaults)) }
+            td { (data(tenant)) }
             td.number { (count(usage.map(|usage| usage.leases))) }
             td.number { (count(usage.map(|usage| usage.users))) }
             td.number { (count(usage.map(|usage| usage.connections))) }
@@ -399,7 +381,7 @@ fn details(tenant: &Tenant, defaults: &DefaultLimits) -> Markup {
     let usage = html! {
         @if let Some(usage) = &tenant.usage {
             dl.fields {
-                dt { "Data" } dd { (data(tenant, defaults)) }
+                dt { "Data" } dd { (data(tenant)) }
                 dt { "Keys" } dd { (format::number(usage.keys)) }
                 dt { "Revision" } dd { (format::number(usage.revision)) }
                 dt { "Leases" } dd { (format::number(usage.leases)) }
@@ -433,11 +415,7 @@ mod tests {
 
     #[test]
     fn a_tenant_without_a_sound_copy_does_not_look_empty() {
-        let defaults = DefaultLimits {
-            record: None,
-            own_tenant: String::new(),
-            own_quota: None,
-        };
+        let defaults = DefaultLimits { record: None };
         let row = row(&Tenant::default(), &defaults).into_string();
         assert!(
             row.contains("<td>unknown</td>") && !row.contains(">0"),

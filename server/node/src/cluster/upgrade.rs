@@ -159,7 +159,7 @@ impl Node {
         } else {
             match self.cluster.net.describe(member.id, MEMBER_TIMEOUT).await {
                 Ok(peer) => {
-                    report.release = holdfast_proto::reported_release(&peer.release).to_owned();
+                    report.release = peer.release;
                     report.newest_level = peer.version.level;
                     report.directory_level = peer.directory_level.max(FIRST_LEVEL);
                 }
