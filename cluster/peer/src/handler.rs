@@ -292,7 +292,7 @@ pub struct Description {
     pub members: Vec<DescribedMember>,
     /// Whether the member in the request was removed.
     pub was_removed: bool,
-    /// Its version of Holdfast; empty for 0.1.0.
+    /// Its version of Holdfast.
     pub release: String,
     /// Its data directory refuses programs below this format level; 0 is unknown.
     pub directory_level: u32,

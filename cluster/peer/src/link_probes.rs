@@ -47,12 +47,12 @@ impl PeerNet {
         (peers.collect(), self.shared.scheduling.sample())
     }
 
-    /// A member's last report; `None` without a stream to it, and from 0.1.0.
+    /// A member's last report; `None` without a stream to it, and before its first report.
     pub fn health_of(&self, member: u64) -> Option<HealthReport> {
         *self.shared.link(member)?.report.lock()
     }
 
-    /// A member's settings that must be the same on all; none without a stream, and from 0.1.0.
+    /// A member's settings that must be the same on all; none without a stream.
     pub fn settings_of(&self, member: u64) -> Vec<SettingDigest> {
         let link = self.shared.link(member);
         link.map_or_else(Vec::new, |link| link.settings.lock().clone())

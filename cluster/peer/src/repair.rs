@@ -73,7 +73,7 @@ impl PeerNet {
     /// Asks a member for the tenants that it has no usable copy of.
     ///
     /// # Errors
-    /// No response within `deadline`, or an error response, as from 0.1.0.
+    /// No response within `deadline`, or an error response.
     pub async fn quarantines(&self, to: u64, deadline: Duration) -> Result<Vec<u32>, CallError> {
         let hello = Some(self.shared.me.hello(to));
         let response: pb::QuarantinesResponse = self

@@ -24,7 +24,6 @@ use holdfast_state::{
     Validator,
 };
 use holdfast_storage::lease::LeaseRecord;
-use holdfast_storage::level::SECOND_LEVEL;
 use holdfast_storage::{Revision, Row};
 use prost::Message;
 use std::sync::Arc;
@@ -76,13 +75,8 @@ impl<'a> ImportService<'a> {
                 .registry()
                 .get(tenant.id)
                 .map(|record| record.uid);
-            let level = self.node.state.tenants.members().level();
             Ok(pb::ImportStatusResponse {
-                auth_revision: if level < SECOND_LEVEL {
-                    0
-                } else {
-                    self.auth().revision()
-                },
+                auth_revision: self.auth().revision(),
                 awaits_rollback: tenant.serving.is(ServingState::AwaitingRollback),
                 uid: uid.unwrap_or_default().to_string(),
                 fenced_for: tenant.serving.transfers().fence.unwrap_or_default(),
@@ -209,11 +203,7 @@ impl<'a> ImportService<'a> {
                     piece: wire.access,
                 }));
             }
-            let mut rows = decode_rows(wire.rows, &self.auth())?;
-            // Format level 1 cannot stage the user who wrote a row.
-            if self.node.state.tenants.members().level() < SECOND_LEVEL {
-                rows.iter_mut().for_each(|row| row.writer = 0);
-            }
+            let rows = decode_rows(wire.rows, &self.auth())?;
             Ok(ImportStep::Rollback(RollbackStep::Stage(RollbackPart {
                 id: wire.id,
                 number: wire.part,

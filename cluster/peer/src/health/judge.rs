@@ -222,8 +222,8 @@ impl HealthEvaluator {
         if !round.has_started {
             return None;
         }
-        // A silent peer may serve behind a partition. One that responds without a report runs
-        // 0.1.0, and does not count, because it may have the same fault.
+        // A silent peer may serve behind a partition. One that responds, but has not reported yet,
+        // does not count, because it may have the same fault.
         let may_serve = |peer: &Peer| {
             peer.report
                 .map_or(peer.round_trip.stalled_rounds > 0, |it| !it.has_stalled)

@@ -149,10 +149,7 @@ fn shared_faults_overload_and_small_delays_make_no_member_sick() {
         },
         |_, number, round| {
             round.log_disk = hung(number);
-            round
-                .voters
-                .iter_mut()
-                .for_each(|old_release| old_release.report = None);
+            round.voters.iter_mut().for_each(|peer| peer.report = None);
         },
         |_, _, round| round.log_disk = took(300),
         |_, number, round| round.log_disk = hung(number),

@@ -244,20 +244,8 @@ impl Node {
                     hash,
                     is_voter: !member.is_learner,
                 }),
-                Some(None) => {
-                    are_readable = false;
-                    // A member newer than 0.1.0 reports its own damage, and its repair, in its list
-                    // of quarantines.
-                    let reports_itself = member.id == self.identity.member
-                        || self
-                            .cluster
-                            .peer_quarantines
-                            .lock()
-                            .contains_key(&member.id);
-                    if !reports_itself {
-                        self.record_damage(id, member.id, "it cannot be read");
-                    }
-                }
+                // The member reports its own damage, and its repair, in its list of quarantines.
+                Some(None) => are_readable = false,
                 // That member did not respond.
                 None => {}
             }

@@ -5,7 +5,6 @@ use crate::calls::call::Call;
 use holdfast_connections::response_body::EncodedResponse;
 use holdfast_proto::{Rpc, admin as pb};
 use holdfast_state::{TenantLimit, TenantLimits, TenantOwner, TenantUpdate};
-use holdfast_storage::level::FIRST_LEVEL;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tonic::{Request, Status};
@@ -19,20 +18,8 @@ impl TenantsService<'_> {
         call.audit().set_object(&wire.name);
         call.run(async {
             call.check_policy().await?;
-            let mut update = checked_update(&wire)?;
+            let update = checked_update(&wire)?;
             let action = actions::describe_update(&update);
-            // Format level 1 needs one command for the address and one for the limits. It refuses
-            // an update with an owner, which must then change nothing.
-            let level = self.state.tenants.members().level();
-            if level == FIRST_LEVEL && update.client_url.is_some() && update.owner.is_none() {
-                let address = TenantUpdate {
-                    name: wire.name.clone(),
-                    client_url: update.client_url.take(),
-                    ..TenantUpdate::default()
-                };
-                self.change_named(&call, &wire.name, address.into(), &action)
-                    .await?;
-            }
             let changed = self.change_named(&call, &wire.name, update.into(), &action);
             let tenant = Some(changed.await?);
             Ok(pb::TenantUpdateResponse { tenant })
