@@ -34,16 +34,6 @@ const DAMAGE_KINDS: &[&str] = &[
 const BACKUP_FAILURE: &[&str] = &["backup_fails", "backup_unreadable", "backup_not_renewed"];
 const BACKUP_PENDING: &[&str] = &["backup_unknown"];
 
-// The fatal errors of 0.1.0, whose only exit code is 1. The first two follow "member <id>".
-const WIPED_MESSAGE: &str =
-    " of the cluster has these peer URLs, but ran on another data directory";
-const EMPTIED_MESSAGE: &str =
-    " had data in this directory, but its raft log and its store are empty";
-const CANNOT_JOIN_MESSAGES: [&str; 2] = [
-    "cannot get the list of members from any member",
-    "the cluster has no member with the peer URLs",
-];
-
 /// A cluster's pods and claims.
 pub(super) struct Inventory {
     pub(super) cluster: String,
@@ -347,28 +337,7 @@ fn process(pod: &Pod) -> ProcessState {
         }
         (Some(ServerExit::LogDamaged), _) => ProcessState::LogDamaged,
         (Some(ServerExit::CannotJoin), _) => ProcessState::CannotJoin,
-        (Some(ServerExit::Other | ServerExit::Wiped | ServerExit::Emptied), _) => {
-            process_by_text(&ended.error)
-        }
         _ => ProcessState::Failed,
-    }
-}
-
-/// Classifies a fatal error by its text, for members of 0.1.0 and for logs that are not JSON.
-fn process_by_text(error: &str) -> ProcessState {
-    let lost = |text, has_identity| {
-        let member = parse_id(error.split_once(text)?.0.rsplit(' ').next()?)?;
-        Some(ProcessState::LostData {
-            member,
-            has_identity,
-        })
-    };
-    match lost(WIPED_MESSAGE, false).or_else(|| lost(EMPTIED_MESSAGE, true)) {
-        Some(lost) => lost,
-        None if CANNOT_JOIN_MESSAGES.iter().any(|text| error.contains(text)) => {
-            ProcessState::CannotJoin
-        }
-        None => ProcessState::Failed,
     }
 }
 
@@ -395,7 +364,9 @@ fn termination(container: &ContainerStatus) -> Option<Termination> {
             lost_member: None,
         });
     };
-    let fields = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
+    // With `--log-format=console`, the fields are a JSON object after the last tab.
+    let fields = line.rsplit_once('\t').map_or(line, |(_, fields)| fields);
+    let fields = serde_json::from_str::<serde_json::Value>(fields).unwrap_or_default();
     Some(Termination {
         exit,
         error: fields["error"].as_str().unwrap_or(line).to_owned(),
@@ -430,56 +401,34 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    #[test]
-    fn the_server_has_the_errors_that_the_operator_recognises() {
-        let source = include_str!("../../../server/node/src/bootstrap/member.rs");
-        for text in [WIPED_MESSAGE, EMPTIED_MESSAGE] {
-            assert!(source.contains(&format!("member {{member:x}}{text}")));
-        }
-        assert!(
-            CANNOT_JOIN_MESSAGES
-                .iter()
-                .all(|text| source.contains(text))
-        );
+    fn ended_pod(code: i32, log: &str) -> Pod {
+        let state = json!({"terminated": {"exitCode": code, "message": log}});
+        let container = json!({"name": "holdfast", "lastState": state});
+        serde_json::from_value(json!({"status": {"containerStatuses": [container]}})).unwrap()
     }
 
     #[test]
     fn only_a_fatal_error_counts_as_a_report_of_lost_data() {
-        let after = |code: i32, log: &str| {
-            let state = json!({"terminated": {"exitCode": code, "message": log}});
-            let pod = json!({"status": {"containerStatuses": [{"name": "holdfast", "lastState": state}]}});
-            process(&serde_json::from_value(pod).unwrap())
-        };
-        // Release 0.1.0 exits with 1, so the text decides.
-        let log = format!("start\n{{\"error\":\"member 1f{WIPED_MESSAGE}\"}}\n");
-        assert_eq!(
-            after(1, &log),
-            ProcessState::LostData {
-                member: 31,
-                has_identity: false
-            }
-        );
-        // Later releases have an exit code for each cause, whatever the text is.
-        let reworded = r#"{"error":"any text","lost_member":"1f"}"#;
+        let after = |code, log: &str| process(&ended_pod(code, log));
+        let report = r#"{"error":"any text","lost_member":"1f"}"#;
+        let console = format!("start\ntime\terror\tmain.rs:1\tstopping\t{report}\n");
         for (code, has_identity) in [(86, false), (87, true)] {
-            assert_eq!(
-                after(code, reworded),
-                ProcessState::LostData {
-                    member: 31,
-                    has_identity
-                }
-            );
+            let lost = ProcessState::LostData {
+                member: 31,
+                has_identity,
+            };
+            assert_eq!(after(code, report), lost);
+            assert_eq!(after(code, &console), lost);
         }
-        assert_eq!(after(75, reworded), ProcessState::CannotJoin);
+        assert_eq!(after(75, report), ProcessState::CannotJoin);
         assert_eq!(after(88, "any text"), ProcessState::LogDamaged);
-        // This member may have the only copy of acknowledged writes.
-        assert_eq!(after(83, "damaged at offset"), ProcessState::Failed);
         // Another exit code, a kill (137), or a later line in the log rules out a report of lost
-        // data.
-        assert_eq!(after(78, &log), ProcessState::Failed);
-        assert_eq!(after(137, reworded), ProcessState::Failed);
-        assert_eq!(after(137, &log), ProcessState::Failed);
-        assert_eq!(after(1, &format!("{log}disk full\n")), ProcessState::Failed);
+        // data. After 83, the member may have the only copy of acknowledged writes.
+        for code in [1, 78, 80, 81, 82, 83, 84, 85, 137] {
+            assert_eq!(after(code, report), ProcessState::Failed, "{code}");
+        }
+        let later_line = format!("{report}\ndisk full\n");
+        assert_eq!(after(86, &later_line), ProcessState::Failed);
     }
 
     #[test]
