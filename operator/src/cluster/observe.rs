@@ -343,6 +343,7 @@ fn process(pod: &Pod) -> ProcessState {
 
 /// Why a container has ended.
 struct Termination {
+    code: i32,
     /// `None` if it was killed.
     exit: Option<ServerExit>,
     error: String,
@@ -353,14 +354,16 @@ struct Termination {
 fn termination(container: &ContainerStatus) -> Option<Termination> {
     let mut states = container.state.iter().chain(&container.last_state);
     let ended = states.find_map(|state| state.terminated.as_ref())?;
-    let exit = ServerExit::from_code(ended.exit_code);
+    let code = ended.exit_code;
+    let exit = ServerExit::from_code(code);
     // The last line of a killed process is no fatal error, and may quote a client.
     let log = ended.message.as_deref().filter(|_| exit.is_some());
     let Some(line) = log.and_then(|log| log.trim_end().lines().next_back()) else {
         let reason = ended.reason.as_deref().unwrap_or("Error");
         return Some(Termination {
+            code,
             exit,
-            error: format!("{reason}, exit code {}", ended.exit_code),
+            error: format!("{reason}, exit code {code}"),
             lost_member: None,
         });
     };
@@ -368,6 +371,7 @@ fn termination(container: &ContainerStatus) -> Option<Termination> {
     let fields = line.rsplit_once('\t').map_or(line, |(_, fields)| fields);
     let fields = serde_json::from_str::<serde_json::Value>(fields).unwrap_or_default();
     Some(Termination {
+        code,
         exit,
         error: fields["error"].as_str().unwrap_or(line).to_owned(),
         lost_member: fields["lost_member"].as_str().and_then(parse_id),
@@ -375,11 +379,11 @@ fn termination(container: &ContainerStatus) -> Option<Termination> {
 }
 
 fn fatal_error(container: &ContainerStatus) -> Option<String> {
-    let Termination { exit, error, .. } = termination(container)?;
-    Some(match exit.filter(|exit| exit.is_permanent()) {
-        Some(exit) => format!("permanent failure {}: {error}", exit.code()),
-        None => error,
-    })
+    let ended = termination(container)?;
+    if ended.exit.is_some_and(ServerExit::is_permanent) {
+        return Some(format!("permanent failure {}: {}", ended.code, ended.error));
+    }
+    Some(ended.error)
 }
 
 /// Why a pod does not run: a container's error or reason to wait, or else a condition's message.
@@ -429,6 +433,15 @@ mod tests {
         }
         let later_line = format!("{report}\ndisk full\n");
         assert_eq!(after(86, &later_line), ProcessState::Failed);
+    }
+
+    #[test]
+    fn a_permanent_failure_is_shown_with_its_reason_also_if_its_code_is_retired() {
+        let shown = |code| down_reason(&ended_pod(code, r#"{"error":"the reason"}"#)).unwrap();
+        assert_eq!(shown(1), "the reason");
+        for code in [78, 80, 81, 82, 83, 84, 85] {
+            assert_eq!(shown(code), format!("permanent failure {code}: the reason"));
+        }
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //!
 //! Every code but `Other` names a cause that a supervisor may treat as permanent, so an error gets
 //! one only if it is listed here. A needless restart costs little, but a member that stays down by
-//! mistake needs an administrator.
+//! mistake needs an administrator. After `Wiped`, `Emptied` and `LogDamaged`, the Kubernetes
+//! operator replaces the member and may delete its data, so no other error may get these codes.
 
 use crate::boot::errors::BootError;
 use crate::boot::keyring::UnlockError;
@@ -21,8 +22,7 @@ use holdfast_node::cluster::{CorruptionError, PublishError};
 use holdfast_node::lifecycle::FatalError;
 use holdfast_node::traces::ExporterError;
 use holdfast_proto::ServerExit::{
-    self, BackupKey, CannotJoin, Data, Discovery, Emptied, LogDamaged, Other, Release, Removed,
-    RootKey, Settings, Wiped,
+    self, CannotJoin, Data, Emptied, LogDamaged, Other, Settings, Wiped,
 };
 use holdfast_state::RestoreError;
 use holdfast_storage::backend::OpenError;
@@ -82,11 +82,10 @@ fn of_boot(error: &BootError) -> ServerExit {
         BootError::Audit(StartError::StrictWithoutSink | StartError::DuplicateSink(_))
         | BootError::Force(_)
         | BootError::Profile { .. }
-        | BootError::Restore(RestoreError::Founding(_))
+        | BootError::Restore(RestoreError::Founding(_) | RestoreError::Level(_))
+        | BootError::Store(OpenError::NewerFormat { .. })
         | BootError::Tokens(TokensError::Flag(_))
         | BootError::Traces(ExporterError::Address(_)) => Settings,
-        BootError::Restore(RestoreError::Level(_))
-        | BootError::Store(OpenError::NewerFormat { .. }) => Release,
         BootError::Identity(IdentityError::Damaged { .. })
         | BootError::NoIdentity { .. }
         | BootError::Restoring { .. }
@@ -100,15 +99,14 @@ fn of_boot(error: &BootError) -> ServerExit {
 
 fn of_bootstrap(error: &BootstrapError) -> ServerExit {
     match error {
-        BootstrapError::Config(_)
-        | BootstrapError::DifferentClusters(..)
-        | BootstrapError::OtherProfile { .. }
-        | BootstrapError::Service(ServiceError::Config(_) | ServiceError::Settings(_)) => Settings,
         // DNS records may be incomplete while machines are created.
         BootstrapError::Discovery(_)
         | BootstrapError::Identity(_)
         | BootstrapError::Service(ServiceError::Runtime(_) | ServiceError::Tls(_)) => Other,
-        BootstrapError::Service(_) => Discovery,
+        BootstrapError::Config(_)
+        | BootstrapError::DifferentClusters(..)
+        | BootstrapError::OtherProfile { .. }
+        | BootstrapError::Service(_) => Settings,
         BootstrapError::Unreachable(_) | BootstrapError::NotAdded { .. } => CannotJoin,
         BootstrapError::Wiped { .. } => Wiped,
         BootstrapError::Emptied { .. } => Emptied,
@@ -139,7 +137,7 @@ fn of_unlock(error: &UnlockError) -> ServerExit {
         UnlockError::Unwrap(error) | UnlockError::Wrap(error) | UnlockError::RecoveryKey(error)
             if error.is_permanent() =>
         {
-            RootKey
+            Settings
         }
         UnlockError::Lost(_) | UnlockError::Keyring(KeyringError::Damaged(_)) => Data,
         _ => Other,
@@ -162,7 +160,7 @@ fn of_backup_key(error: &KeyError) -> ServerExit {
 }
 
 fn of_backup_key_service(error: &backup_key::ServiceError) -> ServerExit {
-    if error.is_permanent { BackupKey } else { Other }
+    if error.is_permanent { Settings } else { Other }
 }
 
 fn of_data_dir(error: &DataDirError) -> ServerExit {
@@ -170,9 +168,10 @@ fn of_data_dir(error: &DataDirError) -> ServerExit {
         DataDirError::Etcd { .. }
         | DataDirError::Foreign { .. }
         | DataDirError::LogDirChanged { .. }
+        | DataDirError::NewerFormat { .. }
         | DataDirError::NotADirectory { .. }
+        | DataDirError::OlderFormat { .. }
         | DataDirError::Shared { .. } => Settings,
-        DataDirError::NewerFormat { .. } | DataDirError::OlderFormat { .. } => Release,
         DataDirError::BadFormat { .. } | DataDirError::MissingFormat { .. } => Data,
         _ => Other,
     }
@@ -181,7 +180,7 @@ fn of_data_dir(error: &DataDirError) -> ServerExit {
 fn of_log(error: &LogError) -> ServerExit {
     match error {
         LogError::Damaged { .. } | LogError::Key { .. } => Data,
-        LogError::Newer { .. } => Release,
+        LogError::Newer { .. } => Settings,
         _ => Other,
     }
 }
@@ -200,7 +199,7 @@ fn of_core(error: &CoreError) -> ServerExit {
 
 fn of_publication(error: &PublishError) -> ServerExit {
     match error {
-        PublishError::Removed => Removed,
+        PublishError::Removed => Settings,
         PublishError::Wiped => Wiped,
     }
 }

@@ -92,7 +92,7 @@ impl<'a> Member<'a> {
         self.tls_server.server.kill();
         let exit = self.tls_server.server.try_restart().unwrap_err();
         let is_explained = exit.logged(&format!("{needed} is needed")) && exit.logged(reason);
-        assert!(exit.code() == Some(80) && is_explained, "{exit:#?}");
+        assert!(exit.code() == Some(78) && is_explained, "{exit:#?}");
     }
 }
 

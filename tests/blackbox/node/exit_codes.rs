@@ -8,13 +8,22 @@ use std::fs;
 fn the_unit_and_the_reference_have_the_servers_codes() {
     let unit = include_str!("../../../deploy/systemd/holdfast.service");
     let page = include_str!("../../../docs/reference/exit-codes.md");
-    let mut permanent = Vec::new();
+    // The unit also supervises the previous release, after a downgrade.
+    let mut permanent = ServerExit::RETIRED_CODES.to_vec();
     for exit in ServerExit::ALL {
-        let restart = if exit.is_permanent() { "no" } else { "yes" };
-        let row = format!("\n| {} | {restart} |", exit.code());
+        let code = exit.code();
+        let action = match code {
+            _ if !exit.is_permanent() => "restart",
+            86..=88 => "replace the member",
+            _ => "wait for a person",
+        };
+        let row = format!("\n| {code} | {action} |");
         assert!(page.contains(&row), "{row}");
-        permanent.extend(exit.is_permanent().then(|| exit.code().to_string()));
+        assert!(!ServerExit::RETIRED_CODES.contains(&code), "{code}");
+        permanent.extend(exit.is_permanent().then_some(code));
     }
+    permanent.sort_unstable();
+    let permanent: Vec<_> = permanent.iter().map(u8::to_string).collect();
     let line = format!("\nRestartPreventExitStatus={}\n", permanent.join(" "));
     assert!(unit.contains(&line), "{line}");
     assert!(unit.contains("\nStartLimitIntervalSec=0\n"));
@@ -43,7 +52,7 @@ async fn only_permanent_failures_have_permanent_exit_codes() {
     check("--cert-file=/no/such.crt", 1, "/no/such.crt");
     check(&key_flag, 1, "No such file");
     fs::write(&wrong_key, "5a".repeat(32)).unwrap();
-    check(&key_flag, 80, "does not open");
+    check(&key_flag, 78, "does not open");
     check("--heartbeat-interval=often", 78, "invalid value");
     check("--profile=etcd", 78, "created with profile strict");
     check("--backup-url=ftp://host/path", 78, "s3://");

@@ -156,7 +156,7 @@ impl PeerHandler for PeerRequestHandler {
     fn on_refused(&self, peer: u64, refusal: Refusal) {
         let (exit, reason) = match refusal {
             Refusal::Removed => (
-                ServerExit::Removed,
+                ServerExit::Settings,
                 format!(
                     "member {peer:x} reports that this member was removed from the cluster. Delete this member's data directory, and add it again as a new one \
                  if it is still needed. But keep the data if member {peer:x} was started with --force-new-cluster by mistake"
@@ -170,7 +170,7 @@ impl PeerHandler for PeerRequestHandler {
                 ),
             ),
             Refusal::Level => (
-                ServerExit::Release,
+                ServerExit::Settings,
                 format!("member {peer:x} rejects this member: {refusal}"),
             ),
             _ => return,

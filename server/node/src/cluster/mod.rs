@@ -175,12 +175,12 @@ impl Node {
         // The cluster's format level can rise while this member is being downgraded to a release
         // that cannot read it.
         if let Err(error) = LevelError::check_cluster(members.level()) {
-            let error = FatalError::new(ServerExit::Release, error.to_string());
+            let error = FatalError::new(ServerExit::Settings, error.to_string());
             let _ = self.cluster.rejection_tx.send(error);
         }
         if members.is_removed(me) {
             let _ = self.cluster.rejection_tx.send(FatalError::new(
-                ServerExit::Removed,
+                ServerExit::Settings,
                 "this member was removed from the cluster",
             ));
         }
