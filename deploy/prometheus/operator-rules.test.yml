@@ -30,7 +30,7 @@ tests:
       - alertname: HoldfastObjectNotReady
         eval_time: 16m
         exp_alerts:
-          - exp_labels: {severity: warning, kind: Tenant}
+          - exp_labels: {severity: warning, cause: not_ready, kind: Tenant}
             exp_annotations:
               summary: A Tenant is not ready.
               description: Objects of this kind have been waiting for 15 minutes. Their conditions say why.
@@ -44,7 +44,7 @@ tests:
       - alertname: HoldfastOperatorNoLeader
         eval_time: 11m
         exp_alerts:
-          - exp_labels: {severity: warning}
+          - exp_labels: {severity: warning, cause: no_leader}
             exp_annotations:
               summary: No replica of Holdfast's operator runs the controllers.
               description: Tenants are served, but no certificate is renewed and no member is replaced.

@@ -5,7 +5,7 @@ groups:
       - alert: HoldfastOperatorNoLeader
         expr: absent(holdfast_operator_leader{namespace="holdfast"} == 1)
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: warning, cause: no_leader}
         annotations:
           summary: No replica of Holdfast's operator runs the controllers.
           description: Tenants are served, but no certificate is renewed and no member is replaced.
@@ -18,7 +18,7 @@ groups:
           sum by (kind) (holdfast_operator_objects{namespace="holdfast", status!="True",
           reason!~"Copying|Aborted"}) > 0
         for: 15m
-        labels: {severity: warning}
+        labels: {severity: warning, cause: not_ready}
         annotations:
           summary: A {{ $labels.kind }} is not ready.
           description: Objects of this kind have been waiting for 15 minutes. Their conditions say why.

@@ -22,6 +22,7 @@ pub(super) enum State {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Alert {
+    /// The name and the cause, such as `HoldfastDown/restarts`. Each cause has its own rule.
     pub(super) name: String,
     pub(super) cluster: usize,
     pub(super) state: State,
@@ -94,7 +95,9 @@ impl Prometheus {
             let cluster = cluster.context("Prometheus has loaded other rules")?;
             for rule in items(&group["rules"]) {
                 let mut add = |state, text: &Value| {
-                    let name = rule["name"].as_str().unwrap_or_default().to_owned();
+                    let name = [&rule["name"], &rule["labels"]["cause"]];
+                    let name: Vec<_> = name.into_iter().filter_map(Value::as_str).collect();
+                    let name = name.join("/");
                     *found
                         .entry(Alert {
                             name,

@@ -32,10 +32,12 @@ const BUMP: i64 = 1_000_000;
 const IDLE: TenantUid = TenantUid(0x1d);
 const RULES: &str = include_str!("../../../../../deploy/prometheus/rules.yml");
 
-/// The word after the first `prefix` in the shipped rule of an alert.
-fn word_in_rule(alert: &str, prefix: &str) -> &'static str {
-    let (_, rule) = RULES
-        .split_once(&format!("alert: HoldfastBackup{alert}\n"))
+/// The word after the first `prefix` in the shipped rule of a backup alert with this cause.
+fn word_in_rule(cause: &str, prefix: &str) -> &'static str {
+    let label = format!("cause: {cause}}}");
+    let rule = RULES
+        .split("- alert: ")
+        .find(|rule| rule.starts_with("HoldfastBackup") && rule.contains(&label))
         .unwrap();
     rule.split_once(prefix)
         .unwrap()
@@ -46,14 +48,14 @@ fn word_in_rule(alert: &str, prefix: &str) -> &'static str {
 }
 
 /// For a rule of the form `age / unit > threshold`.
-fn threshold_seconds(alert: &str) -> f64 {
-    let number = |prefix| word_in_rule(alert, prefix).parse::<f64>().unwrap();
+fn threshold_seconds(cause: &str) -> f64 {
+    let number = |prefix| word_in_rule(cause, prefix).parse::<f64>().unwrap();
     number(" / ") * number(" > ")
 }
 
 /// How long the condition of an alert must hold.
-fn pending_ms(alert: &str) -> u64 {
-    let time = word_in_rule(alert, " for: ");
+fn pending_ms(cause: &str) -> u64 {
+    let time = word_in_rule(cause, " for: ");
     let (number, unit) = time.split_at(time.len() - 1);
     number.parse::<u64>().unwrap() * if unit == "h" { HOUR_MS } else { 60_000 }
 }
@@ -203,7 +205,7 @@ impl Year {
         self.age_objects().await;
     }
 
-    /// The alerts whose conditions hold. `rules.test.yml` tests the expressions themselves.
+    /// The causes whose conditions hold. `rules.test.yml` tests the expressions themselves.
     fn alerts(&self) -> Vec<&'static str> {
         let (registry, health) = (Registry::default(), self.world.uploader().0.health());
         // If the leader has no `--backup-url`, only followers have these metrics.
@@ -216,13 +218,16 @@ impl Year {
             ])
             .map(|values| values[0]);
         let conditions = [
-            ("Stopped", age.is_nan()),
-            ("Old", age > threshold_seconds("Old")),
+            ("stopped", age.is_nan()),
+            ("old", age > threshold_seconds("old")),
             (
-                "NotVerified",
-                verified_age > threshold_seconds("NotVerified"),
+                "not_verified",
+                verified_age > threshold_seconds("not_verified"),
             ),
-            ("NotRenewed", health.is_some_and(|it| it.is_renewal_overdue)),
+            (
+                "not_renewed",
+                health.is_some_and(|it| it.is_renewal_overdue),
+            ),
         ];
         conditions
             .into_iter()
@@ -333,7 +338,7 @@ async fn run_with_faults(days: u64) {
         );
     }
     assert!(
-        ["Stopped", "Old", "NotVerified"]
+        ["stopped", "old", "not_verified"]
             .iter()
             .all(|alert| fired.contains(alert)),
         "{fired:?}"

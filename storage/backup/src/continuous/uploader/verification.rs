@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// How often each tenant is verified, unless full backups are more frequent. The alert
-/// `HoldfastBackupNotVerified` permits four times as long.
+/// `HoldfastBackupFails` permits four times as long.
 const VERIFICATION_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
 /// The average rate of downloads: 20 MB/s, or 432 GB in an interval.
 const BYTES_PER_MS: u64 = 20_000;
