@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::support::{Ca, Pki, ca_params, identity_of, refusal, valid_between};
+use crate::support::{Pki, RawCa, ca_params, identity_of, refusal, valid_between};
 use holdfast_certs::{
     CertRejection, ClientAuth, ClientCa, ClientTls, ClientTlsSettings, IssueError, Issued,
     ServerTls, TlsError, certificates_in,
@@ -101,13 +101,13 @@ fn a_stored_ca_issues_further_certificates() {
     // A missing key, the key of another CA, and an expired CA are errors.
     let missing = ClientCa::read(&cert, &pki.path("no.key")).unwrap_err();
     assert!(matches!(missing, IssueError::NoCaKey { .. }), "{missing}");
-    let other = pki.write("other.key", Ca::new("other").key.serialize_pem());
+    let other = pki.write("other.key", RawCa::new("other").key.serialize_pem());
     let mismatch = ClientCa::read(&cert, &other).unwrap_err();
     assert!(
         matches!(mismatch, IssueError::Material(TlsError::KeyMismatch { .. })),
         "{mismatch}"
     );
-    let expired = Ca::from_params(valid_between(ca_params("old"), -7200, -3600));
+    let expired = RawCa::from_params(valid_between(ca_params("old"), -7200, -3600));
     let cert = pki.write("ca.crt", &expired.pem);
     let key = pki.write("ca.key", expired.key.serialize_pem());
     let expired = ClientCa::read(&cert, &key).unwrap_err();
@@ -127,7 +127,7 @@ fn a_ca_with_no_organization_or_several_has_none() {
         for (kind, name) in kinds.into_iter().zip(organizations) {
             params.distinguished_name.push(kind, *name);
         }
-        let ca = Ca::from_params(params);
+        let ca = RawCa::from_params(params);
         let cert = pki.write("ca.crt", &ca.pem);
         let key = pki.write("ca.key", ca.key.serialize_pem());
         assert_eq!(ClientCa::read(&cert, &key).unwrap().organization(), None);

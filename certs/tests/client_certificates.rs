@@ -4,7 +4,7 @@ use crate::support;
 use std::{sync::Arc, time::SystemTime};
 
 use crate::support::{
-    Ca, HOUR, Leaf, Pki, handshake, identity_of, leaf_params,
+    HOUR, Leaf, Pki, RawCa, handshake, identity_of, leaf_params,
     openssl::{openssl, openssl_client},
     refusal, valid_between,
 };
@@ -46,7 +46,7 @@ async fn a_valid_client_certificate_yields_its_identity() {
 #[tokio::test]
 async fn the_issuing_ca_tells_equal_common_names_apart() {
     let pki = Pki::new();
-    let other = Ca::new("tenant CA");
+    let other = RawCa::new("tenant CA");
     pki.write("tenant-ca.crt", &other.pem);
     let mut settings = pki.settings();
     settings.client_auth = ClientAuth::Required {
@@ -82,14 +82,14 @@ async fn a_client_without_certificate_is_refused() {
 #[tokio::test]
 async fn a_certificate_of_a_wrong_ca_is_refused() {
     let pki = Pki::new();
-    let untrusted = Ca::new("another CA").client("alice");
+    let untrusted = RawCa::new("another CA").client("alice");
     let tls = pki.server();
     assert_eq!(
         refusal(&tls, &pki.client_with(&untrusted)).await,
         CertRejection::UnknownIssuer
     );
     // The same name, another key.
-    let impostor = Ca::new("client CA").client("alice");
+    let impostor = RawCa::new("client CA").client("alice");
     assert_eq!(
         refusal(&tls, &pki.client_with(&impostor)).await,
         CertRejection::BadSignature
@@ -127,7 +127,7 @@ async fn expired_and_not_yet_valid_certificates_are_refused() {
 #[tokio::test]
 async fn clients_of_an_expired_ca_are_refused_until_it_is_renewed() {
     let pki = Pki::new();
-    let old = Ca::from_params(valid_between(support::ca_params("old CA"), -7200, -3600));
+    let old = RawCa::from_params(valid_between(support::ca_params("old CA"), -7200, -3600));
     let leaf = old.client("alice");
     pki.write("client-ca.crt", &old.pem);
     let tls = pki.server();
@@ -141,7 +141,7 @@ async fn clients_of_an_expired_ca_are_refused_until_it_is_renewed() {
     ));
     // Renewed with the same key, beside the old one.
     let key = KeyPair::from_pem(&old.key.serialize_pem()).unwrap();
-    let renewed = Ca::with_key(support::ca_params("old CA"), key);
+    let renewed = RawCa::with_key(support::ca_params("old CA"), key);
     pki.write("client-ca.crt", format!("{}{}", old.pem, renewed.pem));
     tls.reload().unwrap();
     identity_of(&tls, &pki.client_with(&leaf)).await;
@@ -274,13 +274,13 @@ async fn certificates_of_an_intermediate_without_key_cert_sign_are_refused() {
     let lenient = ServerTls::load(lenient).unwrap();
     let strict = pki.server();
     // A chain in which `ca` issues a CA certificate with these usages to alice, who signs `leaf`.
-    let signed_by = |usages: Vec<KeyUsagePurpose>, ca: &Ca, leaf: &CertificateParams| {
+    let signed_by = |usages: Vec<KeyUsagePurpose>, ca: &RawCa, leaf: &CertificateParams| {
         let key = KeyPair::generate().unwrap();
         let mut params = support::ca_params("alice");
         params.key_usages = usages;
         params.serial_number = Some(9.into());
         let pem = params.signed_by(&key, &ca.issuer()).unwrap().pem();
-        let alice = Ca { key, params, pem };
+        let alice = RawCa { key, params, pem };
         let mut leaf = alice.sign(leaf);
         leaf.pem.push_str(&alice.pem);
         leaf
@@ -310,7 +310,7 @@ async fn a_chain_through_an_intermediate_is_accepted_and_ends_with_it() {
     let pki = Pki::new();
     let key = KeyPair::generate().unwrap();
     let params = valid_between(support::ca_params("short CA"), -60, 3600);
-    let intermediate = Ca {
+    let intermediate = RawCa {
         pem: params
             .signed_by(&key, &pki.client_ca.issuer())
             .unwrap()
@@ -535,7 +535,7 @@ async fn a_trusted_non_ca_certificate_authenticates_only_itself() {
     for usage in [None, Some(KeyUsagePurpose::DigitalSignature)] {
         let mut params = leaf_params("alice", &[Eku::ClientAuth]);
         params.key_usages.extend(usage);
-        let alice = Ca::from_params(params);
+        let alice = RawCa::from_params(params);
         let trusted = format!("{}{}", pki.client_ca.pem, alice.pem);
         pki.write("client-ca.crt", trusted);
         let tls = pki.server();

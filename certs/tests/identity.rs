@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Ca, Pki, identity_of, leaf_params, refusal, write_private};
+use crate::support::{Pki, RawCa, identity_of, leaf_params, refusal, write_private};
 use holdfast_certs::{
     CertRejection, ClientTls, CrlExpiry, CrlUnknown, EkuPolicy, IdentityError, NameSource,
     NamedUser, ServerTls, ServerTlsSettings,
@@ -108,7 +108,7 @@ async fn a_certificate_without_a_name_connects_but_names_no_user() {
 #[tokio::test]
 async fn a_peer_certificate_is_no_client_and_a_client_certificate_no_peer() {
     let pki = Pki::new();
-    let peer_ca = Ca::new("peer CA");
+    let peer_ca = RawCa::new("peer CA");
     write_private(&pki.path("peer-ca.crt"), peer_ca.pem.as_bytes());
     let for_clients = pki.server();
     let for_peers = ServerTls::load(

@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::support::{
-    Ca, handshake, identity_of, leaf_params, refusal, valid_between, write_private,
+    RawCa, handshake, identity_of, leaf_params, refusal, valid_between, write_private,
 };
 use holdfast_certs::{
     CertRejection, ClientTls, ClientTlsSettings, DevCa, IssueError, LeafRequest, ServerTls,
@@ -187,7 +187,7 @@ fn every_state_a_crash_can_leave_is_repaired() {
 fn a_certificate_of_another_ca_is_not_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let ca = DevCa::open_or_create(dir.path()).unwrap();
-    let other = Ca::new("own CA").server();
+    let other = RawCa::new("own CA").server();
     write_private(&ca.files().server_cert, other.pem.as_bytes());
     write_private(&ca.files().server_key, other.key.serialize_pem().as_bytes());
     let before = snapshot(dir.path());
@@ -223,14 +223,14 @@ fn a_ca_without_its_key_serves_until_something_must_be_issued() {
 fn a_damaged_or_expired_ca_is_an_error_that_names_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let files = DevCa::open_or_create(dir.path()).unwrap().files();
-    let other = Ca::new("another CA");
+    let other = RawCa::new("another CA");
     write_private(&files.ca_key, other.key.serialize_pem().as_bytes());
     let error = DevCa::open_or_create(dir.path()).unwrap_err();
     assert!(matches!(
         error,
         IssueError::Material(TlsError::KeyMismatch { .. })
     ));
-    let expired = Ca::from_params(valid_between(support::ca_params("old"), -7200, -3600));
+    let expired = RawCa::from_params(valid_between(support::ca_params("old"), -7200, -3600));
     write_private(&files.ca_key, expired.key.serialize_pem().as_bytes());
     write_private(&files.ca_cert, expired.pem.as_bytes());
     assert!(matches!(
@@ -363,7 +363,7 @@ fn an_unusable_automatic_certificate_is_replaced() {
     let made = self_signed(&hosts, 1, dir.path()).unwrap();
     fs::remove_file(&made.cert_file).unwrap();
     assert!(self_signed(&hosts, 1, dir.path()).unwrap().created);
-    let expired = Ca::new("x").sign(&valid_between(
+    let expired = RawCa::new("x").sign(&valid_between(
         leaf_params("x", &[Eku::ServerAuth]),
         -7200,
         -3600,

@@ -8,8 +8,8 @@ use std::{
 };
 
 use crate::support::{
-    Ca, Leaf, Pki, identity_of, leaf_params, openssl::openssl, raw_client, raw_handshake, refusal,
-    thread_time, valid_between,
+    Leaf, Pki, RawCa, identity_of, leaf_params, openssl::openssl, raw_client, raw_handshake,
+    refusal, thread_time, valid_between,
 };
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use holdfast_certs::{
@@ -35,11 +35,11 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn new(cas: &[(u32, &Ca)]) -> Self {
+    fn new(cas: &[(u32, &RawCa)]) -> Self {
         Self::with(Pki::new(), cas, |_| {})
     }
 
-    fn with(pki: Pki, cas: &[(u32, &Ca)], change: impl FnOnce(&mut ServerTlsSettings)) -> Self {
+    fn with(pki: Pki, cas: &[(u32, &RawCa)], change: impl FnOnce(&mut ServerTlsSettings)) -> Self {
         let owned = Arc::new(OwnedCas::default());
         for (owner, ca) in cas {
             assert_eq!(register(&owned, *owner, [ca.der()]), []);
@@ -93,7 +93,7 @@ fn chain(mut leaf: Leaf, behind: &[&str]) -> Leaf {
 }
 
 /// A client certificate that names the key of its issuer, as most tools make it.
-fn with_key_id(ca: &Ca) -> Leaf {
+fn with_key_id(ca: &RawCa) -> Leaf {
     let mut params = leaf_params("alice", &[Eku::ClientAuth]);
     params.use_authority_key_identifier_extension = true;
     ca.sign(&params)
@@ -101,7 +101,7 @@ fn with_key_id(ca: &Ca) -> Leaf {
 
 #[tokio::test]
 async fn a_certificate_belongs_to_the_owner_of_its_ca() {
-    let (one, two) = (Ca::new("one CA"), Ca::new("two CA"));
+    let (one, two) = (RawCa::new("one CA"), RawCa::new("two CA"));
     let fixture = Fixture::new(&[(1, &one), (2, &two)]);
     let below = two.intermediate("below two", 7);
     for (leaf, owner) in [
@@ -119,12 +119,12 @@ async fn a_certificate_belongs_to_the_owner_of_its_ca() {
     let peer = fixture.identity(&one.client("alice")).await;
     let hex = hex::encode(ca.key_sha256);
     assert_eq!(peer.ca_key_sha256, hex);
-    let unknown = Ca::new("another CA").client("alice");
+    let unknown = RawCa::new("another CA").client("alice");
     assert_eq!(
         fixture.refusal(&unknown).await,
         CertRejection::UnknownIssuer
     );
-    let namesake = Ca::new("one CA").client("alice");
+    let namesake = RawCa::new("one CA").client("alice");
     assert_eq!(
         fixture.refusal(&namesake).await,
         CertRejection::BadSignature
@@ -133,7 +133,7 @@ async fn a_certificate_belongs_to_the_owner_of_its_ca() {
 
 #[tokio::test]
 async fn live_connections_end_when_their_ca_is_removed_or_moved() {
-    let (one, two) = (Ca::new("one CA"), Ca::new("two CA"));
+    let (one, two) = (RawCa::new("one CA"), RawCa::new("two CA"));
     let fixture = Fixture::new(&[(1, &one), (2, &two)]);
     let of_files = fixture
         .identity(&fixture.pki.client_ca.client("alice"))
@@ -142,7 +142,7 @@ async fn live_connections_end_when_their_ca_is_removed_or_moved() {
     let live = fixture.identity(&one.client("alice")).await;
     let generation = fixture.owned.generation();
     // A second CA, as before a rotation.
-    let next = Ca::new("one CA");
+    let next = RawCa::new("one CA");
     assert_eq!(register(&fixture.owned, 1, [one.der(), next.der()]), []);
     assert_ne!(fixture.owned.generation(), generation);
     assert_eq!(fixture.recheck(&live), Ok(()));
@@ -174,13 +174,13 @@ async fn live_connections_end_when_their_ca_is_removed_or_moved() {
 #[tokio::test]
 async fn a_file_with_all_cas_gives_owners_no_more_rights() {
     let pki = Pki::new();
-    let root = Ca::new("root of one");
+    let root = RawCa::new("root of one");
     let middle = root.intermediate("middle", 7);
     let below = middle.intermediate("below", 8);
     let all = [&pki.client_ca, &below, &root, &middle].map(|ca| ca.pem.as_str());
     pki.write("client-ca.crt", all.concat());
     let fixture = Fixture::with(pki, &[], |_| {});
-    let leaf = |ca: &Ca| ca.client("root");
+    let leaf = |ca: &RawCa| ca.client("root");
     // While no tenant has registered the root, all CAs in the file belong to the platform.
     let live = fixture.identity(&leaf(&below)).await;
     assert_eq!(live.ca_owner, None);
@@ -201,7 +201,7 @@ async fn a_file_with_all_cas_gives_owners_no_more_rights() {
     }
     assert_eq!(fixture.recheck(&live), Err(CertRejection::UnknownIssuer));
     assert_eq!(fixture.owner(&leaf(&fixture.pki.client_ca)).await, None);
-    let next = Ca::new("root of one");
+    let next = RawCa::new("root of one");
     assert_eq!(register(&fixture.owned, 1, [root.der(), next.der()]), []);
     assert_eq!(fixture.owner(&leaf(&root)).await, Some(1));
 }
@@ -210,7 +210,7 @@ async fn a_file_with_all_cas_gives_owners_no_more_rights() {
 #[tokio::test]
 async fn an_expired_ca_of_an_owner_leads_to_no_other_rights() {
     let pki = Pki::new();
-    let (one, attacker) = (Ca::new("one CA"), Ca::new("evil CA"));
+    let (one, attacker) = (RawCa::new("one CA"), RawCa::new("evil CA"));
     let below = pki.client_ca.intermediate("below", 7);
     pki.write("client-ca.crt", format!("{}{}", pki.client_ca.pem, one.pem));
     let fixture = Fixture::with(pki, &[(9, &attacker)], |_| {});
@@ -229,7 +229,7 @@ async fn an_expired_ca_of_an_owner_leads_to_no_other_rights() {
 }
 
 /// Makes a CA certificate for the key of `subject`, signed by `issuer`.
-fn cross_signed(subject: &Ca, issuer: &Ca) -> String {
+fn cross_signed(subject: &RawCa, issuer: &RawCa) -> String {
     let mut params = subject.params.clone();
     params.serial_number = Some(99.into());
     let cert = params.signed_by(&subject.key, &issuer.issuer());
@@ -239,7 +239,7 @@ fn cross_signed(subject: &Ca, issuer: &Ca) -> String {
 /// Owner 1 is an attacker. He has the key of his CA, and knows all certificates of the others.
 #[tokio::test]
 async fn a_ca_key_cannot_issue_certificates_for_another_owner() {
-    let (attacker, victim) = (Ca::new("evil CA"), Ca::new("victim CA"));
+    let (attacker, victim) = (RawCa::new("evil CA"), RawCa::new("victim CA"));
     let fixture = Fixture::new(&[(1, &attacker), (2, &victim)]);
     let platform = &fixture.pki.client_ca;
     for target in [platform, &victim] {
@@ -250,9 +250,9 @@ async fn a_ca_key_cannot_issue_certificates_for_another_owner() {
         params.key_identifier_method = KeyIdMethod::PreSpecified(key_id);
         let key = KeyPair::generate().unwrap();
         let pem = params.signed_by(&key, &attacker.issuer()).unwrap().pem();
-        let namesake = Ca { key, params, pem };
+        let namesake = RawCa { key, params, pem };
         // A CA with the target's name, but with the attacker's registered key.
-        let as_target = Ca::with_key(
+        let as_target = RawCa::with_key(
             namesake.params.clone(),
             KeyPair::from_pem(&attacker.key.serialize_pem()).unwrap(),
         );
@@ -293,7 +293,7 @@ async fn a_ca_key_cannot_issue_certificates_for_another_owner() {
 
 #[tokio::test]
 async fn a_certificate_that_fits_two_owners_goes_to_neither() {
-    let root = Ca::new("root");
+    let root = RawCa::new("root");
     let fixture = Fixture::new(&[(5, &root)]);
     for (above, owner) in [(&root, Some(5)), (&fixture.pki.client_ca, None)] {
         let below = above.intermediate("below", 7);
@@ -319,14 +319,14 @@ async fn a_certificate_that_fits_two_owners_goes_to_neither() {
 #[tokio::test]
 async fn an_intermediate_with_a_made_up_issuer_captures_no_client() {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap();
-    let root = Ca::with_key(support::ca_params("root"), key);
+    let root = RawCa::with_key(support::ca_params("root"), key);
     let middle = root.intermediate("middle", 7);
     let mut issuing = middle.intermediate("issuing", 8);
     // The thief has the key of `issuing`, a CA below the root of owner 5, and registers it with a
     // certificate from an invented issuer. The client's real chain still shows owner 5.
     let made_up = issuing
         .params
-        .signed_by(&issuing.key, &Ca::new("middle").issuer())
+        .signed_by(&issuing.key, &RawCa::new("middle").issuer())
         .unwrap();
     issuing.params = valid_between(issuing.params.clone(), -7200, -3600);
     let expired = cross_signed(&issuing, &middle);
@@ -346,7 +346,7 @@ async fn an_intermediate_with_a_made_up_issuer_captures_no_client() {
 #[tokio::test]
 async fn cas_with_equal_names_and_key_identifiers_are_told_apart() {
     // Many clusters have a CA with the default name of a tool.
-    let cas: Vec<_> = (0..20).map(|_| Ca::new("etcd-ca")).collect();
+    let cas: Vec<_> = (0..20).map(|_| RawCa::new("etcd-ca")).collect();
     let owners: Vec<_> = (1..).zip(&cas).collect();
     let fixture = Fixture::new(&owners);
     for (owner, ca) in &owners {
@@ -361,11 +361,11 @@ async fn cas_with_equal_names_and_key_identifiers_are_told_apart() {
         assert_eq!(fixture.owner(&chain(leaf, &[&ca.pem])).await, Some(*owner));
     }
     // An earlier owner whose CA claims the key identifier of owner 20 does not displace that CA.
-    let copied = |ca: &Ca| {
+    let copied = |ca: &RawCa| {
         let mut params = ca.params.clone();
         params.key_identifier_method =
             KeyIdMethod::PreSpecified(cas[19].params.key_identifier(&cas[19].key));
-        Ca::from_params(params)
+        RawCa::from_params(params)
     };
     let copy = copied(&cas[19]);
     assert_eq!(register(&fixture.owned, 5, [copy.der()]), []);
@@ -378,7 +378,7 @@ async fn cas_with_equal_names_and_key_identifiers_are_told_apart() {
         Some(5)
     );
     // The identifier that OpenSSL, Vault and older releases of Go compute.
-    let mut last = Ca::new("etcd-ca");
+    let mut last = RawCa::new("etcd-ca");
     let sha1 = digest(&SHA1_FOR_LEGACY_USE_ONLY, last.key.public_key_raw());
     last.params.key_identifier_method = KeyIdMethod::PreSpecified(sha1.as_ref().to_vec());
     assert_eq!(register(&fixture.owned, 21, [last.der()]), []);
@@ -387,10 +387,10 @@ async fn cas_with_equal_names_and_key_identifiers_are_told_apart() {
 
 #[tokio::test]
 async fn a_key_has_one_owner() {
-    let (one, other) = (Ca::new("one CA"), Ca::new("other CA"));
+    let (one, other) = (RawCa::new("one CA"), RawCa::new("other CA"));
     let fixture = Fixture::new(&[(1, &one)]);
     // The same key under another name.
-    let renamed = Ca::with_key(
+    let renamed = RawCa::with_key(
         support::ca_params("renamed"),
         KeyPair::from_pem(&one.key.serialize_pem()).unwrap(),
     );
@@ -420,9 +420,9 @@ async fn a_key_has_one_owner() {
 
 #[tokio::test]
 async fn certificates_of_owners_pass_the_same_checks() {
-    let ca = Ca::new("one CA");
-    let short = Ca::from_params(valid_between(support::ca_params("short CA"), -60, 3600));
-    let expired = Ca::from_params(valid_between(
+    let ca = RawCa::new("one CA");
+    let short = RawCa::from_params(valid_between(support::ca_params("short CA"), -60, 3600));
+    let expired = RawCa::from_params(valid_between(
         support::ca_params("expired CA"),
         -7200,
         -3600,
@@ -432,7 +432,7 @@ async fn certificates_of_owners_pass_the_same_checks() {
     });
     let der = expired.params.self_signed(&expired.key).unwrap();
     assert_eq!(register(&fixture.owned, 3, [der.der()]), []);
-    let leaf = |ca: &Ca, name, usage| ca.sign(&leaf_params(name, &[usage]));
+    let leaf = |ca: &RawCa, name, usage| ca.sign(&leaf_params(name, &[usage]));
 
     let peer = fixture.identity(&short.client("alice")).await;
     assert!(peer.not_after <= support::in_future(support::HOUR));
@@ -467,7 +467,7 @@ async fn certificates_of_owners_pass_the_same_checks() {
 
 #[tokio::test]
 async fn revocation_lists_are_optional_for_owners() {
-    let (listed, other) = (Ca::new("etcd-ca"), Ca::new("etcd-ca"));
+    let (listed, other) = (RawCa::new("etcd-ca"), RawCa::new("etcd-ca"));
     let bad = listed.client("mallory");
     let pki = Pki::new();
     let lists = [pki.client_ca.crl(&[]), listed.crl(&[&bad.serial])];
@@ -511,7 +511,7 @@ impl ResolvesClientCert for Hints {
 /// A Go client sends no certificate if the server names CAs and its own is not among them.
 #[tokio::test]
 async fn the_server_sends_no_ca_names_while_any_ca_has_an_owner() {
-    let ca = Ca::new("one CA");
+    let ca = RawCa::new("one CA");
     for version in [&TLS12, &TLS13] {
         let fixture = Fixture::with(Pki::new(), &[], |settings| {
             settings.min_version = holdfast_certs::TlsVersion::Tls12;
@@ -542,7 +542,7 @@ fn unusable_cas_are_refused_with_the_reason() {
         Ok(found) => panic!("{found:?}"),
         Err(error) => error.to_string(),
     };
-    let good = Ca::new("good CA");
+    let good = RawCa::new("good CA");
     let several = CaCertificate::parse_all(good.pem.repeat(4).as_bytes(), now).unwrap();
     assert_eq!(several.len(), 4);
     assert_eq!(several[0].subject, "CN=good CA");
@@ -550,7 +550,7 @@ fn unusable_cas_are_refused_with_the_reason() {
     let in_der = CaCertificate::parse_all(&several[0].der, now).unwrap();
     assert_eq!(in_der, several[..1]);
     let next = valid_between(support::ca_params("next"), 3600, 7200);
-    CaCertificate::parse_all(Ca::from_params(next).pem.as_bytes(), now).unwrap();
+    CaCertificate::parse_all(RawCa::from_params(next).pem.as_bytes(), now).unwrap();
 
     let expired = valid_between(support::ca_params("old"), -7200, -3600);
     let mut signs_nothing = support::ca_params("no signatures");
@@ -566,9 +566,12 @@ fn unusable_cas_are_refused_with_the_reason() {
         ("larger than 65536 bytes", vec![b' '; (64 << 10) + 1]),
         ("larger than 8192 bytes", vec![0x30; (8 << 10) + 1]),
         ("unreadable", several[0].der[..200].to_vec()),
-        ("\"CN=old\" expired on", Ca::from_params(expired).pem.into()),
+        (
+            "\"CN=old\" expired on",
+            RawCa::from_params(expired).pem.into(),
+        ),
         ("not a CA", good.client("alice").pem.into()),
-        ("not a CA", Ca::from_params(signs_nothing).pem.into()),
+        ("not a CA", RawCa::from_params(signs_nothing).pem.into()),
     ];
     for (expected, input) in cases {
         let found = reason(&input);
@@ -598,7 +601,7 @@ fn cas_with_weak_or_unusual_keys_are_refused() {
 
 /// Copies of a CA certificate, each with its own key. Nobody has these keys, and the signatures are
 /// wrong, but nobody checks that either.
-fn copies(ca: &Ca, number: usize) -> Vec<Vec<u8>> {
+fn copies(ca: &RawCa, number: usize) -> Vec<Vec<u8>> {
     let der = ca.der();
     let key = ca.key.public_key_raw();
     let key_id = ca.params.key_identifier(&ca.key);
@@ -622,7 +625,7 @@ fn cpu_time(work: impl FnOnce()) -> Duration {
 
 #[tokio::test]
 async fn many_cas_do_not_slow_down_a_verification() {
-    let ca = Ca::new("etcd-ca");
+    let ca = RawCa::new("etcd-ca");
     let [one, many] = [(); 2].map(|()| Fixture::new(&[(1_000_000, &ca)]));
     let leaf = with_key_id(&ca);
     let peers = [one.identity(&leaf).await, many.identity(&leaf).await];

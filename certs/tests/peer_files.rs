@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::support::{
-    Ca, DEADLINE, Leaf, ca_params, leaf_params,
+    DEADLINE, Leaf, RawCa, ca_params, leaf_params,
     peers::{
         Fixture, Side, claim, connection, member_params, refused_by_dialler, refused_by_listener,
         with_uri,
@@ -59,7 +59,7 @@ async fn revocations_apply_even_if_the_reload_is_deferred() {
     let live = Arc::new(connection(&m2, &m1).await.1.unwrap().unwrap());
     m1.register_connected_member("m2", &live);
     // Removing the CA that is still needed defers the reload. The list revokes m2 all the same.
-    fixture.write("peer-ca.crt", &Ca::new("next CA").pem);
+    fixture.write("peer-ca.crt", &RawCa::new("next CA").pem);
     fixture.write("crl", fixture.ca.crl(&[&second.serial]).pem().unwrap());
     let polled = m1.listener().reload_if_changed();
     assert!(
@@ -84,7 +84,7 @@ async fn revocations_apply_even_if_the_reload_is_deferred() {
 #[tokio::test]
 async fn a_reload_covers_both_directions_and_a_bad_file_changes_neither() {
     let fixture = Fixture::new();
-    let next_ca = Ca::new("next CA");
+    let next_ca = RawCa::new("next CA");
     fixture.write("peer-ca.crt", fixture.ca.pem.clone() + &next_ca.pem);
     let m2 = fixture.member("m2");
     let [serving, calling] = ["serving", "calling"].map(|name| {
@@ -175,7 +175,7 @@ fn the_report_says_when_each_certificate_ends() {
     let fixture = Fixture::new();
     let ends = |until: i64| valid_between(member_params("m1"), -HOUR, until * HOUR);
     let ca = |until: i64| {
-        Ca::from_params(valid_between(ca_params("another CA"), -HOUR, until * HOUR)).pem
+        RawCa::from_params(valid_between(ca_params("another CA"), -HOUR, until * HOUR)).pem
     };
     // In whole hours from now; certificates count in seconds.
     let now = SystemTime::now();
@@ -348,7 +348,7 @@ fn members_of_a_development_cluster_keep_their_certificates() {
     }
     assert!(ca.member("m2", &["höst"]).is_err());
     // A certificate of another CA is not overwritten.
-    let untrusted = Ca::new("another CA").sign(&member_params("m1"));
+    let untrusted = RawCa::new("another CA").sign(&member_params("m1"));
     fs::write(&files.cert, &untrusted.pem).unwrap();
     fs::write(&files.key, untrusted.key.serialize_pem()).unwrap();
     assert!(ca.member("m1", &[]).is_err());

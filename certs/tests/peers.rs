@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::support::{
-    Ca, leaf_params,
+    RawCa, leaf_params,
     peers::{
         BOTH_USAGES, Fixture, claim, connection, member_params, raw_connection, refused_by_dialler,
         refused_by_listener, with_uri,
@@ -200,8 +200,8 @@ async fn invalid_certificates_are_refused_with_their_reason_in_both_directions()
     let m2 = fixture.member("m2");
     let mut as_ca = member_params("m1");
     as_ca.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let other_ca = Ca::new("another CA");
-    let false_ca = Ca::new("peer CA");
+    let other_ca = RawCa::new("another CA");
+    let false_ca = RawCa::new("peer CA");
     let cases = [
         (other_ca.sign(&member_params("m1")), "unknown_issuer"),
         (false_ca.sign(&member_params("m1")), "bad_signature"),

@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::support::{
-    Ca, Leaf, Pki, handshake, identity_of, leaf_params, raw_client, raw_handshake, refusal,
+    Leaf, Pki, RawCa, handshake, identity_of, leaf_params, raw_client, raw_handshake, refusal,
     valid_between,
 };
 use holdfast_certs::{CertRejection, ReloadOutcome, ServerTls, TlsError, Warning};
@@ -208,7 +208,7 @@ async fn a_ca_that_is_taken_away_ends_live_connections() {
     let tls = pki.server();
     let client = pki.good_client();
     let live = identity_of(&tls, &client).await;
-    pki.write("client-ca.crt", &Ca::new("next CA").pem);
+    pki.write("client-ca.crt", &RawCa::new("next CA").pem);
     reloaded(&tls);
     assert_eq!(
         tls.still_valid(&live, SystemTime::now()),

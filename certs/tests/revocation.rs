@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::support::{
-    Ca, HOUR, Pki, crl_params, identity_of, leaf_params, raw_client, raw_handshake, refusal,
+    HOUR, Pki, RawCa, crl_params, identity_of, leaf_params, raw_client, raw_handshake, refusal,
     thread_time,
 };
 use holdfast_certs::{
@@ -55,7 +55,7 @@ async fn a_revoked_certificate_is_refused_and_others_are_not() {
 #[tokio::test]
 async fn each_of_several_issuers_has_its_list() {
     let pki = Pki::new();
-    let other = Ca::new("other CA");
+    let other = RawCa::new("other CA");
     pki.write(
         "client-ca.crt",
         format!("{}{}", pki.client_ca.pem, other.pem),
@@ -161,7 +161,7 @@ async fn revoking_an_intermediate_revokes_its_certificates() {
 #[tokio::test]
 async fn a_list_of_another_issuer_leaves_the_revocation_status_unknown() {
     let pki = Pki::new();
-    pki.write("crl", Ca::new("other CA").crl(&[]).pem().unwrap());
+    pki.write("crl", RawCa::new("other CA").crl(&[]).pem().unwrap());
     let client = pki.good_client();
     let strict = with_crl(&pki, |_| {});
     assert!(matches!(
@@ -180,7 +180,7 @@ async fn a_list_of_another_issuer_leaves_the_revocation_status_unknown() {
 async fn a_list_signed_by_another_key_is_not_trusted() {
     let pki = Pki::new();
     // The right name, but signed with another key: it must not undo a revocation.
-    pki.write("crl", Ca::new("client CA").crl(&[]).pem().unwrap());
+    pki.write("crl", RawCa::new("client CA").crl(&[]).pem().unwrap());
     for unknown in [CrlUnknown::Refuse, CrlUnknown::Accept] {
         let tls = with_crl(&pki, |s| s.crl_unknown = unknown);
         assert_eq!(
@@ -379,7 +379,7 @@ fn files_that_hold_no_usable_list_are_named() {
 #[tokio::test]
 async fn each_of_two_cas_of_one_name_has_its_list() {
     let pki = Pki::new();
-    let other = Ca::new("client CA");
+    let other = RawCa::new("client CA");
     let trusted = format!("{}{}", pki.client_ca.pem, other.pem);
     pki.write("client-ca.crt", trusted);
     let revoked = [pki.client_ca.client("a"), other.client("b")];

@@ -34,7 +34,8 @@ use tokio::{
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
-pub(crate) struct Ca {
+/// A CA of the certificate library itself, which signs any parameters, even invalid ones.
+pub(crate) struct RawCa {
     pub(crate) key: KeyPair,
     pub(crate) params: CertificateParams,
     pub(crate) pem: String,
@@ -79,7 +80,7 @@ fn next() -> u32 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-impl Ca {
+impl RawCa {
     pub(crate) fn new(name: &str) -> Self {
         Self::from_params(ca_params(name))
     }
@@ -194,16 +195,16 @@ pub(crate) fn valid_between(
 /// A server CA and a client CA with the files of one listener.
 pub(crate) struct Pki {
     pub(crate) dir: TempDir,
-    pub(crate) server_ca: Ca,
-    pub(crate) client_ca: Ca,
+    pub(crate) server_ca: RawCa,
+    pub(crate) client_ca: RawCa,
 }
 
 impl Pki {
     pub(crate) fn new() -> Self {
         let pki = Self {
             dir: tempfile::tempdir().unwrap(),
-            server_ca: Ca::new("server CA"),
-            client_ca: Ca::new("client CA"),
+            server_ca: RawCa::new("server CA"),
+            client_ca: RawCa::new("client CA"),
         };
         pki.write("server-ca.crt", &pki.server_ca.pem);
         pki.write("client-ca.crt", &pki.client_ca.pem);

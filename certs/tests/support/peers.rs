@@ -13,21 +13,21 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::{Ca, DEADLINE, Leaf, leaf_params, write_private};
+use super::{DEADLINE, Leaf, RawCa, leaf_params, write_private};
 
 pub(crate) const BOTH_USAGES: [Eku; 2] = [Eku::ServerAuth, Eku::ClientAuth];
 
 /// A directory with the CA of members.
 pub(crate) struct Fixture {
     pub(crate) dir: TempDir,
-    pub(crate) ca: Ca,
+    pub(crate) ca: RawCa,
 }
 
 impl Fixture {
     pub(crate) fn new() -> Self {
         let fixture = Self {
             dir: tempfile::tempdir().unwrap(),
-            ca: Ca::new("peer CA"),
+            ca: RawCa::new("peer CA"),
         };
         fixture.write("peer-ca.crt", &fixture.ca.pem);
         fixture
