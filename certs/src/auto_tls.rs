@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    durable_file,
+    durable_file::{self, Access},
     error::{IssueError, TlsError, Warning},
     issue::{LeafRequest, YEAR, issue},
     key_material::{self, Side},
@@ -58,9 +58,9 @@ pub fn self_signed(
             validity: YEAR.saturating_mul(validity_years),
             ..LeafRequest::server(hosts)
         };
-        issue(&request.params(now)?, None)?.write_as(dir, CERT, KEY)?;
+        issue(&request.params(now)?, None)?.write_as(dir, [CERT, KEY].map(str::to_owned))?;
     }
-    durable_file::restrict_permissions(&key_file, durable_file::PRIVATE_MODE, &mut warnings)?;
+    durable_file::restrict_permissions(&key_file, Access::Owner as u32, &mut warnings)?;
     Ok(SelfSigned {
         cert_file,
         key_file,

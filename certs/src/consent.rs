@@ -9,23 +9,20 @@
 //! With ECDSA, an attacker can compute a second public key that verifies an existing signature. The
 //! text covers the CA's key, so an existing proof is not valid for such a key.
 
-use crate::key_material::unix_time;
 use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use rcgen::{Issuer, KeyPair, PublicKeyData};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::KeyUsage;
 
-use crate::anchors::key_hash;
+use crate::ca::{Ca, read_key, verify_issued_by};
 use crate::ca_certificate::{CaCertificate, MAX_CAS, MAX_INPUT_BYTES};
-use crate::dev_authority::read_key;
 use crate::error::{CertRejection, IssueError};
 use crate::identity::LeafNames;
-use crate::issue::{LeafRequest, generate, issue_leaf};
-use crate::provider::{provider, sha256};
+use crate::issue::LeafRequest;
+use crate::provider::sha256;
 
 const NAME_PREFIX: &str = "holdfast-proof-";
 /// With the prefix, the common name has 63 characters. It fits X.520's limit, and is a DNS label
@@ -141,26 +138,28 @@ impl Consent {
     /// The file cannot be read, or its key is that of none of the CAs.
     pub fn prove(&self, key_file: &Path) -> Result<String, IssueError> {
         let refused = |reason| IssueError::Request(format!("{} {reason}", key_file.display()));
-        let key = read_key(key_file)?.ok_or_else(|| refused("does not exist"))?;
-        let key_digest = key_hash(&key.subject_public_key_info());
-        let cas = self.cas.iter().filter(|ca| ca.key_sha256 == key_digest);
-        let proofs = cas
-            .map(|ca| self.issue(ca, &key))
-            .collect::<Result<String, _>>()?;
+        let mut proofs = String::new();
+        for cert in &self.cas {
+            // Each CA owns its key, and a key cannot be cloned.
+            let key = read_key(key_file)?.ok_or_else(|| refused("does not exist"))?;
+            if let Some(ca) = Ca::from_der(cert.der.clone().into(), key)? {
+                proofs += &self.proof_by(&ca)?;
+            }
+        }
         if proofs.is_empty() {
             return Err(refused("is not the key of one of the given CAs"));
         }
         Ok(proofs)
     }
 
-    pub(crate) fn issue(&self, ca: &CaCertificate, key: &KeyPair) -> Result<String, IssueError> {
-        let der = CertificateDer::from(ca.der.as_slice());
-        let issuer = Issuer::from_ca_cert_der(&der, key).map_err(generate)?;
-        let request = LeafRequest {
-            validity: PROOF_VALIDITY,
-            ..LeafRequest::client(self.common_name())
-        };
-        Ok(issue_leaf(&request, &issuer, ca.not_after)?.cert_pem)
+    /// Issues the proof of one of the CAs, in PEM.
+    ///
+    /// # Errors
+    ///
+    /// The certificate library fails.
+    pub fn proof_by(&self, ca: &Ca) -> Result<String, IssueError> {
+        let request = LeafRequest::client(self.common_name()).valid_for(PROOF_VALIDITY);
+        Ok(ca.issue(&request)?.cert_pem)
     }
 
     /// Checks that `ca` itself has issued one of the proofs. A CA below it cannot consent for it.
@@ -190,8 +189,10 @@ impl Consent {
         let mut refusal = names
             .any(|name| name.starts_with(NAME_PREFIX) && name != common_name)
             .then(|| ProofError::OtherRegistration(common_name.clone()));
+        let issuer = CertificateDer::from(ca.der.as_slice());
         for proof in proofs.take(MAX_CAS) {
-            match check_issuer(proof, ca, now).map_err(|error| CertRejection::from_webpki(&error)) {
+            let verified = verify_issued_by(proof, &issuer, KeyUsage::client_auth(), now);
+            match verified.map_err(|error| CertRejection::from_webpki(&error)) {
                 Ok(()) => return Ok(()),
                 // This proof may be that of another CA in the same registration.
                 Err(CertRejection::UnknownIssuer | CertRejection::BadSignature) => {}
@@ -236,19 +237,4 @@ fn fingerprint(ca: &CaCertificate) -> String {
 /// The SHA-256 of a CA's certificate, as a [`Consent`] shows it.
 pub fn ca_fingerprint(der: &[u8]) -> String {
     hex::encode(sha256(der).as_ref())
-}
-
-/// Verifies `proof` as a client certificate that `ca` has issued directly.
-fn check_issuer(
-    proof: &CertificateDer<'_>,
-    ca: &CaCertificate,
-    now: SystemTime,
-) -> Result<(), webpki::Error> {
-    let der = CertificateDer::from(ca.der.as_slice());
-    let anchors = [webpki::anchor_from_trusted_cert(&der)?];
-    let algorithms = provider().signature_verification_algorithms.all;
-    let (now, usage) = (unix_time(now), KeyUsage::client_auth());
-    EndEntityCert::try_from(proof)?
-        .verify_for_usage(algorithms, &anchors, &[], now, usage, None, None)
-        .map(drop)
 }

@@ -8,22 +8,26 @@ use std::{
 
 use crate::error::{IssueError, Warning};
 
-/// Mode of files that hold secrets.
-pub(crate) const PRIVATE_MODE: u32 = 0o600;
-/// Mode of files that anybody may read.
-pub(crate) const PUBLIC_MODE: u32 = 0o644;
+/// Who may read a file. The value is its mode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Only the owner: for private keys.
+    Owner = 0o600,
+    /// Everyone who can read the directory.
+    Everyone = 0o644,
+}
 
 /// Replaces `dir/name`.
-pub(crate) fn write(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> Result<(), IssueError> {
+pub(crate) fn write(dir: &Path, name: &str, text: &str, access: Access) -> Result<(), IssueError> {
     let path = dir.join(name);
-    holdfast_runtime::files::replace(&path, &temporary(dir, name), bytes, mode)
+    holdfast_runtime::files::replace(&path, &temporary(dir, name), text.as_bytes(), access as u32)
         .map_err(|source| IssueError::Write { path, source })
 }
 
 /// Removes what a crash during [`write`] left behind: it may be part of a private key.
-pub(crate) fn remove_leftovers(dir: &Path, names: &[&str]) -> Result<(), IssueError> {
+pub(crate) fn remove_leftovers(dir: &Path, names: &[impl AsRef<str>]) -> Result<(), IssueError> {
     for name in names {
-        let path = temporary(dir, name);
+        let path = temporary(dir, name.as_ref());
         holdfast_runtime::files::remove_if_exists(&path)
             .map_err(|source| IssueError::Write { path, source })?;
     }

@@ -1,9 +1,9 @@
-//! Issues certificates, for the development CAs and for the automatic certificate.
+//! The content of a certificate for each role, and the files of an issued one.
 
 use std::{
     fmt,
     net::IpAddr,
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
@@ -13,13 +13,20 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 
-use crate::issue_time::{self, BACKDATE};
-use crate::{durable_file, error::IssueError, identity::LeafNames};
+use crate::{
+    durable_file::{self, Access},
+    error::IssueError,
+    identity::LeafNames,
+    issue_time::BACKDATE,
+};
 
 /// One year.
 pub(crate) const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The content of a leaf certificate.
+/// The hosts under which a machine reaches itself.
+pub const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// The content of a leaf certificate. There is a constructor for each role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeafRequest {
     /// The subject's common name; may be empty. Without any other name the certificate identifies
@@ -60,6 +67,30 @@ impl LeafRequest {
             client_auth: false,
             validity: YEAR,
         }
+    }
+
+    /// A certificate for both directions, valid for a year. A member presents the same one whether
+    /// it accepts a connection or opens one, within its cluster or to another cluster.
+    pub fn peer<H: Into<String>>(name: &str, hosts: impl IntoIterator<Item = H>) -> Self {
+        Self {
+            common_name: name.to_owned(),
+            client_auth: true,
+            ..Self::server(hosts)
+        }
+    }
+
+    /// [`Self::peer`] with the SPIFFE id `spiffe://holdfast/member/<name>`.
+    pub fn member<H: Into<String>>(name: &str, hosts: impl IntoIterator<Item = H>) -> Self {
+        Self {
+            uris: vec![format!("spiffe://holdfast/member/{name}")],
+            ..Self::peer(name, hosts)
+        }
+    }
+
+    /// The same certificate with another validity.
+    #[must_use]
+    pub fn valid_for(self, validity: Duration) -> Self {
+        Self { validity, ..self }
     }
 
     pub(crate) fn params(&self, now: SystemTime) -> Result<CertificateParams, IssueError> {
@@ -135,28 +166,34 @@ impl fmt::Debug for Issued {
 }
 
 impl Issued {
-    /// Writes `<name>.crt` and `<name>.key` (mode 0600) into `dir`, each atomically, the key first.
+    /// The files `<name>.key` and `<name>.crt`, each with its content and who may read it. Write
+    /// them in this order, because a certificate without its key is useless.
+    pub fn files(&self, name: &str) -> [(String, &str, Access); 2] {
+        self.files_named(pair_names(name))
+    }
+
+    fn files_named(&self, [cert, key]: [String; 2]) -> [(String, &str, Access); 2] {
+        [
+            (key, &self.key_pem, Access::Owner),
+            (cert, &self.cert_pem, Access::Everyone),
+        ]
+    }
+
+    /// Creates or replaces [`Self::files`] in `dir`, each atomically.
     ///
     /// # Errors
     ///
     /// A file cannot be written.
     pub fn write(&self, dir: &Path, name: &str) -> Result<(), IssueError> {
-        self.write_as(dir, &format!("{name}.crt"), &format!("{name}.key"))
+        self.write_as(dir, pair_names(name))
     }
 
-    pub(crate) fn write_as(&self, dir: &Path, cert: &str, key: &str) -> Result<(), IssueError> {
-        durable_file::write(
-            dir,
-            key,
-            self.key_pem.as_bytes(),
-            durable_file::PRIVATE_MODE,
-        )?;
-        durable_file::write(
-            dir,
-            cert,
-            self.cert_pem.as_bytes(),
-            durable_file::PUBLIC_MODE,
-        )
+    /// [`Self::write`] with these names for the certificate and the key.
+    pub(crate) fn write_as(&self, dir: &Path, names: [String; 2]) -> Result<(), IssueError> {
+        for (name, text, access) in self.files_named(names) {
+            durable_file::write(dir, &name, text, access)?;
+        }
+        Ok(())
     }
 
     pub(crate) fn new(cert: &rcgen::Certificate, key: &KeyPair) -> Result<Self, IssueError> {
@@ -169,6 +206,17 @@ impl Issued {
             not_after: names.not_after,
         })
     }
+}
+
+/// The file names of the certificate and the key of the pair `name`.
+pub(crate) fn pair_names(name: &str) -> [String; 2] {
+    [format!("{name}.crt"), format!("{name}.key")]
+}
+
+/// The paths of the certificate and the key of the pair `name`.
+pub(crate) fn pair_paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+    let [cert, key] = pair_names(name);
+    (dir.join(cert), dir.join(key))
 }
 
 /// A new key. P-256 because every TLS stack in use knows it (Ed25519 fails with older Java and with
@@ -189,23 +237,6 @@ pub(crate) fn issue(
     }
     .map_err(generate)?;
     Issued::new(&cert, &key)
-}
-
-/// Issues a certificate below a CA that ends at `ca_not_after`. No certificate outlives its CA.
-pub(crate) fn issue_leaf(
-    request: &LeafRequest,
-    issuer: &Issuer<'_, &KeyPair>,
-    ca_not_after: SystemTime,
-) -> Result<Issued, IssueError> {
-    let now = SystemTime::now();
-    let mut params = request.params(now)?;
-    // A client certificate states its time of issue, which revocations of a user compare.
-    if !request.server_auth {
-        params.custom_extensions.extend(issue_time::extension(now));
-    }
-    params.not_after = params.not_after.min(OffsetDateTime::from(ca_not_after));
-    params.use_authority_key_identifier_extension = true;
-    issue(&params, Some(issuer))
 }
 
 pub(crate) fn set_validity(
@@ -238,23 +269,9 @@ pub(crate) fn generate(error: rcgen::Error) -> IssueError {
     IssueError::Generate(error.to_string())
 }
 
-pub(crate) fn invalid_name_error(what: &str, name: &str) -> IssueError {
+fn invalid_name_error(what: &str, name: &str) -> IssueError {
     IssueError::Request(format!(
         "{what} {:?} cannot be used in a certificate",
         name.chars().take(200).collect::<String>()
     ))
-}
-
-/// The bytes of a serial number in hexadecimal.
-pub(crate) fn parse_serial(text: &str) -> Result<Vec<u8>, IssueError> {
-    let bad = || IssueError::Request(format!("serial number {text:?} is not hexadecimal"));
-    if text.is_empty() || text.len() > 40 {
-        return Err(bad());
-    }
-    let even = if text.len().is_multiple_of(2) {
-        text.to_owned()
-    } else {
-        format!("0{text}")
-    };
-    hex::decode(even).map_err(|_| bad())
 }

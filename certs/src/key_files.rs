@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    durable_file::{self, PRIVATE_MODE},
+    durable_file::{self, Access},
     error::IssueError,
 };
 
@@ -44,7 +44,7 @@ pub fn key_in(dir: &Path, name: &str, data: Option<&Path>) -> Result<PathBuf, Is
             source,
         })?;
     if is_missing(&path) {
-        durable_file::write(dir, name, new_key_line()?.as_bytes(), PRIVATE_MODE)?;
+        durable_file::write(dir, name, &new_key_line()?, Access::Owner)?;
     }
     Ok(path)
 }

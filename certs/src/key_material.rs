@@ -11,7 +11,7 @@ use x509_parser::prelude::{
 use crate::{
     error::{CertRejection, TlsError, Warning},
     provider::provider,
-    source_file::SourceFile,
+    source_file::{FileKind, SourceFile},
 };
 
 /// Maximum certificates in the file of a presented chain.
@@ -37,6 +37,18 @@ pub(crate) struct KeyMaterial {
 pub fn certified_key(file: &[u8]) -> Option<Vec<u8>> {
     let cert = CertificateDer::pem_slice_iter(file).next()?.ok()?;
     Some(parse(&cert).ok()?.public_key().raw.to_vec())
+}
+
+/// The certificates of a PEM file in DER, at least one. Anything else in the file is ignored, such
+/// as a private key.
+///
+/// # Errors
+///
+/// The file cannot be read, or has no certificate.
+pub fn certificates_in(path: &Path) -> Result<Vec<Vec<u8>>, TlsError> {
+    let file = SourceFile::read(path, FileKind::CaBundle)?;
+    let found = certificates(&file, "PEM CA certificate")?;
+    Ok(found.iter().map(|cert| cert.to_vec()).collect())
 }
 
 /// Whether an intermediate CA may sign certificates. Path building checks only the basic

@@ -1,6 +1,6 @@
 //! TLS for all listeners and clients of Holdfast: configurations, hot reload of certificates, CAs
-//! and CRLs, the identity in a certificate, the automatic self-signed certificate and the
-//! development CAs.
+//! and CRLs, the identity in a certificate, the automatic self-signed certificate, and the [`Ca`]
+//! with which all programs create certificates.
 //!
 //! This is the only crate that names rustls; the provider is always aws-lc-rs. Other crates use
 //! [`ServerTls`], [`accept`], [`ClientTls`], [`TlsConnector`], [`PeerTls`] and the stream types
@@ -34,17 +34,15 @@ mod accept;
 mod alerts;
 mod anchors;
 mod auto_tls;
+mod ca;
 mod ca_certificate;
+mod ca_directory;
 mod cipher_suites;
 mod client;
-mod client_ca;
-mod cluster_ca;
 mod connector;
 mod consent;
 mod crl;
-mod dev_authority;
-mod dev_ca;
-mod dev_peers;
+mod dev_certificates;
 mod diagnosis;
 mod durable_file;
 mod error;
@@ -61,7 +59,6 @@ mod peer_certificates;
 mod peer_connector;
 mod peer_settings;
 mod peer_tls;
-mod pem_ca;
 mod provider;
 mod role;
 mod serial;
@@ -78,23 +75,22 @@ mod verifier;
 pub use accept::{HandshakeError, ServerStream, accept};
 pub use alerts::{AlertStream, Revoked};
 pub use auto_tls::{SelfSigned, self_signed};
+pub use ca::Ca;
 pub use ca_certificate::{CaCertificate, CaError, certificate_pem};
 pub use client::{ClientStream, ClientTls, ConnectError, connect};
-pub use client_ca::{ClientCa, certificates_in};
-pub use cluster_ca::ClusterCa;
 pub use connector::{ClientIo, TlsConnector};
 pub use consent::{Challenge, Consent, ProofError, ca_fingerprint};
 pub use crl::{CrlEntries, read_crl_entries};
-pub use dev_ca::{DevCa, DevCaFiles};
-pub use dev_peers::{DevMemberFiles, DevPeerCa};
+pub use dev_certificates::{DevCertificates, DevPeerCertificates};
 pub use diagnosis::{Obstacle, diagnose, refuses_http1};
+pub use durable_file::Access;
 pub use error::{CertRejection, CertificateHolder, IssueError, TlsError, Warning, utc};
 pub use identity::CertificateIdentity;
-pub use issue::{Issued, LeafRequest};
+pub use issue::{Issued, LOOPBACK_HOSTS, LeafRequest};
 pub use key_files::{
     BACKUP_KEY_FILE, ENCRYPTION_KEY_FILE, backup_key_in, key_in, new_key_line, require_for_data,
 };
-pub use key_material::certified_key;
+pub use key_material::{certificates_in, certified_key};
 pub use member::{MemberClaim, MemberRefused};
 pub use member_key::{ChannelBinding, MemberKey, MemberPublicKey, MemberStatement};
 pub use named_user::{IdentityError, NameSource, NamedUser};
@@ -103,7 +99,6 @@ pub use peer_certificates::expiry_notice;
 pub use peer_connector::PeerConnector;
 pub use peer_settings::{PeerPolicy, PeerTlsSettings};
 pub use peer_tls::PeerTls;
-pub use pem_ca::PemCa;
 pub use serial::{IssuerAndSerial, normalize_serial};
 pub use server::{ReloadOutcome, ServerTls, TlsLoadReport};
 pub use settings::{

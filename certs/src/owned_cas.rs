@@ -464,7 +464,7 @@ fn authority_key_id<'a>(cert: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{CaCertificate, test_ca::TestCa};
+    use crate::{Ca, CaCertificate};
 
     fn contents(cas: &OwnedCas) -> (Vec<IssuerEntry>, BTreeSet<(KeyHash, u32)>, usize) {
         let index = cas.index.read();
@@ -477,7 +477,7 @@ mod tests {
     #[test]
     fn replaced_and_removed_cas_leave_no_index_entries() {
         let der = |name: &str| {
-            let pem = TestCa::new(name).unwrap().cert_pem().to_owned();
+            let pem = Ca::for_tenant(name).unwrap().cert_pem().to_owned();
             let mut found = CaCertificate::parse_all(pem.as_bytes(), SystemTime::now()).unwrap();
             found.remove(0).der
         };

@@ -44,9 +44,9 @@ pub struct CertificateSummary {
     pub user: Result<Option<NamedUser>, IdentityError>,
     /// The member that it names on the members' listener.
     pub member: Option<String>,
-    /// The tenant, if the subject is that of a [`crate::ClientCa`].
+    /// The tenant, if the subject is that of a CA from [`crate::Ca::for_tenant`].
     pub subject_tenant: Option<String>,
-    /// The tenant, if the issuer is a [`crate::ClientCa`].
+    /// The tenant, if the issuer is such a CA.
     pub issuer_tenant: Option<String>,
 }
 

@@ -1,10 +1,10 @@
-//! The CA for client certificates of one organization.
+//! The CA: what it issues, and how it is loaded.
 
 use std::time::{Duration, SystemTime};
 
 use crate::support::{Pki, RawCa, ca_params, identity_of, refusal, valid_between};
 use holdfast_certs::{
-    CertRejection, ClientAuth, ClientCa, ClientTls, ClientTlsSettings, IssueError, Issued,
+    Ca, CertRejection, ClientAuth, ClientTls, ClientTlsSettings, IssueError, Issued, LeafRequest,
     ServerTls, TlsError, certificates_in,
 };
 use rcgen::DnType;
@@ -35,12 +35,15 @@ fn server(pki: &Pki, cas: &[&Issued]) -> ServerTls {
 #[tokio::test]
 async fn issued_certificates_name_only_the_user() {
     let pki = Pki::new();
-    let (ca, own) = ClientCa::create("acme").unwrap();
+    let ca = Ca::for_tenant("acme").unwrap();
+    let own = ca.own_pair();
     // Two CAs with the same subject: only the key identifier tells them apart.
-    let (_, previous) = ClientCa::create("acme").unwrap();
+    let previous = Ca::for_tenant("acme").unwrap().own_pair();
     let tls = server(&pki, &[&previous, &own]);
     assert_eq!(tls.report().warnings, []);
-    let issued = ca.issue("root", DAY).unwrap();
+    let issued = ca
+        .issue(&LeafRequest::client("root").valid_for(DAY))
+        .unwrap();
     let peer = identity_of(&tls, &client(&pki, &issued)).await;
     assert_eq!(peer.common_name.as_deref(), Some("root"));
     assert!(peer.uri_sans.is_empty() && peer.dns_sans.is_empty() && peer.ip_sans.is_empty());
@@ -60,9 +63,12 @@ async fn issued_certificates_name_only_the_user() {
 #[test]
 fn the_subject_names_the_organization() {
     let pki = Pki::new();
-    let (ca, own) = ClientCa::create("acme").unwrap();
+    let ca = Ca::for_tenant("acme").unwrap();
+    let own = ca.own_pair();
     assert_eq!(ca.organization().as_deref(), Some("acme"));
-    let issued = ca.issue("alice", DAY).unwrap();
+    let issued = ca
+        .issue(&LeafRequest::client("alice").valid_for(DAY))
+        .unwrap();
     let ders = [&own, &issued].map(|each| {
         let path = pki.write("one.crt", &each.cert_pem);
         certificates_in(&path).unwrap().remove(0)
@@ -90,33 +96,36 @@ fn the_subject_names_the_organization() {
 #[test]
 fn a_stored_ca_issues_further_certificates() {
     let pki = Pki::new();
-    let (_, own) = ClientCa::create("acme").unwrap();
-    let cert = pki.write("ca.crt", &own.cert_pem);
-    let key = pki.write("ca.key", &own.key_pem);
-    let ca = ClientCa::read(&cert, &key).unwrap();
+    let own = Ca::for_tenant("acme").unwrap().own_pair();
+    let read = || Ca::read(pki.dir.path(), "ca");
+    own.write(pki.dir.path(), "ca").unwrap();
+    let ca = read().unwrap();
+    assert_eq!(ca.own_pair().serial_hex, own.serial_hex);
     assert_eq!(ca.organization().as_deref(), Some("acme"));
-    let issued = ca.issue("bob", 36_500 * DAY).unwrap();
+    let issued = ca
+        .issue(&LeafRequest::client("bob").valid_for(36_500 * DAY))
+        .unwrap();
     assert_eq!(issued.not_after, own.not_after, "ends with its CA");
 
     // A missing key, the key of another CA, and an expired CA are errors.
-    let missing = ClientCa::read(&cert, &pki.path("no.key")).unwrap_err();
+    std::fs::remove_file(pki.path("ca.key")).unwrap();
+    let missing = read().unwrap_err();
     assert!(matches!(missing, IssueError::NoCaKey { .. }), "{missing}");
-    let other = pki.write("other.key", RawCa::new("other").key.serialize_pem());
-    let mismatch = ClientCa::read(&cert, &other).unwrap_err();
+    pki.write("ca.key", RawCa::new("other").key.serialize_pem());
+    let mismatch = read().unwrap_err();
     assert!(
         matches!(mismatch, IssueError::Material(TlsError::KeyMismatch { .. })),
         "{mismatch}"
     );
     let expired = RawCa::from_params(valid_between(ca_params("old"), -7200, -3600));
-    let cert = pki.write("ca.crt", &expired.pem);
-    let key = pki.write("ca.key", expired.key.serialize_pem());
-    let expired = ClientCa::read(&cert, &key).unwrap_err();
+    pki.write("ca.crt", &expired.pem);
+    pki.write("ca.key", expired.key.serialize_pem());
+    let expired = read().unwrap_err();
     assert!(matches!(expired, IssueError::CaExpired { .. }), "{expired}");
 }
 
 #[test]
 fn a_ca_with_no_organization_or_several_has_none() {
-    let pki = Pki::new();
     for organizations in [&[][..], &["a", "b"]] {
         let mut params = ca_params("own");
         // The library keeps one value for each type, so the second one is given by its OID.
@@ -128,36 +137,90 @@ fn a_ca_with_no_organization_or_several_has_none() {
             params.distinguished_name.push(kind, *name);
         }
         let ca = RawCa::from_params(params);
-        let cert = pki.write("ca.crt", &ca.pem);
-        let key = pki.write("ca.key", ca.key.serialize_pem());
-        assert_eq!(ClientCa::read(&cert, &key).unwrap().organization(), None);
+        let ca = Ca::parse(&ca.pem, &ca.key.serialize_pem()).unwrap();
+        assert_eq!(ca.organization(), None);
     }
 }
 
 #[test]
 fn names_that_the_server_refuses_are_not_issued() {
-    let (ca, _) = ClientCa::create("acme").unwrap();
+    let ca = Ca::for_tenant("acme").unwrap();
     for name in [
-        "",
         "spiffe://td/tenant/acme/user/root",
         "SPIFFE://td/x",
         "a\nb",
         "a\0b",
         &"a".repeat(257),
     ] {
-        let error = ca.issue(name, DAY).unwrap_err();
+        let error = ca
+            .issue(&LeafRequest::client(name).valid_for(DAY))
+            .unwrap_err();
         assert!(matches!(error, IssueError::Request(_)), "{name:?}: {error}");
     }
-    for validity in [Duration::ZERO, Duration::MAX] {
-        assert!(ca.issue("a", validity).is_err());
+    assert!(
+        ca.issue(&LeafRequest::client("a").valid_for(DAY))
+            .unwrap()
+            .not_after
+            > SystemTime::now()
+    );
+}
+
+#[test]
+fn requests_that_make_no_sense_are_refused() {
+    let ca = Ca::create("test CA", DAY).unwrap();
+    for request in [
+        LeafRequest::server([""; 0]),
+        LeafRequest::server(["naïve.example"]),
+        LeafRequest::client("x").valid_for(Duration::ZERO),
+        LeafRequest::client("x").valid_for(Duration::MAX),
+    ] {
+        let error = ca.issue(&request).unwrap_err();
+        assert!(
+            matches!(error, IssueError::Request(_)),
+            "{request:?}: {error}"
+        );
     }
-    assert!(ca.issue("a", DAY).unwrap().not_after > SystemTime::now());
+}
+
+#[test]
+fn each_certificate_has_only_the_usages_of_its_role() {
+    const SIGNS_DATA: u16 = 1;
+    const SIGNS_CERTIFICATES_AND_CRLS: u16 = 1 << 5 | 1 << 6;
+    // The basic constraints, the key usage, and the extended key usage for servers and clients.
+    let usages = |pem: &str| {
+        let block = pem::parse(pem).unwrap();
+        let (_, cert) = X509Certificate::from_der(block.contents()).unwrap();
+        let constraints = cert.basic_constraints().unwrap().unwrap().value;
+        let extended = cert.extended_key_usage().unwrap();
+        (
+            (constraints.ca, constraints.path_len_constraint),
+            cert.key_usage().unwrap().unwrap().value.flags,
+            extended.map(|usage| (usage.value.server_auth, usage.value.client_auth)),
+        )
+    };
+    for ca in [Ca::create("test CA", DAY), Ca::for_tenant("acme")].map(Result::unwrap) {
+        let of_ca = SIGNS_DATA | SIGNS_CERTIFICATES_AND_CRLS;
+        assert_eq!(usages(ca.cert_pem()), ((true, Some(0)), of_ca, None));
+        for (request, sides) in [
+            (LeafRequest::client("alice"), (false, true)),
+            (LeafRequest::server(["localhost"]), (true, false)),
+            (LeafRequest::peer("m1", ["localhost"]), (true, true)),
+            (LeafRequest::member("m1", ["localhost"]), (true, true)),
+        ] {
+            let found = usages(&ca.issue(&request).unwrap().cert_pem);
+            assert_eq!(
+                found,
+                ((false, None), SIGNS_DATA, Some(sides)),
+                "{request:?}"
+            );
+        }
+    }
 }
 
 #[test]
 fn only_certificates_are_taken_from_a_file() {
     let pki = Pki::new();
-    let (_, own) = ClientCa::create("acme").unwrap();
+    let own = Ca::for_tenant("acme").unwrap().own_pair();
     let cert = own.cert_pem.as_str();
     let all = [&own.key_pem, "a comment\n", cert, cert].concat();
     let found = certificates_in(&pki.write("all.pem", all)).unwrap();

@@ -134,8 +134,8 @@ async fn a_peer_certificate_is_no_client_and_a_client_certificate_no_peer() {
 #[tokio::test]
 async fn the_quick_start_issues_a_certificate_without_a_user() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = holdfast_certs::DevCa::open_or_create(dir.path()).unwrap();
-    let files = ca.files();
+    let open = || holdfast_certs::DevCertificates::open_or_create(dir.path()).unwrap();
+    let files = open();
     let settings = || {
         ServerTlsSettings::new(&files.server_cert, &files.server_key).with_client_ca(&files.ca_cert)
     };
@@ -155,10 +155,7 @@ async fn the_quick_start_issues_a_certificate_without_a_user() {
     assert_eq!(identity_of(&tls, &anyone).await.named_user(None), Ok(None));
     // It is renewed like the others.
     fs::remove_file(&files.anyone_cert).unwrap();
-    assert_eq!(
-        ca.renew().unwrap(),
-        std::slice::from_ref(&files.anyone_cert)
-    );
+    open();
     let anyone = client(&files.anyone_cert, &files.anyone_key);
     identity_of(&tls, &anyone).await;
 }

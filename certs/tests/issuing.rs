@@ -9,23 +9,22 @@ use std::{
 };
 
 use crate::support::{
-    RawCa, handshake, identity_of, leaf_params, refusal, valid_between, write_private,
+    RawCa, crl_params, handshake, identity_of, leaf_params, refusal, valid_between, write_private,
 };
 use holdfast_certs::{
-    CertRejection, ClientTls, ClientTlsSettings, DevCa, IssueError, LeafRequest, ServerTls,
-    ServerTlsSettings, TlsError, Warning, self_signed,
+    Ca, CertRejection, ClientTls, ClientTlsSettings, DevCertificates, IssueError, LeafRequest,
+    ServerTls, ServerTlsSettings, TlsError, Warning, self_signed,
 };
-use rcgen::ExtendedKeyUsagePurpose as Eku;
+use rcgen::{ExtendedKeyUsagePurpose as Eku, SerialNumber};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-fn listener(ca: &DevCa) -> ServerTlsSettings {
-    let files = ca.files();
-    ServerTlsSettings::new(files.server_cert, files.server_key).with_client_ca(files.ca_cert)
+fn listener(files: &DevCertificates) -> ServerTlsSettings {
+    ServerTlsSettings::new(&files.server_cert, &files.server_key).with_client_ca(&files.ca_cert)
 }
 
-fn client(ca: &DevCa) -> ClientTlsSettings {
-    let files = ca.files();
+fn client(files: &DevCertificates) -> ClientTlsSettings {
+    let files = files.clone();
     ClientTlsSettings {
         ca_file: Some(files.ca_cert),
         cert_file: Some(files.client_cert),
@@ -55,8 +54,8 @@ fn mode(path: &Path) -> u32 {
 async fn the_quick_start_works_under_every_local_name_and_with_tight_permissions() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("data").join("dev-ca");
-    let ca = DevCa::open_or_create(&dir).unwrap();
-    assert_eq!(ca.warnings(), []);
+    let files = DevCertificates::open_or_create(&dir).unwrap();
+    assert_eq!(files.warnings, []);
     let names: Vec<_> = snapshot(&dir).into_iter().map(|(name, _)| name).collect();
     assert_eq!(
         names,
@@ -80,12 +79,12 @@ async fn the_quick_start_works_under_every_local_name_and_with_tight_permissions
     ] {
         assert_eq!(mode(&dir.join(key)), 0o600);
     }
-    let tls = ServerTls::load(listener(&ca)).unwrap();
+    let tls = ServerTls::load(listener(&files)).unwrap();
     assert_eq!(tls.report().warnings, []);
     for name in ["localhost", "127.0.0.1", "::1"] {
         let client = ClientTls::load(&ClientTlsSettings {
             server_name: Some(name.to_owned()),
-            ..client(&ca)
+            ..client(&files)
         })
         .unwrap();
         assert_eq!(client.warnings(), []);
@@ -97,54 +96,50 @@ async fn the_quick_start_works_under_every_local_name_and_with_tight_permissions
 #[test]
 fn opening_again_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    DevCa::open_or_create(dir.path()).unwrap();
+    DevCertificates::open_or_create(dir.path()).unwrap();
     let before = snapshot(dir.path());
-    let ca = DevCa::open_or_create(dir.path()).unwrap();
+    DevCertificates::open_or_create(dir.path()).unwrap();
     assert_eq!(snapshot(dir.path()), before);
-    assert_eq!(ca.renew().unwrap(), [] as [std::path::PathBuf; 0]);
 }
 
 #[test]
 fn certificates_near_expiry_are_renewed_and_the_ca_is_kept() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = DevCa::open_or_create(dir.path()).unwrap();
-    let files = ca.files();
-    let leaf = |validity| {
-        ca.issue(&LeafRequest {
-            validity,
-            ..LeafRequest::server(["localhost"])
-        })
-        .unwrap()
-    };
-    leaf(31 * DAY).write(dir.path(), "server").unwrap();
-    let kept = snapshot(dir.path());
-    let ca = DevCa::open_or_create(dir.path()).unwrap();
-    assert_eq!(snapshot(dir.path()), kept, "31 days are enough");
-
-    for short in [29 * DAY, Duration::from_secs(1)] {
-        ca.issue(&LeafRequest {
-            validity: short,
-            ..LeafRequest::server(["localhost"])
-        })
-        .unwrap()
-        .write(dir.path(), "server")
-        .unwrap();
-        assert_eq!(
-            ca.renew().unwrap(),
-            std::slice::from_ref(&files.server_cert)
-        );
-    }
+    let files = DevCertificates::open_or_create(dir.path()).unwrap();
     let ca_before = fs::read(&files.ca_cert).unwrap();
-    DevCa::open_or_create(dir.path()).unwrap();
+    let ca = Ca::read(dir.path(), "ca").unwrap();
+    for (validity, is_kept) in [
+        (31 * DAY, true),
+        (29 * DAY, false),
+        (Duration::from_secs(1), false),
+    ] {
+        let request = LeafRequest::server(["localhost"]).valid_for(validity);
+        ca.issue(&request)
+            .unwrap()
+            .write(dir.path(), "server")
+            .unwrap();
+        let before = snapshot(dir.path());
+        DevCertificates::open_or_create(dir.path()).unwrap();
+        let changed = snapshot(dir.path())
+            .into_iter()
+            .filter(|file| !before.contains(file));
+        let changed: Vec<_> = changed.map(|(name, _)| name).collect();
+        let expected: &[&str] = if is_kept {
+            &[]
+        } else {
+            &["server.crt", "server.key"]
+        };
+        assert_eq!(changed, expected, "{validity:?}");
+    }
     assert_eq!(fs::read(&files.ca_cert).unwrap(), ca_before);
-    let report = ServerTls::load(listener(&ca)).unwrap().report();
+    let report = ServerTls::load(listener(&files)).unwrap().report();
     assert!(report.remaining(SystemTime::now()).unwrap() > 300 * DAY);
 }
 
 #[test]
 fn every_state_a_crash_can_leave_is_repaired() {
     let made = tempfile::tempdir().unwrap();
-    DevCa::open_or_create(made.path()).unwrap();
+    DevCertificates::open_or_create(made.path()).unwrap();
     // In the order of writing; a crash keeps a prefix.
     let order = [
         "ca.key",
@@ -164,34 +159,34 @@ fn every_state_a_crash_can_leave_is_repaired() {
         if let Some(next) = order.get(kept) {
             fs::write(dir.path().join(format!(".{next}.tmp")), "half a ke").unwrap();
         }
-        let ca = DevCa::open_or_create(dir.path()).unwrap();
+        let files = DevCertificates::open_or_create(dir.path()).unwrap();
         assert_eq!(snapshot(dir.path()).len(), order.len(), "{kept}");
-        ServerTls::load(listener(&ca)).unwrap();
-        ClientTls::load(&client(&ca)).unwrap();
+        ServerTls::load(listener(&files)).unwrap();
+        ClientTls::load(&client(&files)).unwrap();
         if kept > 0 {
             let key = fs::read(made.path().join("ca.key")).unwrap();
             assert_eq!(fs::read(dir.path().join("ca.key")).unwrap(), key);
         }
     }
     // A renewal that was interrupted after the key.
-    let fresh = DevCa::open_or_create(made.path())
+    let fresh = Ca::read(made.path(), "ca")
         .unwrap()
-        .issue_server(&["localhost"])
+        .issue(&LeafRequest::server(["localhost"]))
         .unwrap();
     write_private(&made.path().join("server.key"), fresh.key_pem.as_bytes());
-    let ca = DevCa::open_or_create(made.path()).unwrap();
-    ServerTls::load(listener(&ca)).unwrap();
+    let files = DevCertificates::open_or_create(made.path()).unwrap();
+    ServerTls::load(listener(&files)).unwrap();
 }
 
 #[test]
 fn a_certificate_of_another_ca_is_not_overwritten() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = DevCa::open_or_create(dir.path()).unwrap();
+    let files = DevCertificates::open_or_create(dir.path()).unwrap();
     let other = RawCa::new("own CA").server();
-    write_private(&ca.files().server_cert, other.pem.as_bytes());
-    write_private(&ca.files().server_key, other.key.serialize_pem().as_bytes());
+    write_private(&files.server_cert, other.pem.as_bytes());
+    write_private(&files.server_key, other.key.serialize_pem().as_bytes());
     let before = snapshot(dir.path());
-    let error = DevCa::open_or_create(dir.path()).unwrap_err();
+    let error = DevCertificates::open_or_create(dir.path()).unwrap_err();
     assert!(matches!(&error, IssueError::Request(why) if why.contains("server.crt")));
     assert_eq!(snapshot(dir.path()), before);
 }
@@ -199,22 +194,18 @@ fn a_certificate_of_another_ca_is_not_overwritten() {
 #[test]
 fn a_ca_without_its_key_serves_until_something_must_be_issued() {
     let dir = tempfile::tempdir().unwrap();
-    let files = DevCa::open_or_create(dir.path()).unwrap().files();
+    let files = DevCertificates::open_or_create(dir.path()).unwrap();
     fs::remove_file(&files.ca_key).unwrap();
-    let ca = DevCa::open_or_create(dir.path()).unwrap();
-    assert!(matches!(
-        ca.issue_client("x"),
-        Err(IssueError::NoCaKey { path }) if path == files.ca_key
-    ));
+    DevCertificates::open_or_create(dir.path()).unwrap();
     fs::remove_file(&files.server_cert).unwrap();
     assert!(matches!(
-        DevCa::open_or_create(dir.path()),
-        Err(IssueError::NoCaKey { .. })
+        DevCertificates::open_or_create(dir.path()),
+        Err(IssueError::NoCaKey { path }) if path == files.ca_key
     ));
     // Without the CA's certificate too, no new CA is created beside the old CA's certificates.
     fs::remove_file(&files.ca_cert).unwrap();
     assert!(matches!(
-        DevCa::open_or_create(dir.path()),
+        DevCertificates::open_or_create(dir.path()),
         Err(IssueError::Request(_))
     ));
 }
@@ -222,10 +213,10 @@ fn a_ca_without_its_key_serves_until_something_must_be_issued() {
 #[test]
 fn a_damaged_or_expired_ca_is_an_error_that_names_the_file() {
     let dir = tempfile::tempdir().unwrap();
-    let files = DevCa::open_or_create(dir.path()).unwrap().files();
+    let files = DevCertificates::open_or_create(dir.path()).unwrap();
     let other = RawCa::new("another CA");
     write_private(&files.ca_key, other.key.serialize_pem().as_bytes());
-    let error = DevCa::open_or_create(dir.path()).unwrap_err();
+    let error = DevCertificates::open_or_create(dir.path()).unwrap_err();
     assert!(matches!(
         error,
         IssueError::Material(TlsError::KeyMismatch { .. })
@@ -234,23 +225,23 @@ fn a_damaged_or_expired_ca_is_an_error_that_names_the_file() {
     write_private(&files.ca_key, expired.key.serialize_pem().as_bytes());
     write_private(&files.ca_cert, expired.pem.as_bytes());
     assert!(matches!(
-        DevCa::open_or_create(dir.path()),
+        DevCertificates::open_or_create(dir.path()),
         Err(IssueError::CaExpired { path, .. }) if path == files.ca_cert
     ));
     write_private(&files.ca_cert, b"-----BEGIN CERTIFICATE-----\nMII");
-    let error = DevCa::open_or_create(dir.path()).unwrap_err();
+    let error = DevCertificates::open_or_create(dir.path()).unwrap_err();
     assert!(error.to_string().contains("ca.crt"), "{error}");
 }
 
 #[test]
 fn permissions_that_are_too_wide_are_narrowed_with_a_warning() {
     let dir = tempfile::tempdir().unwrap();
-    let files = DevCa::open_or_create(dir.path()).unwrap().files();
+    let files = DevCertificates::open_or_create(dir.path()).unwrap();
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::set_permissions(&files.ca_key, fs::Permissions::from_mode(0o644)).unwrap();
-    let ca = DevCa::open_or_create(dir.path()).unwrap();
+    let opened = DevCertificates::open_or_create(dir.path()).unwrap();
     assert_eq!(
-        ca.warnings(),
+        opened.warnings,
         [
             Warning::PermissionsRepaired {
                 path: dir.path().to_owned(),
@@ -269,28 +260,35 @@ fn permissions_that_are_too_wide_are_narrowed_with_a_warning() {
 #[tokio::test]
 async fn issued_certificates_work_and_can_be_revoked() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = DevCa::open_or_create(dir.path()).unwrap();
+    let files = DevCertificates::open_or_create(dir.path()).unwrap();
+    let ca = Ca::read(dir.path(), "ca").unwrap();
+    let key = rcgen::KeyPair::from_pem(&ca.key_pem()).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(ca.cert_pem(), key).unwrap();
+    let list_of = |revoked: &[&SerialNumber], from| {
+        let list = crl_params(revoked, from, 3600).signed_by(&issuer).unwrap();
+        list.pem().unwrap()
+    };
     let tls_for = |name: &str| {
         ClientTls::load(&ClientTlsSettings {
             cert_file: Some(dir.path().join(format!("{name}.crt"))),
             key_file: Some(dir.path().join(format!("{name}.key"))),
-            ..client(&ca)
+            ..client(&files)
         })
         .unwrap()
     };
-    let alice = ca.issue_client("alice").unwrap();
+    let alice = ca.issue(&LeafRequest::client("alice")).unwrap();
     alice.write(dir.path(), "alice").unwrap();
     assert_eq!(mode(&dir.path().join("alice.key")), 0o600);
     let crl = dir.path().join("crl.pem");
-    fs::write(&crl, ca.revocation_list(&[], 1, DAY).unwrap()).unwrap();
-    let mut settings = listener(&ca);
+    fs::write(&crl, list_of(&[], -120)).unwrap();
+    let mut settings = listener(&files);
     settings.crl_file = Some(crl.clone());
     let tls = ServerTls::load(settings).unwrap();
     let peer = identity_of(&tls, &tls_for("alice")).await;
     assert_eq!(peer.common_name.as_deref(), Some("alice"));
     assert_eq!(peer.serial_hex, alice.serial_hex);
-    let list = ca.revocation_list(&[&alice.serial_hex], 2, DAY).unwrap();
-    fs::write(&crl, list).unwrap();
+    let serial = hex::decode(format!("{:0>40}", alice.serial_hex)).unwrap();
+    fs::write(&crl, list_of(&[&SerialNumber::from(serial)], -60)).unwrap();
     tls.reload().unwrap();
     assert_eq!(
         refusal(&tls, &tls_for("alice")).await,
@@ -306,28 +304,6 @@ async fn issued_certificates_work_and_can_be_revoked() {
     let peer = identity_of(&tls, &tls_for("spiffe")).await;
     assert_eq!(peer.common_name, None);
     assert_eq!(peer.uri_sans, ["spiffe://td/tenant/a/user/b"]);
-}
-
-#[test]
-fn requests_that_make_no_sense_are_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    let ca = DevCa::open_or_create(dir.path()).unwrap();
-    let refused = |result: Result<_, IssueError>| {
-        assert!(matches!(result.map(drop), Err(IssueError::Request(_))));
-    };
-    refused(ca.issue_server(&[]));
-    refused(ca.issue_server(&["naïve.example"]));
-    refused(ca.issue(&LeafRequest {
-        validity: Duration::ZERO,
-        ..LeafRequest::client("x")
-    }));
-    refused(ca.issue(&LeafRequest {
-        validity: Duration::MAX,
-        ..LeafRequest::client("x")
-    }));
-    assert!(ca.revocation_list(&["xyz"], 1, DAY).is_err());
-    assert!(ca.revocation_list(&[""], 1, DAY).is_err());
-    assert!(ca.revocation_list(&["ää"], 1, DAY).is_err());
 }
 
 #[tokio::test]

@@ -15,8 +15,8 @@ use crate::support::{
     valid_between,
 };
 use holdfast_certs::{
-    CertRejection, ConnectError, DevCa, DevPeerCa, PeerConnector, PeerPolicy, PeerTls,
-    PeerTlsSettings, ReloadOutcome, Target, TlsError, accept,
+    CertRejection, ConnectError, DevCertificates, DevPeerCertificates, PeerConnector, PeerPolicy,
+    PeerTls, PeerTlsSettings, ReloadOutcome, Target, TlsError, accept,
 };
 use rcgen::ExtendedKeyUsagePurpose as Eku;
 use tokio::net::TcpListener;
@@ -303,19 +303,14 @@ async fn the_connector_keeps_the_identity_of_its_last_connection() {
 #[tokio::test]
 async fn development_members_and_clients_have_separate_cas() {
     let dir = tempfile::tempdir().unwrap();
-    let clients = DevCa::open_or_create(dir.path()).unwrap().files();
-    let ca = DevPeerCa::open_or_create(dir.path()).unwrap();
-    let load = |name: &str| {
-        let files = ca.member(name, &[]).unwrap();
-        PeerTls::load(PeerTlsSettings::named(
-            files.cert,
-            files.key,
-            ca.ca_cert(),
-            name,
-        ))
-        .unwrap()
+    let clients = DevCertificates::open_or_create(dir.path()).unwrap();
+    let names = ["m1", "ca"];
+    let peers = DevPeerCertificates::open_or_create(dir.path(), &names).unwrap();
+    let load = |at: usize| {
+        let (cert, key) = &peers.members[at];
+        PeerTls::load(PeerTlsSettings::named(cert, key, &peers.ca_cert, names[at])).unwrap()
     };
-    let (m1, m2) = (load("m1"), load("ca"));
+    let (m1, m2) = (load(0), load(1));
     assert_eq!(m1.listener().report().warnings, []);
     let (dialled, accepted) = connection(&m1, &m2).await;
     let name = |side: Side| side.unwrap().unwrap().named_member(Some("holdfast"));
@@ -324,7 +319,7 @@ async fn development_members_and_clients_have_separate_cas() {
     let intruder = PeerTls::load(PeerTlsSettings::named(
         clients.client_cert,
         clients.client_key,
-        ca.ca_cert(),
+        &peers.ca_cert,
         "m1",
     ));
     let refused = refused_by_listener(&intruder.unwrap(), &m2).await;
@@ -334,26 +329,24 @@ async fn development_members_and_clients_have_separate_cas() {
 #[test]
 fn members_of_a_development_cluster_keep_their_certificates() {
     let dir = tempfile::tempdir().unwrap();
-    let ca = DevPeerCa::open_or_create(dir.path()).unwrap();
-    let files = ca.member("m1", &[]).unwrap();
-    let made = fs::read(&files.cert).unwrap();
-    let again = DevPeerCa::open_or_create(dir.path()).unwrap();
-    assert_eq!(again.member("m1", &["127.0.0.1"]).unwrap(), files);
-    assert_eq!(fs::read(&files.cert).unwrap(), made);
-    // Another host is another certificate.
-    again.member("m1", &["m1.example"]).unwrap();
-    assert_ne!(fs::read(&files.cert).unwrap(), made);
+    let open = |name: &str| DevPeerCertificates::open_or_create(dir.path(), &[name]);
+    let refusal = |name: &str| open(name).unwrap_err().to_string();
+    let files = open("m1").unwrap();
+    let (cert, key) = &files.members[0];
+    assert_eq!(*cert, dir.path().join("member-m1.crt"));
+    let made = fs::read(cert).unwrap();
+    assert_eq!(open("m1").unwrap().members, files.members);
+    assert_eq!(fs::read(cert).unwrap(), made);
     for bad in ["", ".", "..", "a/b", "a b", "ä", &"a".repeat(201)] {
-        assert!(ca.member(bad, &[]).is_err(), "{bad:?}");
+        assert!(refusal(bad).starts_with("member name"), "{bad:?}");
     }
-    assert!(ca.member("m2", &["höst"]).is_err());
     // A certificate of another CA is not overwritten.
     let untrusted = RawCa::new("another CA").sign(&member_params("m1"));
-    fs::write(&files.cert, &untrusted.pem).unwrap();
-    fs::write(&files.key, untrusted.key.serialize_pem()).unwrap();
-    assert!(ca.member("m1", &[]).is_err());
+    fs::write(cert, &untrusted.pem).unwrap();
+    fs::write(key, untrusted.key.serialize_pem()).unwrap();
+    assert!(refusal("m1").contains("was not issued by the CA"));
     // The CA is not created again while certificates of the old one exist.
-    fs::remove_file(ca.ca_cert()).unwrap();
+    fs::remove_file(&files.ca_cert).unwrap();
     fs::remove_file(dir.path().join("peer-ca.key")).unwrap();
-    assert!(DevPeerCa::open_or_create(dir.path()).is_err());
+    assert!(refusal("m1").contains("exists but its CA"));
 }

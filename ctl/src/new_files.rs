@@ -7,18 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub(crate) use holdfast_certs::Access;
+use holdfast_certs::Issued;
 use holdfast_runtime::files::{sync_dir, sync_parent};
 
 use crate::{Exit, Failure, output};
-
-/// Who may read a new file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    /// Only the owner: for private keys.
-    Owner = 0o600,
-    /// Everyone who can read the directory.
-    Everyone = 0o644,
-}
 
 /// New files in one directory. Unless [`NewFiles::keep`] is called, they are removed on drop, with
 /// the directory if it is new.
@@ -92,6 +85,14 @@ impl NewFiles {
             .and_then(|()| file.sync_all())
             .and_then(|()| sync_dir(&self.dir))
             .map_err(|error| cannot_create(&path, &error))
+    }
+
+    /// Creates `<name>.key` and `<name>.crt`, like [`NewFiles::add`].
+    pub(crate) fn add_pair(&mut self, name: &str, issued: &Issued) -> Result<(), Failure> {
+        for (name, text, access) in issued.files(name) {
+            self.add(&name, text, access)?;
+        }
+        Ok(())
     }
 
     /// Renames the one new file, `from`, so that it replaces `to`.

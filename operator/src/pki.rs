@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-pub(crate) use holdfast_certs::PemCa as Ca;
-use holdfast_certs::{Challenge, ClientCa, ClusterCa, LeafRequest};
+pub(crate) use holdfast_certs::Ca;
+use holdfast_certs::{CaCertificate, Consent, LeafRequest};
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, api::ObjectMeta};
 
@@ -14,7 +14,6 @@ use crate::{
     sealing::{self, SealingKey},
 };
 
-const CA_LIFETIME: Duration = Duration::from_hours(10 * 365 * 24);
 pub(crate) const FLEET_CAS: [&str; 2] = ["server", "fleet"];
 /// Clusters do not share the client CA, because every member's pod has a certificate for root.
 pub(crate) const CLUSTER_CAS: [&str; 2] = ["client", "peer"];
@@ -49,7 +48,7 @@ impl FleetCas {
 }
 
 /// The fleet key is derived from the first fleet CA, and stored when that CA is replaced. So every
-/// copy of the Secret gives the same key, even one without the stored entry.
+/// copy of the Secret gives the same key, even one that does not store it.
 fn fleet_key(secret: &Secret) -> Result<String> {
     if CaStep::of(secret) > CaStep(0) {
         return Ok(text(secret, FLEET_KEY_ENTRY)?.to_owned());
@@ -86,7 +85,7 @@ pub(crate) fn newest_ca(secret: &Secret, name: &str) -> Result<Ca> {
 pub(crate) fn new_cas(metadata: ObjectMeta, names: [&str; 2], step: CaStep) -> Result<Secret> {
     let mut secret = objects::secret(metadata, &[]);
     for name in names {
-        write_ca(&mut secret, name, &new_ca(&format!("Holdfast {name} CA"))?);
+        write_ca(&mut secret, name, &new_ca(name)?);
     }
     advance(&mut secret, names, step)?;
     Ok(secret)
@@ -102,9 +101,7 @@ pub(crate) fn advance(secret: &mut Secret, names: [&str; 2], target: CaStep) -> 
         for name in names {
             let other = standby(name);
             match step.phase() {
-                CaPhase::Announced => {
-                    write_ca(secret, &other, &new_ca(&format!("Holdfast {name} CA"))?)
-                }
+                CaPhase::Announced => write_ca(secret, &other, &new_ca(name)?),
                 CaPhase::Switched => {
                     let (old, new) = (read_ca(secret, name)?, read_ca(secret, &other)?);
                     write_ca(secret, name, &new);
@@ -129,24 +126,27 @@ pub(crate) struct LeafCertificate {
     pub(crate) renew_in: Duration,
 }
 
-/// A new CA whose common name begins with `title`.
-pub(crate) fn new_ca(title: &str) -> Result<Ca> {
-    let (_, issued) = ClusterCa::create(title, CA_LIFETIME)?;
-    Ok(Ca::parse(&issued.cert_pem, &issued.key_pem)?)
+/// A new CA for the pair `name`.
+fn new_ca(name: &str) -> Result<Ca> {
+    Ok(Ca::create(&format!("Holdfast {name} CA"), Ca::VALIDITY)?)
 }
 
-/// A new CA for a tenant's clients.
-pub(crate) fn new_tenant_ca(tenant: &str) -> Result<Ca> {
-    let (_, issued) = ClientCa::create(tenant)?;
-    Ok(Ca::parse(&issued.cert_pem, &issued.key_pem)?)
-}
-
-/// The proof for registering `ca` as a tenant's only CA, with `accepts_platform_ca` false.
-pub(crate) fn proof(ca: &Ca, challenge: &str) -> Result<String> {
-    let challenge = challenge.parse::<Challenge>();
-    Ok(ca.prove(
-        challenge.map_err(|error| Error::blocked("CertificateFailed", error.to_string()))?,
-    )?)
+/// The consent of `ca` to being one of a tenant's CAs, whose certificates are `cas_pem`.
+pub(crate) fn proof(
+    ca: &Ca,
+    cas_pem: &str,
+    challenge: &str,
+    accepts_platform_ca: bool,
+) -> Result<String> {
+    fn failed(error: impl ToString) -> Error {
+        Error::blocked("CertificateFailed", error.to_string())
+    }
+    let consent = Consent {
+        challenge: challenge.parse().map_err(failed)?,
+        cas: CaCertificate::parse_all(cas_pem.as_bytes(), SystemTime::now()).map_err(failed)?,
+        accepts_platform_ca,
+    };
+    Ok(consent.proof_by(ca)?)
 }
 
 pub(crate) fn read_ca(secret: &Secret, name: &str) -> Result<Ca> {
@@ -177,10 +177,7 @@ pub(crate) async fn current_ca(api: &Api<Secret>, secret: &mut Secret, name: &st
 
 /// A client certificate for the user root.
 pub(crate) fn root_request(validity: Duration) -> LeafRequest {
-    LeafRequest {
-        validity,
-        ..LeafRequest::client("root")
-    }
+    LeafRequest::client("root").valid_for(validity)
 }
 
 /// The pair `name` of `stored` if it is from `ca`, matches `request` and is not due for renewal.
@@ -241,6 +238,19 @@ mod tests {
         }
     }
 
+    /// Another result would make everything unreadable that an earlier release has sealed.
+    #[test]
+    fn the_fleet_key_is_the_hmac_of_the_stored_text_of_the_first_key() {
+        let stored = secret(
+            metadata("a", &[]),
+            &[("fleet.key", "the text of the key\n")],
+        );
+        assert_eq!(
+            fleet_key(&stored).unwrap(),
+            "5c74a2607d4e2db6e0301096becd6879f20d21c8427858a321bdba3b753b64a0"
+        );
+    }
+
     #[test]
     fn an_export_without_a_step_is_outdated_even_if_it_is_merged_into_the_secret() {
         for names in [FLEET_CAS, CLUSTER_CAS] {
@@ -254,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_certificate_is_kept_only_while_ca_key_and_names_match() {
-        let (ca, other_ca) = (new_tenant_ca("a").unwrap(), new_tenant_ca("a").unwrap());
+        let (ca, other_ca) = (Ca::for_tenant("a").unwrap(), Ca::for_tenant("a").unwrap());
         let request = LeafRequest::server(["0:0::1", "*.Example.svc", "localhost"]);
         let first = leaf(&ca, &request, None, "tls").unwrap();
         let is_kept = |ca: &Ca, request: &LeafRequest, key: &str| {
@@ -292,8 +302,8 @@ mod tests {
 
     #[test]
     fn a_ca_is_renewed_with_the_same_key_even_after_its_expiry() {
-        for ca in [new_ca("a").unwrap(), new_tenant_ca("a").unwrap()] {
-            let after = |tenths: u32| SystemTime::now() + CA_LIFETIME / 10 * tenths;
+        for ca in [new_ca("a").unwrap(), Ca::for_tenant("a").unwrap()] {
+            let after = |tenths: u32| SystemTime::now() + Ca::VALIDITY / 10 * tenths;
             assert!(ca.renewed(after(6)).unwrap().is_none());
             for now in [after(7), after(11)] {
                 let renewed = ca.renewed(now).unwrap().unwrap();

@@ -1,8 +1,8 @@
 //! The files of `tenant create --out`, with which clients of the new tenant connect.
 
-use std::{fmt::Write, time::Duration};
+use std::fmt::Write;
 
-use holdfast_certs::{ClientCa, Target, certificate_pem, certificates_in};
+use holdfast_certs::{Ca, LeafRequest, Target, certificate_pem, certificates_in};
 
 use super::{bad_arguments, failed, kubernetes_user};
 use crate::{
@@ -13,19 +13,19 @@ use crate::{
     shell,
 };
 
+pub(super) const CA: &str = "client-ca";
 pub(super) const CA_CERT: &str = "client-ca.crt";
 pub(super) const CA_KEY: &str = "client-ca.key";
+pub(super) const ROOT: &str = "client";
 pub(super) const ROOT_CERT: &str = "client.crt";
 pub(super) const ROOT_KEY: &str = "client.key";
 const SERVER_CA: &str = "server-ca.crt";
 const VARIABLES_FILE: &str = "etcdctl.env";
 /// The names that `cert create-client` uses, so that it can renew these files.
+const KUBERNETES: &str = "client-kube-apiserver";
 const KUBERNETES_CERT: &str = "client-kube-apiserver.crt";
 const KUBERNETES_KEY: &str = "client-kube-apiserver.key";
 const KUBERNETES_FLAGS: &str = "kube-apiserver.flags";
-
-/// One year, as in `cert create-client`.
-const VALIDITY: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The files of a new tenant. They are removed on drop, unless they are kept.
 pub(super) struct TenantFiles {
@@ -80,18 +80,13 @@ impl TenantFiles {
     /// Creates the client CA and the certificates of both users, writes all files, and returns
     /// the CA's certificate in PEM.
     pub(super) fn write(&mut self, tenant: &str, globals: &Globals) -> Result<String, Failure> {
-        let (ca, own) = ClientCa::create(tenant).map_err(failed)?;
-        let root = ca.issue("root", VALIDITY).map_err(failed)?;
-        self.files.add(CA_KEY, &own.key_pem, Access::Owner)?;
-        self.files.add(CA_CERT, &own.cert_pem, Access::Everyone)?;
-        self.files.add(ROOT_KEY, &root.key_pem, Access::Owner)?;
-        self.files
-            .add(ROOT_CERT, &root.cert_pem, Access::Everyone)?;
-        let api_server = ca.issue(kubernetes_user::NAME, VALIDITY).map_err(failed)?;
-        self.files
-            .add(KUBERNETES_KEY, &api_server.key_pem, Access::Owner)?;
-        self.files
-            .add(KUBERNETES_CERT, &api_server.cert_pem, Access::Everyone)?;
+        let ca = Ca::for_tenant(tenant).map_err(failed)?;
+        let own = ca.own_pair();
+        self.files.add_pair(CA, &own)?;
+        for (name, user) in [(ROOT, "root"), (KUBERNETES, kubernetes_user::NAME)] {
+            let issued = ca.issue(&LeafRequest::client(user)).map_err(failed)?;
+            self.files.add_pair(name, &issued)?;
+        }
         let has_server_ca = match &globals.tls.ca {
             Some(path) => {
                 let pem = certificates_pem(path)?;

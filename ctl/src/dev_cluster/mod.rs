@@ -20,7 +20,8 @@ use std::{
 };
 
 use holdfast_certs::{
-    BACKUP_KEY_FILE, DevCa, DevCaFiles, DevPeerCa, ENCRYPTION_KEY_FILE, key_in, require_for_data,
+    BACKUP_KEY_FILE, DevCertificates, DevPeerCertificates, ENCRYPTION_KEY_FILE, key_in,
+    require_for_data,
 };
 use holdfast_proto::etcdserverpb::RangeRequest;
 use rustix::process::Signal;
@@ -327,30 +328,30 @@ impl ClusterDirectory {
         for ca in ["ca.crt", "peer-ca.crt"] {
             require_for_data(&certs.join(ca), data).map_err(failed)?;
         }
-        let clients = DevCa::open_or_create(&certs).map_err(failed)?;
-        let peers = DevPeerCa::open_or_create(&certs).map_err(failed)?;
-        for warning in clients.warnings().iter().chain(peers.warnings()) {
+        let clients = DevCertificates::open_or_create(&certs).map_err(failed)?;
+        let names = Vec::from_iter(self.members.iter().map(|member| member.name.as_str()));
+        let peers = DevPeerCertificates::open_or_create(&certs, &names).map_err(failed)?;
+        for warning in clients.warnings.iter().chain(&peers.warnings) {
             print_line(&format!("warning: {warning}"));
         }
-        let DevCaFiles {
+        let DevCertificates {
             ca_cert,
             server_cert,
             server_key,
             client_cert,
             client_key,
             ..
-        } = clients.files();
+        } = clients;
         let encryption_key = key_in(&certs, ENCRYPTION_KEY_FILE, data).map_err(failed)?;
         let mut plans = Vec::with_capacity(self.members.len());
-        for member in &self.members {
-            let own = peers.member(&member.name, &[]).map_err(failed)?;
+        for (member, (peer_cert, peer_key)) in self.members.iter().zip(peers.members) {
             let certificates = Certificates {
                 client_ca: ca_cert.clone(),
                 server_cert: server_cert.clone(),
                 server_key: server_key.clone(),
-                peer_ca: peers.ca_cert(),
-                peer_cert: own.cert,
-                peer_key: own.key,
+                peer_ca: peers.ca_cert.clone(),
+                peer_cert,
+                peer_key,
                 backup_key: key_in(&certs, BACKUP_KEY_FILE, data).map_err(failed)?,
                 encryption_key: encryption_key.clone(),
             };

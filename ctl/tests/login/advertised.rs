@@ -2,7 +2,7 @@
 
 use std::{io, net::TcpListener, os::unix::net::UnixListener, process::Command};
 
-use holdfast_certs::{DevCa, ServerTls, ServerTlsSettings};
+use holdfast_certs::{DevCertificates, ServerTls, ServerTlsSettings};
 use holdfast_proto::etcdserverpb::*;
 use hyper::body::Incoming;
 use tonic::{Status, body::Body};
@@ -99,9 +99,7 @@ fn an_advertised_url_gets_a_renewed_token_but_never_the_password() {
 #[test]
 fn an_advertised_url_that_is_less_safe_than_the_given_one_gets_no_connection() {
     let dir = tempfile::tempdir().expect("a directory");
-    let ca = DevCa::open_or_create(&dir.path().join("ca"))
-        .expect("a CA")
-        .files();
+    let ca = DevCertificates::open_or_create(&dir.path().join("ca")).expect("a CA");
     let tls = ServerTlsSettings::new(&ca.server_cert, &ca.server_key);
     let tls = ServerTls::load(tls).expect("valid files");
     let port = TcpListener::bind("127.0.0.1:0").expect("a free port");

@@ -2,15 +2,14 @@
 
 use std::{fs, path::Path, process::Output};
 
-use holdfast_certs::{ClientCa, DevCa, certificates_in};
+use holdfast_certs::{Ca, DevCertificates, certificates_in};
 
 use super::{check, holdfastctl, listing, read, run, text};
 
 /// Writes the CA of the tenant `acme` as `tenant create --out` does.
 fn write_ca(dir: &Path) {
-    let (_, ca) = ClientCa::create("acme").expect("a CA");
-    fs::write(dir.join("client-ca.crt"), ca.cert_pem).expect("a new file");
-    fs::write(dir.join("client-ca.key"), ca.key_pem).expect("a new file");
+    let ca = Ca::for_tenant("acme").expect("a CA");
+    ca.own_pair().write(dir, "client-ca").expect("new files");
 }
 
 fn create(out: &Path, flags: &[&str]) -> Output {
@@ -103,7 +102,7 @@ fn wrong_names_and_existing_files_are_refused() {
 #[test]
 fn the_ca_of_the_quick_start_signs_unless_there_is_another() {
     let root = tempfile::tempdir().expect("a directory");
-    DevCa::open_or_create(&root.path().join("holdfast-keys")).expect("a CA");
+    DevCertificates::open_or_create(&root.path().join("holdfast-keys")).expect("a CA");
     for (line, expected) in [
         ("create-client a", "holdfast-keys/ca.crt"),
         ("show certs/client-a.crt", "Holdfast development CA"),
@@ -125,7 +124,7 @@ fn the_ca_of_the_quick_start_signs_unless_there_is_another() {
 #[test]
 fn the_root_of_a_tenant_gets_certificates_of_its_tenant_unless_it_names_another_ca() {
     let root = tempfile::tempdir().expect("a directory");
-    DevCa::open_or_create(&root.path().join("holdfast-keys")).expect("a CA");
+    DevCertificates::open_or_create(&root.path().join("holdfast-keys")).expect("a CA");
     let assert_prints = |line: &str, expected: &str| {
         let mut command = holdfastctl(&["cert"]);
         command.envs([
@@ -171,7 +170,7 @@ fn the_ca_of_a_dev_cluster_is_found_in_its_default_directory_or_beside_the_calle
         ),
     ] {
         fs::create_dir(root.path().join(dir)).expect("a directory");
-        DevCa::open_or_create(&root.path().join(dir).join("certs")).expect("a CA");
+        DevCertificates::open_or_create(&root.path().join(dir).join("certs")).expect("a CA");
         let mut command = holdfastctl(&["cert", "create-client"]);
         command.args(line.split(' ')).current_dir(root.path());
         let output = command.output().expect("the binary runs");

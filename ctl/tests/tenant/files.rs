@@ -7,7 +7,7 @@ use std::{
     process::{Command, Output},
 };
 
-use holdfast_certs::{DevCa, DevCaFiles, ServerTls, ServerTlsSettings};
+use holdfast_certs::{DevCertificates, ServerTls, ServerTlsSettings};
 use tempfile::TempDir;
 
 use super::{
@@ -31,15 +31,14 @@ const NAMES: [&str; 9] = [
 /// A server with TLS, and a directory for the new files. Its name has to be quoted in a shell.
 struct Setup {
     root: TempDir,
-    ca: DevCaFiles,
+    ca: DevCertificates,
     server: Server,
 }
 
 impl Setup {
     fn new(behavior: Behavior) -> Setup {
         let root = tempfile::tempdir().expect("a directory");
-        let ca = DevCa::open_or_create(&root.path().join("ca")).expect("a CA");
-        let ca = ca.files();
+        let ca = DevCertificates::open_or_create(&root.path().join("ca")).expect("a CA");
         let tls = ServerTlsSettings::new(&ca.server_cert, &ca.server_key);
         let tls = ServerTls::load(tls).expect("valid files");
         let server = Server::start(behavior, Some(tls));

@@ -316,11 +316,6 @@ pub(super) async fn ensure_certificates(
     hosts.extend(qualified(member_host("*", &name, namespace)));
     hosts.extend(cluster.spec.service.extra_names.iter().cloned());
     hosts.extend(step_host(cas.step));
-    let mutual = |name: &str, hosts| LeafRequest {
-        hosts,
-        server_auth: true,
-        ..LeafRequest::client(name)
-    };
     let fleet_hosts = [
         service_host(&name, namespace),
         member_host("*", &name, namespace),
@@ -331,19 +326,18 @@ pub(super) async fn ensure_certificates(
         (
             "fleet".to_owned(),
             &cas.fleet,
-            mutual(&name, fleet_hosts.map(qualified).concat()),
+            LeafRequest::peer(&name, fleet_hosts.map(qualified).concat()),
         ),
     ];
     // Every possible member gets a certificate, so that a new pod never waits for the Secret to
     // propagate.
     for pod in (0..MEMBERS_MAX).map(|ordinal| names::pod(&name, ordinal)) {
-        let mut request = mutual(&pod, vec![names::peer_host(&pod, settings)]);
-        request.uris.push(format!("spiffe://holdfast/member/{pod}"));
+        let request = LeafRequest::member(&pod, [names::peer_host(&pod, settings)]);
         pairs.push((pod, &peer_ca, request));
     }
     let mut secret = empty(&names::certificates(&name), &name);
-    for (pair, ca, mut request) in pairs {
-        request.validity = settings.certificate_lifetime;
+    for (pair, ca, request) in pairs {
+        let request = request.valid_for(settings.certificate_lifetime);
         let leaf = pki::leaf(ca, &request, stored.as_ref(), &pair)?;
         set_text(&mut secret, &format!("{pair}.crt"), &leaf.cert_pem);
         set_text(&mut secret, &format!("{pair}.key"), &leaf.key_pem);

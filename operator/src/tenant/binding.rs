@@ -7,7 +7,7 @@
 //! its data and its binding remain.
 
 use crate::error::Result;
-use crate::pki::{self, Ca};
+use crate::pki::Ca;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -127,7 +127,7 @@ impl KeyPair {
     pub(super) fn generate(tenant_name: &str) -> Result<KeyPair> {
         // A common name has at most 64 characters (RFC 5280). Each CA gets a subject of its own.
         let title = format!("{tenant_name:.38}-{:08x}", rand::random::<u32>());
-        Ok((&pki::new_tenant_ca(&title)?).into())
+        Ok((&Ca::for_tenant(&title)?).into())
     }
 
     pub(super) fn parse(&self) -> Result<Ca> {

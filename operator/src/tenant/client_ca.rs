@@ -7,8 +7,7 @@ use super::binding::{Binding, KeyPair};
 use super::fleet::Fleet;
 use crate::api::tenant::ClientCaSpec;
 use crate::error::{Error, Result};
-use crate::pki::Ca;
-use holdfast_certs::{CaCertificate, Consent, LeafRequest};
+use crate::pki;
 use holdfast_proto::admin as pb;
 use std::time::SystemTime;
 
@@ -81,8 +80,9 @@ async fn set(
     cas: String,
     record: &mut pb::Tenant,
 ) -> Result<()> {
+    let ca = binding.ownership.ca.parse()?;
     let request = pb::TenantSetClientCasRequest {
-        proof_pem: proof(&binding.ownership.ca.parse()?, &cas, record)?,
+        proof_pem: pki::proof(&ca, &cas, &record.challenge, record.accepts_platform_ca)?,
         client_ca_pem: cas,
         accepts_platform_ca: record.accepts_platform_ca,
         force: false,
@@ -97,19 +97,4 @@ async fn set(
         .unwrap_or_default();
     (record.client_ca_pem, record.challenge) = (changed.client_ca_pem, changed.challenge);
     Ok(())
-}
-
-/// The consent of `ca` to being one of the tenant's `cas`.
-fn proof(ca: &Ca, cas: &str, record: &pb::Tenant) -> Result<String> {
-    fn failed(error: impl ToString) -> Error {
-        Error::blocked("CertificateFailed", error.to_string())
-    }
-    let consent = Consent {
-        challenge: record.challenge.parse().map_err(failed)?,
-        cas: CaCertificate::parse_all(cas.as_bytes(), SystemTime::now()).map_err(failed)?,
-        accepts_platform_ca: record.accepts_platform_ca,
-    };
-    Ok(ca
-        .issue(&LeafRequest::client(consent.common_name()))?
-        .cert_pem)
 }

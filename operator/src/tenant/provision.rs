@@ -46,7 +46,7 @@ pub(super) async fn ensure_tenant(fleet: &Fleet, binding: &mut Binding) -> Resul
         name: record.name,
         client_ca_pem: ca.cert_pem().to_owned(),
         accepts_platform_ca: false,
-        proof_pem: pki::proof(&ca, &record.challenge)?,
+        proof_pem: pki::proof(&ca, ca.cert_pem(), &record.challenge, false)?,
     };
     require_tenant(client.tenant_register_client_cas(&request).await?.tenant)
 }

@@ -142,14 +142,15 @@ fn prepare_quick_start(config: &mut Config) -> Result<Option<QuickStart>, AnyErr
     quickstart::claim(&config.data_dir)?;
     DataDir::check_format(&config.data_dir)?;
     let quick_start = quickstart::prepare(config)?;
-    for warning in &quick_start.warnings {
+    let certificates = &quick_start.certificates;
+    for warning in &certificates.warnings {
         tracing::warn!("{warning}");
     }
     config.client_tls.certificate = Some(CertificateFiles {
-        cert_file: quick_start.cert_file.clone(),
-        key_file: quick_start.key_file.clone(),
+        cert_file: certificates.server_cert.clone(),
+        key_file: certificates.server_key.clone(),
     });
-    config.client_tls.trusted_ca_file = Some(quick_start.ca_file.clone());
+    config.client_tls.trusted_ca_file = Some(certificates.ca_cert.clone());
     config.client_tls.client_cert_auth = true;
     Ok(Some(quick_start))
 }

@@ -1,7 +1,7 @@
 //! The quick start: a development CA with its certificates, and example commands to try the server.
 
 use holdfast_certs::{
-    BACKUP_KEY_FILE, DevCa, ENCRYPTION_KEY_FILE, IssueError, Warning, key_in, require_for_data,
+    BACKUP_KEY_FILE, DevCertificates, ENCRYPTION_KEY_FILE, IssueError, key_in, require_for_data,
 };
 use holdfast_config::{Config, KeySource};
 use holdfast_runtime::terminal::{shell, wrap};
@@ -20,11 +20,7 @@ const LOGIN_FILE: &str = "login.env";
 /// Everything that the server needs to start without configuration.
 #[derive(Debug)]
 pub(crate) struct QuickStart {
-    ca: DevCa,
-    pub(crate) ca_file: PathBuf,
-    pub(crate) cert_file: PathBuf,
-    pub(crate) key_file: PathBuf,
-    pub(crate) warnings: Vec<Warning>,
+    pub(crate) certificates: DevCertificates,
     pub(crate) directory: PathBuf,
     /// `None` if the user has given a root key.
     encryption_key: Option<PathBuf>,
@@ -87,7 +83,7 @@ fn is_trusted(file: &fs::Metadata) -> bool {
 ///
 /// # Errors
 ///
-/// The directory or its content cannot be used; see [`DevCa::open_or_create`].
+/// The directory or its content cannot be used; see [`DevCertificates::open_or_create`].
 pub(crate) fn prepare(config: &mut Config) -> Result<QuickStart, IssueError> {
     let directory = PathBuf::from(KEY_DIR);
     // Data with a keyring needs its existing keys, which must not be created anew. Unencrypted
@@ -95,7 +91,7 @@ pub(crate) fn prepare(config: &mut Config) -> Result<QuickStart, IssueError> {
     let data = Some(config.data_dir.as_path())
         .filter(|data| KEYRING_FILES.iter().any(|name| data.join(name).exists()));
     require_for_data(&directory.join("ca.crt"), data)?;
-    let ca = DevCa::open_or_create(&directory)?;
+    let certificates = DevCertificates::open_or_create(&directory)?;
     // Create the backup key in any case, because a later start may need it. But do not use it for a
     // continuous backup, which must not depend on a key that is lost with this machine.
     let backup_key = key_in(&directory, BACKUP_KEY_FILE, data);
@@ -108,14 +104,9 @@ pub(crate) fn prepare(config: &mut Config) -> Result<QuickStart, IssueError> {
         config.encryption.keys.push(KeySource::File(file.clone()));
         encryption_key = Some(file);
     }
-    let files = ca.files();
     let endpoint = config.advertise_client_urls.first();
     Ok(QuickStart {
-        warnings: ca.warnings().to_vec(),
-        ca,
-        ca_file: files.ca_cert,
-        cert_file: files.server_cert,
-        key_file: files.server_key,
+        certificates,
         directory,
         encryption_key,
         endpoint: endpoint.map(ToString::to_string).unwrap_or_default(),
@@ -127,7 +118,7 @@ impl QuickStart {
     /// Writes the files with the variables. Call it before the sandbox forbids that, and only if
     /// the data directory is free: a second start must not change the port of a running server.
     pub(crate) fn write_variable_files(&self) {
-        let files = self.ca.files();
+        let files = &self.certificates;
         for (name, cert, key) in [
             (ROOT_FILE, &files.client_cert, &files.client_key),
             (LOGIN_FILE, &files.anyone_cert, &files.anyone_key),
@@ -142,7 +133,7 @@ impl QuickStart {
 
     /// Text for the terminal, with commands to copy, in lines of at most `width` columns.
     pub(crate) fn banner(&self, width: usize) -> String {
-        let files = self.ca.files();
+        let files = &self.certificates;
         let mut text = wrap(
             &format!(
                 "\nHoldfast serves {}, with TLS and authentication on.\n\
@@ -195,7 +186,7 @@ impl QuickStart {
         }
         text.push_str(&shell::export("ETCDCTL_ENDPOINTS", &self.endpoint, width));
         for (name, path) in [
-            ("ETCDCTL_CACERT", self.ca_file.as_path()),
+            ("ETCDCTL_CACERT", self.certificates.ca_cert.as_path()),
             ("ETCDCTL_CERT", cert),
             ("ETCDCTL_KEY", key),
         ] {

@@ -5,7 +5,8 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_certs::{DevCa, LeafRequest};
+use holdfast_certs::{Ca, Issued, LeafRequest};
+use holdfast_doubles::TestCrl;
 use holdfast_harness::{
     PATIENCE, RawWatch,
     cluster::{Cluster, ClusterOptions},
@@ -31,11 +32,10 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(90);
 async fn a_reload_that_removes_a_ca_which_a_member_still_needs_is_rejected() {
     holdfast_only!();
     let cluster = Cluster::start(3, ClusterOptions::new().steady());
-    let trusted = cluster.certificates().peers().files().ca_cert;
-    let folder = tempfile::tempdir().unwrap();
-    let ca = DevCa::open_or_create(&folder.path().join("new")).unwrap();
+    let trusted = cluster.certificates().peer_ca_file();
+    let ca = Ca::create("new peer CA", Ca::VALIDITY).unwrap();
     let old = fs::read_to_string(&trusted).unwrap();
-    let new = fs::read_to_string(ca.files().ca_cert).unwrap();
+    let new = ca.cert_pem();
     let reloaded = async |members: &[usize], times: usize| {
         for &member in members {
             let log = cluster.member(member).log();
@@ -51,11 +51,7 @@ async fn a_reload_that_removes_a_ca_which_a_member_still_needs_is_rejected() {
     };
     let certify = |member: usize| {
         let name = format!("m{member}");
-        let request = LeafRequest {
-            common_name: name.clone(),
-            client_auth: true,
-            ..LeafRequest::server(["127.0.0.1"])
-        };
+        let request = LeafRequest::peer(&name, ["127.0.0.1"]);
         let issued = ca.issue(&request).unwrap();
         cluster.certificates().write_peer(&name, &issued);
     };
@@ -67,7 +63,7 @@ async fn a_reload_that_removes_a_ca_which_a_member_still_needs_is_rejected() {
     reloaded(&[0, 1], 2).await;
 
     // Removing the old CA would now lock out m2, so the other members reject the file.
-    replace(&trusted, &new);
+    replace(&trusted, new);
     let leader = cluster.leader().await;
     let raw = cluster.raw(leader);
     for member in [0, 1] {
@@ -109,10 +105,13 @@ async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
     let mut cluster = Cluster::start(3, ClusterOptions::new());
     let folder = tempfile::tempdir().unwrap();
     let list = folder.path().join("revoked.crl");
-    let write = |cluster: &Cluster, serials: &[&str], number| {
+    let write = |cluster: &Cluster, revoked: &[&Issued], number| {
         let ca = cluster.certificates().peers();
-        let day = Duration::from_secs(24 * 3600);
-        replace(&list, &ca.revocation_list(serials, number, day).unwrap());
+        let content = TestCrl {
+            number,
+            ..TestCrl::of(revoked)
+        };
+        replace(&list, &content.signed_by(ca).unwrap());
     };
     let certificate = cluster.certificates().peer("m2");
     write(&cluster, &[], 1);
@@ -129,7 +128,7 @@ async fn a_member_whose_certificate_was_revoked_serves_no_old_data() {
     cluster.raw(2).put(put("k", "old")).await.unwrap();
     let (mut watch, _) = RawWatch::on(&cluster.raw(2), watch_key("k")).await;
 
-    write(&cluster, &[&certificate.serial_hex], 2);
+    write(&cluster, &[&certificate], 2);
     let refused = async || cluster.raw(2).range(local.clone()).await.err();
     let error = eventually(RELOAD_TIMEOUT, "it serves nothing", refused).await;
     assert!(error.message().contains("is revoked"), "{error}");

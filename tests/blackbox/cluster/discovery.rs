@@ -266,14 +266,14 @@ async fn strict_members_verify_the_service_and_log_in_over_tls() {
     root.user_add("joiner", &password).await.unwrap();
     root.user_grant_role("joiner", "node").await.unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let authority = service.certificates().clients();
+    let certificates = service.certificates();
     for (file, user) in [("node", "node"), ("anyone", "")] {
-        let issued = authority.issue_client(user).unwrap();
+        let issued = certificates.issue_client(user);
         issued.write(folder.path(), file).unwrap();
     }
     let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
     let own = |name: &str, file: &str| flag(name, &folder.path().join(file));
-    let ca = flag("cacert", &authority.files().ca_cert);
+    let ca = flag("cacert", &certificates.client_ca_file());
     let tls = [&*ca, &own("cert", "node.crt"), &own("key", "node.key")];
     let token = Token::create(2, &service.member(0).endpoint(), &tls).await;
 
@@ -285,14 +285,14 @@ async fn strict_members_verify_the_service_and_log_in_over_tls() {
     refused(&mut cluster, 0, unverified, "profile strict refuses");
     let plaintext = "--discovery-endpoints=http://127.0.0.1:1";
     refused(&mut cluster, 0, plaintext, "has no TLS");
-    let other_ca = service.certificates().peers().files().ca_cert;
+    let other_ca = service.certificates().peer_ca_file();
     cluster.add_flag(&flag("discovery-cacert", &other_ca));
     launch_until(&mut cluster, 0, "TLS with 127.0.0.1");
     cluster.kill(0);
     assert!(token.registered(&root).await.is_empty());
 
     // One member is identified by its certificate, the other by its password.
-    cluster.add_flag(&flag("discovery-cacert", &authority.files().ca_cert));
+    cluster.add_flag(&flag("discovery-cacert", &certificates.client_ca_file()));
     launch_until(&mut cluster, 0, WAITING);
     cluster.add_flag(&own("discovery-cert", "anyone.crt"));
     cluster.add_flag(&own("discovery-key", "anyone.key"));

@@ -80,11 +80,7 @@ async fn new_certificates_end_an_outage_without_a_restart() {
     let name = |member: usize| format!("m{member}");
     for member in 0..3 {
         // A certificate issued by the wrong CA.
-        let request = LeafRequest {
-            common_name: name(member),
-            client_auth: true,
-            ..LeafRequest::server(["127.0.0.1"])
-        };
+        let request = LeafRequest::peer(&name(member), ["127.0.0.1"]);
         let certificates = cluster.certificates();
         let wrong = certificates.clients().issue(&request).unwrap();
         certificates.write_peer(&name(member), &wrong);

@@ -33,14 +33,14 @@ fn start_cluster(folder: &Path) -> Cluster {
 
 /// holdfastctl with the certificate of a user, and the first member as its only endpoint.
 fn ctl(cluster: &Cluster, folder: &Path, user: &str, arguments: &str) -> Command {
-    let authority = cluster.certificates().clients();
-    let issued = authority.issue_client(user).unwrap();
+    let certificates = cluster.certificates();
+    let issued = certificates.issue_client(user);
     issued.write(folder, user).unwrap();
     let mut command = Command::new(holdfastctl());
     (command.args(arguments.split(' ')).current_dir(folder))
         .args(TIMEOUTS)
         .env("ETCDCTL_ENDPOINTS", cluster.member(0).endpoint())
-        .env("ETCDCTL_CACERT", authority.files().ca_cert)
+        .env("ETCDCTL_CACERT", certificates.client_ca_file())
         .env("ETCDCTL_CERT", format!("{user}.crt"))
         .env("ETCDCTL_KEY", format!("{user}.key"));
     command

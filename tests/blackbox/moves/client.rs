@@ -26,7 +26,7 @@ impl Client {
         let name = &certificate.serial_hex;
         certificate.write(&side.path(""), name).unwrap();
         let [cert, key] = ["crt", "key"].map(|kind| side.path(&format!("{name}.{kind}")));
-        let ca = side.cluster.certificates().clients().files().ca_cert;
+        let ca = side.cluster.certificates().client_ca_file();
         Client {
             port: side.cluster.member(member).port(),
             files: [ca, cert, key],

@@ -170,7 +170,7 @@ async fn a_platform_administrator_without_the_keys_gets_no_tenant() {
         &format!("{trusting} --source-ca-file=lost.crt"),
         "lock-out",
     );
-    let same = target.cluster.certificates().clients().files().ca_cert;
+    let same = target.cluster.certificates().client_ca_file();
     target.run(
         Tenant::Default,
         &format!("{trusting} --source-ca-file={}", same.display()),
@@ -192,7 +192,7 @@ async fn a_running_source_stops_the_restore_but_a_damaged_or_moving_tenant_fails
     target.run(Tenant::Default, "tenant create taken");
     source.hold_for(&target).await;
     archive.wait_current(&source).await;
-    let ca = source.cluster.certificates().clients().files().ca_cert;
+    let ca = source.cluster.certificates().client_ca_file();
     let restore = format!(
         "{} --source-ca-file={}",
         archive.restore_into(&target),

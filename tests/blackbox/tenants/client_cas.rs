@@ -160,7 +160,7 @@ async fn connect(cluster: &Cluster, member: usize, ca: &TestCa) -> Raw {
         .write(dir.path(), "root")
         .unwrap();
     let tls = ClientTls::load(&ClientTlsSettings {
-        ca_file: Some(cluster.certificates().clients().files().ca_cert),
+        ca_file: Some(cluster.certificates().client_ca_file()),
         cert_file: Some(dir.path().join("root.crt")),
         key_file: Some(dir.path().join("root.key")),
         alpn: vec!["h2".to_owned()],

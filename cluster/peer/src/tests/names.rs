@@ -1,7 +1,6 @@
 use super::*;
 use crate::resolve::{Origin, Resolver};
-use holdfast_certs::PeerPolicy;
-use holdfast_doubles::TestLeaf;
+use holdfast_certs::{LeafRequest, PeerPolicy};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -67,8 +66,7 @@ fn hanging_dns_lookups_do_not_delay_other_members() {
 fn hanging_lookups_of_certificate_names_do_not_block_a_connection() {
     let dir = tempfile::tempdir().expect("directory");
     let peers = TestPeers::new(dir.path(), &["one"]).expect("certificates");
-    let mut leaf = TestLeaf::member("two");
-    leaf.hosts = (10..25).map(|n| format!("m{n}.dead")).collect();
+    let mut leaf = LeafRequest::member("two", (10..25).map(|n| format!("m{n}.dead")));
     leaf.hosts.push("two.alive".to_owned());
     peers.add("two", &leaf).expect("a certificate");
     let dns = Dns::new();

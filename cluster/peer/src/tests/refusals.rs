@@ -1,7 +1,7 @@
 use super::*;
 use crate::bounds::HELLO_DEADLINE;
 use crate::dial::SERVICE;
-use holdfast_doubles::TestLeaf;
+use holdfast_certs::LeafRequest;
 use holdfast_proto::peer as pb;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -196,7 +196,7 @@ fn a_members_certificate_cannot_authenticate_another_member() {
 fn clients_without_a_member_certificate_are_refused() {
     let dir = tempfile::tempdir().expect("directory");
     let peers = TestPeers::new(dir.path(), &["one", "two"]).expect("certificates");
-    let leaf = TestLeaf::client("two");
+    let leaf = LeafRequest::client("two");
     peers.add("user", &leaf).expect("a client's certificate");
     let one = Node::new(me(1), strict(&peers, "one"));
     let ask = |security: &Security| describe(&[one.url()], security, TIMEOUT);

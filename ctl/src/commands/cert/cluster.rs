@@ -1,8 +1,8 @@
 //! cert create-ca and create-client for a cluster
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
-use holdfast_certs::{BACKUP_KEY_FILE, ClusterCa, ENCRYPTION_KEY_FILE, LeafRequest, new_key_line};
+use holdfast_certs::{BACKUP_KEY_FILE, Ca, ENCRYPTION_KEY_FILE, LeafRequest, new_key_line};
 
 use super::{
     failed,
@@ -26,15 +26,15 @@ pub(super) fn create_ca(args: &CreateCaArgs, style: Style) -> Result<(), Failure
     let (out, validity) = (out_dir(&args.out)?, args.validity);
     let mut plan = FilePlan::new(false);
     let mut create = |kind: &str| {
-        let (ca, own) =
-            ClusterCa::create(&format!("Holdfast {kind} CA"), validity).map_err(failed)?;
+        let ca = Ca::create(&format!("Holdfast {kind} CA"), validity).map_err(failed)?;
+        let own = ca.own_pair();
         plan.add_pair(out, &format!("{kind}-ca"), &own);
         Ok::<_, Failure>((ca, day(own.not_after)))
     };
     create("server")?;
     create("peer")?;
     let (clients, end) = create("client")?;
-    let request = client("root", args.root_validity);
+    let request = LeafRequest::client("root").valid_for(args.root_validity);
     let root = clients.issue(&request).map_err(failed)?;
     plan.add_pair(out, "client-root", &root);
     for name in [BACKUP_KEY_FILE, ENCRYPTION_KEY_FILE] {
@@ -69,7 +69,7 @@ pub(super) fn create_client(
     let mut plan = FilePlan::new(args.issue.renew);
     let mut message = format!("Wrote to {}:\n", out.display());
     for user in &users {
-        let request = client(user, args.issue.validity);
+        let request = LeafRequest::client(user).valid_for(args.issue.validity);
         let issued = ca.issue(&request).map_err(failed)?;
         let (name, end) = (file_stem(user), day(issued.not_after));
         plan.add_pair(out, &name, &issued);
@@ -148,12 +148,5 @@ pub(super) fn file_stem(user: &str) -> String {
     match user {
         "" => "client-anyone".to_owned(),
         user => format!("client-{user}"),
-    }
-}
-
-fn client(user: &str, validity: Duration) -> LeafRequest {
-    LeafRequest {
-        validity,
-        ..LeafRequest::client(user)
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use holdfast_certs::{
-    CertificateSummary, ClusterCa, IssueError, Issued, certificate_pem, certificates_in, utc,
+    Ca, CertificateSummary, IssueError, Issued, certificate_pem, certificates_in, utc,
 };
 
 use super::failed;
@@ -46,7 +46,7 @@ pub(super) fn out_flag(out: &Option<String>) -> String {
 }
 
 /// Opens the CA `<name>.crt` of a cluster, with its key.
-pub(super) fn open_ca(dir: &Path, name: &str) -> Result<ClusterCa, Failure> {
+pub(super) fn open_ca(dir: &Path, name: &str) -> Result<Ca, Failure> {
     let cert_file = ca_file(dir, name)?;
     let summaries = CertificateSummary::read(&cert_file).map_err(failed)?;
     if let Some(tenant) = summaries.first().and_then(|ca| ca.subject_tenant.as_ref()) {
@@ -55,7 +55,7 @@ pub(super) fn open_ca(dir: &Path, name: &str) -> Result<ClusterCa, Failure> {
             "{file} is the CA of a tenant: give --tenant {tenant}"
         ));
     }
-    ClusterCa::read(&cert_file, &dir.join(format!("{name}.key"))).map_err(|error| match error {
+    Ca::read(dir, name).map_err(|error| match error {
         IssueError::CaExpired { path, not_after } => {
             let (file, end) = (path.display(), utc(not_after));
             let text = format!(
@@ -128,9 +128,9 @@ impl FilePlan {
 
     /// Adds `<name>.key` and `<name>.crt`.
     pub(super) fn add_pair(&mut self, dir: &Path, name: &str, issued: &Issued) {
-        let key = format!("{name}.key");
-        self.add(dir, &key, &issued.key_pem, Access::Owner);
-        self.add_public(dir, &format!("{name}.crt"), &issued.cert_pem);
+        for (name, text, access) in issued.files(name) {
+            self.add(dir, &name, text, access);
+        }
     }
 
     /// Adds a file that is no secret.

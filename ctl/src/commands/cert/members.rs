@@ -4,11 +4,11 @@ use std::{
     fs,
     net::IpAddr,
     path::{self, Path},
-    time::Duration,
 };
 
 use holdfast_certs::{
-    BACKUP_KEY_FILE, CertificateSummary, ClusterCa, ENCRYPTION_KEY_FILE, LeafRequest, new_key_line,
+    BACKUP_KEY_FILE, Ca, CertificateSummary, ENCRYPTION_KEY_FILE, LOOPBACK_HOSTS, LeafRequest,
+    new_key_line,
 };
 
 use super::{
@@ -20,15 +20,12 @@ use crate::{
     Failure, cli::MemberCertArgs, commands::bad_arguments, go_syntax::quote, output::Style, shell,
 };
 
-const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-/// The server accepts 64 alternative names, and `LOOPBACK` may be added.
-const MAX_HOSTS: usize = 64 - LOOPBACK.len();
+/// The server accepts 64 alternative names, and `LOOPBACK_HOSTS` may be added.
+const MAX_HOSTS: usize = 64 - LOOPBACK_HOSTS.len();
 /// The limit of a common name in X.520.
 const MAX_NAME_BYTES: usize = 64;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// The default of `cert create-ca`.
-const FLEET_CA_VALIDITY: Duration = Duration::from_secs(87_600 * 3_600);
 const SETTINGS_FILE: &str = "holdfast.env";
 const LINE_WIDTH: usize = 80;
 
@@ -169,8 +166,8 @@ pub(super) fn create_fleet(args: &MemberCertArgs, style: Style) -> Result<(), Fa
             ca_file.display()
         ));
     } else {
-        let (ca, own) =
-            ClusterCa::create("Holdfast fleet CA", FLEET_CA_VALIDITY).map_err(failed)?;
+        let ca = Ca::create("Holdfast fleet CA", Ca::VALIDITY).map_err(failed)?;
+        let own = ca.own_pair();
         plan.add_pair(ca_dir, "fleet-ca", &own);
         message = format!(
             "Created the CA {}. Keep its key secret.\n",
@@ -180,12 +177,7 @@ pub(super) fn create_fleet(args: &MemberCertArgs, style: Style) -> Result<(), Fa
     };
     let mut end = String::new();
     for cluster in &clusters {
-        let request = LeafRequest {
-            common_name: cluster.name.clone(),
-            client_auth: true,
-            validity: issue.validity,
-            ..LeafRequest::server(cluster.hosts.clone())
-        };
+        let request = LeafRequest::peer(&cluster.name, &cluster.hosts).valid_for(issue.validity);
         let (issued, dir) = (ca.issue(&request).map_err(failed)?, out.join(&cluster.name));
         plan.add_pair(&dir, "fleet", &issued);
         plan.add_public(&dir, "fleet-ca.crt", &trusted);
@@ -214,21 +206,19 @@ fn add_certificates(
         format!("{kind}-ca"),
     );
     let ca = open_ca(ca_dir, &ca_file_name)?;
-    let is_peer = kind == "peer";
     let mut end = String::new();
     for member in members {
-        let mut hosts = member.hosts.clone();
-        if !is_peer {
-            let missing = LOOPBACK.map(str::to_owned).into_iter();
-            hosts.extend(missing.filter(|host| !member.hosts.contains(host)));
-        }
-        let request = LeafRequest {
-            common_name: member.name.clone(),
-            // A member presents the same certificate when it connects to another one.
-            client_auth: is_peer,
-            validity: args.issue.validity,
-            ..LeafRequest::server(hosts)
+        let request = if kind == "peer" {
+            LeafRequest::peer(&member.name, &member.hosts)
+        } else {
+            let loopback = LOOPBACK_HOSTS.map(str::to_owned).into_iter();
+            let missing = loopback.filter(|host| !member.hosts.contains(host));
+            LeafRequest {
+                common_name: member.name.clone(),
+                ..LeafRequest::server(member.hosts.iter().cloned().chain(missing))
+            }
         };
+        let request = request.valid_for(args.issue.validity);
         let (issued, dir) = (ca.issue(&request).map_err(failed)?, out.join(&member.name));
         plan.add_pair(&dir, kind, &issued);
         for name in [ca_file_name.as_str(), other_ca] {
@@ -324,7 +314,7 @@ fn is_dns_name(host: &str) -> bool {
 fn hosts_in(file: &Path) -> Result<Vec<String>, Failure> {
     let found = CertificateSummary::read(file).map_err(failed)?;
     let mut hosts = found.into_iter().next().map_or(Vec::new(), |c| c.hosts);
-    hosts.sort_by_key(|host| LOOPBACK.contains(&host.as_str()));
+    hosts.sort_by_key(|host| LOOPBACK_HOSTS.contains(&host.as_str()));
     Ok(hosts)
 }
 

@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::SystemTime};
 
-use holdfast_certs::{CertificateSummary, ClientCa, IssueError, Issued, utc};
+use holdfast_certs::{Ca, CertificateSummary, IssueError, Issued, LeafRequest, utc};
 
 use super::{
     cluster::{RENEW_ADVICE, file_stem, users},
@@ -14,10 +14,10 @@ use crate::{
     cli::{CreateCaArgs, CreateClientArgs, Globals, IssueArgs},
     commands::{
         bad_arguments,
-        tenant_files::{CA_CERT, CA_KEY, ROOT_CERT, ROOT_KEY},
+        tenant_files::{CA, CA_CERT, CA_KEY, ROOT, ROOT_CERT, ROOT_KEY},
     },
     go_syntax::quote,
-    new_files::{Access, NewFiles},
+    new_files::NewFiles,
     output::{self, ClientCertificate, CommandOutput, Style},
 };
 
@@ -27,14 +27,13 @@ pub(super) fn create_ca(tenant: &str, args: &CreateCaArgs, style: Style) -> Resu
     if tenant.is_empty() || out.is_empty() {
         return bad_arguments("cert create-ca needs --tenant and --out");
     }
-    let (ca, own) = ClientCa::create(tenant).map_err(failed)?;
-    let root = ca.issue("root", args.root_validity).map_err(failed)?;
+    let ca = Ca::for_tenant(tenant).map_err(failed)?;
+    let request = LeafRequest::client("root").valid_for(args.root_validity);
+    let root = ca.issue(&request).map_err(failed)?;
     let names = [CA_CERT, CA_KEY, ROOT_CERT, ROOT_KEY];
     let mut files = NewFiles::begin(Path::new(out), &names)?;
-    files.add(CA_KEY, &own.key_pem, Access::Owner)?;
-    files.add(CA_CERT, &own.cert_pem, Access::Everyone)?;
-    files.add(ROOT_KEY, &root.key_pem, Access::Owner)?;
-    files.add(ROOT_CERT, &root.cert_pem, Access::Everyone)?;
+    files.add_pair(CA, &ca.own_pair())?;
+    files.add_pair(ROOT, &root)?;
     files.keep();
     show(style, Path::new(out), "root", &root, [ROOT_CERT, ROOT_KEY])
 }
@@ -107,7 +106,7 @@ pub(super) fn create_clients_of_caller(
 
 /// Writes a certificate for each user. An empty name stands for a certificate without a user.
 fn issue(
-    ca: &ClientCa,
+    ca: &Ca,
     ca_dir: &Path,
     users: &[String],
     args: &IssueArgs,
@@ -120,11 +119,8 @@ fn issue(
     let (mut plan, mut all) = (FilePlan::new(args.renew), Vec::new());
     for user in users {
         for name in file_stems(ca, user, out, args.renew) {
-            let issued = match user.as_str() {
-                "" => ca.issue_without_user(args.validity),
-                user => ca.issue(user, args.validity),
-            };
-            let issued = issued.map_err(failed)?;
+            let request = LeafRequest::client(user).valid_for(args.validity);
+            let issued = ca.issue(&request).map_err(failed)?;
             plan.add_pair(out, &name, &issued);
             all.push((user, issued, format!("{name}.crt"), format!("{name}.key")));
         }
@@ -136,7 +132,7 @@ fn issue(
 
 /// The names of a user's files, without the extension. `tenant create --out` writes root's
 /// certificate to `client.crt`, so a renewal replaces that file if it identifies the same user.
-fn file_stems(ca: &ClientCa, user: &str, out: &Path, is_renewal: bool) -> Vec<String> {
+fn file_stems(ca: &Ca, user: &str, out: &Path, is_renewal: bool) -> Vec<String> {
     let is_of_user = |old: CertificateSummary| {
         old.issuer_tenant == ca.organization()
             && matches!(old.user, Ok(Some(holder)) if holder.user == user)
@@ -144,7 +140,7 @@ fn file_stems(ca: &ClientCa, user: &str, out: &Path, is_renewal: bool) -> Vec<St
     let mut stems = vec![file_stem(user)];
     if is_renewal && first_in(&out.join(ROOT_CERT)).is_some_and(is_of_user) {
         stems.retain(|stem| out.join(format!("{stem}.crt")).exists());
-        stems.push("client".to_owned());
+        stems.push(ROOT.to_owned());
     }
     stems
 }
@@ -174,9 +170,9 @@ fn show(
 
 /// Opens the client CA in `dir`, which must be that of the tenant: any other CA's certificates
 /// would identify a user of another tenant, or nobody.
-fn open_tenant_ca(dir: &Path, tenant: &str) -> Result<ClientCa, Failure> {
+fn open_tenant_ca(dir: &Path, tenant: &str) -> Result<Ca, Failure> {
     let cert_file = dir.join(CA_CERT);
-    let ca = ClientCa::read(&cert_file, &dir.join(CA_KEY)).map_err(|error| match error {
+    let ca = Ca::read(dir, CA).map_err(|error| match error {
         IssueError::CaExpired { path, not_after } => Failure::new(
             Exit::Error,
             format!(

@@ -3,7 +3,9 @@ use super::permit::ConnectionPermit;
 use super::stream::Socket;
 use super::*;
 use crate::metrics::ConnectionMetrics;
-use holdfast_certs::{ClientTls, ClientTlsSettings, DevCa, ServerTls, ServerTlsSettings, connect};
+use holdfast_certs::{
+    ClientTls, ClientTlsSettings, DevCertificates, ServerTls, ServerTlsSettings, connect,
+};
 use holdfast_config::{Host, ListenUrl, Scheme, UrlEndpoint};
 use holdfast_runtime::metrics::Registry;
 use std::io::{self, Read, Write};
@@ -273,7 +275,7 @@ struct Tls {
 
 fn tls() -> Tls {
     let dir = tempfile::tempdir().expect("dir");
-    let files = DevCa::open_or_create(dir.path()).expect("CA").files();
+    let files = DevCertificates::open_or_create(dir.path()).expect("CA");
     let server = ServerTlsSettings::new(&files.server_cert, &files.server_key)
         .with_client_ca(&files.ca_cert);
     let client = ClientTlsSettings {

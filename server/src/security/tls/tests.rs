@@ -1,6 +1,6 @@
 use super::*;
-use holdfast_certs::{CaCertificate, Issued, OwnedCas};
-use holdfast_doubles::{TestCa, TestLeaf, TestPeers};
+use holdfast_certs::{Ca, CaCertificate, Issued, LeafRequest, OwnedCas};
+use holdfast_doubles::TestPeers;
 use std::time::{Duration, SystemTime};
 
 /// The expiry times of these certificates in the metrics; `None` if missing.
@@ -24,10 +24,8 @@ fn expiry_of(issued: &Issued) -> Option<f64> {
 fn peer_certificate_expiries_are_exported_and_updated_by_a_reload() {
     let dir = tempfile::tempdir().expect("directory");
     let peers = TestPeers::new(dir.path(), &["one"]).expect("certificates");
-    let ending_in = |hours: u64| TestLeaf {
-        not_after: SystemTime::now() + Duration::from_secs(hours * 3600),
-        ..TestLeaf::member("one")
-    };
+    let ending_in =
+        |hours| LeafRequest::member("one", ["localhost"]).valid_for(Duration::from_hours(hours));
     let issue = |name: &str, hours| peers.add(name, &ending_in(hours)).expect("a certificate");
     let (serving, dialling) = (issue("one", 3), issue("dialling", 2));
     let mut settings = peers.settings("one");
@@ -37,7 +35,7 @@ fn peer_certificate_expiries_are_exported_and_updated_by_a_reload() {
     let metrics = Metrics::new(false);
     assert_eq!(exported_expiries(&metrics), [None; 3]);
     export_peer_expiries(&tls.listener().report(), &metrics);
-    let ca = expiry_of(&peers.ca.itself());
+    let ca = expiry_of(&peers.ca.own_pair());
     assert_eq!(
         exported_expiries(&metrics),
         [expiry_of(&serving), expiry_of(&dialling), ca]
@@ -80,7 +78,7 @@ fn open_connections_are_notified_once_of_changed_ca_owners() {
         is_notified
     };
     assert!(!is_notified());
-    let ca = TestCa::new("CA").expect("a CA");
+    let ca = Ca::for_tenant("acme").expect("a CA");
     let ca = CaCertificate::parse_all(ca.cert_pem().as_bytes(), SystemTime::now());
     let ca = &ca.expect("a certificate")[0];
     assert_eq!(owned.set(1, [(1, &ca.der)]), []);

@@ -222,15 +222,15 @@ impl Deployment {
     }
 
     fn issue(&self, tenant: &str, ca: Option<&TestCa>, user: &str) -> Result<Identity> {
-        let cluster_ca = self.cluster.certificates().clients();
+        let certificates = self.cluster.certificates();
         let issued = match ca {
             Some(ca) => ca.issue(&TestLeaf::client(user))?,
-            None => cluster_ca.issue_client(user)?,
+            None => certificates.issue_client(user),
         };
         let (directory, name) = (self.client_certificates.path(), format!("{tenant}-{user}"));
         issued.write(directory, &name)?;
         let tls = ClientTlsSettings {
-            ca_file: Some(cluster_ca.files().ca_cert),
+            ca_file: Some(certificates.client_ca_file()),
             cert_file: Some(directory.join(format!("{name}.crt"))),
             key_file: Some(directory.join(format!("{name}.key"))),
             ..ClientTlsSettings::default()

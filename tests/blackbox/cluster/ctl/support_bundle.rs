@@ -1,7 +1,7 @@
 //! Tests of `holdfastctl support-bundle`, whose archive must have diagnostics but no secrets.
 
 use super::{Ctl, Programs, failure, mode};
-use holdfast_certs::ClientCa;
+use holdfast_certs::Ca;
 use holdfast_harness::{
     AuthServer, ROOT_PASSWORD, Running, Server, ServerOptions,
     cluster::{Cluster, ClusterOptions, Tenant},
@@ -52,7 +52,7 @@ async fn a_bundle_has_diagnostics_and_no_secret() {
     let anonymous = auth_server.anonymous();
     let password = password_of("alice");
     let token = anonymous.authenticate("alice", &password).await.unwrap();
-    let key = ClientCa::create("a").unwrap().1.key_pem;
+    let key = Ca::for_tenant("a").unwrap().key_pem();
     let (in_file, in_url) = ("f1le-secret", "ur1-secret");
     let settings = format!(
         "ETCD_DISCOVERY_PASSWORD=\"{in_file}\"\nHOLDFAST_BACKUP_URL=s3://id:{in_url}@bucket/a\n"

@@ -57,15 +57,10 @@ impl<'a> Location<'a> {
 
     pub(super) fn client(&self, user: &str) -> Client {
         let issued = match self.ca {
-            Some(ca) => ca.issue(&TestLeaf::client(user)),
-            None => self
-                .side
-                .cluster
-                .certificates()
-                .clients()
-                .issue_client(user),
+            Some(ca) => ca.issue(&TestLeaf::client(user)).unwrap(),
+            None => self.side.cluster.certificates().issue_client(user),
         };
-        Client::new(self.side, self.member, &issued.unwrap())
+        Client::new(self.side, self.member, &issued)
     }
 
     pub(super) fn run(&self, arguments: &str) -> Result<String, String> {

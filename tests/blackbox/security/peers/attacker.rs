@@ -308,7 +308,7 @@ impl Target {
 
     /// The settings to connect to a member's peer port with the client certificate `shown`.
     pub(crate) fn dial(&self, index: usize, shown: Option<&Issued>) -> Dial {
-        let ca = self.cluster.certificates().peers().files().ca_cert;
+        let ca = self.cluster.certificates().peer_ca_file();
         let port = self.cluster.member(index).peer_port();
         Dial::tls(port, self.tls(ca, shown, "h2"))
     }

@@ -41,11 +41,7 @@ async fn a_client_without_a_peer_certificate_is_refused_at_the_handshake() {
     holdfast_only!();
     let mut target = Target::start().await;
     let certificates = target.cluster.certificates();
-    let member = |name: &str| LeafRequest {
-        common_name: name.to_owned(),
-        client_auth: true,
-        ..LeafRequest::server(["localhost", "127.0.0.1"])
-    };
+    let member = |name: &str| LeafRequest::peer(name, ["localhost", "127.0.0.1"]);
     let another = TestCa::new("another CA").unwrap();
     let user = LeafRequest {
         common_name: String::new(),
@@ -56,7 +52,7 @@ async fn a_client_without_a_peer_certificate_is_refused_at_the_handshake() {
         ("no certificate", None),
         (
             "a client's certificate",
-            Some(certificates.clients().issue_client("root").unwrap()),
+            Some(certificates.issue_client("root")),
         ),
         (
             "a client's certificate with a member's name",

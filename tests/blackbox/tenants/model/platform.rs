@@ -62,13 +62,8 @@ impl Platform {
             .flag(format!("--tenant-domain={DOMAIN}"))
             .flag("--auth-token-ttl=3600");
         let mut side = Box::pin(Side::start(1, options, &[fleet])).await;
-        let ca = side.cluster.certificates().clients();
-        let server = ca
-            .issue_server(&["localhost", "127.0.0.1", &format!("*.{DOMAIN}")])
-            .unwrap();
-        server
-            .write(ca.files().server_cert.parent().unwrap(), "server")
-            .unwrap();
+        let hosts = ["localhost", "127.0.0.1", &format!("*.{DOMAIN}")];
+        side.cluster.certificates().replace_server(&hosts);
         side.crash();
         // The clusters have different platform CAs, and clients with tokens use the right one.
         side.flags = " --accept=certificates";
@@ -108,7 +103,7 @@ impl Platform {
                     shown.write(&self.side.path(""), &shown.serial_hex).unwrap();
                 }
                 let settings = ClientTlsSettings {
-                    ca_file: Some(certificates.clients().files().ca_cert),
+                    ca_file: Some(certificates.client_ca_file()),
                     cert_file: Some(file("crt")),
                     key_file: Some(file("key")),
                     alpn: vec!["h2".to_owned()],
@@ -164,7 +159,7 @@ impl Platform {
         ]);
         command
             .arg("--cacert")
-            .arg(cluster.certificates().clients().files().ca_cert);
+            .arg(cluster.certificates().client_ca_file());
         outcome(&mut command).unwrap();
     }
 

@@ -2,7 +2,7 @@
 
 use crate::{checker::text, tenant::Tenant, world::World};
 use anyhow::{Error, Result};
-use holdfast_certs::ClientCa;
+use holdfast_certs::{Ca, LeafRequest};
 use holdfast_harness::{
     PATIENCE, Raw,
     observed::{Operation, Outcome, Request, is_refusal, send_request},
@@ -169,13 +169,12 @@ impl Client {
         );
         let file = directory.join(format!("{name}.crt"));
         if !file.exists() {
-            let ca = ClientCa::read(&ca_file, &ca_file.with_extension("key"))?;
-            let issued = match self.login {
-                Login::Certificate(user) => ca.issue(user, CERTIFICATE_VALIDITY)?,
-                Login::Password | Login::SingleSignOn => {
-                    ca.issue_without_user(CERTIFICATE_VALIDITY)?
-                }
+            let user = match self.login {
+                Login::Certificate(user) => user,
+                Login::Password | Login::SingleSignOn => "",
             };
+            let request = LeafRequest::client(user).valid_for(CERTIFICATE_VALIDITY);
+            let issued = Ca::read(&directory, "client-ca")?.issue(&request)?;
             write_private(&directory, &format!("{name}.key"), &issued.key_pem);
             fs::write(&file, &issued.cert_pem)?;
         }

@@ -11,7 +11,7 @@ use crate::{
 };
 use anyhow::Result;
 use futures::future::select_ok;
-use holdfast_certs::{ClientCa, utc};
+use holdfast_certs::{Ca, LeafRequest, utc};
 use holdfast_harness::cluster::lazy_client;
 use rand::RngExt;
 use std::{
@@ -39,12 +39,9 @@ impl Visitor {
         };
         activity.begin(subject.name());
         let (name, directory) = (unique_name(activity), create_directory(activity)?);
-        let ca = subject.tenant.access().directory.join("client-ca.crt");
-        let ca = ClientCa::read(&ca, &ca.with_extension("key"))?;
-        let issued = match is_named {
-            true => ca.issue(&name, VALIDITY)?,
-            false => ca.issue_without_user(VALIDITY)?,
-        };
+        let ca = Ca::read(&subject.tenant.access().directory, "client-ca")?;
+        let user = if is_named { name.as_str() } else { "" };
+        let issued = ca.issue(&LeafRequest::client(user).valid_for(VALIDITY))?;
         issued.write(&directory, "visitor")?;
         Ok(Some(Self {
             subject,

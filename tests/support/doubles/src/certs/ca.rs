@@ -1,5 +1,5 @@
-//! A CA for tests, which also issues invalid certificates: expired, for the wrong purpose, with
-//! contradicting names. Files are written only where a caller says so.
+//! A CA for certificates that the product's [`Ca`] does not issue: expired, for the wrong purpose,
+//! with contradicting names, below an intermediate. Files are written only where a caller says so.
 //!
 //! The unit tests of `holdfast-certs` include this file, so it has no tests and uses no other file
 //! of this crate.
@@ -12,7 +12,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use holdfast_certs::{IssueError, Issued};
+use holdfast_certs::{Ca, IssueError, Issued};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
@@ -183,6 +183,42 @@ impl TestCrl {
             ..self
         }
     }
+
+    /// The list in PEM, signed by a CA of the product.
+    ///
+    /// # Errors
+    ///
+    /// As for [`TestCa::revocation_list`].
+    pub fn signed_by(&self, ca: &Ca) -> Result<String, IssueError> {
+        let key = KeyPair::from_pem(&ca.key_pem()).map_err(generate)?;
+        self.sign(&Issuer::from_ca_cert_pem(ca.cert_pem(), &key).map_err(generate)?)
+    }
+
+    fn sign(&self, issuer: &Issuer<'_, &KeyPair>) -> Result<String, IssueError> {
+        let revoked_certs = self
+            .revoked
+            .iter()
+            .map(|serial| {
+                Ok(RevokedCertParams {
+                    serial_number: SerialNumber::from_slice(&parse_serial(serial)?),
+                    revocation_time: date(self.this_update)?,
+                    reason_code: None,
+                    invalidity_date: None,
+                })
+            })
+            .collect::<Result<_, IssueError>>()?;
+        CertificateRevocationListParams {
+            this_update: date(self.this_update)?,
+            next_update: date(self.next_update)?,
+            crl_number: SerialNumber::from(self.number),
+            issuing_distribution_point: None,
+            revoked_certs,
+            key_identifier_method: KeyIdMethod::Sha256,
+        }
+        .signed_by(issuer)
+        .and_then(|list| list.pem())
+        .map_err(generate)
+    }
 }
 
 impl TestCa {
@@ -337,29 +373,7 @@ impl TestCa {
     ///
     /// A serial number is not hexadecimal, or the times are in the wrong order.
     pub fn revocation_list(&self, list: &TestCrl) -> Result<String, IssueError> {
-        let revoked_certs = list
-            .revoked
-            .iter()
-            .map(|serial| {
-                Ok(RevokedCertParams {
-                    serial_number: SerialNumber::from_slice(&parse_serial(serial)?),
-                    revocation_time: date(list.this_update)?,
-                    reason_code: None,
-                    invalidity_date: None,
-                })
-            })
-            .collect::<Result<_, IssueError>>()?;
-        CertificateRevocationListParams {
-            this_update: date(list.this_update)?,
-            next_update: date(list.next_update)?,
-            crl_number: SerialNumber::from(list.number),
-            issuing_distribution_point: None,
-            revoked_certs,
-            key_identifier_method: KeyIdMethod::Sha256,
-        }
-        .signed_by(&self.issuer())
-        .and_then(|list| list.pem())
-        .map_err(generate)
+        list.sign(&self.issuer())
     }
 
     /// Writes a revocation list into `dir` as `<name>.crl`, atomically, and returns its path.

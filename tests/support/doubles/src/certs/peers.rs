@@ -2,15 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{TestCa, TestLeaf};
-use holdfast_certs::{IssueError, Issued, PeerTlsSettings};
+use holdfast_certs::{Ca, IssueError, Issued, LOOPBACK_HOSTS, LeafRequest, PeerTlsSettings};
 
 /// A CA for members, with the files of some of them: `peer-ca.crt`, and for each
 /// `member-<name>.crt` and `.key`.
 #[derive(Debug)]
 pub struct TestPeers {
-    /// The CA, to issue invalid certificates as well.
-    pub ca: TestCa,
+    /// The CA.
+    pub ca: Ca,
     dir: PathBuf,
 }
 
@@ -22,12 +21,12 @@ impl TestPeers {
     /// The library cannot make them, or a file cannot be written.
     pub fn new(dir: &Path, names: &[&str]) -> Result<Self, IssueError> {
         let peers = Self {
-            ca: TestCa::new("test peer CA")?,
+            ca: Ca::create("test peer CA", Ca::VALIDITY)?,
             dir: dir.to_owned(),
         };
-        peers.ca.write_cert(dir, "peer-ca")?;
+        peers.ca.own_pair().write(dir, "peer-ca")?;
         for name in names {
-            peers.add(name, &TestLeaf::member(name))?;
+            peers.add(name, &LeafRequest::member(name, LOOPBACK_HOSTS))?;
         }
         Ok(peers)
     }
@@ -36,9 +35,9 @@ impl TestPeers {
     ///
     /// # Errors
     ///
-    /// See [`TestCa::issue`]; or a file cannot be written.
-    pub fn add(&self, name: &str, leaf: &TestLeaf) -> Result<Issued, IssueError> {
-        let issued = self.ca.issue(leaf)?;
+    /// See [`Ca::issue`]; or a file cannot be written.
+    pub fn add(&self, name: &str, request: &LeafRequest) -> Result<Issued, IssueError> {
+        let issued = self.ca.issue(request)?;
         issued.write(&self.dir, &format!("member-{name}"))?;
         Ok(issued)
     }

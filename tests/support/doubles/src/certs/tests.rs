@@ -3,7 +3,7 @@
 use super::*;
 use holdfast_certs::{
     CertRejection, CertificateIdentity, ClientTls, ClientTlsSettings, HandshakeError, Issued,
-    PeerTls, ServerTls, ServerTlsSettings, Warning, accept, connect,
+    LeafRequest, PeerTls, ServerTls, ServerTlsSettings, Warning, accept, connect,
 };
 use std::path::PathBuf;
 
@@ -171,7 +171,9 @@ fn the_certificate_of_a_test_member_names_that_member() {
     for name in ["m1", "m2"] {
         assert_eq!(load(name).listener().report().warnings, []);
     }
-    peers.add("m1", &TestLeaf::member("m2")).unwrap();
+    peers
+        .add("m1", &LeafRequest::member("m2", ["localhost"]))
+        .unwrap();
     assert!(matches!(
         load("m1").listener().report().warnings[..],
         [Warning::NamesAnotherMember { .. }]

@@ -6,7 +6,7 @@ use crate::{
     tenancy::{NEIGHBOUR_CA, TENANT_CA},
 };
 use holdfast_certs::{
-    ClientTls, ClientTlsSettings, DevCa, Issued, LeafRequest, Target, TlsConnector,
+    Ca, ClientTls, ClientTlsSettings, DevCertificates, Issued, LeafRequest, Target, TlsConnector,
 };
 use holdfast_doubles::TestLeaf;
 use std::{
@@ -21,39 +21,69 @@ const LOOPBACK: [&str; 2] = ["localhost", "127.0.0.1"];
 /// Two CAs with their files.
 pub struct Certificates {
     folder: PathBuf,
-    clients: DevCa,
-    peers: DevCa,
+    clients: Ca,
+    peers: Ca,
+    client_ca_files: DevCertificates,
+    peer_ca_files: DevCertificates,
     loaded: Mutex<HashMap<String, ClientTls>>,
 }
 
 impl Certificates {
     pub(super) fn new(folder: &Path) -> Self {
-        let ca = |name| DevCa::open_or_create(&folder.join(name)).expect("a CA for a test");
+        let open = |name| {
+            let dir = folder.join(name);
+            let files = DevCertificates::open_or_create(&dir).expect("a CA for a test");
+            (Ca::read(&dir, "ca").expect("the new CA"), files)
+        };
+        let ((clients, client_ca_files), (peers, peer_ca_files)) = (open("clients"), open("peers"));
         Self {
             folder: folder.to_owned(),
-            clients: ca("clients"),
-            peers: ca("peers"),
+            clients,
+            peers,
+            client_ca_files,
+            peer_ca_files,
             loaded: Mutex::default(),
         }
     }
 
     /// The CA of client certificates and of the client listeners.
-    pub fn clients(&self) -> &DevCa {
+    pub fn clients(&self) -> &Ca {
         &self.clients
     }
 
     /// The CA of peers.
-    pub fn peers(&self) -> &DevCa {
+    pub fn peers(&self) -> &Ca {
         &self.peers
+    }
+
+    /// The certificate file of [`Self::clients`].
+    pub fn client_ca_file(&self) -> PathBuf {
+        self.client_ca_files.ca_cert.clone()
+    }
+
+    /// The certificate file of [`Self::peers`].
+    pub fn peer_ca_file(&self) -> PathBuf {
+        self.peer_ca_files.ca_cert.clone()
+    }
+
+    /// Issues a certificate for a user of the default tenant.
+    pub fn issue_client(&self, user: &str) -> Issued {
+        let issued = self.clients.issue(&LeafRequest::client(user));
+        issued.expect("a client certificate")
+    }
+
+    /// Replaces the certificate of the client listeners with one for `hosts`.
+    pub fn replace_server(&self, hosts: &[&str]) {
+        let request = LeafRequest::server(hosts.iter().copied());
+        let issued = self.clients.issue(&request).expect("a server certificate");
+        issued
+            .write(&self.folder.join("clients"), "server")
+            .expect("files can be written");
     }
 
     /// Issues a peer certificate that names the member.
     pub fn peer(&self, name: &str) -> Issued {
-        let request = LeafRequest {
-            common_name: name.to_owned(),
-            client_auth: true,
-            ..LeafRequest::server(LOOPBACK.into_iter().chain([name]))
-        };
+        let request = LeafRequest::peer(name, LOOPBACK.into_iter().chain([name]));
         self.peers.issue(&request).expect("a peer certificate")
     }
 
@@ -71,8 +101,7 @@ impl Certificates {
         if !cert.exists() {
             self.write_peer(name, &self.peer(name));
         }
-        let clients = self.clients.files();
-        let peers = self.peers.files();
+        let (clients, peers) = (&self.client_ca_files, &self.peer_ca_files);
         let file = |flag: &str, path: &Path| format!("--{flag}={}", path.display());
         vec![
             file("cert-file", &clients.server_cert),
@@ -92,7 +121,7 @@ impl Certificates {
         let file = |kind| self.folder.join(format!("{name}.{kind}"));
         if !file("crt").exists() {
             let issued = match tenant {
-                Tenant::Default => self.clients.issue_client(user),
+                Tenant::Default => self.clients.issue(&LeafRequest::client(user)),
                 Tenant::Inside => TENANT_CA.issue(&TestLeaf::client(user)),
                 Tenant::Neighbour => NEIGHBOUR_CA.issue(&TestLeaf::client(user)),
             };
@@ -101,7 +130,7 @@ impl Certificates {
                 .write(&self.folder, &name)
                 .expect("files can be written");
         }
-        [self.clients.files().ca_cert, file("crt"), file("key")]
+        [self.client_ca_file(), file("crt"), file("key")]
     }
 
     /// Issues a certificate of the tenant `inside`. Later clients for the user `label` present this
