@@ -45,13 +45,6 @@ enum CtlLocation {
 /// Creates both directories, and refuses one that another user has prepared. In a shared directory
 /// such as `/tmp`, that user's links would decide where keys are written.
 pub(crate) fn claim(data_dir: &Path) -> Result<(), String> {
-    let inside = data_dir.join("certs");
-    if inside.join("ca.key").exists() {
-        return Err(format!(
-            "keys must be outside of the data directory: rename {} to {KEY_DIR}",
-            inside.display()
-        ));
-    }
     for path in [data_dir, Path::new(KEY_DIR)] {
         match fs::DirBuilder::new().mode(0o700).create(path) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
