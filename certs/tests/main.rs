@@ -5,7 +5,7 @@
     reason = "test code: a panic is the report of a failure"
 )]
 
-mod client_ca;
+mod ca;
 mod client_certificates;
 mod connector;
 mod identity;
