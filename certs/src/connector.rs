@@ -53,17 +53,23 @@ impl TlsConnector {
     ///
     /// The reason of the failure.
     pub async fn connect(&self, target: &Target) -> Result<ClientIo, ConnectError> {
-        let tls = match (target.is_tls(), &self.tls) {
-            (false, _) => None,
-            (true, Some(tls)) => Some(tls),
-            (true, None) => return Err(ConnectError::NoTls(target.to_string())),
-        };
+        let tls = tls_for(target, self.tls.as_ref())?;
         let socket = open_socket(target).await?;
         let Some(tls) = tls else {
             return Ok(ClientIo::Plain(socket));
         };
         let stream = connect(tls, socket, target.tls_host()).await?;
         Ok(ClientIo::Tls(Box::new(AlertStream::new(stream))))
+    }
+}
+
+/// The configuration for a connection to `target`: `None` for plaintext, and an error if `target`
+/// needs TLS although there is no configuration.
+pub(crate) fn tls_for<T>(target: &Target, tls: Option<T>) -> Result<Option<T>, ConnectError> {
+    match (target.is_tls(), tls) {
+        (false, _) => Ok(None),
+        (true, Some(tls)) => Ok(Some(tls)),
+        (true, None) => Err(ConnectError::NoTls(target.to_string())),
     }
 }
 

@@ -16,7 +16,7 @@ use tower_service::Service;
 use crate::{
     alerts::AlertStream,
     client::ConnectError,
-    connector::{ClientIo, open_socket},
+    connector::{ClientIo, open_socket, tls_for},
     error::CertRejection,
     identity::CertificateIdentity,
     peer_tls::PeerTls,
@@ -69,11 +69,7 @@ impl PeerConnector {
 
     async fn connect(&self) -> Result<ClientIo, ConnectError> {
         let target = &self.0.target;
-        let tls = match (target.is_tls(), &self.0.tls) {
-            (false, _) => None,
-            (true, Some(tls)) => Some(tls),
-            (true, None) => return Err(ConnectError::NoTls(target.to_string())),
-        };
+        let tls = tls_for(target, self.0.tls.as_ref())?;
         let socket = open_socket(target).await?;
         let (io, identity) = match tls {
             None => (ClientIo::Plain(socket), None),
