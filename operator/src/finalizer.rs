@@ -1,8 +1,7 @@
 //! The finalizer of all three kinds, and of the Secrets with keys.
 
 use crate::error::Result;
-use crate::objects::Object;
-use kube::api::{Patch, PatchParams};
+use crate::objects::{Object, merge};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
@@ -22,12 +21,6 @@ pub(crate) async fn set<K: Object>(api: &Api<K>, object: &mut K, is_wanted: bool
     names.extend(is_wanted.then(|| FINALIZER.to_owned()));
     let patch =
         json!({"metadata": {"resourceVersion": object.resource_version(), "finalizers": names}});
-    *object = api
-        .patch(
-            &object.name_any(),
-            &PatchParams::default(),
-            &Patch::Merge(patch),
-        )
-        .await?;
+    *object = merge(api, &object.name_any(), patch).await?;
     Ok(())
 }

@@ -11,6 +11,7 @@ use kube::{
     api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams},
 };
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
 
 use crate::error::{Error, Result};
 
@@ -113,6 +114,12 @@ pub(crate) async fn replace<K: Object>(api: &Api<K>, object: &K) -> Result<K> {
     Ok(api
         .replace(&object.name_any(), &post_params(), object)
         .await?)
+}
+
+/// Changes an object with a JSON merge patch (RFC 7386), and returns the result.
+pub(crate) async fn merge<K: Object>(api: &Api<K>, name: &str, patch: Value) -> Result<K> {
+    let patch = Patch::Merge(patch);
+    Ok(api.patch(name, &PatchParams::default(), &patch).await?)
 }
 
 /// Deletes an object if it exists.

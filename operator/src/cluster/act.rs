@@ -5,12 +5,12 @@ use super::step::{CLAIM_DELETED, ClusterView, KEEPING_VOLUME, Step};
 use super::{observe::Inventory, record::BootstrapRecord};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::objects::{Object, is_serving};
+use crate::objects::{self, Object, is_serving};
 use holdfast_client::{Client, Link, Retry};
 use holdfast_proto::FORCE_HEADER;
 use holdfast_proto::etcdserverpb as pb;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, EvictParams, Preconditions};
 use kube::{ResourceExt, core::NamespaceResourceScope};
 use serde_json::json;
 use std::time::Duration;
@@ -124,12 +124,7 @@ impl StepExecutor<'_> {
             "resourceVersion": claim.resource_version(), "annotations": {MEMBER_ANNOTATION: owner},
         }});
         let api = self.context.api::<PersistentVolumeClaim>();
-        api.patch(
-            &claim.name_any(),
-            &PatchParams::default(),
-            &Patch::Merge(patch),
-        )
-        .await?;
+        objects::merge(&api, &claim.name_any(), patch).await?;
         Ok(())
     }
 

@@ -10,12 +10,11 @@ use crate::api::cluster::{HoldfastCluster, MEMBERS_MAX, Restore};
 use crate::archive::task::Opened;
 use crate::error::{Error, Result};
 use crate::keyring::RecoverySecret;
-use crate::objects::CLUSTER_LABEL;
+use crate::objects::{self, CLUSTER_LABEL};
 use crate::roster;
 use crate::status::{self, EventType};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 const RESTORABLE: &str = "Restorable";
@@ -101,12 +100,8 @@ impl Reconciliation<'_> {
         // Keys are created before the record, because nothing creates them afterwards.
         secrets::create_keys(context, cluster).await?;
         if self.may_start_empty() {
-            let used =
-                Patch::Merge(json!({"metadata": {"annotations": {START_EMPTY_ANNOTATION: null}}}));
-            context
-                .api::<HoldfastCluster>()
-                .patch(&name, &PatchParams::default(), &used)
-                .await?;
+            let used = json!({"metadata": {"annotations": {START_EMPTY_ANNOTATION: null}}});
+            objects::merge(&context.api::<HoldfastCluster>(), &name, used).await?;
         }
         if let Some(earlier) = earlier {
             (record.version, record.serial) = (earlier.version, earlier.serial);

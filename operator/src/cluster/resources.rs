@@ -9,13 +9,13 @@ use crate::api::cluster::{HoldfastCluster, MEMBERS_MAX, parse_bytes};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::objects::{
-    CLIENT_PORT, CLUSTER_LABEL, FLEET_PORT, METRICS_PORT, Object, PEER_PORT, apply, delete,
+    CLIENT_PORT, CLUSTER_LABEL, FLEET_PORT, METRICS_PORT, Object, PEER_PORT, apply, delete, merge,
     metadata,
 };
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::{networking::v1::NetworkPolicy, policy::v1::PodDisruptionBudget};
-use kube::api::{DeleteParams, Patch, PatchParams};
+use kube::api::DeleteParams;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
@@ -219,11 +219,10 @@ pub(super) async fn grow_volumes(
             {
                 continue;
             }
-            let patch =
-                Patch::Merge(json!({"spec": {"resources": {"requests": {"storage": size}}}}));
+            let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
             let name = claim.name_any();
-            if let Err(error) = api.patch(&name, &PatchParams::default(), &patch).await {
-                let message = format!("cannot grow {name} to {size}: {}", Error::from(error));
+            if let Err(error) = merge(&api, &name, patch).await {
+                let message = format!("cannot grow {name} to {size}: {error}");
                 return Err(Error::blocked("ResizeFailed", message));
             }
         }
