@@ -186,6 +186,12 @@ impl Reads {
 mod tests {
     use super::*;
 
+    const TICKET: Ticket = Ticket {
+        mailbox: 0,
+        slot: 0,
+        turn: 0,
+    };
+
     /// A write may be acknowledged between the beginning of the round and the read.
     #[test]
     fn a_read_is_not_served_by_a_round_that_began_before_it() {
@@ -210,7 +216,7 @@ mod tests {
     fn the_response_to_an_overdue_round_or_to_its_repetition_serves_its_reads() {
         for answered in 0..2 {
             let mut reads = Reads::new(1, 1);
-            reads.add(vec![Ticket::NOBODY], 0);
+            reads.add(vec![TICKET], 0);
             let contexts = [0, 1].map(|now| reads.begin(1, 1, now, now).unwrap());
             assert_eq!(reads.begin(1, 1, 1, 1), None);
             reads.confirm(&contexts[answered], 5);
@@ -222,11 +228,11 @@ mod tests {
     #[test]
     fn repetitions_end_when_their_reads_time_out() {
         let mut reads = Reads::new(1, 1);
-        reads.add(vec![Ticket::NOBODY], 0);
+        reads.add(vec![TICKET], 0);
         assert!((0..20).all(|now| reads.begin(1, 1, now, now).is_some()));
         assert_eq!(reads.take_before(1).len(), 1);
         assert_eq!(reads.begin(1, 1, 20, 20), None);
-        reads.add(vec![Ticket::NOBODY], 20);
+        reads.add(vec![TICKET], 20);
         assert_eq!(reads.take_before(20), []);
     }
 
@@ -234,7 +240,7 @@ mod tests {
     fn rounds_are_bounded_and_a_later_response_confirms_lost_ones() {
         let mut reads = Reads::new(1, 1);
         let contexts = Vec::from_iter((0..2 * ROUNDS_MAX).filter_map(|_| {
-            reads.add(vec![Ticket::NOBODY], 0);
+            reads.add(vec![TICKET], 0);
             reads.begin(1, 1, 0, 0)
         }));
         assert_eq!(contexts.len(), ROUNDS_MAX);

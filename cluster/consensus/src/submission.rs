@@ -17,15 +17,6 @@ pub struct Ticket {
     pub turn: u32,
 }
 
-impl Ticket {
-    /// For a command whose outcome nobody needs. Such a command is never left out.
-    pub const NOBODY: Ticket = Ticket {
-        mailbox: u32::MAX,
-        slot: u32::MAX,
-        turn: 0,
-    };
-}
-
 /// Commands to be appended to the log. They are never divided: all go into one entry, which each
 /// member must be able to send and receive.
 #[derive(Debug, Default)]

@@ -143,7 +143,12 @@ fn put(replica: &mut Replica<NoHooks, RealDisk>, value: &'static str) {
     let mut data = Vec::new();
     command.encode(TenantId::DEFAULT, &Caller::Server, &mut data);
     let mut done = Vec::new();
-    replica.core.propose(data, vec![Ticket::NOBODY], &mut done);
+    let ticket = Ticket {
+        mailbox: 0,
+        slot: 0,
+        turn: 0,
+    };
+    replica.core.propose(data, vec![ticket], &mut done);
     drive(&mut replica.core);
 }
 

@@ -28,7 +28,7 @@ pub trait Completions<O>: Send + Sync + 'static {
     /// Takes all of `done`, leaving it empty.
     fn complete(&self, done: &mut Vec<(Ticket, Result<Done<O>, Failure>)>);
 
-    /// Whether a client still waits for a command. Always true for [`Ticket::NOBODY`].
+    /// Whether a client still waits for a command.
     fn is_awaited(&self, ticket: Ticket) -> bool {
         let _ = ticket;
         true
