@@ -25,5 +25,7 @@ body:
   - type: textarea
     attributes:
       label: Status and logs
-      description: Give the output of `holdfastctl status`, and the members' logs of that time.
+      description: >
+        Give the output of `holdfastctl status`, and that of `holdfast --print-config` and
+        `journalctl -u holdfast` on each affected member.
       render: text

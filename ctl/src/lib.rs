@@ -48,7 +48,6 @@ pub fn main() -> ExitCode {
         Some((first, rest)) if first == dev_cluster::BECOME_MEMBER => {
             Err(dev_cluster::become_member(rest))
         }
-        Some((first, rest)) if first == commands::RUN_AS => Err(commands::run_as(rest)),
         Some((first, rest)) if first == commands::START_WHEN_ARMED => {
             Err(commands::start_when_armed(rest))
         }

@@ -1,6 +1,6 @@
 //! Commands that inspect and change a cluster.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
@@ -113,35 +113,6 @@ pub(crate) struct CheckPerfArgs {
     /// Prefix of the written keys; it must have none.
     #[arg(long, default_value = "/etcdctl-check-perf/")]
     pub(crate) prefix: String,
-}
-
-#[derive(Args)]
-pub(crate) struct SupportBundleArgs {
-    pub(crate) file: Option<PathBuf>,
-    /// Take the settings from this YAML file.
-    #[arg(long, value_name = "FILE", default_value_t)]
-    pub(crate) config_file: String,
-    /// Take the settings from this environment file; default without a running server:
-    /// /etc/default/holdfast.
-    #[arg(long, value_name = "FILE", default_value_t)]
-    pub(crate) env_file: String,
-    /// Take the ends of these files instead of the journal.
-    #[arg(long, value_name = "FILE", value_delimiter = ',')]
-    pub(crate) log_file: Vec<String>,
-    /// Also read metrics at these URLs of --listen-metrics-urls, without a login.
-    #[arg(long, value_name = "URLS", value_delimiter = ',')]
-    pub(crate) metrics_urls: Vec<String>,
-    /// Take the settings from this process; default: each running holdfast.
-    #[arg(long)]
-    pub(crate) pid: Option<i64>,
-    /// How much of the journal.
-    #[arg(long, value_parser = parse_duration, default_value = "24h")]
-    pub(crate) since: Duration,
-    /// The systemd unit of the server.
-    #[arg(long, default_value = "holdfast")]
-    pub(crate) unit: String,
-    #[command(flatten)]
-    pub(crate) server: ServerProgram,
 }
 
 #[derive(Args)]

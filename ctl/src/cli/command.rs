@@ -134,13 +134,6 @@ pub(crate) enum Command {
     /// Check the performance of the cluster.
     #[command(subcommand)]
     Check(cluster::CheckCommand),
-    /// Collect diagnostics in one archive (Holdfast only).
-    ///
-    /// The .tar.gz has the status, members, alarms, metrics and versions of the cluster, as far as
-    /// you may read them. On a member's machine, it also has the settings and the log. It has no
-    /// values of keys, and passwords, tokens and private keys are removed. Names of hosts, users
-    /// and keys remain.
-    SupportBundle(cluster::SupportBundleArgs),
     /// Run a cluster of 1 to 7 members (default 3) on this machine, for development and tests
     /// (Holdfast only).
     ///

@@ -34,7 +34,6 @@ fn has_fields(command: &Command) -> bool {
         | Command::Backup(_)
         | Command::Migrate(_)
         | Command::MoveLeader { .. }
-        | Command::SupportBundle(_)
         | Command::Tenant(TenantCommand::Rollback(_))
         | Command::Profile(_)
         | Command::Upgrade(_)

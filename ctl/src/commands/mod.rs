@@ -25,7 +25,6 @@ mod recover;
 mod role;
 mod snapshot;
 mod status;
-mod support_bundle;
 mod tenant;
 mod tenant_audit;
 mod tenant_cas;
@@ -43,7 +42,6 @@ mod watch_order;
 use holdfast_proto::etcdserverpb::{MemberListRequest, MemberListResponse, ResponseHeader};
 
 pub(crate) use self::lock::{START_WHEN_ARMED, start_when_armed, watchdog};
-pub(crate) use self::support_bundle::{RUN_AS, run_as};
 use crate::{
     Exit, Failure,
     cli::{
@@ -138,7 +136,6 @@ async fn dispatch(command: &Command, globals: &Globals, style: Style) -> Result<
         Command::Check(CheckCommand::Perf(args)) => {
             Box::pin(check_perf::run(&context()?, args)).await
         }
-        Command::SupportBundle(args) => Box::pin(support_bundle::run(globals, args, style)).await,
         Command::DevCluster(args) => dev_cluster::run(args).await,
         Command::Discovery(DiscoveryCommand::Create { size }) => {
             discovery::create(&context()?, *size).await

@@ -167,7 +167,7 @@ fn measure(backup: &Backup, map: &KeyMap) -> Result<(RequiredLimits, Option<i64>
 async fn v2_problem(source: &Globals) -> Result<Option<String>, Failure> {
     let (pages, mut reason) = (HttpClient::new(source), String::new());
     for endpoint in &source.endpoints {
-        let page = pages.fetch(endpoint, "/v2/keys/", None).await;
+        let page = pages.fetch(endpoint, "/v2/keys/").await;
         if page.as_ref().is_ok_and(|page| page.status == 404) {
             print_line(
                 "Note: The source serves no v2 API. If it once did, those keys stay behind.",

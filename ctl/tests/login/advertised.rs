@@ -130,7 +130,6 @@ fn an_advertised_url_that_is_less_safe_than_the_given_one_gets_no_connection() {
                 "{line}: {printed}"
             );
         }
-        run(&given, flags, "support-bundle");
         assert!(port.accept().is_err() && socket.accept().is_err());
     }
 }

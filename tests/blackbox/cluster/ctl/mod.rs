@@ -10,7 +10,6 @@ mod check_perf;
 mod locks;
 mod members;
 mod mirror;
-mod support_bundle;
 
 use holdfast_harness::{
     PATIENCE, Running, Server, ServerOptions, eventually, outcome, reference_etcd, require_program,
