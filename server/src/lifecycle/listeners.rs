@@ -1,7 +1,6 @@
 //! Binds the sockets for clients and other members.
 
 use super::AnyError;
-use super::port_owner::{self, PortOwner};
 use crate::listeners::client_listeners::{ClientListener, client_listeners};
 use crate::listeners::serve::Listener;
 use crate::security::tls::{ListenerTls, TlsSetupError};
@@ -10,7 +9,6 @@ use holdfast_connections::listen::{self, BoundSockets, ListenError, ListenerPurp
 use holdfast_node::Node;
 use holdfast_peer::PeerListener;
 use holdfast_storage::datadir::DataDir;
-use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -62,43 +60,21 @@ impl ClientSockets {
     }
 }
 
-/// Binds the ports for other members. That happens inside the sandbox, which hides the sockets of
-/// other processes. So [`PeerPorts::probe`] tries the ports earlier, and prepares errors that name
-/// their owners.
-pub(super) struct PeerPorts {
-    errors: HashMap<ListenUrl, AnyError>,
-}
-
-impl PeerPorts {
-    const FLAG: &str = "--listen-peer-urls";
-
-    pub(super) fn probe(config: &Config) -> PeerPorts {
-        let mut errors = HashMap::new();
-        for url in &config.for_profile(config.profile).listen_peer_urls {
-            if let Err(error) = listen::bind(url, config) {
-                errors.insert(url.clone(), explain_address_in_use(error, Self::FLAG));
-            }
+/// Binds the ports for other members.
+pub(super) fn bind_peer_ports(node: &Node) -> Result<Vec<PeerListener>, AnyError> {
+    let mut listeners = Vec::new();
+    for url in &node.settings().listen_peer_urls {
+        let bound = listen::bind(url, &node.config)
+            .map_err(|error| explain_address_in_use(error, "--listen-peer-urls"))?;
+        for socket in bound.into_tcp() {
+            listeners.push(PeerListener {
+                socket,
+                tls: url.is_tls(),
+            });
         }
-        PeerPorts { errors }
+        tracing::info!(address = %url, "listening for peer connections");
     }
-
-    pub(super) fn bind(mut self, node: &Node) -> Result<Vec<PeerListener>, AnyError> {
-        let mut listeners = Vec::new();
-        for url in &node.settings().listen_peer_urls {
-            let bound = listen::bind(url, &node.config).map_err(|error| {
-                let prepared = self.errors.remove(url);
-                prepared.unwrap_or_else(|| explain_address_in_use(error, Self::FLAG))
-            })?;
-            for socket in bound.into_tcp() {
-                listeners.push(PeerListener {
-                    socket,
-                    tls: url.is_tls(),
-                });
-            }
-            tracing::info!(address = %url, "listening for peer connections");
-        }
-        Ok(listeners)
-    }
+    Ok(listeners)
 }
 
 /// The flag that changes this URL of a client listener.
@@ -114,21 +90,16 @@ fn flag_of(url: &ListenUrl, config: &Config) -> &'static str {
     }
 }
 
-/// If the address is taken, says by which process, and what to do.
+/// If the address is taken, says what to do.
 fn explain_address_in_use(error: ListenError, flag: &str) -> AnyError {
     let (url, what) = match &error {
         ListenError::Bind { url, source } if source.kind() == ErrorKind::AddrInUse => (url, "port"),
         ListenError::InUse { url } => (url, "path"),
         _ => return error.into(),
     };
-    let owner = match port_owner::find(&url.endpoint) {
-        Some(PortOwner { pid, .. }) if pid == std::process::id() => {
-            "another listener of this server. Choose".to_owned()
-        }
-        Some(PortOwner { pid, name }) => format!("{name} (pid {pid}). Stop that process, or choose"),
-        None => "a process that this user cannot see (`sudo ss -anp` shows it). Stop that process, or choose"
-            .to_owned(),
-    };
-    format!("cannot listen on {url}: Address already in use by {owner} another {what} with {flag}")
-        .into()
+    format!(
+        "cannot listen on {url}: Address already in use. Stop the process that has it \
+         (`sudo ss -anp` shows it), or choose another {what} with {flag}"
+    )
+    .into()
 }

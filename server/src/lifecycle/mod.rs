@@ -6,7 +6,6 @@ pub(crate) mod exit_code;
 pub(crate) mod initial_setup;
 mod listeners;
 pub(crate) mod notify;
-pub(crate) mod port_owner;
 pub(crate) mod process_limits;
 pub(crate) mod quickstart;
 mod sandbox;
@@ -32,7 +31,7 @@ use holdfast_peer::PeerListener;
 use holdfast_proto::ServerExit;
 use holdfast_runtime::diagnostics::with_causes;
 use holdfast_storage::datadir::DataDir;
-use listeners::{ClientSockets, PeerPorts};
+use listeners::{ClientSockets, bind_peer_ports};
 use notify::Notifier;
 use quickstart::QuickStart;
 use startup::get_ready;
@@ -175,7 +174,6 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     let client_sockets = ClientSockets::bind(&config)?;
     let fleet_socket = crate::moves::bind(&config)?;
     let archive = continuous_backup::open_archive(&config, backup_keys.clone())?;
-    let peer_ports = PeerPorts::probe(&config);
     if let Some(quick_start) = &quick_start {
         DataDir::check_free(&config.data_dir)?;
         quick_start.write_variable_files();
@@ -203,7 +201,7 @@ fn serve(config: Config, workers: usize, quick_start: Option<QuickStart>) -> Res
     let banner = quick_start.as_ref().map(|quick_start| {
         quick_start.banner(holdfast_runtime::terminal::width_of(std::io::stdout()))
     });
-    let peer_listeners = peer_ports.bind(&node)?;
+    let peer_listeners = bind_peer_ports(&node)?;
     let tenants = Arc::new(TenantConnections::default());
     let known_tenants = tenants.start(&node);
     let tls = ListenerTls::load(&config, node.identity.profile, tenants.cas.clone())?;

@@ -87,7 +87,7 @@ fn an_unknown_argument_gets_a_suggestion_of_the_closest_one() {
 }
 
 #[test]
-fn every_listener_names_the_process_that_has_its_address() {
+fn a_listener_whose_address_is_taken_names_the_flag_that_changes_it() {
     holdfast_only!();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let tcp = format!("http://{}", taken.local_addr().unwrap());
@@ -103,9 +103,7 @@ fn every_listener_names_the_process_that_has_its_address() {
         ("--listen-client-urls", &unix, "path"),
     ] {
         let exit = Server::refusal(ServerOptions::etcd().flag(format!("{flag}={url}")));
-        let pid = std::process::id();
-        let advice =
-            format!("(pid {pid}). Stop that process, or choose another {what} with {flag}");
+        let advice = format!("or choose another {what} with {flag}");
         assert!(exit.logged(&advice), "{exit:#?}");
     }
 }

@@ -192,12 +192,10 @@ fn a_taken_port_is_reported_in_readable_lines() {
     let mut screen = Screen::start(holdfast(&server_binary(), folder.path(), port), Some(80));
     assert!(!screen.wait());
     let text = screen.fitting_text().replace("\n  ", " ");
-    let name = fs::read_to_string("/proc/self/comm").unwrap();
     let expected = format!(
         "error: stopping because of a fatal error: cannot listen on https://localhost:{port}: \
-         Address already in use by {} (pid {}). Stop that process, or choose another port with --port",
-        name.trim_end(),
-        std::process::id()
+         Address already in use. Stop the process that has it (`sudo ss -anp` shows it), \
+         or choose another port with --port"
     );
     assert!(text.ends_with(&expected), "{text}");
 }
