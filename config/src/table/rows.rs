@@ -78,7 +78,7 @@ rows! {
         "Permit core files. A core file contains keys, values and private keys.");
     EncryptionKeys = Row::new(Holdfast, "encryption-key", List, "",
         "Root keys that encrypt the data directory: a file outside of it, vault:URL, kms:SOCKET or recovery:FILE. The first \
-         encrypts, and all decrypt. An unencrypted directory is converted at the start, which cannot be undone.");
+         encrypts, and all decrypt. A member whose directory is not encrypted refuses to start with a key.");
     EncryptionRecoveryKeyFile = Row::new(Holdfast, "encryption-recovery-key-file", Text, "",
         "RSA public key (PEM). If the root key is lost, its private key opens the data directory.");
     Sandbox = Row::new(Holdfast, "sandbox", Bool, "true",

@@ -112,23 +112,13 @@ impl SeedFile {
         matches!(self.read(), Ok(Some(stored)) if stored.len() == size_of::<Seed>() + SEALED_OVERHEAD_BYTES)
     }
 
-    /// Copies the seed, if there is one, to `other`. Also removes this file's temporary files, so
-    /// that no plaintext seed is left when a data directory is converted to an encrypted one.
-    ///
-    /// # Errors
-    /// [`SeedFileError`]
-    pub fn copy_to(&self, other: &SeedFile) -> Result<(), SeedFileError> {
-        for leftover in [self.next_path(), self.path.with_extension("new")] {
-            holdfast_runtime::files::remove_if_exists(&leftover).map_err(io_error(&leftover))?;
-        }
-        self.load()?.map_or(Ok(()), |seed| other.store(&seed))
+    /// Whether the file exists.
+    pub fn exists(&self) -> bool {
+        self.path.exists()
     }
 
     /// Creates a seed and atomically replaces the file with it.
-    ///
-    /// # Errors
-    /// [`SeedFileError`]
-    pub fn create(&self) -> Result<Seed, SeedFileError> {
+    pub(crate) fn create(&self) -> Result<Seed, SeedFileError> {
         let seed = Seed::new(rand::random());
         self.store(&seed).map(|()| seed)
     }
@@ -257,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_keyring_only_a_conversion_accepts_a_plain_seed() {
+    fn with_a_keyring_a_seed_is_encrypted_and_a_plain_one_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(folder.path()).unwrap();
         let keyring =
@@ -265,14 +255,13 @@ mod tests {
         for kind in SeedKind::ALL {
             let plain = SeedFile::new(folder.path(), kind, None);
             let sealed = SeedFile::new(folder.path(), kind, Some(keyring.clone()));
-            let seed = plain.load_or_create().unwrap();
-            plain.prepare_next_key().unwrap();
+            plain.load_or_create().unwrap();
             assert!(sealed.load_or_create().is_err());
             assert!(!plain.is_encrypted());
-            plain.copy_to(&sealed).unwrap();
+            let seed = sealed.create().unwrap();
             assert!(plain.is_encrypted());
             assert_eq!(sealed.load_or_create().unwrap(), seed);
-            assert!(plain.load_or_create().is_err() && !plain.next_path().exists());
+            assert!(plain.load_or_create().is_err());
             let text = fs::read_to_string(&sealed.path).unwrap();
             assert!(!text.contains(&hex::encode(seed.as_slice())));
         }

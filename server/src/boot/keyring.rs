@@ -6,9 +6,9 @@
 
 use holdfast_config::{Config, EncryptionConfig, KeySource};
 use holdfast_kms::{KmsError, RootKeys, describe, wrap_for_recovery};
-use holdfast_login::seed_file::{SeedFile, SeedKind};
+use holdfast_login::seed_file::{SeedFile, SeedFileError, SeedKind};
 use holdfast_node::encryption::{recovery_key_of, rewrap, root_key_of, wrap, wrapped_by_root_key};
-use holdfast_storage::datadir::{self, DataDir, DataDirError, EncryptError, InspectError};
+use holdfast_storage::datadir::{DataDir, DataDirError};
 use holdfast_storage::disk::RealDisk;
 use holdfast_storage::keyring::{
     Keyring, KeyringError, LockedKeyring, Secret, Wrapping, random_secret,
@@ -29,6 +29,10 @@ pub(crate) enum UnlockError {
     RecoveryKey(KmsError),
     #[error("the data directory {} is encrypted, but its files keyring and keyring-copy are missing: put them back, or replace the member", .0.display())]
     Lost(PathBuf),
+    #[error("--encryption-key is given, but the data directory {} is not encrypted. Start without that setting. To encrypt the data, replace the members one by one with new ones that have a key, or restore a backup with --encryption-key", .0.display())]
+    Unencrypted(PathBuf),
+    #[error("--encryption-key is given, but the data directory {} or its --wal-dir has files of an earlier start or restore, and no keyring. Empty both if you no longer need those files", .0.display())]
+    Remains(PathBuf),
     #[error("a key setting names {}, which is inside {}. A copy of the data would include it: move it elsewhere", file.display(), directory.display())]
     KeyInside { file: PathBuf, directory: PathBuf },
     #[error(transparent)]
@@ -36,7 +40,7 @@ pub(crate) enum UnlockError {
     #[error(transparent)]
     Keyring(#[from] KeyringError),
     #[error(transparent)]
-    Encrypt(#[from] EncryptError),
+    SeedFile(#[from] SeedFileError),
 }
 
 impl UnlockError {
@@ -59,6 +63,7 @@ impl KeyringKey {
     pub(crate) fn obtain(config: &Config) -> Result<Option<KeyringKey>, UnlockError> {
         let root = &config.data_dir;
         refuse_keys_inside(config)?;
+        DataDir::check_no_conversion(root)?;
         if DataDir::has_member(root) {
             DataDir::check_format(root)?;
             DataDir::check_free(root)?;
@@ -67,11 +72,14 @@ impl KeyringKey {
             return KeyringKey::from_wrapping(&config.encryption, root, locked.wrapping())
                 .map(Some);
         }
-        if needs_keyring(root) {
+        if SeedFile::new(root, SeedKind::Member, None).is_encrypted() {
             return Err(UnlockError::Lost(root.clone()));
         }
         if config.encryption.keys.is_empty() {
             return Ok(None);
+        }
+        if DataDir::has_member(root) {
+            return Err(UnlockError::Unencrypted(root.clone()));
         }
         let secret = random_secret().map_err(KeyringError::from)?;
         let wrapping = wrap(&config.encryption, &secret).map_err(UnlockError::Wrap)?;
@@ -118,20 +126,18 @@ impl KeyringKey {
     }
 }
 
-/// Unlocks the directory's keyring. If it has none, `key` encrypts the directory. Its log and store
-/// must be closed.
+/// Unlocks the directory's keyring. If it has none, `key` creates one.
 pub(crate) fn open_keyring(
     config: &EncryptionConfig,
     data_dir: &DataDir,
     key: Option<KeyringKey>,
 ) -> Result<Option<Arc<Keyring>>, UnlockError> {
     let Some(locked) = read_keyring(data_dir.root())? else {
-        return key.map(|key| encrypt(data_dir, key)).transpose();
+        return key.map(|key| create_keyring(data_dir, key)).transpose();
     };
     let key = match key {
         Some(key) if key.wrapping == *locked.wrapping() => key,
-        // The keyring has changed since the key was obtained: opening the directory has completed
-        // an interrupted encryption, or another process has used it.
+        // Another process has created or changed the keyring since the key was obtained.
         _ => KeyringKey::from_wrapping(config, data_dir.root(), locked.wrapping())?,
     };
     let keyring = locked.unlock(key.secret)?;
@@ -144,40 +150,28 @@ pub(crate) fn open_keyring(
     Ok(Some(Arc::new(keyring)))
 }
 
-fn encrypt(data_dir: &DataDir, key: KeyringKey) -> Result<Arc<Keyring>, UnlockError> {
+/// Creates the keyring of a directory that has no data yet. A member with a keyring accepts no
+/// unencrypted file, so existing files would make the directory unusable with and without the key.
+fn create_keyring(data_dir: &DataDir, key: KeyringKey) -> Result<Arc<Keyring>, UnlockError> {
     let root = data_dir.root();
-    if DataDir::has_member(root) {
-        tracing::info!("encrypting the data directory; this rewrites all data");
+    let has_seed = |kind| SeedFile::new(root, kind, None).exists();
+    if SeedKind::ALL.into_iter().any(has_seed) || data_dir.has_log_or_store()? {
+        return Err(UnlockError::Remains(root.to_owned()));
     }
-    let keyring = datadir::encrypt(data_dir, key.secret, key.wrapping, |keyring, folder| {
-        for kind in SeedKind::ALL {
-            let encrypted = SeedFile::new(folder, kind, Some(keyring.clone()));
-            SeedFile::new(root, kind, None).copy_to(&encrypted)?;
-        }
-        // Replace the token key, because freed disk blocks still have the old one in plaintext. The
-        // old key retires when the member publishes the new one.
-        SeedFile::new(folder, SeedKind::Token, Some(keyring.clone())).create()?;
-        // Always create the member's seed: if it is encrypted, a missing keyring is recognised as
-        // lost.
-        SeedFile::new(folder, SeedKind::Member, Some(keyring.clone())).load_or_create()?;
-        Ok(())
+    let disk = RealDisk::open(root).map_err(|source| KeyringError::Io {
+        path: root.to_owned(),
+        source,
     })?;
+    let keyring = Arc::new(Keyring::create(disk, key.secret, key.wrapping)?);
+    // Create the member's seed at once, also in a restore: if it is encrypted, a missing keyring is
+    // recognised as lost.
+    SeedFile::new(root, SeedKind::Member, Some(keyring.clone())).load_or_create()?;
     Ok(keyring)
 }
 
 fn read_keyring(root: &Path) -> Result<Option<LockedKeyring>, KeyringError> {
     // `DataDir::open` creates a missing directory, and explains the other errors.
     RealDisk::open(root).map_or(Ok(None), LockedKeyring::read)
-}
-
-/// Whether the directory is encrypted, and so must have a keyring. The exception is an encryption
-/// that was interrupted after it moved the seeds, and before it moved the keyring.
-fn needs_keyring(root: &Path) -> bool {
-    SeedFile::new(root, SeedKind::Member, None).is_encrypted()
-        && !matches!(
-            DataDir::inspect(root),
-            Err(InspectError::Directory(DataDirError::Encrypting { .. }))
-        )
 }
 
 /// Refuses key files inside the data directory, the log's directory or a local archive.

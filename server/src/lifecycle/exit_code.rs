@@ -133,7 +133,10 @@ fn of_tls(error: &TlsSetupError) -> ServerExit {
 fn of_unlock(error: &UnlockError) -> ServerExit {
     match error {
         UnlockError::DataDir(error) => of_data_dir(error),
-        UnlockError::NoSetting { .. } | UnlockError::KeyInside { .. } => Settings,
+        UnlockError::NoSetting { .. }
+        | UnlockError::KeyInside { .. }
+        | UnlockError::Remains(_)
+        | UnlockError::Unencrypted(_) => Settings,
         UnlockError::Unwrap(error) | UnlockError::Wrap(error) | UnlockError::RecoveryKey(error)
             if error.is_permanent() =>
         {
@@ -166,6 +169,7 @@ fn of_backup_key_service(error: &backup_key::ServiceError) -> ServerExit {
 fn of_data_dir(error: &DataDirError) -> ServerExit {
     match error {
         DataDirError::Etcd { .. }
+        | DataDirError::Encrypting { .. }
         | DataDirError::Foreign { .. }
         | DataDirError::LogDirChanged { .. }
         | DataDirError::NewerFormat { .. }

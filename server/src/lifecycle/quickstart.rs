@@ -5,6 +5,7 @@ use holdfast_certs::{
 };
 use holdfast_config::{Config, KeySource};
 use holdfast_runtime::terminal::{shell, wrap};
+use holdfast_storage::datadir::DataDir;
 use holdfast_storage::keyring::KEYRING_FILES;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{self, Path, PathBuf};
@@ -79,8 +80,7 @@ fn is_trusted(file: &fs::Metadata) -> bool {
 /// The directory or its content cannot be used; see [`DevCertificates::open_or_create`].
 pub(crate) fn prepare(config: &mut Config) -> Result<QuickStart, IssueError> {
     let directory = PathBuf::from(KEY_DIR);
-    // Data with a keyring needs its existing keys, which must not be created anew. Unencrypted
-    // data, as from a restore, gets its first keys here.
+    // Data with a keyring needs its existing keys, which must not be created anew.
     let data = Some(config.data_dir.as_path())
         .filter(|data| KEYRING_FILES.iter().any(|name| data.join(name).exists()));
     require_for_data(&directory.join("ca.crt"), data)?;
@@ -92,7 +92,11 @@ pub(crate) fn prepare(config: &mut Config) -> Result<QuickStart, IssueError> {
         config.backup_keys.push(KeySource::File(backup_key?));
     }
     let mut encryption_key = None;
-    if config.encryption.keys.is_empty() {
+    // A restore without a key writes an unencrypted directory, which a key would make unusable.
+    let is_unencrypted = data.is_none() && DataDir::has_member(&config.data_dir);
+    if config.encryption.keys.is_empty() && is_unencrypted {
+        tracing::warn!("the data directory has no keyring, so the data is not encrypted");
+    } else if config.encryption.keys.is_empty() {
         let file = key_in(&directory, ENCRYPTION_KEY_FILE, data)?;
         config.encryption.keys.push(KeySource::File(file.clone()));
         encryption_key = Some(file);

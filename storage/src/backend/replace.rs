@@ -224,17 +224,6 @@ impl Store {
         Ok(())
     }
 
-    /// Sets [`Opened::installed`] for the next start, in a copy of a store that has it set.
-    pub(crate) fn mark_installed(&self) -> io::Result<()> {
-        let current = CurrentGeneration {
-            generation: self.staged.generation(),
-            installed: true,
-        };
-        self.generation_storage
-            .switch(current)
-            .map_err(|failure| failure.source)
-    }
-
     /// Clears [`Opened::installed`] on disk, because the raft log has durably recorded the
     /// snapshot. Does nothing if the flag is not set.
     ///

@@ -95,8 +95,8 @@ pub enum DataDirError {
         /// The subdirectory that holds data.
         path: PathBuf,
     },
-    /// The files are being replaced by their encrypted copies.
-    #[error("data directory {}: its encryption was interrupted; start the member to finish it", path.display())]
+    /// Release 0.2.0 was interrupted while it replaced the files by their encrypted copies.
+    #[error("data directory {}: release 0.2.0 was interrupted while it encrypted this directory, which this release cannot finish. Start the member once with 0.2.0 and the same --encryption-key. The directory was not changed", path.display())]
     Encrypting {
         /// The directory.
         path: PathBuf,

@@ -13,9 +13,6 @@
 
 mod checks;
 mod damaged_stores;
-mod encryption;
-#[cfg(test)]
-mod encryption_tests;
 mod errors;
 mod format;
 mod identity;
@@ -25,12 +22,13 @@ mod peers_file;
 mod tests;
 
 pub use damaged_stores::DamagedStore;
-pub use encryption::{EncryptError, encrypt};
 pub use errors::{DataDirError, InspectError};
 pub use identity::{Identity, IdentityError, Profile};
 pub use peers_file::PeersFile;
 
+use crate::disk::{Disk, RealDisk};
 use crate::level::FIRST_LEVEL;
+use crate::log::is_log_file;
 use errors::io_error;
 use format::{FORMAT_FILE, read_level, write_level};
 use locks::Locks;
@@ -52,6 +50,9 @@ const IDENTITY_FILE: &str = "identity";
 const FORCED_FILE: &str = "forced";
 /// Exists while a backup is restored.
 const RESTORING_FILE: &str = "restoring";
+/// One of these existed for as long as release 0.2.0 had copies of files, while it converted an
+/// unencrypted directory to an encrypted one.
+const CONVERSION_FOLDERS: [&str; 3] = ["encrypting", "encrypted.removing", "encrypted.moving"];
 
 /// An open data directory. Dropping it releases its locks.
 #[derive(Debug)]
@@ -107,6 +108,24 @@ impl DataDir {
         read_level(path).map(drop)
     }
 
+    /// Checks that release 0.2.0 was not interrupted while it encrypted the directory. Such a
+    /// directory may have only a part of its log or store, and would be taken for damaged or empty.
+    /// Changes nothing.
+    ///
+    /// # Errors
+    /// [`DataDirError::Encrypting`].
+    pub fn check_no_conversion(path: &Path) -> Result<(), DataDirError> {
+        if CONVERSION_FOLDERS
+            .iter()
+            .any(|name| path.join(name).exists())
+        {
+            return Err(DataDirError::Encrypting {
+                path: path.to_owned(),
+            });
+        }
+        Ok(())
+    }
+
     /// Returns the member's identity and the directory of its raft log. Changes nothing.
     ///
     /// # Errors
@@ -114,7 +133,7 @@ impl DataDir {
     pub fn inspect(path: &Path) -> Result<(Identity, PathBuf), InspectError> {
         Self::check_free(path)?;
         Self::check_format(path)?;
-        encryption::refuse_unfinished(path)?;
+        Self::check_no_conversion(path)?;
         let identity = Identity::read(&path.join(IDENTITY_FILE))?;
         let identity = identity.ok_or_else(|| InspectError::NoIdentity {
             path: path.to_owned(),
@@ -128,7 +147,6 @@ impl DataDir {
     /// never change for this data directory.
     ///
     /// Permissions of group and others are removed, with a warning (see [`DataDir::warnings`]).
-    /// An interrupted [`encrypt`] is finished or undone, so the keyring must be read afterwards.
     ///
     /// # Errors
     /// See [`DataDirError`]. A directory that is not a data directory is then unchanged.
@@ -153,6 +171,7 @@ impl DataDir {
         let mut warnings = Vec::new();
         create_directory(path)?;
         checks::refuse_etcd(path)?;
+        Self::check_no_conversion(path)?;
         warnings.extend(checks::check_owner(path)?);
         let formatted = exists(&path.join(FORMAT_FILE))?;
         if !formatted {
@@ -194,15 +213,13 @@ impl DataDir {
         }
         locks.lock_inner(&path.join("store"))?;
         let file_ids = [file_id(path)?, file_id(&log)?];
-        let dir = DataDir {
+        Ok(DataDir {
             root: path.to_owned(),
             log,
             warnings,
             file_ids,
             _locks: locks,
-        };
-        encryption::recover(&dir, &mut || Ok(())).map_err(io_error(path))?;
-        Ok(dir)
+        })
     }
 
     /// Checks that directory and log are still the ones that were opened. If another directory has
@@ -248,6 +265,24 @@ impl DataDir {
     /// The directory in which snapshots are received and written.
     pub fn snap_dir(&self) -> PathBuf {
         self.root.join("snap")
+    }
+
+    /// Whether the raft log or the store has files. An interrupted first start or restore leaves
+    /// them without an identity.
+    ///
+    /// # Errors
+    /// One of the two directories cannot be read.
+    pub fn has_log_or_store(&self) -> Result<bool, DataDirError> {
+        let names = |path: &Path| {
+            let listed = RealDisk::open(path).and_then(|disk| disk.list());
+            listed.map_err(io_error(path))
+        };
+        // Either directory may be the root of a file system, with `lost+found`.
+        let is_store_file = |name: &str| name.starts_with("generation") || name == "current";
+        Ok(names(&self.log)?.iter().any(|name| is_log_file(name))
+            || names(&self.store_dir())?
+                .iter()
+                .any(|name| is_store_file(name)))
     }
 
     /// The identity of this member; `None` before the first startup is complete.

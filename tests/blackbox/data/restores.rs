@@ -87,9 +87,9 @@ fn a_member_that_was_restored_alone_refuses_the_settings_of_three() {
         assert!(exit.logged(&format!("contradicts {name} ")), "{exit:#?}");
     }
     // After the first start, the members may have changed.
-    let data = format!("--data-dir={}", site.path("alone").display());
-    site.strict(&[&data]).server.terminate();
-    site.strict(&[&data, &members]);
+    let mut first = site.start_with(|options| options.data(site.path("alone")));
+    first.server.terminate();
+    site.start_with(|options| options.data(site.path("alone")).flag(&members));
 }
 
 #[test]

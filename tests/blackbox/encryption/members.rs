@@ -32,8 +32,8 @@ async fn write(cluster: &Cluster, member: usize, key: &str) {
 }
 
 #[tokio::test]
-#[ignore = "restarts each member of a cluster"]
-async fn a_serving_cluster_is_encrypted_member_by_member() {
+#[ignore = "replaces each member of a cluster"]
+async fn a_serving_cluster_is_encrypted_by_replacing_one_member_after_the_other() {
     holdfast_only!();
     let keys = KeyFile::new(&[1]);
     let mut cluster = Cluster::start(3, ClusterOptions::new().unencrypted());
@@ -49,22 +49,20 @@ async fn a_serving_cluster_is_encrypted_member_by_member() {
             3 - member,
             "{output}"
         );
-        cluster.terminate(member);
         assert!(shows(VALUE.as_bytes()));
-        // The member's private keys must disappear from the disk, too.
-        let seeds = ["token-key", "member-key", "audit-key"]
-            .map(|name| std::fs::read(data.join(name)).unwrap());
-        write(&cluster, (member + 1) % 3, "meanwhile").await;
-        cluster.restart(member);
+        cluster.replace(member).await;
         cluster.wait_healthy().await;
+        // Members with and without a key replicate each other's writes.
+        write(&cluster, member, "by the new member").await;
+        write(&cluster, (member + 1) % 3, "by another member").await;
+        cluster.same_hash().await;
         check_value(&cluster.raw(member)).await;
-        assert!(!shows(VALUE.as_bytes()) && !seeds.iter().any(|seed| shows(seed)));
+        assert!(!shows(VALUE.as_bytes()));
         assert_eq!(
             cluster.metric(member, "holdfast_encryption_enabled").await,
             1.0
         );
     }
-    cluster.same_hash().await;
 }
 
 #[tokio::test]

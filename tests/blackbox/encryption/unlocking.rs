@@ -180,18 +180,38 @@ async fn a_restore_encrypts_with_the_key_and_says_so_without_it() {
 }
 
 #[tokio::test]
-async fn a_conversion_retires_the_token_key_that_was_stored_in_the_clear() {
+async fn a_key_with_an_unencrypted_directory_stops_the_start_and_changes_no_file() {
     holdfast_only!();
     let key = KeyFile::new(&[1]);
     let mut server = start_with_value(ServerOptions::new().unencrypted()).await;
     server.terminate();
-    server.restart_with(key.options());
-    let mut admin = super::AdminClient::new(server.admin().await.carrier);
-    let keys = admin
-        .list_token_keys(super::pb::ListTokenKeysRequest {})
-        .await
-        .unwrap()
-        .into_inner()
-        .keys;
-    assert_eq!(keys.iter().filter(|key| key.retires_at_unix > 0).count(), 1);
+    let data = server.data_dir();
+    check_refused_unchanged(&data, key.options(), "replace the members one by one");
+
+    // Without its identity, the directory is like that of an interrupted first start.
+    let identity = server.folder().join("saved-identity");
+    fs::rename(data.join("identity"), &identity).unwrap();
+    let exit = Server::refusal(key.options().data(data.clone()));
+    assert!(exit.logged("has files of an earlier start"), "{exit:#?}");
+    assert!(!data.join("keyring").exists());
+    fs::rename(identity, data.join("identity")).unwrap();
+
+    server.restart();
+    check_value(&server.raw().await).await;
+}
+
+#[tokio::test]
+async fn a_conversion_that_the_previous_release_has_not_finished_is_refused_unchanged() {
+    holdfast_only!();
+    let (key, plain) = (KeyFile::new(&[1]), ServerOptions::new().unencrypted());
+    let mut server = start_with_value(plain.clone()).await;
+    server.terminate();
+    let data = server.data_dir();
+    for phase in ["encrypting", "encrypted.removing", "encrypted.moving"] {
+        fs::create_dir(data.join(phase)).unwrap();
+        for options in [key.options(), plain.clone()] {
+            check_refused_unchanged(&data, options, "Start the member once with 0.2.0");
+        }
+        fs::remove_dir(data.join(phase)).unwrap();
+    }
 }

@@ -6,8 +6,8 @@
 )]
 
 use holdfast_harness::{
-    PATIENCE, SCREEN_WIDTHS, Screen, free_port, holdfast_only, outcome, require_program,
-    require_root, security::holdfastctl, server_binary,
+    PATIENCE, Running, SCREEN_WIDTHS, Screen, Server, ServerOptions, free_port, holdfast_only,
+    outcome, require_program, require_root, security::holdfastctl, server_binary,
 };
 use std::{
     fs,
@@ -181,6 +181,25 @@ fn after_cargo_run_the_text_begins_with_the_build_of_the_client() {
     let script = format!("{cargo}\n{}", quick.lines_to_copy());
     let output = outcome(&mut quick.shell(Path::new("/"), &script)).unwrap();
     assert!(output.starts_with("OK\ngreeting\nhello\n"), "{output}");
+}
+
+#[test]
+fn an_unencrypted_directory_is_served_without_a_key_and_with_a_warning() {
+    holdfast_only!();
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("holdfast-data");
+    let options = ServerOptions::platform().unencrypted().data(data.clone());
+    Server::start_with(options).terminate();
+    let mut command = holdfast(&server_binary(), folder.path(), free_port());
+    let quick = Running::start(command.arg("--name=default"));
+    for text in [
+        "the data is not encrypted",
+        "ready to serve client requests",
+    ] {
+        let line = quick.errors.wait_after(0, text, PATIENCE);
+        assert!(line.is_some(), "{}", quick.errors.tail(9));
+    }
+    assert!(!data.join("keyring").exists());
 }
 
 #[test]

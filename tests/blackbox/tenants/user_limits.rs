@@ -330,7 +330,7 @@ async fn a_tenants_backup_keeps_limits_used_bytes_and_the_owners_of_leases() {
     assert!(ended.status.success(), "{ended:?}");
 
     // In the restored cluster, the tenant is `default`.
-    let restored = site.strict(&[&to]);
+    let restored = site.start_with(|options| options.data(data.clone()));
     let root = restored.root().await;
     assert_eq!(
         [used(&root, "alice").await, used(&root, "bob").await],

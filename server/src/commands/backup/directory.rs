@@ -6,7 +6,7 @@ use crate::boot::keyring::{KeyringKey, open_keyring};
 use holdfast_config::Config;
 use holdfast_storage::datadir::DataDir;
 use holdfast_storage::disk::RealDisk;
-use holdfast_storage::keyring::{KEYRING_FILES, Keyring};
+use holdfast_storage::keyring::Keyring;
 use holdfast_storage::log::{LogOptions, RaftLog};
 use std::collections::HashSet;
 use std::fs::{self, File, TryLockError};
@@ -89,7 +89,7 @@ fn open(
     check_target(config)?;
     let log_dir = data_dir.log_dir();
     let disk = RealDisk::open(log_dir).map_err(|error| failed_at(log_dir, error))?;
-    // Unlike `check_log`, this needs no key. So an old log is refused before it would be converted.
+    // Unlike `check_log`, this needs no key. So an old log is named as such, whatever its key was.
     if RaftLog::end_of(&disk)?.index > 0 {
         return Err(CommandError::OldLog {
             path: log_dir.to_owned(),
@@ -143,15 +143,8 @@ impl OriginalFolders {
     fn of(config: &Config) -> OriginalFolders {
         let inner = DataDir::folders(&config.data_dir);
         let contents = inner.iter().chain(&config.wal_dir);
-        let mut root = FolderListing::of(&config.data_dir);
-        // What an earlier attempt has left may get encrypted, and then needs the keyring.
-        if let Some(kept) = &mut root.entries
-            && inner.iter().all(|folder| kept.contains(folder))
-        {
-            kept.extend(KEYRING_FILES.map(|name| config.data_dir.join(name)));
-        }
         OriginalFolders {
-            root,
+            root: FolderListing::of(&config.data_dir),
             contents: contents.map(|folder| FolderListing::of(folder)).collect(),
         }
     }

@@ -54,6 +54,14 @@ impl ServerOptions {
         (!has_own && !self.is_unencrypted && !is_reference()).then(|| encryption_key_flag(folder))
     }
 
+    /// Like [`Self::encryption_key`], for a start in the directory `data`. A member that a test has
+    /// restored without a key gets none, because it would refuse to start.
+    pub(crate) fn encryption_key_for(&self, data: &Path, folder: &Path) -> Option<String> {
+        let has = |name: &str| data.join(name).exists();
+        let is_unencrypted = has("identity") && !has("keyring") && !has("keyring-copy");
+        self.encryption_key(folder).filter(|_| !is_unencrypted)
+    }
+
     /// The flag for a backup key in `folder`, unless the test configures backups or the binary.
     pub(crate) fn backup_key(&self, folder: &Path) -> Option<String> {
         let has_own = self

@@ -118,7 +118,10 @@ impl Server {
                 .arg(format!("--initial-advertise-peer-urls={peer}"))
                 .arg(format!("--initial-cluster=default={peer}")),
         };
-        command.args(self.options.encryption_key(self.folder.path()));
+        command.args(
+            self.options
+                .encryption_key_for(&self.data_dir(), self.folder.path()),
+        );
         command.args(&self.options.arguments);
         command
     }

@@ -144,7 +144,7 @@ impl Member {
                     .map(|found| found.flags(&self.name))
                     .unwrap_or_default(),
             )
-            .args(options.encryption_key(folder))
+            .args(options.encryption_key_for(&self.data, folder))
             .args(&options.arguments);
         self.state = State::Running;
         self.process.spawn(command)
