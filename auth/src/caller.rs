@@ -19,8 +19,9 @@ pub enum Caller {
         /// Epochs from the token; `None` if authenticated by a certificate.
         token: Option<TokenEpochs>,
     },
-    /// A caller without a user record, authenticated by a certificate or by a token of an external
-    /// issuer.
+    /// A caller without a user record, authenticated by a certificate; it then has no roles.
+    /// Members of release 0.2.0 also create this caller, with roles, for a token that their
+    /// `--auth-jwks-file` verifies. Their log entries must apply with the same result everywhere.
     External {
         /// Name of the caller, as the issuer or certificate has it.
         subject: Arc<str>,

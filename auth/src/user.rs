@@ -58,9 +58,8 @@ impl User {
         self.roles.contains(ROOT)
     }
 
-    /// Whether the user administers the tenant or, if it is `default`, the platform. External
-    /// issuers cannot authenticate administrators.
-    pub fn is_administrator(&self) -> bool {
+    /// Whether the user administers the tenant or, if it is `default`, the platform.
+    pub(crate) fn is_administrator(&self) -> bool {
         self.roles.iter().any(|role| is_administrative(role))
     }
 

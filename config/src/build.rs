@@ -128,7 +128,6 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         client_cert_uri_trust_domain: issuer::trust_domain(settings, quick_start)?,
         tenant_domain: issuer::tenant_domain(settings)?,
         login_memory_bytes: settings.number(Key::LoginMemoryBytes)?,
-        external_issuer: issuer::external(settings)?,
         oidc: issuer::oidc(settings)?,
         audit: audit::build(settings)?,
         fleet: crate::fleet::build(settings)?,

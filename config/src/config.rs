@@ -13,7 +13,7 @@ use crate::discovery_service::DiscoveryService;
 use crate::encryption::EncryptionConfig;
 use crate::feature::FeatureGates;
 use crate::fleet::FleetConfig;
-use crate::issuer::{ExternalIssuerConfig, OidcConfig};
+use crate::issuer::OidcConfig;
 use crate::print;
 use crate::profile::Profile;
 use crate::sandbox::{INPUT_FILES, SandboxConfig};
@@ -167,8 +167,6 @@ pub struct Config {
     pub tenant_domain: Option<String>,
     /// Maximum memory in bytes for password hashing; at least one hash of 19 MiB.
     pub login_memory_bytes: u64,
-    /// An external issuer of accepted tokens.
-    pub external_issuer: Option<ExternalIssuerConfig>,
     /// The tenants' issuers.
     pub oidc: OidcConfig,
     /// The encryption of the data directory.

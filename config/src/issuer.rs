@@ -8,31 +8,11 @@ use crate::settings::Settings;
 use crate::table::Key;
 use crate::url::is_host_name;
 
-/// Maximum length of issuers, audiences and claim names.
-const MAX_NAME_BYTES: usize = 512;
-
 /// Maximum length of a trust domain name (SPIFFE ID standard §2.1).
 const MAX_TRUST_DOMAIN_BYTES: usize = 255;
 
 /// Maximum length of a label in a host name (RFC 1035, section 2.3.4).
 const MAX_LABEL_BYTES: usize = 63;
-
-/// An external issuer whose tokens are accepted.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExternalIssuerConfig {
-    /// File with its public keys.
-    pub jwks_file: PathBuf,
-    /// Required `iss` of its tokens; never empty.
-    pub issuer: String,
-    /// Required `aud` of its tokens; never empty.
-    pub audience: String,
-    /// Maximum time until a token expires. Others are refused.
-    pub max_life: Duration,
-    /// The claim with the user name; never empty.
-    pub user_claim: String,
-    /// The claim with the roles of users that have no user record.
-    pub roles_claim: Option<String>,
-}
 
 /// The platform's limits on the tenants' OpenID Connect issuers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,63 +54,6 @@ pub(crate) fn oidc(settings: &Settings) -> Result<OidcConfig, ConfigError> {
         keys_max_age: settings.time(Key::OidcKeysMaxAge)?,
         max_life: settings.time(Key::AuthJwtMaxLife)?,
     })
-}
-
-/// Parses the settings of the external issuer. Either all required ones or none must be given.
-pub(crate) fn external(settings: &Settings) -> Result<Option<ExternalIssuerConfig>, ConfigError> {
-    let needs = |key: Key, other: Key| {
-        ConfigError::Conflict(format!(
-            "--{} ({}) needs --{} too",
-            key.row().name,
-            settings.origin(key),
-            other.row().name
-        ))
-    };
-    let Some(jwks_file) = settings.path(Key::AuthJwksFile) else {
-        let dependent = [
-            Key::AuthJwtIssuer,
-            Key::AuthJwtAudience,
-            Key::AuthJwtUserClaim,
-            Key::AuthJwtRolesClaim,
-        ];
-        return match dependent
-            .into_iter()
-            .find(|key| settings.is_given(*key) && !settings.text(*key).is_empty())
-        {
-            Some(key) => Err(needs(key, Key::AuthJwksFile)),
-            None => Ok(None),
-        };
-    };
-    // Both are required: otherwise tokens that the issuer created for another service would be
-    // accepted.
-    let required = |key: Key| match name(settings, key)? {
-        Some(name) => Ok(name),
-        None => Err(needs(Key::AuthJwksFile, key)),
-    };
-    let claim_needed = || "a claim is needed".to_owned();
-    Ok(Some(ExternalIssuerConfig {
-        max_life: settings.time(Key::AuthJwtMaxLife)?,
-        jwks_file,
-        issuer: required(Key::AuthJwtIssuer)?,
-        audience: required(Key::AuthJwtAudience)?,
-        user_claim: name(settings, Key::AuthJwtUserClaim)?
-            .ok_or_else(|| settings.invalid(Key::AuthJwtUserClaim, claim_needed()))?,
-        roles_claim: name(settings, Key::AuthJwtRolesClaim)?,
-    }))
-}
-
-fn name(settings: &Settings, key: Key) -> Result<Option<String>, ConfigError> {
-    let text = settings.text(key);
-    let reason = if text.len() > MAX_NAME_BYTES {
-        format!("longer than {MAX_NAME_BYTES} bytes")
-    } else if text.chars().any(char::is_control) || text.trim() != text {
-        "control characters, and spaces at the ends, never match".to_owned()
-    } else {
-        return Ok(Some(text)
-            .filter(|text| !text.is_empty())
-            .map(str::to_owned));
-    };
-    Err(settings.invalid(key, reason))
 }
 
 /// Parses the trust domain of certificates that identify users.

@@ -65,7 +65,7 @@ pub use feature::{Feature, FeatureGates, Stage};
 pub use fleet::FleetConfig;
 pub use help::{Help, SettingReference, settings_reference};
 pub use holdfast_runtime::logs::{LogConfig, LogFormat, LogLevel, LogOutput, LogRotation};
-pub use issuer::{ExternalIssuerConfig, OidcConfig};
+pub use issuer::OidcConfig;
 pub use key_source::{KeySource, KeySourceError, TransitKey};
 pub use origin::Origin;
 pub use profile::Profile;

@@ -10,7 +10,6 @@ use crate::table::Key;
 pub(crate) const INPUT_FILES: &[Key] = &[
     Key::AuditHashKeyFile,
     Key::AuditRulesFile,
-    Key::AuthJwksFile,
     Key::CertFile,
     Key::CertKeyFile,
     Key::ClientCrlFile,
@@ -60,8 +59,7 @@ mod tests {
         listen-client-urls listen-metrics-urls log-outputs sandbox-readable-paths \
         sandbox-writable-paths wal-dir";
 
-    const WITHOUT_FILES: &str = "auth-jwt-audience auth-jwt-issuer auth-jwt-roles-claim \
-        auth-jwt-user-claim auto-compaction-retention cipher-suites client-cert-allowed-cn \
+    const WITHOUT_FILES: &str = "auto-compaction-retention cipher-suites client-cert-allowed-cn \
         client-cert-allowed-hostname client-cert-uri-trust-domain cors discovery-endpoints \
         discovery-password discovery-srv discovery-srv-name discovery-token discovery-user \
         distributed-tracing-address distributed-tracing-instance-id \

@@ -180,7 +180,7 @@ impl KeySet {
         self.keys.iter().map(Key::identity)
     }
 
-    pub(super) fn contains(&self, key: &KeyIdentity) -> bool {
+    fn contains(&self, key: &KeyIdentity) -> bool {
         self.identities().any(|identity| identity == *key)
     }
 

@@ -62,13 +62,9 @@ pub enum KeyError {
     /// Another key with the same ID and issuer exists.
     #[error("two different keys have the same id")]
     DuplicateKeyId,
-    /// A limit on keys or issuers is exceeded.
-    #[error("too many keys or issuers")]
+    /// The limit on keys is exceeded.
+    #[error("too many keys")]
     TooMany,
-    /// An external issuer's name is empty or already used, or its audience or a claim's name is
-    /// empty.
-    #[error("the issuer's name is empty or taken, or its audience or a claim's name is empty")]
-    Issuer,
     /// The library failed to sign.
     #[error("the token could not be signed")]
     Signing,

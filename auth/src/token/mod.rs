@@ -1,5 +1,5 @@
 //! Signed tokens (RFC 7515, 7518, 7519): issuing tokens, and verifying those of this cluster and of
-//! external issuers.
+//! the tenants' issuers.
 //!
 //! `jsonwebtoken` signs tokens, validates their signature and audience, and parses key sets. It
 //! always gets the algorithm that the key is bound to. This module adds what the library does not
@@ -10,7 +10,6 @@
 
 mod algorithm;
 mod flag;
-mod issuer;
 mod issuer_keys;
 pub mod jwks;
 mod key;
@@ -22,12 +21,11 @@ mod verifier;
 
 pub use algorithm::{Algorithm, AlgorithmError};
 pub use flag::{DEFAULT_TTL, FlagError, MAX_TTL, TokenOptions, parse_auth_token_flag};
-pub use issuer::ExternalIssuer;
 pub use issuer_keys::IssuerKeys;
 pub use key::{KeyError, KeyIdentity, PublicKey};
 pub use oidc::{OidcClaims, OidcToken};
 pub use signer::Signer;
-pub use verifier::{Clock, TokenKey, Verifier};
+pub use verifier::{Clock, Verifier};
 
 /// Maximum length of a token in bytes: about 450 group ids. It leaves a quarter of a request's
 /// 32 KiB of headers for the others. This cluster's own tokens are below 1 KiB.
@@ -63,22 +61,6 @@ pub struct Claims {
     pub expires_at: u64,
 }
 
-/// A valid token.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verified {
-    /// Issued by this cluster. The auth state must still check whether user and epochs are current.
-    Ours(Claims),
-    /// Issued by an [`ExternalIssuer`].
-    External {
-        /// User name from the issuer's user claim; never `root`.
-        user: String,
-        /// Roles from the issuer's roles claim, without duplicates and without `root`.
-        roles: Vec<String>,
-        /// The first second at which the token is expired.
-        expires_at: u64,
-    },
-}
-
 /// Why a token was refused, for the server's log and the audit log. Clients get `invalid auth
 /// token`, and learn the reason only for tokens of a tenant's issuer. Contains no part of the
 /// token.
@@ -105,7 +87,7 @@ pub enum TokenError {
     /// The signature is invalid.
     #[error("the token's signature is wrong")]
     Signature,
-    /// `iss` is neither this cluster nor an external issuer.
+    /// `iss` is neither this cluster nor one of the tenant's issuers.
     #[error("the token's issuer is not trusted")]
     Issuer,
     /// `aud` does not name this cluster.
@@ -126,7 +108,4 @@ pub enum TokenError {
     /// A claim is missing, or has an invalid type or value.
     #[error("the token's claim {0} is missing or invalid")]
     Claim(&'static str),
-    /// An external issuer's token names the user `root`. Only this cluster can authenticate `root`.
-    #[error("the token of an external issuer names the user root, which is not allowed")]
-    ExternalRoot,
 }

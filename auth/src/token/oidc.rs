@@ -1,8 +1,10 @@
 //! Verifies ID tokens of a tenant's issuers (OpenID Connect Core 1.0, 3.1.3.7).
 
 use super::{
-    KeyIdentity, TokenError, issuer::is_valid_name, jwks::KeySet, parsed::ParsedToken,
-    verifier::check_times,
+    KeyIdentity, TokenError,
+    jwks::KeySet,
+    parsed::ParsedToken,
+    verifier::{check_times, is_valid_name},
 };
 use crate::{AuthState, Issuer};
 use serde_json::Value;

@@ -1,9 +1,10 @@
-//! Verifies tokens.
+//! Verifies the tokens that this cluster has issued.
 
 use super::{
-    CLOCK_LEEWAY_SECONDS, Claims, ExternalIssuer, KeyError, KeyIdentity, PublicKey, Signer,
-    TokenError, Verified, issuer::is_valid_name, key::Key, object::JsonObject, parsed::ParsedToken,
+    CLOCK_LEEWAY_SECONDS, Claims, KeyError, PublicKey, Signer, TokenError, key::Key,
+    object::JsonObject, parsed::ParsedToken,
 };
+use crate::bounds;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Maximum keys of this cluster: several for each member, and retired ones.
@@ -12,11 +13,8 @@ const MAX_KEYS: usize = 1024;
 /// Maximum lifetime of this cluster's tokens: the maximum of `--auth-token-ttl`, a year.
 const OWN_LIFETIME_SECONDS_MAX: u64 = 366 * 24 * 3600;
 
-/// Maximum external issuers.
-const MAX_ISSUERS: usize = 16;
-
-/// Verifies tokens of this cluster and of external issuers. The caller must check the tenant in the
-/// claims.
+/// Verifies tokens of this cluster. The caller must check the tenant in the claims, and whether the
+/// user and its epochs are current.
 ///
 /// A verifier is immutable. To add or retire a key, build a new verifier and replace the old one.
 /// Clones share the keys.
@@ -25,18 +23,8 @@ pub struct Verifier {
     issuer: Arc<str>,
     audience: Arc<str>,
     keys: BTreeMap<Arc<str>, AcceptedKey>,
-    external: Vec<Arc<ExternalIssuer>>,
     /// See [`Verifier::with_expiry_grace`].
     expiry_grace_seconds: u64,
-}
-
-/// Identifies the key that signed a token.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum TokenKey {
-    /// The ID of a key of this cluster.
-    Own(String),
-    /// An external issuer and its key.
-    External(String, KeyIdentity),
 }
 
 #[derive(Clone)]
@@ -46,16 +34,6 @@ struct AcceptedKey {
     retires_at: Option<u64>,
     /// The only member that signs with this key. Its clock determines all times.
     member: Option<u64>,
-}
-
-impl TokenKey {
-    /// The key's ID, if it is a key of this cluster.
-    pub fn own_id(&self) -> Option<&str> {
-        match self {
-            TokenKey::Own(id) => Some(id),
-            TokenKey::External(..) => None,
-        }
-    }
 }
 
 /// Returns the current time in seconds since 1970, by the clock of the given member, or by the
@@ -77,7 +55,6 @@ impl Verifier {
             issuer: issuer.into(),
             audience: audience.into(),
             keys: BTreeMap::new(),
-            external: Vec::new(),
             expiry_grace_seconds: 0,
         }
     }
@@ -142,41 +119,14 @@ impl Verifier {
         Ok(self)
     }
 
-    /// Accepts tokens of an external issuer.
-    ///
-    /// # Errors
-    /// [`KeyError::Issuer`] if its name is already used or a setting is empty;
-    /// [`KeyError::TooMany`].
-    pub fn with_external(mut self, external: ExternalIssuer) -> Result<Verifier, KeyError> {
-        let is_name_taken = *external.issuer == *self.issuer
-            || self
-                .external
-                .iter()
-                .any(|other| other.issuer == external.issuer);
-        let settings = [&external.issuer, &external.audience, &external.user_claim];
-        let has_empty_setting = settings
-            .into_iter()
-            .chain(&external.roles_claim)
-            .any(String::is_empty);
-        if is_name_taken || has_empty_setting {
-            return Err(KeyError::Issuer);
-        }
-        if self.external.len() >= MAX_ISSUERS {
-            return Err(KeyError::TooMany);
-        }
-        self.external.push(Arc::new(external));
-        Ok(self)
-    }
-
-    /// Verifies a token at the time `now`, in seconds since 1970. Costs one signature check,
-    /// or a few if an external issuer's `kid` is ambiguous.
+    /// Verifies a token at the time `now`, in seconds since 1970. Costs one signature check.
     ///
     /// Before the signature is checked, only `iss` and `kid` are used, to select the key. The key
     /// determines the algorithm.
     ///
     /// # Errors
     /// [`TokenError`] for any invalid text. Never panics.
-    pub fn verify(&self, token: &str, now: u64) -> Result<Verified, TokenError> {
+    pub fn verify(&self, token: &str, now: u64) -> Result<Claims, TokenError> {
         self.verify_by(token, &|_| now)
     }
 
@@ -185,49 +135,37 @@ impl Verifier {
     ///
     /// # Errors
     /// The same as [`Verifier::verify`].
-    pub fn verify_by(&self, token: &str, clock: Clock<'_>) -> Result<Verified, TokenError> {
+    pub fn verify_by(&self, token: &str, clock: Clock<'_>) -> Result<Claims, TokenError> {
         let parsed = ParsedToken::read(token)?;
-        let issuer = parsed.claims.text("iss").map_err(|_| TokenError::Issuer)?;
-        if *issuer == *self.issuer {
-            self.verify_ours(&parsed, clock).map(Verified::Ours)
-        } else {
-            let external = self.external.iter().find(|other| other.issuer == issuer);
-            verify_external(external.ok_or(TokenError::Issuer)?, &parsed, clock(None))
+        if !self.is_issuer_of(&parsed) {
+            return Err(TokenError::Issuer);
         }
+        self.verify_ours(&parsed, clock)
     }
 
-    /// The key that a verified token refers to. `None` if the text is not a token.
-    pub fn key_of(&self, token: &str) -> Option<TokenKey> {
+    /// The ID of the key that signed a token of this cluster, according to the token. Nothing is
+    /// verified.
+    pub fn key_id_of(&self, token: &str) -> Option<String> {
         let parsed = ParsedToken::read(token).ok()?;
-        let issuer = parsed.claims.text("iss").ok()?;
-        if *issuer == *self.issuer {
-            return Some(TokenKey::Own(parsed.key_id()?.to_owned()));
-        }
-        let external = self.external.iter().find(|other| other.issuer == issuer)?;
-        let key = external.keys.check(&parsed, &external.audience).ok()?;
-        Some(TokenKey::External(issuer.to_owned(), key))
+        let id = parsed.key_id().filter(|_| self.is_issuer_of(&parsed))?;
+        Some(id.to_owned())
     }
 
     /// The member that issued a token of this cluster, according to the token. Nothing is verified.
     pub fn member_of(&self, token: &str) -> Option<u64> {
         let parsed = ParsedToken::read(token).ok()?;
-        let issuer = parsed.claims.text("iss").ok()?;
         let member = parsed.claims.optional_number("member").ok()?;
-        member.filter(|_| *issuer == *self.issuer)
+        member.filter(|_| self.is_issuer_of(&parsed))
     }
 
     /// Whether tokens of a key are accepted now. For `clock`, see [`Verifier::verify_by`].
-    pub fn accepts(&self, key: &TokenKey, clock: Clock<'_>) -> bool {
-        match key {
-            TokenKey::Own(id) => {
-                let accepted = self.keys.get(id.as_str());
-                accepted.is_some_and(|accepted| !accepted.has_retired(clock))
-            }
-            TokenKey::External(issuer, key) => {
-                let mut known = self.external.iter();
-                known.any(|other| other.issuer == *issuer && other.keys.contains(key))
-            }
-        }
+    pub fn accepts(&self, key_id: &str, clock: Clock<'_>) -> bool {
+        let accepted = self.keys.get(key_id);
+        accepted.is_some_and(|accepted| !accepted.has_retired(clock))
+    }
+
+    fn is_issuer_of(&self, parsed: &ParsedToken<'_>) -> bool {
+        parsed.claims.text("iss") == Ok(&*self.issuer)
     }
 
     fn verify_ours(
@@ -286,14 +224,9 @@ impl Verifier {
     }
 }
 
-fn verify_external(
-    external: &ExternalIssuer,
-    parsed: &ParsedToken<'_>,
-    now: u64,
-) -> Result<Verified, TokenError> {
-    external.keys.check(parsed, &external.audience)?;
-    let expires_at = check_times(&parsed.claims, now, external.max_life_seconds, 0)?;
-    external.identify(&parsed.claims, expires_at)
+/// Whether this is a valid name of a user, a tenant or a subject.
+pub(super) fn is_valid_name(name: &str) -> bool {
+    (1..=bounds::NAME_BYTES).contains(&name.len()) && !name.chars().any(char::is_control)
 }
 
 /// Checks the required claim `exp`, and `iat` and `nbf` if present; returns `exp`. `exp` may be at

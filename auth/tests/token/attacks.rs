@@ -3,12 +3,12 @@
 use super::forge::*;
 use aws_lc_rs::hmac;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use holdfast_auth::token::{Claims, MAX_TOKEN_BYTES, Signer, TokenError, Verified, Verifier};
+use holdfast_auth::token::{Claims, MAX_TOKEN_BYTES, Signer, TokenError, Verifier};
 
 #[test]
 fn a_valid_token_of_this_cluster_is_accepted() {
     let token = signer().mint(&claims(), ISSUER, AUDIENCE).unwrap();
-    assert_eq!(verify(&token), Ok(Verified::Ours(claims())));
+    assert_eq!(verify(&token), Ok(claims()));
     assert!(token.len() < 1024);
     // `sign` creates the same token, so the forgeries below are refused only for what they change.
     assert_eq!(sign(&header_json(), &claims_json()), token);
@@ -102,7 +102,7 @@ fn another_algorithm_of_the_same_key_is_refused() {
 fn a_token_is_for_the_tenant_that_it_names() {
     let other = sign(&header_json(), &with_claim("tenant", Some("\"other\"")));
     let verified = verifier().verify(&other, NOW);
-    assert!(matches!(verified, Ok(Verified::Ours(claims)) if claims.tenant == "other"));
+    assert!(matches!(verified, Ok(claims) if claims.tenant == "other"));
     for tenant in [Some("\"\""), Some("null"), Some("1"), None] {
         let token = sign(&header_json(), &with_claim("tenant", tenant));
         refused(&token, TokenError::Tenant);
@@ -188,7 +188,7 @@ fn token_times_are_checked_by_the_issuing_members_clock() {
     let token = signer().mint(&claims, ISSUER, AUDIENCE).unwrap();
     let clock = |member| if member == Some(7) { NOW } else { far };
     let verified = verifier().verify_by(&token, &clock).unwrap();
-    assert_eq!(verified, Verified::Ours(claims));
+    assert_eq!(verified, claims);
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn unknown_members_of_any_type_are_ignored() {
         &header_json().replacen('{', odd, 1),
         &claims_json().replacen('{', odd, 1),
     );
-    assert_eq!(verify(&token), Ok(Verified::Ours(claims())));
+    assert_eq!(verify(&token), Ok(claims()));
 }
 
 #[test]
@@ -379,7 +379,7 @@ fn numeric_claims_must_be_unsigned_integers() {
         user_id: u64::MAX,
         ..claims()
     };
-    assert_eq!(verify(&token), Ok(Verified::Ours(whole)));
+    assert_eq!(verify(&token), Ok(whole));
 }
 
 #[test]

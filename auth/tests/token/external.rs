@@ -1,4 +1,4 @@
-//! Key sets and tokens of external issuers.
+//! Key sets and tokens of a tenant's issuers.
 
 use super::forge::*;
 use aws_lc_rs::{
@@ -11,9 +11,10 @@ use aws_lc_rs::{
     },
 };
 use holdfast_auth::token::{
-    Algorithm, ExternalIssuer, KeyError, Signer, TokenError, Verified, Verifier,
-    jwks::{self, EntryError, Ignored, JwksError},
+    Algorithm, KeyError, OidcClaims, OidcToken, Signer, TokenError,
+    jwks::{self, EntryError, Ignored, JwksError, KeySet},
 };
+use holdfast_auth::{AccessSpec, AuthChange, AuthState, Issuer};
 
 const IDP: &str = "https://idp.example";
 
@@ -35,22 +36,48 @@ fn set(keys: &[String]) -> String {
     format!(r#"{{"keys":[{}]}}"#, keys.join(","))
 }
 
-fn parse(keys: &[String]) -> Result<jwks::KeySet, JwksError> {
+fn parse(keys: &[String]) -> Result<KeySet, JwksError> {
     jwks::parse(set(keys).as_bytes())
 }
 
-fn issuer() -> ExternalIssuer {
-    let keys = parse(&[jwk(SEED, "k1", "")]).unwrap();
-    ExternalIssuer {
-        roles_claim: Some("groups".into()),
-        ..ExternalIssuer::new(IDP, "holdfast", keys)
+fn issuer() -> Issuer {
+    Issuer {
+        url: IDP.into(),
+        audience: "holdfast".into(),
+        subject_claim: "sub".into(),
+        groups_claim: "groups".into(),
+        subjects: [].into(),
+        groups: [].into(),
+        keys: None,
+        requires_uid: true,
     }
 }
 
-/// Accepts tokens of this cluster and of [`issuer`]. Both have the same key, so that a confusion
-/// between them would be noticed.
-fn both() -> Verifier {
-    verifier().with_external(issuer()).unwrap()
+/// The issuer has the same key as this cluster, so that a confusion between them would be noticed.
+fn issuer_keys() -> Vec<String> {
+    vec![jwk(SEED, "k1", "")]
+}
+
+/// Verifies a token in a tenant that has `issuer` with these keys.
+fn claims_of(issuer: Issuer, keys: &[String], token: &str) -> Result<OidcClaims, TokenError> {
+    let mut auth = AuthState::new();
+    let spec = AccessSpec {
+        issuers: [("corp".into(), issuer.into())].into(),
+        ..AccessSpec::default()
+    };
+    let changes = auth.spec().changes_to(&spec, false, auth.revision());
+    auth.apply(&AuthChange::Batch(changes.into())).unwrap();
+    let token = OidcToken::read(token, &auth).ok_or(TokenError::Issuer)?;
+    token.verify(&parse(keys).unwrap(), NOW, 24 * 3600)
+}
+
+/// The subject, the groups and the expiry of a valid token.
+type Outcome = Result<(String, Vec<String>, u64), TokenError>;
+
+fn verify_with(issuer: Issuer, keys: &[String], token: &str) -> Outcome {
+    let claims = claims_of(issuer, keys, token)?;
+    let groups = Vec::from_iter(claims.groups);
+    Ok((claims.subject, groups, claims.expires_at))
 }
 
 const HEADER: &str = r#"{"alg":"EdDSA","kid":"k1","typ":"at+jwt"}"#;
@@ -64,17 +91,18 @@ fn token(user: &str, aud: &str, more: &str) -> String {
     sign(HEADER, &claims)
 }
 
-fn passes(user: &str, roles: &[&str]) -> Result<Verified, TokenError> {
-    Ok(Verified::External {
-        user: user.into(),
-        roles: roles.iter().map(|role| (*role).to_owned()).collect(),
-        expires_at: NOW + 300,
-    })
+fn passes(subject: &str, groups: &[&str]) -> Outcome {
+    let groups = groups.iter().map(|group| (*group).to_owned()).collect();
+    Ok((subject.into(), groups, NOW + 300))
 }
 
 #[track_caller]
-fn check(token: &str, expected: Result<Verified, TokenError>) {
-    assert_eq!(both().verify(token, NOW), expected, "{token}");
+fn check(token: &str, expected: Outcome) {
+    assert_eq!(
+        verify_with(issuer(), &issuer_keys(), token),
+        expected,
+        "{token}"
+    );
 }
 
 #[test]
@@ -89,30 +117,26 @@ fn a_token_of_the_issuer_passes() {
         passes("bob", &["a", "b"]),
     );
     check(
-        &token(r#""bob""#, r#""holdfast""#, r#","groups":" a  b a ""#),
-        passes("bob", &["a", "b"]),
+        &token(r#""bob""#, r#""holdfast""#, r#","groups":"a b""#),
+        passes("bob", &["a b"]),
     );
 }
 
 #[test]
-fn other_claims_can_name_the_user_and_roles_need_a_claim() {
-    let by_mail = ExternalIssuer {
-        user_claim: "mail".into(),
-        roles_claim: None,
+fn another_claim_can_name_the_subject() {
+    let by_mail = || Issuer {
+        subject_claim: "mail".into(),
         ..issuer()
     };
-    let verifier = empty_verifier().with_external(by_mail).unwrap();
-    let text = token(
-        r#""bob""#,
-        r#""holdfast""#,
-        r#","mail":"b@x","groups":["a"]"#,
-    );
-    assert_eq!(verifier.verify(&text, NOW), passes("b@x", &[]));
-    assert!(
-        verifier
-            .verify(&token(r#""bob""#, r#""holdfast""#, ""), NOW)
-            .is_err()
-    );
+    let verify = |more| {
+        verify_with(
+            by_mail(),
+            &issuer_keys(),
+            &token(r#""bob""#, r#""holdfast""#, more),
+        )
+    };
+    assert_eq!(verify(r#","mail":"b@x""#), passes("b@x", &[]));
+    assert_eq!(verify(""), Err(TokenError::Claim("of the subject")));
 }
 
 #[test]
@@ -136,31 +160,15 @@ fn a_claim_is_found_by_its_exact_name_and_otherwise_by_its_path() {
             &["a"],
         ),
     ] {
-        let nested = ExternalIssuer {
-            roles_claim: Some(claim.into()),
+        let nested = Issuer {
+            groups_claim: claim.into(),
             ..issuer()
         };
-        let verifier = empty_verifier().with_external(nested).unwrap();
         let text = token(r#""bob""#, r#""holdfast""#, &format!(",{members}"));
         assert_eq!(
-            verifier.verify(&text, NOW),
+            verify_with(nested, &issuer_keys(), &text),
             passes("bob", roles),
             "{members}"
-        );
-    }
-}
-
-#[test]
-fn an_external_token_grants_neither_the_user_nor_the_role_root() {
-    check(
-        &token(r#""root""#, r#""holdfast""#, ""),
-        Err(TokenError::ExternalRoot),
-    );
-    for roles in [r#"["root","a","root"]"#, r#""root a root""#] {
-        let more = format!(r#","groups":{roles}"#);
-        check(
-            &token(r#""bob""#, r#""holdfast""#, &more),
-            passes("bob", &["a"]),
         );
     }
 }
@@ -176,7 +184,6 @@ fn other_audiences_are_refused() {
         r#"["holdfast",1]"#,
         r#"{"holdfast":1}"#,
         r#""holdfast ""#,
-        &format!("[{}\"holdfast\"]", "\"x\",".repeat(64)),
     ] {
         check(&token(r#""bob""#, aud, ""), Err(TokenError::Audience));
     }
@@ -188,7 +195,7 @@ fn other_audiences_are_refused() {
 }
 
 #[test]
-fn users_and_roles_are_bounded() {
+fn subjects_are_bounded_and_groups_are_strings() {
     for user in [
         r#""""#,
         "null",
@@ -198,34 +205,24 @@ fn users_and_roles_are_bounded() {
     ] {
         check(
             &token(user, r#""holdfast""#, ""),
-            Err(TokenError::Claim("of the user")),
+            Err(TokenError::Claim("of the subject")),
         );
     }
     check(
         &token(r#"["bob"]"#, r#""holdfast""#, ""),
         Err(TokenError::Malformed),
     );
-    let many = |count: usize| {
-        let names: Vec<String> = (0..count).map(|n| format!("\"r{n}\"")).collect();
-        format!("[{}]", names.join(","))
+    let with = |groups: &str| {
+        token(
+            r#""bob""#,
+            r#""holdfast""#,
+            &format!(",\"groups\":{groups}"),
+        )
     };
-    let bob = r#""bob""#;
-    let with = |roles: &str| token(bob, r#""holdfast""#, &format!(",\"groups\":{roles}"));
-    assert!(both().verify(&with(&many(1_000)), NOW).is_ok());
     // A claim that is `null` counts as missing.
-    assert!(both().verify(&with("null"), NOW).is_ok());
-    for roles in [
-        &many(1_001),
-        "1",
-        "{}",
-        "[1]",
-        r#"[""]"#,
-        r#"[["a"]]"#,
-        r#"["a\nb"]"#,
-        &format!("[{:?}]", "x".repeat(257)),
-        &format!("{:?}", "x ".repeat(1_001)),
-    ] {
-        check(&with(roles), Err(TokenError::Claim("of the roles")));
+    check(&with("null"), passes("bob", &[]));
+    for groups in ["1", "{}", "[1]", r#"[["a"]]"#] {
+        check(&with(groups), Err(TokenError::Claim("of the groups")));
     }
 }
 
@@ -233,7 +230,7 @@ fn users_and_roles_are_bounded() {
 fn times_of_external_tokens_are_checked_like_those_of_cluster_tokens() {
     let with = |times: &str| {
         let claims = format!(r#"{{"iss":"{IDP}","aud":"holdfast","sub":"bob"{times}}}"#);
-        both().verify(&sign(HEADER, &claims), NOW).err()
+        verify_with(issuer(), &issuer_keys(), &sign(HEADER, &claims)).err()
     };
     assert_eq!(with(&format!(r#","exp":{}"#, NOW + 1)), None);
     assert_eq!(with(&format!(r#","exp":{NOW}"#)), Some(TokenError::Expired));
@@ -262,7 +259,8 @@ fn times_of_external_tokens_are_checked_like_those_of_cluster_tokens() {
 fn the_key_of_one_issuer_verifies_no_token_of_another() {
     // Both issuers share a private key: only `iss` and `kid` distinguish their tokens.
     let ours = sign(HEADER, &claims_json());
-    check(&ours, Err(TokenError::UnknownKey));
+    refused(&ours, TokenError::UnknownKey);
+    check(&ours, Err(TokenError::Issuer));
     let theirs = token(r#""bob""#, r#""holdfast""#, "");
     let under_our_kid = sign(
         &header_json(),
@@ -273,32 +271,6 @@ fn the_key_of_one_issuer_verifies_no_token_of_another() {
     );
     check(&under_our_kid, Err(TokenError::UnknownKey));
     assert_eq!(verifier().verify(&theirs, NOW), Err(TokenError::Issuer));
-}
-
-#[test]
-fn an_issuer_with_a_duplicate_name_is_refused() {
-    let with = |change: &dyn Fn(&mut ExternalIssuer)| {
-        let mut external = issuer();
-        change(&mut external);
-        both().with_external(external).err()
-    };
-    let taken = Some(KeyError::Issuer);
-    assert_eq!(with(&|_| {}), taken);
-    assert_eq!(with(&|external| external.issuer = ISSUER.into()), taken);
-    assert_eq!(with(&|external| external.issuer.clear()), taken);
-    let renamed = |external: &mut ExternalIssuer| external.issuer = "https://b".into();
-    assert_eq!(with(&renamed), None);
-    for emptied in [
-        |external: &mut ExternalIssuer| external.audience.clear(),
-        |external: &mut ExternalIssuer| external.user_claim.clear(),
-        |external: &mut ExternalIssuer| external.roles_claim = Some(String::new()),
-    ] {
-        let change = |external: &mut ExternalIssuer| {
-            renamed(external);
-            emptied(external);
-        };
-        assert_eq!(with(&change), taken);
-    }
 }
 
 #[test]
@@ -336,25 +308,24 @@ fn keys_of_each_supported_kind_verify() {
     )
     .unwrap();
 
-    let verifier = |keys: &[String]| {
-        let external = ExternalIssuer::new(IDP, "holdfast", parse(keys).unwrap());
-        empty_verifier().with_external(external).unwrap()
-    };
     let ec_token = format!("{ec_message}.{}", encode(ec_signature));
     let rsa_token = format!("{rsa_message}.{}", encode(&rsa_signature));
     // Without `alg`, an RSA key is used with RS256.
-    let set = verifier(&[ec_jwk.clone(), rsa_jwk("")]);
-    assert_eq!(set.verify(&ec_token, NOW), passes("bob", &[]));
-    assert_eq!(set.verify(&rsa_token, NOW), passes("bob", &[]));
+    let set = [ec_jwk.clone(), rsa_jwk("")];
+    assert_eq!(verify_with(issuer(), &set, &ec_token), passes("bob", &[]));
+    assert_eq!(verify_with(issuer(), &set, &rsa_token), passes("bob", &[]));
     // A leading zero byte of the modulus is accepted.
     let padded = rsa_jwk("").replace(&n, &encode([&[0], &public.n[..]].concat()));
     assert_eq!(
-        verifier(&[padded]).verify(&rsa_token, NOW),
+        verify_with(issuer(), &[padded], &rsa_token),
         passes("bob", &[])
     );
     // With another `alg`, it is used only with that.
-    let pss = verifier(&[ec_jwk, rsa_jwk(r#","alg":"PS256""#)]);
-    assert_eq!(pss.verify(&rsa_token, NOW), Err(TokenError::Algorithm));
+    let pss = [ec_jwk, rsa_jwk(r#","alg":"PS256""#)];
+    assert_eq!(
+        verify_with(issuer(), &pss, &rsa_token),
+        Err(TokenError::Algorithm)
+    );
 }
 
 #[test]
@@ -539,11 +510,6 @@ fn key_sets_are_bounded_and_well_formed() {
     }
 }
 
-fn verifier_of(keys: &[String]) -> Verifier {
-    let external = ExternalIssuer::new(IDP, "holdfast", parse(keys).unwrap());
-    empty_verifier().with_external(external).unwrap()
-}
-
 #[test]
 fn a_missing_or_ambiguous_key_id_tries_up_to_four_keys() {
     let claims = format!(
@@ -557,7 +523,7 @@ fn a_missing_or_ambiguous_key_id_tries_up_to_four_keys() {
     ] {
         // The right key is found as the fourth one, but not as the fifth.
         let keys = [[201; 32], [202; 32], [203; 32], [204; 32], SEED].map(|seed| jwk(seed, id, ""));
-        let verify = |keys| verifier_of(keys).verify(&sign(header, &claims), NOW);
+        let verify = |keys| verify_with(issuer(), keys, &sign(header, &claims));
         assert_eq!(verify(&keys[1..]), passes("bob", &[]));
         assert_eq!(verify(&keys[..]), Err(refusal));
     }
@@ -565,9 +531,14 @@ fn a_missing_or_ambiguous_key_id_tries_up_to_four_keys() {
 
 #[test]
 fn a_key_that_is_replaced_under_its_id_is_no_longer_accepted() {
-    let key = both()
-        .key_of(&token(r#""bob""#, r#""holdfast""#, ""))
-        .unwrap();
-    assert!(both().accepts(&key, &|_| NOW));
-    assert!(!verifier_of(&[jwk([201; 32], "k1", "")]).accepts(&key, &|_| NOW));
+    let text = token(r#""bob""#, r#""holdfast""#, "");
+    let key = claims_of(issuer(), &issuer_keys(), &text).unwrap().key;
+    // A member ends the streams of a key whose identity is no longer in the set.
+    let has_key = |keys: &[String]| parse(keys).unwrap().identities().any(|other| other == key);
+    let replaced = [jwk([201; 32], "k1", "")];
+    assert!(has_key(&issuer_keys()) && !has_key(&replaced));
+    assert_eq!(
+        verify_with(issuer(), &replaced, &text),
+        Err(TokenError::Signature)
+    );
 }

@@ -3,7 +3,7 @@
 
 use aws_lc_rs::{hmac, signature::Ed25519KeyPair};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use holdfast_auth::token::{Claims, Signer, TokenError, Verified, Verifier};
+use holdfast_auth::token::{Claims, Signer, TokenError, Verifier};
 
 pub(crate) const NOW: u64 = 1_800_000_000;
 pub(crate) const ISSUER: &str = "holdfast/00112233445566ff";
@@ -94,7 +94,7 @@ pub(crate) fn with_claim(name: &str, value: Option<&str>) -> String {
     format!("{{{}}}", members.join(","))
 }
 
-pub(crate) fn verify(token: &str) -> Result<Verified, TokenError> {
+pub(crate) fn verify(token: &str) -> Result<Claims, TokenError> {
     verifier().verify(token, NOW)
 }
 

@@ -9,7 +9,7 @@ use aws_lc_rs::{
         Ed25519KeyPair, KeyPair, RsaKeyPair,
     },
 };
-use holdfast_auth::token::{Algorithm, KeyError, PublicKey, Signer, TokenError, Verified};
+use holdfast_auth::token::{Algorithm, KeyError, PublicKey, Signer, TokenError};
 use pem::{EncodeConfig, LineEnding, Pem};
 use std::sync::LazyLock;
 
@@ -70,7 +70,7 @@ fn check(algorithm: Algorithm, private: &[u8], public: &[u8]) {
     let verifier = empty_verifier().with_key(&public, None).unwrap();
     // Adding the same key from the other source is not a duplicate.
     let verifier = verifier.with_signer(&signer).unwrap();
-    let expected = Ok(Verified::Ours(claims()));
+    let expected = Ok(claims());
     assert_eq!(verifier.verify(&token, NOW), expected, "{algorithm}");
 
     let (message, signature) = token.rsplit_once('.').unwrap();
@@ -141,11 +141,7 @@ fn every_symmetric_algorithm_mints_and_verifies() {
         assert!(signer.public().is_none());
         let token = signer.mint(&claims(), ISSUER, AUDIENCE).unwrap();
         let verifier = empty_verifier().with_signer(&signer).unwrap();
-        assert_eq!(
-            verifier.verify(&token, NOW),
-            Ok(Verified::Ours(claims())),
-            "{algorithm}"
-        );
+        assert_eq!(verifier.verify(&token, NOW), Ok(claims()), "{algorithm}");
         let mut other = secret;
         other[63] = b't';
         let forged = Signer::from_pem(algorithm, &other).unwrap();

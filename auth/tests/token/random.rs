@@ -90,7 +90,7 @@ proptest! {
         let token = signer.mint(&claims, ISSUER, AUDIENCE).unwrap();
         let verifier = empty_verifier().with_signer(&signer).unwrap();
         let read = verifier.verify(&token, NOW);
-        prop_assert_eq!(read, Ok(holdfast_auth::token::Verified::Ours(claims)));
+        prop_assert_eq!(read, Ok(claims));
         prop_assert_eq!(empty_verifier().verify(&token, NOW), Err(TokenError::UnknownKey));
     }
 

@@ -152,12 +152,6 @@ rows! {
     // The minimum is the memory of one new hash (19 MiB).
     LoginMemoryBytes = Row::new(Users, "login-memory-bytes", Int(LOGIN_HASH_BYTES, 1 << 40), "67108864",
         "Maximum memory for password hashing. Each hash needs 19 MiB; further logins wait.").unit("bytes");
-    AuthJwksFile = Row::new(Users, "auth-jwks-file", Text, "",
-        "File with the public keys (JWKS) of an external token issuer. Its tokens are then accepted, too.");
-    AuthJwtIssuer = Row::new(Users, "auth-jwt-issuer", Text, "",
-        "Required 'iss' of the external issuer's tokens.").shared();
-    AuthJwtAudience = Row::new(Users, "auth-jwt-audience", Text, "",
-        "Required 'aud' of the external issuer's tokens.").shared();
     OidcAllowedOrigins = Row::new(Users, "oidc-allowed-origins", List, "",
         "Origins, such as https://idp.example:8443, from which this member may fetch the discovery documents and keys \
          of the tenants' OpenID Connect issuers. Empty permits none.");
@@ -166,11 +160,7 @@ rows! {
     OidcKeysMaxAge = Row::new(Users, "oidc-keys-max-age", Time(1_000, 366 * DAY), "24h",
         "How long the keys of an OpenID Connect issuer stay valid after their last successful fetch.");
     AuthJwtMaxLife = Row::new(Users, "auth-jwt-max-life", Time(1_000, 366 * DAY), "24h",
-        "Maximum time until a token of an external or OpenID Connect issuer expires. Tokens that expire later are refused.");
-    AuthJwtUserClaim = Row::new(Users, "auth-jwt-user-claim", Text, "sub",
-        "Claim of the external issuer's tokens that has the user name.").shared();
-    AuthJwtRolesClaim = Row::new(Users, "auth-jwt-roles-claim", Text, "",
-        "Claim of the external issuer's tokens that has the roles of users without a user record. Empty for none.").shared();
+        "Maximum time until a token of an OpenID Connect issuer expires. Tokens that expire later are refused.");
 
     AuditLog = Row::new(Audit, "audit-log", List, "",
         "Destinations of the audit log: file:<path>, stdout, syslog:<socket path>, syslog:<host>:<port>. Empty or \

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use holdfast_config::{
-    Allowed, AuditConfig, AuditSink, AuditSync, ExternalIssuerConfig, Host, ListenUrl, Profile,
-    ProfileSettings,
+    Allowed, AuditConfig, AuditSink, AuditSync, Host, ListenUrl, Profile, ProfileSettings,
 };
 
 use crate::{Input, check, check_args, check_file, config};
@@ -314,60 +313,6 @@ fn invalid_audit_settings_are_refused() {
         "--audit-rules-file=/r --data-dir=a",
         &["# notice: --audit-rules-file has no effect: --audit-log names no sink\n"],
     );
-}
-
-#[test]
-fn an_external_issuer_needs_all_required_settings() {
-    let all = "--auth-jwks-file=/j.json --auth-jwt-issuer=https://issuer.example/ --auth-jwt-audience=holdfast";
-    let expected = ExternalIssuerConfig {
-        jwks_file: "/j.json".into(),
-        issuer: "https://issuer.example/".to_owned(),
-        audience: "holdfast".to_owned(),
-        max_life: Duration::from_secs(24 * 3600),
-        user_claim: "sub".to_owned(),
-        roles_claim: None,
-    };
-    assert_eq!(args(all).external_issuer, Some(expected.clone()));
-    assert_eq!(
-        args(&format!(
-            "{all} --auth-jwt-user-claim=email --auth-jwt-roles-claim=groups"
-        ))
-        .external_issuer,
-        Some(ExternalIssuerConfig {
-            user_claim: "email".to_owned(),
-            roles_claim: Some("groups".to_owned()),
-            ..expected
-        })
-    );
-    assert_eq!(args("--name a").external_issuer, None);
-    for (given, message) in [
-        (
-            "--auth-jwks-file=/j --auth-jwt-issuer=i",
-            "\nerror: --auth-jwks-file (flag --auth-jwks-file) needs --auth-jwt-audience too\n",
-        ),
-        (
-            "--auth-jwks-file=/j --auth-jwt-audience=a",
-            "needs --auth-jwt-issuer too\n",
-        ),
-        (
-            "--auth-jwt-issuer=i",
-            "\nerror: --auth-jwt-issuer (flag --auth-jwt-issuer) needs --auth-jwks-file too\n",
-        ),
-        ("--auth-jwt-audience=a", "needs --auth-jwks-file too"),
-        ("--auth-jwt-user-claim=sub", "needs --auth-jwks-file too"),
-        ("--auth-jwt-roles-claim=r", "needs --auth-jwks-file too"),
-        (
-            &format!("{all} --auth-jwt-user-claim="),
-            "a claim is needed",
-        ),
-        (&format!("{all} --auth-jwt-roles-claim=a\tb"), "never match"),
-        (
-            &format!("{all} --auth-jwt-roles-claim={}", "r".repeat(513)),
-            "longer than 512 bytes",
-        ),
-    ] {
-        check_args(given, &["\nerror: ", message]);
-    }
 }
 
 #[test]

@@ -5,10 +5,9 @@ use crate::key_in_use::KeyInUse;
 use crate::oidc::TenantSelection;
 use crate::token_uses::TokenUse;
 use crate::tokens::{KeysSnapshot, Tokens, ValidToken};
-use holdfast_auth::token::{CLOCK_LEEWAY_SECONDS, Claims, OidcToken, TokenError, Verified};
+use holdfast_auth::token::{CLOCK_LEEWAY_SECONDS, Claims, OidcToken};
 use holdfast_auth::{Access, AuthState, Caller, CertificateIds, Denied, PasswordHash, TokenEpochs};
 use holdfast_state::Tenant;
-use holdfast_storage::TenantId;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
@@ -46,7 +45,7 @@ pub enum AuthenticatedBy {
     Certificate,
     /// By a token of this cluster.
     Token,
-    /// By a token of the external issuer, or of one of the tenant's.
+    /// By a token of one of the tenant's issuers.
     External,
 }
 
@@ -132,16 +131,7 @@ impl Identified {
         if auth.is_enabled() && (has_ended || self.is_key_withdrawn()) {
             return Err(Denied::InvalidToken);
         }
-        let access = auth.stream_access(&self.caller)?;
-        let is_administrator = access.is_admin() || access.is_platform_admin();
-        if auth.is_enabled()
-            && self.authenticated_by == AuthenticatedBy::External
-            && is_administrator
-        {
-            // The user has become an administrator, which an external issuer cannot authenticate.
-            return Err(Denied::NotPermitted);
-        }
-        Ok(access)
+        auth.stream_access(&self.caller)
     }
 
     /// Refuses a caller that selected its tenant only by host name, if authentication is off in
@@ -408,15 +398,10 @@ impl ConnectionIdentity {
         };
         match OidcToken::read(token, auth) {
             Some(token) => Some(self.by_oidc(auth, tenant, tokens, &token).err()?.1),
-            // Verify first: the token may be from the external issuer of the tenant `default`.
-            None if OidcToken::has_https_issuer(token)
-                && matches!(tokens.verify(token, unix_now()), Err(TokenError::Issuer)) =>
-            {
-                Some(format!(
-                    "tenant {} has no issuer whose URL is the token's iss",
-                    tenant.name()
-                ))
-            }
+            None if OidcToken::has_https_issuer(token) => Some(format!(
+                "tenant {} has no issuer whose URL is the token's iss",
+                tenant.name()
+            )),
             None => None,
         }
     }
@@ -484,8 +469,7 @@ impl ConnectionIdentity {
         })
     }
 
-    /// Authenticates a token of this cluster, or of the external issuer that the member's flags
-    /// configure. For the tenants' own issuers, see `by_oidc`.
+    /// Authenticates a token of this cluster. For the tenants' issuers, see `by_oidc`.
     fn by_token(
         &self,
         auth: &AuthState,
@@ -494,74 +478,33 @@ impl ConnectionIdentity {
         token: &str,
     ) -> Result<Identified, Denied> {
         let ValidToken {
-            verified,
+            claims,
             key,
             token_use,
         } = tokens
             .verify(token, unix_now())
             .map_err(|_| Denied::InvalidToken)?;
-        match verified {
-            Verified::Ours(claims) => {
-                if claims.tenant != tenant.token_name() {
-                    return Err(Denied::InvalidToken);
-                }
-                self.check_same_user_as_certificate(&claims.user)?;
-                check_user(auth, &claims)?;
-                Ok(Identified {
-                    caller: Caller::User {
-                        id: holdfast_auth::UserId(claims.user_id),
-                        token: Some(TokenEpochs {
-                            epoch: claims.epoch,
-                            credential: claims.credential,
-                        }),
-                    },
-                    name: Some(claims.user.into()),
-                    authenticated_by: AuthenticatedBy::Token,
-                    expires_at: Some(claims.expires_at),
-                    token_use,
-                    logged_in_at: Some(claims.issued_at),
-                    key: Some(key),
-                    by_host_name: self.by_host_name,
-                })
-            }
-            Verified::External {
-                user,
-                roles,
-                expires_at,
-            } => {
-                if tenant.id != TenantId::DEFAULT {
-                    // The external issuer's tokens name no tenant. If they were accepted outside of
-                    // `default`, one token would authenticate the user of that name in every
-                    // tenant.
-                    return Err(Denied::InvalidToken);
-                }
-                self.check_same_user_as_certificate(&user)?;
-                // If a user with this name exists, its own roles apply. Otherwise the roles from
-                // the token apply.
-                let caller = match auth.user(&user) {
-                    // An external issuer cannot authenticate an administrator.
-                    Some(known) if known.is_administrator() => return Err(Denied::NotPermitted),
-                    Some(known) => Caller::User {
-                        id: known.id,
-                        token: Some(auth.epochs(known)),
-                    },
-                    None => Caller::External {
-                        subject: user.as_str().into(),
-                        roles: roles.into_iter().map(Arc::from).collect(),
-                    },
-                };
-                Ok(Identified {
-                    caller,
-                    name: Some(user.into()),
-                    authenticated_by: AuthenticatedBy::External,
-                    expires_at: Some(expires_at),
-                    token_use: None,
-                    logged_in_at: None,
-                    key: Some(key),
-                    by_host_name: self.by_host_name,
-                })
-            }
+        if claims.tenant != tenant.token_name() {
+            return Err(Denied::InvalidToken);
         }
+        self.check_same_user_as_certificate(&claims.user)?;
+        check_user(auth, &claims)?;
+        Ok(Identified {
+            caller: Caller::User {
+                id: holdfast_auth::UserId(claims.user_id),
+                token: Some(TokenEpochs {
+                    epoch: claims.epoch,
+                    credential: claims.credential,
+                }),
+            },
+            name: Some(claims.user.into()),
+            authenticated_by: AuthenticatedBy::Token,
+            expires_at: Some(claims.expires_at),
+            token_use,
+            logged_in_at: Some(claims.issued_at),
+            key: Some(key),
+            by_host_name: self.by_host_name,
+        })
     }
 
     /// Refuses a certificate and a token that name different users: one of them may be stolen.

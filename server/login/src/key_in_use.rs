@@ -4,7 +4,6 @@
 //! [`KeyInUse`] of its token. When the key is *withdrawn* (retired, or removed by its issuer),
 //! those callers are notified and their streams end.
 
-use holdfast_auth::token::TokenKey;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -30,15 +29,15 @@ impl KeyInUse {
     }
 }
 
-/// All keys in use.
+/// This cluster's keys in use, by their IDs.
 #[derive(Default)]
 pub(crate) struct KeysInUse {
-    keys: Mutex<HashMap<TokenKey, Weak<KeyInUse>>>,
+    keys: Mutex<HashMap<String, Weak<KeyInUse>>>,
 }
 
 impl KeysInUse {
     /// Returns the entry for a key, and creates it if necessary.
-    pub(crate) fn get_or_create(&self, key: TokenKey) -> Arc<KeyInUse> {
+    pub(crate) fn get_or_create(&self, key: String) -> Arc<KeyInUse> {
         let mut keys = self.keys.lock();
         let known = keys.get(&key).and_then(Weak::upgrade);
         known.unwrap_or_else(|| {
@@ -49,7 +48,7 @@ impl KeysInUse {
     }
 
     /// Withdraws all keys that are no longer `accepted`.
-    pub(crate) fn withdraw(&self, accepted: impl Fn(&TokenKey) -> bool) {
+    pub(crate) fn withdraw(&self, accepted: impl Fn(&str) -> bool) {
         self.keys.lock().retain(|key, in_use| {
             let Some(in_use) = in_use.upgrade() else {
                 return false;

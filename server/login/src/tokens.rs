@@ -1,5 +1,5 @@
-//! The keys for tokens: this member's signing key, the cluster's public keys, and those of an
-//! external issuer.
+//! The keys for tokens: this member's signing key, the cluster's public keys, and those of the
+//! tenants' issuers.
 //!
 //! The private key stays in a file that only this member can read; the log has only the public key.
 //! Access to a snapshot, a copy of the store or another member's disk therefore does not permit
@@ -10,10 +10,10 @@ use crate::oidc::OidcKeys;
 use crate::seed_file::{SeedFile, SeedFileError, SeedKind};
 use crate::token_uses::{LIFE_SECONDS_MAX, TokenUse, TokenUses};
 use holdfast_auth::token::{
-    CLOCK_LEEWAY_SECONDS, Claims, ExternalIssuer, FlagError, KeyError, PublicKey, Signer,
-    TokenError, TokenOptions, Verified, Verifier, jwks, parse_auth_token_flag,
+    CLOCK_LEEWAY_SECONDS, Claims, FlagError, KeyError, PublicKey, Signer, TokenError, TokenOptions,
+    Verifier, parse_auth_token_flag,
 };
-use holdfast_config::{Config, ExternalIssuerConfig, Profile, parse_duration};
+use holdfast_config::{Config, Profile, parse_duration};
 use holdfast_peer::MemberClocks;
 use holdfast_state::{Membership, Tenants, TokenKeyRecord};
 use holdfast_storage::keyring::Keyring;
@@ -21,10 +21,9 @@ use parking_lot::{Mutex, RwLock};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Maximum size of a key set or PEM file.
+/// Maximum size of a PEM file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Why tokens cannot be set up.
@@ -48,14 +47,6 @@ pub enum TokensError {
         path: PathBuf,
         /// The cause.
         source: KeyError,
-    },
-    /// The external issuer's key set is unusable.
-    #[error("{}: {source}", path.display())]
-    Jwks {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: jwks::JwksError,
     },
     /// The client for the tenants' issuers cannot be built.
     #[error("cannot load --oidc-ca-file or the system's CAs: {0}")]
@@ -87,7 +78,7 @@ pub struct TokenScope {
     pub profile: Profile,
 }
 
-/// All keys for tokens: this member's, the cluster's and those of an external issuer.
+/// All keys for tokens: this member's, the cluster's and those of the tenants' issuers.
 pub struct Tokens {
     /// The keys of the tenants' own issuers.
     pub oidc: Arc<OidcKeys>,
@@ -103,13 +94,10 @@ pub struct Tokens {
     key_file: SeedFile,
     tenants: Arc<Tenants>,
     clocks: MemberClocks,
-    external: Option<ExternalIssuerConfig>,
     current: RwLock<CurrentVerifier>,
     keys_in_use: KeysInUse,
     /// Present if each use extends a token's lifetime.
     uses: Option<TokenUses>,
-    /// Number of reloads of the external issuer's keys.
-    reloads: AtomicU64,
     /// The next signing key, used as soon as its record is in the log.
     next: Mutex<Option<Signer>>,
     /// Held during a rotation, so that only one runs at a time.
@@ -120,7 +108,6 @@ pub struct Tokens {
 struct CurrentVerifier {
     verifier: Arc<Verifier>,
     keys: ReplicatedKeys,
-    external: Option<ExternalIssuer>,
 }
 
 /// The public keys in the log, and the members that can own them.
@@ -153,7 +140,7 @@ impl ReplicatedKeys {
 
 /// A valid token.
 pub(crate) struct ValidToken {
-    pub(crate) verified: Verified,
+    pub(crate) claims: Claims,
     /// The key that signed it.
     pub(crate) key: Arc<KeyInUse>,
     /// Present if each use extends the token's lifetime.
@@ -163,7 +150,6 @@ pub(crate) struct ValidToken {
 /// The accepted keys at one moment.
 pub(crate) struct KeysSnapshot {
     records: ReplicatedKeys,
-    reloads: u64,
     /// A counter of detected clock steps. If it changes, token times must be checked again.
     clocks: u64,
     /// When the next key retires, in seconds since 1970.
@@ -230,7 +216,6 @@ impl Tokens {
                 (SigningKey::Configured(signer), public, ttl)
             }
         };
-        let external = external(config.external_issuer.as_ref(), jwks::parse)?;
         let cluster = scope.cluster;
         let extends = scope.profile == Profile::Etcd && matches!(signing, SigningKey::Own(_));
         let tokens = Tokens {
@@ -245,12 +230,9 @@ impl Tokens {
             current: RwLock::new(CurrentVerifier {
                 verifier: Arc::new(Verifier::new("", "")),
                 keys: ReplicatedKeys::default(),
-                external,
             }),
-            external: config.external_issuer.clone(),
             keys_in_use: KeysInUse::default(),
             uses: extends.then(|| TokenUses::new(ttl.as_secs())),
-            reloads: AtomicU64::new(0),
             tenants,
             clocks,
             next: Mutex::default(),
@@ -307,21 +289,19 @@ impl Tokens {
     /// [`TokenError`]
     pub(crate) fn verify(&self, token: &str, now: u64) -> Result<ValidToken, TokenError> {
         let verifier = self.verifier();
-        let mut verified = verifier.verify_by(token, &|member| self.to_member_time(member, now))?;
-        let mut token_use = None;
-        if let Verified::Ours(claims) = &mut verified {
-            for time in [&mut claims.issued_at, &mut claims.expires_at] {
-                *time = self.to_local_time(claims.member, *time);
-            }
-            if let Some(uses) = &self.uses {
-                let holder = (claims.tenant.clone(), claims.user_id);
-                let recorded = uses.record_use(token, &holder, claims.issued_at, now);
-                token_use = Some(recorded.ok_or(TokenError::Expired)?);
-            }
+        let mut claims = verifier.verify_by(token, &|member| self.to_member_time(member, now))?;
+        for time in [&mut claims.issued_at, &mut claims.expires_at] {
+            *time = self.to_local_time(claims.member, *time);
         }
-        let key = verifier.key_of(token).ok_or(TokenError::UnknownKey)?;
+        let mut token_use = None;
+        if let Some(uses) = &self.uses {
+            let holder = (claims.tenant.clone(), claims.user_id);
+            let recorded = uses.record_use(token, &holder, claims.issued_at, now);
+            token_use = Some(recorded.ok_or(TokenError::Expired)?);
+        }
+        let key = verifier.key_id_of(token).ok_or(TokenError::UnknownKey)?;
         Ok(ValidToken {
-            verified,
+            claims,
             key: self.keys_in_use.get_or_create(key),
             token_use,
         })
@@ -331,7 +311,7 @@ impl Tokens {
     /// retired one. Verifies nothing else.
     pub(crate) fn names_former_key(&self, token: &str, now: u64) -> bool {
         let verifier = self.verifier();
-        let Some(key) = verifier.key_of(token) else {
+        let Some(key) = verifier.key_id_of(token) else {
             return false;
         };
         let records = ReplicatedKeys::of(&self.tenants);
@@ -340,8 +320,7 @@ impl Tokens {
         if verifier.member_of(token).is_some_and(is_removed) {
             return true;
         }
-        let is_known = |id| records.keys.iter().any(|known| known.kid == id);
-        key.own_id().is_some_and(is_known)
+        records.keys.iter().any(|known| known.kid == key)
             && !verifier.accepts(&key, &|member| self.to_member_time(member, now))
     }
 
@@ -392,20 +371,18 @@ impl Tokens {
         KeysSnapshot {
             next_retirement,
             records,
-            reloads: self.reloads.load(Ordering::Acquire),
             clocks: self.clocks.step_count(),
         }
     }
 
     /// Whether the keys are unchanged and none has retired.
     pub(crate) fn are_current(&self, keys: &KeysSnapshot, now: u64) -> bool {
-        keys.reloads == self.reloads.load(Ordering::Acquire)
-            && keys.clocks == self.clocks.step_count()
+        keys.clocks == self.clocks.step_count()
             && keys.next_retirement.is_none_or(|at| now < at)
             && keys.records.are_same(&ReplicatedKeys::of(&self.tenants))
     }
 
-    /// Replaces the verifier in `current` with one for `keys` and the external issuer.
+    /// Replaces the verifier in `current` with one for `keys`.
     fn rebuild(
         &self,
         current: &mut CurrentVerifier,
@@ -439,26 +416,16 @@ impl Tokens {
             }
             (SigningKey::Configured(None), None) => {}
         }
-        if let Some(external) = &current.external {
-            verifier = verifier.with_external(external.clone())?;
-        }
         current.verifier = Arc::new(verifier);
         current.keys = keys;
         Ok(())
     }
 
-    /// Loads the external issuer's keys and `--oidc-ca-file` again.
+    /// Loads `--oidc-ca-file` again.
     ///
     /// # Errors
-    /// [`TokensError`]; the old keys then stay in use.
+    /// [`TokensError`]; the old CAs then stay in use.
     pub fn reload(&self) -> Result<(), TokensError> {
-        let external = external(self.external.as_ref(), jwks::parse_update)?;
-        let mut current = self.current.write();
-        current.external = external;
-        let keys = ReplicatedKeys::of(&self.tenants);
-        self.rebuild(&mut current, keys)?;
-        self.reloads.fetch_add(1, Ordering::Release);
-        drop(current);
         self.oidc.reload().map_err(TokensError::Oidc)
     }
 
@@ -549,32 +516,6 @@ impl Tokens {
             retires_at: None,
         })
     }
-}
-
-/// Loads the external issuer's keys, if such an issuer is configured.
-fn external(
-    config: Option<&ExternalIssuerConfig>,
-    parse: fn(&[u8]) -> Result<jwks::KeySet, jwks::JwksError>,
-) -> Result<Option<ExternalIssuer>, TokensError> {
-    let Some(config) = config else {
-        return Ok(None);
-    };
-    let path = &config.jwks_file;
-    let keys = parse(&read(path)?).map_err(|source| TokensError::Jwks {
-        path: path.clone(),
-        source,
-    })?;
-    for ignored in keys.ignored() {
-        tracing::warn!(file = %path.display(), index = ignored.index, reason = %ignored.reason, "ignoring a key of the external token issuer");
-    }
-    if keys.is_empty() {
-        tracing::warn!(file = %path.display(), "the external token issuer has no usable key, which also prevents the next start");
-    }
-    let mut issuer = ExternalIssuer::new(&config.issuer, &config.audience, keys);
-    issuer.max_life_seconds = config.max_life.as_secs();
-    issuer.user_claim.clone_from(&config.user_claim);
-    issuer.roles_claim.clone_from(&config.roles_claim);
-    Ok(Some(issuer))
 }
 
 fn file_error(path: &Path) -> impl Fn(io::Error) -> TokensError {

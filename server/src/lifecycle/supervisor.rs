@@ -144,8 +144,8 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Also reloads what only SIGHUP reloads: the audit log's rules and files, and the keys of
-    /// external token issuers.
+    /// Also reloads what only SIGHUP reloads: the audit log's rules and files, and
+    /// `--oidc-ca-file`.
     fn reload_on_signal(&self) {
         self.reload(false);
         let node = self.node;
@@ -162,11 +162,11 @@ impl Supervisor<'_> {
             .reload()
             .map_err(|error| with_causes(&error));
         if let Err(error) = &tokens {
-            tracing::error!(%error, "cannot reload the token keys; keeping the current ones");
+            tracing::error!(%error, "cannot reload the CAs of the token issuers; keeping the current ones");
         }
         let failures = &node.security.reload_failures;
         failures.record("its audit rules", audit);
-        failures.record("the keys of its token issuers", tokens);
+        failures.record("the CAs of its token issuers", tokens);
     }
 
     fn reload(&self, clock_was_set: bool) {

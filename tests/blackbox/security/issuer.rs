@@ -1,4 +1,4 @@
-//! Tokens of an external issuer: which identities they can have, and forged tokens.
+//! Tokens of an issuer with `keys`: which identities they can have, and forged tokens.
 
 #![expect(
     clippy::unwrap_used,
@@ -8,48 +8,40 @@
 use holdfast_harness::security::{
     TokenKey,
     jwt::{decode_parts, message, now, sign_hs256, with},
-    wait_until_rejected,
 };
 use holdfast_harness::{
     AuthServer,
     Kind::{Read, Readwrite},
-    PATIENCE, Raw, RawWatch, ServerOptions, bad_token, denied, holdfast_only, password_of, soon,
-    watch_key,
+    Raw, RawWatch, ServerOptions,
+    access::{binding, merging, role},
+    bad_token, denied, fails, holdfast_only, password_of, soon, watch_key,
     wire::{get, put},
 };
 use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
-use rustix::process::Signal;
 use serde_json::{Value, json};
-use std::{fs, path::Path, time::Duration};
-use tempfile::TempDir;
-use tonic::Status;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status};
 
 type Admin = admin_pb::admin_client::AdminClient<holdfast_harness::MetadataChannel>;
 
-/// A server that accepts tokens of an external issuer, and the key of that issuer.
+/// A server whose tenant `default` has an issuer, and the key of that issuer. The issuer's group
+/// `readers` may read the key `r`, and its group `writers` may read and write the key `a`.
 struct IssuerSetup {
     auth_server: AuthServer,
     /// A client without credentials.
     raw: Raw,
     key: TokenKey,
-    folder: TempDir,
 }
 
 impl IssuerSetup {
     async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
         let key = TokenKey::generate();
-        let file = folder.path().join("keys.json");
-        let external = Self::write(&file, &[key.jwk("ext-1")]);
-        let options = ServerOptions::platform()
-            .flag(external)
-            .flag("--auth-jwt-issuer=https://issuer.example")
-            .flag("--auth-jwt-audience=the store")
-            .flag("--auth-jwt-roles-claim=groups");
-        let auth_server = AuthServer::start_with(options).await;
+        let auth_server = AuthServer::start_with(ServerOptions::platform()).await;
         let root = &auth_server.root;
-        root.role_add("readers").await.unwrap();
-        root.role_grant("readers", (Read, "r", "")).await.unwrap();
+        let spec = Self::spec(&[key.jwk("ext-1")]);
+        root.access_apply(merging(spec)).await.unwrap();
         auth_server.add_user("alice", &[(Readwrite, "a", "")]).await;
         auth_server.add_user("boss", &[]).await;
         root.user_grant_role("boss", "root").await.unwrap();
@@ -58,16 +50,26 @@ impl IssuerSetup {
             auth_server,
             raw,
             key,
-            folder,
         }
     }
 
-    /// Replaces the key set file atomically, and returns the flag that names it.
-    fn write(file: &Path, keys: &[Value]) -> String {
-        let beside = file.with_extension("new");
-        fs::write(&beside, json!({ "keys": keys }).to_string()).unwrap();
-        fs::rename(&beside, file).unwrap();
-        format!("--auth-jwks-file={}", file.display())
+    fn spec(keys: &[Value]) -> admin_pb::AccessSpec {
+        let issuer = admin_pb::IssuerSpec {
+            name: "corp".to_owned(),
+            url: "https://issuer.example".to_owned(),
+            audience: "the store".to_owned(),
+            keys: json!({ "keys": keys }).to_string(),
+            groups: vec![binding("readers", "read-r"), binding("writers", "write-a")],
+            ..Default::default()
+        };
+        admin_pb::AccessSpec {
+            roles: vec![
+                role("read-r", &[(Read, "r", "")]),
+                role("write-a", &[(Readwrite, "a", "")]),
+            ],
+            users: Vec::new(),
+            issuers: vec![issuer],
+        }
     }
 
     fn header() -> Value {
@@ -88,10 +90,60 @@ impl IssuerSetup {
     }
 
     fn as_user(&self, subject: &str, groups: &[&str]) -> Raw {
-        let claims = Self::claims(subject, groups, json!({}));
+        self.with_claims(subject, groups, json!({}))
+    }
+
+    /// A client with a token whose claims are those of [`Self::claims`].
+    fn with_claims(&self, subject: &str, groups: &[&str], members: Value) -> Raw {
+        let claims = Self::claims(subject, groups, members);
         self.raw
             .with_token(&self.key.sign(&Self::header(), &claims))
     }
+}
+
+/// Asserts that the stream ended at this time because its token expired.
+#[track_caller]
+fn ended<T: std::fmt::Debug>(response: Result<T, Status>, ends: u64) {
+    bad_token(response);
+    assert!((ends..=ends + 5).contains(&now()), "{} for {ends}", now());
+}
+
+#[tokio::test]
+async fn streams_of_an_external_token_end_with_it() {
+    holdfast_only!();
+    let external = IssuerSetup::start().await;
+    // Late enough for all streams that are opened before.
+    let ends = now() + 10;
+    let carol = external.with_claims("carol", &["readers", "writers"], json!({ "exp": ends }));
+    let (mut watch, _) = RawWatch::on(&carol, watch_key("r")).await;
+    let (mut other, _) = RawWatch::on(&carol, watch_key("r")).await;
+    let request = pb::LeaseGrantRequest { ttl: 600, id: 10 };
+    carol.grant(request).await.unwrap();
+    let (sender, receiver) = mpsc::channel(8);
+    let request = pb::LeaseKeepAliveRequest { id: 10 };
+    sender.send(request).await.unwrap();
+    let requests = ReceiverStream::new(receiver);
+    let response = carol.lease.clone().lease_keep_alive(requests).await;
+    let mut leases = response.unwrap().into_inner();
+    assert!(soon("a keep-alive", leases.message()).await.is_ok());
+    let root = &external.auth_server.root;
+    root.put(put("r", "before")).await.unwrap();
+    assert_eq!(watch.events(1).await.len(), 1);
+    assert_eq!(other.events(1).await.len(), 1);
+    let renewed = external.as_user("carol", &["readers"]);
+    let (mut lasting, _) = RawWatch::on(&renewed, watch_key("r")).await;
+    let (watched, other, kept) = tokio::join!(
+        soon("the end of the watch", watch.message()),
+        soon("the end of the other watch", other.message()),
+        soon("the end of the keep-alive", leases.message()),
+    );
+    ended(watched, ends);
+    ended(other, ends);
+    ended(kept, ends);
+    drop(sender);
+    // The watch with the renewed token continues, although it uses the same connection.
+    root.put(put("r", "afterwards")).await.unwrap();
+    assert_eq!(lasting.events(1).await.len(), 1);
 }
 
 /// While authentication is disabled, streams continue after their token has expired.
@@ -103,13 +155,13 @@ async fn streams_with_an_expired_token_use_no_cpu_while_auth_is_disabled() {
     let server = &external.auth_server.server;
     let mut streams = Vec::new();
     let end = json!({ "exp": now() + LIFE });
-    let claims = IssuerSetup::claims("carol", &[], end);
+    let claims = IssuerSetup::claims("carol", &["readers"], end);
     let token = external.key.sign(&IssuerSetup::header(), &claims);
     // At least one stream for each worker thread.
     for _ in 0..8 {
         let raw = server.raw().await.with_token(&token);
-        let (requests, receiver) = tokio::sync::mpsc::channel::<pb::LeaseKeepAliveRequest>(1);
-        let responses = tokio_stream::wrappers::ReceiverStream::new(receiver);
+        let (requests, receiver) = mpsc::channel::<pb::LeaseKeepAliveRequest>(1);
+        let responses = ReceiverStream::new(receiver);
         let kept = raw.lease.clone().lease_keep_alive(responses).await.unwrap();
         streams.push((requests, kept));
     }
@@ -124,33 +176,29 @@ async fn streams_with_an_expired_token_use_no_cpu_while_auth_is_disabled() {
 }
 
 #[tokio::test]
-async fn an_external_token_has_the_roles_of_its_local_user_or_of_its_claims() {
+async fn an_external_token_has_only_the_roles_that_are_bound_to_it() {
     holdfast_only!();
     let external = IssuerSetup::start().await;
-    // A user that exists on the server has its own roles, whatever the token says.
+    // A subject with the name of a user gets nothing from that user, and cannot set its password.
     let alice = external.as_user("alice", &["readers"]);
-    alice.put(put("a", "1")).await.unwrap();
-    denied(alice.range(get("r")).await);
-    // Other users have the roles in the token, if they exist.
-    let carol = external.as_user("carol", &["readers", "nothing of ours"]);
+    alice.range(get("r")).await.unwrap();
+    denied(alice.put(put("a", "1")).await);
+    denied(alice.change_password("alice", "a password of theirs").await);
+    // A group with the name of a role gets nothing from that role.
+    let carol = external.as_user("carol", &["readers", "write-a"]);
     carol.range(get("r")).await.unwrap();
     denied(carol.put(put("r", "1")).await);
     denied(carol.range(get("a")).await);
     denied(external.as_user("carol", &[]).range(get("r")).await);
-    denied(external.as_user("carol", &["alice2"]).range(get("a")).await);
     // A change of the role takes effect immediately, on watches too.
     let (mut watch, _) = RawWatch::on(&carol, watch_key("r")).await;
     external
         .auth_server
         .root
-        .role_revoke("readers", "r", "")
+        .role_revoke("read-r", "r", "")
         .await
         .unwrap();
-    let response = watch.next().await;
-    assert!(
-        response.canceled && response.events.is_empty(),
-        "{response:?}"
-    );
+    watch.loses_access().await;
     denied(carol.range(get("r")).await);
     // Tokens issued by the server itself are still valid.
     external
@@ -171,7 +219,7 @@ async fn an_external_token_is_never_root() {
         ("root", &["root"]),
         ("root", &["readers"]),
         ("boss", &[]),
-        ("boss", &["root"]),
+        ("boss", &["readers", "root"]),
         ("carol", &["root"]),
         ("carol", &["readers", "root"]),
         ("carol", &["Root", "ROOT", " root", "root "]),
@@ -191,28 +239,16 @@ async fn an_external_token_is_never_root() {
     }
 }
 
-/// A stream must not give an external caller more than a new request would.
 #[tokio::test]
-async fn a_stream_of_an_external_caller_follows_its_user() {
+async fn no_binding_gives_the_role_of_an_administrator() {
     holdfast_only!();
     let external = IssuerSetup::start().await;
-    let root = &external.auth_server.root;
-    // The user becomes an administrator, which no external issuer can authenticate.
-    let alice = external.as_user("alice", &[]);
-    let (mut of_alice, _) = RawWatch::on(&alice, watch_key("a")).await;
-    root.user_grant_role("alice", "root").await.unwrap();
-    let response = of_alice.create(watch_key("secret")).await;
-    assert!(response.canceled, "{response:?}");
-    // A user is created with the name of an external caller, and has no roles yet.
-    let carol = external.as_user("carol", &["readers"]);
-    let (mut of_carol, _) = RawWatch::on(&carol, watch_key("r")).await;
-    external.auth_server.add_user("carol", &[]).await;
-    root.put(put("r", "1")).await.unwrap();
-    let response = soon("an answer", of_carol.next()).await;
-    assert!(
-        response.canceled && response.events.is_empty(),
-        "{response:?}"
-    );
+    for role in ["root", "holdfast:platform-admin"] {
+        let mut spec = IssuerSetup::spec(&[external.key.jwk("ext-1")]);
+        spec.issuers[0].subjects = vec![binding("carol", role)];
+        let applied = external.auth_server.root.access_apply(merging(spec)).await;
+        fails(applied, Code::InvalidArgument);
+    }
 }
 
 #[tokio::test]
@@ -220,7 +256,7 @@ async fn forged_external_tokens_are_refused() {
     holdfast_only!();
     let external = IssuerSetup::start().await;
     let header = IssuerSetup::header();
-    let claims = IssuerSetup::claims("alice", &[], json!({}));
+    let claims = IssuerSetup::claims("alice", &["writers"], json!({}));
     let good = external.key.sign(&header, &claims);
     external
         .raw
@@ -287,39 +323,16 @@ async fn forged_external_tokens_are_refused() {
 async fn removing_a_key_from_the_key_set_invalidates_its_tokens() {
     holdfast_only!();
     let external = IssuerSetup::start().await;
-    let alice = external.as_user("alice", &[]);
-    alice.put(put("a", "1")).await.unwrap();
-    let file = external.folder.path().join("keys.json");
-    let server = &external.auth_server.server;
-    // An invalid key set file is ignored.
-    let mark = server.log().len();
-    fs::write(&file, "{").unwrap();
-    server.signal(Signal::HUP);
-    let log = server.log().clone();
-    let logged = tokio::task::spawn_blocking(move || {
-        log.wait_after(mark, "cannot reload the token keys", PATIENCE)
-    });
-    soon("a line in the log", logged)
-        .await
-        .unwrap()
-        .expect("a line in the log");
-    alice.put(put("a", "2")).await.unwrap();
-    // A valid set without the key ends open streams, and invalidates the token on all connections.
+    let alice = external.as_user("alice", &["writers"]);
     let (mut watch, _) = RawWatch::on(&alice, watch_key("a")).await;
-    IssuerSetup::write(
-        &file,
-        &[TokenKey::generate().jwk("ext-2"), json!({ "kty": "RSA" })],
-    );
-    server.signal(Signal::HUP);
-    let ended = soon(
-        "the end of a watch that was opened with it",
-        watch.message(),
-    )
-    .await;
-    assert!(!matches!(ended, Ok(Some(_))), "{ended:?}");
-    wait_until_rejected(&alice, "the end of the key on an open connection").await;
-    let elsewhere = server.raw().await;
-    let claims = IssuerSetup::claims("alice", &[], json!({}));
+    // A set without the key ends open streams, and invalidates the token on all connections.
+    let spec = IssuerSetup::spec(&[TokenKey::generate().jwk("ext-2"), json!({ "kty": "RSA" })]);
+    let root = &external.auth_server.root;
+    root.access_apply(merging(spec)).await.unwrap();
+    watch.loses_access().await;
+    bad_token(alice.range(get("a")).await);
+    let elsewhere = external.auth_server.server.raw().await;
+    let claims = IssuerSetup::claims("alice", &["writers"], json!({}));
     let token = external.key.sign(&IssuerSetup::header(), &claims);
     bad_token(elsewhere.with_token(&token).range(get("a")).await);
     soon("a token of our own", external.auth_server.login("alice")).await;

@@ -1,32 +1,24 @@
-//! Rotation of token keys, and expiry of tokens from external issuers.
+//! Rotation of token keys.
 
 #![expect(
     clippy::unwrap_used,
     reason = "test code: a panic is the report of a failure"
 )]
 
-use holdfast_harness::security::{
-    TokenKey,
-    jwt::{decode_parts, now},
-};
+use holdfast_harness::security::jwt::decode_parts;
 use holdfast_harness::{
     AuthServer,
     Kind::Readwrite,
-    PATIENCE, ROOT_PASSWORD, Raw, RawWatch, Server, ServerOptions, bad_token, denied, eventually,
-    holdfast_only, password_of, soon, watch_key,
+    PATIENCE, ROOT_PASSWORD, Raw, RawWatch, Server, bad_token, eventually, holdfast_only, soon,
+    watch_key,
     wire::{get, put},
 };
-use holdfast_proto::{admin as admin_pb, etcdserverpb as pb};
-use serde_json::{Value, json};
+use holdfast_proto::admin as admin_pb;
 use std::{
     collections::BTreeSet,
-    fs,
     pin::pin,
     time::{Duration, Instant},
 };
-use tempfile::TempDir;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 type Admin = admin_pb::admin_client::AdminClient<holdfast_harness::MetadataChannel>;
@@ -170,139 +162,4 @@ async fn a_stream_ends_when_the_key_of_its_token_is_retired() {
     let (mut watch, _) = RawWatch::on(&alice, watch_key("a")).await;
     alice.put(put("a", "1")).await.unwrap();
     assert_eq!(watch.events(1).await.len(), 1);
-}
-
-/// A server that accepts tokens of an external issuer, and the key of that issuer.
-struct IssuerSetup {
-    auth_server: AuthServer,
-    raw: Raw,
-    key: TokenKey,
-    _folder: TempDir,
-}
-
-impl IssuerSetup {
-    async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let key = TokenKey::generate();
-        let file = folder.path().join("keys.json");
-        let keys = json!({ "keys": [key.jwk("ext-1")] });
-        fs::write(&file, keys.to_string()).unwrap();
-        let options = ServerOptions::platform()
-            .flag(format!("--auth-jwks-file={}", file.display()))
-            .flag("--auth-jwt-issuer=https://issuer.example")
-            .flag("--auth-jwt-audience=the store")
-            .flag("--auth-jwt-roles-claim=groups");
-        let auth_server = AuthServer::start_with(options).await;
-        let root = &auth_server.root;
-        root.role_add("r").await.unwrap();
-        root.role_grant("r", (Readwrite, "r", "")).await.unwrap();
-        let raw = auth_server.anonymous();
-        Self {
-            auth_server,
-            raw,
-            key,
-            _folder: folder,
-        }
-    }
-
-    /// A client with a token of the issuer that expires at the Unix time `ends`.
-    fn as_user(&self, subject: &str, groups: Value, ends: u64) -> Raw {
-        let header = json!({ "alg": "EdDSA", "kid": "ext-1", "typ": "JWT" });
-        let claims = json!({
-            "iss": "https://issuer.example",
-            "aud": "the store",
-            "sub": subject,
-            "groups": groups,
-            "iat": now(),
-            "exp": ends,
-        });
-        self.raw.with_token(&self.key.sign(&header, &claims))
-    }
-}
-
-/// Asserts that the stream ended at this time because its token expired.
-#[track_caller]
-fn ended<T: std::fmt::Debug>(response: Result<T, Status>, ends: u64) {
-    bad_token(response);
-    assert!((ends..=ends + 5).contains(&now()), "{} for {ends}", now());
-}
-
-#[tokio::test]
-async fn streams_of_an_external_token_end_with_it() {
-    holdfast_only!();
-    let external = IssuerSetup::start().await;
-    // Late enough for all streams that are opened before.
-    let ends = now() + 10;
-    let carol = external.as_user("carol", json!(["r"]), ends);
-    let (mut watch, _) = RawWatch::on(&carol, watch_key("r")).await;
-    let (mut other, _) = RawWatch::on(&carol, watch_key("r")).await;
-    let request = pb::LeaseGrantRequest { ttl: 600, id: 10 };
-    carol.grant(request).await.unwrap();
-    let (sender, receiver) = mpsc::channel(8);
-    let request = pb::LeaseKeepAliveRequest { id: 10 };
-    sender.send(request).await.unwrap();
-    let requests = ReceiverStream::new(receiver);
-    let response = carol.lease.clone().lease_keep_alive(requests).await;
-    let mut leases = response.unwrap().into_inner();
-    assert!(soon("a keep-alive", leases.message()).await.is_ok());
-    let root = &external.auth_server.root;
-    root.put(put("r", "before")).await.unwrap();
-    assert_eq!(watch.events(1).await.len(), 1);
-    assert_eq!(other.events(1).await.len(), 1);
-    let renewed = external.as_user("carol", json!(["r"]), now() + 600);
-    let (mut lasting, _) = RawWatch::on(&renewed, watch_key("r")).await;
-    let (watched, other, kept) = tokio::join!(
-        soon("the end of the watch", watch.message()),
-        soon("the end of the other watch", other.message()),
-        soon("the end of the keep-alive", leases.message()),
-    );
-    ended(watched, ends);
-    ended(other, ends);
-    ended(kept, ends);
-    drop(sender);
-    // The watch with the renewed token continues, although it uses the same connection.
-    root.put(put("r", "afterwards")).await.unwrap();
-    assert_eq!(lasting.events(1).await.len(), 1);
-}
-
-#[tokio::test]
-async fn an_external_caller_changes_no_password() {
-    holdfast_only!();
-    let external = IssuerSetup::start().await;
-    let auth_server = &external.auth_server;
-    auth_server.add_user("erin", &[(Readwrite, "e", "")]).await;
-    let erin = external.as_user("erin", json!([]), now() + 600);
-    erin.put(put("e", "1")).await.unwrap();
-    denied(erin.change_password("erin", "a password of theirs").await);
-    let carol = external.as_user("carol", json!(["r"]), now() + 600);
-    denied(carol.change_password("erin", "a password of theirs").await);
-    let theirs = external.raw.login("erin", "a password of theirs").await;
-    assert!(theirs.is_err());
-    let erin = auth_server.login("erin").await;
-    // The user may change its own password.
-    let own = erin.change_password("erin", "another password").await;
-    own.unwrap();
-    assert!(
-        external
-            .raw
-            .login("erin", &password_of("erin"))
-            .await
-            .is_err()
-    );
-}
-
-#[tokio::test]
-async fn a_null_roles_claim_grants_no_roles() {
-    holdfast_only!();
-    let external = IssuerSetup::start().await;
-    let carol = external.as_user("carol", Value::Null, now() + 600);
-    denied(carol.range(get("r")).await);
-    denied(carol.put(put("r", "1")).await);
-    assert!(carol.auth_status().await.is_ok());
-    // Add a local user with the same name, whose own roles apply.
-    let auth_server = &external.auth_server;
-    auth_server.add_user("erin", &[(Readwrite, "e", "")]).await;
-    let erin = external.as_user("erin", Value::Null, now() + 600);
-    erin.put(put("e", "1")).await.unwrap();
-    denied(erin.range(get("r")).await);
 }

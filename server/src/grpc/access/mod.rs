@@ -102,8 +102,7 @@ impl<'a> AccessService<'a> {
                 AuthenticatedBy::Nothing => "none",
                 AuthenticatedBy::Certificate => "certificate",
                 AuthenticatedBy::Token => "token",
-                AuthenticatedBy::External if oidc.is_some() => "oidc",
-                AuthenticatedBy::External => "external",
+                AuthenticatedBy::External => "oidc",
             };
             Ok(self.reader.respond(pb::WhoAmIResponse {
                 tenant: self.connection.tenant_name.to_string(),

@@ -18,7 +18,7 @@ use holdfast_auth::{
 };
 use holdfast_config::Config;
 use holdfast_connections::response_body::EncodedResponse;
-use holdfast_login::{AuthenticatedBy, token_of};
+use holdfast_login::token_of;
 use holdfast_node::admission::detached::detached;
 use holdfast_node::security::Security;
 use holdfast_proto::{Rpc, authpb, etcdserverpb as pb};
@@ -261,10 +261,6 @@ impl<'a> AuthService<'a> {
         call.run(async {
             call.authorize(RoleOnly(RequiredRole::AdminOrUser(&wire.name)))
                 .await?;
-            if call.identity().is_ok_and(|identity| identity.authenticated_by == AuthenticatedBy::External) {
-                // A token of an external issuer must not create a password that outlives it.
-                return Err(status::denied(Denied::NotPermitted));
-            }
             if !call.identity()?.has_just_logged_in() && call.authorize(RoleOnly(RequiredRole::Admin)).await.is_err() {
                 // A stolen short-lived token, or a certificate that is revoked later, must not
                 // create a permanent password.

@@ -8,20 +8,23 @@
 //! * 4: the same, without a signature.
 //!
 //! An accepted token is signed with Ed25519 by the issuer that it names, is intended for this
-//! server and tenant, and is currently valid. A token of the external issuer never gives root
-//! access.
+//! server and tenant, and is currently valid.
 
 use crate::input::Input;
 use crate::seeds::token::{AUDIENCE, EXTERNAL, EXTERNAL_SEED, ISSUER, NOW, SEED, key_set};
 use aws_lc_rs::hmac;
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use holdfast_auth::token::{ExternalIssuer, Signer, Verified, Verifier, jwks};
+use holdfast_auth::token::{Claims, OidcClaims, OidcToken, Signer, Verifier, jwks};
+use holdfast_auth::{AccessSpec, AuthChange, AuthState, Issuer};
 use serde_json::Value;
 use std::sync::LazyLock;
 
 struct Keys {
     verifier: Verifier,
+    /// A tenant that has the external issuer.
+    auth: AuthState,
+    issuer_keys: jwks::KeySet,
     ours: Ed25519KeyPair,
     external: Ed25519KeyPair,
 }
@@ -29,26 +32,60 @@ struct Keys {
 static KEYS: LazyLock<Keys> = LazyLock::new(|| {
     let pair = |seed: &[u8; 32]| Ed25519KeyPair::from_seed_unchecked(seed).expect("a seed");
     let signer = Signer::generate(SEED).expect("a seed");
-    let keys = jwks::parse(key_set().as_bytes()).expect("a key set");
-    let mut external = ExternalIssuer::new(EXTERNAL, AUDIENCE, keys);
-    external.roles_claim = Some("roles".to_owned());
     let verifier = Verifier::new(ISSUER, AUDIENCE)
         .with_key(signer.public().expect("a public key"), None)
-        .and_then(|verifier| verifier.with_external(external))
-        .expect("two issuers");
+        .expect("a key");
+    let issuer = Issuer {
+        url: EXTERNAL.into(),
+        audience: AUDIENCE.into(),
+        subject_claim: "sub".into(),
+        groups_claim: "roles".into(),
+        subjects: [].into(),
+        groups: [].into(),
+        keys: None,
+        requires_uid: true,
+    };
+    let spec = AccessSpec {
+        issuers: [("corp".into(), issuer.into())].into(),
+        ..AccessSpec::default()
+    };
+    let mut auth = AuthState::new();
+    let changes = auth.spec().changes_to(&spec, false, auth.revision());
+    auth.apply(&AuthChange::Batch(changes.into()))
+        .expect("an issuer");
     Keys {
         verifier,
+        auth,
+        issuer_keys: jwks::parse(key_set().as_bytes()).expect("a key set"),
         ours: pair(&SEED),
         external: pair(&EXTERNAL_SEED),
     }
 });
+
+/// An accepted token.
+enum Verified {
+    Ours(Claims),
+    External(OidcClaims),
+}
+
+/// Chooses the verifier by the token's issuer, as a member does.
+fn verify(token: &str) -> Option<Verified> {
+    const MAX_LIFE_SECONDS: u64 = 24 * 3600;
+    let verified = match OidcToken::read(token, &KEYS.auth) {
+        Some(token) => token
+            .verify(&KEYS.issuer_keys, NOW, MAX_LIFE_SECONDS)
+            .map(Verified::External),
+        None => KEYS.verifier.verify(token, NOW).map(Verified::Ours),
+    };
+    verified.ok()
+}
 
 pub(crate) fn run(data: &[u8]) -> bool {
     let mut input = Input::new(data);
     let mode = input.u8() % 5;
     if mode == 0 {
         let token = String::from_utf8_lossy(input.rest());
-        let Ok(verified) = KEYS.verifier.verify(&token, NOW) else {
+        let Some(verified) = verify(&token) else {
             return false;
         };
         let part = |index| {
@@ -72,7 +109,7 @@ pub(crate) fn run(data: &[u8]) -> bool {
         _ => Vec::new(),
     };
     let token = format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature));
-    let Ok(verified) = KEYS.verifier.verify(&token, NOW) else {
+    let Some(verified) = verify(&token) else {
         return false;
     };
     check(header, claims, &verified, Some(mode));
@@ -100,11 +137,11 @@ fn check(header: &[u8], claims: &[u8], verified: &Verified, mode: Option<u8>) {
             assert!(!ours.user.is_empty() && !ours.user.contains(char::is_control));
             ours.expires_at
         }
-        Verified::External {
-            user,
-            roles,
+        Verified::External(OidcClaims {
+            subject,
             expires_at,
-        } => {
+            ..
+        }) => {
             assert!(matches!(mode, None | Some(2)), "signed by another key");
             assert_eq!(claims["iss"], EXTERNAL);
             let audience = &claims["aud"];
@@ -114,9 +151,8 @@ fn check(header: &[u8], claims: &[u8], verified: &Verified, mode: Option<u8>) {
                         .as_array()
                         .is_some_and(|all| all.iter().any(|one| one == AUDIENCE))
             );
-            assert_eq!(claims["sub"], user.as_str());
-            assert!(user != "root" && !roles.iter().any(|role| role == "root"));
-            assert!(!user.is_empty() && !user.contains(char::is_control));
+            assert_eq!(claims["sub"], subject.as_str());
+            assert!(!subject.is_empty() && !subject.contains(char::is_control));
             *expires_at
         }
     };

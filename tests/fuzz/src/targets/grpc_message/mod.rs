@@ -331,8 +331,8 @@ impl Users {
     }
 }
 
-/// The user `narrow` has the role `narrow`, and `tail` has the roles `narrow` and `tail`. A user of
-/// an external issuer claims both roles and the role root.
+/// The user `narrow` has the role `narrow`, and `tail` has the roles `narrow` and `tail`. A caller
+/// without a user record claims both roles and the role root.
 static USERS: LazyLock<Users> = LazyLock::new(|| {
     let mut state = AuthState::new();
     let mut apply = |change| state.apply(&change).map(drop).expect("a change");
