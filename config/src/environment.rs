@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use holdfast_runtime::terminal::nearest;
 
 use crate::error::ConfigError;
+use crate::removed;
 use crate::settings::Settings;
 use crate::table::{Key, ROWS, Support};
 
@@ -64,6 +65,7 @@ pub(crate) fn read(
                 .known
                 .insert(name.to_owned(), (*key, *older, value));
         } else if !is_tolerated(name) {
+            removed::refuse_variable(name)?;
             variables.unknown.push(name.to_owned());
         }
     }

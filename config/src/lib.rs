@@ -14,7 +14,7 @@
 //! typed [`Config`] with `bootstrap`, `discovery_service`, `security`, `issuer`, `audit`, `log` and
 //! `profile`. `validate` checks combinations of settings. [`Config::check_founding`] and
 //! [`Config::check_bootstrap`] check what applies only to a new data directory. `image` has the
-//! defaults of the container image.
+//! defaults of the container image. `removed` lists the settings that only earlier releases had.
 
 mod allowed;
 mod audit;
@@ -42,6 +42,7 @@ mod origin;
 mod print;
 mod profile;
 mod profile_settings;
+mod removed;
 mod sandbox;
 mod security;
 mod settings;

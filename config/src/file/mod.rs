@@ -10,6 +10,7 @@ use std::path::Path;
 use holdfast_runtime::terminal::nearest;
 
 use crate::error::ConfigError;
+use crate::removed;
 use crate::settings::Settings;
 use crate::table::{Key, ROWS, Row, ValueKind};
 use node::Node;
@@ -43,6 +44,7 @@ pub(crate) fn apply(path: &Path, bytes: &[u8], settings: &mut Settings) -> Resul
 
     for (name, node) in flat {
         let Some((file_key, (key, older))) = known.get_key_value(name.as_str()) else {
+            removed::refuse_file_key(path, &name)?;
             return Err(misplaced_flag_hint(&name).map_or_else(
                 || ConfigError::UnknownKey {
                     path: path.to_owned(),
