@@ -91,14 +91,12 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         max_request_bytes: settings.number(Key::MaxRequestBytes)?,
         max_concurrent_streams: settings.number(Key::MaxConcurrentStreams)?,
         grpc_keepalive: GrpcKeepalive {
-            min_time: settings.time(Key::GrpcKeepaliveMinTime)?,
             interval: settings.time_or_never(Key::GrpcKeepaliveInterval)?,
             timeout: settings.time_or_never(Key::GrpcKeepaliveTimeout)?,
         },
         raft_read_timeout: raft_timeout(settings, Key::RaftReadTimeout, heartbeat_interval)?,
         raft_write_timeout: raft_timeout(settings, Key::RaftWriteTimeout, heartbeat_interval)?,
         socket_reuse_port: settings.boolean(Key::SocketReusePort)?,
-        socket_reuse_address: settings.boolean(Key::SocketReuseAddress)?,
         unsafe_no_fsync: settings.boolean(Key::UnsafeNoFsync)?,
 
         initial_advertise_peer_urls: settings.urls(Key::InitialAdvertisePeerUrls)?,
@@ -124,7 +122,6 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         root_password: settings.root_password.clone(),
         auth_token: auth_token(settings)?,
         auth_token_ttl: Duration::from_secs(settings.number_or_default(Key::AuthTokenTtl)?),
-        bcrypt_cost: settings.number(Key::BcryptCost)?,
         client_cert_uri_trust_domain: issuer::trust_domain(settings, quick_start)?,
         tenant_domain: issuer::tenant_domain(settings)?,
         login_memory_bytes: settings.number(Key::LoginMemoryBytes)?,
@@ -140,7 +137,6 @@ pub(crate) fn config(mut settings: Settings) -> Result<Config, ConfigError> {
         log: log::build(settings)?,
         warning_apply_duration: settings.time(Key::WarningApplyDuration)?,
         warning_unary_request_duration: settings.time(Key::WarningUnaryRequestDuration)?,
-        enable_pprof: settings.boolean(Key::EnablePprof)?,
         metrics: match settings.text(Key::Metrics) {
             "extensive" => MetricsDetail::Extensive,
             _ => MetricsDetail::Basic,

@@ -116,8 +116,6 @@ pub struct Config {
     pub raft_write_timeout: Duration,
     /// Whether to set SO_REUSEPORT on listeners.
     pub socket_reuse_port: bool,
-    /// Whether to set SO_REUSEADDR on listeners.
-    pub socket_reuse_address: bool,
     /// Whether to skip syncing the raft log.
     pub unsafe_no_fsync: bool,
 
@@ -158,8 +156,6 @@ pub struct Config {
     pub auth_token: String,
     /// Lifetime of a simple token; never zero.
     pub auth_token_ttl: Duration,
-    /// The configured value; not used for password hashing.
-    pub bcrypt_cost: u32,
     /// The only SPIFFE trust domain whose IDs identify users; absent to permit any. A valid trust
     /// domain name.
     pub client_cert_uri_trust_domain: Option<String>,
@@ -192,8 +188,6 @@ pub struct Config {
     pub warning_unary_request_duration: Duration,
     /// The export of traces, if it is enabled.
     pub tracing: Option<crate::TracingConfig>,
-    /// Whether to serve profiles at /debug/pprof/.
-    pub enable_pprof: bool,
     /// Level of detail of metrics.
     pub metrics: MetricsDetail,
 
@@ -274,8 +268,6 @@ impl Config {
 /// Keep-alive pings on client connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrpcKeepalive {
-    /// Minimum time between two pings of a client.
-    pub min_time: Duration,
     /// Idle time before the server sends a ping; absent to disable.
     pub interval: Option<Duration>,
     /// Timeout for the response to a ping; absent for none.

@@ -75,10 +75,7 @@ fn a_complete_configuration_file_is_loaded() {
         (ClusterState::Existing, "etcd-cluster-7")
     );
     assert!(
-        !config.strict_reconfig_check
-            && config.enable_pprof
-            && !config.enable_grpc_gateway
-            && config.socket_reuse_port
+        !config.strict_reconfig_check && !config.enable_grpc_gateway && config.socket_reuse_port
     );
 
     let tls = &config.client_tls;
@@ -143,10 +140,7 @@ fn a_complete_configuration_file_is_loaded() {
         config.auth_token,
         "jwt,pub-key=/etc/etcd/jwt.pub,sign-method=EdDSA"
     );
-    assert_eq!(
-        (config.auth_token_ttl, config.bcrypt_cost),
-        (Duration::from_secs(600), 12)
-    );
+    assert_eq!(config.auth_token_ttl, Duration::from_secs(600));
     assert_eq!(
         (config.metrics, config.max_learners),
         (MetricsDetail::Extensive, 2)
@@ -315,7 +309,6 @@ fn unit_file_with_an_environment_file() {
     );
     assert_eq!(config.election_timeout, Duration::from_secs(2));
     assert_eq!(config.auto_compaction, AutoCompaction::Revision(1000));
-    assert_eq!(config.grpc_keepalive.min_time, Duration::from_millis(100));
     assert_eq!(
         config.listen_client_urls[1].socket_path(),
         Some(Path::new("/run/etcd.sock"))
